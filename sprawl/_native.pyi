@@ -2182,6 +2182,15 @@ class LogTransactions:
     def producers(self, topic_id: int, partition: int) -> list[ProducerState]:
         """List a partition's producers."""
 
+    def discarded_transactions(self) -> list[tuple[int, int, int, int]]:
+        """List the transactions that this node has aborted because a marker may have been lost.
+
+        Each is (topic id, partition, first offset, end offset).
+        """
+
+    def note_discarded(self, transactions: Sequence[tuple[int, int, int, int]]) -> None:
+        """Add those that recovery has aborted to ``discarded_transactions``."""
+
     def open_transactions(self, led_only: bool = True) -> list[PartitionTransaction]:
         """List the open transactions, oldest first."""
 
@@ -2220,6 +2229,11 @@ class TransactionIndex:
         self, partition: tuple[int, int, int], state: _Buffer | None
     ) -> _TransactionCheckpoint:
         """Apply a partition's entries to its stored state record. Raises LogDamaged."""
+
+    def apply_over_losses(
+        self, partition: tuple[int, int, int], state: _Buffer | None, loss_ends: Sequence[int]
+    ) -> tuple[_TransactionCheckpoint, list[tuple[int, int]]]:
+        """Like ``apply``, but abort what is open at the offsets ``loss_ends``, and list its ranges."""
 
 def abort_open_transactions(state: _Buffer) -> _TransactionCheckpoint:
     """Abort the open transactions of a stored state record. Raises LogDamaged."""

@@ -48,6 +48,18 @@ impl TransactionIndex {
         let size = size_of_val(entries) + state.map_or(0, <[u8]>::len);
         to_tuple(released(py, size, || checkpoint::advance(state, entries)))
     }
+
+    fn apply_over_losses(
+        &self,
+        partition: PartitionKey,
+        state: Option<View>,
+        loss_ends: Vec<u64>,
+    ) -> PyResult<(PyCheckpoint, Vec<(u64, u64)>)> {
+        let entries = self.by_partition.get(&partition).map_or(&[][..], Vec::as_slice);
+        let (checkpoint, discarded) =
+            checkpoint::advance_over_losses(state.as_deref(), entries, &loss_ends).map_err(corrupt)?;
+        Ok(((checkpoint.state, checkpoint.aborted), discarded))
+    }
 }
 
 #[pyfunction]

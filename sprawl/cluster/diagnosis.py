@@ -117,6 +117,10 @@ PROBLEMS: Final[Mapping[str, tuple[Severity, str]]] = {
             "and readers may get no gap."
         ),
     ),
+    "transaction_discarded": (
+        "warning",
+        "If the producer committed it, publish those messages again. A restart clears this.",
+    ),
     "commit_discarded": (
         "warning",
         (

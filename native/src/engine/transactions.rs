@@ -148,6 +148,14 @@ impl LogTransactions {
         Ok(described.collect())
     }
 
+    fn discarded_transactions(&self) -> Vec<(u64, u16, u64, u64)> {
+        self.state.lock().edge.log.replication.discarded_transactions.clone()
+    }
+
+    fn note_discarded(&self, transactions: Vec<(u64, u16, u64, u64)>) {
+        self.state.lock().edge.log.replication.discarded_transactions.extend(transactions);
+    }
+
     #[pyo3(signature = (led_only=true))]
     fn open_transactions(&self, led_only: bool) -> Vec<PartitionTransaction> {
         let log = &self.state.lock().edge.log;

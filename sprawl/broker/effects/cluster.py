@@ -17,7 +17,8 @@ _SPLIT_BRAIN_WARNING: Final = (
 )
 _LAST_COPY_WARNING: Final = (
     "messages stored only on {0} and other lost nodes are lost permanently, and their offsets may "
-    "be reused if an upgrade is not finalized; a removal without force checks for such messages"
+    "be reused if an upgrade is not finalized; transactions that were open can lose messages too; "
+    "a removal without force checks for such messages"
 )
 
 
@@ -73,8 +74,7 @@ def preview_data_loss(slots_count: int) -> Effects:
     """Return the effects of accepting data loss while this many slots have no leader."""
     text = (
         f"{slots_count} slots have no leader: those that wait for corrupt logs continue without "
-        "the messages and transaction markers that only these logs had, so records of an aborted "
-        "transaction can become readable"
+        "the messages that only these logs had, and can lose those of the transactions that were open"
     )
     return Effects([Effect("delete", "cluster", text)] if slots_count else [])
 

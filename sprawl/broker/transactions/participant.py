@@ -17,6 +17,7 @@ from sprawl.delivery.transactions.records import Marker, Producer, TopicPartitio
 from sprawl.delivery.transactions.state_machine import TransactionRejected
 from sprawl.errors import Conflict, SprawlError
 from sprawl.features import Feature
+from sprawl.log.recovery.discarded_transactions import log_discarded
 from sprawl.model import slots_of
 
 VerificationGuard = tuple[int, int, int] | None
@@ -32,6 +33,7 @@ class Participant:
         self.markers_count = 0
         self.keeps_offset_history = False
         """Whether a restore from the bucket may have to undo offset commits."""
+        self._logged_count = 0
         self._slots: Final = slots
         self._groups: Final = groups
         self._router: Final = router
@@ -147,6 +149,11 @@ class Participant:
                 raise
             return False
         self.markers_count += 1
+        if marker.is_commit and (
+            discarded := self._slots.engine.transactions.discarded_transactions()
+        ):
+            log_discarded(self._slots.engine, discarded[self._logged_count :])
+            self._logged_count = len(discarded)
         self._slots.disk_waits.schedule_tick()
         return True
 

@@ -32,6 +32,8 @@ _OFFSET_BYTES: Final = 8
 Record = tuple[bytes, bytes]
 HiddenOffsets = tuple[int, int, int, bytes]
 """A slot, topic id and partition, and a state record that has only hidden offsets."""
+DiscardedTransaction = tuple[int, int, int, int]
+"""A topic id, a partition, and the first and the end offset."""
 ForgottenAborts = tuple[int, int, int, list[tuple[int, int]]]
 """A slot, topic id and partition, and the ranges whose aborted batches have left the local log."""
 
@@ -63,6 +65,26 @@ def advanced_states(store: StateStore, values: Iterable[bytes]) -> dict[bytes, b
         name = _PARTITION_KEY.pack(TRANSACTION_STATE, *partition)
         states |= _checkpoint_states(name, *index.apply(partition, store.get(name)))
     return states
+
+
+def states_over_losses(
+    store: StateStore,
+    values: Iterable[bytes],
+    loss_ends: Mapping[tuple[int, int, int], Sequence[int]],
+) -> tuple[dict[bytes, bytes], list[DiscardedTransaction]]:
+    """Like ``advanced_states``, but abort and return the transactions that are open at a loss.
+
+    ``loss_ends`` has the offsets that follow lost entries, by slot, topic id and partition.
+    """
+    index, states = TransactionIndex(list(values)), dict[bytes, bytes]()
+    discarded: list[DiscardedTransaction] = []
+    with_state = (one for one in loss_ends if store.get(partition_key(*one)))
+    for partition in sorted({*index.partitions(), *with_state}):
+        name, ends = partition_key(*partition), loss_ends.get(partition, ())
+        checkpoint, ranges = index.apply_over_losses(partition, store.get(name), ends)
+        states |= _checkpoint_states(name, *checkpoint)
+        discarded += ((partition[1], partition[2], first, end) for first, end in ranges)
+    return states, discarded
 
 
 def states_aborting_open(store: StateStore) -> dict[bytes, bytes]:

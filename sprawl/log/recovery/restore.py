@@ -52,12 +52,14 @@ from sprawl.log.checkpoint.slot_ends import (
 )
 from sprawl.log.checkpoint.transactions import (
     TRANSACTION_STATE,
-    advanced_states,
     restore_transactions,
+    states_over_losses,
 )
 from sprawl.log.index.floors import dead_bytes_key, dead_slots, load_floors
 from sprawl.log.index.window_list import WindowGroup
 from sprawl.log.index.windows import Window, newest_sequences_in, verify_sections
+from sprawl.log.recovery.discarded_transactions import log_discarded
+from sprawl.log.recovery.loss_offsets import offsets_after_losses
 from sprawl.log.recovery.lost_entries import (
     corruption_state,
     encode_position_counts,
@@ -275,7 +277,11 @@ def _restore_windows(
         apply_logged_manifests(store, found, catalogue)
         _restore_cloud_ranges(engine, store.state, found, catalogue)
     # Transactions come before batches, whose gaps show which aborted ranges are no longer stored.
-    advanced = advanced_states(store.state, transactions)
+    advanced, discarded = states_over_losses(
+        store.state, transactions, offsets_after_losses(store, found, settled_lsn)
+    )
+    engine.transactions.note_discarded(discarded)
+    log_discarded(engine, discarded)
     checkpoint = dict(store.state.items(TRANSACTION_STATE)) | advanced
     restore_transactions(engine.transactions, sorted(checkpoint.items()))
     for window in sources:

@@ -59,7 +59,8 @@ class ScannedLog(Struct, frozen=True):
     corrupt index. They replace the ``stale`` keys.
 
     ``unclean`` lists the position and count of all unclean shutdowns, and ``corrupt_lsns`` the ends
-    of all known corrupt ranges. ``corrupt`` holds the ranges found by this scan.
+    of all known corrupt ranges. ``corrupt`` holds the ranges found by this scan, and ``lost_lsns`` the
+    ascending starts of all ranges that the new indexes omit.
 
     On a replica, ``[end_lsn, tail_end_lsn)`` is the tail that other nodes have yet to confirm.
     ``was_clean`` is True if the last shutdown was clean.
@@ -75,6 +76,7 @@ class ScannedLog(Struct, frozen=True):
     tail_end_lsn: int = 0
     was_clean: bool = False
     summaries: Summaries = _NO_SUMMARIES
+    lost_lsns: tuple[int, ...] = ()
 
     @property
     def is_corrupt(self) -> bool:
@@ -142,6 +144,7 @@ def scan_log(
     windows = list(index.windows)
     built: dict[int, Sequence[Item]] = {}
     found: list[Corruption] = []
+    lost_lsns: list[int] = []
     accepted = [(one.lsn, one.end_lsn) for one in load_losses(store.state) if not one.is_indexed]
     tail = [(sealed_lsn, end_lsn, index.fault)] if end_lsn > sealed_lsn else []
     if sealed_lsn < (settled_lsn := subscriptions_end(store.state)) < end_lsn:
@@ -165,6 +168,7 @@ def scan_log(
             )
         found += corrupt
         skip = sorted([*skip, *((one.lsn, one.end_lsn) for one in corrupt)])
+        lost_lsns += (start for start, _ in skip)
         rebuilt = rebuild_index(store, first_lsn, stop_lsn, skip)
         built[first_lsn] = rebuilt.items
         windows.append(window_of(rebuilt.header, rebuilt.cleaned_bytes))
@@ -191,6 +195,7 @@ def scan_log(
         tail_end_lsn=tail_end_lsn,
         was_clean=was_clean,
         summaries=summaries,
+        lost_lsns=tuple(sorted(lost_lsns)),
     )
 
 

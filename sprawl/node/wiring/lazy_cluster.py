@@ -21,6 +21,7 @@ from sprawl.cluster.rates import Rates
 from sprawl.cluster.view import ClusterView
 from sprawl.errors import Conflict, NotFound, StartError, Unavailable
 from sprawl.features import SUPPORTED_FEATURE_LEVEL
+from sprawl.log.recovery.discarded_transactions import describe_discarded
 from sprawl.metrics.limit_usage import LimitWarning
 from sprawl.metrics.registry import counter
 from sprawl.node.authentication import has_strict_access
@@ -419,6 +420,11 @@ class LazyCluster:
         if self.has_expired_commit():
             problems["transaction_outlasted_ttl"] = (
                 "a transaction committed although its first records may have expired"
+            )
+        if discarded := self._engine.transactions.discarded_transactions():
+            more = f"; its log lists {len(discarded) - 1} more" if len(discarded) > 1 else ""
+            problems["transaction_discarded"] = (
+                describe_discarded(self._engine, discarded[0]) + more
             )
         if self._server_certificate and (detail := self._server_certificate.clients.describe()):
             problems["client_certificate_expiring"] = detail

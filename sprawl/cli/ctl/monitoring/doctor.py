@@ -39,8 +39,9 @@ _CERTIFICATE_WARNING_S: Final = 14 * 86_400
 # ``bucket_index_large`` is harmless until the disk is reported as full.
 # ``commit_discarded`` is normal after a power failure.
 # ``corrupt_batch_omitted`` can last as long as its topic, and a restart waits for this command.
+# ``transaction_discarded`` lasts until a restart.
 _ADVISORY_CODES: Final = TENANT_PROBLEMS.union(
-    ("transaction_outlasted_ttl",),
+    ("transaction_outlasted_ttl", "transaction_discarded"),
     ("uploads_blocked", "disk_filling", "cloud_tier_pending", "auth_files_differ"),
     ("bucket_rule_harmful", "commit_discarded", "corrupt_batch_omitted", "bucket_index_large"),
 )

@@ -12,7 +12,7 @@ use crate::log::partitions::stored_batch::{StoredBatch, TtlIndex};
 use crate::log::partitions::Partitions;
 use crate::log::topics::internal::LOCAL_PARTITION;
 use crate::log::topics::Topics;
-use hashbrown::HashMap;
+use hashbrown::{HashMap, HashSet};
 use std::collections::BTreeMap;
 
 /// Number of offsets a partition skips after a crash that may have lost visible records.
@@ -49,6 +49,8 @@ pub struct RecoveredOffsets {
     early_start_offsets: Vec<(u64, u16, u64)>,
     /// LSNs below which a batch's successors may be lost: for `memory` topics, and for all topics.
     lost_lsns: (u64, u64),
+    /// The partitions that jumped because a corrupt range follows their newest batch.
+    corrupt_tails: HashSet<u32>,
 }
 
 impl RecoveredOffsets {
@@ -193,6 +195,11 @@ impl RecoveredOffsets {
             (Some(&start), Some(&end)) if end <= to => end.saturating_sub(start.max(from)),
             _ => 0,
         }
+    }
+
+    /// Returns whether a partition jumped over offsets after `offset` because of corruption.
+    pub(crate) fn has_corruption_after(&self, handle: u32, offset: u64) -> bool {
+        self.corrupt_tails.contains(&handle) && self.jumped_offsets(handle, offset, u64::MAX) > 0
     }
 
     /// Returns whether a restore from a bucket skipped the missing offsets `[from, to)`.
@@ -346,6 +353,9 @@ impl RecoveredOffsets {
         for (handle, level) in partitions.handles().zip(levels) {
             let newest = newest.get(handle as usize).copied().unwrap_or_default();
             let mut count = corrupt_lsns.iter().filter(|end| **end > newest).count() as u64;
+            if count > 0 {
+                self.corrupt_tails.insert(handle);
+            }
             if *level == Level::Memory {
                 count +=
                     unclean.iter().filter(|(end, _)| *end >= newest).map(|(_, times)| times).sum::<u64>();

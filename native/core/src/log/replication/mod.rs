@@ -57,6 +57,9 @@ pub struct Replication {
     pub metadata: Metadata,
     /// The slots whose leaders must skip the offsets of lost messages.
     pub lost_slots: LostSlots,
+    /// The topic id, partition, first offset and end offset of each transaction that this node has
+    /// aborted since it started, because a marker may have been lost.
+    pub discarded_transactions: Vec<(u64, u16, u64, u64)>,
     pub(super) ends: SlotEnds,
     /// `None` until a slot is replicated.
     pub(super) replicas: Option<Box<Replicas>>,
@@ -70,6 +73,7 @@ impl Replication {
             features: Features::default(),
             metadata: Metadata::default(),
             lost_slots: LostSlots::default(),
+            discarded_transactions: Vec::new(),
             ends: SlotEnds::default(),
             replicas: None,
             start_offsets: StartOffsets::default(),

@@ -77,6 +77,24 @@ impl Log {
         self.partition(handle).transactions.as_ref()?.producer(id)
     }
 
+    /// Returns whether a producer's transaction was open when the partition lost its last entries. Its
+    /// abort marker may be among them, and then the producer's next writes belong to another transaction.
+    fn may_have_lost_marker(&self, handle: u32, known: &ProducerState) -> bool {
+        let Some(first) = known.open_offset else { return false };
+        let partition = self.partition(handle);
+        self.storage.recovered.has_corruption_after(handle, first)
+            || (known.append_ns <= self.replication.lost_slots.at_ns
+                && partition.transactions.as_ref().is_some_and(|it| it.has_skip_after(first)))
+    }
+
+    /// Returns the first offset of the transaction that a commit marker must abort instead, because the
+    /// marker may be that of a later one. Only an epoch for each transaction tells them apart.
+    fn ambiguous_start(&self, handle: u32, marker: &Marker) -> Option<u64> {
+        let known = self.transactional_producer(handle, marker.producer_id).filter(|_| marker.is_commit)?;
+        let is_identified = marker.is_epoch_bumped && marker.producer_epoch - 1 == known.epoch;
+        known.open_offset.filter(|_| !is_identified && self.may_have_lost_marker(handle, &known))
+    }
+
     fn is_mirror(&self, handle: u32) -> bool {
         self.topics().get(self.partition(handle).topic).active_mirror().is_some()
     }
@@ -162,6 +180,12 @@ impl Log {
         if let Some(known) = &known {
             check_epoch(id, epoch, known)?;
             match known.open_offset {
+                Some(offset) if epoch == known.epoch && self.may_have_lost_marker(handle, known) => {
+                    let detail = format!(
+                        "the partition lost entries after producer {id} began a transaction at offset {offset}; abort it"
+                    );
+                    return Err(Problem::new(Code::InvalidTransactionState, detail));
+                }
                 Some(_) if epoch == known.epoch => return Ok(()),
                 Some(offset) => {
                     let detail = format!(
@@ -202,8 +226,9 @@ impl Log {
             return Ok(self.partition(handle).end.saturating_sub(1));
         }
         self.skip_before_first_write(handle, now_ns)?;
-        let control =
-            ControlRecord { is_commit: marker.is_commit, coordinator_epoch: marker.coordinator_epoch };
+        let ambiguous_start = self.ambiguous_start(handle, marker);
+        let is_commit = marker.is_commit && ambiguous_start.is_none();
+        let control = ControlRecord { is_commit, coordinator_epoch: marker.coordinator_epoch };
         let bytes = control.encode(marker.producer_id, marker.producer_epoch, millis(now_ns));
         self.storage.admit_marker(handle, ENVELOPE_LEN + bytes.len(), &self.replication)?;
         self.seal_partition(handle);
@@ -222,6 +247,8 @@ impl Log {
             marker: Some(control),
             imported_records: None,
         };
+        let discarded = ambiguous_start.map(|first| (entry.topic_id, entry.partition, first, base));
+        self.replication.discarded_transactions.extend(discarded);
         self.storage.partitions.track_transactional(handle, entry);
         self.storage.partitions.count_control(handle, base..base + 1, now_ns);
         self.store(

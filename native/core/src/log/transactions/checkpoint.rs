@@ -24,10 +24,29 @@ pub struct Checkpoint {
 /// Applies a partition's `entries`, which are in log order, to its stored `state`. Entries that the
 /// state already includes are ignored.
 pub fn advance(state: Option<&[u8]>, entries: &[TransactionEntry]) -> Result<Checkpoint, Corruption> {
+    Ok(advance_over_losses(state, entries, &[])?.0)
+}
+
+/// Like [`advance`], for a log that lost entries just before each of the offsets `loss_ends`. Those may
+/// have been abort markers, so no later marker can commit the batches that were open there. Also returns
+/// the offsets that those batches span at each loss.
+pub fn advance_over_losses(
+    state: Option<&[u8]>,
+    entries: &[TransactionEntry],
+    loss_ends: &[u64],
+) -> Result<(Checkpoint, Vec<(u64, u64)>), Corruption> {
     let mut state = state.map(decode_state).transpose()?.unwrap_or_default();
-    let aborted = entries.iter().flat_map(|entry| state.apply(entry)).collect();
+    let (mut aborted, mut discarded) = (Vec::new(), Vec::new());
+    for entry in entries.iter().map(Some).chain([None]) {
+        if loss_ends.iter().any(|end| state.end < *end && entry.is_none_or(|entry| *end <= entry.base)) {
+            let open = state.abort_open();
+            discarded.extend(open.iter().map(|it| it.start).min().zip(open.iter().map(|it| it.end).max()));
+            aborted.extend(open);
+        }
+        aborted.extend(entry.map(|entry| state.apply(entry)).unwrap_or_default());
+    }
     state.evict_idle_producers(entries.last().map_or(0, |entry| entry.append_ns));
-    Ok(encode(&state, aborted))
+    Ok((encode(&state, aborted), discarded))
 }
 
 /// Aborts the open transactions of a stored `state`.

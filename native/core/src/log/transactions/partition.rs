@@ -88,6 +88,12 @@ impl PartitionTransactions {
         self.producer(id).is_some_and(|producer| epoch < producer.epoch)
     }
 
+    /// Returns whether lost offsets were skipped after `offset`, even if that is not committed yet.
+    pub(super) fn has_skip_after(&self, offset: u64) -> bool {
+        self.committed.hidden.skipped(offset..u64::MAX).next().is_some()
+            || self.pending.iter().any(|(entry, _)| entry.base > offset && entry.imported_records.is_some())
+    }
+
     pub(super) fn push(&mut self, entry: TransactionEntry) {
         if entry.base >= self.committed.end {
             if entry.imported_records.is_some() {
