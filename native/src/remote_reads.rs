@@ -5,6 +5,7 @@ use crate::partition_info::partition_info;
 use crate::reader::{self, export_page, read_request, PyPage};
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyDict};
+use sprawl_core::edge::read::hidden_ranges::write_placeholders;
 use sprawl_core::edge::read::page::{Page, Want};
 use sprawl_core::log::Offsets;
 use sprawl_core::log::{Log, SlotLeader};
@@ -193,8 +194,15 @@ impl RemoteReads {
     ) -> Option<Stored<'py>> {
         self.with_log(|log| {
             let handle = local(log, key)?;
-            let local = Some(log.partition(handle))
-                .filter(|local| (local.start_offset()..local.last_stable_offset()).contains(&offset))?;
+            let local = log.partition(handle);
+            if !(log.reader_start_offset(handle)..local.last_stable_offset()).contains(&offset) {
+                return None;
+            }
+            if offset < local.start_offset() {
+                let (end, mut bytes) = (local.start_offset(), Vec::new());
+                write_placeholders(key, offset..end, false, &mut bytes);
+                return Some(Stored::Page((PyBytes::new(py, &bytes), end, Vec::new())));
+            }
             if log.storage.disk.has_disk() && offset < local.memory_start() {
                 let end = local.memory_start();
                 let request =

@@ -69,10 +69,6 @@ def test_a_cursor_is_rejected_wherever_its_partition_is_stored(nodes):
     rows = partition_rows(node, "wide")
     assert len({frozenset(rows[at]["replicas"]) for at in emptied}) > 1
 
-    ends = {
-        one["partition"]: one["high_offset"] for one in ask(node, "/v1/topics/wide")["partitions"]
-    }
-
     def read_error(cursor, partition):
         def read():
             # 416 is correct while the node cannot rule out replication lag.
@@ -84,10 +80,9 @@ def test_a_cursor_is_rejected_wherever_its_partition_is_stored(nodes):
 
     def assert_diverged(partition):
         code, cursor, resume_at = read_error(cursors[partition], partition)
+        assert (code, resume_at) == ("cursor_diverged", 0)
         # A replica's log can start after the skipped offsets, in this partition or another one.
-        if code == "offset_expired" and resume_at != ends[partition]:
-            code, cursor, resume_at = read_error(cursor, partition)
-        assert (code, resume_at) in {("cursor_diverged", 0), ("offset_expired", ends[partition])}
+        assert read_error(cursor, partition)[0] is None
 
     for partition in emptied:
         assert_diverged(partition)

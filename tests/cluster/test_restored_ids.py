@@ -1,4 +1,4 @@
-"""Partitions that become writable after a restore do not reuse the ids of lost messages."""
+"""The offsets that a restore skips, in partitions that are added, promoted or purged later."""
 
 import httpx
 import pytest
@@ -7,6 +7,7 @@ from tests.support.api.backups import create_backup, restore_and_start
 from tests.support.api.calls import ask, call, publish, retry_unavailable
 from tests.support.api.imports import IMPORT, SOURCE, import_body, record
 from tests.support.nodes.sharded import until_settled
+from tests.support.polling import until
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(600)]
 
@@ -70,3 +71,34 @@ def test_added_partitions_and_promoted_mirrors_skip_lost_offsets(nodes, tmp_path
     assert following.json()["offset"] == offsets["copy", 0] + 1
     call(node, "PUT", "topics/new", partitions=2)
     assert publish_offset(node, "new", 1) == 0
+
+
+@pytest.mark.parametrize("nodes_count", [1, 4])
+def test_a_lost_cursor_diverges_after_the_log_start_has_passed_the_skip(
+    nodes, tmp_path, nodes_count
+):
+    original, path = nodes.start("original"), "/v1/topics/t/messages?wait=0"
+    call(original, "PUT", "topics/t", partitions=ADDED.stop)
+    create_backup(original, tmp_path / "backup")
+    for at in range(ADDED.stop):
+        publish_offset(original, "t", at)
+    cursor = ask(original, f"{path}&from=latest")["cursor"]
+    original.kill()
+
+    node = restore_and_start(nodes.make("restored"), tmp_path / "backup", "--take-over")
+    cluster = [node, *(nodes.start(f"n{number}", node) for number in range(1, nodes_count))]
+    if nodes_count > 1:
+        until_settled(cluster)
+    call(node, "POST", "topics/t:purge")
+    until(lambda: all(one["low_offset"] for one in ask(node, "/v1/topics/t")["partitions"]))
+    offsets = sorted(publish_offset(node, "t", at) for at in range(ADDED.stop))
+
+    url = f"{node.url}{path}&from=cursor:{cursor}"
+    error = retry_unavailable(lambda: httpx.get(url, timeout=60)).json()
+    assert error["code"] == "cursor_diverged"
+    page, found = error, []
+    while not page.get("up_to_date"):
+        page = ask(node, f"{path}&from=cursor:{page['cursor']}")
+        assert not page.get("gaps")
+        found += [message["offset"] for message in page["messages"]]
+    assert sorted(found) == offsets

@@ -11,6 +11,7 @@ use crate::envelope::{ENVELOPE_LEN, FLAG_CONTROL, FLAG_IMPORTED, FLAG_TRANSACTIO
 use crate::import::ImportEntry;
 use crate::problem::Problem;
 use std::collections::BTreeSet;
+use std::ops::Range;
 
 /// Assumes that a partition averages less than one message per microsecond.
 const NS_PER_OFFSET: u64 = 1_000;
@@ -57,6 +58,29 @@ fn is_restored_since(created_ns: i64, epoch: u32) -> bool {
 }
 
 impl Log {
+    /// Returns the skipped range that contains `offset`, unless readers report it as a gap. A mirror's
+    /// widest gaps look the same, so its ranges are not returned.
+    #[must_use]
+    pub fn unreported_skip(&self, handle: u32, offset: u64) -> Option<Range<u64>> {
+        let partition = self.partition(handle);
+        let (skipped, is_reported) = partition.skipped_ranges(offset..offset + 1).next()?;
+        (!is_reported && !has_mirror_setting(self.topics().get(partition.topic))).then_some(skipped)
+    }
+
+    /// Returns the lowest position from which a reader of the local replica misses no message. It is
+    /// below the log start offset if that has passed skipped offsets, but no message after them.
+    #[inline]
+    #[must_use]
+    pub fn reader_start_offset(&self, handle: u32) -> u64 {
+        let partition = self.partition(handle);
+        let mut start = partition.start_offset();
+        while partition.has_transactions() && start > 0 {
+            let Some(skipped) = self.unreported_skip(handle, start - 1) else { break };
+            start = skipped.start;
+        }
+        start
+    }
+
     /// Appends a skip entry to each partition of the led `slots` that has had none since its loss.
     pub(super) fn skip_lost_offsets(&mut self, slots: &[(u16, u32)], now_ns: i64) {
         let lost = &self.replication.lost_slots;

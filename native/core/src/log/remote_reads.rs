@@ -21,7 +21,7 @@ const UNUSED_NS: i64 = 10_000_000_000;
 pub struct Offsets {
     /// The leader epoch of its slot.
     pub epoch: u32,
-    /// The log start offset.
+    /// The log start offset, or the start of the skipped offsets that directly precede it.
     pub start_offset: u64,
     /// The first offset that has not been purged.
     pub earliest: u64,
@@ -41,7 +41,7 @@ pub struct Offsets {
 /// The offsets of a partition that a reader on this node can reach.
 #[derive(Clone, Copy, Debug)]
 pub struct Extent {
-    /// The log start offset.
+    /// The log start offset, or the start of the skipped offsets that directly precede it.
     pub start_offset: u64,
     /// The last stable offset, which is the high watermark unless a transaction is open.
     pub last_stable: u64,
@@ -307,7 +307,7 @@ impl Log {
         }
         let partition = &self.storage.partitions[handle];
         Extent {
-            start_offset: partition.start_offset(),
+            start_offset: self.reader_start_offset(handle),
             last_stable: partition.last_stable_offset(),
             end: partition.end,
             newest_ns: partition.newest_ns,
@@ -363,7 +363,7 @@ impl Log {
         let restored_end = self.storage.recovered.restored_end(handle).filter(|_| reports_gaps);
         Offsets {
             epoch: self.replication.leadership.epoch(handle, &self.storage.partitions),
-            start_offset: partition.start_offset(),
+            start_offset: self.reader_start_offset(handle),
             earliest,
             last_stable: partition.last_stable_offset(),
             end: partition.end,
@@ -383,7 +383,7 @@ impl Log {
         let partition = &self.storage.partitions[handle];
         let (is_watched, local_start) = (
             partition.watchers > 0,
-            (partition.retained_start > partition.committed_start).then_some(partition.retained_start),
+            (partition.retained_start > partition.committed_start).then(|| self.reader_start_offset(handle)),
         );
         let entry = self.remote.use_entry(handle, &self.storage);
         let progress =

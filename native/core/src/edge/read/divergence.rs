@@ -104,11 +104,8 @@ impl Check {
 /// Only a reader of the lost messages can have stopped there.
 #[must_use]
 pub fn skip_around(log: &Log, handle: u32, next: u64) -> Option<u64> {
-    let partition = log.partition(handle);
-    let (skipped, is_reported) = partition.skipped_ranges(next.checked_sub(1)?..next).next()?;
-    let has_imports =
-        log.topics().get(partition.topic).config.as_deref().is_some_and(|it| it.mirror.is_some());
-    (next < skipped.end && !is_reported && !has_imports).then_some(skipped.start)
+    let skipped = log.unreported_skip(handle, next.checked_sub(1)?)?;
+    (next < skipped.end).then_some(skipped.start)
 }
 
 /// Checks a position, and schedules another check if reused offsets could still appear below it.

@@ -547,6 +547,11 @@ impl Reader {
             if self.positions[at].next < start_offset {
                 self.write_gap(at, start_offset, "retention", out);
             }
+            if !is_remote {
+                // Only skipped offsets can be in between.
+                let position = &mut self.positions[at];
+                position.next = position.next.max(log.partition(position.handle).start_offset());
+            }
             let before = self.positions[at].next;
             let bytes_end = start + bytes_max;
             let mut pull = Pull { reader: self, at, clock, start, bytes_end, messages_max, now_ns, scanned };
