@@ -123,7 +123,7 @@ class LiveView:
     @property
     def disk_bytes_max(self) -> int:
         """The local log size above which data moves to the cloud tier, or 0 for none."""
-        return self.settings.disk_max_size
+        return self.settings.disk_to_cloud_bytes
 
     @property
     def disk_to_cloud_age_s(self) -> int:

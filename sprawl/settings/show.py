@@ -15,6 +15,7 @@ UNSET_DIFFERS: Final = frozenset(
         "connections_max",
         "disk_enabled",
         "disk_max_size",
+        "disk_to_cloud_size",
         "health_port",
         "memory_max_size",
         "s3_region",

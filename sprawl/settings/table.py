@@ -239,10 +239,19 @@ class Settings:
         "SPRAWL_DISK_STORAGE",
     )
     disk_max_size: int = _option(
+        0,
+        "size",
+        "local log size limit; at 95% publishes may get 507; 0 uses the whole file system",
+        "SPRAWL_STORAGE_DISK_MAX_SIZE",
+        unit="bytes",
+        low=0,
+        high=_BYTES_MAX,
+    )
+    disk_to_cloud_size: int = _option(
         1_073_741_824,
         "size",
-        "local log size limit; at 95% publishes may get 507; the default only triggers uploads",
-        "SPRAWL_STORAGE_DISK_MAX_SIZE",
+        "log size above which messages move to the cloud early, or 0; if unset, a given -diskMaxSize",
+        "SPRAWL_STORAGE_DISK_TO_CLOUD_SIZE",
         unit="bytes",
         low=0,
         high=_BYTES_MAX,
@@ -714,12 +723,19 @@ class Settings:
     @property
     def disk_bytes_bound(self) -> int:
         """The size limit of the disk tier, or 0 if only free space limits it."""
-        return self.disk_max_size if self.is_given("disk_max_size") else 0
+        return self.disk_max_size
+
+    @property
+    def disk_to_cloud_bytes(self) -> int:
+        """The effective ``disk_to_cloud_size``, which never exceeds the disk limit."""
+        if self.is_given("disk_max_size") and not self.is_given("disk_to_cloud_size"):
+            return self.disk_max_size
+        return min(filter(None, (self.disk_to_cloud_size, self.disk_max_size)), default=0)
 
     @property
     def upload_threshold_bytes(self) -> int:
         """The backlog above which the cloud tier uploads early. A size of 0 sets no threshold."""
-        return self.disk_max_size or _BYTES_MAX
+        return self.disk_to_cloud_bytes or _BYTES_MAX
 
     @property
     def storage_type_asked(self) -> str:

@@ -51,6 +51,7 @@ def process_settings(settings: Settings, member: GroupMember) -> Settings:
         http_port=member.http_port,
         memory_max_size=settings.memory_max_size // count,
         disk_max_size=-(-settings.disk_max_size // count),
+        disk_to_cloud_size=-(-settings.disk_to_cloud_size // count),
         cloud_upload_rate=-(-settings.cloud_upload_rate // count),
     )
     if index == 0:

@@ -186,7 +186,23 @@ async def test_a_thresholds_file_saved_on_windows(save):
 
 def test_a_disk_size_of_zero_sets_no_limit_and_no_upload_threshold():
     unlimited = read("-diskMaxSize=0")
-    assert unlimited.disk_bytes_bound == 0
+    assert unlimited.disk_max_size == read().disk_max_size == 0
     assert unlimited.upload_threshold_bytes > 1 << 60
     assert read().upload_threshold_bytes == 1 << 30
     assert read("-diskMaxSize=5MiB").upload_threshold_bytes == 5 << 20
+
+
+@pytest.mark.parametrize(
+    ("flags", "limit", "threshold"),
+    [
+        ("-diskToCloudSize=5GiB", 0, 5 << 30),
+        ("-diskMaxSize=9GiB", 9 << 30, 9 << 30),
+        ("-diskMaxSize=9GiB -diskToCloudSize=5GiB", 9 << 30, 5 << 30),
+        ("-diskMaxSize=2GiB -diskToCloudSize=5GiB", 2 << 30, 2 << 30),
+        ("-diskMaxSize=2GiB -diskToCloudSize=0", 2 << 30, 2 << 30),
+        ("-diskMaxSize=0 -diskToCloudSize=5GiB", 0, 5 << 30),
+    ],
+)
+def test_the_upload_threshold_is_independent_of_the_disk_limit(flags, limit, threshold):
+    settings = read(*flags.split())
+    assert (settings.disk_max_size, settings.upload_threshold_bytes) == (limit, threshold)
