@@ -43,13 +43,16 @@ _RETRY_BY_STEP: Final[dict[Step, Retry]] = {
 class BackupClient:
     """One session with a node or a slot leader. All methods block, and raise SprawlError on failure."""
 
-    def __init__(self, url: str, node_id: str = "", *, relays_ranges: bool = False) -> None:
+    def __init__(
+        self, url: str, node_id: str = "", *, relays_ranges: bool = False, holds_log: bool = False
+    ) -> None:
         self.node_id: Final = node_id
         """The slot leader to which the node at ``url`` relays the steps, if any."""
         self._url = url
         # Steps also run on other threads, which do not inherit the context's credentials.
         self._credentials = resolve_credentials()
         self._accepts_ranges = relays_ranges
+        self._holds_log = holds_log
         self._id = secrets.token_hex(16)
 
     def begin(self) -> Started:
@@ -74,7 +77,7 @@ class BackupClient:
 
     def begin_export(self) -> LedSlots:
         """Capture a leader's consumer progress. This starts its session if there is none."""
-        led: LedSlots = self.call(LedSlots, "begin")
+        led: LedSlots = self.call(LedSlots, "begin", holds_log=self._holds_log)
         self._accepts_ranges &= led.serves_ranges
         return led
 

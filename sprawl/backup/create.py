@@ -24,7 +24,7 @@ from sprawl.backup.client import BackupClient
 from sprawl.backup.download import SlotDownload
 from sprawl.backup.feature_level import LEVEL_STATE
 from sprawl.backup.objects import ObjectCopy
-from sprawl.backup.protocol import Started
+from sprawl.backup.protocol import OVERTAKEN, Started
 from sprawl.backup.segment_trim import SegmentTrimmer
 from sprawl.clock import SECOND_NS, Clock, rfc3339
 from sprawl.cloud.tools.progress import Progress
@@ -80,21 +80,24 @@ def create_backup(
 ) -> Manifest:
     """Back up the node at ``url`` into the empty or absent directory ``path``.
 
-    Start over if the node is unavailable or its log changes too much. Raise LogDamaged for corrupt
-    source data unless ``skip_damaged`` is set. A failed backup leaves no files.
+    Start over if the node is unavailable or its log changes too much. If uploads caused that, the leaders
+    then keep their windows until they are copied. Raise LogDamaged for corrupt source data unless
+    ``skip_damaged`` is set. A failed backup leaves no files.
     """
 
-    def attempt(staging: Path) -> Manifest:
+    def attempt(staging: Path, *, holds_log: bool) -> Manifest:
         backup = _Backup(url, staging, progress, clock, skip_damaged=skip_damaged)
-        manifest = backup.run(copy_raw_log, base)
+        manifest = backup.run(copy_raw_log, base, holds_log=holds_log)
         archive.commit(staging, manifest)
         return manifest
 
     def attempt_repeatedly(staging: Path) -> Manifest:
+        holds_log = False
         for _ in range(_BACKUP_ATTEMPTS_MAX - 1):
             try:
-                return attempt(staging)
+                return attempt(staging, holds_log=holds_log)
             except (Unavailable, NotFound) as error:  # NotFound: the session expired.
+                holds_log |= OVERTAKEN in error.detail
                 for folder in (
                     (staging / archive.STATES_FILE).parent,
                     staging / archive.OBJECTS_PREFIX,
@@ -102,7 +105,7 @@ def create_backup(
                     shutil.rmtree(folder, ignore_errors=True)
                 progress.start(f"Retrying in {_RETRY_DELAY_S} s: {error.detail}")
                 time.sleep(_RETRY_DELAY_S)
-        return attempt(staging)
+        return attempt(staging, holds_log=holds_log)
 
     with archive.staging_directory(path) as staging:
         manifest = attempt_repeatedly(staging)
@@ -128,11 +131,13 @@ class _Backup:
         self._skipped_descriptions: list[str] = []
         self._url = url
 
-    def run(self, copy_raw_log: CopyRawLog, base: BaseBackup | None) -> Manifest:
+    def run(
+        self, copy_raw_log: CopyRawLog, base: BaseBackup | None, *, holds_log: bool
+    ) -> Manifest:
         started = self._client.begin()
         self._progress.start("Copying the log", started.estimated_bytes)
         if started.leaders:
-            log = self._copy_slots(started, base)
+            log = self._copy_slots(started, base, holds_log=holds_log and started.can_hold)
         else:
             log = copy_raw_log(
                 self._client,
@@ -157,9 +162,13 @@ class _Backup:
             trimmed=objects.trimmed if log.format >= archive.INCREMENTAL_FORMAT else UNSET,
         )
 
-    def _copy_slots(self, started: Started, base: BaseBackup | None) -> CopiedLog:
+    def _copy_slots(
+        self, started: Started, base: BaseBackup | None, *, holds_log: bool
+    ) -> CopiedLog:
         leaders = [
-            BackupClient(self._url, node_id, relays_ranges=started.serves_ranges)
+            BackupClient(
+                self._url, node_id, relays_ranges=started.serves_ranges, holds_log=holds_log
+            )
             for node_id in started.leaders
         ]
         with (

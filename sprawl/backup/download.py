@@ -14,7 +14,7 @@ from sprawl.backup.base import BaseBackup
 from sprawl.backup.client import BackupClient
 from sprawl.backup.log_archive import CONSISTENT_CUT_STATE
 from sprawl.backup.merged_log import MergedLog
-from sprawl.backup.protocol import LedSlots
+from sprawl.backup.protocol import OVERTAKEN, LedSlots
 from sprawl.cloud.tools.progress import Progress
 from sprawl.errors import SprawlError, Unavailable
 from sprawl.limits import SLOTS_COUNT, SNAPSHOT_HOLD_S
@@ -140,9 +140,7 @@ class SlotDownload:
                 if self._reused_base is not None:
                     # The bucket now has some of the reused batches. The next attempt copies the log.
                     self._reused_base.entry_files.clear()
-                    raise Unavailable(
-                        "a full disk tier moved messages to the bucket", retry_after_s=1
-                    )
+                    raise Unavailable(f"{OVERTAKEN} messages to the bucket", retry_after_s=1)
                 log.restart(page.watermarks)
             for batch in filter(self._is_needed, page.missing):
                 if self._missing_batches.setdefault(batch[3:6], batch) is batch:

@@ -73,6 +73,7 @@ class LeaderSession:
         self._clock: Final = asyncio.get_running_loop().time
         self._lock: Final = asyncio.Lock()
         self._session = ""
+        self._holds_log = False
         self._slots: list[int] = []
         self._unreported_losses: list[Batch] = []
         self._until_s = 0.0
@@ -84,6 +85,13 @@ class LeaderSession:
     def is_active(self) -> bool:
         """Whether a backup needs the log to stay as it is."""
         return self._clock() < self._until_s
+
+    @property
+    def held_lsn(self) -> int | None:
+        """The position from which even a full disk tier must keep its windows, if there is one."""
+        if not (self._holds_log and self.is_active):
+            return None
+        return 0 if self._export is None else self._export.unread_lsn
 
     async def handle(self, body: bytes) -> bytes:
         """Run an encoded step, and return its encoded response."""
@@ -124,6 +132,7 @@ class LeaderSession:
             self._closed_gate = self.commit_gate
             await self.commit_gate.close()
         elif request.step == "begin":
+            self._holds_log = request.holds_log
             return await self._begin_export()
         elif request.step == "pause" or self._export is None:
             raise InvalidRequest(f"step {request.step} is out of order", code="invalid_member")
@@ -234,7 +243,7 @@ class LeaderSession:
         ]
 
     def _close(self) -> None:
-        self._until_s, self._export = 0.0, None
+        self._until_s, self._export, self._holds_log = 0.0, None, False
         self._resume_commits()
 
     def _resume_commits(self) -> None:

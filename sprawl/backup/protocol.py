@@ -22,6 +22,8 @@ from sprawl.log.index.slot_entries import Batch
 
 BACKUP_PATH: Final = "/v1/node/backup"
 MEDIA_TYPE: Final = "application/vnd.msgpack"
+OVERTAKEN: Final = "a full disk tier moved"
+"""Starts the error of an attempt whose unread windows were uploaded and deleted."""
 
 Database = Literal["log", "index", "state"]
 Step = Literal[
@@ -72,7 +74,8 @@ class BackupRequest(Struct, frozen=True, forbid_unknown_fields=True, omit_defaul
     read. ``position`` is a byte offset in that object. ``node`` is the leader to relay the step to.
     ``accepts_ranges`` lets the leader join entries. Send it only if that leader and the relaying node
     both have ``serves_ranges``, because 0.2.0 rejects unknown fields. ``offered`` is a list of
-    ``RangeSummary`` as MessagePack.
+    ``RangeSummary`` as MessagePack. With ``holds_log`` in ``begin``, even a full disk tier keeps the
+    uploaded windows until they are read. Send it only to a node that has ``can_hold``.
     """
 
     step: Step
@@ -84,6 +87,7 @@ class BackupRequest(Struct, frozen=True, forbid_unknown_fields=True, omit_defaul
     node: Annotated[str, Meta(max_length=255)] = ""
     accepts_ranges: bool = False
     offered: bytes = b""
+    holds_log: bool = False
 
 
 class RelayedRequest(BackupRequest, frozen=True, forbid_unknown_fields=False):
@@ -121,6 +125,7 @@ class Started(Struct, frozen=True):
     serves_ranges: bool = False
     can_pause: bool = False
     can_compare: bool = False
+    can_hold: bool = False
 
 
 class LedSlots(Struct, frozen=True):

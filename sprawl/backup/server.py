@@ -54,6 +54,7 @@ class BackupServer:
         """The recovery point of the newest intact backup that was taken through this node, or 0."""
         disk.pins.is_backup_running = lambda: self.leader.is_active
         if cloud is not None:
+            disk.pins.held_lsn = lambda: self.leader.held_lsn
             cloud.revisions.is_backup_running = disk.pins.is_backup_running
 
     async def begin(self, session: str, origin: Origin, *, can_compare: bool = False) -> Started:
@@ -79,6 +80,7 @@ class BackupServer:
             serves_ranges=True,
             can_pause=self.leader.commit_gate is not None and self.leader.commit_gate.is_supported,
             can_compare=can_compare,
+            can_hold=self._cloud is not None,
         )
 
     async def advance(self, request: BackupRequest) -> bytes:

@@ -12,6 +12,7 @@ from typing import Final
 
 from sprawl._native import Engine, SlotSnapshots, StartOffsets, slot_of
 from sprawl.backup.feature_level import level_states
+from sprawl.backup.protocol import OVERTAKEN
 from sprawl.backup.range_comparison import RangeComparison
 from sprawl.cloud.commit.slot_scans import iter_topics, slot_of_subscription_key
 from sprawl.errors import Unavailable
@@ -106,6 +107,12 @@ class SlotExport:
         self._next_lsn = self._end_lsn = 0
         self._has_unsent_states = False
 
+    @property
+    def unread_lsn(self) -> int | None:
+        """The first log position that has yet to be read, or None if there is none."""
+        # Both positions are 0 until ``freeze``.
+        return None if 0 < self._end_lsn <= self._next_lsn else self._next_lsn
+
     def freeze(self) -> dict[int, int]:
         """Limit the export to the sealed log. Return the upload watermarks. Raises Unavailable."""
         self._frozen_windows = self._windows.all
@@ -169,7 +176,7 @@ class SlotExport:
             if self._has_cloud and self._has_deleted_exported_entries():
                 if has_peers or len(self._slots) < SLOTS_COUNT:
                     raise Unavailable(
-                        "a full disk tier moved messages to the bucket before they were copied",
+                        f"{OVERTAKEN} messages to the bucket before they were copied",
                         retry_after_s=1,
                     )
                 self._raise_watermarks()
@@ -223,7 +230,7 @@ class SlotExport:
         lsn = self._transactions_lsn
         if self._has_cloud and lsn is not None and self._next_lsn > lsn:
             raise Unavailable(
-                "a full disk tier moved transactions to the bucket before they were copied",
+                f"{OVERTAKEN} transactions to the bucket before they were copied",
                 retry_after_s=1,
             )
 

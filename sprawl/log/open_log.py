@@ -30,6 +30,8 @@ class WindowPins:
 
     def __init__(self, clock: Clock) -> None:
         self.is_backup_running: Callable[[], bool] = lambda: False
+        self.held_lsn: Callable[[], int | None] = lambda: None
+        """Returns the position from which a backup needs the windows even if space runs low."""
         self._clock: Final = clock
         self._expiry_ns: Final[dict[str, int]] = {}
 

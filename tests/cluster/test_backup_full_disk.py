@@ -17,10 +17,11 @@ from sprawl.cloud.tools.progress import Progress
 from sprawl.limits import CLOUD_GROWTH_PERIOD_S
 from sprawl.upgrade.raw_backup import copy_raw_log
 from tests.cluster.backup_workload import bucket_options
-from tests.support.api.backups import move_to, restore_and_start, sprawlctl
+from tests.support.api.backups import create_backup_with_hook, move_to, restore_and_start, sprawlctl
 from tests.support.api.calls import payloads, publish, store
 from tests.support.api.tiers import metric
 from tests.support.cloud.queries import BUCKET, settings_of
+from tests.support.nodes.sharded import start_sharded
 from tests.support.polling import until
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(600)]
@@ -42,6 +43,20 @@ class Publisher:
             for _ in range(size_bytes // _MESSAGE_BYTES // len(_TOPICS)):
                 for topic in _TOPICS:
                     self._store(client, topic)
+
+    def publish_until_blocked(self, size_bytes):
+        """Publish to a topic that is not checked, until the node accepts nothing for 5 s."""
+        deadline_s = time.monotonic() + 5
+        with httpx.Client(base_url=self._node.url, timeout=5) as client:
+            while size_bytes > 0 and time.monotonic() < deadline_s:
+                try:
+                    response = client.post("/v1/topics/z/messages", content=os.urandom(1 << 19))
+                except httpx.TimeoutException:
+                    return
+                if response.is_success:
+                    size_bytes, deadline_s = size_bytes - (1 << 19), time.monotonic() + 5
+                else:
+                    time.sleep(0.1)
 
     def _store(self, client, topic):
         text = os.urandom(_MESSAGE_BYTES // 2).hex()
@@ -111,3 +126,30 @@ def test_uploads_overtake_the_backup_of_a_single_node(
     manifests = map(Path.read_bytes, objects.glob(f"{BUCKET}/sprawl/*/{MANIFESTS_PREFIX}*/*"))
     counts = [one.records for manifest in manifests for one in SegmentManifest(manifest).partitions]
     assert sum(counts) == stored_count, "the bucket has each message once"
+
+
+def test_the_retry_of_a_cluster_backup_is_not_overtaken(nodes, tmp_path):
+    objects, backup = tmp_path / "objects", tmp_path / "backup"
+    settings = settings_of(objects)
+    cluster = start_sharded(nodes, 3, SPRAWL_STORAGE_DISK_MAX_SIZE=str(_DISK_BYTES), **settings)
+    publisher, steps = Publisher(cluster[0]), []
+
+    def overtake(step, fields):
+        """Publish more than the disk holds before each attempt reads the log."""
+        if step == "begin" and not fields:
+            steps.clear()
+            publisher.publish(1 << 20)
+        elif fields.get("database") == "log" and not steps:
+            steps.append(step)
+            publisher.publish_until_blocked(_DISK_BYTES * 3 // 2)
+
+    retries = create_backup_with_hook(cluster[0], backup, overtake)
+    assert sum("a full disk tier moved" in line for line in retries) == 1, retries
+    acknowledged = {topic: list(texts) for topic, texts in publisher.sent.items()}
+    publisher.publish(1 << 20)
+    for node in cluster:
+        node.kill()
+
+    restored = nodes.make("restored", **settings)
+    restore_and_start(restored, backup, *bucket_options(objects))
+    assert {topic: payloads(restored, topic) for topic in _TOPICS} == acknowledged

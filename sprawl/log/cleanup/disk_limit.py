@@ -81,9 +81,15 @@ class DiskLimit:
             f"{excess_bytes} bytes, which {effect}"
         )
 
-    def are_windows_frozen(self) -> bool:
-        """Return True if windows must not change: they are pinned, and space is sufficient."""
-        return self._log.pins.is_pinned() and self.state == "ok"
+    def are_windows_frozen(self, end_lsn: int = sys.maxsize) -> bool:
+        """Return True if the windows up to ``end_lsn`` must not change.
+
+        That is so while they are pinned and space is sufficient, or while a backup holds one of them.
+        """
+        pins = self._log.pins
+        if (held_lsn := pins.held_lsn()) is not None and held_lsn < end_lsn:
+            return True
+        return pins.is_pinned() and self.state == "ok"
 
     def shortfall_bytes(self, forecast_bytes: float) -> int:
         """Return by how much ``forecast_bytes`` more data would exceed the warning threshold.

@@ -168,7 +168,7 @@ class LogMaintenance:
         Log start offsets advance past the spans that ``lost`` returns. This waits for snapshot
         transfers unless space is low. Raises IndexCorrupted after rebuilding a corrupt index.
         """
-        while self.limit.are_windows_frozen():
+        while self.limit.are_windows_frozen(window.end_lsn):
             _log.debug("window deletion is waiting for a snapshot transfer")
             await asyncio.sleep(_PINNED_POLL_S)
         async with self._round_lock:
