@@ -104,6 +104,7 @@ class Feature(IntEnum):
     PUBLISHER_QUOTAS = 12  # Quotas are enforced for users that manage no topics.
     PUSH_BACKOFF = 12  # A subscription's record stores its webhook's `Retry-After`.
     OFFSET_JUMPS = 12  # A group's commit beyond a gap of lost offsets is stored.
+    PROCESS_METRICS = 12  # The operation that collects the metrics of `-processes`.
     OFFSET_LOOKUPS = 12  # Coordinators ask leaders where the members of a group started.
     OFFSET_SKIPS = 12  # Leaders append skip entries after a forced removal.
     RECOVERY_POINT = 12  # The metadata object has the time up to which all messages are uploaded.

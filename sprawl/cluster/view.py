@@ -36,6 +36,7 @@ class MemberView:
     liveness: Liveness = "alive"
     zone: str = ""
     host_label: str = ""
+    process_group: str = ""
     is_decommissioned: bool = False
     feature_level: int = SUPPORTED_FEATURE_LEVEL
     """The level that it announces. Its software may support a higher one."""

@@ -21,6 +21,7 @@ from sprawl.edge.access.cors import CorsConnection, with_preflights
 from sprawl.edge.access.health_port import HealthPortGuards
 from sprawl.edge.app import build_app, openapi_bytes
 from sprawl.edge.dispatcher import Dispatcher
+from sprawl.edge.legacy.metrics import report_metrics
 from sprawl.edge.legacy.node import status_of
 from sprawl.edge.request.call import Context, ListenerStats
 from sprawl.edge.services import Services
@@ -217,6 +218,8 @@ class EdgeServer:
             scheme="http" if self._certificate is None else "https",
             cors_origins=() if is_health_port else self._cors_origins,
         )
+        if not is_health_port:
+            self._broker.operations.report_metrics = partial(report_metrics, context)
         number = self._node_view.health_port if is_health_port else self._node_view.http_port
         asgi = AsgiServer(
             with_preflights(build_app(context), context.cors_origins),

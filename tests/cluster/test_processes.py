@@ -7,12 +7,14 @@ from contextlib import suppress
 import httpx
 import psutil
 import pytest
+from prometheus_client.parser import text_string_to_metric_families
 
 from tests.support.api.calls import ask, payloads, publish, store
 from tests.support.nodes.sharded import SETTLE_S, slot_rows
 from tests.support.polling import until
 from tests.support.ports import free_port, free_ports
 
+RECEIVED = "sprawl_messages_received"
 TOPICS = [f"t{at}" for at in range(12)]
 
 
@@ -94,6 +96,28 @@ def test_processes_divide_the_slots_and_a_killed_one_is_restarted(hosts):
     assert "Unclean leader election" not in host.log.read_text()
     assert host.start(1).wait(60) == 1
     assert "start with -processes=2" in host.log.read_text()
+
+
+@pytest.mark.long
+def test_the_shared_port_has_the_metrics_of_all_processes(hosts):
+    host = hosts[0]
+    host.start(2)
+    host.settle(2, copies=1)
+    fill(host, "one")
+
+    def received(url):
+        text = httpx.get(f"{url}/metrics", headers={"Accept": "text/plain"}, timeout=60).text
+        (family,) = (f for f in text_string_to_metric_families(text) if f.name == RECEIVED)
+        return {sample.labels.get("process"): sample.value for sample in family.samples}
+
+    members = ask(host, "/v1/cluster")["members"]
+    own = {m["node_id"]: received(f"http://127.0.0.1:{m['http_port']}")[None] for m in members}
+    assert sum(own.values()) == len(TOPICS)
+    # Each request opens a connection, which either process may accept.
+    for _ in range(10):
+        assert received(host.url) == own
+        document = ask(host, "/metrics")
+        assert (document["node_id"], document["store"]["messages_stored"]) == ("a", len(TOPICS))
 
 
 @pytest.mark.long

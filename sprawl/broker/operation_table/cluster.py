@@ -52,6 +52,12 @@ def _report_capacity(it: Execution, _: monitoring.ReportCapacity) -> NodeReport:
     return it.broker.predictor.capacity_report(it.broker.view.node_id)
 
 
+def _report_metrics(it: Execution, op: monitoring.ReportMetrics) -> monitoring.MetricsReport:
+    if (report := it.broker.operations.report_metrics) is None:
+        raise NotAvailable("its HTTP port is not open yet")
+    return report(op, it.principal)
+
+
 # A schedule's author and topic decide the other rights, so its handler checks them.
 _schedule: Final = partial(
     Row[Any],
@@ -123,4 +129,11 @@ ROWS: Final[tuple[Row[Any], ...]] = (
     ),
     Row(monitoring.ReportActivity, BY_SLOT, lambda it, op: it.broker.activity.report(op)),
     Row(monitoring.ReportCapacity, None, _report_capacity, feature=Feature.CAPACITY_REPORTS),
+    Row(
+        monitoring.ReportMetrics,
+        None,
+        _report_metrics,
+        feature=Feature.PROCESS_METRICS,
+        permission="monitor",
+    ),
 )

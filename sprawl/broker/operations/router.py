@@ -13,6 +13,7 @@ from sprawl.broker.engine import Engine
 from sprawl.broker.leadership_check import confirm_slot_table, depends_on_replicated_state
 from sprawl.broker.node_view import NodeView
 from sprawl.broker.operations.requests.base import Caller, Operation, Result
+from sprawl.broker.operations.requests.monitoring import MetricsReport, ReportMetrics
 from sprawl.broker.operations.routing import Routing
 from sprawl.broker.peers import Peers
 from sprawl.clock import SECOND_NS
@@ -101,6 +102,10 @@ class OperationRouter:
         """Set if this node has authentication on."""
         self.upgrade_fallback: Execute | None = None
         """Replaces the RPC while a member runs a release that does not have it."""
+        self.report_metrics: Callable[[ReportMetrics, Principal | None], MetricsReport] | None = (
+            None
+        )
+        """Set by the HTTP server, which has some of the metrics."""
 
     async def run(self, operation: Operation[Result], caller: Caller | None = None) -> Result:
         """Run an operation with the rights of ``caller``, or with all rights, and return its result.
@@ -118,9 +123,11 @@ class OperationRouter:
                     raise
             await asyncio.sleep(_RETRY_INTERVAL_S)
 
-    async def run_on(self, node_id: str, operation: Operation[Result]) -> Result:
-        """Run a node-local operation on a member, with all rights. Raises its error or Unavailable."""
-        request = _Envelope(operation, None, hops=0)
+    async def run_on(
+        self, node_id: str, operation: Operation[Result], caller: Caller | None = None
+    ) -> Result:
+        """Like ``run``, for a node-local operation on a member. Raises its error or Unavailable."""
+        request = _Envelope(operation, caller, hops=0)
         if node_id == self._node_view.node_id:
             return cast("Result", await self._route(request))
         if not self._node_view.cluster.supports(self._table[type(operation)].feature):

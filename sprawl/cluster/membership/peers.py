@@ -140,6 +140,7 @@ class Peers:
                 state=member.state,
                 zone=member.zone,
                 host_label=member.host_label,
+                process_group=member.process_group,
                 is_decommissioned=node_id in state.decommissioned,
                 feature_level=member.feature_level,
                 liveness=liveness.get(node_id, "alive" if node_id in linked else "suspect"),

@@ -1,16 +1,18 @@
 """Handler for ``GET /metrics``."""
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Awaitable, Iterator, Mapping
 from functools import partial
 
 from starlette.responses import Response
 
 from sprawl import jobs
 from sprawl.broker.groups.access import may_describe_group
+from sprawl.broker.operations.requests.monitoring import MetricsReport, ReportMetrics
 from sprawl.broker.storage.usage import store_report
 from sprawl.clock import SECOND_NS
+from sprawl.edge.legacy import process_metrics
 from sprawl.edge.request.accept import best
-from sprawl.edge.request.call import Call
+from sprawl.edge.request.call import Call, Context
 from sprawl.edge.request.cluster_health import health_gauges
 from sprawl.edge.request.formats import json_response, rfc3339_or_none
 from sprawl.metrics.exposition import (
@@ -29,11 +31,12 @@ from sprawl.metrics.labeled import (
 )
 from sprawl.metrics.registry import Family, counter, families, gauge, histogram
 from sprawl.security import rights
+from sprawl.security.principal import Principal
 
 _JSON, _TEXT, _OPENMETRICS = "application/json", "text/plain", "application/openmetrics-text"
 
 
-def get(call: Call) -> Response:
+def get(call: Call) -> Response | Awaitable[Response]:
     """Return the node's metrics as JSON, Prometheus text or OpenMetrics, according to ``Accept``.
 
     The default is JSON on the HTTP port and Prometheus text on the health port.
@@ -44,18 +47,37 @@ def get(call: Call) -> Response:
         else (_JSON, _TEXT, _OPENMETRICS)
     )
     form = best(call.headers.get("accept", ""), offers)
+    request = ReportMetrics(is_json=form == _JSON)
+    report = report_metrics(call.context, request, call.principal)
+    if not process_metrics.is_shared_port(call):
+        return _response(form, report)
+
+    async def of_all_processes() -> Response:
+        return _response(form, await process_metrics.add_other_processes(call, request, report))
+
+    return of_all_processes()
+
+
+def report_metrics(
+    context: Context, request: ReportMetrics, principal: Principal | None
+) -> MetricsReport:
+    """Return the metrics of this process that ``principal`` may see."""
+    if request.is_json:
+        return MetricsReport(document=_metrics_json(context, principal))
+    return MetricsReport(list(_metric_families(context, principal)))
+
+
+def _response(form: str | None, report: MetricsReport) -> Response:
     if form == _JSON:
-        return json_response(_metrics_json(call))
+        return json_response(report.document)
     if form == _OPENMETRICS:
-        return Response(
-            openmetrics(_metric_families(call)), headers={"Content-Type": OPENMETRICS_TYPE}
-        )
-    return Response(prometheus(_metric_families(call)), headers={"Content-Type": PROMETHEUS_TYPE})
+        return Response(openmetrics(report.families), headers={"Content-Type": OPENMETRICS_TYPE})
+    return Response(prometheus(report.families), headers={"Content-Type": PROMETHEUS_TYPE})
 
 
-def _metric_families(call: Call) -> Iterator[Family]:
-    broker, view = call.broker, call.view
-    stats, predictor = call.context.stats(), broker.predictor
+def _metric_families(context: Context, principal: Principal | None) -> Iterator[Family]:
+    broker, view = context.broker, context.broker.view
+    stats, predictor = context.stats(), broker.predictor
     stats["gauges"] |= health_gauges(broker)
     if predictor is not None:
         stats["gauges"] |= predictor.gauges()
@@ -65,60 +87,60 @@ def _metric_families(call: Call) -> Iterator[Family]:
         {"node_id": view.node_id, "version": view.version},
         view.uptime_s(),
         None if predictor is None else predictor.scaling.advisor.stats(view.now_ns()),
-        _times_to_loss_s(call),
+        _times_to_loss_s(context, principal),
         authenticates=broker.authenticator is not None,
     )
     topics = {
         name or OTHER: (messages, size)
-        for name, messages, size in call.engine.topic_traffic(view.now_ns())
-        if name is None or rights.may_describe(call.principal, name)
+        for name, messages, size in context.broker.engine.topic_traffic(view.now_ns())
+        if name is None or rights.may_describe(principal, name)
     }
-    is_group_visible = partial(may_describe_group, call.principal, broker.groups)
-    yield from quota_families(_quota_rows(call))
+    is_group_visible = partial(may_describe_group, principal, broker.groups)
+    yield from quota_families(_quota_rows(context, principal))
     yield from labeled_families(
         topics,
-        broker.delivery.metrics.scrape(partial(rights.may_describe_subscription, call.principal)),
+        broker.delivery.metrics.scrape(partial(rights.may_describe_subscription, principal)),
         {} if broker.group_lag is None else broker.group_lag.values(is_group_visible),
         {} if broker.peers is None else broker.peers.follower_lags(),
         broker.limits.ratios(),
         {} if broker.peers is None else broker.peers.certificate_expiries_s(),
     )
-    yield from mirror_families(broker.mirrors.metrics(partial(rights.may_describe, call.principal)))
+    yield from mirror_families(broker.mirrors.metrics(partial(rights.may_describe, principal)))
     yield backup_family(0 if broker.backups is None else broker.backups.last_backup_ns // SECOND_NS)
     yield from job_families(jobs.current_supervisor())
 
 
-def _quota_rows(call: Call) -> dict[str, tuple[int, ...]]:
-    quotas = call.broker.topics.quotas
+def _quota_rows(context: Context, principal: Principal | None) -> dict[str, tuple[int, ...]]:
+    quotas = context.broker.topics.quotas
     exported = ((user, quotas.by_user[user]) for user in quotas.users_with_series())
     return {
         user: (*used, quota.partitions, quota.stored_bytes)
         for user, quota in exported
-        if all(rights.may_describe(call.principal, pattern) for pattern in quota.patterns)
+        if all(rights.may_describe(principal, pattern) for pattern in quota.patterns)
         and (used := quotas.usage(user))
     }
 
 
-def _times_to_loss_s(call: Call) -> Mapping[str, float]:
-    delivery = call.broker.delivery
+def _times_to_loss_s(context: Context, principal: Principal | None) -> Mapping[str, float]:
+    delivery = context.broker.delivery
     times_s = delivery.losses.times_to_loss_s()
-    if not times_s or rights.is_admin(call.principal):
+    if not times_s or rights.is_admin(principal):
         return times_s
     return {
         live.name: times_s[live.name]
         for live in delivery.table.loaded_subscriptions
         if live.name in times_s
-        and rights.may_describe_subscription(call.principal, live.name, live.config.topics)
+        and rights.may_describe_subscription(principal, live.name, live.config.topics)
     }
 
 
-def _metrics_json(call: Call) -> dict[str, object]:
-    view, stats = call.view, call.context.stats()
+def _metrics_json(context: Context, principal: Principal | None) -> dict[str, object]:
+    view, stats = context.broker.view, context.stats()
     stored, size = counter(stats, "messages_received"), counter(stats, "message_bytes")
     received = stored + counter(stats, "duplicates")
     sent = counter(stats, "messages_delivered")
     sample = view.system()
-    report = store_report(call.engine, call.broker.disk_tier, call.broker.cloud)
+    report = store_report(context.broker.engine, context.broker.disk_tier, context.broker.cloud)
     hits, misses = counter(stats, "route_cache_hits"), counter(stats, "route_cache_misses")
     receive, tick = histogram(stats, "receive"), histogram(stats, "tick")
     mean_ms = round(receive.mean_ns() / 1e6, 6)
@@ -128,7 +150,7 @@ def _metrics_json(call: Call) -> dict[str, object]:
         "messages_received": received,
         "messages_stored": stored,
         "storage_type": view.storage_type,
-        "topics": rights.visible_topics(call.principal, report.names),
+        "topics": rights.visible_topics(principal, report.names),
     }
     if report.is_truncated:
         storage["topics_truncated"] = True

@@ -1,12 +1,13 @@
 """Operations that report activity, capacity and diagnoses."""
 
-from typing import Annotated, Literal
+from typing import Annotated, Any, Literal
 
 from msgspec import Meta, Struct
 
 from sprawl.broker.operations.requests.base import Operation
 from sprawl.delivery.transactions.records import Slot
 from sprawl.limits import ACTIVITY_SAMPLES_MAX, SLOTS_COUNT
+from sprawl.metrics.registry import Family
 from sprawl.predictor.capacity.report import NodeReport
 
 ActivityScope = Literal["cluster", "topics", "subscriptions"]
@@ -67,3 +68,16 @@ class ListDiagnoses(Operation[DiagnosisPage], tag=37, frozen=True):
 
 class ReportCapacity(Operation[NodeReport], tag=71, frozen=True):
     """Return a node's resource usage and the growth of its topics."""
+
+
+class MetricsReport(Struct, array_like=True, frozen=True):
+    """A node's metrics, either as ``families`` or as the JSON ``document`` of the legacy API."""
+
+    families: list[Family] = []
+    document: dict[str, Any] = {}
+
+
+class ReportMetrics(Operation[MetricsReport], tag=72, frozen=True):
+    """Return the metrics of a node that the caller may see."""
+
+    is_json: bool
