@@ -9,6 +9,7 @@ from typing import Final
 from sprawl.clock import SECOND_NS, Clock
 from sprawl.cluster.addresses import Address
 from sprawl.cluster.expected_member import MARKER_NAME, read_expectation
+from sprawl.cluster.first_epoch import read_first_epoch
 from sprawl.cluster.links import Links
 from sprawl.cluster.membership.formation import Formation
 from sprawl.cluster.membership.interfaces import Log, NodeClock, Spawn
@@ -89,7 +90,7 @@ class Discovery:
         if self._bootstrap is not None:
             self._bootstrap.probed_by(node_id)
             group = tuple(sorted(self._bootstrap.sibling_group or self._bootstrap.seed_group))
-        has_data = bool(self._describe_data())
+        has_data = bool(self._describe_local_data())
         return JoinResponse(VERSION, "", self._node.seeds, has_data, (self._node.member,), group)
 
     async def run(self) -> tuple[bool, set[str]]:
@@ -98,7 +99,7 @@ class Discovery:
         Return whether it joined another node's cluster, and the nodes that must become replicas
         before it reports ready. Raises StartError if joining would lose local data.
         """
-        data = self._describe_data()
+        data = self._describe_local_data()
         bootstrap = self._bootstrap = self._new_bootstrap(has_data=bool(data))
         warning = asyncio.get_running_loop().call_later(_NO_PEERS_WARNING_S, _warn_no_peers)
         try:
@@ -131,6 +132,13 @@ class Discovery:
             self._bootstrap = None
             warning.cancel()
             self.errors.clear()
+
+    def _describe_local_data(self) -> str:
+        """Describe the user data. Even without topics, a restore has users and its cluster's defaults."""
+        node = self._node
+        is_first_start = not (self._raft.is_open or node.boots.replaces)
+        is_restored = is_first_start and read_first_epoch(node.directory) > 1
+        return self._describe_data() or ("restored settings" if is_restored else "")
 
     def _take_newest_level(self) -> None:
         """Raise the level of an empty node that is about to create a cluster."""
