@@ -9,13 +9,13 @@ from sprawl.broker.disk_waits import DiskCallbacks
 from sprawl.broker.explain.listing import list_local_messages
 from sprawl.broker.explain.message_state import inspect_message
 from sprawl.broker.groups.expiry import GroupExpiry
+from sprawl.broker.late_acks import LateAcks
 from sprawl.broker.operation_table.execution import execute_audited
 from sprawl.broker.operation_table.row import Execution
 from sprawl.broker.operation_table.rows import OPERATIONS
 from sprawl.broker.operations.requests.base import Caller, Operation
 from sprawl.broker.services import BrokerServices
 from sprawl.broker.subscriptions.cursor_check import rewind_cursor
-from sprawl.broker.subscriptions.late_acks import LateAcks
 from sprawl.broker.topics.creation_audit import audit_auto_created_topics
 from sprawl.broker.topics.partitioner_warnings import log_partitioner_mismatches
 from sprawl.delivery.rpc.messages import (

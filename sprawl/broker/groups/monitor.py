@@ -21,8 +21,8 @@ from sprawl.broker.pacing import paced
 from sprawl.broker.timestamps.lookup import Query, TimeLookup
 from sprawl.clock import SECOND_NS
 from sprawl.cluster.reads.partitions import Partitions
-from sprawl.delivery.groups.name_map import NameMap
 from sprawl.delivery.groups.offsets import MIRRORED_EPOCH, group_subscription_name
+from sprawl.delivery.state.name_map import NameMap
 from sprawl.security import rights
 from sprawl.security.principal import Principal
 

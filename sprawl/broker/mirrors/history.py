@@ -12,8 +12,8 @@ from typing import Final, TypeVar
 
 from sprawl.broker.operations.requests.mirrors import RememberPromotion
 from sprawl.broker.transactions.served_slots import ServedSlots
-from sprawl.delivery.groups.name_map import NameMap
 from sprawl.delivery.state.mirrors import CopiedAcl, MirrorRecords, Promotion
+from sprawl.delivery.state.name_map import NameMap
 from sprawl.errors import Conflict
 from sprawl.features import Feature, require_feature
 from sprawl.model import COORDINATOR_SLOT

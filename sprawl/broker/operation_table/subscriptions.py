@@ -14,6 +14,7 @@ from sprawl.broker.effects.subscriptions import (
     preview_subscription_seek,
 )
 from sprawl.broker.operation_table.row import Audit, Execution, Row
+from sprawl.broker.operation_table.seek_check import prepare_seek
 from sprawl.broker.operations.requests import subscriptions as requests
 from sprawl.broker.operations.routing import BY_SUBSCRIPTION
 from sprawl.broker.services import BrokerServices
@@ -22,7 +23,6 @@ from sprawl.broker.subscriptions.admin import flush_dead_letters, seek_subscript
 from sprawl.broker.subscriptions.cursor_check import reject_diverged_cursor
 from sprawl.broker.subscriptions.default_in_flight import with_default_in_flight
 from sprawl.broker.subscriptions.default_start import default_start_of_put, mixed_start_positions
-from sprawl.broker.subscriptions.seek_check import prepare_seek
 from sprawl.broker.topics.names import check_topic_name
 from sprawl.cluster.view import ClusterView
 from sprawl.delivery.rpc.messages import PartitionTotals

@@ -7,8 +7,8 @@ import xxhash
 from msgspec import Struct, json
 
 from sprawl.decoding import prepared
-from sprawl.delivery.groups.name_map import NameMap
 from sprawl.delivery.state.decoding import decode_or_log
+from sprawl.delivery.state.name_map import NameMap
 from sprawl.errors import InvalidRequest
 from sprawl.limits import GROUP_CONSUMER_SESSION_S, GROUP_HEARTBEAT_S
 from sprawl.log.checkpoint.kinds import kind_code

@@ -13,7 +13,7 @@ import xxhash
 from msgspec import DecodeError, Struct, field, msgpack, structs
 
 from sprawl.decoding import prepared
-from sprawl.delivery.groups.name_map import NameMap
+from sprawl.delivery.state.name_map import NameMap
 from sprawl.limits import TOPIC_STATE_BYTES_MAX
 from sprawl.log.checkpoint.kinds import kind_code
 

@@ -32,9 +32,9 @@ from sprawl.delivery.groups.configs import (
 )
 from sprawl.delivery.groups.jumps import OffsetJump, jump_record, read_jumps
 from sprawl.delivery.groups.memberships import Memberships, is_membership, slot_of_membership
-from sprawl.delivery.groups.name_map import NameMap
 from sprawl.delivery.groups.pending_offsets import PendingOffset, PendingOffsets
 from sprawl.delivery.state.decoding import decode_or_log
+from sprawl.delivery.state.name_map import NameMap
 from sprawl.delivery.state.records import Records, key_in_slot, slot_of_subscription
 from sprawl.delivery.transactions.records import Producer
 from sprawl.errors import Conflict, InvalidRequest, NotFound, RateLimited

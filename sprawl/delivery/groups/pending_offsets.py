@@ -6,8 +6,8 @@ from typing import Final
 import xxhash
 from msgspec import Struct, msgpack
 
-from sprawl.delivery.groups.name_map import NameMap
 from sprawl.delivery.state.decoding import decode_or_log
+from sprawl.delivery.state.name_map import NameMap
 from sprawl.errors import RateLimited
 from sprawl.limits import TRANSACTION_PENDING_OFFSETS_MAX, TRANSACTIONS_STATE_BYTES_MAX
 from sprawl.log.checkpoint.kinds import kind_code

@@ -7,8 +7,8 @@ import xxhash
 from msgspec import Struct, json
 
 from sprawl.decoding import prepared
-from sprawl.delivery.groups.name_map import NameMap
 from sprawl.delivery.state.decoding import decode_or_log
+from sprawl.delivery.state.name_map import NameMap
 from sprawl.delivery.state.records import Records
 from sprawl.limits import MIRROR_RECORDS_MAX
 from sprawl.log.checkpoint.kinds import kind_code
