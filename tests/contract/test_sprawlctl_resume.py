@@ -120,6 +120,42 @@ def test_without_read_permission_the_node_deduplicates(ctl, topic):
     assert stored(ctl, topic) == ["a", "b"]
 
 
+@pytest.mark.parametrize("window_s", [0, 100])
+@pytest.mark.parametrize(
+    "search",
+    [{"side_effect": SprawlError("no", code="forbidden")}, {"return_value": False}],
+    ids=["forbidden", "removed"],
+)
+def test_an_import_stops_instead_of_risking_duplicates(ctl, topic, search, window_s):
+    assert ctl("topic", "create", topic, f"--dedup-window={window_s}s").status == 0
+    publish = partial(ctl, "pub", topic, "--lines", "--import-id=a", "-q")
+    with losing_responses(0):
+        assert publish(stdin=b"a\nb\n").status
+    with patch.object(import_search, "_discard_stored", **search):
+        for _ in range(2):
+            done = publish(stdin=b"a\nb\nc\n")
+            assert done.status == 1
+            assert "lines 1 to 2 may already be stored" in done.err
+        assert stored(ctl, topic) == ["a", "b"]
+        done = publish("--allow-duplicates", stdin=b"a\nb\nc\n")
+    assert done.status == 0
+    assert "lines 1 to 2 may be stored twice" in done.err
+    assert stored(ctl, topic)[-3:] == ["a", "b", "c"]
+
+
+def test_a_stopped_import_continues_with_read_permission(ctl, topic):
+    assert ctl("topic", "create", topic, "--dedup-window=0s").status == 0
+    publish = partial(ctl, "pub", topic, "--lines", "--import-id=a", "-q")
+    with losing_responses(0):
+        assert publish(stdin=b"a\nb\n").status
+    with patch.object(
+        import_search, "_discard_stored", side_effect=SprawlError("no", code="forbidden")
+    ):
+        assert publish(stdin=b"a\nb\nc\n").status == 1
+    assert publish(stdin=b"a\nb\nc\n").status == 0
+    assert stored(ctl, topic) == ["a", "b", "c"]
+
+
 def test_only_corrected_rows_are_published_again(ctl, topic):
     publish = partial(ctl, "pub", topic, "--csv")
     for _ in range(2):

@@ -3,20 +3,31 @@
 import time
 from collections.abc import Mapping
 from contextlib import aclosing
+from typing import Final
 
 from sprawl.cli.ctl.common import output
 from sprawl.cli.ctl.messages.import_checkpoints import Checkpoint
-from sprawl.client import Client, Outgoing
+from sprawl.cli.ctl.messages.line_parsers import InputError
+from sprawl.client import Client, Outgoing, bounds
 from sprawl.client.topics import TopicDetails
 from sprawl.errors import SprawlError
 
+# The deduplication window must still be open at the producer's last retry.
+_PUBLISH_S_MAX: Final = bounds.PRODUCER_TIMEOUT_S + bounds.ANSWER_TIMEOUT_S
+
 
 async def find_stored_lines(
-    client: Client, topic: TopicDetails, checkpoint: Checkpoint, messages: Mapping[int, Outgoing]
+    client: Client,
+    topic: TopicDetails,
+    checkpoint: Checkpoint,
+    messages: Mapping[int, Outgoing],
+    *,
+    allows_duplicates: bool,
 ) -> set[int]:
     """Search the topic for the idempotency keys of ``messages``, and return their line numbers.
 
-    Sending them again would be safe only within the topic's deduplication window.
+    Sending them again would be safe only within the topic's deduplication window. Raises
+    InputError if the other lines could be stored twice, unless ``allows_duplicates`` is set.
     """
     missing: set[object] = {one.idempotency_key for one in messages.values()}
     problem = ""
@@ -32,12 +43,17 @@ async def find_stored_lines(
         # A value that compaction has removed must not replace the newer one.
         newest = {messages[line].key: line for line in sorted(stored)}
         stored.update(line for line, one in messages.items() if line < newest.get(one.key, 0))
-    is_late = time.time() - checkpoint.sent_s >= topic.config.get("dedup_window_s", 0)
+    age_s = time.time() - checkpoint.sent_s
+    is_late = age_s + _PUBLISH_S_MAX >= topic.config.get("dedup_window_s", 0)
     if problem and is_late and (unknown := messages.keys() - stored):
-        output.print_stderr(
-            f"warning: lines {min(unknown)} to {max(unknown)} may be stored twice, because the "
-            f"deduplication window has passed and they cannot be looked up: {problem}"
-        )
+        lines = f"lines {min(unknown)} to {max(unknown)}"
+        if not allows_duplicates:
+            raise InputError(
+                f"{lines} may already be stored, and the topic's deduplication window does not cover "
+                f"sending them again. They cannot be looked up: {problem}. "
+                "Use --allow-duplicates to send them anyway"
+            )
+        output.print_stderr(f"warning: {lines} may be stored twice: {problem}")
     return stored
 
 

@@ -145,6 +145,11 @@ def _parse_encoding(name: str) -> str:
 @click.option(
     "--no-resume", is_flag=True, help="Publish every line, even of a file already imported."
 )
+@click.option(
+    "--allow-duplicates",
+    is_flag=True,
+    help="Resume even if unacknowledged lines may be stored twice.",
+)
 @click.option("--dry-run", is_flag=True, help="Parse the lines without publishing them.")
 @click.option(
     "-q", "--quiet", is_flag=True, help="Print no receipts. Line input shows progress and a total."
@@ -176,6 +181,7 @@ def pub(
     encoding: str | None,
     import_id: str | None,
     no_resume: bool,
+    allow_duplicates: bool,
     dry_run: bool,
     quiet: bool,
     tombstone: bool,
@@ -197,7 +203,9 @@ def pub(
     lines = lines or ndjson or csv
     if (encoding or dry_run) and not lines:
         raise click.UsageError("--encoding and --dry-run need --lines, --ndjson or --csv")
-    _check_resume_options(import_id, no_resume=no_resume, has_lines=lines)
+    _check_resume_options(
+        import_id, no_resume=no_resume, allows_duplicates=allow_duplicates, has_lines=lines
+    )
     form = None if quiet or dry_run else output
     fields = {field: os.fsencode(value) for field, value in unique_headers(headers).items()}
     raw_key = None if key is None else os.fsencode(key)
@@ -273,7 +281,14 @@ def pub(
                 import_id or is_named_file(sys.stdin.fileno())
             )
             # Scripts publish the same file of lines repeatedly, for example to enqueue daily jobs.
-            resumable = ResumableImport(reader, topic, options, import_id, repeats_finished=not csv)
+            resumable = ResumableImport(
+                reader,
+                topic,
+                options,
+                import_id,
+                repeats_finished=not csv,
+                allows_duplicates=allow_duplicates,
+            )
             producer = client.producer(durability=durability)
             publisher = LinePublisher(
                 producer,
@@ -300,11 +315,15 @@ def pub(
         run(publish_one(data))
 
 
-def _check_resume_options(import_id: str | None, *, no_resume: bool, has_lines: bool) -> None:
+def _check_resume_options(
+    import_id: str | None, *, no_resume: bool, allows_duplicates: bool, has_lines: bool
+) -> None:
     if import_id is not None and (no_resume or not import_id):
         raise click.UsageError("--import-id needs a name, and cannot be combined with --no-resume")
     if (import_id or no_resume) and not has_lines:
         raise click.UsageError("--import-id and --no-resume need --lines, --ndjson or --csv")
+    if allows_duplicates and not has_lines:
+        raise click.UsageError("--allow-duplicates needs --lines, --ndjson or --csv")
 
 
 def read_payload(argument: str | None, advice: str = "send a smaller payload") -> bytes:

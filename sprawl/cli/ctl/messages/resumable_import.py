@@ -46,7 +46,8 @@ class ResumableImport:
     """Tracks which lines are published. ``options`` has all that determines their messages.
 
     Without ``import_id``, the input must be a file, and ``repeats_finished`` publishes it again
-    after a complete import. ``client`` must not decrypt.
+    after a complete import. ``allows_duplicates`` resends unconfirmed records that can be neither
+    looked up nor deduplicated. ``client`` must not decrypt.
     """
 
     def __init__(
@@ -57,6 +58,7 @@ class ResumableImport:
         import_id: str | None,
         *,
         repeats_finished: bool,
+        allows_duplicates: bool,
     ) -> None:
         self.omitted_count = 0
         """The records that an earlier run has published."""
@@ -65,6 +67,7 @@ class ResumableImport:
         self._options: Final = topic, options, import_id
         self._import_id: Final = import_id
         self._repeats_finished: Final = repeats_finished
+        self._allows_duplicates: Final = allows_duplicates
         self._store: CheckpointStore | None = None
         self._checkpoint = Checkpoint()
         self._lines_count = 0
@@ -212,7 +215,13 @@ class ResumableImport:
             for number, _, message in records
             if number in checkpoint.unconfirmed_lines and not isinstance(message, str)
         }
-        stored = await find_stored_lines(self._client, self._topic, checkpoint, messages)
+        stored = await find_stored_lines(
+            self._client,
+            self._topic,
+            checkpoint,
+            messages,
+            allows_duplicates=self._allows_duplicates,
+        )
         checkpoint.unconfirmed_lines = messages.keys() - stored
         self._resent_lines = {
             n for n, one in messages.items() if one.idempotency_key == self._key_of(n)
