@@ -414,6 +414,7 @@ class Context:
             raise Violation(f"{subscription.name} got {message} before {earlier.message}", "G5")
         if (
             message.has_idempotency_key
+            and self.has_job_state
             and not delivery.is_copy
             and found.get("original_idempotency_key") != message.payload
         ):

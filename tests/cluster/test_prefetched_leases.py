@@ -7,7 +7,7 @@ import httpx
 import pytest
 
 from sprawl.features import Feature
-from tests.support.api.calls import call
+from tests.support.api.calls import call, store
 from tests.support.api.job_states import listed
 from tests.support.api.queues import KEYS, Queue
 from tests.support.api.upgrades import finalize, until_level
@@ -118,6 +118,23 @@ def test_due_excludes_delays_and_retries(cluster):
     queue.publish("unread", "uvw", delay_s=3_600)
     queue.publish("unread", "uv")
     until(lambda: gauge() == len(KEYS), "the gauge omits the unread delays")
+
+
+def test_a_pull_returns_idempotency_keys_once_the_upgrade_is_finalized(nodes):
+    """A node of 0.5.0 would reject the field if a consumer published the message again."""
+    cluster = (node,) = start_sharded(nodes, 1, "unfinalized", SPRAWL_ENABLE_AI="false")
+    call(node, "PUT", "topics/jobs", partitions=1)
+    call(node, "PUT", "subscriptions/jobs", topics=["jobs"], lease_s=600)
+
+    def pulled_key(key):
+        store(node, "jobs", "job", headers={"Idempotency-Key": key})
+        (message,) = call(node, "POST", "subscriptions/jobs:pull", wait_s=30).json()["messages"]
+        return message.get("original_idempotency_key")
+
+    assert pulled_key("before") is None
+    finalize(node)
+    until_level(cluster, Feature.JOB_STATE)
+    assert pulled_key("after") == "after"
 
 
 @pytest.mark.parametrize("count", [1, pytest.param(4, marks=pytest.mark.long)])

@@ -631,7 +631,9 @@ impl Scan<'_> {
         let origin = Origin { topic_id: source.topic_id, topic, partition, json_values: false };
         let (clock, encoded, keys) = (&mut *self.clock, &mut *self.encoded, self.keys);
         let of = (source.topic_id, source.number, self.show_topic);
-        let idempotency_key = original_idempotency_key(record, source.is_redrive);
+        // A node of 0.5.0 would reject this field in a message that is published again.
+        let shows_key = self.policy.allows_job_state;
+        let idempotency_key = original_idempotency_key(record, source.is_redrive).filter(|_| shows_key);
         let mut write = |out: &mut Vec<u8>| {
             let attempt = attempts.count();
             encoded.write(of, offset, out, |out| encode::write_members(out, clock, &origin, record));
