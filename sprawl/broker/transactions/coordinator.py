@@ -122,9 +122,14 @@ class Coordinator:
         return CoordinatorStats(len(table.by_id), len(table.open_ids), oldest_ms, *totals)
 
     def has_expired_commit(self) -> bool:
-        """Return whether a transaction has recently committed after the TTL of one of its topics."""
+        """Return whether a transaction has recently committed after a TTL."""
         at_ns = self._expired_commit_ns
         return at_ns is not None and self._now_ns() < at_ns + _EXPIRED_COMMIT_WARNING_NS
+
+    def report_expired_commit(self, name: str, reason: str) -> None:
+        """Warn in the log and in ``doctor`` that a transaction commits after a TTL."""
+        _log.warning("Committing the transaction of %r although %s", name[:256], reason)
+        self._expired_commit_ns = self._now_ns()
 
     def age_ms(self, record: TransactionRecord) -> int:
         """Return the age of an open transaction, or 0."""
@@ -207,10 +212,9 @@ class Coordinator:
         def end(record: TransactionRecord | None) -> TransactionRecord:
             self._authorize(name, record, principal)
             if is_commit and record and (reason := self._expiry_reason(record, producer)):
-                if self._has_strict_ttl():
+                if self.has_strict_ttl():
                     return self._aborted(record, reason, is_fencing=False)
-                _log.warning("Committing the transaction of %r although %s", name[:256], reason)
-                self._expired_commit_ns = self._now_ns()
+                self.report_expired_commit(name, reason)
             return state_machine.end_transaction(
                 record,
                 producer,
@@ -227,7 +231,8 @@ class Coordinator:
             record = await self._apply(name, end)
         return record.producer
 
-    def _has_strict_ttl(self) -> bool:
+    def has_strict_ttl(self) -> bool:
+        """Return the setting ``-strictTransactionTtl``, or its default in this cluster."""
         view = self._slots.view
         if view.settings.is_given("strict_transaction_ttl"):
             return view.settings.strict_transaction_ttl
