@@ -66,10 +66,6 @@ class Target:
         """Return the ``Date`` header of a node's response."""
         return (await self._caller.call_alone(Request("GET", "/v1/whoami"))).headers.get("date")
 
-    async def has_strict_access(self) -> bool:
-        """Return whether the consumers of a copied group need a grant."""
-        return bool((await self._call("GET", "/v1/whoami")).get("strict_access"))
-
     async def find_topic(self, name: str) -> TopicDetails | None:
         """Return a topic, or None if it does not exist."""
         try:

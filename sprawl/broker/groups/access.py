@@ -155,16 +155,14 @@ def owner_after_write(
 ) -> str | None:
     """Return the new owner of a group whose offsets the caller sets, or None if it stays the same.
 
-    Only strict access needs an owner for a group without members.
+    Only strict access needs an owner for a group without members. An admin sets offsets on behalf
+    of an application, which it would lock out as the owner.
     """
-    if principal is None or not principal.policy.is_strict:
+    if principal is None or principal.admin or not principal.policy.is_strict:
         return None
     previous = groups.memberships.stored(name).owner_credential
     if previous == principal.name or groups.memberships.members_count(name):
         return None
-    if principal.admin:
-        # An admin also maintains the groups of applications, which must keep their access.
-        return principal.name if not previous and _is_unused(groups, name) else None
     owner = next_owner(principal, rules, groups, name)
     return None if owner == previous else owner
 

@@ -16,7 +16,7 @@ from starlette.responses import Response
 
 from sprawl.broker.effects.groups import preview_group_reset
 from sprawl.broker.effects.model import Effects
-from sprawl.broker.groups.access import claim_group, owner_after_write, require_group
+from sprawl.broker.groups.access import claim_group, require_group
 from sprawl.broker.groups.offsets import seek_shared_subscription
 from sprawl.broker.groups.report import Bounds, PartitionReport, fetch_bounds, report_group
 from sprawl.broker.subscriptions.access import require_manage
@@ -64,12 +64,6 @@ async def reset(call: Call) -> Response:
     _require_resettable(call, commits)
     if group_subscription_name(name) in broker.delivery:
         require_manage(call.principal, broker.delivery, group_subscription_name(name))
-    owner = owner_after_write(call.principal, broker.authenticator, broker.groups, name)
-    if owner is not None and rights.is_admin(call.principal):
-        call.warnings.append(
-            "this creates the group with an admin as its owner; with strict access its consumers "
-            "need a matching --subscription or an ACL"
-        )
     if not is_dry:
         await seek_shared_subscription(
             call.principal, broker.delivery, broker.groups, name, commits

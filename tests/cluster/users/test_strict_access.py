@@ -2,7 +2,6 @@
 
 import shutil
 from contextlib import closing
-from functools import partial
 
 import httpx
 import pytest
@@ -95,24 +94,23 @@ def test_the_first_write_over_http_makes_a_group_owner(nodes, tmp_path, count):
         path = path.format(group)
         return retry_unavailable(lambda: send(node, token, method, path, body)).status_code
 
-    for token, warns in ((admin.token, True), (owner, False)):
-        method, path, body = writes[1]
-        preview = partial(send, node, token, method, f"{path.format('g')}?dry_run=true", body)
-        warning = retry_unavailable(preview).headers.get("sprawl-warning", "")
-        assert ("--subscription" in warning) == warns
-
-    creators = {}
-    for token in (owner, admin.token):
-        for write in (*writes, ("PUT", "/v1/consumer-groups/{}/mirror-offsets", copied)):
-            creators[group := f"g{len(creators)}"] = token
-            assert status(token, group, *write) < 300
+    mirror = ("PUT", "/v1/consumer-groups/{}/mirror-offsets", copied)
+    copier = admin.create(node, "copier", read=["jobs"], manage=["jobs"])
+    first_writes = [(token, write) for token in (owner, admin.token) for write in writes]
+    first_writes += [(admin.token, mirror), (copier, mirror)]
+    groups = [f"g{number}" for number in range(len(first_writes))]
+    for group, (token, write) in zip(groups, first_writes, strict=True):
+        assert status(token, group, *write) < 300
+        if token != owner:
+            # The application takes over a group that was prepared for it.
+            assert status(owner, group, *writes[0]) == 200
     node.stop()
     node.start()
     until(lambda: login_status(node, reader) == 200)
-    for group, token in creators.items():
+    for group in groups:
         for write in (*writes, ("DELETE", "/v1/consumer-groups/{}")):
             assert status(reader, group, *write) == 403, (group, write)
-        for allowed in (admin.token, granted, token):
+        for allowed in (admin.token, granted, owner):
             assert status(allowed, group, *writes[0]) == 200
 
 

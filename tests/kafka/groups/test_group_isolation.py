@@ -331,9 +331,11 @@ def test_with_strict_access_only_the_owner_or_a_grant_may_use_a_group(strict):
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("first", ["commit", "transaction", "http"])
+@pytest.mark.parametrize("first", ["commit", "transaction", "http", "after-admin"])
 def test_with_strict_access_the_first_commit_makes_an_owner(strict, first):
     name = unique("g")
+    if first == "after-admin":
+        assert not commit(connect(strict, "root", name), "orders.eu")
     if first == "http":
         url = f"{strict.nodes[0].url}/offsets/orders.eu/{name}"
         strict.http.put(url, json={"offset": 0}, headers=bearer(strict, "app")).raise_for_status()
@@ -355,14 +357,10 @@ def test_with_strict_access_the_first_commit_makes_an_owner(strict, first):
 
 
 @pytest.mark.long
-def test_with_strict_access_an_admin_owns_only_a_group_that_it_creates(strict):
-    created, joined = unique("g"), unique("g")
-    assert not commit(connect(strict, "root", created), "orders.eu")
-    reader = connect(strict, "app", created, **consumer("orders.eu"))
-    assert commit(reader, "orders.eu") == reader.ask(api.JOIN).error_code == DENIED
-    join(connect(strict, "granted", created, **consumer("orders.eu")), bytes(10))
-
-    owner = connect(strict, "app", joined, **consumer("orders.eu"))
+def test_with_strict_access_an_admins_commit_locks_no_application_out(strict):
+    name = unique("g")
+    assert not commit(connect(strict, "root", name), "orders.eu")
+    owner = connect(strict, "app", name, **consumer("orders.eu"))
     assert not owner.ask(api.LEAVE, members=[join(owner, bytes(10))]).error_code
-    assert not commit(connect(strict, "root", joined), "orders.eu")
-    assert not commit(connect(strict, "app", joined), "orders.eu")
+    assert not commit(connect(strict, "root", name), "orders.eu")
+    assert not commit(connect(strict, "app", name), "orders.eu")

@@ -139,7 +139,6 @@ def plan(
         selection = Selection(topics, exclude, excluded_groups=exclude_groups)
         rows = await plan_mirror(cluster, target, selection, has_acls=acls)
         out.rows(rows, output)
-        await _warn_of_strict_access(target)
         return all(row["action"] != "reject" for row in rows)
 
     _run(nodes, work, cluster)
@@ -349,7 +348,6 @@ def promote(
                     await _list_unpromoted(cluster, target, selection, keeps_existing=True)
                 )
         pending = await _find_unpromoted(target, sorted(selected))
-        await _warn_of_strict_access(target)
         if dry_run:
             previews = [
                 (
@@ -439,14 +437,6 @@ def copy_back(
         return True
 
     _run(nodes, work, cluster, listener)
-
-
-async def _warn_of_strict_access(target: Target) -> None:
-    if await target.has_strict_access():
-        out.print_stderr(
-            "warning: the target has strict access, so the consumers of a copied group need an ACL "
-            "or a --subscription for it"
-        )
 
 
 async def _list_unpromoted(
