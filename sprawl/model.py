@@ -25,6 +25,12 @@ TENANT_PROBLEMS: Final = frozenset(
 )
 """The health problems that affect one user or team. They do not make the cluster unhealthy."""
 
+CLOUD_TIER_OFF: Final = "its cloud tier is off, start it with SPRAWL_STORAGE_CLOUD_ENABLED=true"
+"""The bucket status of a node without a cloud tier. Peers of all releases send this exact text."""
+
+PEER_OFFLINE: Final = "it is offline; start it, or remove it if lost"
+"""The bucket status of a node that does not respond."""
+
 SHORT_ID_CHARS: Final = 8
 _STARTS_COUNT_MAX: Final = 1_000_000
 

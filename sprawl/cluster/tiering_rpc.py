@@ -19,7 +19,7 @@ from sprawl.cluster.links import Channel, Links
 from sprawl.decoding import prepared
 from sprawl.errors import LinkBroken, NotAvailable, SprawlError, Unavailable
 from sprawl.limits import CLOUD_RPC_TIMEOUT_S, SLOTS_COUNT
-from sprawl.model import short_id, slot_numbers
+from sprawl.model import CLOUD_TIER_OFF, PEER_OFFLINE, short_id, slot_numbers
 
 _log: Final = logging.getLogger("sprawl.cluster")
 # The coordinator downloads, rewrites and uploads a segment, after the requests of other leaders.
@@ -367,7 +367,7 @@ class TieringRpc:
             _log.debug(
                 "node %s did not report its bucket status: %s", short_id(node_id), error.detail
             )
-            return _unknown_status("it is offline; start it, or remove it if lost")
+            return _unknown_status(PEER_OFFLINE)
         return statuses[0] if statuses else None
 
     async def call_leader(self, node_id: str, body: bytes) -> bytes:
@@ -469,8 +469,7 @@ class TieringRpc:
         """
         if self._cloud is not None:
             return [await self._cloud.binding.status(self.cluster_id, claim)]
-        why = "its cloud tier is off, start it with SPRAWL_STORAGE_CLOUD_ENABLED=true"
-        return [_unknown_status(why)] if self._has_disk else []
+        return [_unknown_status(CLOUD_TIER_OFF)] if self._has_disk else []
 
 
 def _handler_of(

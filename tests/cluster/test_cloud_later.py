@@ -169,6 +169,31 @@ def test_a_full_node_discards_old_messages_until_uploads_start(
 
 
 @pytest.mark.long
+def test_a_full_node_discards_nothing_if_only_the_bucket_prevents_uploads(
+    nodes: Nodes, tmp_path: Path
+) -> None:
+    cluster = start_sharded(nodes, 3, **_SMALL)
+    call(cluster[0], "PUT", "topics/t", discard="old")
+    for node in cluster:
+        restart(node, settings_of(tmp_path / f"objects-{node.node_id}"))
+    until_settled(cluster)
+    for node in cluster:
+        until_reported(node, "configure the same bucket on all nodes")
+    leader = leader_first(cluster, "t")[0]
+    stored: list[str] = []
+
+    def is_full() -> bool:
+        assert len(stored) < 120, "the node has discarded messages"
+        response = publish(leader, "t", payload := f"{len(stored)} ".ljust(250_000, "x"))
+        if response.is_success:
+            stored.append(payload)
+        return response.status_code == 507
+
+    until(is_full)
+    assert set(stored) <= set(read_all(leader, "t")[0])
+
+
+@pytest.mark.long
 def test_values_that_a_peer_may_have_compacted_away_are_not_uploaded(nodes, tmp_path):
     first = start(nodes, "a")
     pair = first, start(nodes, "b", first)

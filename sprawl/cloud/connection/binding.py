@@ -16,6 +16,7 @@ from sprawl.cloud.connection.binding_plan import (
     Step,
     Wait,
     WriteMarker,
+    is_rollout_incomplete,
     markers_differ,
     next_step,
 )
@@ -74,6 +75,12 @@ class BucketBinding:
         self.pending_reason = ""
         """The last reason to wait that is a normal part of the rollout, rather than a fault."""
         self._marker_wait_rounds = 0
+        self._is_rollout_incomplete = False
+
+    @property
+    def awaits_rollout(self) -> bool:
+        """Whether the last round found that uploads wait for a peer to start with the cloud tier."""
+        return self.is_waiting and self._is_rollout_incomplete
 
     async def require_consensus(self) -> None:
         """Run one round of the protocol by which all replicas agree on one bucket.
@@ -162,6 +169,7 @@ class BucketBinding:
         if markers_differ(own, statuses):
             # The marker may have been written between two nodes' reads. All later reads find it.
             own, statuses = await self._poll_statuses(peers, claim)
+        self._is_rollout_incomplete = is_rollout_incomplete(own, statuses)
         return next_step(own, statuses, is_coordinator=not peers.is_remote(0))
 
     async def _poll_statuses(

@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 from msgspec import Struct
 
-from sprawl.model import short_id
+from sprawl.model import CLOUD_TIER_OFF, PEER_OFFLINE, short_id
 
 
 class BucketStatus(NamedTuple):
@@ -85,6 +85,16 @@ def next_step(
             else Wait(f"waiting for the coordinator to mark {own.place}")
         )
     return Activate(own.found) if all(bindings) else Bind(own.found, is_first=not any(bindings))
+
+
+def is_rollout_incomplete(own: BucketStatus, peers: Mapping[str, BucketStatus]) -> bool:
+    """Return whether uploads wait for a peer to start with the cloud tier, and not only for a bucket.
+
+    An offline peer may be restarting for that purpose. It does not count if a bucket has a fault.
+    """
+    reasons = {one.reason for one in peers.values()} - {""}
+    has_fault = bool(own.reason or _binding_error(own)) or markers_differ(own, peers)
+    return CLOUD_TIER_OFF in reasons or (reasons == {PEER_OFFLINE} and not has_fault)
 
 
 def markers_differ(own: BucketStatus, peers: Mapping[str, BucketStatus]) -> bool:

@@ -99,7 +99,9 @@ def build_cloud_tier(
     pressure = DiskPressure(cloud, engine, disk.maintenance.limit)
     disk.use_cloud(cloud.reads.read, pressure.make_room)
     disk.sealer.on_checkpointed = cloud.receipts.track_changes
-    disk.is_cloud_pending = lambda: cloud.binding.is_waiting and not cloud.catalogue.segments_count
+    disk.is_cloud_pending = lambda: (
+        cloud.binding.awaits_rollout and not cloud.catalogue.segments_count
+    )
     # Throttling would only delay the publishes for which no upload can free space yet.
     disk.on_window_sealed = lambda: pressure.update() if disk.frees_space_by_upload else None
     disk.compactor.rewriter = cloud.rewriter

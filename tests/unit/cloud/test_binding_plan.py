@@ -10,15 +10,19 @@ from sprawl.cloud.connection.binding_plan import (
     BucketStatus,
     Wait,
     WriteMarker,
+    is_rollout_incomplete,
     next_step,
 )
+from sprawl.model import CLOUD_TIER_OFF, PEER_OFFLINE
 
 OURS, OTHER = "a" * 64, "b" * 64
 EMPTY = BucketStatus(place="bucket x")
 MARKED = EMPTY._replace(found=OURS)
 BOUND = MARKED._replace(bound=OURS)
 ACTIVE = BOUND._replace(is_active=True)
-OFF = BucketStatus("its cloud tier is off")
+OFF = BucketStatus(CLOUD_TIER_OFF)
+OFFLINE = BucketStatus(PEER_OFFLINE)
+UNUSABLE = BucketStatus("its object store cannot be used: access denied")
 OTHER_BUCKET = BucketStatus(place="bucket y", found=OTHER)
 EMPTIED = EMPTY._replace(bound=OURS)
 MISBOUND = OTHER_BUCKET._replace(bound=OURS)
@@ -36,6 +40,28 @@ def test_marker_is_not_rewritten_once_a_node_is_bound(
     step = next_step(own, {"b": other}, is_coordinator=True)
     assert isinstance(step, Wait)
     assert "restore the bucket's objects" in step.reason
+
+
+@pytest.mark.parametrize(
+    ("statuses", "expected"),
+    [
+        ((EMPTY, EMPTY, OFF), True),
+        ((UNUSABLE, EMPTY, OFF), True),
+        ((EMPTY, EMPTY, OFFLINE), True),
+        ((EMPTY, EMPTY, EMPTY), False),
+        ((UNUSABLE, EMPTY, EMPTY), False),
+        ((EMPTY, EMPTY, UNUSABLE), False),
+        ((UNUSABLE, EMPTY, OFFLINE), False),
+        ((EMPTY, UNUSABLE, OFFLINE), False),
+        ((EMPTIED, EMPTY, OFFLINE), False),
+        ((MARKED, OTHER_BUCKET, OFFLINE), False),
+    ],
+)
+def test_a_bucket_fault_is_not_an_incomplete_rollout(
+    statuses: tuple[BucketStatus, BucketStatus, BucketStatus], *, expected: bool
+) -> None:
+    own, second, third = statuses
+    assert is_rollout_incomplete(own, {"b": second, "c": third}) is expected
 
 
 def test_all_nodes_bind_before_any_activates() -> None:
