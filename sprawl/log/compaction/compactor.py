@@ -14,7 +14,7 @@ from sprawl.errors import Unavailable
 from sprawl.features import Feature
 from sprawl.limits import COMPACTION_FULL_PASS_S, COMPACTION_INTERVAL_S, COMPACTION_KEYS_MAX
 from sprawl.log.compaction.horizons import Horizon, horizon_changes, load_horizons
-from sprawl.log.compaction.max_lag import MaxLagEvictor
+from sprawl.log.compaction.max_lag import MaxLagEvictor, MaxLagUploader
 from sprawl.log.compaction.plan import (
     CleanOffset,
     PartitionId,
@@ -73,7 +73,7 @@ class _Scanned:
 class Compactor:
     """Compacts a node's last tier: the disk, or the bucket once the node sets ``rewriter``.
 
-    The node sets ``peer_clean_offsets`` once it is in a cluster.
+    The node sets ``uploader`` if it has a cloud tier, and ``peer_clean_offsets`` once it is in a cluster.
     """
 
     def __init__(
@@ -84,6 +84,7 @@ class Compactor:
         evict_memory: Callable[[], Awaitable[None]],
     ) -> None:
         self.rewriter = rewriter
+        self.uploader: MaxLagUploader | None = None
         self.peer_clean_offsets: PeerCleanOffsets | None = None
         self._has_cloud: Final = log.has_cloud
         self._store: Final = log.store
@@ -143,6 +144,9 @@ class Compactor:
 
     async def compact(self, *, is_requested: bool) -> None:
         """Run one pass over the partitions that are due, or over all if ``is_requested``."""
+        if self.uploader is not None and not is_requested:
+            # A later pass finds the records in the bucket.
+            await self.uploader.upload_overdue(self.partitions())
         async with self._lock:
             partitions, overdue = self.partitions(), set[PartitionId]()
             # With a cloud tier only the bucket is compacted, so an eviction would gain nothing.

@@ -1,4 +1,4 @@
-"""Evict records from memory when they reach their topic's maximum compaction lag."""
+"""Move records to the tier that is compacted when they reach their topic's maximum lag."""
 
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Any, Final, cast
@@ -6,11 +6,14 @@ from typing import Any, Final, cast
 from sprawl._native import Engine, SlotSnapshots, topic_id_text
 from sprawl.clock import SECOND_NS
 from sprawl.log.compaction.plan import PartitionId
+from sprawl.log.index.windows import Windows
 from sprawl.native_types import CompactedPartition
 
 _SEGMENT_MS: Final = "segment.ms"
 # A larger `segment.ms` is taken for a choice of file size, which does not justify full passes.
 _SEGMENT_MS_MAX: Final = 600_000
+# Limits the cost of a short lag: each upload leads to rewrites, whose inputs stay for a day.
+_UPLOAD_INTERVAL_NS: Final = 600 * SECOND_NS
 
 
 class MaxLagEvictor:
@@ -50,16 +53,16 @@ class MaxLagEvictor:
     def find_overdue(self, partitions: Sequence[CompactedPartition]) -> set[PartitionId]:
         """Return the partitions whose oldest record in memory may have reached the maximum lag."""
         previous, self._evicted = self._evicted, {}
-        overdue = set()
+        overdue, oldest_ns = set(), self._oldest_ns()
         for one in partitions:
             if one.max_lag_s is None:
                 continue
             since_ns, offset = previous.get(one.id, (0, 0))
-            end, times = self._committed_end(one.id), self._engine.memory_times()
+            end = self._committed_end(one.id)
             # A retention hold lowers `one.end`, so that alone does not show what is in memory.
-            if times is None or end <= max(offset, one.end, one.start_offset):
+            if oldest_ns is None or end <= max(offset, self._evicted_end(one), one.start_offset):
                 since_ns, offset = self._now_ns(), end
-            elif self._now_ns() - max(since_ns, times[0]) >= one.max_lag_s * SECOND_NS:
+            elif self._now_ns() - max(since_ns, oldest_ns) >= one.max_lag_s * SECOND_NS:
                 overdue.add(one.id)
             self._evicted[one.id] = since_ns, offset
         compacted = {topic for topic in {one[0] for one in overdue} if self._config(topic)}
@@ -73,6 +76,14 @@ class MaxLagEvictor:
         # An uncommitted entry keeps its chunk in memory. The next check then tries again.
         if self._engine.tail_lsn() >= head_lsn:
             self._evicted = evicted
+
+    def _oldest_ns(self) -> int | None:
+        """Return the earliest append time that compaction cannot reach, or None if it reaches all."""
+        times = self._engine.memory_times()
+        return None if times is None else times[0]
+
+    def _evicted_end(self, partition: CompactedPartition) -> int:
+        return partition.end
 
     def _committed_end(self, partition: PartitionId) -> int:
         return SlotSnapshots(self._engine).committed_end(*partition)
@@ -96,3 +107,36 @@ class MaxLagEvictor:
             # The HTTP API accepts any text as a hint.
             return None
         return -(-segment_ms // 1000) if 0 < segment_ms <= _SEGMENT_MS_MAX else None
+
+
+class MaxLagUploader(MaxLagEvictor):
+    """Evicts overdue records from the local log, because a cloud tier compacts only the bucket.
+
+    ``flush`` evicts the memory tier and schedules the whole log for upload.
+    """
+
+    def __init__(
+        self,
+        engine: Engine,
+        now_ns: Callable[[], int],
+        windows: Windows,
+        flush: Callable[[], Awaitable[None]],
+    ) -> None:
+        super().__init__(engine, now_ns, flush)
+        self._windows: Final = windows
+        self._next_upload_ns = 0
+
+    async def upload_overdue(self, partitions: Sequence[CompactedPartition]) -> None:
+        """Schedule an upload if a partition that this node leads has reached its maximum lag."""
+        leads = self._engine.leads_slot
+        led = [one for one in partitions if one.max_lag_s is not None and leads(one.slots[0])]
+        if self.find_overdue(led) and self._now_ns() >= self._next_upload_ns:
+            await self.evict()
+            self._next_upload_ns = self._now_ns() + _UPLOAD_INTERVAL_NS
+
+    def _oldest_ns(self) -> int | None:
+        oldest = next((one for one in self._windows.all if one.records), None)
+        return super()._oldest_ns() if oldest is None else oldest.oldest_ns
+
+    def _evicted_end(self, partition: CompactedPartition) -> int:
+        return partition.cloud_end

@@ -36,6 +36,7 @@ def build_cloud_tier(
     from sprawl.cloud.pressure.monitor import DiskPressure
     from sprawl.cloud.store.client import RemoteStore
     from sprawl.cloud.tier import CloudTier
+    from sprawl.log.compaction.max_lag import MaxLagUploader
     from sprawl.log.tiering_source import TieringSource
 
     settings, view, directory = context.settings, context.view, context.directory
@@ -105,4 +106,5 @@ def build_cloud_tier(
     # Throttling would only delay the publishes for which no upload can free space yet.
     disk.on_window_sealed = lambda: pressure.update() if disk.frees_space_by_upload else None
     disk.compactor.rewriter = cloud.rewriter
+    disk.compactor.uploader = MaxLagUploader(engine, view.now_ns, disk.windows, cloud.flush)
     return cloud

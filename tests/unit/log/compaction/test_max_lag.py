@@ -4,6 +4,7 @@ import json
 
 import pytest
 
+from sprawl.log.compaction.max_lag import MaxLagUploader
 from tests.support.storage.local import Storage, directory
 from tests.unit.log.publishing import offsets_after
 
@@ -70,3 +71,33 @@ async def test_other_topics_stay_in_memory(directory, kafka, change, cloud_age_s
     await offsets_after(storage, 1000)
     assert storage.engine.tail_lsn() == tail_lsn
     await storage.tier.stop()
+
+
+@pytest.mark.parametrize(
+    ("kafka", "expected_s"),
+    [
+        (LAG, [100, 700]),
+        ({"max_compaction_lag_s": 700}, [700]),
+        ({"hints": {"segment.ms": "1000"}}, []),
+    ],
+)
+async def test_the_maximum_lag_schedules_an_upload_at_most_every_ten_minutes(
+    directory, kafka, expected_s
+):
+    storage = open_storage(directory, kafka, cloud_age_s=86_400)
+    tier, uploads_s = storage.tier, []
+
+    async def flush():
+        await tier.evict_memory()
+        uploads_s.append(elapsed_s)
+
+    tier.compactor.uploader = MaxLagUploader(
+        storage.engine, lambda: storage.now_ns, tier.windows, flush
+    )
+    for elapsed_s in range(100, 1400, 100):
+        if elapsed_s <= 200:
+            await publish(storage)
+            await tier.evict_memory()
+        await offsets_after(storage, 100)
+    assert uploads_s == expected_s
+    await tier.stop()
