@@ -504,7 +504,8 @@ ACK_KEY_TERM_S: Final = 30 * 86_400
 DEAD_LETTERS_AT_ONCE: Final = 16_384
 # Message ids in the filter of one redrive or dead-letter purge.
 REDRIVE_IDS_MAX: Final = 10_000
-# Separate offset ranges of redriven or purged dead letters that filters may leave in a subscription.
+# Separate offset ranges of redriven or purged dead letters that late acks may leave in a subscription.
+# It also applies to filters until the upgrade to 0.6.0 is finalized.
 REDRIVE_RANGES_MAX: Final = 100_000
 # Earlier dead-letter topics that a subscription still lists and redrives from.
 FORMER_DEAD_LETTER_TOPICS_MAX: Final = 32

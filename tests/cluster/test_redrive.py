@@ -10,6 +10,8 @@ from sprawl.client.sync import Client
 from sprawl.errors import Conflict
 from tests.support.api.calls import ask, payloads, store
 from tests.support.api.subscriptions import pull, respond, subscribe, texts
+from tests.support.api.tiers import publish_lines
+from tests.support.nodes.sharded import start_sharded
 from tests.support.nodes.three_nodes import start_spread, topic_of
 from tests.support.polling import until
 
@@ -34,6 +36,10 @@ def start_queue(nodes, messages_count):
         store(one, TOPIC, f"{number:03}", params={"partition": number % 3})
     subscribe(one, TOPIC, name=NAME, dead_letter=LETTERS, lease_s=600)
     return (one, two, three), pull(one, messages_count, NAME)
+
+
+def wait_for_depth(node, depth):
+    until(lambda: ask(node, f"/v1/subscriptions/{NAME}")["dead_letter_depth"] == depth)
 
 
 def states(node, messages):
@@ -79,6 +85,25 @@ def test_job_resumes_after_its_owner_fails(nodes):
         assert texts(pull(one, 60, NAME)) == texts(messages)
         until(lambda: letters.status().state == "done")
         assert (letters.status().messages, letters.redrive().messages) == (60, 0)
+
+
+@pytest.mark.long
+def test_a_split_checkpoint_with_bitmaps_survives_the_failure_of_each_node(nodes):
+    cluster = start_sharded(nodes, 4, program="small-checkpoints")
+    with Client(cluster[0].url) as client:
+        for topic in (TOPIC, LETTERS):
+            client.topics().put(topic)
+    subscribe(cluster[0], TOPIC, name=NAME, dead_letter=LETTERS)
+    headers = {"dead-letter-subscription": NAME}
+    lines = [{"key": key, "payload": "job", "headers": headers} for key in "abcde" * 40]
+    publish_lines(cluster[0], LETTERS, lines)
+    for number, key in enumerate("acbd"):
+        with Client(cluster[number - 1].url) as client:
+            assert client.dead_letters(NAME).redrive(key=key).messages == 40
+            cluster[number].kill()
+            wait_for_depth(cluster[number - 1], 160 - 40 * number)
+            assert client.dead_letters(NAME).redrive(key=key).messages == 0
+        cluster[number].start()
 
 
 @pytest.mark.long

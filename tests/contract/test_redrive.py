@@ -7,8 +7,9 @@ import pytest
 
 from sprawl.client.sync import Client
 from sprawl.errors import Conflict, InvalidRequest, NotFound
+from sprawl.limits import REDRIVE_RANGES_MAX
 from tests.support.api.queues import Queue, broker, fail, failed_queue, keys_of
-from tests.support.api.tiers import WAIT_S, ask, offsets, post, put, read, to_disk
+from tests.support.api.tiers import WAIT_S, ask, offsets, post, publish_lines, put, read, to_disk
 from tests.support.nodes.sprawlctl import run_ctl
 from tests.support.polling import until
 
@@ -110,6 +111,24 @@ def test_filters_and_limit_leave_the_rest_for_later(node, client):
         until(lambda: letters.status().state == "done", "the job ends")
     assert letters.redrive().messages == 2
     assert sorted(keys_of(queue.pull())) == list("efg")
+
+
+@pytest.mark.long
+def test_a_filter_can_select_every_other_one_of_many_dead_letters(node, client):
+    put(node, "alternating-letters")
+    queue = Queue(node, "alternating", dead_letter="alternating-letters")
+    headers = {"dead-letter-subscription": "alternating"}
+    lines = [{"key": key, "payload": "job", "headers": headers} for key in "ab" * 5_000]
+    for _ in range(REDRIVE_RANGES_MAX // 5_000 + 1):
+        publish_lines(node, "alternating-letters", lines)
+    count, letters = REDRIVE_RANGES_MAX + 5_000, client.dead_letters("alternating")
+    assert letters.redrive(key="a").messages == count
+    assert set(keys_of(queue.pull(max=100))) == {"a"}
+    node.stop()
+    node.start()
+    until(lambda: queue.stat("dead_letter_depth") == count)
+    assert letters.redrive(key="a").messages == 0
+    assert letters.purge().messages == count
 
 
 def test_redrive_continues_past_dead_letters_from_a_removed_topic(node, client):

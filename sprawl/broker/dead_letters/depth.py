@@ -11,7 +11,7 @@ from typing import Final
 from weakref import WeakKeyDictionary
 
 from sprawl import jobs
-from sprawl.broker.dead_letters.redrive_ledger import OffsetSet
+from sprawl.broker.dead_letters.offset_set import OffsetSet
 from sprawl.broker.dead_letters.redrive_manager import RedriveManager
 from sprawl.broker.engine import Engine, PartitionInfo, TopicInfo
 from sprawl.broker.messages.read import PartitionPage, read_partition

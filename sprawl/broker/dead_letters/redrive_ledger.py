@@ -1,10 +1,10 @@
 """A subscription's latest job, and the dead letters that its jobs have handled. No I/O."""
 
-from bisect import bisect_left, bisect_right
 from typing import Final, Literal
 
 from msgspec import Struct
 
+from sprawl.broker.dead_letters.offset_set import OffsetSet
 from sprawl.client._header_names import header_values
 from sprawl.client.message import Message
 
@@ -16,42 +16,6 @@ LATE_ACK: Final = "late_ack"
 
 # Ranges per outcome and partition. Beyond that, the outcomes in between become unknown.
 _OUTCOME_RANGES_MAX: Final = 1_024
-
-
-class OffsetSet(Struct, array_like=True):
-    """A set of offsets, stored as the sorted bounds of half-open ranges."""
-
-    bounds: list[int] = []
-
-    def __contains__(self, offset: int) -> bool:
-        return bisect_right(self.bounds, offset) % 2 == 1
-
-    def add(self, start: int, end: int) -> None:
-        """Add the offsets in ``[start, end)``, merging adjacent ranges."""
-        if start < end:
-            first, last = bisect_left(self.bounds, start), bisect_right(self.bounds, end)
-            edges = ((start, first), (end, last))
-            self.bounds[first:last] = [bound for bound, index in edges if index % 2 == 0]
-
-    def remove_below(self, offset: int) -> None:
-        """Remove the offsets that are less than ``offset``."""
-        index = bisect_right(self.bounds, offset)
-        self.bounds[:index] = [offset] * (index % 2)
-
-    def count_outside(self, other: "OffsetSet") -> int:
-        """Count the offsets that are not in ``other``."""
-        bounds, count = other.bounds, 0
-        for start, end in zip(self.bounds[::2], self.bounds[1::2], strict=True):
-            first = bisect_right(bounds, start)
-            # Consecutive edges enclose ranges that are alternately inside and outside of ``other``.
-            edges = [start, *bounds[first : bisect_left(bounds, end)], end][first % 2 :]
-            count += sum(to - since for since, to in zip(edges[::2], edges[1::2], strict=False))
-        return count
-
-    def next_missing(self, offset: int) -> int:
-        """Return the first offset at or above ``offset`` that is not in the set."""
-        index = bisect_right(self.bounds, offset)
-        return self.bounds[index] if index % 2 else offset
 
 
 class Selection(Struct, frozen=True, omit_defaults=True):
@@ -149,6 +113,11 @@ class HandledOffsets(Struct, array_like=True):
         self.handled.add(start, end)
         if action == "purge":
             self.purged.add(start, end)
+
+    def pack(self, start: int, end: int) -> None:
+        """Store the fragmented marks from ``start`` up to ``end`` as bitmaps."""
+        self.handled.pack(start, end)
+        self.purged.pack(start, end)
 
 
 class Ledger(Struct):

@@ -35,6 +35,8 @@ from sprawl.errors import Conflict, NotFound, SprawlError, TooLarge
 from sprawl.limits import REDRIVE_RANGES_MAX
 
 _CHECKPOINT_INTERVAL_NS: Final = 5 * SECOND_NS
+# A ledger with more ranges stores its fragmented parts as bitmaps.
+_UNPACKED_RANGES_MAX: Final = 1_000
 _STEP_S: Final = 0.1
 _RETRY_S: Final = 1.0
 # Errors that clients do not retry, but that pass: a lagging replica and a full disk.
@@ -207,13 +209,10 @@ class JobRunner:
             self._ledger = None
             await self._store.sync()
             self._ledger = ledger
-        if job.skipped_count and ledger.ranges_count > REDRIVE_RANGES_MAX:
-            raise TooLarge(f"stopped at {REDRIVE_RANGES_MAX} ranges: {_describe_skipped(job)}")
-        if job.spec.filter != Selection() and ledger.ranges_count > REDRIVE_RANGES_MAX:
-            raise TooLarge(
-                f"filters have split the dead letters into more than {REDRIVE_RANGES_MAX} ranges; "
-                "redrive or purge the rest without a filter"
-            )
+        if not self._store.supports_large_ledgers:
+            _check_ranges_count(ledger, job)
+        elif ledger.ranges_count > _UNPACKED_RANGES_MAX:
+            marks.pack(position, span.next)
         if began_ns - self._last_checkpoint_ns >= _CHECKPOINT_INTERVAL_NS:
             await self._save_checkpoint(ledger)
         if span.next == position:
@@ -288,6 +287,19 @@ def _is_from_removed_topic(letter: Message, live: LiveSubscription) -> bool:
     topic = letter.headers.get("dead-letter-topic", "").encode(errors="replace").decode()
     pairs = product(live.config.topics, subscribed_names(topic))
     return bool(topic) and not any(starmap(pattern_covers, pairs))
+
+
+def _check_ranges_count(ledger: Ledger, job: Job) -> None:
+    """Raise TooLarge if a job has outgrown the checkpoint format of version 0.5.0."""
+    if ledger.ranges_count <= REDRIVE_RANGES_MAX:
+        return
+    if job.skipped_count:
+        raise TooLarge(f"stopped at {REDRIVE_RANGES_MAX} ranges: {_describe_skipped(job)}")
+    if job.spec.filter != Selection():
+        raise TooLarge(
+            f"filters have split the dead letters into more than {REDRIVE_RANGES_MAX} ranges; "
+            "finalize the upgrade, or redrive or purge the rest without a filter"
+        )
 
 
 def _describe_skipped(job: Job) -> str:

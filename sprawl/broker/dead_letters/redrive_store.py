@@ -4,7 +4,7 @@ Each copy names its dead letter, so the copies are also the ledger's write-ahead
 last checkpoint and replaying the later copies therefore never repeats or skips a dead letter.
 """
 
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Callable, Iterable
 from typing import Final
 
 import msgspec
@@ -26,10 +26,16 @@ from sprawl.delivery.subscriptions.live import LiveSubscription
 from sprawl.delivery.subscriptions.manager import Subscriptions
 from sprawl.errors import InternalError, error_for
 from sprawl.features import Feature
+from sprawl.limits import KIB
 
 _UNFINISHED: Final = frozenset({"cancelled", "skipped", "dropped"})
 _COPIES_CONFIG: Final[dict[str, object]] = {"discard": "new", "dedup_window_s": 0}
 _CHECKPOINTS_CONFIG: Final[dict[str, object]] = {**_COPIES_CONFIG, "retention": {"count": 2}}
+# A count limit could remove the first parts of the last complete checkpoint.
+_SPLIT_CHECKPOINTS_CONFIG: Final[dict[str, object]] = {**_COPIES_CONFIG, "retention": {"count": 0}}
+_PART_BYTES_MAX: Final = 512 * KIB
+# The number of a part from 1, a slash, and the number of parts. A whole checkpoint has no header.
+_PART_HEADER: Final = "part"
 
 
 class RedriveStore:
@@ -52,6 +58,13 @@ class RedriveStore:
         self._disk_waits: Final = disk
         self._router: Final = router
         self._redrive_topics: Final = redrive_topics(live.slot, live.number)
+        # Whether the topic of checkpoints may have parts of a split one.
+        self._has_parts = False
+
+    @property
+    def supports_large_ledgers(self) -> bool:
+        """Whether every member can read a checkpoint that has bitmaps or is split."""
+        return self._engine.supports(Feature.JOB_STATE)
 
     @property
     def backlog(self) -> int:
@@ -63,9 +76,11 @@ class RedriveStore:
     async def load(self) -> Ledger:
         """Read the ledger, including the effect of writes whose outcome was unknown."""
         await self.sync()
-        saved = [one.data async for one in self._read(self._redrive_topics.checkpoints, 0)]
+        records = [one async for one in self._read(self._redrive_topics.checkpoints, 0)]
+        self._has_parts = any(_PART_HEADER in one.headers for one in records)
+        saved = _last_complete_checkpoint(records)
         try:
-            ledger = msgspec.msgpack.decode(saved[-1], type=prepared(Ledger)) if saved else Ledger()
+            ledger = msgspec.msgpack.decode(saved, type=prepared(Ledger)) if saved else Ledger()
         except msgspec.DecodeError as error:
             raise InternalError(f"cannot decode the redrive checkpoint: {error}") from error
         async for copy in self._read(self._redrive_topics.copies, ledger.copies_end):
@@ -78,13 +93,24 @@ class RedriveStore:
         charged = self._charged_topics(self._live)
         tagged = {"tagged": {CHARGED_TOPICS: charged}} if charged else {}
         self._engine.topic_put(self._redrive_topics.copies, {**_COPIES_CONFIG, **tagged})
-        self._engine.topic_put(self._redrive_topics.checkpoints, _CHECKPOINTS_CONFIG)
         ledger.copies_end = self._offset_range(self._redrive_topics.copies).stop
-        value = msgspec.msgpack.encode(ledger)
-        self._append(
-            Record(self._redrive_topics.checkpoints, None, value, []), "the job's progress"
-        )
+        topic, value = self._redrive_topics.checkpoints, msgspec.msgpack.encode(ledger)
+        part_bytes = _PART_BYTES_MAX if self.supports_large_ledgers else len(value)
+        parts = [value[at : at + part_bytes] for at in range(0, len(value), part_bytes)]
+        is_split = len(parts) > 1
+        self._has_parts |= is_split
+        config = _SPLIT_CHECKPOINTS_CONFIG if self._has_parts else _CHECKPOINTS_CONFIG
+        self._engine.topic_put(topic, config)
+        first_offset = self._offset_range(topic).stop
+        for number, part in enumerate(parts, 1):
+            header = _PART_HEADER.encode(), b"%d/%d" % (number, len(parts))
+            record = Record(topic, None, part, [header] if is_split else [])
+            self._append(record, "the job's progress")
         await self.sync()
+        if self._has_parts:
+            self._check_owner()
+            self._engine.topic_purge(topic, [first_offset])
+            self._has_parts = is_split
 
     def copy(self, letter: Message, encoded_headers: bytes | None) -> None:
         """Append a copy of a dead letter for delivery. Raises SprawlError if it is rejected."""
@@ -152,3 +178,15 @@ class RedriveStore:
     def _check_owner(self) -> None:
         if not self._delivery.table.is_owner(self._live):
             raise not_leader_error()
+
+
+def _last_complete_checkpoint(records: Iterable[Message]) -> bytes:
+    """Join the parts of the last checkpoint that has all of them. The result is empty if none has."""
+    complete: list[bytes] = []
+    parts: list[bytes] = []
+    for record in records:
+        number, count = map(int, record.headers.get(_PART_HEADER, "1/1").split("/"))
+        parts = [record.data] if number == 1 else [*parts, record.data]
+        if len(parts) == number == count:
+            complete = parts
+    return b"".join(complete)

@@ -56,6 +56,11 @@ PROGRAMS: Final = {
         "from sprawl.cloud.commit import remainders, slot_scans; "
         "slot_scans._PROGRESS_PAGES_BYTES_MAX = remainders._CHUNK_BYTES = 1"
     ),
+    # Packs every redrive ledger, and splits its checkpoints.
+    "small-checkpoints": _patched(
+        "from sprawl.broker.dead_letters import redrive_runner, redrive_store; "
+        "redrive_runner._UNPACKED_RANGES_MAX = 0; redrive_store._PART_BYTES_MAX = 100"
+    ),
     # Writes every log file with direct I/O.
     "direct-writes": _patched(
         "from sprawl.log.store.files.write_policy import WritePolicy; "
