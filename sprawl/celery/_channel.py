@@ -2,7 +2,7 @@
 
 import os
 import uuid
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Any, Final, Protocol
 
@@ -202,14 +202,16 @@ class Channel(StdChannel):
     def basic_consume(
         self, queue: str, no_ack: bool, callback: Callable[[Any], None], consumer_tag: str, **_: Any
     ) -> str:
-        worker = None
+        worker: Any = None
+        tasks: Mapping[str, Any] = {}
 
         def deliver(delivery: Delivery) -> bool:
-            nonlocal worker
+            nonlocal worker, tasks
             if (message := self._decode(delivery, no_ack)) is None:
                 return False
-            worker = worker or _worker.worker_of(self)
-            is_deferred = worker and _starts.is_reported(worker.app, message.headers.get("task"))
+            if worker is None and (worker := _worker.worker_of(self)):
+                tasks = worker.app.tasks  # This property takes a lock.
+            is_deferred = worker and _starts.is_reported(tasks, message.headers.get("task"))
             if not (is_deferred or self._receiver.start_attempt(delivery.tag, in_pool=False)):
                 return False
             if worker and (task_id := self._revoked_task_id(delivery, message, worker.hostname)):

@@ -22,6 +22,8 @@ KEY_PROPERTY: Final = "MessageGroupId"
 
 # The margin allows for clock skew. The worker waits for the rest of a longer delay.
 _DELAY_S_MAX: Final = DELAY_S_MAX - 86_400
+# msgspec is faster, but version 0.18 decodes some integers above 64 bits incorrectly.
+_DECODER: Final = json.JSONDecoder()
 
 
 def encode(envelope: Envelope, exchange: str, routing_key: str) -> bytes:
@@ -40,7 +42,8 @@ def encode(envelope: Envelope, exchange: str, routing_key: str) -> bytes:
 def decode(data: bytes, channel: object, tag: int, *, is_redelivery: bool) -> Message:
     """Deserialize a message. Raise ``ValueError`` if ``data`` is not an envelope."""
     try:
-        envelope = loads(data)
+        # Kombu's decoder calls a hook for every object, but changes only those with this key.
+        envelope = loads(data) if b'"__type__"' in data else _DECODER.decode(data.decode())
         body, properties = envelope["body"], envelope["properties"]
         is_binary = properties.get("body_encoding") == "base64"
         return Message(

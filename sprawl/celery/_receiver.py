@@ -15,7 +15,6 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Any, Final, NamedTuple
-from weakref import WeakSet
 
 from kombu.exceptions import ConnectionError as KombuConnectionError
 
@@ -25,7 +24,7 @@ from sprawl.celery._session import Session
 from sprawl.celery._source import Source
 from sprawl.celery._subscriptions import ACK, RELEASE, REQUEUE, Settle, SharedSubscription
 from sprawl.client import LeasedMessage, bounds
-from sprawl.client.lease import Lease
+from sprawl.client.ack_batcher import Effect
 from sprawl.errors import NotFound, SprawlError
 
 # Pulls are short, so that closing can wait for them. The messages of a cancelled pull would be
@@ -94,14 +93,14 @@ class Receiver:
         self._unacked: dict[int, Delivery] = {}
         # Messages that were requeued on closing. Celery may still acknowledge them.
         self._requeued: dict[int, Delivery] = {}
-        # The tasks that a worker's pool has started, and that have yet to return or raise.
-        self._unfinished: WeakSet[Lease] = WeakSet()
+        # The tags of tasks that a worker's pool has started, and that have yet to return or raise.
+        self._unfinished: set[int] = set()
         self._capacity_changed = asyncio.Event()
         self._pullers: list[_Puller] = []
         self._last_rank = (0, 0)
         self._pull_tasks: set[asyncio.Task[None]] = set()
         self._discovery_task: asyncio.Task[None] | None = None
-        self._settling: set[asyncio.Future[Any]] = set()
+        self._settling: set[asyncio.Future[Effect]] = set()
         self._outage: SprawlError | None = None
 
     def set_prefetch(self, count: int) -> None:
@@ -115,6 +114,7 @@ class Receiver:
 
     def settle(self, tag: int, action: Settle) -> None:
         """Queue an ack or nack, unless the message is settled."""
+        self._unfinished.discard(tag)
         if delivery := self._unacked.pop(tag, None) or self._requeued.pop(tag, None):
             self._session.loop.soon(partial(self._send, delivery, action))
 
@@ -125,8 +125,7 @@ class Receiver:
 
     def finish_attempt(self, tag: int) -> None:
         """Record that a task has ended without a crash or a timeout."""
-        if delivery := self._unacked.get(tag):
-            self._unfinished.discard(delivery.message.lease)
+        self._unfinished.discard(tag)
 
     def start_attempt(self, tag: int, *, in_pool: bool) -> bool:
         """Mark a message as started, or release it and return False if it may not start.
@@ -143,7 +142,7 @@ class Receiver:
         if not may_start:
             self.settle(tag, RELEASE)
         elif in_pool:
-            self._unfinished.add(lease)
+            self._unfinished.add(tag)
         return may_start
 
     def discard(self, tag: int, reason: str) -> None:
@@ -271,10 +270,9 @@ class Receiver:
             asyncio.get_running_loop().call_later(_POLL_S, self._requeue_finished, surviving, tags)
 
     def _requeue_action(self, delivery: Delivery) -> Settle:
-        lease = delivery.message.lease
-        if not lease.is_started:
+        if not delivery.message.lease.is_started:
             return RELEASE
-        if lease in self._unfinished:
+        if delivery.tag in self._unfinished:
             return REQUEUE
         return delivery.subscription.requeue_action(delivery.message)
 
@@ -461,9 +459,7 @@ class Receiver:
         return max(count, 0)
 
     def _send(self, delivery: Delivery, action: Settle) -> None:
-        result = delivery.subscription.settle(delivery.message, action)
-        self._settling.add(result)
-        result.add_done_callback(self._settling.discard)
+        delivery.subscription.settle(delivery.message, action, self._settling)
         self._capacity_changed.set()
 
 

@@ -4,7 +4,7 @@ Celery has no hook that can hold a task back once the pool has room for it, so t
 ``apply_async``. The broker may have to confirm a start, and a task whose lease has ended is dropped.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Any, Final
 
@@ -23,9 +23,9 @@ def install(pool: Any) -> None:
         pool.apply_async = _Submitter(pool)
 
 
-def is_reported(app: Any, task_name: object) -> bool:
+def is_reported(tasks: Mapping[str, Any], task_name: object) -> bool:
     """Return whether a task reaches the pool as a request. One that is batched does not."""
-    task = app.tasks.get(task_name) if isinstance(task_name, str) else None
+    task = tasks.get(task_name) if isinstance(task_name, str) else None
     return task is None or bool(task.Strategy == _DEFAULT_STRATEGY)
 
 
@@ -38,9 +38,9 @@ class _Submitter:
 
     def __call__(self, target: Callable[..., Any], *arguments: Any, **options: Any) -> Any:
         request = getattr(options.get("accept_callback"), "__self__", None)
-        channel = getattr(getattr(request, "message", None), "channel", None)
-        if hasattr(channel, "start_task"):
-            options["callback"] = partial(_finish, request, options["callback"])
+        message: Any = getattr(request, "message", None)
+        if hasattr(getattr(message, "channel", None), "start_task"):
+            options["callback"] = partial(_finish, message, options["callback"])
             if self._is_queueing:
                 task = _QueuedTask(request, target, options["accept_callback"], options["callback"])
                 target = task.run
@@ -81,18 +81,19 @@ class _QueuedTask:
             self._on_finished(result)
 
 
-def _finish(request: Any, on_finished: Callable[[Any], None], result: Any) -> None:
+def _finish(message: Any, on_finished: Callable[[Any], None], result: Any) -> None:
     """Handle a task's result or exception. The pool reports crashes and timeouts elsewhere."""
-    request.message.channel.finish_task(request.message.delivery_tag)
+    message.channel.finish_task(message.delivery_tag)
     on_finished(result)
 
 
 def _start(request: Any) -> bool:
     """Report a start, or make the worker forget the task and return False."""
+    message = request.message
+    if message.channel.start_task(message.delivery_tag):
+        return True
     from celery.worker.state import task_ready
 
-    if request.message.channel.start_task(request.message.delivery_tag):
-        return True
     _log.info("Leaving task %s[%s] to the broker: its lease has ended", request.name, request.id)
     task_ready(request)
     return False

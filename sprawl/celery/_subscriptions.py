@@ -14,7 +14,6 @@ from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from typing import Final
-from weakref import WeakSet
 
 import msgspec
 
@@ -24,7 +23,6 @@ from sprawl.client import LeasedMessage, Subscription, bounds, forking
 from sprawl.client._logging import get_logger
 from sprawl.client.ack_batcher import Effect
 from sprawl.client.exit_flush import UNFLUSHED
-from sprawl.client.lease import Lease
 from sprawl.client.outage_log import OutageLog
 from sprawl.client.retry import Retry
 from sprawl.client.subscriptions import SubscriptionDetails
@@ -68,7 +66,6 @@ class SharedSubscription:
         """For a reply queue, releases the messages that its latest reader has buffered."""
         self._subscription = subscription
         self._outages = outages
-        self._leases: WeakSet[Lease] = WeakSet()
         self._describe = describe
         self._max_attempts, self._described_s = 0, -math.inf
         self._pulls_count = 0
@@ -82,7 +79,8 @@ class SharedSubscription:
     @property
     def has_messages(self) -> bool:
         """Whether any message is leased or being settled."""
-        return bool(self._leases or self.settling)
+        leases = self._subscription._leases.values()  # noqa: SLF001
+        return bool(self.settling) or any(not lease.is_settled for lease in leases)
 
     def set_reader(self, reader: Callable[[str], None] | None) -> None:
         """Replace ``reader``, and make the previous one release its messages."""
@@ -101,14 +99,13 @@ class SharedSubscription:
             self._pulls_count -= 1
             self._pulled_s = time.monotonic()
         self._outages.record_success()
-        messages = []
+        messages, needs_limit = [], False
         for message in pulled:
             if _acks.get((self.name, message.id), 0) > self._pulled_s:
                 self.settle(message, ACK)
             else:
-                self._leases.add(message.lease)
                 messages.append(message)
-        needs_limit = any(one.attempt > 1 or one.lease.needs_confirmation for one in messages)
+                needs_limit |= message.attempt > 1 or message.lease.needs_confirmation
         if needs_limit and self._pulled_s - self._described_s >= _CONFIG_CACHE_S:
             self._described_s = self._pulled_s
             with suppress(SprawlError):
@@ -137,31 +134,38 @@ class SharedSubscription:
         await self._outages.wait([request], _CONFIRM_WAIT_S)
         return not request.cancel() and request.exception() is None and request.result()
 
-    def settle(self, message: LeasedMessage, action: Settle) -> "asyncio.Future[Effect]":
-        """Queue an ack or nack. Requests are batched."""
-        lease = message.lease
-        self._leases.discard(lease)
+    def settle(
+        self,
+        message: LeasedMessage,
+        action: Settle,
+        pending: set[asyncio.Future[Effect]] | None = None,
+    ) -> None:
+        """Queue an ack or nack, whose future is in ``pending`` until it is done. Requests are batched."""
+        lease, ack_key = message.lease, None
         if action is ACK:
-            self._record_ack(message, math.inf)
+            ack_key = self.name, message.id
+            _record_ack(ack_key, math.inf)
         elif self._outages.is_unreachable and action in {REQUEUE, RELEASE}:
             # A crashed node reuses the attempt number of a lease that it had not stored, so a late
             # nack could end the next consumer's lease. Let such a lease expire instead.
             lease.is_settled |= asyncio.get_running_loop().time() - lease.since_s < _LEASE_STORED_S
         result = action(message)
         self.settling.add(result)
-        result.add_done_callback(partial(self._on_settled, message, action is ACK))
-        return result
-
-    def _record_ack(self, message: LeasedMessage, until_s: float) -> None:
-        _acks[self.name, message.id] = until_s
-        if len(_acks) > _ACKS_MAX:
-            _acks.popitem(last=False)
+        if pending is not None:
+            pending.add(result)
+        result.add_done_callback(partial(self._on_settled, message, ack_key, pending))
 
     def _on_settled(
-        self, message: LeasedMessage, is_ack: bool, done: "asyncio.Future[Effect]"
+        self,
+        message: LeasedMessage,
+        ack_key: tuple[str, str] | None,
+        pending: set[asyncio.Future[Effect]] | None,
+        done: "asyncio.Future[Effect]",
     ) -> None:
         self.settling.discard(done)
-        if done.cancelled() or isinstance(error := done.exception(), NotFound) or not is_ack:
+        if pending is not None:
+            pending.discard(done)
+        if done.cancelled() or isinstance(error := done.exception(), NotFound) or ack_key is None:
             return
         if error is not None or done.result() is False:
             _log.warning(
@@ -171,7 +175,13 @@ class SharedSubscription:
                 error or "its lease has ended",
             )
         elif done.result():
-            self._record_ack(message, time.monotonic() + _ACK_OVERLAP_S)
+            _record_ack(ack_key, time.monotonic() + _ACK_OVERLAP_S)
+
+
+def _record_ack(key: tuple[str, str], until_s: float) -> None:
+    _acks[key] = until_s
+    if len(_acks) > _ACKS_MAX:
+        _acks.popitem(last=False)
 
 
 class SubscriptionPool:

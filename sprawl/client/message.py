@@ -205,6 +205,11 @@ def _null_indexes(headers: Sequence[tuple[str, object]]) -> tuple[int, ...]:
     return tuple(at for at, (_, value) in enumerate(headers) if value is None)
 
 
+def _raw_headers(wire: Wire) -> list[tuple[bytes, bytes]]:
+    pairs = wire.header_list or wire.headers.items()
+    return [(name.encode(), _decode_header(value or "")) for name, value in pairs]
+
+
 def members_of(wire: Wire, topic: str = "") -> dict[str, Any]:
     """Return the arguments for ``Message``, using ``topic`` if the response omits the name."""
     return {
@@ -215,10 +220,7 @@ def members_of(wire: Wire, topic: str = "") -> dict[str, Any]:
         "timestamp_ms": milliseconds(wire.timestamp),
         "key": _decode_bytes(wire.key, wire.key_base64),
         "data": _decode_bytes(wire.payload, wire.base64) or b"",
-        "raw_headers": [
-            (name.encode(), _decode_header(value or ""))
-            for name, value in wire.header_list or wire.headers.items()
-        ],
+        "raw_headers": _raw_headers(wire) if wire.header_list or wire.headers else [],
         "content_type": wire.content_type,
         "is_tombstone": wire.tombstone,
         "null_headers": _null_indexes(wire.header_list) if wire.header_list else (),

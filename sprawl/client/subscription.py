@@ -412,10 +412,13 @@ class Subscription:
         request = Request(
             "POST", f"{self._path}:pull", headers, body, is_idempotent=self._is_explicit
         )
+        retry = self.outage_retry
+        if wait_s:
+            retry = replace(retry, timeout_s=retry.timeout_s + wait_s)
         began_s = time.monotonic()
         response = await self._caller.call_alone(
             request,
-            retry=replace(self.outage_retry, timeout_s=self.outage_retry.timeout_s + wait_s),
+            retry=retry,
             answer_timeout_s=wait_s + self._caller.answer_timeout_s,
         )
         try:

@@ -1,5 +1,7 @@
 """Queues, exchanges and consumers through Kombu's API, on one node and on four."""
 
+import cProfile
+import pstats
 import subprocess
 import sys
 from contextlib import suppress
@@ -30,6 +32,18 @@ def test_bodies_and_headers_arrive_intact(connection):
         message = until(queue.get)
         assert message.payload == body
         assert {name: message.headers[name] for name in headers} == headers
+
+
+def test_only_an_envelope_with_typed_values_runs_the_type_hook(connection):
+    """The hook costs a worker one Python call for each JSON object."""
+    queue, now = declare(connection), datetime.now(UTC)
+    for value in (10**20 - 1, "\ud800", now):
+        publish(connection, {"at": now}, headers={"value": value})
+        with cProfile.Profile() as profile:
+            message = until(queue.get)
+        called = pstats.Stats(profile).get_stats_profile().func_profiles
+        assert ("object_hook" in called) == (value is now)
+        assert (message.headers["value"], message.payload) == (value, {"at": now})
 
 
 def test_a_consumer_decodes_only_accepted_content_types(connection):
