@@ -118,6 +118,8 @@ pub struct Subscription {
     holding: Option<RetentionHold>,
     /// Whether acknowledgements have unblocked records since [`Subscription::take_freed`].
     has_freed: bool,
+    /// Whether the last pull found nothing to deliver.
+    was_idle: bool,
     fences: partition_growth::Fences,
     claims: key_claims::KeyClaims,
     key_rates: KeyRates,
@@ -163,6 +165,7 @@ impl Subscription {
             stalled: Vec::new(),
             holding: None,
             has_freed: false,
+            was_idle: false,
             fences: partition_growth::Fences::default(),
             claims: key_claims::KeyClaims::default(),
             isolation: crash_isolation::Isolation::default(),

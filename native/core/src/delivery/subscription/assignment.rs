@@ -1,5 +1,6 @@
 //! Adds and removes partitions as topics and slot leadership change.
 
+use super::burst::Burst;
 use super::local_partition::Source;
 use super::requests_and_stats::tombstones;
 use super::{has_pattern, Subscription};
@@ -182,6 +183,10 @@ impl Subscription {
             self.by_partition_id.insert(partition_id, at);
             self.ready.push(at);
             self.sources.push(Source::new(log, partition_id, PartitionRef { handle, topic, slot }));
+            if self.was_idle && self.policy.drops_oldest {
+                // A burst can create its topic.
+                self.sources[at as usize].burst = Burst::Idle;
+            }
             if let Some(progress) = pending_progress {
                 self.sources[at as usize].held = progress.kept_from();
                 self.restore_at(log, at, progress);

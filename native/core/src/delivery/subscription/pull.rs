@@ -128,6 +128,7 @@ impl Subscription {
                 break;
             }
         }
+        self.was_idle = pass.delivered.messages == 0 && !pass.delivered.more;
         self.choose_read(pass.delivered.messages > 0);
         pass.delivered
     }
