@@ -21,6 +21,7 @@ UNSET_DIFFERS: Final = frozenset(
         "s3_region",
         "strict_access",
         "strict_disk_limit",
+        "strict_transaction_ttl",
         "topics_max",
     }
 )

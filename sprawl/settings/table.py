@@ -134,7 +134,7 @@ class Settings:
     strict_transaction_ttl: bool = _option(
         False,
         "boolean",
-        "abort a transaction that outlasts its topic's TTL (if unset: on in clusters created since 0.6.0)",
+        "abort a transaction that outlasts a TTL (if unset: on in clusters created since 0.6.0)",
         "SPRAWL_STRICT_TRANSACTION_TTL",
     )
     seeds: tuple[str, ...] = _option(
@@ -250,7 +250,7 @@ class Settings:
     disk_to_cloud_size: int = _option(
         1_073_741_824,
         "size",
-        "log size above which messages move to the cloud early, or 0; if unset, a given -diskMaxSize",
+        "log size above which messages move to the cloud early, or 0 (if unset: any -diskMaxSize)",
         "SPRAWL_STORAGE_DISK_TO_CLOUD_SIZE",
         unit="bytes",
         low=0,
@@ -463,7 +463,7 @@ class Settings:
     strict_disk_limit: bool = _option(
         False,
         "boolean",
-        "count the bucket's whole index towards -diskMaxSize (if unset: in clusters created since 0.6.0)",
+        "-diskMaxSize includes the whole bucket index (if unset: on in clusters since 0.6.0)",
         "SPRAWL_STRICT_DISK_LIMIT",
     )
     user_cache_ttl_s: float = _option(

@@ -16,9 +16,9 @@ _SPLIT_BRAIN_WARNING: Final = (
     "and one side's messages would be lost"
 )
 _LAST_COPY_WARNING: Final = (
-    "messages stored only on {0} and other lost nodes are lost permanently, and transactions that "
-    "were open can lose messages too; if an upgrade is not finalized, offsets may be reused and "
-    "aborted records can become readable; a removal without force checks for such messages"
+    "messages stored only on {0} and other lost nodes are lost permanently; transactions that "
+    "were open can lose messages too; offsets may be reused and aborted records can become "
+    "readable until an upgrade is finalized; a removal without force checks for such messages"
 )
 
 
@@ -74,8 +74,8 @@ def preview_data_loss(slots_count: int) -> Effects:
     """Return the effects of accepting data loss while this many slots have no leader."""
     text = (
         f"{slots_count} slots have no leader: those that wait for corrupt logs continue without "
-        "the messages that only these logs had, and can lose those of the transactions that were "
-        "open; if an upgrade is not finalized, aborted records can become readable"
+        "the messages that only these logs had and can lose those of the transactions that were "
+        "open; aborted records can become readable until an upgrade is finalized"
     )
     return Effects([Effect("delete", "cluster", text)] if slots_count else [])
 
