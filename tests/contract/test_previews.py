@@ -48,7 +48,7 @@ HARMLESS_COMMANDS = {
     "schedule": "create ls show",
     "secure": "add-node init remove-node renew",
     "subscription": "ls messages pause resume retry show workers",
-    "tier": "compact fork move query restore status verify",
+    "tier": "accept-empty-bucket compact fork move query restore status verify",
     "token": "create import list show",
     "topic": "ls show undelete",
     "transaction": "ls show",

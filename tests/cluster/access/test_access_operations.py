@@ -376,6 +376,9 @@ def cases(topic_id, message_id):
             },
             " ".join(PRINCIPALS),
         ),
+        "metrics": Case(
+            [monitoring.ReportMetrics(False)], {"http": http("GET", "/metrics")}, "monitor"
+        ),
         "put schedule": Case(
             [schedules.PutSchedule("new", ScheduleConfig(topic=TOPIC, every_s=86_400, value=b"x"))],
             {"http": http("PUT", "/v1/schedules/new", SCHEDULE)},
@@ -455,7 +458,7 @@ def test_all_front_ends_and_the_router_decide_alike(cluster, name):
             allowed.add(user)
     assert disagreements == {}, "only these front ends allow these users"
     assert allowed >= {"admin", *case.allowed.split()}
-    assert name == "lists" or allowed.isdisjoint({"acl-none", "monitor"})
+    assert name in ("lists", "metrics") or allowed.isdisjoint({"acl-none", "monitor"})
 
 
 @pytest.mark.long

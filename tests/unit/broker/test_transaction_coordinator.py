@@ -114,6 +114,9 @@ class Node(Log):
     def open_transactions(self):
         return []
 
+    def discarded_transactions(self):
+        return []
+
     def topics_for_segment(self, ids):
         return [(topic_id, "t", []) for topic_id in ids]
 

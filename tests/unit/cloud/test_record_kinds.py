@@ -106,7 +106,8 @@ async def test_every_kind_survives_every_copy(nodes, worker, place, tmp_path):
         # This restore also consumes the history, with which it rewinds offsets, and rebuilds
         # the time index.
         # Segments hide settled rows themselves, and a restore may assign later offsets again.
-        lost = {"PENDING_OFFSET", "OFFSET_HISTORY", "SETTLED_RANGES", "TIME_INDEX"}
+        # No requester waits for a reply across a restore.
+        lost = {"PENDING_OFFSET", "OFFSET_HISTORY", "REPLY", "SETTLED_RANGES", "TIME_INDEX"}
         assert lost_kinds(store, records) == lost
 
 

@@ -189,12 +189,14 @@ async def test_log_start_offset_does_not_skip_corrupt_records(
     await storage.publish("a", EACH)
     await storage.tier.evict_memory()
     await corrupt_message(storage, b"1....")
+    end_lsn = storage.tier.windows.all[-1].end_lsn
     storage.tier.pins.is_pinned = lambda: True
     async with running(storage, worker, place) as cloud:
         await upload_until(storage, cloud, lambda: is_uploaded(storage, "a"))
     storage.tier.pins.is_pinned = lambda: False
     await drop_covered(storage)
-    assert storage.tier.windows.all == ()
+    # Only the record of the loss can remain.
+    assert all(window.first_lsn >= end_lsn for window in storage.tier.windows.all)
     assert storage.held("a")["low_offset"] == 0
     await storage.tier.stop()
 

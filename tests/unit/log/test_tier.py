@@ -31,7 +31,7 @@ async def storage(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Storage:
     monkeypatch.setattr(Environment, "used_bytes", lambda _: _BOUND * 85 // 100)
     directory = tmp_path / "data"
     directory.mkdir()
-    storage = Storage(directory, 1, disk_bytes_max=_BOUND)
+    storage = Storage(directory, 1, disk_bytes_max=_BOUND, cloud_age_s=3_600)
     storage.open()
     storage.tier.use_cloud(lambda _want, _done: None, lambda **_: None)
     return storage

@@ -23,7 +23,7 @@ async def test_page_is_freed_without_a_garbage_collection(monkeypatch):
     gc.disable()
     try:
         with DiskPool() as pool:
-            reader = page_reader.PageReader(Mock(pool=pool), Mock(), Mock())
+            reader = page_reader.PageReader(Mock(pool=pool, has_cloud=False), Mock(), Mock())
             page = weakref.ref(await reader.page(ReadRequest(1, 0, 0, 0, 1, 0)))
         await asyncio.sleep(0)
         assert page() is None
