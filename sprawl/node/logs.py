@@ -172,7 +172,7 @@ def _format_second(seconds: int) -> str:
 
 def _format_message(record: logging.LogRecord) -> str:
     args: Any = record.args
-    if args and isinstance(args, tuple):
+    if isinstance(args, tuple):
         record.args = tuple(_sanitize(arg) if isinstance(arg, str) else arg for arg in args)
     return record.getMessage()
 

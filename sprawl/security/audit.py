@@ -26,26 +26,11 @@ _REDACTED_FIELDS: Final = frozenset(
 )
 
 _log: Final = logging.getLogger(LOGGER)
-_STANDARD_ATTRIBUTES: Final = vars(
-    logging.LogRecord(LOGGER, logging.INFO, "", 0, "audit", (), None)
-)
-
-
-class _AuditRecord(logging.LogRecord):
-    """A log record that copies its standard attributes, which costs less than computing them.
-
-    A Kafka consumer that is not a group member causes one for each commit. The formatters take the
-    time from the node's clock.
-    """
-
-    def __init__(self, action: str, outcome: str, fields: Mapping[str, object]) -> None:
-        self.__dict__ = {"action": action, "outcome": outcome, **fields, **_STANDARD_ATTRIBUTES}
 
 
 def record(action: str, outcome: str, fields: Mapping[str, object]) -> None:
     """Write one record. ``fields`` must not contain secrets."""
-    if _log.isEnabledFor(logging.INFO):
-        _log.handle(_AuditRecord(action, outcome, fields))
+    _log.info("audit", extra={"action": action, "outcome": outcome, **fields})
 
 
 def record_denial(
