@@ -39,7 +39,7 @@ class BatchBoundaries:
     """Some batch boundaries of a partition, in order. The first and the last one are always kept."""
 
     boundaries: list[_Boundary] = field(default_factory=lambda: [_Boundary(0, 0, 0)])
-    # The offsets that may have been skipped. Each range includes the batch that follows the jump.
+    # The offsets that were skipped. In the bucket, a range includes the records that follow the jump.
     _jumps: list[Range] = field(default_factory=list)
     # The number of batches between boundaries, and since the one before the last.
     _stride: int = 1

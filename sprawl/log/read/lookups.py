@@ -23,7 +23,7 @@ _SKIPPED_BATCHES_MAX: Final = 16
 _END_OF_TIME_NS: Final = (1 << 63) - 1
 
 BatchSize = tuple[int, int, int]
-"""The offset after some records, their size, and their latest append time."""
+"""The offset after some records, their size, and their latest append time. Both are 0 for a gap."""
 
 
 class MessageTimes(NamedTuple):
@@ -147,7 +147,12 @@ class LogLookups:
             spans = self._locator.cloud_spans(topic_id, partition, offset, count_max)
             if spans := [one for one in spans if not batches or one.last < batches[0].base]:
                 return [(one.last + 1, one.log_bytes, one.newest_ns) for one in spans]
-        return [(one.end, one.length, one.append_ns) for one in batches]
+        sizes: list[BatchSize] = []
+        for one in batches:
+            if one.base > offset:
+                sizes.append((one.base, 0, 0))
+            sizes.append((offset := one.end, one.length, one.append_ns))
+        return sizes
 
     def _find_message_times(
         self, topic_id: int, partition: int, offset: int

@@ -61,13 +61,21 @@ impl Log {
     }
 
     /// Returns the end offset, size and append time of up to `count_max` committed batches that end after
-    /// `offset`, or `None` if that offset was evicted from memory.
+    /// `offset`, or `None` if that offset was evicted from memory. A gap before a batch is an entry of size 0.
     #[must_use]
     pub fn batch_sizes(&self, handle: u32, offset: u64, count_max: usize) -> Option<Vec<(u64, u64, i64)>> {
         (offset >= self.partition(handle).memory_start()).then(|| {
             let batches = self.partitions().committed_batches(handle, offset, &self.storage.memory);
             let size = |bytes: &[u8]| (crate::envelope::ENVELOPE_LEN + bytes.len()) as u64;
-            batches.take(count_max).map(|it| (it.end(), size(it.bytes), it.envelope.append_ns)).collect()
+            let (mut sizes, mut end) = (Vec::new(), offset);
+            for batch in batches.take(count_max) {
+                if batch.base > end {
+                    sizes.push((batch.base, 0, 0));
+                }
+                end = batch.end();
+                sizes.push((end, size(batch.bytes), batch.envelope.append_ns));
+            }
+            sizes
         })
     }
 }
