@@ -48,7 +48,6 @@ def test_nodes_survive_a_clock_change_and_a_failing_schedule(nodes, size):
 
 
 @pytest.mark.long
-@pytest.mark.no_failover
 @pytest.mark.parametrize("size", [1, 4])
 def test_changing_the_topic_or_key_stores_each_occurrence_once(nodes, size):
     node, topics = start_backdated(nodes, size)[0], ["first", "second"]
