@@ -57,7 +57,7 @@ class Credentials:
         if has_token and plain and (self.ca_file or self.cert_file or len(plain) < len(urls)):
             raise _invalid(
                 f"the token would be sent unencrypted to {plain[0]} although TLS is configured; "
-                "use https:// for every node"
+                "use https:// for every node, or sprawls:// in Celery"
             )
 
 

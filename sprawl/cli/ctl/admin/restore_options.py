@@ -51,10 +51,15 @@ class RestoreTarget(NamedTuple):
         """Print the flags that a node needs to find the restored directory."""
         flags = shlex.join([f"-bindPort={self.bind_port}", f"-diskStoragePath={self.path}"])
         print_stderr(f"start the node with: sprawl {flags} (and your other settings)")
-        if not self.rehearse:
+        if self.rehearse:
             print_stderr(
-                "for a cluster, give every new node -seeds and -bootstrapExpect, and list no old node"
+                "next to a running node, also pass another -httpPort and -healthPort; "
+                "TLS and the auth file are not restored, so use that node's"
             )
+            return
+        print_stderr(
+            "for a cluster, give every new node -seeds and -bootstrapExpect, and list no old node"
+        )
         print_stderr(
             "TLS and the auth file are not restored: set them up with sprawlctl secure init"
         )
