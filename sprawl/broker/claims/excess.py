@@ -143,6 +143,18 @@ class Excess:
     async def _read(self, partition: Partition, offset: int) -> list[BatchSize]:
         batches = self._engine.batch_sizes(partition, offset, _STEP_BATCHES)
         if batches is None and self._lookups is not None:
-            return await self._lookups.batch_sizes(*partition, offset, _STEP_BATCHES)
+            memory_start = self._memory_start(partition, offset)
+            sealed = await self._lookups.batch_sizes(*partition, offset, _STEP_BATCHES)
+            # Skipped offsets can lie between the last sealed batch and the first one in memory.
+            return sealed or ([(memory_start, 0, 0)] if memory_start > offset else [])
         await asyncio.sleep(0)
         return batches or []
+
+    def _memory_start(self, partition: Partition, start: int) -> int:
+        """Return the first offset from ``start`` on that was not evicted."""
+
+        def is_in_memory(offset: int) -> bool:
+            return self._engine.batch_sizes(partition, offset, 0) is not None
+
+        offsets = range(start, self._partition_end(partition))
+        return start + bisect_left(offsets, True, key=is_in_memory)
