@@ -205,7 +205,10 @@ def test_cancel_a_job(page, node, api):
     (receipt,) = api.publish("images", ["cat.png"])
     page.open(node, f"messages/{receipt['id']}")
     page.click("Cancel job")
+    page.expect("Subscription scan does not deliver", "dialog")
     page.choose("subscription", "resize")
+    # The button moves when the preview shrinks.
+    page.wait(lambda: "".join(page.texts("dialog")).count("does not deliver") == 1)
     page.submit()
     page.wait(lambda: page.texts("td .badge") == ["Cancelled", "Waiting", "Waiting"])
     assert api.ok("POST", "subscriptions/resize:pull")["messages"] == []

@@ -95,7 +95,8 @@ def test_page_leads_to_a_monitored_cluster_with_renewed_certificates(hosts, work
 
     for step in parse_steps(renewal):
         workstation.perform(step)
-    renewed = "sprawl_certificate_expiry_timestamp_seconds > time() + 364 * 86400"
+    expiry = 'sprawl_certificate_expiry_timestamp_seconds{certificate=~"server|peer"}'
+    renewed = f"{expiry} > time() + 364 * 86400"
     until(lambda: count(renewed) == 8, interval_s=1)
 
     for node in nodes:
