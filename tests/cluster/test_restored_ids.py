@@ -89,9 +89,9 @@ def test_a_lost_cursor_diverges_after_the_log_start_has_passed_the_skip(
     cluster = [node, *(nodes.start(f"n{number}", node) for number in range(1, nodes_count))]
     if nodes_count > 1:
         until_settled(cluster)
-    call(node, "POST", "topics/t:purge")
+    offsets = [publish_offset(node, "t", at) for at in range(ADDED.stop)]
+    call(node, "POST", "topics/t:purge", below=offsets)
     until(lambda: all(one["low_offset"] for one in ask(node, "/v1/topics/t")["partitions"]))
-    offsets = sorted(publish_offset(node, "t", at) for at in range(ADDED.stop))
 
     url = f"{node.url}{path}&from=cursor:{cursor}"
     error = retry_unavailable(lambda: httpx.get(url, timeout=60)).json()
@@ -101,4 +101,4 @@ def test_a_lost_cursor_diverges_after_the_log_start_has_passed_the_skip(
         page = ask(node, f"{path}&from=cursor:{page['cursor']}")
         assert not page.get("gaps")
         found += [message["offset"] for message in page["messages"]]
-    assert sorted(found) == offsets
+    assert sorted(found) == sorted(offsets)
