@@ -128,8 +128,12 @@ class _Input:
 
     @property
     def deaths(self) -> list[Death]:
-        """Return every process kill."""
-        crashes = [fault for fault in self.faults if fault.fault in _CRASHES]
+        """Return every kill and partition. Their failovers can lose the newest leases and acks."""
+        crashes = [
+            fault
+            for fault in self.faults
+            if fault.fault in _CRASHES or fault.fault.startswith("Partition")
+        ]
         begins = [fault.t for fault in crashes if fault.phase == "start"]
         ends = [fault.t for fault in crashes if fault.phase == "done"]
         return [(max((t for t in begins if t <= end), default=end), end) for end in ends]
