@@ -20,8 +20,8 @@ pytestmark = [pytest.mark.fault, pytest.mark.timeout(3_600), pytest.mark.needs("
 
 _ACKS: Final = 20
 _REFUSED_S: Final = 2
-# Retrying at the initial 50 ms delay, with no backoff, would exceed 40.
-_DIALS_A_SECOND_MAX: Final = 20
+# Two closed ports get 27 a second at `LINK_CLOSED_PORT_RETRY_S`. With no backoff they would get 53.
+_DIALS_A_SECOND_MAX: Final = 36
 _AGREED_S_MAX: Final = 10
 
 
