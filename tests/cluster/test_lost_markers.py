@@ -1,4 +1,4 @@
-"""Aborted records stay hidden after an operator accepts the loss of their marker."""
+"""Aborted records stay hidden after the loss of their marker."""
 
 import signal
 
@@ -6,7 +6,7 @@ import httpx
 import pytest
 from confluent_kafka import Producer
 
-from tests.cluster.corruption import REPAIR_S, erase, flip, flip_values, problems, read_all
+from tests.cluster.corruption import REPAIR_S, flip, flip_values, problems, read_all
 from tests.support.api.calls import ask, store
 from tests.support.api.transactions import kafka_servers
 from tests.support.nodes.sharded import until_settled
@@ -59,15 +59,17 @@ def test_a_later_commit_does_not_expose_aborted_records(nodes, lost):
     stop(*corrupt)
     for node in corrupt:
         if lost == "marker":
-            erase(node, ABORT_MARKER)
+            flip(node, ABORT_MARKER)
         else:
             flip_values(node, b"state", lambda key: key == b"time")
 
     for node in cluster:
         node.spawn()
-    until(lambda: "log_corrupt" in problems(stale), timeout_s=REPAIR_S)
-    until(lambda: httpx.post(f"{stale.url}/v1/cluster:accept-data-loss", timeout=60).is_success)
+    # The nodes recover from the loss of a known entry without an operator.
     if lost == "end of the log":
+        until(lambda: "log_corrupt" in problems(stale), timeout_s=REPAIR_S)
+        url = f"{stale.url}/v1/cluster:accept-data-loss"
+        until(lambda: httpx.post(url, timeout=60).is_success)
         # The stale coordinator takes this for the transaction that was aborted.
         begin_with(producer, "other", "committed")
         producer.commit_transaction(TIMEOUT_S)
