@@ -58,5 +58,10 @@ def test_jobs_are_not_delivered_early_once_the_clock_is_corrected(tmp_path):
         assert node.stop() == 0
         set_clock(clock, 3_700)
         node.start()
-        due = {one["payload"] for one in queue.take(3)}
+        due = set()
+        # The jobs share a key, so each is delivered only after the previous one is acknowledged.
+        for _ in range(3):
+            (message,) = queue.take(1)
+            due.add(message["payload"])
+            queue.respond("ack", [message])
         assert due == {"earlier time", "earlier delay", "later time"}
