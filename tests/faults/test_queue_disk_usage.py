@@ -1,5 +1,6 @@
 """Row K1 for work queue disk usage: ack records are reclaimed, and acks survive a crash."""
 
+import uuid
 from collections.abc import Iterator, Sequence
 from typing import Final
 
@@ -26,16 +27,18 @@ def _publish(client: httpx.Client, topic: str, numbers: Sequence[int]) -> None:
     assert response.status_code == 200 and response.text.count('"offset"') == len(numbers)
 
 
-def _pull(client: httpx.Client, count: int) -> dict[int, str]:
+def _pull(client: httpx.Client, count: int, *, attempt: int = 1) -> dict[int, str]:
     """Pull messages and return their ack ids by payload."""
     found: dict[int, str] = {}
     while len(found) < count:
         asked = {"max": count - len(found), "wait_s": 10, "lease_s": LEASE_S}
-        response = client.post("/v1/subscriptions/work:pull", json=asked)
+        # Only a pull with an id guarantees that its leases survive a crash.
+        headers = {"Pull-Id": str(uuid.uuid4())}
+        response = client.post("/v1/subscriptions/work:pull", json=asked, headers=headers)
         assert response.status_code == 200, response.text
         messages = response.json()["messages"]
         assert messages, f"{len(found)} of {count} messages came"
-        assert all(message["attempt"] == 1 for message in messages)
+        assert all(message["attempt"] == attempt for message in messages)
         found |= {int(message["payload"]): message["ack_id"] for message in messages}
     return found
 
@@ -90,13 +93,17 @@ def test_a_queue_reclaims_settled_data_and_resumes_after_kill_9(harness: Harness
     harness.node.start()
     fault.stop()
     with httpx.Client(base_url=harness.node.url, timeout=120) as client:
-        asked = {"max": len(last), "wait_s": 10, "lease_s": LEASE_S}
-        again: dict[int, str] = {}
-        while len(again) < len(last) - len(last[::3]):
-            messages = client.post("/v1/subscriptions/work:pull", json=asked).json()["messages"]
-            assert messages, f"{len(again)} messages came again"
-            again |= {int(message["payload"]): message["ack_id"] for message in messages}
-        assert sorted(again) == sorted(set(last) - set(last[::3]))
+        # The leases survive the crash, so the unacknowledged messages return only after a nack.
+        unacked = sorted(set(last) - set(last[::3]))
+        assert (
+            client.post("/v1/subscriptions/work:pull", json={"wait_s": 1}).json()["messages"] == []
+        )
+        assert client.get("/v1/subscriptions/work").json()["in_flight"] == len(unacked)
+        nack = {"ack_ids": [given[number] for number in unacked], "delay_s": 0}
+        response = client.post("/v1/subscriptions/work:nack", json=nack)
+        assert set(response.json()["results"]) == {"ok"}, response.text
+        again = _pull(client, len(unacked), attempt=2)
+        assert sorted(again) == unacked
         _ack(client, list(again.values()))
         (standing,) = client.get("/v1/subscriptions/work").json()["partitions"]
         assert (standing["cursor"], standing["in_flight"]) == (last.stop, 0)
