@@ -21,7 +21,8 @@ KEYS: Final = per_form(50, 200, 1_000)
 MESSAGES: Final = per_form(6_000, 10_000, 200_000)
 DEATHS: Final = per_form(3, 6, 12)
 PULL: Final = 25
-LEASE_S: Final = 120
+LEASE_S: Final = 10
+"""Leases survive a crash, so each crash can block the keys in flight for this long."""
 RUN_S: Final = 1_800
 TOPIC: Final = "faults-0"
 
