@@ -271,7 +271,9 @@ def test_a_job_that_no_filter_matches_stays_until_a_worker_has_finished_it(spraw
     crash(sprawl, node := leader_of(sprawl, topic.name))
     await_retention(sprawl)
     until(lambda: "at least 60 messages" in topic.diagnosis().get("detail", ""), topic.diagnosis)
-    assert (topic.starts(), topic.diagnosis()["code"]) == ([60], "unmatched_messages")
+    # A crash can lose the newest start offset, which retention then restores.
+    topic.await_starts(60)
+    assert topic.diagnosis()["code"] == "unmatched_messages"
 
     push = topic.subscribe(filter=only("push"))
     assert topic.finish(push, 30) == ["push"] * 30
