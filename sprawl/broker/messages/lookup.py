@@ -142,15 +142,21 @@ async def find_message(
     """Return the message with this id. ``search`` replaces the local search by idempotency key.
 
     Raises NotFound, Expired if it has aged out, or Unavailable if the disk cannot be read. Raises
-    NotAllowed for a broker id in a topic that ``principal`` may not read. A message of an open or
-    aborted transaction is found only with ``includes_uncommitted``.
+    NotAllowed for a broker id in a topic that ``principal`` may not read, even if the message was
+    removed. A message of an open or aborted transaction is found only with ``includes_uncommitted``.
     """
     found = None
     if (parsed := _MESSAGE_ID_PATTERN.fullmatch(message_id)) is not None:
         position = (parsed[1], int(parsed[2]), int(parsed[3]))
         try:
             found = await read_at(engine, disk, message_id, position)
-        except _HiddenOffsetError:
+        except Expired as error:
+            # Only a reader of the topic may learn what was removed from it.
+            topic = topic_name(engine, topic_id_parse(position[0]) or 0)
+            if not rights.may_read(principal, topic or ">"):
+                raise rights.forbidden(principal, f"read message {message_id!r}") from None
+            if not isinstance(error, _HiddenOffsetError):
+                raise
             detail = (
                 f"offset {position[2]} has no message: it is a transaction marker, "
                 "or belonged to a transaction that was aborted"
