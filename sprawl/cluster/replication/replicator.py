@@ -82,7 +82,7 @@ class Replicator:
         self.dispatcher: Final = log.new_dispatcher()
         self.streams: Final = PeerStreams(context, log, self.dispatcher, effects)
         self.roles: Final = SlotRoles(context, log, now_ns)
-        self.barrier: Final = Barrier(context, effects)
+        self.barrier: Final = Barrier(context, log, effects)
         self._metadata = MetadataBroadcast(context, log, effects, self.streams, now_ns)
         self._served = ServedSlots(context, log, effects)
         self._isolation = SlotIsolation(context, log, self._served)

@@ -7,6 +7,7 @@ import pytest
 
 from sprawl.cluster.replication.barrier import Barrier
 from sprawl.cluster.replication.local_assignments import Assignments
+from sprawl.model import slots_of
 
 
 class Node:
@@ -19,7 +20,14 @@ class Node:
             ticks=0,
         )
         self.sent = {}
-        self.barrier = Barrier(self.context, self)
+        self.barrier = Barrier(self.context, self, self)
+        self.stale_slots = set()
+
+    def has_metadata(self, slot):
+        return slot not in self.stale_slots
+
+    def has_all_metadata(self):
+        return not self.stale_slots
 
     def credit(self, node_id, channel):
         return 1
@@ -72,3 +80,36 @@ def test_silent_peer_does_not_block(change):
     vars(node.context).update(change)
     node.deliver("b")
     done.assert_called_once()
+
+
+def receive_barrier_while_stale(stale_slots, led):
+    """Return a node that has received a barrier from b, which leads slots 1 and 2."""
+    sender, node = Node(), Node()
+    index = SimpleNamespace(by_leader={"b": slots_of([1, 2]), "c": slots_of([3])})
+    node.context.assignments = Assignments("a", index=index, led=led)
+    node.stale_slots = stale_slots
+    sender.barrier.start(Mock())
+    sender.barrier.flush(has_backlog=False)
+    node.barrier.receive("b", sender.sent["b"])
+    node.barrier.flush(has_backlog=False)
+    return node
+
+
+@pytest.mark.parametrize("event", ["catch-up", "timeout", "disconnect"])
+def test_a_leader_delays_its_response_while_it_lacks_the_senders_metadata(event):
+    node = receive_barrier_while_stale({2, 3}, led={0: 1})
+    assert node.barrier.is_waiting and not node.sent
+    if event == "catch-up":
+        node.stale_slots.remove(2)
+    elif event == "timeout":
+        node.context.ticks = 10
+    else:
+        del node.context.connected["b"]
+    node.barrier.flush(has_backlog=False)
+    assert not node.barrier.is_waiting
+    assert ("b" in node.sent) == (event != "disconnect")
+
+
+@pytest.mark.parametrize(("stale_slots", "led"), [({3}, {0: 1}), ({2}, {})])
+def test_other_missing_metadata_does_not_delay_a_response(stale_slots, led):
+    assert "b" in receive_barrier_while_stale(stale_slots, led).sent
