@@ -518,9 +518,7 @@ class Context:
                 self.log(f"{one.message} is pending: {self.client.request('GET', path).text}")
             raise
         if self.model.live_topics == self.model.topics and self.model.epoch == epoch:
-            subscription.was_reloaded = False
-            for one in subscription.deliveries.values():
-                one.follows_removed = False
+            subscription.finish_replay()
 
     def _is_pending(self, subscription: Subscription, lease: Lease) -> bool:
         path = f"{subscription.path}/messages/{lease.message_id}"

@@ -201,7 +201,7 @@ class Delivery:
     has_cause: bool = False
     """Whether the broker has stored why it is settled."""
     may_lack_cause: bool = False
-    """Whether a seek has passed it while its key's backlog may have been stored as a range."""
+    """Whether a seek has passed it while a backlog or a delayed message may not have been in memory."""
     may_stay_cancelled: bool = False
     """Whether a seek below feature level 12 has moved it. Version 0.5.0 forgets its cancellation."""
     holds_key: bool = False
@@ -287,6 +287,8 @@ class Subscription:
     lost: LostCount = field(default_factory=LostCount)
     was_reloaded: bool = False
     """Whether its progress may have been restored since it was last drained."""
+    unloaded_delays: list[Message] = field(default_factory=list)
+    """The delayed messages that may not have been read since a restore, even after a drain."""
     has_unknown_leases: bool = False
     """Whether the response to a pull may have been lost."""
     uncounted_dead_letters: int = 0
@@ -422,7 +424,14 @@ class Subscription:
         delivery.lease, delivery.follows_removed, delivery.is_promoted = None, False, False
         self.lost.excuse_uncounted()
         delivery.has_cause &= has_job_state
-        may_be_in_range = self.config.get("fair", False) or self.was_reloaded
+        may_be_in_range = (
+            self.config.get("fair", False)
+            or self.was_reloaded
+            or any(
+                delivery.message is one or delivery.message.follows(one)
+                for one in self.unloaded_delays
+            )
+        )
         delivery.may_lack_cause = is_skipped and (delivery.may_lack_cause or may_be_in_range)
         delivery.may_stay_cancelled |= not has_job_state and delivery.state == "cancelled"
         if has_job_state and delivery.state == "cancelled":
@@ -440,6 +449,20 @@ class Subscription:
             delivery.state = "removed"
             # A seek back counts the expired messages after the new position again.
             self.lost.most += delivery.message.removed_by == "ttl"
+
+    def finish_replay(self) -> None:
+        """Record that a drain has read the restored progress, except for the delayed messages.
+
+        Those are read only shortly before they are due.
+        """
+        self.unloaded_delays = [
+            one.message
+            for one in self.active
+            if one.is_postponed and (self.was_reloaded or one.message in self.unloaded_delays)
+        ]
+        self.was_reloaded = False
+        for one in self.deliveries.values():
+            one.follows_removed = False
 
     def redrive(self, letter: DeadLetter) -> None:
         assert letter.id is not None
