@@ -209,6 +209,23 @@ def failover_adds_one_burst(nodes: SimulatedNodes, _: Path) -> None:
     assert _busiest_window(deliveries) <= 5 + 2, f"the key gets {deliveries}"
 
 
+def seek_keeps_acks_of_lost_leases(nodes: SimulatedNodes, _: Path) -> None:
+    """A job stays acknowledged after a seek, although a crash lost the record of its lease."""
+    queue = _Queue(nodes, 1, order="none")
+    leased = queue.call("POST", f"{_SUBSCRIPTION}:pull", {"max": 100})["messages"]
+    queue.deployment.stop(queue.deployment.nodes[0], is_graceful=False)
+    queue.deployment.start_stopped()
+
+    def states() -> list[str]:
+        paths = (f"/v1/messages/{one['id']}:explain" for one in leased)
+        return [queue.call("GET", path)["subscriptions"][0]["state"] for path in paths]
+
+    assert set(states()) == {"waiting"}, f"the crash did not lose the leases: {states()}"
+    queue.ack(leased[1::2])
+    queue.call("POST", f"{_SUBSCRIPTION}:seek", {"from": "latest"})
+    assert states() == ["skipped", "acknowledged"] * 12, f"after the seek, the jobs are {states()}"
+
+
 DELIVERY_SCENARIOS: Final = {
     "restart_keeps_progress": partial(restarts_keep_progress, node_count=1),
     "ordered_key_has_one_rate": partial(key_has_one_rate, order="key"),
@@ -218,5 +235,6 @@ DELIVERY_SCENARIOS: Final = {
         *(restarts_keep_progress, lease_expiry_wakes_a_pull, stream_credit_spans_leaders),
         *(transfer_keeps_new_leases, readded_topic_starts_again, retention_hold_follows_acks),
         *(key_order_keeps_leases, key_has_one_rate, failover_adds_one_burst),
+        seek_keeps_acks_of_lost_leases,
     )
 }

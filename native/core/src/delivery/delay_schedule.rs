@@ -75,6 +75,11 @@ impl Schedule {
             && self.ranges.iter().chain(&self.unloaded).any(|range| range.contains(&due.offset))
     }
 
+    /// Returns `true` if a pending record was delivered by a previous leader and acknowledged since.
+    pub fn is_acked(&self, offset: u64) -> bool {
+        self.acked.contains(&offset)
+    }
+
     fn unloaded_due_ns(&self) -> i64 {
         if self.unloaded.is_empty() {
             i64::MAX

@@ -205,7 +205,20 @@ impl Progress {
         for run in self.located_below(end).chunk_by(|one, next| one + 1 == *next) {
             self.record_settlement(run[0]..run[0] + run.len() as u64, cause);
         }
-        self.record_settlement(unread_from..end, cause);
+        self.record_unread(unread_from..end, cause);
+    }
+
+    /// Sets the cause of a range that was never scanned. It omits the records that are settled already, which a
+    /// previous leader delivered after it last stored the progress.
+    fn record_unread(&mut self, Range { mut start, end }: Range<u64>, cause: Settlement) {
+        let listed = self.resumed.listed.range(start..end.max(start));
+        let settled: Vec<_> =
+            listed.filter(|(_, saved)| **saved == Saved::Settled).map(|(at, _)| *at).collect();
+        for offset in settled {
+            self.record_settlement(start..offset, cause);
+            start = offset + 1;
+        }
+        self.record_settlement(start..end, cause);
     }
 
     /// Sets the cause of the backlogs below `end` that are not in memory. Returns a lower bound for those that
@@ -259,7 +272,8 @@ impl Progress {
         let queues = self.keys.queues.by_first().range(..(end, 0));
         let held = queues.filter_map(|(_, key)| self.keys.queues.get(*key)).flat_map(|queue| &queue.held);
         let restored = self.resumed.listed.range(self.next..).filter(|(_, saved)| **saved != Saved::Settled);
-        let scheduled = self.schedule.iter().flat_map(|schedule| schedule.loaded_from(0));
+        let scheduled =
+            self.schedule.iter().flat_map(|it| it.loaded_from(0).filter(|due| !it.is_acked(due.offset)));
         let mut offsets: Vec<u64> =
             (self.open.range(..end).chain(&self.keys.early).map(|(offset, _)| *offset))
                 .chain(restored.map(|(offset, _)| *offset))
