@@ -148,12 +148,14 @@ async def find_message(
     found = None
     if (parsed := _MESSAGE_ID_PATTERN.fullmatch(message_id)) is not None:
         position = (parsed[1], int(parsed[2]), int(parsed[3]))
+        # Only a reader of the topic may learn where it ends, or what was removed from it.
+        topic = topic_name(engine, topic_id_parse(position[0]) or 0)
+        if topic is not None and not rights.may_read(principal, topic):
+            raise rights.forbidden(principal, f"read message {message_id!r}")
         try:
             found = await read_at(engine, disk, message_id, position)
         except Expired as error:
-            # Only a reader of the topic may learn what was removed from it.
-            topic = topic_name(engine, topic_id_parse(position[0]) or 0)
-            if not rights.may_read(principal, topic or ">"):
+            if topic is None and not rights.may_read(principal, ">"):
                 raise rights.forbidden(principal, f"read message {message_id!r}") from None
             if not isinstance(error, _HiddenOffsetError):
                 raise

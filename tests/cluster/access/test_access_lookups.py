@@ -29,6 +29,7 @@ def test_a_forbidden_topic_does_not_reveal_that_a_message_was_removed(secured):
             ("POST", f"{path}:cancel"),
             ("POST", f"{path}:promote"),
             ("GET", f"/messages/{message_id}"),
+            ("GET", f"{path.rpartition('-')[0]}-999"),
         ):
             assert secured.call("outsider", method, route, node).status_code == 403, route
         in_subscription = f"/v1/subscriptions/other-purged/messages/{message_id}"
