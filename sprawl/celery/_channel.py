@@ -209,8 +209,8 @@ class Channel(StdChannel):
             nonlocal worker, tasks
             if (message := self._decode(delivery, no_ack)) is None:
                 return False
-            if worker is None and (worker := _worker.worker_of(self)):
-                tasks = worker.app.tasks  # This property takes a lock.
+            if worker is None and (found := _worker.worker_of(self)):
+                worker, tasks = found, found.app.tasks  # This property takes a lock.
             is_deferred = worker and _starts.is_reported(tasks, message.headers.get("task"))
             if not (is_deferred or self._receiver.start_attempt(delivery.tag, in_pool=False)):
                 return False
