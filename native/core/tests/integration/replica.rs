@@ -598,7 +598,8 @@ impl World {
         if let Some(producer) = producer {
             self.sequences.insert((topic * 2 + number as usize, producer.id), producer.sequence + 1);
         }
-        let (topic_id, slot) = (node.log.topics().get(index).id, slot_of(name, number));
+        // After partitions were added, a duplicate's receipt can name another partition.
+        let (topic_id, slot) = (node.log.topics().get(index).id, slot_of(name, receipt.partition));
         let level = if self.count % 3 == 0 { Level::Quorum } else { Level::Disk };
         let mark = node.log.storage.mark_of(level, &mut node.log.replication);
         node.waiting.push(Published {
@@ -607,7 +608,7 @@ impl World {
             count: self.count,
             slot,
             topic_id,
-            partition: number as u16,
+            partition: receipt.partition as u16,
             offset: receipt.offset,
             value,
         });
