@@ -341,7 +341,8 @@ def test_dead_letter_is_stored_after_crash_without_pull(start: Start) -> None:
     node.start()
     path = "/v1/topics/work.dead/messages"
     until(lambda: _texts(ask(node, path)["messages"]) == ["a1"], "the dead letter is stored")
-    assert _texts(_pull(node, "work")) == ["a2"]
+    # The key is released just after its dead letter becomes readable.
+    assert _texts(_pull(node, "work", wait_s=WAIT_S)) == ["a2"]
 
 
 @pytest.mark.parametrize("start_at", ["latest", "earliest"])

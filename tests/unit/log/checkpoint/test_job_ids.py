@@ -34,6 +34,8 @@ async def wait(storage: Storage, duration_ns: int) -> None:
     storage.now_ns += duration_ns
     storage.engine.sweep(storage.now_ns)
     await storage.tier.maintain()
+    # Maintenance queues the checkpoint of the job ids without waiting for it.
+    await storage.tier.committer.execute(lambda: None)
     # A restart counts the time since the last append as downtime.
     await storage.publish("other", 1)
 
