@@ -79,8 +79,8 @@ pub fn write_message(
     out.extend_from_slice(b",\"attempt\":1}");
 }
 
-/// Appends a message's idempotency key. The field is not that of a publish, which ignores it, so a message
-/// that is published again is not a duplicate.
+/// Appends a message's idempotency key as `original_idempotency_key`. A publish ignores that field, so a
+/// message that is read and published again is not deduplicated.
 pub fn write_idempotency_key(out: &mut Vec<u8>, key: &[u8]) {
     write_text_or_base64(out, b"original_idempotency_key", b"original_idempotency_key_base64", key);
 }

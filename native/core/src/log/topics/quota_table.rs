@@ -102,7 +102,7 @@ pub(crate) fn may_hold_dead_letters(name: &[u8]) -> bool {
     has_dead_letter_suffix(name) || redrive_slot(name).is_some()
 }
 
-/// What decides the quotas of a topic that holds dead letters or their copies.
+/// Determines which quotas apply to a topic that holds dead letters or their copies.
 pub(crate) struct Attribution {
     /// A quota that covers the topic's name must cover one of these too, unless there are none.
     pub sources: Vec<String>,
