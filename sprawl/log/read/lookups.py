@@ -23,7 +23,7 @@ _SKIPPED_BATCHES_MAX: Final = 16
 _END_OF_TIME_NS: Final = (1 << 63) - 1
 
 BatchSize = tuple[int, int, int]
-"""The offset after some records, their size, and their latest append time. Both are 0 for a gap."""
+"""The offset after some records, their size, and their latest append time. A gap has size 0."""
 
 
 class MessageTimes(NamedTuple):
@@ -150,7 +150,8 @@ class LogLookups:
         sizes: list[BatchSize] = []
         for one in batches:
             if one.base > offset:
-                sizes.append((one.base, 0, 0))
+                # The bucket may have records in this gap, and they may be as recent as the batch.
+                sizes.append((one.base, 0, one.append_ns))
             sizes.append((offset := one.end, one.length, one.append_ns))
         return sizes
 

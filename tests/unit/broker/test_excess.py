@@ -2,10 +2,13 @@
 
 import random
 from itertools import accumulate
+from types import SimpleNamespace
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
 from sprawl.broker.claims import excess
+from sprawl.log.read.lookups import LogLookups
 
 
 @pytest.mark.parametrize("seed", range(10))
@@ -35,3 +38,18 @@ def test_jumps_include_the_offsets_that_are_not_read_yet():
     second = jump + 9, 2 * jump + 10
     assert known.jumps(0, 2 * jump + 50) == [(5, jump + 7), second]
     assert known.jumps(jump + 7, 4 * jump) == [second, (2 * jump + 10, 4 * jump)]
+
+
+async def test_an_age_limit_keeps_young_records_that_are_only_in_the_bucket():
+    # The disk has the end of an uploaded range, but not its offsets from 10 to 19.
+    uploaded = SimpleNamespace(last=29, log_bytes=200, newest_ns=60)
+    on_disk = SimpleNamespace(base=20, end=30, length=100, append_ns=60)
+    log = Mock()
+    log.store.state.get.return_value = None
+    log.locator.cloud_spans.return_value = [uploaded]
+    log.windows.batches.return_value = [on_disk]
+    log.index_repair.run = AsyncMock(side_effect=lambda find: find())
+    known = excess.BatchBoundaries()
+    known.extend([(10, 100, 5)])
+    known.extend(await LogLookups(log, Mock(), Mock()).batch_sizes(1, 0, known.end, 100))
+    assert [known.take_excess(0, cutoff_ns) for cutoff_ns in (40, 61)] == [10, 30]
