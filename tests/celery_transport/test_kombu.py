@@ -1,6 +1,7 @@
 """Queues, exchanges and consumers through Kombu's API, on one node and on four."""
 
 import cProfile
+import json
 import pstats
 import subprocess
 import sys
@@ -17,6 +18,7 @@ from sprawl.limits import LEASE_S_MAX
 from tests.celery_transport.deployment import broker_url
 from tests.celery_transport.queues import consume, declare, publish, receive
 from tests.clients.proxy import open_proxy
+from tests.support.nodes.sprawlctl import ctl
 from tests.support.polling import TIMEOUT_S, until
 from tests.support.ports import free_port
 
@@ -151,6 +153,20 @@ def test_rejected_and_malformed_messages_become_dead_letters(connection, client,
     until(queue.get).requeue()
     until(queue.get).reject()
     until(lambda: client.topics().get(f"{namespace}.dead.jobs").messages == 3)
+
+
+def test_dlq_ls_names_rejected_tasks(cluster, connection, client, namespace):
+    queue, name = declare(connection), f"{namespace}.queue.jobs"
+    client.publish_batch(name, [b"\xff", b'{"headers": {"task": "other"}}'])
+    publish(connection, 1, headers={"task": "shop.charge\x1b[2J", "id": "id-1"})
+    until(queue.get).reject()
+
+    def tasks():
+        rows = json.loads(ctl(cluster[0], "dlq", "ls", name, "-o", "json").stdout)
+        return len(rows) == 3 and [(row["task"], row["task_id"]) for row in rows if "task" in row]
+
+    assert until(tasks) == [("shop.charge\x1b[2J", "id-1")]
+    assert "shop.charge\\x1b[2J  id-1" in ctl(cluster[0], "dlq", "ls", name).stdout
 
 
 def test_a_delayed_task_waits_in_the_broker_and_keeps_no_finished_ones(

@@ -7,6 +7,7 @@ dead-letter topic.
 from collections.abc import AsyncIterator
 
 import click
+import msgspec
 
 from sprawl.cli.ctl.common import output as out
 from sprawl.cli.ctl.common.options import Range, confirm, nodes_option, output_option, yes_options
@@ -16,10 +17,27 @@ from sprawl.cli.ctl.queues import dlq_jobs
 from sprawl.client import Client, Message
 from sprawl.client.codec import RepeatedHeaders
 from sprawl.client.timestamps import format_timestamp
+from sprawl.decoding import prepared
 from sprawl.errors import InvalidRequest, NotFound
 from sprawl.text import without_traceback
 
 _DEAD_LETTER_HEADER_PREFIX = "dead-letter-"
+
+
+class _CeleryHeaders(msgspec.Struct):
+    task: str
+    id: str | None = None
+
+
+class _CeleryProperties(msgspec.Struct):
+    body_encoding: str
+
+
+class _CeleryTask(msgspec.Struct):
+    """The fields that identify a payload as a task of the Celery transport."""
+
+    headers: _CeleryHeaders
+    properties: _CeleryProperties
 
 
 @click.group()
@@ -158,7 +176,17 @@ def row_of(letter: Message) -> dict[str, object]:
         "attempts": int(headers.get(f"{_DEAD_LETTER_HEADER_PREFIX}attempts", "0")),
         "topic": headers.get(f"{_DEAD_LETTER_HEADER_PREFIX}topic"),
         "origin": headers.get(f"{_DEAD_LETTER_HEADER_PREFIX}origin"),
+        **_celery_fields(letter),
     }
+
+
+def _celery_fields(letter: Message) -> dict[str, object]:
+    """Return the name and id of a Celery task, or no fields for any other message."""
+    try:
+        headers = msgspec.json.decode(letter.data, type=prepared(_CeleryTask)).headers
+    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
+        return {}
+    return {"task": headers.task, "task_id": headers.id}
 
 
 async def _republish(client: Client, letter: Message) -> dict[str, object]:
