@@ -50,6 +50,7 @@ def test_a_new_node_has_nothing_to_finalize(nodes):
     assert cluster["members"][0]["version"] == cluster["version"]
     assert _request(node).json() == {"status": "finished", "changed": False, "feature_level": NEW}
     assert "upgrade" not in ctl(node, "doctor").stdout
+    assert "no upgrade to finalize" in ctl(node, "cluster", "upgrade", "--dry-run").stderr
 
 
 @pytest.mark.parametrize("settings", [{}, DISKLESS], ids=["disk", "memory"])
@@ -64,7 +65,9 @@ def test_a_standalone_node_keeps_its_level_until_an_admin_finalizes(nodes, setti
     assert "sprawlctl cluster upgrade" in doctor.stdout
     assert f"sprawl_cluster_feature_level {OLD}" in httpx.get(f"{node.health_url}/metrics").text
 
-    assert "pending" in ctl(node, "cluster", "upgrade", "--dry-run").stdout
+    dry_run = ctl(node, "cluster", "upgrade", "--dry-run")
+    assert "pending" in dry_run.stdout
+    assert "repeat the command without --dry-run" in dry_run.stderr
     assert _stored_level(node) == OLD
     assert json.loads(ctl(node, "cluster", "upgrade", "-o", "json").stdout)["changed"]
     until_level([node], NEW)

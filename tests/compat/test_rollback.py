@@ -170,7 +170,9 @@ def _assert_in_progress(cluster):
     response = httpx.post(f"{new.url}/v1/cluster:upgrade", timeout=60)
     assert (response.status_code, response.json()["code"]) == (409, "older_version")
     for option in "--yes", "--dry-run":
-        assert "upgrade every node first" in ctl(old, "cluster", "upgrade", option).stderr
+        error = ctl(old, "cluster", "upgrade", option).stderr
+        assert f"node {old.name} runs version {PREVIOUS}: upgrade every node first" in error
+    assert old.name in ctl(new, "cluster", "upgrade", "--dry-run").stderr
 
 
 def test_released_tools_work_until_finalization_and_a_new_member_rolls_back(
