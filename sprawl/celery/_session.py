@@ -48,6 +48,7 @@ class Session:
         self.priority_steps: Final = parse_steps(transport_options.get("priority_steps"))
         self.has_queue_order: Final = transport_options.get("queue_order_strategy") == "priority"
         options = _client_options(connection, requires_tls)
+        self.has_credential: Final = "token" in options or "cert_file" in options
         self.outage_wait_s: Final[float] = transport_options.get("timeout_s", 0)
         """How long a publish waits for an unreachable or full broker."""
         key = frozenset(options.items())

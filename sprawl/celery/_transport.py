@@ -16,6 +16,11 @@ from sprawl.celery._publisher import Publisher
 from sprawl.celery._session import DEFAULT_PORT, Session
 from sprawl.celery._topology import Topology
 
+_MISSING_CREDENTIAL_MESSAGE: Final = (
+    "the broker requires a token, but this app has none; set SPRAWL_TOKEN_FILE to the path of a "
+    "token file, or set SPRAWL_TOKEN or the transport option token_file"
+)
+
 
 class Connection:
     """An established connection. ``client`` is the ``kombu.Connection`` that owns it."""
@@ -111,7 +116,12 @@ class Transport(base.Transport):
 
     def establish_connection(self) -> Connection:
         session = Session(self.client, requires_tls=self.requires_tls)
-        session.loop.call(session.outages.check_connection(self.client.connect_timeout))
+        try:
+            session.loop.call(session.outages.check_connection(self.client.connect_timeout))
+        except errors.NotAllowed as error:
+            if error.code != "unauthenticated" or session.has_credential:
+                raise
+            raise errors.NotAllowed(_MISSING_CREDENTIAL_MESSAGE, code=error.code) from error
         return Connection(self.client, session)
 
     def close_connection(self, connection: Connection) -> None:

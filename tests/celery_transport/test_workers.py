@@ -182,6 +182,22 @@ def test_tls_and_tokens_with_the_documented_rights(tmp_path, pool):
             Connection(f"sprawls://:{token}@{host}").ensure_connection(max_retries=0)
 
 
+def test_a_missing_token_names_the_variables_that_provide_one(tmp_path, nodes, monkeypatch):
+    token = create_token(tmp_path / "auth.conf", Principal(name="worker", read=("celery.>",)))
+    (tmp_path / "token").write_text(token)
+    node = nodes.start("secured", SPRAWL_AUTH_FILE=str(tmp_path / "auth.conf"))
+    url = node.url.replace("http://", "sprawl://")
+    with pytest.raises(NotAllowed, match="set SPRAWL_TOKEN_FILE"):
+        Connection(url).connect()
+    with pytest.raises(NotAllowed) as rejected:
+        Connection(url.replace("://", "://:wrong@")).connect()
+    assert "SPRAWL_TOKEN_FILE" not in rejected.value.detail
+    for name, value in ("SPRAWL_TOKEN_FILE", str(tmp_path / "token")), ("SPRAWL_TOKEN", token):
+        with monkeypatch.context() as patch, Connection(url) as connection:
+            patch.setenv(name, value)
+            connection.connect()
+
+
 @LONG
 def test_the_eventlet_pool_is_rejected(tmp_path):
     with Deployment(tmp_path, f"sprawl://127.0.0.1:{free_port()}") as deployment:
