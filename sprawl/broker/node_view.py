@@ -88,6 +88,10 @@ class NodeView(Protocol):
         """
 
     @property
+    def is_rehearsal(self) -> bool:
+        """Whether the data directory was restored with ``--rehearse``."""
+
+    @property
     def storage_type(self) -> str:
         """The configured storage type."""
 

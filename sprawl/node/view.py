@@ -7,6 +7,7 @@ from sprawl.broker.node_view import ClockState, NodeState
 from sprawl.clock import SECOND_NS, Clock
 from sprawl.cluster.broker_ids import assign_broker_id
 from sprawl.cluster.first_epoch import read_first_epoch
+from sprawl.cluster.rehearsal import is_rehearsal
 from sprawl.cluster.view import ClusterView, MemberView
 from sprawl.limits import SAMPLE_INTERVAL_S
 from sprawl.metrics.registry import SystemSample
@@ -52,6 +53,7 @@ class LiveView:
         self.address = ports.address
         self._cluster_id = directory.identity.cluster_id
         self.first_epoch = read_first_epoch(directory.path)
+        self.is_rehearsal = is_rehearsal(directory.path)
         self.initial_broker_ids = assign_broker_id(directory.identity.broker_ids, self.node_id)
         self._directory = directory
         self.cluster = self.alone(leads=True)

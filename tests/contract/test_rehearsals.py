@@ -105,6 +105,19 @@ def test_only_a_real_restore_calls_webhooks_and_its_ids_are_new(nodes, tmp_path)
         assert receiver.texts == ["lost", "real", "paused"]
 
 
+def test_doctor_and_cluster_report_a_rehearsal(nodes, tmp_path):
+    original = nodes.start("original")
+    create_backup(original, backup := tmp_path / "backup")
+    drill = restore_and_start(nodes.make("drill"), backup, "--rehearse")
+    for node in original, drill:
+        note, is_drill = "this is a restore rehearsal", node is drill
+        assert ask(node, "/v1/cluster").get("rehearsal", False) == is_drill
+        assert (note in sprawlctl("doctor", "-n", node.url).stdout) == is_drill
+        listed = sprawlctl("cluster", "-n", node.url, "-o", "json")
+        assert (note in listed.stderr) == is_drill
+        assert len(json.loads(listed.stdout)) == 1
+
+
 @pytest.mark.parametrize("kind", KINDS)
 def test_a_rehearsal_and_a_takeover_while_the_original_is_down(start, cloud, tmp_path):
     def restore(node, *options):

@@ -381,7 +381,8 @@ class Cluster(TypedDict):
     """Cluster membership as seen by the responding node.
 
     `upgrade` is `in_progress` while only some members support a level above `feature_level`, and
-    `pending` once all do, until it is finalized.
+    `pending` once all do, until it is finalized. `rehearsal` is present only on a node that was
+    restored with `--rehearse`.
     """
 
     cluster_id: str
@@ -391,6 +392,7 @@ class Cluster(TypedDict):
     epoch: Count
     feature_level: Count
     upgrade: Literal["none", "in_progress", "pending"]
+    rehearsal: NotRequired[bool]
     members: list[Member]
     reassignment: Reassignment
     problems: NotRequired[list[HealthProblem]]

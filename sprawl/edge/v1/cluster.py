@@ -47,6 +47,7 @@ async def get(call: Call) -> Response:
             "epoch": cluster.table_epoch,
             "feature_level": cluster.feature_level,
             "upgrade": upgrade_state(cluster, reports),
+            **({"rehearsal": True} if call.view.is_rehearsal else {}),
             "members": members,
             "reassignment": {
                 "pending_slots": moves.pending_slots,

@@ -47,6 +47,7 @@ class PlainView:
     state: Literal["starting", "ready", "draining"] = "ready"
     storage_type: str = "memory"
     storage_type_effective: str = "memory"
+    is_rehearsal: bool = False
     memory_bytes_max: int = 104857600
     memory_to_disk_age_s: int = 3600
     disk_path: str = "./data/7946"

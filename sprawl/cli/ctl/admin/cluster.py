@@ -18,7 +18,14 @@ from sprawl.cli.ctl.common.previews import (
     drop_preview_fields,
     print_preview,
 )
-from sprawl.cli.ctl.common.responses import Member, list_field, member_objects, members, read
+from sprawl.cli.ctl.common.responses import (
+    REHEARSAL_NOTE,
+    Member,
+    fetch_cluster,
+    list_field,
+    members,
+    read,
+)
 from sprawl.cli.ctl.common.runner import run
 from sprawl.client import Client
 from sprawl.client.effects import Effect
@@ -37,8 +44,11 @@ def cluster(context: click.Context, nodes: tuple[str, ...], output: str) -> None
 
     async def work() -> int:
         async with Client(nodes) as client:
-            found = await member_objects(client)
+            described = await fetch_cluster(client)
+        found = described.members
         out.rows(_member_rows(read(found, list[Member])) if output == "table" else found, output)
+        if described.rehearsal:
+            out.print_stderr(REHEARSAL_NOTE)
         return exits.OK
 
     run(work())

@@ -13,6 +13,9 @@ from sprawl.errors import BadAnswer, NotAvailable, SprawlError
 _Response = TypeVar("_Response")
 
 _MEMBERS_PATH: Final = "/v1/cluster?load=true"
+REHEARSAL_NOTE: Final = (
+    "this is a restore rehearsal: it accepts no peer, calls no webhook and writes to no bucket"
+)
 
 
 def read(response: object, kind: type[_Response]) -> _Response:
@@ -106,15 +109,18 @@ class Member(msgspec.Struct, frozen=True):
     feature_level: int | None = None
 
 
-class _Cluster(msgspec.Struct, frozen=True):
+class Cluster(msgspec.Struct, frozen=True):
+    """A cluster, with its members as raw JSON objects."""
+
     members: list[dict[str, object]]
+    rehearsal: bool = False
 
 
-async def member_objects(client: Client) -> list[dict[str, object]]:
-    """Return the members as raw JSON objects."""
-    return read(await client.get(_MEMBERS_PATH), _Cluster).members
+async def fetch_cluster(client: Client) -> Cluster:
+    """Return the cluster with each member's load."""
+    return read(await client.get(_MEMBERS_PATH), Cluster)
 
 
 async def members(client: Client) -> list[Member]:
     """Return the members ordered by node id."""
-    return read(await member_objects(client), list[Member])
+    return read((await fetch_cluster(client)).members, list[Member])

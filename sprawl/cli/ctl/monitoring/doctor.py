@@ -13,7 +13,7 @@ from msgspec import Struct, structs
 from sprawl.cli.ctl.common import exits
 from sprawl.cli.ctl.common import output as out
 from sprawl.cli.ctl.common.options import nodes_option, output_option
-from sprawl.cli.ctl.common.responses import read
+from sprawl.cli.ctl.common.responses import REHEARSAL_NOTE, read
 from sprawl.cli.ctl.common.runner import run
 from sprawl.cli.ctl.common.transaction_names import with_transaction_names
 from sprawl.cli.ctl.monitoring.consumer_warnings import (
@@ -78,6 +78,7 @@ class _Problem(Struct, frozen=True):
 class _Cluster(Struct):
     problems: list[_Problem] | None = None
     upgrade: str = "none"
+    rehearsal: bool = False
 
 
 class _Caller(Struct):
@@ -192,6 +193,8 @@ class _Report:
         except SprawlError as error:
             self._add_failed_check(url, "cluster", error)
             return
+        if cluster.rehearsal:
+            self._add_check_result(url, "rehearsal", "warning", REHEARSAL_NOTE)
         # The procedure waits for this command after each restart, so an upgrade must not fail it.
         if note := _UPGRADE_NOTES.get(cluster.upgrade):
             self._add_check_result(url, "upgrade", "warning", note)
