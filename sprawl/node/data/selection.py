@@ -55,12 +55,16 @@ def choose_directory(base: Path, bind_port: int) -> tuple[Path, list[str]]:
         _reject_foreign(base)
     if found is not None and found.bind_port == bind_port:
         return base, []
-    whose = (
-        f"belongs to node {found.node_id} with bindPort {found.bind_port}"
-        if found is not None
-        else "holds directories of other nodes"
+    choice = f"the node with bindPort {bind_port} uses {own}"
+    if found is None:
+        return own, [f"{base} holds directories of other nodes; {choice}"]
+    warning = (
+        f"{base} belongs to node {found.node_id} with bindPort {found.bind_port}; {choice}, which "
+        f"is empty. To use the existing data, run only one node, with -bindPort={found.bind_port}. "
+        "For a second node, prefer another -diskStoragePath, because deleting the outer directory "
+        "deletes the data of both"
     )
-    return own, [f"{base} {whose}; the node with bindPort {bind_port} uses {own}"]
+    return own, [warning]
 
 
 def is_empty(path: Path) -> bool:

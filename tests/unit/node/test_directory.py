@@ -130,6 +130,8 @@ def test_a_second_node_with_the_same_path_gets_its_own_folder(tmp_path: Path) ->
         (warning,) = second.warnings
         assert "made-7946 with bindPort 7946" in warning
         assert "bindPort 7947 uses" in warning
+        assert "run only one node, with -bindPort=7946" in warning
+        assert "another -diskStoragePath" in warning
     with opened(tmp_path, 7947) as again:
         assert (start_of(again.identity.boot_counter), again.warnings) == (2, ())
 
