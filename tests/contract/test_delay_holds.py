@@ -51,8 +51,7 @@ def test_offsets_that_crashes_have_skipped_do_not_count_towards_a_limit(broker):
     queue.respond("ack", queue.take(47))
     call(broker, "PUT", "topics/jobs", retention={"count": 20})
     until(lambda: count_for_a_new_subscription(broker) < 47, interval_s=2)
-    # The first batch after each jump is kept as well.
-    assert 20 <= count_for_a_new_subscription(broker) <= 23
+    assert count_for_a_new_subscription(broker) == 20
 
 
 def test_finished_jobs_behind_a_far_delay_are_removed_down_to_the_limit(broker):
