@@ -4,6 +4,9 @@ A group's topics decide who may use it. A group without topics, such as Kafka Co
 to its owner and to the credentials that were granted its name. Offsets in deleted topics do not
 count as topics of the group.
 
+With strict access, a group that an admin or a mirror has prepared has no owner. A reader can become
+its owner by joining or committing, but cannot delete or reset it before that.
+
 A Kafka ACL on the group replaces ownership and reserved names. HTTP responses include the group's
 topics, so their callers still need rights on all of them.
 """
@@ -62,6 +65,8 @@ def may_use_group(
         return is_covered is not False
     owner = groups.memberships.stored(name).owner_credential
     if rules is not None and rules.is_granted_to_others(principal, name):
+        if _is_prepared_by_another(principal, groups, name):
+            return False
         # The caller may have used the group since before the name was granted. A further topic
         # could lock the grantee out.
         is_unchanged = groups.all_topics(name).issuperset(topics)
@@ -107,9 +112,19 @@ def require_delete_group(
     """Raise NotAllowed unless the caller may delete the group."""
     verdict = rights.check_acls(principal, ResourceType.GROUP, name, Operation.DELETE)
     if verdict is None:
-        require_group(without_acls(principal), rules, groups, name)
+        principal = without_acls(principal)
+        require_group(principal, rules, groups, name)
+        if _must_claim_first(principal, groups, name):
+            raise _unclaimed_denial(principal, "delete", name)
     elif not verdict:
         raise rights.forbidden(principal, f"delete consumer group {name[:256]!r}")
+
+
+def require_reset_group(principal: Principal | None, groups: Groups, name: str) -> None:
+    """Raise NotAllowed if a caller that may use the group may not reset its offsets yet."""
+    has_acl = rights.check_acls(principal, ResourceType.GROUP, name, Operation.READ)
+    if not has_acl and _must_claim_first(principal, groups, name):
+        raise _unclaimed_denial(principal, "reset", name)
 
 
 def may_participate(
@@ -129,6 +144,8 @@ def may_participate(
     if operation != Operation.READ:
         # A Read ACL must not allow the other operations that the read right includes.
         principal = without_acls(principal)
+    if operation == Operation.DELETE and _must_claim_first(principal, groups, name):
+        return False
     is_owner = (
         principal is not None
         and groups.memberships.stored(name).owner_credential == principal.name
@@ -198,6 +215,36 @@ def _covers_topics(groups: Groups, name: str, is_allowed: Callable[[str], bool])
 def _is_owner_or_grantee(principal: Principal, groups: Groups, name: str) -> bool:
     owner = groups.memberships.stored(name).owner_credential
     return owner == principal.name or rights.is_granted_name(principal, name)
+
+
+def _is_prepared_by_another(principal: Principal, groups: Groups, name: str) -> bool:
+    """Return True if strict access protects a group that has state but no owner from the caller.
+
+    A caller that manages all topics of the group, as a mirror's copier does, could also purge them.
+    """
+    return (
+        principal.policy.is_strict
+        and not groups.memberships.stored(name).owner_credential
+        and not _is_unused(groups, name)
+        and not _covers_topics(groups, name, lambda topic: rights.may_manage(principal, topic))
+    )
+
+
+def _must_claim_first(principal: Principal | None, groups: Groups, name: str) -> bool:
+    """Return True if the caller must become the group's owner before it deletes or resets it."""
+    return (
+        principal is not None
+        and not rights.owns_subscription(principal, name)
+        and _is_prepared_by_another(principal, groups, name)
+    )
+
+
+def _unclaimed_denial(principal: Principal | None, action: str, name: str) -> NotAllowed:
+    return rights.forbidden(
+        principal,
+        f"{action} consumer group {name[:256]!r}, which has no owner yet; that needs a matching "
+        "--subscription, an ACL, or --manage on its topics",
+    )
 
 
 def _is_unused(groups: Groups, name: str) -> bool:

@@ -16,7 +16,7 @@ from starlette.responses import Response
 
 from sprawl.broker.effects.groups import preview_group_reset
 from sprawl.broker.effects.model import Effects
-from sprawl.broker.groups.access import claim_group, require_group
+from sprawl.broker.groups.access import claim_group, require_group, require_reset_group
 from sprawl.broker.groups.offsets import seek_shared_subscription
 from sprawl.broker.groups.report import Bounds, PartitionReport, fetch_bounds, report_group
 from sprawl.broker.subscriptions.access import require_manage
@@ -62,6 +62,8 @@ async def reset(call: Call) -> Response:
         commits.setdefault(one["topic"], {})[one["partition"]] = Commit(one["offset"])
     # During each wait, a member may join or the group may move.
     _require_resettable(call, commits)
+    # This check is not repeated after the seek, which stores offsets before the group has an owner.
+    require_reset_group(call.principal, broker.groups, name)
     if group_subscription_name(name) in broker.delivery:
         require_manage(call.principal, broker.delivery, group_subscription_name(name))
     if not is_dry:

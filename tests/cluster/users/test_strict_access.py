@@ -69,16 +69,20 @@ def test_strict_rules(nodes, tmp_path):
     assert send(node, owner, "POST", "/v1/topics/jobs:undelete").status_code == 200
 
 
+def _start_cluster(nodes, admin, count):
+    """Start ``count`` nodes, and return the first."""
+    settings = admin.settings()
+    if count == 1:
+        return nodes.start("n", **settings)
+    del settings["SPRAWL_KAFKA_PORT"]
+    headers = {"Authorization": f"Bearer {admin.token}"}
+    return start_sharded(nodes, count, headers=headers, **settings)[0]
+
+
 @pytest.mark.parametrize("count", [1, 4])
 def test_the_first_write_over_http_makes_a_group_owner(nodes, tmp_path, count):
     admin = Admin(tmp_path)
-    settings = admin.settings()
-    if count == 1:
-        node = nodes.start("n", **settings)
-    else:
-        del settings["SPRAWL_KAFKA_PORT"]
-        headers = {"Authorization": f"Bearer {admin.token}"}
-        node = start_sharded(nodes, count, headers=headers, **settings)[0]
+    node = _start_cluster(nodes, admin, count)
     owner = admin.create(node, "owner", read=["jobs"], manage=["jobs"])
     reader = admin.create(node, "reader", read=["jobs"])
     granted = admin.create(node, "granted", read=["jobs"], subscriptions=["*"])
@@ -112,6 +116,47 @@ def test_the_first_write_over_http_makes_a_group_owner(nodes, tmp_path, count):
             assert status(reader, group, *write) == 403, (group, write)
         for allowed in (admin.token, granted, owner):
             assert status(allowed, group, *writes[0]) == 200
+
+
+@pytest.mark.parametrize("count", [1, 4])
+def test_a_reader_cannot_delete_or_reset_a_prepared_group(nodes, tmp_path, count):
+    admin = Admin(tmp_path)
+    node = _start_cluster(nodes, admin, count)
+    app, reader = (admin.create(node, name, read=["jobs"]) for name in ("app", "reader"))
+    granted = admin.create(node, "granted", read=["jobs"], subscriptions=["*"])
+    copier = admin.create(node, "copier", read=["jobs"], manage=["jobs"])
+    admin.call(node, "PUT", "/v1/topics/jobs", mirror=SOURCE)
+    copied = {"offsets": [{"topic": "jobs", "partition": 0, "offset": 0}]}
+    mirror = ("PUT", "/v1/consumer-groups/{}/mirror-offsets", copied)
+    commit = ("PUT", "/offsets/jobs/{}", {"offset": 0})
+    reset = ("POST", "/v1/consumer-groups/{}/offsets:reset", {"topic": "jobs", "to": "latest"})
+    delete = ("DELETE", "/v1/consumer-groups/{}")
+
+    def request(token, group, method, path, body=None):
+        return retry_unavailable(lambda: send(node, token, method, path.format(group), body))
+
+    for group, token, write in (("set", admin.token, reset), ("copied", copier, mirror)):
+        request(token, group, *write).raise_for_status()
+        for change in (reset, delete, ("DELETE", "/consumer-groups/{}")):
+            denied = request(reader, group, *change)
+            assert denied.status_code == 403 and "has no owner yet" in denied.text
+        # The first commit claims the group, and other readers get an error that says why.
+        request(app, group, *commit).raise_for_status()
+        denied = request(reader, group, *commit)
+        assert denied.status_code == 403 and "another credential's group" in denied.text
+        for change in (reset, delete):
+            request(app, group, *change).raise_for_status()
+
+    for number, token in enumerate((admin.token, granted, copier)):
+        for group, change in ((f"reset{number}", reset), (f"deleted{number}", delete)):
+            request(copier, group, *mirror).raise_for_status()
+            request(token, group, *change).raise_for_status()
+
+    # A reader's own new group is not a prepared group, even if the reset seeks its subscription.
+    subscription = {"topic": "jobs", "group_id": "own"}
+    request(reader, "own", "POST", "/subscribe", subscription).raise_for_status()
+    for change in (reset, delete):
+        request(reader, "own", *change).raise_for_status()
 
 
 @pytest.mark.parametrize("is_strict", [True, False])

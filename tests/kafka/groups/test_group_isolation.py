@@ -11,6 +11,7 @@ from sprawl.kafka.errors import ErrorCode
 from sprawl.security.auth_file import create_token, revoke_token
 from sprawl.security.principal import Principal
 from tests.kafka.groups import client as api
+from tests.support.kafka.acls import create_acls
 from tests.support.kafka.deployment import deploy, eventually, unique, wait_for_balance
 from tests.support.kafka.transactions import Transactor, ports_of
 from tests.support.kafka.wire import LIST_OFFSETS
@@ -284,7 +285,7 @@ def test_the_size_of_metadata_is_checked_as_stored(sprawl):
 
 @pytest.fixture
 def strict(tmp_path):
-    principals = (*PRINCIPALS[:3], Principal("granted", read=ORDERS, subscriptions=("*",)))
+    principals = (*PRINCIPALS, Principal("granted", read=ORDERS, subscriptions=("*",)))
     tokens = {one.name: create_token(tmp_path / "auth", one) for one in principals}
     with deploy(tmp_path, 1, authFile=tmp_path / "auth", strictAccess="true") as made, made.clients:
         made.tokens = tokens
@@ -364,3 +365,72 @@ def test_with_strict_access_an_admins_commit_locks_no_application_out(strict):
     assert not owner.ask(api.LEAVE, members=[join(owner, bytes(10))]).error_code
     assert not commit(connect(strict, "root", name), "orders.eu")
     assert not commit(connect(strict, "app", name), "orders.eu")
+
+
+def prepare_group(sprawl, name):
+    """Give a group an offset as an admin, which leaves it without an owner."""
+    assert not commit(connect(sprawl, "root", name), "orders.eu")
+    return name
+
+
+def delete_group(client):
+    names = [client.fields["group_id"]]
+    return client.ask(api.DELETE_GROUPS, groups_names=names).results[0].error_code
+
+
+def delete_offsets(client):
+    topics = [{"name": "orders.eu", "partitions": [{"partition_index": 0}]}]
+    return client.ask(api.DELETE_OFFSETS, topics=topics).error_code
+
+
+def reset_offsets(sprawl, user, name):
+    url = f"{sprawl.nodes[0].url}/v1/consumer-groups/{name}/offsets:reset"
+    body = {"topic": "orders.eu", "to": "latest"}
+    return sprawl.http.post(url, json=body, headers=bearer(sprawl, user)).status_code
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("delete", [delete_group, delete_offsets])
+def test_with_strict_access_a_reader_cannot_delete_a_prepared_group(strict, delete):
+    name = prepare_group(strict, unique("g"))
+    app = connect(strict, "app", name, **consumer("orders.eu"))
+    assert delete(app) == DENIED
+    assert fetched_topics(app) == ["orders.eu"]
+    assert not app.ask(api.LEAVE, members=[join(app, bytes(10))]).error_code
+    assert not delete(app)
+    for user in ("root", "granted"):
+        assert not delete(connect(strict, user, prepare_group(strict, unique("g"))))
+
+
+@pytest.mark.long
+def test_with_strict_access_acls_apply_to_a_prepared_group(strict):
+    name = prepare_group(strict, unique("g"))
+    root = connect(strict, "root", name)
+    for user, operation in (("consumer", "read"), ("cleaner", "delete")):
+        created = strict.call("POST", "/v1/users", json={"name": user, "read": ORDERS})
+        strict.tokens[user] = created.raise_for_status().json()["token"]
+        create_acls(root, user, f"allow {operation} group {name}")
+    reader = connect(strict, "consumer", name)
+    assert delete_group(reader) == delete_offsets(reader) == DENIED
+    assert not delete_group(connect(strict, "cleaner", name))
+    assert reset_offsets(strict, "consumer", prepare_group(strict, name)) == 200
+
+
+@pytest.mark.long
+def test_with_strict_access_a_reserved_name_keeps_readers_out_of_a_prepared_group(strict):
+    name = prepare_group(strict, unique("team-"))
+    for user in ("wide", "granted"):
+        reader = connect(strict, user, name, **consumer("orders.eu"))
+        assert commit(reader, "orders.eu") == reader.ask(api.JOIN).error_code == DENIED
+        assert delete_group(reader) == delete_offsets(reader) == DENIED
+        assert reset_offsets(strict, user, name) == 403
+    assert reset_offsets(strict, "team", name) == 200
+    join(connect(strict, "team", name, **consumer("orders.eu")), bytes(10))
+
+
+@pytest.mark.parametrize("prefix", ["g", "team-"])
+def test_without_strict_access_a_reader_may_change_a_prepared_group(sprawl, prefix):
+    name = unique(prefix)
+    assert reset_offsets(sprawl, "app", prepare_group(sprawl, name)) == 200
+    for delete in (delete_group, delete_offsets):
+        assert not delete(connect(sprawl, "app", prepare_group(sprawl, name)))
