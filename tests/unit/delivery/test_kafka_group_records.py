@@ -6,9 +6,10 @@ import struct
 
 import pytest
 import xxhash
-from hypothesis import given
+from hypothesis import example, given
 from hypothesis import strategies as st
 
+from sprawl._hot.offset_records import is_jump
 from sprawl.delivery.groups.consumer_protocol import assigned_partitions, subscribed_topics
 from sprawl.delivery.groups.memberships import Member, Membership
 from sprawl.delivery.groups.offsets import Commit, slot_of_group
@@ -106,15 +107,20 @@ _ROWS = st.tuples(
 
 @pytest.mark.medium
 @given(st.text(max_size=5), st.lists(st.lists(_ROWS, min_size=1, max_size=2), max_size=6))
+@example("g", [[(0, 0, -1, None)], [(0, 2**24, -1, None)]])
 def test_replaced_and_stored_offsets_have_the_documented_records(name, requests):
     log, topic_id, at_ns, latest = Log(), 2**64 - 2, 2**62, {}
     log.topic_id_and_partitions = lambda _: (topic_id, 2)
     groups = log.open()
     groups._now_ns = lambda: at_ns
+    has_jumped = False
     for rows in requests:
         commits = {at: Commit(offset, text or "", epoch) for at, offset, epoch, text in rows}
         if not groups.replace_offsets(name, [("t", (topic_id, 2), tuple(rows))]):
             groups.store_offsets(name, {"t": commits})
+        has_jumped |= any(
+            is_jump(latest[at].offset, commits[at].offset) for at in commits.keys() & latest.keys()
+        )
         latest |= commits
 
     def encode(*values):
@@ -130,6 +136,8 @@ def test_replaced_and_stored_offsets_have_the_documented_records(name, requests)
             expected[b"d" + digest] = encode(at_ns, one.metadata)
         if one.leader_epoch != -1:
             expected[b"x" + digest] = struct.pack(">iq", one.leader_epoch, at_ns)
-    assert log.records == expected
+    jump_key = b"J" + xxhash.xxh3_128_digest(name.encode())
+    assert (jump_key in log.records) == has_jumped
+    assert {key: value for key, value in log.records.items() if key != jump_key} == expected
     assert log.open().offsets_of(name) == groups.offsets_of(name)
     assert log.open().metadata_usage() == groups.metadata_usage()
