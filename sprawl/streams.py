@@ -5,8 +5,10 @@ Quix Streams, which the ``streams`` extra installs, connects to the nodes' Kafka
 
 import asyncio
 import os
+import time
 import uuid
 from collections.abc import Iterable, Sequence
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final
 
 from sprawl.client import Client
@@ -26,6 +28,9 @@ _DISCOVERY_TIMEOUT_S: Final = 10
 _SESSION_TIMEOUT_MS: Final = 10_000
 # After a node failure, librdkafka may look up the new group coordinator only when a connection closes.
 _IDLE_TIMEOUT_MS: Final = 10_000
+_OFFSET_QUERY_TIMEOUT_S: Final = 5
+_LEADER_WAIT_S: Final = 30
+_LEADER_RETRY_INTERVAL_S: Final = 0.1
 
 
 def application(
@@ -84,7 +89,10 @@ def application(
             **(options.get("producer_extra_config") or {}),
         }
     connection = ConnectionConfig.from_librdkafka_dict(config)
-    return Application(connection, consumer_group=consumer_group, **options)
+    app = Application(connection, consumer_group=consumer_group, **options)
+    if (consumer := getattr(app, "_consumer", None)) is not None:
+        _retry_offset_queries(consumer)
+    return app
 
 
 def kafka_config(
@@ -138,6 +146,44 @@ def kafka_config(
             "sasl.password": password,
         }
     return {name: value for name, value in config.items() if value}
+
+
+def _retry_offset_queries(consumer: Any) -> None:
+    """Make ``get_watermark_offsets`` wait for a leader change, which librdkafka does not do.
+
+    Quix Streams calls it when partitions are assigned. After an error there, the job stops
+    processing and its process never exits.
+    """
+    from confluent_kafka import KafkaError, KafkaException
+
+    query = consumer.get_watermark_offsets
+    retriable_codes = {
+        KafkaError.NOT_LEADER_FOR_PARTITION,
+        KafkaError.LEADER_NOT_AVAILABLE,
+        KafkaError.OFFSET_NOT_AVAILABLE,
+        # An underscore marks an error of the client.
+        KafkaError._TRANSPORT,  # noqa: SLF001
+        KafkaError._TIMED_OUT,  # noqa: SLF001
+    }
+
+    def get_watermark_offsets(
+        partition: Any, timeout: float | None = None, cached: bool = False
+    ) -> Any:
+        if cached:
+            return query(partition, timeout, cached)
+        deadline_s = time.monotonic() + max(timeout or 0, _LEADER_WAIT_S)
+        while True:
+            try:
+                # A query to a dead leader would otherwise use up the whole timeout.
+                return query(partition, _OFFSET_QUERY_TIMEOUT_S)
+            except KafkaException as error:
+                if error.args[0].code() not in retriable_codes or time.monotonic() >= deadline_s:
+                    raise
+            time.sleep(_LEADER_RETRY_INTERVAL_S)
+            with suppress(KafkaException):  # This refreshes the cached leader.
+                consumer.list_topics(partition.topic, _OFFSET_QUERY_TIMEOUT_S)
+
+    consumer.get_watermark_offsets = get_watermark_offsets
 
 
 async def _find_listeners(addresses: Sequence[Address], credentials: Credentials) -> list[str]:

@@ -2,13 +2,16 @@
 
 import subprocess
 import sys
+from contextlib import suppress
 
 import pytest
+from confluent_kafka import TopicPartition
 
 from sprawl import streams
 from sprawl.client.sync import Client
 from sprawl.errors import InvalidRequest, NotAllowed
 from sprawl.testing import Node
+from tests.support.kafka.brokers import kafka_cluster, leader_of
 from tests.support.ports import free_port
 from tests.support.programs.child_process import Program, wait_for
 from tests.support.programs.shell import ROOT, blocks_of
@@ -107,3 +110,29 @@ def test_a_missing_extra_names_the_install_command(secure, monkeypatch):
     monkeypatch.setitem(sys.modules, "quixstreams", None)
     with pytest.raises(ModuleNotFoundError, match="pip install 'quixstreams"):
         streams.application(secure.url, consumer_group="job")
+
+
+@pytest.mark.long
+@pytest.mark.needs("quixstreams")
+def test_offset_queries_wait_for_a_leader_change(tmp_path):
+    with kafka_cluster(tmp_path, 3) as cluster, Client(cluster.urls) as client:
+        client.topics().put("payments", partitions=1)
+        client.publish("payments", b"1")
+        app = streams.application(cluster.urls, consumer_group="totals", state_dir=tmp_path / "job")
+        with app._consumer as consumer:
+
+            def offsets():
+                return consumer.get_watermark_offsets(TopicPartition("payments", 0), timeout=30)
+
+            assert offsets() == (0, 1)
+            node = leader_of(cluster, "payments", 0)
+            node.kill()
+            assert offsets() == (0, 1)
+            node.start()
+
+            def leads_again():
+                with suppress(KeyError):  # The partition has no leader during the transfer.
+                    return leader_of(cluster, "payments", 0) is node
+
+            wait_for(leads_again, "the preferred leader")
+            assert offsets() == (0, 1)
