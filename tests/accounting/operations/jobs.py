@@ -225,7 +225,12 @@ def _reply(context: Context, message: Message) -> None:
     faults = context.client.epoch(), model.crashes, model.handovers
     path, message.reply_secret = f"{topic.path}/replies:receive", None
     model.replies.append(Reply(message, path, secret, time.time(), *faults))
-    context.client.call("PUT", _reply_path(message), {"json": message.payload})
+    context.client.call("PUT", _reply_path(message), _reply_body(message))
+
+
+def _reply_body(message: Message) -> dict[str, str]:
+    """Return a unique reply that does not contain the payload, which an erasure must remove."""
+    return {"json": message.payload.upper()}
 
 
 def _reply_path(message: Message) -> str:
@@ -244,5 +249,5 @@ def receive_replies(context: Context) -> None:
         if found["reply"] is None and not may_be_lost:
             # The previous leader may be about to forward it.
             found = client.call("POST", reply.path, {"secret": reply.secret, "wait_s": 2})
-        if found["reply"] != {"json": reply.request.payload} and not may_be_lost:
+        if found["reply"] != _reply_body(reply.request) and not may_be_lost:
             raise Violation(f"the requester of {reply.request} got {found}", "state")
