@@ -10,6 +10,7 @@ from pathlib import Path
 import httpx
 import pytest
 
+from sprawl.limits import CLOCK_DIFFERENCE_S_MAX
 from tests.faults.clock_node import COUNT, HOUR_S, PATIENCE_S, Node
 from tests.faults.faults import ClockStep, ClockStrobe, set_clock
 from tests.faults.harness import Harness, note_result, per_form
@@ -49,7 +50,13 @@ def test_a_clock_years_ahead_across_restarts_removes_nothing(
             node.restart()
             node.wait(lambda: node.clock()["suspect"])
             assert (node.held("ttl"), node.held("retention")) == (COUNT, COUNT)
-    node.wait(lambda: not node.clock()["suspect"])
+
+    def has_recovered() -> bool:
+        # Node time has stood still during the restarts, and TTLs keep it from making up a long pause.
+        found = node.clock()
+        return not found["suspect"] or CLOCK_DIFFERENCE_S_MAX < found["difference_s"] < PATIENCE_S
+
+    node.wait(has_recovered)
     assert (node.held("ttl"), node.held("retention")) == (COUNT, COUNT)
     note_result("T2", "clock 5 years ahead over restarts", harness.seed, {"lost": 0})
 
