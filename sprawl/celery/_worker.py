@@ -27,6 +27,7 @@ def _install_hooks_once() -> None:
     from celery.worker.consumer import Connection, Gossip, Mingle, Tasks
 
     _prefork.install()
+    _disable_heartbeat_retries()
     worker_init.connect(_on_worker_init)
     # With gevent, ``worker_init`` has already been sent.
     celeryd_after_setup.connect(_on_worker_setup)
@@ -49,6 +50,23 @@ def _install_hooks_once() -> None:
         return original_start(step, consumer)
 
     Connection.info, Tasks.start = info, start
+
+
+def _disable_heartbeat_retries() -> None:
+    """Keep a heartbeat from reconnecting, which would block a shutdown during an outage.
+
+    Heartbeats are published in the background, so they fail only on a closed channel. With gevent,
+    Celery sends them even while it closes that channel, and holds the dispatcher's lock as it retries.
+    """
+    from celery.worker.heartbeat import Heart
+
+    original = Heart._send  # noqa: SLF001
+
+    def send(heart: Any, event: str, retry: bool = True) -> Any:
+        uses_sprawl = heart.eventer.connection.transport.driver_type == "sprawl"
+        return original(heart, event, retry=retry and not uses_sprawl)
+
+    Heart._send = send  # noqa: SLF001
 
 
 def _on_worker_init(sender: Any, **_: Any) -> None:

@@ -1,4 +1,4 @@
-"""Producers that use the rpc backend, whose connections end only with the process."""
+"""Programs that need their own process, such as producers that use the rpc backend."""
 
 import gc
 import secrets
@@ -9,7 +9,7 @@ from contextlib import suppress
 import psutil
 from kombu.exceptions import OperationalError
 
-from tests.celery_transport.tasks import add, app, retry_once
+from tests.celery_transport.tasks import add, app, hold, retry_once
 
 
 def fill_and_collect():
@@ -38,6 +38,21 @@ def call_from_threads():
         descriptor_counts.append(psutil.Process().num_fds())
     if app.conf.broker_url.startswith("sprawl"):
         assert descriptor_counts[-1] < descriptor_counts[1] + 20, descriptor_counts
+
+
+def send_heartbeat_while_closing():
+    """Do what a gevent worker does if its heartbeat timer fires during the shutdown."""
+    import celery.worker.worker  # noqa: F401 - the transport installs its hooks only in a worker
+    from celery.worker.heartbeat import Heart
+
+    dispatcher = app.events.Dispatcher(app.connection_for_write())
+    heart = Heart(None, dispatcher)
+    heart._send("worker-online")
+    sys.stderr.write("online\n")
+    hold("outage")
+    dispatcher.connection.close()
+    heart._send("worker-heartbeat")
+    dispatcher.close()
 
 
 if __name__ == "__main__":

@@ -265,3 +265,13 @@ def test_a_retry_waits_for_the_broker_until_shutdown(tmp_path, nodes, pool):
         retry_during_outage("abandoned")
         worker.terminate()
         assert worker.wait(TIMEOUT_S) == 0
+
+
+def test_a_heartbeat_on_a_closed_connection_does_not_block_a_shutdown(tmp_path, nodes):
+    broker = SprawlBroker(nodes, 1)
+    with Deployment(tmp_path, broker.url) as deployment:
+        program = deployment.run_program("send_heartbeat_while_closing")
+        until(lambda: "online" in deployment.log("send_heartbeat_while_closing"))
+        broker.kill()
+        deployment.release()
+        assert program.wait(TIMEOUT_S) == 0
