@@ -154,7 +154,8 @@ class World(httpx.Client):
         lines = (self.admin.file.parent / "audit").read_text().splitlines()
         # The creation of a topic by an earlier publish is recorded up to a second later.
         records = (one for one in map(json.loads, lines) if one["action"] != "auto_create_topic")
-        return [one for one in records if "query.dry_run" not in one]
+        # The node updates the dead-letter topics of earlier tests in the background.
+        return [one for one in records if "query.dry_run" not in one and one["user"] != "$node"]
 
 
 def bearer(token):
