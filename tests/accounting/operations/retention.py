@@ -67,6 +67,14 @@ def lower_retention(context: Context) -> None:
     for message in excess:
         if not _is_held(context, message) and not _is_kept_for_delay(context, message):
             message.removable_by = "retention"
+            # Behind a delayed or failed message, a limit puts settled ones into a settled range.
+            message.is_released |= (
+                context.has_job_state
+                and not _is_pending(context, message)
+                and any(
+                    message.follows(one) for one in topic.messages if one.delay_s or one.has_failed
+                )
+            )
     topic.has_had_limit = True
     context.configure_topic(topic, retention={name: 1})
     model = context.model
