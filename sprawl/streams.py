@@ -172,13 +172,17 @@ def _retry_offset_queries(consumer: Any) -> None:
         if cached:
             return query(partition, timeout, cached)
         deadline_s = time.monotonic() + max(timeout or 0, _LEADER_WAIT_S)
+        # A query to a dead leader would use up the whole timeout, so the first attempt is short.
+        attempt_timeout_s = _OFFSET_QUERY_TIMEOUT_S
         while True:
             try:
-                # A query to a dead leader would otherwise use up the whole timeout.
-                return query(partition, _OFFSET_QUERY_TIMEOUT_S)
+                return query(partition, attempt_timeout_s)
             except KafkaException as error:
-                if error.args[0].code() not in retriable_codes or time.monotonic() >= deadline_s:
+                code = error.args[0].code()
+                if code not in retriable_codes or time.monotonic() >= deadline_s:
                     raise
+                if code == KafkaError._TIMED_OUT:  # noqa: SLF001
+                    attempt_timeout_s *= 2  # The leader may only be slow.
             time.sleep(_LEADER_RETRY_INTERVAL_S)
             with suppress(KafkaException):  # This refreshes the cached leader.
                 consumer.list_topics(partition.topic, _OFFSET_QUERY_TIMEOUT_S)

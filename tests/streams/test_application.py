@@ -3,9 +3,10 @@
 import subprocess
 import sys
 from contextlib import suppress
+from types import SimpleNamespace
 
 import pytest
-from confluent_kafka import TopicPartition
+from confluent_kafka import KafkaError, KafkaException, TopicPartition
 
 from sprawl import streams
 from sprawl.client.sync import Client
@@ -110,6 +111,23 @@ def test_a_missing_extra_names_the_install_command(secure, monkeypatch):
     monkeypatch.setitem(sys.modules, "quixstreams", None)
     with pytest.raises(ModuleNotFoundError, match="pip install 'quixstreams"):
         streams.application(secure.url, consumer_group="job")
+
+
+def test_offset_queries_give_a_slow_leader_more_time():
+    timeouts = []
+
+    def query(_partition, timeout):
+        timeouts.append(timeout)
+        if len(timeouts) == 1:
+            raise KafkaException(KafkaError(KafkaError.NOT_LEADER_FOR_PARTITION))
+        if timeout < 12:
+            raise KafkaException(KafkaError(KafkaError._TIMED_OUT))
+        return 0, 1
+
+    consumer = SimpleNamespace(get_watermark_offsets=query, list_topics=lambda *_: None)
+    streams._retry_offset_queries(consumer)
+    assert consumer.get_watermark_offsets(TopicPartition("payments", 0), timeout=30) == (0, 1)
+    assert timeouts == [5, 5, 10, 20]
 
 
 @pytest.mark.long
