@@ -7,8 +7,9 @@ import asyncio
 import os
 import time
 import uuid
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 from sprawl.client import Client
@@ -29,8 +30,8 @@ _SESSION_TIMEOUT_MS: Final = 10_000
 # After a node failure, librdkafka may look up the new group coordinator only when a connection closes.
 _IDLE_TIMEOUT_MS: Final = 10_000
 _OFFSET_QUERY_TIMEOUT_S: Final = 5
-_LEADER_WAIT_S: Final = 30
-_LEADER_RETRY_INTERVAL_S: Final = 0.1
+_FAILOVER_WAIT_S: Final = 30
+_RETRY_INTERVAL_S: Final = 0.1
 
 
 def application(
@@ -149,45 +150,63 @@ def kafka_config(
 
 
 def _retry_offset_queries(consumer: Any) -> None:
-    """Make ``get_watermark_offsets`` wait for a leader change, which librdkafka does not do.
+    """Make offset queries wait for a new leader or coordinator, which librdkafka does not do.
 
-    Quix Streams calls it when partitions are assigned. After an error there, the job stops
+    Quix Streams sends them when partitions are assigned. After an error there, the job stops
     processing and its process never exits.
     """
-    from confluent_kafka import KafkaError, KafkaException
+    from confluent_kafka import KafkaException
 
-    query = consumer.get_watermark_offsets
-    retriable_codes = {
-        KafkaError.NOT_LEADER_FOR_PARTITION,
-        KafkaError.LEADER_NOT_AVAILABLE,
-        KafkaError.OFFSET_NOT_AVAILABLE,
-        # An underscore marks an error of the client.
-        KafkaError._TRANSPORT,  # noqa: SLF001
-        KafkaError._TIMED_OUT,  # noqa: SLF001
-    }
+    query_watermarks, query_committed = consumer.get_watermark_offsets, consumer.committed
 
     def get_watermark_offsets(
         partition: Any, timeout: float | None = None, cached: bool = False
     ) -> Any:
-        if cached:
-            return query(partition, timeout, cached)
-        deadline_s = time.monotonic() + max(timeout or 0, _LEADER_WAIT_S)
-        # A query to a dead leader would use up the whole timeout, so the first attempt is short.
-        attempt_timeout_s = _OFFSET_QUERY_TIMEOUT_S
-        while True:
+        def attempt(timeout_s: float) -> Any:
             try:
-                return query(partition, attempt_timeout_s)
-            except KafkaException as error:
-                code = error.args[0].code()
-                if code not in retriable_codes or time.monotonic() >= deadline_s:
-                    raise
-                if code == KafkaError._TIMED_OUT:  # noqa: SLF001
-                    attempt_timeout_s *= 2  # The leader may only be slow.
-            time.sleep(_LEADER_RETRY_INTERVAL_S)
-            with suppress(KafkaException):  # This refreshes the cached leader.
-                consumer.list_topics(partition.topic, _OFFSET_QUERY_TIMEOUT_S)
+                return query_watermarks(partition, timeout_s)
+            except KafkaException:
+                with suppress(KafkaException):  # This refreshes the cached leader.
+                    consumer.list_topics(partition.topic, _OFFSET_QUERY_TIMEOUT_S)
+                raise
 
-    consumer.get_watermark_offsets = get_watermark_offsets
+        return query_watermarks(partition, timeout, cached) if cached else _retry(attempt, timeout)
+
+    def committed(partitions: Any, timeout: float | None = None) -> Any:
+        return _retry(partial(query_committed, partitions), timeout)
+
+    consumer.get_watermark_offsets, consumer.committed = get_watermark_offsets, committed
+
+
+def _retry(attempt: Callable[[float], Any], timeout_s: float | None) -> Any:
+    """Call ``attempt`` with a timeout until it succeeds, or a failover has taken too long."""
+    from confluent_kafka import KafkaError, KafkaException
+
+    retriable_codes = {
+        KafkaError.NOT_LEADER_FOR_PARTITION,
+        KafkaError.LEADER_NOT_AVAILABLE,
+        KafkaError.OFFSET_NOT_AVAILABLE,
+        KafkaError.NOT_COORDINATOR,
+        KafkaError.COORDINATOR_NOT_AVAILABLE,
+        KafkaError.COORDINATOR_LOAD_IN_PROGRESS,
+        # An underscore marks an error of the client.
+        KafkaError._WAIT_COORD,  # noqa: SLF001
+        KafkaError._TRANSPORT,  # noqa: SLF001
+        KafkaError._TIMED_OUT,  # noqa: SLF001
+    }
+    deadline_s = time.monotonic() + max(timeout_s or 0, _FAILOVER_WAIT_S)
+    # A query to a dead node would use up the whole timeout, so the first attempt is short.
+    attempt_timeout_s = _OFFSET_QUERY_TIMEOUT_S
+    while True:
+        try:
+            return attempt(attempt_timeout_s)
+        except KafkaException as error:
+            code = error.args[0].code()
+            if code not in retriable_codes or time.monotonic() >= deadline_s:
+                raise
+            if code == KafkaError._TIMED_OUT:  # noqa: SLF001
+                attempt_timeout_s *= 2  # The node may only be slow.
+        time.sleep(_RETRY_INTERVAL_S)
 
 
 async def _find_listeners(addresses: Sequence[Address], credentials: Credentials) -> list[str]:

@@ -12,7 +12,7 @@ from sprawl import streams
 from sprawl.client.sync import Client
 from sprawl.errors import InvalidRequest, NotAllowed
 from sprawl.testing import Node
-from tests.support.kafka.brokers import kafka_cluster, leader_of
+from tests.support.kafka.brokers import coordinator_of, kafka_cluster, leader_of
 from tests.support.ports import free_port
 from tests.support.programs.child_process import Program, wait_for
 from tests.support.programs.shell import ROOT, blocks_of
@@ -124,7 +124,9 @@ def test_offset_queries_give_a_slow_leader_more_time():
             raise KafkaException(KafkaError(KafkaError._TIMED_OUT))
         return 0, 1
 
-    consumer = SimpleNamespace(get_watermark_offsets=query, list_topics=lambda *_: None)
+    consumer = SimpleNamespace(
+        get_watermark_offsets=query, committed=None, list_topics=lambda *_: None
+    )
     streams._retry_offset_queries(consumer)
     assert consumer.get_watermark_offsets(TopicPartition("payments", 0), timeout=30) == (0, 1)
     assert timeouts == [5, 5, 10, 20]
@@ -154,3 +156,27 @@ def test_offset_queries_wait_for_a_leader_change(tmp_path):
 
             wait_for(leads_again, "the preferred leader")
             assert offsets() == (0, 1)
+
+
+@pytest.mark.long
+@pytest.mark.needs("quixstreams")
+def test_offset_queries_wait_for_a_coordinator_change(tmp_path):
+    with kafka_cluster(tmp_path, 3) as cluster, Client(cluster.urls) as client:
+        client.topics().put("payments", partitions=1)
+        client.publish("payments", b"1")
+        app = streams.application(cluster.urls, consumer_group="totals", state_dir=tmp_path / "job")
+        with app._consumer as consumer:
+
+            def committed():
+                (found,) = consumer.committed([TopicPartition("payments", 0)], timeout=30)
+                assert found.error is None
+                return found.offset
+
+            assert committed() < 0
+            consumer.commit(offsets=[TopicPartition("payments", 0, 1)], asynchronous=False)
+            node = coordinator_of(cluster, "totals")
+            node.kill()
+            assert committed() == 1
+            node.start()
+            wait_for(lambda: coordinator_of(cluster, "totals") is node, "the preferred coordinator")
+            assert committed() == 1
