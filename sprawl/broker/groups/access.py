@@ -4,8 +4,9 @@ A group's topics decide who may use it. A group without topics, such as Kafka Co
 to its owner and to the credentials that were granted its name. Offsets in deleted topics do not
 count as topics of the group.
 
-With strict access, a group that an admin or a mirror has prepared has no owner. A reader can become
-its owner by joining or committing, but cannot delete or reset it before that.
+With strict access, a group belongs to the credential that creates it, even an admin or a copier. A
+group from before strict access may have no owner. A reader can become its owner by joining or
+committing, but cannot delete or reset it before that.
 
 A Kafka ACL on the group replaces ownership and reserved names. HTTP responses include the group's
 topics, so their callers still need rights on all of them.
@@ -15,7 +16,7 @@ from collections.abc import Callable, Collection, Iterable, Iterator
 from contextlib import contextmanager
 
 from sprawl.delivery.groups.consumer_protocol import CONSUMER
-from sprawl.delivery.groups.offsets import Groups
+from sprawl.delivery.groups.offsets import Groups, group_subscription_name
 from sprawl.errors import NotAllowed
 from sprawl.security import rights
 from sprawl.security.acls import Operation, ResourceType
@@ -65,7 +66,7 @@ def may_use_group(
         return is_covered is not False
     owner = groups.memberships.stored(name).owner_credential
     if rules is not None and rules.is_granted_to_others(principal, name):
-        if _is_prepared_by_another(principal, groups, name):
+        if _is_protected_without_owner(principal, groups, name):
             return False
         # The caller may have used the group since before the name was granted. A further topic
         # could lock the grantee out.
@@ -172,13 +173,19 @@ def owner_after_write(
 ) -> str | None:
     """Return the new owner of a group whose offsets the caller sets, or None if it stays the same.
 
-    Only strict access needs an owner for a group without members. An admin sets offsets on behalf
-    of an application, which it would lock out as the owner.
+    Only strict access needs an owner for a group without members. An admin becomes the owner only of
+    a new group, because it would lock out the application that uses an existing one.
     """
-    if principal is None or principal.admin or not principal.policy.is_strict:
+    if principal is None or not principal.policy.is_strict:
         return None
     previous = groups.memberships.stored(name).owner_credential
     if previous == principal.name or groups.memberships.members_count(name):
+        return None
+    if principal.admin and (
+        previous
+        or not _is_unused(groups, name)
+        or principal.policy.find_subscription(group_subscription_name(name)) is not None
+    ):
         return None
     owner = next_owner(principal, rules, groups, name)
     return None if owner == previous else owner
@@ -217,8 +224,8 @@ def _is_owner_or_grantee(principal: Principal, groups: Groups, name: str) -> boo
     return owner == principal.name or rights.is_granted_name(principal, name)
 
 
-def _is_prepared_by_another(principal: Principal, groups: Groups, name: str) -> bool:
-    """Return True if strict access protects a group that has state but no owner from the caller.
+def _is_protected_without_owner(principal: Principal, groups: Groups, name: str) -> bool:
+    """Return True if the group has state but no owner, and strict access applies to the caller.
 
     A caller that manages all topics of the group, as a mirror's copier does, could also purge them.
     """
@@ -235,7 +242,7 @@ def _must_claim_first(principal: Principal | None, groups: Groups, name: str) ->
     return (
         principal is not None
         and not rights.owns_subscription(principal, name)
-        and _is_prepared_by_another(principal, groups, name)
+        and _is_protected_without_owner(principal, groups, name)
     )
 
 

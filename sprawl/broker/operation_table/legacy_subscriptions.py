@@ -3,12 +3,12 @@
 A change is durable on return.
 """
 
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from dataclasses import replace
 from functools import partial
 from typing import Final
 
-from sprawl.broker.groups.access import require_group
+from sprawl.broker.groups.access import claim_group, require_group
 from sprawl.broker.operation_table.row import Execution
 from sprawl.broker.services import BrokerServices
 from sprawl.broker.subscriptions import access
@@ -73,15 +73,17 @@ async def subscribe(
         # Another request may have changed the subscription during the waits.
         if (authorized_config(), _topics_of(delivery, name)) == (config, before):
             break
-    outcome = delivery.put(
-        name,
-        config,
-        replaces=True,
-        offsets=offsets,
-        positions=positions,
-        is_mixed_start=mixed is not None,
-        creator=creator,
-    )
+    rules = broker.authenticator
+    with claim_group(it.principal, rules, broker.groups, group) if group else nullcontext():
+        outcome = delivery.put(
+            name,
+            config,
+            replaces=True,
+            offsets=offsets,
+            positions=positions,
+            is_mixed_start=mixed is not None,
+            creator=creator,
+        )
     it.broker.push.sync_subscription(name)
     changed = None if outcome == "same" else delivery.table.get(name)
     await wait_until_in_effect(changed, broker.wait_durable())

@@ -15,8 +15,13 @@ from msgspec.structs import replace
 from starlette.responses import Response
 
 from sprawl.broker.effects.groups import preview_group_reset
-from sprawl.broker.effects.model import Effects
-from sprawl.broker.groups.access import claim_group, require_group, require_reset_group
+from sprawl.broker.effects.model import Effect, Effects
+from sprawl.broker.groups.access import (
+    claim_group,
+    owner_after_write,
+    require_group,
+    require_reset_group,
+)
 from sprawl.broker.groups.offsets import seek_shared_subscription
 from sprawl.broker.groups.report import Bounds, PartitionReport, fetch_bounds, report_group
 from sprawl.broker.subscriptions.access import require_manage
@@ -66,6 +71,10 @@ async def reset(call: Call) -> Response:
     require_reset_group(call.principal, broker.groups, name)
     if group_subscription_name(name) in broker.delivery:
         require_manage(call.principal, broker.delivery, group_subscription_name(name))
+    owner = owner_after_write(call.principal, broker.authenticator, broker.groups, name)
+    if owner is not None and rights.is_admin(call.principal):
+        text = "other credentials need a matching --subscription or an ACL to use this new group"
+        effects.add(Effect("stop", "consumer_group", text, name))
     if not is_dry:
         await seek_shared_subscription(
             call.principal, broker.delivery, broker.groups, name, commits

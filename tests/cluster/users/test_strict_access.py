@@ -19,7 +19,7 @@ from tests.support.kafka.nodes import connect
 from tests.support.kafka.wire import Wire, batch
 from tests.support.nodes.cluster import Nodes
 from tests.support.nodes.process import StartFailed
-from tests.support.nodes.sharded import start_sharded
+from tests.support.nodes.sharded import start_sharded, until_settled
 from tests.support.nodes.sprawlctl import run_ctl
 from tests.support.polling import until
 from tests.support.ports import free_port
@@ -27,6 +27,10 @@ from tests.support.security.issuer import Issuer
 from tests.support.security.users import Admin, login_status, send
 
 pytestmark = pytest.mark.long
+
+_COMMIT = ("PUT", "/offsets/jobs/{}", {"offset": 0})
+_RESET = ("POST", "/v1/consumer-groups/{}/offsets:reset", {"topic": "jobs", "to": "latest"})
+_CHANGES = (_RESET, ("DELETE", "/v1/consumer-groups/{}"))
 
 
 @pytest.fixture
@@ -69,9 +73,13 @@ def test_strict_rules(nodes, tmp_path):
     assert send(node, owner, "POST", "/v1/topics/jobs:undelete").status_code == 200
 
 
-def _start_cluster(nodes, admin, count):
+def _ask_group(node, token, group, method, path, body=None):
+    return retry_unavailable(lambda: send(node, token, method, path.format(group), body))
+
+
+def _start_cluster(nodes, admin, count, **extra):
     """Start ``count`` nodes, and return the first."""
-    settings = admin.settings()
+    settings = admin.settings(**extra)
     if count == 1:
         return nodes.start("n", **settings)
     del settings["SPRAWL_KAFKA_PORT"]
@@ -105,58 +113,75 @@ def test_the_first_write_over_http_makes_a_group_owner(nodes, tmp_path, count):
     groups = [f"g{number}" for number in range(len(first_writes))]
     for group, (token, write) in zip(groups, first_writes, strict=True):
         assert status(token, group, *write) < 300
-        if token != owner:
-            # The application takes over a group that was prepared for it.
-            assert status(owner, group, *writes[0]) == 200
     node.stop()
     node.start()
     until(lambda: login_status(node, reader) == 200)
-    for group in groups:
-        for write in (*writes, ("DELETE", "/v1/consumer-groups/{}")):
+    for group, (creator, _) in zip(groups, first_writes, strict=True):
+        subscribe = ("POST", "/subscribe", {"topic": "jobs", "group_id": group})
+        for write in (*writes, subscribe, ("DELETE", "/v1/consumer-groups/{}")):
             assert status(reader, group, *write) == 403, (group, write)
-        for allowed in (admin.token, granted, owner):
+        for allowed in (admin.token, granted, creator):
             assert status(allowed, group, *writes[0]) == 200
 
 
 @pytest.mark.parametrize("count", [1, 4])
-def test_a_reader_cannot_delete_or_reset_a_prepared_group(nodes, tmp_path, count):
+def test_an_admin_owns_only_the_groups_that_it_creates(nodes, tmp_path, count):
     admin = Admin(tmp_path)
     node = _start_cluster(nodes, admin, count)
+    app = admin.create(node, "app", read=["jobs"])
+    admin.call(node, "PUT", "/v1/topics/jobs")
+    subscription = {"topic": "jobs", "group_id": "subscribed"}
+    _ask_group(node, app, "subscribed", "POST", "/subscribe", subscription).raise_for_status()
+    _ask_group(node, app, "committed", *_COMMIT).raise_for_status()
+
+    for group, status in (("new", 403), ("subscribed", 200), ("committed", 200)):
+        reset = _ask_group(node, admin.token, group, *_RESET).raise_for_status()
+        assert ("--subscription" in reset.headers.get("sprawl-warning", "")) == (status == 403)
+        assert _ask_group(node, app, group, *_COMMIT).status_code == status
+
+    admin.call(node, "PATCH", "/v1/users/app", subscriptions=["new"])
+    until(lambda: _ask_group(node, app, "new", *_COMMIT).status_code == 200)
+
+
+@pytest.mark.parametrize("count", [1, 4])
+def test_a_reader_cannot_delete_or_reset_an_older_group_without_an_owner(nodes, tmp_path, count):
+    admin = Admin(tmp_path)
+    node = _start_cluster(nodes, admin, count, SPRAWL_STRICT_ACCESS="false")
     app, reader = (admin.create(node, name, read=["jobs"]) for name in ("app", "reader"))
     granted = admin.create(node, "granted", read=["jobs"], subscriptions=["*"])
-    copier = admin.create(node, "copier", read=["jobs"], manage=["jobs"])
-    admin.call(node, "PUT", "/v1/topics/jobs", mirror=SOURCE)
-    copied = {"offsets": [{"topic": "jobs", "partition": 0, "offset": 0}]}
-    mirror = ("PUT", "/v1/consumer-groups/{}/mirror-offsets", copied)
-    commit = ("PUT", "/offsets/jobs/{}", {"offset": 0})
-    reset = ("POST", "/v1/consumer-groups/{}/offsets:reset", {"topic": "jobs", "to": "latest"})
-    delete = ("DELETE", "/v1/consumer-groups/{}")
+    manager = admin.create(node, "manager", read=["jobs"], manage=["jobs"])
+    admin.call(node, "PUT", "/v1/topics/jobs")
+    subscribe = ("POST", "/subscribe", {"topic": "jobs", "group_id": "subscribed"})
+    claims = {"committed": _COMMIT, "subscribed": subscribe}
+    allowed = [(one, change) for one in (admin.token, granted, manager) for change in _CHANGES]
+    for group in (*claims, *range(len(allowed))):
+        _ask_group(node, app, group, *_COMMIT).raise_for_status()
+    for one in nodes.all:
+        one.stop()
+    for one in nodes.all:
+        one.settings["SPRAWL_STRICT_ACCESS"] = "true"
+        one.spawn()
+    until_settled(nodes.all, {"Authorization": f"Bearer {admin.token}"})
 
-    def request(token, group, method, path, body=None):
-        return retry_unavailable(lambda: send(node, token, method, path.format(group), body))
-
-    for group, token, write in (("set", admin.token, reset), ("copied", copier, mirror)):
-        request(token, group, *write).raise_for_status()
-        for change in (reset, delete, ("DELETE", "/consumer-groups/{}")):
-            denied = request(reader, group, *change)
+    for group, claim in claims.items():
+        _ask_group(node, admin.token, group, *_RESET).raise_for_status()
+        for change in (*_CHANGES, ("DELETE", "/consumer-groups/{}")):
+            denied = _ask_group(node, reader, group, *change)
             assert denied.status_code == 403 and "has no owner yet" in denied.text
-        # The first commit claims the group, and other readers get an error that says why.
-        request(app, group, *commit).raise_for_status()
-        denied = request(reader, group, *commit)
+        _ask_group(node, app, group, *claim).raise_for_status()
+        denied = _ask_group(node, reader, group, *_COMMIT)
         assert denied.status_code == 403 and "another credential's group" in denied.text
-        for change in (reset, delete):
-            request(app, group, *change).raise_for_status()
+        for change in _CHANGES:
+            _ask_group(node, app, group, *change).raise_for_status()
 
-    for number, token in enumerate((admin.token, granted, copier)):
-        for group, change in ((f"reset{number}", reset), (f"deleted{number}", delete)):
-            request(copier, group, *mirror).raise_for_status()
-            request(token, group, *change).raise_for_status()
+    for group, (token, change) in enumerate(allowed):
+        _ask_group(node, token, group, *change).raise_for_status()
 
-    # A reader's own new group is not a prepared group, even if the reset seeks its subscription.
+    # A reset that seeks a new group's subscription stores offsets before the group has an owner.
     subscription = {"topic": "jobs", "group_id": "own"}
-    request(reader, "own", "POST", "/subscribe", subscription).raise_for_status()
-    for change in (reset, delete):
-        request(reader, "own", *change).raise_for_status()
+    _ask_group(node, reader, "own", "POST", "/subscribe", subscription).raise_for_status()
+    for change in _CHANGES:
+        _ask_group(node, reader, "own", *change).raise_for_status()
 
 
 @pytest.mark.parametrize("is_strict", [True, False])
