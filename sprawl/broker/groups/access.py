@@ -169,35 +169,49 @@ def next_owner(
 
 
 def owner_after_write(
-    principal: Principal | None, rules: RuleAuthenticator | None, groups: Groups, name: str
+    principal: Principal | None,
+    rules: RuleAuthenticator | None,
+    groups: Groups,
+    name: str,
+    *,
+    is_copier: bool = False,
 ) -> str | None:
     """Return the new owner of a group whose offsets the caller sets, or None if it stays the same.
 
-    Only strict access needs an owner for a group without members. An admin becomes the owner only of
-    a new group, because it would lock out the application that uses an existing one.
+    Only strict access needs an owner for a group without members. An admin or a copier becomes the
+    owner only of a new group, because it would lock out the application that uses an existing one.
+    If the group already has a shared subscription, its creator is that application.
     """
     if principal is None or not principal.policy.is_strict:
         return None
     previous = groups.memberships.stored(name).owner_credential
     if previous == principal.name or groups.memberships.members_count(name):
         return None
-    if principal.admin and (
-        previous
-        or not _is_unused(groups, name)
-        or principal.policy.find_subscription(group_subscription_name(name)) is not None
-    ):
-        return None
+    if principal.admin or is_copier:
+        if previous:
+            return None
+        if (
+            shared := principal.policy.find_subscription(group_subscription_name(name))
+        ) is not None:
+            return shared.creator or None
+        if not _is_unused(groups, name):
+            return None
     owner = next_owner(principal, rules, groups, name)
     return None if owner == previous else owner
 
 
 @contextmanager
 def claim_group(
-    principal: Principal | None, rules: RuleAuthenticator | None, groups: Groups, name: str
+    principal: Principal | None,
+    rules: RuleAuthenticator | None,
+    groups: Groups,
+    name: str,
+    *,
+    is_copier: bool = False,
 ) -> Iterator[None]:
     """Store the owner of a group after a block that has set its offsets or its definition."""
     previous = groups.memberships.stored(name).owner_credential
-    owner = owner_after_write(principal, rules, groups, name)
+    owner = owner_after_write(principal, rules, groups, name, is_copier=is_copier)
     yield
     # While the block waited, the group may have moved or gained another owner.
     if (

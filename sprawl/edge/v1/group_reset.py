@@ -72,7 +72,7 @@ async def reset(call: Call) -> Response:
     if group_subscription_name(name) in broker.delivery:
         require_manage(call.principal, broker.delivery, group_subscription_name(name))
     owner = owner_after_write(call.principal, broker.authenticator, broker.groups, name)
-    if owner is not None and rights.is_admin(call.principal):
+    if call.principal is not None and call.principal.admin and owner == call.principal.name:
         text = "other credentials need a matching --subscription or an ACL to use this new group"
         effects.add(Effect("stop", "consumer_group", text, name))
     if not is_dry:

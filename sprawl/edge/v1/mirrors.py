@@ -121,7 +121,7 @@ async def put_offsets(call: Call) -> Response:
         rights.require_manage(call.principal, topic)
     broker.delivery.require_local_slot(group_subscription_name(group))
     require_group(call.principal, broker.authenticator, broker.groups, group, topics)
-    with claim_group(call.principal, broker.authenticator, broker.groups, group):
+    with claim_group(call.principal, broker.authenticator, broker.groups, group, is_copier=True):
         results = await store_mirrored_offsets(
             call.engine, broker.delivery, broker.groups, group, offsets
         )

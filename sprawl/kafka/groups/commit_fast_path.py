@@ -82,7 +82,10 @@ def _check(coordinator: GroupCoordinator, call: Call) -> list[TopicCommits] | No
     check_sender(coordinator, call, identity)
     if identity.generation < 0:
         needs_seek = group_subscription_name(group) in node.delivery
-        needs_save = coordinator.has_pending_save(group) or owner_after_commit(call) is not None
+        # An admin never becomes the owner of a group that has offsets.
+        needs_save = coordinator.has_pending_save(group) or (
+            not rights.is_admin(call.principal) and owner_after_commit(call) is not None
+        )
         return None if needs_seek or needs_save else topics
     for name, (topic_id, _), _ in () if has_topic_ids else topics:
         if coordinator.is_topic_recreated(group, request.member_id, name, topic_id):

@@ -125,19 +125,31 @@ def test_the_first_write_over_http_makes_a_group_owner(nodes, tmp_path, count):
 
 
 @pytest.mark.parametrize("count", [1, 4])
-def test_an_admin_owns_only_the_groups_that_it_creates(nodes, tmp_path, count):
+def test_an_admin_or_a_copier_owns_only_the_groups_that_it_creates(nodes, tmp_path, count):
     admin = Admin(tmp_path)
     node = _start_cluster(nodes, admin, count)
     app = admin.create(node, "app", read=["jobs"])
-    admin.call(node, "PUT", "/v1/topics/jobs")
-    subscription = {"topic": "jobs", "group_id": "subscribed"}
-    _ask_group(node, app, "subscribed", "POST", "/subscribe", subscription).raise_for_status()
+    copier = admin.create(node, "copier", read=["jobs"], manage=["jobs"])
+    admin.call(node, "PUT", "/v1/topics/jobs", mirror=SOURCE)
+    for token, group in ((app, "subscribed"), (app, "copied"), (admin.token, "admin")):
+        subscription = {"topic": "jobs", "group_id": group}
+        _ask_group(node, token, group, "POST", "/subscribe", subscription).raise_for_status()
     _ask_group(node, app, "committed", *_COMMIT).raise_for_status()
 
     for group, status in (("new", 403), ("subscribed", 200), ("committed", 200)):
         reset = _ask_group(node, admin.token, group, *_RESET).raise_for_status()
         assert ("--subscription" in reset.headers.get("sprawl-warning", "")) == (status == 403)
         assert _ask_group(node, app, group, *_COMMIT).status_code == status
+
+    copied = {"offsets": [{"topic": "jobs", "partition": 0, "offset": 0}]}
+    mirror = ("PUT", "/v1/consumer-groups/{}/mirror-offsets", copied)
+    _ask_group(node, copier, "copied", *mirror).raise_for_status()
+    _ask_group(node, app, "copied", *_COMMIT).raise_for_status()
+
+    define = ("PUT", "/consumer-groups/{}", {"topic": "jobs"})
+    for write in (_RESET, _COMMIT):
+        _ask_group(node, admin.token, "admin", *write).raise_for_status()
+        assert _ask_group(node, app, "admin", *define).status_code == 403
 
     admin.call(node, "PATCH", "/v1/users/app", subscriptions=["new"])
     until(lambda: _ask_group(node, app, "new", *_COMMIT).status_code == 200)
