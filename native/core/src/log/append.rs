@@ -187,7 +187,9 @@ impl Log {
             return Ok(stored(base, append_ms, true));
         }
         if !is_admitted {
-            self.storage.reserve_producer(handle, options.producer, now_ns)?;
+            if options.producer.is_some() {
+                self.storage.reserve_producer(handle, options.producer, now_ns)?;
+            }
             self.storage.admit(
                 topic,
                 handle,
@@ -203,7 +205,9 @@ impl Log {
         if let Some(new) = remember {
             self.remember_key(handle, new, offset, append_ns);
         }
-        self.hold_if_delayed(handle, offset, record.headers.iter().copied());
+        if !record.headers.is_empty() {
+            self.hold_if_delayed(handle, offset, record.headers.iter().copied());
+        }
         if let Some(producer) = options.producer {
             self.storage.record_producer(handle, producer, 1, offset, append_ms);
         }
