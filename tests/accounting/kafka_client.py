@@ -101,7 +101,9 @@ class KafkaClient:
         topic, partition = batch.topic, batch.partition
         for offset, (key, payload) in enumerate(batch.records, base_offset):
             message_id = f"{topic.id}-{partition}-{offset}"
-            self._context.model.publish(Message(message_id, payload, topic, partition, offset, key))
+            message = Message(message_id, payload, topic, partition, offset, key)
+            message.has_producer_timestamp = True
+            self._context.model.publish(message)
 
     def commit_offset_in_transaction(self, topic: Topic, partition: int, offset: int) -> None:
         self._call(_FIND, 3, {"key": topic.group})

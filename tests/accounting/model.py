@@ -121,6 +121,8 @@ class Message:
     batch_gaps: int = 0
     """The offsets without a record in its imported batch. Counts inside the batch are estimates."""
     published_s: float = field(default_factory=time.time, repr=False)
+    has_producer_timestamp: bool = field(default=False, repr=False)
+    """Whether a Kafka producer set its timestamp, which then precedes its append."""
     was_dead_lettered: bool = False
     has_failed: bool = False
     """Whether a consumer has nacked or terminated it, which can make limits wait."""

@@ -33,8 +33,9 @@ def _is_due(model: Model, message: Message, point_s: float) -> bool:
     """Return whether a message was committed before the recovery point."""
     if message.removable_by or message.record is None or message.topic.imported_ends is not None:
         return False
-    # A transaction commits after its messages get their timestamps.
-    is_committed = not model.has_transactions or message.published_s < point_s
+    # A transaction commits, and a Kafka batch is appended, after its messages get their timestamps.
+    has_early_timestamp = model.has_transactions or message.has_producer_timestamp
+    is_committed = not has_early_timestamp or message.published_s < point_s
     # The timestamp is rounded down to a millisecond.
     return is_committed and _seconds(message.record["timestamp"]) + 0.001 < point_s
 
