@@ -182,18 +182,6 @@ def _retry(attempt: Callable[[float], Any], timeout_s: float | None) -> Any:
     """Call ``attempt`` with a timeout until it succeeds, or a failover has taken too long."""
     from confluent_kafka import KafkaError, KafkaException
 
-    retriable_codes = {
-        KafkaError.NOT_LEADER_FOR_PARTITION,
-        KafkaError.LEADER_NOT_AVAILABLE,
-        KafkaError.OFFSET_NOT_AVAILABLE,
-        KafkaError.NOT_COORDINATOR,
-        KafkaError.COORDINATOR_NOT_AVAILABLE,
-        KafkaError.COORDINATOR_LOAD_IN_PROGRESS,
-        # An underscore marks an error of the client.
-        KafkaError._WAIT_COORD,  # noqa: SLF001
-        KafkaError._TRANSPORT,  # noqa: SLF001
-        KafkaError._TIMED_OUT,  # noqa: SLF001
-    }
     deadline_s = time.monotonic() + max(timeout_s or 0, _FAILOVER_WAIT_S)
     # A query to a dead node would use up the whole timeout, so the first attempt is short.
     attempt_timeout_s = _OFFSET_QUERY_TIMEOUT_S
@@ -201,10 +189,10 @@ def _retry(attempt: Callable[[float], Any], timeout_s: float | None) -> Any:
         try:
             return attempt(attempt_timeout_s)
         except KafkaException as error:
-            code = error.args[0].code()
-            if code not in retriable_codes or time.monotonic() >= deadline_s:
+            # A failover can cause many codes, including internal ones such as _DESTROY_BROKER.
+            if error.args[0].fatal() or time.monotonic() >= deadline_s:
                 raise
-            if code == KafkaError._TIMED_OUT:  # noqa: SLF001
+            if error.args[0].code() == KafkaError._TIMED_OUT:  # noqa: SLF001
                 attempt_timeout_s *= 2  # The node may only be slow.
         time.sleep(_RETRY_INTERVAL_S)
 

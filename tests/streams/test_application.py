@@ -119,7 +119,7 @@ def test_offset_queries_give_a_slow_leader_more_time():
     def query(_partition, timeout):
         timeouts.append(timeout)
         if len(timeouts) == 1:
-            raise KafkaException(KafkaError(KafkaError.NOT_LEADER_FOR_PARTITION))
+            raise KafkaException(KafkaError(KafkaError._DESTROY_BROKER))
         if timeout < 12:
             raise KafkaException(KafkaError(KafkaError._TIMED_OUT))
         return 0, 1
