@@ -3,7 +3,7 @@
 import sys
 from contextlib import closing
 
-from confluent_kafka import Consumer, Producer
+from confluent_kafka import Consumer, KafkaError, Producer
 
 from tests.kafka.clients.records import Consumed, Record
 
@@ -27,15 +27,23 @@ def produce(brokers, topic, codec, *flags):
 
 def consume(brokers, topic, group, count):
     config = {"bootstrap.servers": brokers, "group.id": group, "auto.offset.reset": "earliest"}
-    with closing(Consumer(config)) as consumer:
-        consumer.subscribe([topic])
-        for _ in range(int(count)):
-            message = consumer.poll()
-            assert message.error() is None, message.error()
-            headers = message.headers() or ()
-            record = Record(message.timestamp()[1], message.key(), message.value(), headers)
-            consumed = Consumed(message.partition(), message.offset(), record)
-            sys.stdout.buffer.write(consumed.encode())
+    remaining = int(count)
+    while remaining:
+        with closing(Consumer(config)) as consumer:
+            consumer.subscribe([topic])
+            while remaining:
+                message = consumer.poll()
+                error = message.error()
+                if error is not None and error.code() == KafkaError.NOT_COORDINATOR:
+                    # librdkafka never repeats this OffsetFetch, so only a new consumer continues:
+                    # https://github.com/confluentinc/librdkafka/issues/5586
+                    break
+                assert error is None, error
+                headers = message.headers() or ()
+                record = Record(message.timestamp()[1], message.key(), message.value(), headers)
+                consumed = Consumed(message.partition(), message.offset(), record)
+                sys.stdout.buffer.write(consumed.encode())
+                remaining -= 1
 
 
 if __name__ == "__main__":
