@@ -221,7 +221,10 @@ def _check_erased(context: Context, messages: list[Message]) -> None:
             if found := payloads.search(data):
                 raise Violation(f"{path} still has {found[0].decode()} after an erasure", "removal")
     if deployment.bucket is not None:
-        objects = cluster_objects(deployment.bucket)
+        # A node that was restored from a backup has its own copy under another cluster id.
+        cluster_id = deployment.call("GET", "/v1/cluster")["cluster_id"]
+        objects = [one for one in cluster_objects(deployment.bucket) if cluster_id in one.parts]
+        assert objects
         for payload, path in find_payloads(objects, (one.payload for one in messages)).items():
             raise Violation(f"{path} still has {payload} after an erasure", "removal")
 
