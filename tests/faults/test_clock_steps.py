@@ -28,6 +28,8 @@ pytestmark = [
 _HOUR_S = 3_600
 _KEYS = "abcdefgh"
 _LATE_S_MAX = 2
+# Node time can follow a step between a pull and its ack, which would end a shorter lease.
+_LEASE_S = 12 * _HOUR_S
 
 
 class Deployment:
@@ -91,13 +93,13 @@ class Deployment:
         due = self.after(step_s + 5)
         self.put("schedules/once", topic="jobs", payload="due", every_s=step_s + 6)
         self.queue.publish("due", _KEYS, at=due.isoformat())
-        early = self.queue.pull()
+        early = self.queue.pull(lease_s=_LEASE_S)
         assert not early or self.after(0) >= due
         self.step(step_s)
         self.queue.publish("due", _KEYS, at=due.isoformat())
         counts = {True: 0, False: 0}
         while counts[False] < 2 * len(_KEYS) or not counts[True]:
-            messages, early = early or self.queue.pull(max=100, wait_s=30), []
+            messages, early = early or self.queue.pull(max=100, wait_s=30, lease_s=_LEASE_S), []
             late_s = (self.after(0) - due).total_seconds()
             assert set(payloads(messages)) == {"due"} and -1 < late_s < 60
             self.queue.respond("ack", messages)
@@ -105,7 +107,7 @@ class Deployment:
                 counts["schedule-name" in message.get("headers", {})] += 1
         assert_in_time([late_s], _LATE_S_MAX)
         httpx.delete(f"{self.node.url}/v1/schedules/once", timeout=WAIT_S).raise_for_status()
-        while messages := self.queue.pull(max=100):
+        while messages := self.queue.pull(max=100, lease_s=_LEASE_S):
             assert set(payloads(messages)) == {"due"}
             self.queue.respond("ack", messages)
 
