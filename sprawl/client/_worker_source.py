@@ -22,6 +22,7 @@ _log: Final = get_logger("sprawl.client.worker")
 
 _UNCONFIRMED_MAX: Final = 10_000
 _CONFIG_REFRESH_S: Final = 10.0
+_RELEASE_WAIT_S: Final = 2.0
 
 
 class _Finished(NamedTuple):
@@ -69,6 +70,8 @@ class Source:
         # Leased messages that wait for capacity, each with the time at which to release it.
         self.buffered: deque[tuple[float, LeasedMessage]] = deque()
         self._release_timer: asyncio.TimerHandle | None = None
+        # The result of the buffer's last release, until ``wait_for_release`` has waited for it.
+        self._last_release: asyncio.Future[Effect] | None = None
         # The subscription's ``revocation_count`` before the last pull, if that pull prefetched.
         self._prefetch_revocations: int | None = None
         self._prefetched = asyncio.Event()
@@ -209,7 +212,14 @@ class Source:
         self.flush_acks()
         self.window.reset()
         while self.buffered:
-            release(self.buffered.popleft()[1])
+            self._last_release = release(self.buffered.popleft()[1])
+
+    async def wait_for_release(self) -> bool:
+        """Wait briefly for the buffer's last release. Return False if none followed the last call."""
+        result, self._last_release = self._last_release, None
+        if result is not None:
+            await asyncio.wait([result], timeout=_RELEASE_WAIT_S)
+        return result is not None
 
     def _release_if_stale(self) -> None:
         if self.buffered and (
@@ -233,14 +243,16 @@ class Source:
         report_settled(self.subscription.name, message, result)
 
 
-def release(message: LeasedMessage, *, is_running: bool = False) -> None:
+def release(message: LeasedMessage, *, is_running: bool = False) -> "asyncio.Future[Effect]":
     """Return an unsettled message without counting an attempt.
 
     If its handler still runs, it is not delivered again before its lease would have ended.
     """
     delay_s = _remaining_s(message) if is_running or message.lease.is_in_thread else None
     # Closing the subscription waits for this request. If it fails, the lease expires.
-    message.nack(delay_s, untried=True).add_done_callback(asyncio.Future.exception)
+    result = message.nack(delay_s, untried=True)
+    result.add_done_callback(asyncio.Future.exception)
+    return result
 
 
 def _remaining_s(message: LeasedMessage) -> float:

@@ -160,6 +160,10 @@ class Puller:
             source.refill = None
             source.is_empty = not source.can_refill and len(source.buffered) < count
         await self._start_buffered(source, min(self._free_count(), count_max))
+        # The pull may have overtaken a release, whose messages still precede the lower priorities.
+        is_last = source is self._sources[-1]
+        if source.is_empty and not is_last and await source.wait_for_release():
+            source.is_empty = False
         if self._free_count():
             if not source.is_empty and not source.is_prefetching:
                 await self._linger(count, (time.monotonic() - began_s) / 2)

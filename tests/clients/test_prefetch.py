@@ -231,6 +231,16 @@ def test_priorities_apply_to_prefetched_jobs(client, admin, relay):
     assert max(relay.pull_sizes) > 4
 
 
+def test_released_jobs_keep_their_priority(client, admin, relay):
+    # The block outlasts the buffer, and the pull that follows it overtakes the release.
+    high = create_queue(admin, ["high"] * 200 + ["block 1.1"] + ["high"] * 20)
+    low = create_queue(admin, ["low"] * 200)
+    relay.release_delay_s = 0.2
+    client.start_worker([high, low], {"concurrency": 4})
+    wait_for(lambda: len(started(client)) == 421, "all jobs")
+    assert started(client)[: 221 + 221 // 10].count("high") == 220
+
+
 @pytest.mark.long
 def test_jobs_whose_leases_expired_in_the_buffer_do_not_start(client, admin, relay):
     name = create_queue(admin, ["quick"] * 100 + ["block 8"] + ["late"] * 100, lease_s=2)

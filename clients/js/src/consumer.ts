@@ -54,6 +54,7 @@ const REQUEST_MESSAGES_MAX = 10_000;
 const UNCONFIRMED_MAX = 2 * REQUEST_MESSAGES_MAX;
 const BUFFER_MS_MIN = 1_000;
 const CONFIG_REFRESH_MS = 10_000;
+const RELEASE_WAIT_MS = 2_000;
 
 export class Consumer {
   /** Leased messages whose handlers have not started. */
@@ -85,6 +86,8 @@ export class Consumer {
   #configLoadedMs = performance.now();
   #configReload?: Promise<void>;
   #maxAttempts?: number;
+  /** The buffer's last release, until `waitForRelease` has waited for it. */
+  #lastRelease?: Promise<unknown>;
   #extensionsCount = 0;
   #hasPrefetched = false;
   #pullsCount = 0;
@@ -271,7 +274,19 @@ export class Consumer {
   releaseBuffer(): void {
     this.flushAcks();
     this.window.reset();
-    this.#release(this.buffer.splice(0));
+    if (this.buffer.length) this.#lastRelease = Promise.all(this.#release(this.buffer.splice(0)));
+  }
+
+  /** Waits briefly for the buffer's last release. Returns false if none followed the last call. */
+  async waitForRelease(): Promise<boolean> {
+    const request = this.#lastRelease;
+    if (!request) return false;
+    this.#lastRelease = undefined;
+    await new Promise((resolve) => {
+      const timer = setTimeout(resolve, RELEASE_WAIT_MS);
+      void request.then(() => resolve(clearTimeout(timer)));
+    });
+    return true;
   }
 
   /** Stops pulling. Running handlers keep their leases. */
@@ -336,12 +351,12 @@ export class Consumer {
     this.buffer.push(lease);
   }
 
-  #release(leases: Lease[], settlement = RELEASE): void {
+  #release(leases: Lease[], settlement = RELEASE): Promise<unknown>[] {
     for (const lease of leases) {
       lease.isReleased = true;
       this.#leases.delete(lease.wire.id);
     }
-    this.#settle(settlement, leases);
+    return this.#settle(settlement, leases);
   }
 
   #settle({ verb, fields }: Settlement, leases: Lease[]): Promise<unknown>[] {

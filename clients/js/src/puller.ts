@@ -82,6 +82,8 @@ export class Puller {
       const needsPull = rank < lastRank || consumer.hasPendingAcks || consumer.buffer.length || consumer.refill;
       if (this.#freeCount && needsPull && (await this.#pull(rank, Infinity))) return true;
       if (!this.#freeCount) break;
+      // The pull may have overtaken a release, whose messages still precede the lower priorities.
+      if (rank < lastRank && (await consumer.waitForRelease())) return true;
       if (consumer.hasPendingAcks || consumer.isLongPolling || consumer.buffer.length || consumer.refill) continue;
       this.#executor.track(consumer.longPoll(this.#freeCount).then(() => this.wake()));
     }
