@@ -3,6 +3,7 @@
 ``docs/design/delivery.md`` gives the reasons. ``clients/js/src/prefetch.ts`` has the same rules.
 """
 
+import math
 from collections import deque
 from collections.abc import Iterable
 from typing import Final
@@ -24,10 +25,13 @@ class PrefetchWindow:
     Attributes:
         refunds_attempts: Whether the node refunds the attempts of jobs that have not started.
             Below feature level 12 it does not, so jobs with few attempts left are not prefetched.
+        share: The fraction of the worker's capacity that the subscription can expect. It is less
+            than 1 while the subscription takes turns with a higher priority.
     """
 
     def __init__(self, config: SubscriptionConfig, concurrency: int, size_max: int) -> None:
         self.refunds_attempts = False
+        self.share = 1.0
         self._size_max = size_max
         self._concurrency = concurrency
         self._lease_s = config.lease_s
@@ -52,7 +56,8 @@ class PrefetchWindow:
         if not self.refunds_attempts and (self._paused_pulls or self._max_attempts == 1):
             return 0
         wanted = int(self._concurrency * self._horizon_s / max(self._job_s, 1e-6))
-        return max(min(wanted, self._limit), 0)
+        # The limit already grows in proportion to the share.
+        return max(min(math.ceil(min(wanted, self._size_max) * self.share), self._limit), 0)
 
     def hold_s(self, pull_s: float) -> float:
         """Return how long the messages of a pull that took ``pull_s`` may wait for a handler."""

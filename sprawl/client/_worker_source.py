@@ -1,7 +1,6 @@
 """A worker's state for one subscription: its buffered messages and its pending acks."""
 
 import asyncio
-import math
 import time
 from collections import deque
 from collections.abc import Sequence
@@ -53,8 +52,6 @@ class Source:
         self.subscription: Final = subscription
         self.rank: Final = rank
         self.window: Final = window
-        # The fraction of the worker's capacity that it can expect: less than 1 while it takes turns.
-        self.share = 1.0
         # The background pull that refills the buffer.
         self.refill: asyncio.Task[None] | None = None
         # Whether the last pull prefetched, and returned all that it asked for.
@@ -82,11 +79,6 @@ class Source:
     def turns_count(self) -> int:
         """Number of messages that this subscription may start ahead of those with priority."""
         return self.skipped_count // (bounds.PRIORITY_RATIO * self.rank) if self.rank else 0
-
-    @property
-    def prefetch_count(self) -> int:
-        """Number of messages to lease beyond the free capacity."""
-        return math.ceil(self.window.size * self.share)
 
     @property
     def is_prefetching(self) -> bool:

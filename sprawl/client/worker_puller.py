@@ -136,7 +136,7 @@ class Puller:
         if count <= 0 or self.is_stopping or source.long_poll is not None:
             return
         source.skipped_count = 0
-        source.share = 1 / (bounds.PRIORITY_RATIO * source.rank) if is_turn else 1
+        source.window.share = 1 / (bounds.PRIORITY_RATIO * source.rank) if is_turn else 1
         if source.buffered:
             started_count = await self._start_buffered(source, count)
             self._changed.set()
@@ -151,8 +151,8 @@ class Puller:
             source.long_poll.add_done_callback(lambda _: self._changed.set())
             return
         began_s = time.monotonic()
-        if source.refill is None and source.prefetch_count:
-            self._start_refill(source, count + source.prefetch_count)
+        if source.refill is None and source.window.size:
+            self._start_refill(source, count + source.window.size)
         if source.refill is None:
             source.is_empty = await source.pull(count, self._hold_s(source)) < count
         else:
@@ -173,8 +173,8 @@ class Puller:
         """Pull in the background once a third of the prefetch window is unused."""
         if source.refill is not None or not source.can_refill or self.is_stopping:
             return
-        size = source.prefetch_count
-        count = size + int(self._free_count() * source.share) - len(source.buffered)
+        size = source.window.size
+        count = size + int(self._free_count() * source.window.share) - len(source.buffered)
         if size and count >= size / 3:
             self._start_refill(source, count)
 

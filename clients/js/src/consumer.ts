@@ -60,8 +60,6 @@ export class Consumer {
   /** Leased messages whose handlers have not started. */
   readonly buffer: Lease[] = [];
   readonly window: PrefetchWindow;
-  /** The fraction of the worker's capacity that it can expect: less than 1 while it takes turns. */
-  share = 1;
   /** The background pull that refills the buffer. */
   refill?: Promise<void>;
   /** Whether the last pull prefetched, and returned all that it asked for. */
@@ -109,11 +107,6 @@ export class Consumer {
 
   get hasPendingAcks(): boolean {
     return this.#finished.length > 0;
-  }
-
-  /** The number of messages to lease beyond the free capacity. */
-  get prefetchCount(): number {
-    return Math.ceil(this.window.size * this.share);
   }
 
   /** Whether a pull or the release of the buffer will soon send the pending acks. */

@@ -20,6 +20,8 @@ export class PrefetchWindow {
    * does not, so jobs with few attempts left are not prefetched.
    */
   refundsAttempts = false;
+  /** The fraction of the worker's capacity that the subscription can expect: less than 1 while it takes turns. */
+  share = 1;
   #sizeMax: number;
   readonly #concurrency: number;
   readonly #leaseMs: number;
@@ -50,7 +52,8 @@ export class PrefetchWindow {
   get size(): number {
     if (!this.refundsAttempts && (this.#pausedPulls || this.#maxAttempts === 1)) return 0;
     const wanted = Math.floor((this.#concurrency * this.#horizonMs) / Math.max(this.#jobMs, 0.001));
-    return Math.max(Math.min(wanted, this.#limit), 0);
+    // The limit already grows in proportion to the share.
+    return Math.max(Math.min(Math.ceil(Math.min(wanted, this.#sizeMax) * this.share), this.#limit), 0);
   }
 
   /** Returns how long the messages of a pull that took `pullMs` may wait for a handler. */

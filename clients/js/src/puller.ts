@@ -97,9 +97,9 @@ export class Puller {
     const wasBuffered = consumer.buffer.length > 0;
     this.#skippedCounts[rank] = 0;
     const beganMs = performance.now();
-    consumer.share = countMax === Infinity ? 1 : 1 / (PRIORITY_RATIO * rank);
+    consumer.window.share = countMax === Infinity ? 1 : 1 / (PRIORITY_RATIO * rank);
     if (!wasBuffered && !consumer.isLongPolling) {
-      if (!consumer.refill && consumer.prefetchCount) this.#startRefill(consumer, count + consumer.prefetchCount);
+      if (!consumer.refill && consumer.window.size) this.#startRefill(consumer, count + consumer.window.size);
       await (consumer.refill ?? consumer.pull(count));
     }
     const pullMs = performance.now() - beganMs;
@@ -117,8 +117,8 @@ export class Puller {
   /** Pulls in the background once a third of the prefetch window is unused. */
   #refill(consumer: Consumer): void {
     if (consumer.refill || !consumer.canRefill || consumer.isLongPolling || this.#isStopping) return;
-    const size = consumer.prefetchCount;
-    const count = size + Math.floor(this.#freeCount * consumer.share) - consumer.buffer.length;
+    const size = consumer.window.size;
+    const count = size + Math.floor(this.#freeCount * consumer.window.share) - consumer.buffer.length;
     if (size && count >= size / 3) this.#startRefill(consumer, count);
   }
 

@@ -27,6 +27,13 @@ def test_the_window_opens_gradually():
     assert [window_after(count, 0, 0.002).size for count in (1, 16, 20)] == [0, 0, 4]
 
 
+@pytest.mark.parametrize(("jobs_count", "size"), [(20, 4), (1_000, 26)])
+def test_a_lower_priority_opens_its_share_of_the_window_at_the_same_pace(jobs_count, size):
+    window = window_after(jobs_count, 0, 0.002)
+    window.share = 0.1
+    assert window.size == size
+
+
 def test_a_short_pull_or_a_slow_job_shrinks_the_window():
     window = window_after(1_000, 0, 0.002)
     window.record_pull(0.002, 256, 10)
