@@ -72,6 +72,7 @@ class _Puller:
     source: Source
     rank: tuple[int, int]
     has_backlog: bool = False
+    has_released: bool = False
     reserved_count: int = 0
     task: asyncio.Task[None] | None = None
 
@@ -363,6 +364,9 @@ class Receiver:
             subscription = await self._open(source)
             if source.is_reply_queue:
                 subscription.set_reader(self._release_buffered)
+            if puller.has_released and puller.rank < self._last_rank:
+                # A pull that overtook the release would leave the capacity to a lower priority.
+                await self._session.outages.wait(subscription.settling, _RESERVATION_S)
             wait_s = 0 if has_backlog else _PULL_WAIT_S
             messages = await subscription.fetch(count, wait_s, prefetch=not source.is_temporary)
             pulled_count = len(messages)
@@ -379,6 +383,7 @@ class Receiver:
         # A short response does not prove that a source is empty, which lower priorities wait for.
         backlog_count = 1 if puller.rank < self._last_rank else min(count, capacity + 1)
         puller.has_backlog = pulled_count >= backlog_count
+        puller.has_released = len(messages) > capacity
         deliveries = [Delivery(next(self._tags), one, source, subscription) for one in messages]
         for delivery in deliveries[capacity:]:
             self._send(delivery, RELEASE)

@@ -56,7 +56,7 @@ class PrefetchWindow:
         if not self.refunds_attempts and (self._paused_pulls or self._max_attempts == 1):
             return 0
         wanted = int(self._concurrency * self._horizon_s / max(self._job_s, 1e-6))
-        # The limit already grows in proportion to the share.
+        # The slow-start limit grows only with this subscription's jobs, so the share does not apply.
         return max(min(math.ceil(min(wanted, self._size_max) * self.share), self._limit), 0)
 
     def hold_s(self, pull_s: float) -> float:

@@ -207,7 +207,7 @@ class Source:
             self._last_release = release(self.buffered.popleft()[1])
 
     async def wait_for_release(self) -> bool:
-        """Wait briefly for the buffer's last release. Return False if none followed the last call."""
+        """Wait briefly for a release of the buffer since the previous call. Return False if none."""
         result, self._last_release = self._last_release, None
         if result is not None:
             await asyncio.wait([result], timeout=_RELEASE_WAIT_S)

@@ -129,6 +129,9 @@ class Puller:
                 break
         if not self._free_count():
             _flush_acks(self._sources)
+            # A busy worker starts no long poll, so it pulls these before any lower priority.
+            for source in self._sources[:-1]:
+                source.is_empty = False
 
     async def _pull(self, source: Source, count_max: int, *, is_turn: bool) -> None:
         """Start up to ``count_max`` messages of a subscription, or begin its long poll."""
@@ -143,12 +146,7 @@ class Puller:
             await self._pull(source, count_max - started_count, is_turn=is_turn)
             return
         if source.is_empty and not source.finished:
-            source.long_poll_count = self._free_count()
-            source.long_poll = asyncio.create_task(
-                source.subscription.fetch(source.long_poll_count, self._wait_s, prefetch=True),
-                name=f"pull of {source.subscription.name}",
-            )
-            source.long_poll.add_done_callback(lambda _: self._changed.set())
+            self._start_long_poll(source)
             return
         began_s = time.monotonic()
         if source.refill is None and source.window.size:
@@ -160,14 +158,25 @@ class Puller:
             source.refill = None
             source.is_empty = not source.can_refill and len(source.buffered) < count
         await self._start_buffered(source, min(self._free_count(), count_max))
-        # The pull may have overtaken a release, whose messages still precede the lower priorities.
-        is_last = source is self._sources[-1]
-        if source.is_empty and not is_last and await source.wait_for_release():
-            source.is_empty = False
+        if source.is_empty and source is not self._sources[-1]:
+            # The pull may have overtaken a release, whose messages precede the lower priorities.
+            if await source.wait_for_release():
+                source.is_empty = False
+            elif self._free_count() > 0 and not self.is_stopping:
+                self._start_long_poll(source)  # Lower priorities may take all capacity next.
         if self._free_count():
             if not source.is_empty and not source.is_prefetching:
                 await self._linger(count, (time.monotonic() - began_s) / 2)
             self._changed.set()
+
+    def _start_long_poll(self, source: Source) -> None:
+        source.flush_acks()
+        source.long_poll_count = self._free_count()
+        source.long_poll = asyncio.create_task(
+            source.subscription.fetch(source.long_poll_count, self._wait_s, prefetch=True),
+            name=f"pull of {source.subscription.name}",
+        )
+        source.long_poll.add_done_callback(lambda _: self._changed.set())
 
     def _refill(self, source: Source) -> None:
         """Pull in the background once a third of the prefetch window is unused."""

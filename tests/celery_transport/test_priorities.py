@@ -1,5 +1,7 @@
 """The priority steps of a queue behave as one queue."""
 
+import asyncio
+import threading
 import time
 from unittest import mock
 
@@ -7,6 +9,7 @@ import pytest
 from kombu import Connection
 
 from sprawl.celery._forwarding import Forwarder
+from sprawl.client.ack_batcher import AckBatcher
 from sprawl.client.sync import Client
 from sprawl.security.auth_file import create_token
 from sprawl.security.principal import Principal
@@ -70,6 +73,27 @@ def test_priorities_apply_to_tasks_from_before_the_first_consumer(connection):
     for _ in range(6):
         receive(connection, received).ack()
     assert [one.payload for one in received] == [[0], [0], [3], [3], [9], [9]]
+
+
+@pytest.mark.medium
+def test_a_released_task_keeps_its_priority(queue, connection, monkeypatch):
+    releasing, post = threading.Event(), AckBatcher._post
+
+    async def delay_releases(self, verb, ack_ids, members):
+        if members.get("untried"):
+            releasing.set()
+            await asyncio.sleep(0.1)
+        return await post(self, verb, ack_ids, members)
+
+    monkeypatch.setattr(AckBatcher, "_post", delay_releases)
+    for _ in range(2):
+        publish(connection, "low", priority=9)
+    received = consume(connection, queue, prefetch_count=1)
+    running = receive(connection, received)
+    publish(connection, "high")
+    releasing.wait(1)  # A long poll gets it without capacity, unless that poll has ended.
+    running.ack()
+    assert receive(connection, received).payload == "high"
 
 
 @pytest.mark.long

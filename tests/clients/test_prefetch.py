@@ -239,6 +239,19 @@ def test_released_jobs_keep_their_priority(client, admin, relay):
     client.start_worker([high, low], {"concurrency": 4})
     wait_for(lambda: len(started(client)) == 421, "all jobs")
     assert started(client)[: 221 + 221 // 10].count("high") == 220
+    assert relay.releases_count
+
+
+@pytest.mark.medium
+def test_an_urgent_job_takes_the_next_free_capacity(client, admin):
+    high = uuid.uuid4().hex
+    admin.subscriptions().put(high, topics=[high])
+    low = create_queue(admin, ["sleep 3", "sleep 600"])
+    client.start_worker([high, low], {"concurrency": 1, "drain_timeout_s": 0})
+    wait_for(lambda: started(client), "the first job")
+    admin.publish(high, "urgent")
+    wait_for(lambda: len(started(client)) > 1, "the next job")
+    assert started(client)[1] == "urgent"
 
 
 @pytest.mark.long

@@ -270,7 +270,7 @@ export class Consumer {
     if (this.buffer.length) this.#lastRelease = Promise.all(this.#release(this.buffer.splice(0)));
   }
 
-  /** Waits briefly for the buffer's last release. Returns false if none followed the last call. */
+  /** Waits briefly for a release of the buffer since the previous call. Returns false if there was none. */
   async waitForRelease(): Promise<boolean> {
     const request = this.#lastRelease;
     if (!request) return false;

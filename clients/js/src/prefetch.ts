@@ -52,7 +52,7 @@ export class PrefetchWindow {
   get size(): number {
     if (!this.refundsAttempts && (this.#pausedPulls || this.#maxAttempts === 1)) return 0;
     const wanted = Math.floor((this.#concurrency * this.#horizonMs) / Math.max(this.#jobMs, 0.001));
-    // The limit already grows in proportion to the share.
+    // The slow-start limit grows only with this subscription's jobs, so the share does not apply.
     return Math.max(Math.min(Math.ceil(Math.min(wanted, this.#sizeMax) * this.share), this.#limit), 0);
   }
 
