@@ -354,7 +354,7 @@ class Receiver:
         """Pull once, and return whether any message was buffered.
 
         Queues with a backlog take turns, and reserve the capacity that they pull for. A long poll
-        reserves nothing, or an empty queue would starve the others. It releases any excess instead.
+        reserves nothing, or an empty queue would starve the others. It may get an excess instead.
         """
         source, inbox, has_backlog = puller.source, self._inbox, puller.has_backlog
         if puller.consumer.forwarder.is_diverted(source):
@@ -383,15 +383,45 @@ class Receiver:
         # A short response does not prove that a source is empty, which lower priorities wait for.
         backlog_count = 1 if puller.rank < self._last_rank else min(count, capacity + 1)
         puller.has_backlog = pulled_count >= backlog_count
-        puller.has_released = len(messages) > capacity
-        deliveries = [Delivery(next(self._tags), one, source, subscription) for one in messages]
-        for delivery in deliveries[capacity:]:
-            self._send(delivery, RELEASE)
-        for delivery in (accepted := deliveries[:capacity]):
+        pending = [Delivery(next(self._tags), one, source, subscription) for one in messages]
+        self._accept(puller, pending, capacity)
+        try:
+            if pending and not (source.is_temporary or puller.is_stopped):
+                await self._hold(puller, pending, await subscription.rate_interval_s())
+        finally:
+            puller.has_released = bool(pending)
+            for delivery in pending:
+                self._send(delivery, RELEASE)
+        return len(pending) < len(messages)
+
+    def _accept(self, puller: _Puller, pending: list[Delivery], count: int) -> None:
+        """Move up to ``count`` deliveries from ``pending`` to the application's inbox."""
+        accepted, pending[:count] = pending[:count], []
+        for delivery in accepted:
             self._buffered[delivery.tag] = puller.consumer
             self._unacked[delivery.tag] = delivery
-        inbox.put([partial(self.dispatch, delivery) for delivery in accepted])
-        return bool(accepted)
+        self._inbox.put([partial(self.dispatch, delivery) for delivery in accepted])
+
+    async def _hold(self, puller: _Puller, pending: list[Delivery], interval_s: float) -> None:
+        """Give the next capacity to deliveries that have counted against a rate limit.
+
+        If they were released, each would count again, and a busy queue would starve this one.
+        """
+        if not interval_s:
+            return
+        try:
+            with suppress(TimeoutError):
+                async with asyncio.timeout(max(interval_s, _PULL_WAIT_S)):
+                    while not puller.is_stopped and not self._session.subscriptions.is_exiting:
+                        self._accept(puller, pending, self._capacity(puller, has_leases=True))
+                        if not pending:
+                            return
+                        puller.reserved_count = len(pending)
+                        self._capacity_changed.clear()
+                        await self._capacity_changed.wait()
+        finally:
+            puller.reserved_count = 0
+            self._capacity_changed.set()
 
     async def _divert(self, puller: _Puller, count: int) -> None:
         """Move messages of a limited queue to its step 0. This holds up no other source."""
@@ -453,13 +483,14 @@ class Receiver:
             count = min(count, self._prefetch_count - len(self._unacked))
         return count
 
-    def _capacity(self, puller: _Puller) -> int:
+    def _capacity(self, puller: _Puller, *, has_leases: bool = False) -> int:
+        """Return how many messages a puller may add. Leased ones precede the reservations."""
         count = 0 if puller.source.is_paused else self._free_count(puller.consumer)
         for other in self._pullers:
             has_backlog = other.has_backlog and not other.source.is_paused
             if count <= 0 or (has_backlog and other.rank < puller.rank):
                 return 0
-            if other.rank == puller.rank:
+            if other.rank == puller.rank and not has_leases:
                 count -= other.reserved_count
         return max(count, 0)
 

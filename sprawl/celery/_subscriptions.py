@@ -21,6 +21,7 @@ from sprawl.celery._outage import OutageDetector
 from sprawl.celery._source import DEFAULT_MAX_ATTEMPTS, Source
 from sprawl.client import LeasedMessage, Subscription, bounds, forking
 from sprawl.client._logging import get_logger
+from sprawl.client._prefetch import rate_interval_s
 from sprawl.client.ack_batcher import Effect
 from sprawl.client.exit_flush import UNFLUSHED
 from sprawl.client.outage_log import OutageLog
@@ -67,7 +68,7 @@ class SharedSubscription:
         self._subscription = subscription
         self._outages = outages
         self._describe = describe
-        self._max_attempts, self._described_s = 0, -math.inf
+        self._max_attempts, self._rate_interval_s, self._described_s = 0, 0.0, -math.inf
         self._pulls_count = 0
         self._pulled_s = time.monotonic()
 
@@ -106,11 +107,22 @@ class SharedSubscription:
             else:
                 messages.append(message)
                 needs_limit |= message.attempt > 1 or message.lease.needs_confirmation
-        if needs_limit and self._pulled_s - self._described_s >= _CONFIG_CACHE_S:
-            self._described_s = self._pulled_s
-            with suppress(SprawlError):
-                self._max_attempts = (await self._describe()).config.max_attempts
+        if needs_limit:
+            await self._load_limits()
         return messages
+
+    async def rate_interval_s(self) -> float:
+        """Return the time for which the rate limits can delay a released message, or 0."""
+        await self._load_limits()
+        return self._rate_interval_s
+
+    async def _load_limits(self) -> None:
+        if time.monotonic() - self._described_s >= _CONFIG_CACHE_S:
+            self._described_s = time.monotonic()
+            with suppress(SprawlError):
+                config = (await self._describe()).config
+                self._max_attempts = config.max_attempts
+                self._rate_interval_s = rate_interval_s(config)
 
     def is_redelivery(self, message: LeasedMessage) -> bool:
         """Return whether a message may have been started before. Any thread may call this.

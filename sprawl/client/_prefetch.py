@@ -94,6 +94,12 @@ class PrefetchWindow:
         self._limit = -_JOB_SAMPLES
 
 
+def rate_interval_s(config: SubscriptionConfig) -> float:
+    """Return the time for which the rate limits can delay a released message, or 0."""
+    rates = (config.max_rate, config.max_rate_per_key)
+    return max((1 / rate for rate in rates if rate), default=0)
+
+
 def _allows_prefetch(config: SubscriptionConfig) -> bool:
     # A buffered message counts against these limits.
     # Fair delivery divides leases between keys, so each lease must be a running handler.

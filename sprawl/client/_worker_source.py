@@ -3,18 +3,17 @@
 import asyncio
 import time
 from collections import deque
-from collections.abc import Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Final, NamedTuple
 
 from sprawl.client import bounds
 from sprawl.client._logging import get_logger
-from sprawl.client._prefetch import PrefetchWindow
+from sprawl.client._prefetch import PrefetchWindow, rate_interval_s
 from sprawl.client.ack_batcher import Effect
 from sprawl.client.lease import LeasedMessage
 from sprawl.client.subscription import Subscription
-from sprawl.client.subscriptions import Subscriptions
+from sprawl.client.subscriptions import SubscriptionConfig, Subscriptions
 from sprawl.errors import SprawlError
 
 _log: Final = get_logger("sprawl.client.worker")
@@ -46,9 +45,10 @@ class Source:
         subscription: Subscription,
         rank: int,
         window: PrefetchWindow,
-        retry_s: Sequence[float] = (),
+        config: SubscriptionConfig,
     ) -> None:
-        self._retry_s: Final = retry_s
+        self._retry_s: Final = config.retry
+        self.rate_interval_s: Final = rate_interval_s(config)
         self.subscription: Final = subscription
         self.rank: Final = rank
         self.window: Final = window

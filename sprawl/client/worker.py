@@ -145,7 +145,7 @@ class Worker:
                         )
                     stack.push_async_exit(subscription.open_with(config, for_worker=True))
                     window = PrefetchWindow(config, self._concurrency, self._max_prefetch)
-                    sources.append(Source(subscription, len(sources), window, config.retry))
+                    sources.append(Source(subscription, len(sources), window, config))
                 handler = self._handler
                 if not _is_async(handler):
                     # Imported here because it loads uvloop, which slows the start of sprawlctl.

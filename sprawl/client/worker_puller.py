@@ -6,7 +6,7 @@ background, and its acknowledgements are sent separately. If handlers are quick,
 and further pulls refill the buffer in the background. Priorities apply when a message starts.
 
 A long poll can return after another subscription has taken the capacity. Its messages are buffered
-briefly, because they have already counted against ``max_rate`` and would count again if released.
+briefly, because they have already counted against a rate limit and would count again if released.
 
 Every pull is marked as a prefetch, so a message uses an attempt only once it may have started. The
 starts that a node has to confirm share one request, which is sent when they have free capacity.
@@ -198,8 +198,7 @@ class Puller:
 
     def _hold_s(self, source: Source) -> float:
         """Return the time for which to buffer messages whose capacity was taken meanwhile."""
-        rate = source.subscription.max_rate
-        return max(self._wait_s, 1 / rate if rate else 0)
+        return max(self._wait_s, source.rate_interval_s)
 
     async def _linger(self, last_count: int, timeout_s: float) -> None:
         """Wait briefly for handlers to finish if the next pull would be much smaller than the last.

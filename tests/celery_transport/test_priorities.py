@@ -127,6 +127,23 @@ def test_a_limited_queue_does_not_hold_up_lower_priorities_of_another(
     assert receive(connection, received).payload == "other"
 
 
+@pytest.mark.medium
+@pytest.mark.parametrize("limit", ["max_rate", "max_rate_per_key"])
+def test_a_busy_queue_does_not_waste_the_rate_of_another(connection, client, namespace, limit):
+    queues = declare(connection), declare(connection, "other")
+    client.subscriptions().edit(f"{namespace}.queue.jobs", fair=True, **{limit: 0.001})
+    for _ in range(3):
+        publish(connection, "other", "other")
+    received = consume(connection, *queues, prefetch_count=1)
+    running = receive(connection, received)
+    publish(connection, "limited", MessageGroupId="tenant")
+    time.sleep(1.2)  # A long poll gets it without capacity, unless that poll has ended.
+    running.ack()
+    for _ in range(3):
+        receive(connection, received).ack()
+    assert sorted(one.payload for one in received) == ["limited", "other", "other", "other"]
+
+
 def test_get_applies_the_rate_to_every_priority(queue, connection, client, namespace):
     for body in (1, 2):
         publish(connection, body, priority=3, expiration=600)

@@ -243,13 +243,16 @@ def test_released_jobs_keep_their_priority(client, admin, relay):
 
 
 @pytest.mark.medium
-def test_an_urgent_job_takes_the_next_free_capacity(client, admin):
+@pytest.mark.parametrize(
+    "limit", [{}, {"fair": True, "max_rate_per_key": 0.001}], ids=["unlimited", "limited"]
+)
+def test_an_urgent_job_takes_the_next_free_capacity(client, admin, limit):
     high = uuid.uuid4().hex
-    admin.subscriptions().put(high, topics=[high])
+    admin.subscriptions().put(high, topics=[high], **limit)
     low = create_queue(admin, ["sleep 3", "sleep 600"])
     client.start_worker([high, low], {"concurrency": 1, "drain_timeout_s": 0})
     wait_for(lambda: started(client), "the first job")
-    admin.publish(high, "urgent")
+    admin.publish(high, "urgent", key="tenant")
     wait_for(lambda: len(started(client)) > 1, "the next job")
     assert started(client)[1] == "urgent"
 

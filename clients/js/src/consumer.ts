@@ -117,7 +117,7 @@ export class Consumer {
   /** Acknowledges the finished messages, and leases up to `count` into the buffer. */
   async pull(count: number, { waitS = 0, isPrefetch = false } = {}): Promise<void> {
     if (this.#isStopping) return;
-    const { lease_s, max_rate, topics } = this.config;
+    const { lease_s, max_rate, max_rate_per_key, topics } = this.config;
     const body = { max: Math.min(count, REQUEST_MESSAGES_MAX), wait_s: waitS, lease_s };
     const beganMs = performance.now();
     if (isPrefetch && beganMs - this.#configLoadedMs > CONFIG_REFRESH_MS) this.#configReload = this.#reloadConfig();
@@ -134,8 +134,9 @@ export class Consumer {
     if (!waitS) this.window.recordPull(pullMs, body.max, page.messages.length);
     // A seek may have revoked the leases of the buffered messages too.
     if (page.results?.includes("stale")) this.releaseBuffer();
-    // A released message has used up its share of `max_rate`, so it is kept until the next is due.
-    const holdMs = isPrefetch ? this.window.holdMs(pullMs) : Math.max(BUFFER_MS_MIN, max_rate ? 1000 / max_rate : 0);
+    // A released message has used up its share of a rate limit, so it is kept until the next is due.
+    const intervalsMs = [max_rate, max_rate_per_key].map((rate) => (rate ? 1000 / rate : 0));
+    const holdMs = isPrefetch ? this.window.holdMs(pullMs) : Math.max(BUFFER_MS_MIN, ...intervalsMs);
     if (page.messages.length) this.window.refundsAttempts = !!page.prefetched;
     // The leases in a late response may have expired, so their starts are confirmed too.
     const delivery = { topic, holdMs, isPrefetched: !!page.prefetched, isLate: pullMs > lease_s * 500 };
