@@ -354,7 +354,8 @@ class Receiver:
         """Pull once, and return whether any message was buffered.
 
         Queues with a backlog take turns, and reserve the capacity that they pull for. A long poll
-        reserves nothing, or an empty queue would starve the others. It may get an excess instead.
+        reserves nothing, or an empty queue would starve the others. It can therefore return more
+        messages than fit, which are held or released.
         """
         source, inbox, has_backlog = puller.source, self._inbox, puller.has_backlog
         if puller.consumer.forwarder.is_diverted(source):
@@ -387,7 +388,8 @@ class Receiver:
         self._accept(puller, pending, capacity)
         try:
             if pending and not (source.is_temporary or puller.is_stopped):
-                await self._hold(puller, pending, await subscription.rate_interval_s())
+                interval_s = await subscription.rate_interval_s(messages[capacity:])
+                await self._hold(puller, pending, interval_s)
         finally:
             puller.has_released = bool(pending)
             for delivery in pending:
@@ -484,7 +486,7 @@ class Receiver:
         return count
 
     def _capacity(self, puller: _Puller, *, has_leases: bool = False) -> int:
-        """Return how many messages a puller may add. Leased ones precede the reservations."""
+        """Return how many messages a puller may add. With ``has_leases``, ignore reservations."""
         count = 0 if puller.source.is_paused else self._free_count(puller.consumer)
         for other in self._pullers:
             has_backlog = other.has_backlog and not other.source.is_paused

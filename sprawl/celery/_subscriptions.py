@@ -26,7 +26,7 @@ from sprawl.client.ack_batcher import Effect
 from sprawl.client.exit_flush import UNFLUSHED
 from sprawl.client.outage_log import OutageLog
 from sprawl.client.retry import Retry
-from sprawl.client.subscriptions import SubscriptionDetails
+from sprawl.client.subscriptions import SubscriptionConfig, SubscriptionDetails
 from sprawl.client.sync import Client
 from sprawl.errors import NotAllowed, NotFound, SprawlError
 
@@ -40,6 +40,7 @@ _REDECLARE_S: Final = 1.0
 _DELETE_RETRY: Final = Retry(tries_max=1, timeout_s=2.0)
 _CONFIRM_WAIT_S: Final = 10.0
 _CONFIG_CACHE_S: Final = 2.0
+_CONFIG_WAIT_S: Final = 1.0
 # The age at which a node before 0.6.0 has stored a lease.
 _LEASE_STORED_S: Final = 2.0
 # A pull that overlaps a successful ack can still return the message.
@@ -57,6 +58,7 @@ class SharedSubscription:
     def __init__(
         self,
         subscription: Subscription,
+        config: SubscriptionConfig,
         outages: OutageDetector,
         describe: Callable[[], Awaitable[SubscriptionDetails]],
     ) -> None:
@@ -68,7 +70,8 @@ class SharedSubscription:
         self._subscription = subscription
         self._outages = outages
         self._describe = describe
-        self._max_attempts, self._rate_interval_s, self._described_s = 0, 0.0, -math.inf
+        self._config = config
+        self._max_attempts, self._described_s = 0, -math.inf
         self._pulls_count = 0
         self._pulled_s = time.monotonic()
 
@@ -111,18 +114,19 @@ class SharedSubscription:
             await self._load_limits()
         return messages
 
-    async def rate_interval_s(self) -> float:
-        """Return the time for which the rate limits can delay a released message, or 0."""
-        await self._load_limits()
-        return self._rate_interval_s
+    async def rate_interval_s(self, messages: list[LeasedMessage]) -> float:
+        """Return the time for which the rate limits can delay these messages after a release."""
+        with suppress(TimeoutError):  # Lower priorities wait meanwhile.
+            async with asyncio.timeout(_CONFIG_WAIT_S):
+                await self._load_limits()
+        return rate_interval_s(self._config, messages)
 
     async def _load_limits(self) -> None:
         if time.monotonic() - self._described_s >= _CONFIG_CACHE_S:
             self._described_s = time.monotonic()
             with suppress(SprawlError):
-                config = (await self._describe()).config
-                self._max_attempts = config.max_attempts
-                self._rate_interval_s = rate_interval_s(config)
+                self._config = (await self._describe()).config
+                self._max_attempts = self._config.max_attempts
 
     def is_redelivery(self, message: LeasedMessage) -> bool:
         """Return whether a message may have been started before. Any thread may call this.
@@ -239,6 +243,7 @@ class SubscriptionPool:
                 subscription.open_with(config, for_worker=True)
                 self._open[key] = SharedSubscription(
                     subscription,
+                    config,
                     self.outages,
                     partial(self._async_client.subscriptions().get, source.name),
                 )

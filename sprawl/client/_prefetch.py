@@ -8,6 +8,7 @@ from collections import deque
 from collections.abc import Iterable
 from typing import Final
 
+from sprawl.client.lease import LeasedMessage
 from sprawl.client.subscriptions import SubscriptionConfig
 
 _ROUND_TRIPS: Final = 3
@@ -94,10 +95,12 @@ class PrefetchWindow:
         self._limit = -_JOB_SAMPLES
 
 
-def rate_interval_s(config: SubscriptionConfig) -> float:
-    """Return the time for which the rate limits can delay a released message, or 0."""
-    rates = (config.max_rate, config.max_rate_per_key)
-    return max((1 / rate for rate in rates if rate), default=0)
+def rate_interval_s(config: SubscriptionConfig, messages: Iterable[LeasedMessage]) -> float:
+    """Return the time for which the rate limits can delay these messages after a release, or 0."""
+    interval_s = 1 / config.max_rate if config.max_rate else 0
+    if config.max_rate_per_key and any(message.key for message in messages):
+        return max(interval_s, 1 / config.max_rate_per_key)
+    return interval_s
 
 
 def _allows_prefetch(config: SubscriptionConfig) -> bool:

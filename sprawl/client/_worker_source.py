@@ -47,8 +47,7 @@ class Source:
         window: PrefetchWindow,
         config: SubscriptionConfig,
     ) -> None:
-        self._retry_s: Final = config.retry
-        self.rate_interval_s: Final = rate_interval_s(config)
+        self._config: Final = config
         self.subscription: Final = subscription
         self.rank: Final = rank
         self.window: Final = window
@@ -128,8 +127,8 @@ class Source:
                 self.window.apply_config((await admin.get(self.subscription.name)).config)
 
     def buffer(self, messages: list[LeasedMessage], hold_s: float) -> None:
-        """Keep messages until ``take`` returns them, for up to ``hold_s``."""
-        until_s = time.monotonic() + hold_s
+        """Keep messages until ``take`` returns them, for ``hold_s`` or a longer rate interval."""
+        until_s = time.monotonic() + max(hold_s, rate_interval_s(self._config, messages))
         self.buffered.extend([(until_s, message) for message in self._settle_repeats(messages)])
         self._prefetch_revocations, self.can_refill = None, False
         self._schedule_release()
@@ -163,7 +162,7 @@ class Source:
         delay_s = None
         if message.lease.is_in_thread:
             # The worker is stopping, and the next attempt must not overlap this one.
-            scheduled_s = self._retry_s[: message.attempt][-1:]
+            scheduled_s = self._config.retry[: message.attempt][-1:]
             delay_s = max([_remaining_s(message), *scheduled_s])
         result = message.term(reason) if is_final else message.nack(delay_s, reason=reason)
         return self.track(message, result)
@@ -207,7 +206,7 @@ class Source:
             self._last_release = release(self.buffered.popleft()[1])
 
     async def wait_for_release(self) -> bool:
-        """Wait briefly for a release of the buffer since the previous call. Return False if none."""
+        """Return whether the buffer was released since the previous call, and wait briefly if so."""
         result, self._last_release = self._last_release, None
         if result is not None:
             await asyncio.wait([result], timeout=_RELEASE_WAIT_S)

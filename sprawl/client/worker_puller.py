@@ -110,7 +110,7 @@ class Puller:
                 source.is_empty = (
                     len(poll.result()) < source.long_poll_count and self._free_count() > 0
                 )
-                source.buffer(poll.result(), self._hold_s(source))
+                source.buffer(poll.result(), self._wait_s)
                 await self._start_buffered(source, self._free_count())
                 self._changed.set()
             if (refill := source.refill) is not None and refill.done():
@@ -152,7 +152,7 @@ class Puller:
         if source.refill is None and source.window.size:
             self._start_refill(source, count + source.window.size)
         if source.refill is None:
-            source.is_empty = await source.pull(count, self._hold_s(source)) < count
+            source.is_empty = await source.pull(count, self._wait_s) < count
         else:
             await source.refill
             source.refill = None
@@ -195,10 +195,6 @@ class Puller:
 
         source.refill = asyncio.create_task(prefetch(), name=f"pull of {source.subscription.name}")
         source.refill.add_done_callback(lambda _: self._changed.set())
-
-    def _hold_s(self, source: Source) -> float:
-        """Return the time for which to buffer messages whose capacity was taken meanwhile."""
-        return max(self._wait_s, source.rate_interval_s)
 
     async def _linger(self, last_count: int, timeout_s: float) -> None:
         """Wait briefly for handlers to finish if the next pull would be much smaller than the last.

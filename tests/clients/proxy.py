@@ -81,14 +81,13 @@ class Relay(ThreadingTCPServer):
         starts_count: Number of requests that report started jobs.
         hides_prefetch: Rename the ``Prefetch`` header, so that the node acts like one before 0.6.0.
         response_delays_s: Times for which the next responses that deliver messages are held.
-        releases_count: Number of requests that release jobs.
-        release_delay_s: Additional time for which such a request is held.
+        release_delay_s: Additional time for which a request that releases jobs is held.
     """
 
     request_queue_size = 128
     daemon_threads = True
     is_frozen = is_down = hides_prefetch = False
-    rejected_count = starts_count = releases_count = generation = delay_s = release_delay_s = 0
+    rejected_count = starts_count = generation = delay_s = release_delay_s = 0
 
     def __init__(self, target):
         super().__init__(("127.0.0.1", 0), _RelayHandler)
@@ -118,7 +117,6 @@ class _RelayHandler(BaseRequestHandler):
                         if relay.response_delays_s and b'"ack_id":' in data:
                             time.sleep(relay.response_delays_s.pop(0))
                         if b'"untried":true' in data:
-                            relay.releases_count += 1
                             time.sleep(relay.release_delay_s)
                         time.sleep(relay.delay_s)
                         peers[source].sendall(data)

@@ -239,7 +239,6 @@ def test_released_jobs_keep_their_priority(client, admin, relay):
     client.start_worker([high, low], {"concurrency": 4})
     wait_for(lambda: len(started(client)) == 421, "all jobs")
     assert started(client)[: 221 + 221 // 10].count("high") == 220
-    assert relay.releases_count
 
 
 @pytest.mark.medium
@@ -255,6 +254,17 @@ def test_an_urgent_job_takes_the_next_free_capacity(client, admin, limit):
     admin.publish(high, "urgent", key="tenant")
     wait_for(lambda: len(started(client)) > 1, "the next job")
     assert started(client)[1] == "urgent"
+
+
+@pytest.mark.medium
+def test_a_busy_worker_releases_a_job_that_no_rate_limits(client, admin):
+    high = uuid.uuid4().hex
+    admin.subscriptions().put(high, topics=[high], fair=True, max_rate_per_key=0.001, lease_s=600)
+    low = create_queue(admin, ["sleep 600"])
+    client.start_worker([high, low], {"concurrency": 1, "drain_timeout_s": 0})
+    wait_for(lambda: started(client), "the first job")
+    admin.publish(high, "without a key")
+    assert wait_for(lambda: pull_attempts(admin, high), "the release") == [1]
 
 
 @pytest.mark.long

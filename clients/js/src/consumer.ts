@@ -135,7 +135,8 @@ export class Consumer {
     // A seek may have revoked the leases of the buffered messages too.
     if (page.results?.includes("stale")) this.releaseBuffer();
     // A released message has used up its share of a rate limit, so it is kept until the next is due.
-    const intervalsMs = [max_rate, max_rate_per_key].map((rate) => (rate ? 1000 / rate : 0));
+    const hasKey = page.messages.some((wire) => wire.key || wire.key_base64);
+    const intervalsMs = [max_rate, hasKey && max_rate_per_key].map((rate) => (rate ? 1000 / rate : 0));
     const holdMs = isPrefetch ? this.window.holdMs(pullMs) : Math.max(BUFFER_MS_MIN, ...intervalsMs);
     if (page.messages.length) this.window.refundsAttempts = !!page.prefetched;
     // The leases in a late response may have expired, so their starts are confirmed too.
