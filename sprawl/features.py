@@ -44,6 +44,7 @@ class Feature(IntEnum):
     RATE_LIMITS = 9  # A subscription's `max_rate`.
     REPAIR = 9
     SCHEDULES = 9
+    SLOT_REQUEST_FIELDS = 9  # A slot leader ignores unknown fields in the cloud tier's requests.
     START_OFFSETS = 9  # Retention takes effect through replicated records.
     TRANSACTIONS = 9
 

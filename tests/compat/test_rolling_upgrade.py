@@ -7,16 +7,23 @@ import pytest
 
 from sprawl.client.sync import Client
 from sprawl.features import SUPPORTED_FEATURE_LEVEL
+from tests.cluster.backup_workload import bucket_options
 from tests.compat.builds import with_release
 from tests.compat.cases import RELEASES, call, pull
 from tests.compat.traffic import Traffic
-from tests.compat.versions import CURRENT, assert_understood, restart_with, until_healthy
+from tests.compat.versions import (
+    CURRENT,
+    assert_understood,
+    restart_with,
+    run_ctl_of,
+    until_healthy,
+)
 from tests.support.api.calls import ask, payloads, store
 from tests.support.api.cluster_status import coordinator
 from tests.support.api.dead_letters import idempotency_key
 from tests.support.api.transactions import commit
 from tests.support.api.upgrades import finalize, until_level
-from tests.support.cloud.queries import settings_of
+from tests.support.cloud.queries import rows_of, settings_of
 from tests.support.nodes.cluster import Nodes
 from tests.support.polling import until
 from tests.support.ports import free_port
@@ -114,6 +121,34 @@ def test_rolling_upgrade_loses_and_duplicates_nothing(release, nodes, tmp_path, 
         traffic.wait_for_progress()
         _use_transactions_and_schedules(cluster, "finalized", committed)
         traffic.finish()
+    assert_understood(cluster)
+
+
+@with_release("0.3.0", "0.2.0")
+def test_old_leaders_upload_through_an_upgraded_coordinator(release, nodes, tmp_path):
+    settings = settings_of(tmp_path / "objects")
+    for number in range(3):
+        node = nodes.make(f"n{number}", *nodes.all[:1], **settings)
+        node.root = release
+        node.spawn()
+    cluster = nodes.all
+    until_healthy(cluster)
+    leader = coordinator(cluster[0])
+    *followers, old = sorted(cluster, key=lambda node: node.name == leader)
+    for node in followers:
+        restart_with(CURRENT, node, cluster)
+    restart_with(release, old, cluster)
+    assert coordinator(cluster[0]) != old.name
+
+    call(old, "PUT", "/v1/topics/jobs", {"partitions": 32})
+    for partition in range(32):
+        store(old, "jobs", "job", params={"partition": partition})
+    for node in cluster:
+        call(node, "POST", "/store/tiers", {"topic": "jobs", "tier": "cloud"})
+    query = "SELECT count(DISTINCT partition) FROM messages WHERE topic = 'jobs'"
+    until(lambda: _uploaded_count(cluster) and rows_of(tmp_path / "objects", query) == [(32,)])
+    until_healthy(cluster)
+    run_ctl_of(CURRENT, "tier", "verify", *bucket_options(tmp_path / "objects"))
     assert_understood(cluster)
 
 
