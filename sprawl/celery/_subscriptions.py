@@ -70,8 +70,7 @@ class SharedSubscription:
         self._subscription = subscription
         self._outages = outages
         self._describe = describe
-        self._config = config
-        self._max_attempts, self._described_s = 0, -math.inf
+        self._config, self._described_s = config, -math.inf
         self._pulls_count = 0
         self._pulled_s = time.monotonic()
 
@@ -126,14 +125,14 @@ class SharedSubscription:
             self._described_s = time.monotonic()
             with suppress(SprawlError):
                 self._config = (await self._describe()).config
-                self._max_attempts = self._config.max_attempts
 
     def is_redelivery(self, message: LeasedMessage) -> bool:
         """Return whether a message may have been started before. Any thread may call this.
 
         A first attempt needs a confirmation if it was refunded, or if it is also the last.
         """
-        return message.attempt > 1 or (message.lease.needs_confirmation and self._max_attempts != 1)
+        is_refunded = message.lease.needs_confirmation and self._config.max_attempts != 1
+        return message.attempt > 1 or is_refunded
 
     def requeue_action(self, message: LeasedMessage) -> Settle:
         """Return how to requeue a message on the application's request. Any thread may call this.
@@ -141,7 +140,7 @@ class SharedSubscription:
         The default limit is only for crashes, but one that an operator has set also covers requeues.
         The first one always counts, because that marks the message as redelivered.
         """
-        is_free = message.attempt > 1 and self._max_attempts == DEFAULT_MAX_ATTEMPTS
+        is_free = message.attempt > 1 and self._config.max_attempts == DEFAULT_MAX_ATTEMPTS
         return RELEASE if is_free else REQUEUE
 
     async def confirm(self, message: LeasedMessage) -> bool:
