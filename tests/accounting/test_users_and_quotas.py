@@ -76,9 +76,10 @@ def test_a_cluster_user_with_quotas(nodes, tmp_path, count):
         for node in deployment.running:
             assert deployment.request("GET", "/v1/whoami", node, headers=headers).status_code == 401
 
+    # `settle` can wait for a dead letter, which is stored only within the quota.
     steps = [
-        *(create_user, op.commit_transaction, op.move_to_cloud, publish_over_quota, op.settle),
-        *(raise_quota, op.fail_over, rotate_token, op.publish, check_usage, op.rejoin),
+        *(create_user, op.commit_transaction, op.move_to_cloud, publish_over_quota, raise_quota),
+        *(op.settle, op.fail_over, rotate_token, op.publish, check_usage, op.rejoin),
         *(check_old_token, op.purge_topic, op.delete_topic, op.undelete_topic, op.restart),
         *(check_old_token, publish_over_quota, raise_quota, op.commit_transaction, check_usage),
     ]
