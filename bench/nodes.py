@@ -116,7 +116,7 @@ def send_request(
         connection.request(method, path, body, {"Idempotency-Key": key} if key else {})
         response = connection.getresponse()
         return response.status, response.read()
-    except (OSError, http.client.HTTPException):
+    except OSError, http.client.HTTPException:
         return 0, b""
     finally:
         connection.close()

@@ -44,7 +44,7 @@ class Witness:
             body = json.dumps({"messages": [{"payload": text} for text in texts]})
             try:
                 status, response = self._request("POST", f"{self._path}?atomic=true", body)
-            except (OSError, HTTPException):
+            except OSError, HTTPException:
                 # An overloaded node closes connections. The batch was not acknowledged, and the
                 # next request reconnects.
                 self._connection.close()

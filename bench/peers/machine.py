@@ -26,7 +26,7 @@ def output(command: Sequence[str]) -> str:
         done = subprocess.run(
             list(command), check=False, capture_output=True, text=True, timeout=10, cwd=ROOT
         )
-    except (OSError, subprocess.TimeoutExpired):
+    except OSError, subprocess.TimeoutExpired:
         return ""
     return (done.stdout + done.stderr).strip()
 

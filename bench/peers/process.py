@@ -46,7 +46,7 @@ class CpuTime:
     user_s: float
     system_s: float
 
-    def since(self, before: "CpuTime") -> "CpuTime":
+    def since(self, before: CpuTime) -> CpuTime:
         return CpuTime(self.user_s - before.user_s, self.system_s - before.system_s)
 
 
@@ -64,7 +64,7 @@ def returns_200(url: str) -> bool:
     try:
         with urllib.request.urlopen(url, timeout=1) as response:
             return bool(response.status == 200)
-    except (urllib.error.URLError, OSError):
+    except urllib.error.URLError, OSError:
         return False
 
 

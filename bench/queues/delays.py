@@ -36,7 +36,7 @@ DELAY_S_MAX: Final = 60
 _WORKER: Final = Path(__file__).parent / "delayed_worker.mjs"
 
 
-def _publish(queue: Queue, workload: Workload, due_s: "array[float]") -> None:
+def _publish(queue: Queue, workload: Workload, due_s: array[float]) -> None:
     """Publish the jobs, and append each one's due time to ``due_s`` beforehand."""
     count, uniform = workload.count(JOBS), random.Random(0).uniform
     bounds_s = workload.shrink(DELAY_S_MIN), workload.shrink(DELAY_S_MAX)

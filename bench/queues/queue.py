@@ -61,7 +61,7 @@ class Usage:
     def cpu_us_each(self) -> float:
         return self.cpu_s / sum(self.pull_sizes) * 1e6
 
-    def compared_with(self, base: "Usage") -> dict[str, float]:
+    def compared_with(self, base: Usage) -> dict[str, float]:
         """Return the rates and CPU times of both, and their ratios."""
         if not base.cpu_s:
             raise Invalid("the run was too short to measure CPU time; use a larger --scale")

@@ -27,7 +27,7 @@ class Topic:
     @classmethod
     def find(
         cls, port: int, replicas: int, name: str = NAME, credentials: Credentials | None = None
-    ) -> "Topic":
+    ) -> Topic:
         """Wait until every partition has a leader and ``replicas`` in-sync replicas."""
         ports: list[int] = []
 

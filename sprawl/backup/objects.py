@@ -142,7 +142,7 @@ class ObjectCopy:
                 continue
             try:
                 changed = trimmer.trim(key)
-            except (FileNotFoundError, LogDamaged):
+            except FileNotFoundError, LogDamaged:
                 self._report_corruption(f"cloud object {manifest_key(key)} is missing or corrupt")
                 continue
             if changed:

@@ -38,7 +38,7 @@ class BackupServer:
     """The node's side of a backup. The node sets ``relay`` once it has a cluster."""
 
     def __init__(
-        self, engine: Engine, disk: DiskTier, cloud: "CloudTier | None", split_entries: SplitEntries
+        self, engine: Engine, disk: DiskTier, cloud: CloudTier | None, split_entries: SplitEntries
     ) -> None:
         self.relay: BackupRpc | None = None
         self.leader: Final = LeaderSession(

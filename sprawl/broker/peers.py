@@ -60,7 +60,7 @@ class Peers(Protocol):
     def certificate_expiries_s(self) -> Mapping[str, int]:
         """Return the Unix time at which this node's ``server`` and ``peer`` certificates expire."""
 
-    async def remove(self, node_id: str, *, is_forced: bool = False) -> "Removal":
+    async def remove(self, node_id: str, *, is_forced: bool = False) -> Removal:
         """Remove a member permanently.
 
         Raises NotFound, Conflict, or Unavailable without a quorum.

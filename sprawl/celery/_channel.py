@@ -33,7 +33,7 @@ class ChannelOwner(Protocol):
     session: Session
     topology: Topology
     publisher: Publisher
-    channels: "set[Channel]"
+    channels: set[Channel]
 
     @property
     def inbox(self) -> Inbox: ...

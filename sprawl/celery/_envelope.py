@@ -77,7 +77,7 @@ def due_time(envelope: Envelope) -> datetime | None:
         return None
     try:
         eta = datetime.fromisoformat(headers["eta"])
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         return None  # The worker reports the invalid value.
     now_s = time.time()
     # Only the worker knows the time zone of a naive time.
@@ -112,7 +112,7 @@ def stored_ttl_s(data: bytes) -> int | None:
         return None
     try:
         return ttl_s(json.loads(data))
-    except (ValueError, TypeError, KeyError, AttributeError, OverflowError, RecursionError):
+    except ValueError, TypeError, KeyError, AttributeError, OverflowError, RecursionError:
         return None
 
 

@@ -32,5 +32,5 @@ def step_of(priority: Any, steps: tuple[int, ...]) -> int:
     """Return the step of a message's priority. An invalid priority counts as 0."""
     try:
         return max((step for step in steps if step <= int(priority)), default=0)
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         return 0

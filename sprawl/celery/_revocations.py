@@ -59,7 +59,7 @@ def parse_command(envelope: Envelope) -> Revocation | None:
         command = loads(
             envelope["body"], envelope["content-type"], envelope["content-encoding"], force=True
         )
-    except (ContentDisallowed, DecodeError):
+    except ContentDisallowed, DecodeError:
         return None
     targets: list[tuple[str | None, object]]
     match command:

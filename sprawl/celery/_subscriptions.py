@@ -175,7 +175,7 @@ class SharedSubscription:
         message: LeasedMessage,
         ack_key: tuple[str, str] | None,
         pending: set[asyncio.Future[Effect]] | None,
-        done: "asyncio.Future[Effect]",
+        done: asyncio.Future[Effect],
     ) -> None:
         self.settling.discard(done)
         if pending is not None:

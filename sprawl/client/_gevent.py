@@ -60,7 +60,7 @@ class GeventLoop(asyncio.SelectorEventLoop):
 
     def run_in_executor(  # type: ignore[override]
         self, executor: Any, func: Callable[..., _T], *args: Any
-    ) -> "asyncio.Future[_T]":
+    ) -> asyncio.Future[_T]:
         """Run ``func`` in a greenlet, unless an executor is given."""
         if executor is not None:
             return super().run_in_executor(executor, func, *args)

@@ -65,7 +65,7 @@ class HealthMonitor:
             async with asyncio.timeout(bounds.HEALTH_TIMEOUT_S):
                 with closing(await _connect(pool)) as connection:
                     return (await connection.send(_HEALTH_REQUEST)).status < 500
-        except (TimeoutError, SprawlError):
+        except TimeoutError, SprawlError:
             return False
 
     def close(self) -> None:

@@ -47,6 +47,6 @@ def _file_version(path: Path) -> tuple[int, ...]:
     """Return values that change when the file is rewritten or replaced."""
     try:
         status = path.stat()
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return ()
     return status.st_ino, status.st_size, status.st_mtime_ns, status.st_ctime_ns

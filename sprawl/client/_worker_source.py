@@ -145,8 +145,8 @@ class Source:
             self.track(message, message.ack())
 
     def track(
-        self, message: LeasedMessage, result: "asyncio.Future[Effect]"
-    ) -> "asyncio.Future[Effect]":
+        self, message: LeasedMessage, result: asyncio.Future[Effect]
+    ) -> asyncio.Future[Effect]:
         """Remember a message until its ack or term is confirmed, and log any failure."""
         if message.lease.is_settled and not message.lease.is_nacked:
             self._remember(message)
@@ -155,7 +155,7 @@ class Source:
 
     def fail(
         self, message: LeasedMessage, reason: str, *, is_final: bool
-    ) -> "asyncio.Future[Effect] | None":
+    ) -> asyncio.Future[Effect] | None:
         """Nack a message, or dead-letter it if ``is_final``. Return None if it is already settled."""
         if message.lease.is_settled:
             return None
@@ -228,13 +228,13 @@ class Source:
                 self.buffered[0][0] - time.monotonic(), self._schedule_release
             )
 
-    def _on_result(self, message: LeasedMessage, result: "asyncio.Future[Effect]") -> None:
+    def _on_result(self, message: LeasedMessage, result: asyncio.Future[Effect]) -> None:
         if not result.cancelled() and result.exception() is None and result.result():
             self._unconfirmed.pop(message.id, None)
         report_settled(self.subscription.name, message, result)
 
 
-def release(message: LeasedMessage, *, is_running: bool = False) -> "asyncio.Future[Effect]":
+def release(message: LeasedMessage, *, is_running: bool = False) -> asyncio.Future[Effect]:
     """Return an unsettled message without counting an attempt.
 
     If its handler still runs, it is not delivered again before its lease would have ended.
@@ -257,7 +257,7 @@ def report_expired(name: str, message: LeasedMessage) -> None:
     )
 
 
-def report_settled(name: str, message: LeasedMessage, result: "asyncio.Future[Effect]") -> None:
+def report_settled(name: str, message: LeasedMessage, result: asyncio.Future[Effect]) -> None:
     """Log the result of an ack, nack or term unless it took effect."""
     if result.cancelled():
         return
@@ -267,6 +267,6 @@ def report_settled(name: str, message: LeasedMessage, result: "asyncio.Future[Ef
         report_expired(name, message)
 
 
-def _report_failed(name: str, message: LeasedMessage, result: "asyncio.Future[Effect]") -> None:
+def _report_failed(name: str, message: LeasedMessage, result: asyncio.Future[Effect]) -> None:
     if not result.cancelled() and result.exception() is not None:
         report_settled(name, message, result)

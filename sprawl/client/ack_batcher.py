@@ -61,7 +61,7 @@ class AckBatcher:
                 "open a new one here with client.subscription()"
             )
 
-    def say(self, verb: str, ack_id: str, **members: object) -> "asyncio.Future[Effect]":
+    def say(self, verb: str, ack_id: str, **members: object) -> asyncio.Future[Effect]:
         """Queue an ack, nack, term or extend (``verb``), with ``members`` as extra JSON fields.
 
         The future's result is whether the operation took effect, or None if that is unknown.
@@ -104,7 +104,7 @@ class AckBatcher:
 
     async def _request(
         self, operation: _Operation, ack_ids: list[str]
-    ) -> "list[Effect | SprawlError]":
+    ) -> list[Effect | SprawlError]:
         """Send one operation and return the result for each ack id."""
         verb, members = operation
         try:
@@ -144,7 +144,7 @@ class AckBatcher:
 
 
 def _set_results(
-    waiting: "list[tuple[str, asyncio.Future[Effect]]]", results: "list[Effect | SprawlError]"
+    waiting: list[tuple[str, asyncio.Future[Effect]]], results: list[Effect | SprawlError]
 ) -> None:
     for (_, future), result in zip(waiting, results, strict=True):
         if future.done():

@@ -50,7 +50,7 @@ class Part:
 
     __slots__ = ("batch", "moved", "partition", "records", "result", "trace")
 
-    def __init__(self, batch: "Batch", records: list[Record], partition: int) -> None:
+    def __init__(self, batch: Batch, records: list[Record], partition: int) -> None:
         self.batch: Final = batch
         self.partition: Final = partition
         self.records: Final = records
@@ -60,11 +60,11 @@ class Part:
         self.trace: TracebackType | None = None
         """The error's traceback before any delivery re-raised it."""
 
-    def split_by_key(self, partition_of: Callable[[bytes | None], int]) -> list["Part"]:
+    def split_by_key(self, partition_of: Callable[[bytes | None], int]) -> list[Part]:
         """Replace this part with one part per partition, chosen by record key."""
         return self.split_by_record(lambda record: partition_of(record[0]))
 
-    def split_by_record(self, partition_of: Callable[[Record], int]) -> list["Part"]:
+    def split_by_record(self, partition_of: Callable[[Record], int]) -> list[Part]:
         """Replace this part with one part per partition."""
         parts: dict[int, Part] = {}
         self.moved = []
@@ -77,7 +77,7 @@ class Part:
             part.records.append(record)
         return self._replace_with(list(parts.values()))
 
-    def split_by_count(self, count: int) -> list["Part"]:
+    def split_by_count(self, count: int) -> list[Part]:
         """Replace this part with consecutive parts of at most ``count`` records."""
         parts = [
             Part(self.batch, self.records[start : start + count], self.partition)
@@ -86,7 +86,7 @@ class Part:
         self.moved = [(part, n) for part in parts for n in range(len(part.records))]
         return self._replace_with(parts)
 
-    def _replace_with(self, parts: list["Part"]) -> list["Part"]:
+    def _replace_with(self, parts: list[Part]) -> list[Part]:
         self.batch.parts += parts
         self.batch.open_count += len(parts) - 1
         return parts
@@ -105,7 +105,7 @@ class Batch(Collected):
 
     __slots__ = ("_callbacks", "_on_done", "_waiters", "parts")
 
-    def __init__(self, topic: str, timestamp_ms: int, on_done: Callable[["Batch"], None]) -> None:
+    def __init__(self, topic: str, timestamp_ms: int, on_done: Callable[[Batch], None]) -> None:
         super().__init__(topic, timestamp_ms)
         self.parts: list[Part] = []
         self._on_done = on_done
@@ -171,7 +171,7 @@ class Batch(Collected):
             part, index = part.moved[index]
         return part, index
 
-    def wait(self) -> "asyncio.Future[None]":
+    def wait(self) -> asyncio.Future[None]:
         """Return a future that completes with the batch. Cancelling it affects no other waiter."""
         waiter: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         if self.open_count:
@@ -180,7 +180,7 @@ class Batch(Collected):
             waiter.set_result(None)
         return waiter
 
-    def call(self, callback: "Callable[[Delivery], object]", delivery: "Delivery") -> None:
+    def call(self, callback: Callable[[Delivery], object], delivery: Delivery) -> None:
         """Schedule ``callback(delivery)`` for when the batch completes."""
         if self.open_count:
             self._callbacks.append((callback, delivery))

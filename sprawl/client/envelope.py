@@ -131,7 +131,7 @@ class Decryptor:
             return self._cipher_for(header).decrypt(
                 envelope[nonce_start:body_start], envelope[body_start:], header + (key or b"")
             )
-        except (InvalidTag, ValueError):
+        except InvalidTag, ValueError:
             raise DecryptionFailed("its payload or key was altered after encryption") from None
 
     def _unwrap_data_key(self, header: bytes) -> AESGCM:

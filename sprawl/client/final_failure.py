@@ -84,7 +84,7 @@ class FinalFailures:
 
                 with closing(HandlerThreads(lambda job: hook(job, error))) as threads:
                     await threads.handle(message)
-        except (Exception, SystemExit, asyncio.CancelledError):
+        except Exception, SystemExit, asyncio.CancelledError:
             if (task := asyncio.current_task()) is not None and task.cancelling():
                 raise
             _log.exception(

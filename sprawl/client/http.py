@@ -45,7 +45,7 @@ class Request:
         """Whether it may be retried after an attempt that may have taken effect."""
         return self.method != "POST" or not self.target.partition("?")[0].endswith(_UNREPEATABLE)
 
-    def as_resend(self, elapsed_s: float) -> "Request":
+    def as_resend(self, elapsed_s: float) -> Request:
         """Return the request to send ``elapsed_s`` after the first attempt.
 
         A node then looks for a publish's key that far back, whatever the topic's window is.
@@ -94,7 +94,7 @@ class Response:
 
 @dataclass(slots=True)
 class _Exchange:
-    future: "asyncio.Future[Response]"
+    future: asyncio.Future[Response]
     request_bytes: int
     headers: dict[str, str] = field(default_factory=dict)
     chunks: list[bytes] = field(default_factory=list)
@@ -147,7 +147,7 @@ class Connection(asyncio.Protocol):
         """Wait until the write buffer has drained or the connection is lost."""
         await self._writable.wait()
 
-    def send(self, request: Request) -> "asyncio.Future[Response]":
+    def send(self, request: Request) -> asyncio.Future[Response]:
         """Queue ``request`` for the next write and return a future for its response."""
         future: asyncio.Future[Response] = self._loop.create_future()
         if not self.is_open:

@@ -95,7 +95,7 @@ class JobRunner:
                 task.uncancel()
 
 
-async def _raise_if_rejected(result: "asyncio.Future[Effect]") -> None:
+async def _raise_if_rejected(result: asyncio.Future[Effect]) -> None:
     """Fail the attempt if a node rejects the handler's nack, which must not turn into an ack."""
     await asyncio.wait([result])
     if (error := rejection_of(result)) is not None:

@@ -53,7 +53,7 @@ def load_keys(source: str | bytes | os.PathLike[str]) -> list[X25519PrivateKey |
             raise _invalid(source, "is password-protected; decrypt it with `openssl pkey`")
         try:
             keys.append(_parse_block(label, body))
-        except (ValueError, TypeError, UnsupportedAlgorithm):
+        except ValueError, TypeError, UnsupportedAlgorithm:
             raise _invalid(source, f"has no valid X25519 key in PEM block {number}") from None
     return keys
 

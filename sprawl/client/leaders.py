@@ -150,7 +150,7 @@ class Leaders:
         self._refresh_at_s = asyncio.get_running_loop().time() + bounds.LEADERS_AGE_S_MAX
         try:
             await self._fetch_leaders()
-        except (SprawlError, msgspec.DecodeError):
+        except SprawlError, msgspec.DecodeError:
             # Publishing still works, because any node forwards to the leader.
             self._clear()
         finally:

@@ -103,7 +103,7 @@ class Lease:
         self.until_s = until_s
         self.is_lost = False
 
-    def settle(self, verb: str, **members: object) -> "asyncio.Future[Effect]":
+    def settle(self, verb: str, **members: object) -> asyncio.Future[Effect]:
         """Send an ack, nack or term, unless the message is already settled.
 
         ``verb`` names the operation and ``members`` are extra JSON fields. The future's result is
@@ -124,23 +124,23 @@ class Lease:
             result.add_done_callback(self._reopen_if_rejected)
         return result
 
-    def _reopen_if_rejected(self, result: "asyncio.Future[Effect]") -> None:
+    def _reopen_if_rejected(self, result: asyncio.Future[Effect]) -> None:
         """Let the application settle the message again after a nack with an invalid delay."""
         if rejection_of(result) is not None:
             self.is_settled = self.is_nacked = False
             self.failure_reason = None
 
-    def extend(self, lease_s: float) -> "asyncio.Future[Effect]":
+    def extend(self, lease_s: float) -> asyncio.Future[Effect]:
         """Extend the lease to ``lease_s`` from now. The result is False if it has expired."""
         return self._extend(self._acks, lease_s, starts=self.is_started and self.is_prefetched)
 
-    def start(self, batcher: AckBatcher, lease_s: float) -> "asyncio.Future[Effect]":
+    def start(self, batcher: AckBatcher, lease_s: float) -> asyncio.Future[Effect]:
         """Extend the lease through ``batcher``, and make the node count the attempt."""
         return self._extend(batcher, lease_s, starts=True)
 
     def _extend(
         self, batcher: AckBatcher, lease_s: float, *, starts: bool
-    ) -> "asyncio.Future[Effect]":
+    ) -> asyncio.Future[Effect]:
         if self.is_settled:
             return _no_effect()
         self._acks.check_owner()
@@ -151,7 +151,7 @@ class Lease:
         return extended
 
     def _on_extended(
-        self, ack_id: str, until_s: float, done: "asyncio.Future[Effect]", *, starts: bool
+        self, ack_id: str, until_s: float, done: asyncio.Future[Effect], *, starts: bool
     ) -> None:
         if done.cancelled() or done.exception() is not None or ack_id != self.ack_id:
             return  # The outcome is unknown or concerns an earlier attempt.
@@ -162,7 +162,7 @@ class Lease:
             self.is_lost = True
 
 
-def rejection_of(result: "asyncio.Future[Effect]") -> SprawlError | None:
+def rejection_of(result: asyncio.Future[Effect]) -> SprawlError | None:
     """Return the error of a completed operation that a node found invalid or unsupported."""
     error = None if result.cancelled() else result.exception()
     return error if isinstance(error, SprawlError) and error.status in {400, 501} else None
@@ -207,7 +207,7 @@ def _checked_seconds(name: str, value: object, maximum: int) -> float:
     return seconds
 
 
-def _no_effect() -> "asyncio.Future[Effect]":
+def _no_effect() -> asyncio.Future[Effect]:
     result: asyncio.Future[Effect] = asyncio.get_running_loop().create_future()
     result.set_result(False)
     return result
@@ -231,7 +231,7 @@ class LeasedMessage(Message, frozen=True, gc=False, kw_only=True):
     attempt: int
     lease: Lease
 
-    def ack(self) -> "asyncio.Future[Effect]":
+    def ack(self) -> asyncio.Future[Effect]:
         """Acknowledge the message as processed.
 
         Returns:
@@ -241,7 +241,7 @@ class LeasedMessage(Message, frozen=True, gc=False, kw_only=True):
 
     def nack(
         self, delay_s: Seconds | None = None, *, reason: str = "", untried: bool = False
-    ) -> "asyncio.Future[Effect]":
+    ) -> asyncio.Future[Effect]:
         """Release the message for redelivery.
 
         Args:
@@ -265,7 +265,7 @@ class LeasedMessage(Message, frozen=True, gc=False, kw_only=True):
         members = {name: value for name, value in fields.items() if value is not None}
         return self.lease.settle("nack", **members)
 
-    def term(self, reason: str = "") -> "asyncio.Future[Effect]":
+    def term(self, reason: str = "") -> asyncio.Future[Effect]:
         """Move the message to the dead-letter topic without further attempts.
 
         Args:
@@ -276,7 +276,7 @@ class LeasedMessage(Message, frozen=True, gc=False, kw_only=True):
         """
         return self.lease.settle("term", **({"reason": _truncate(reason)} if reason else {}))
 
-    def extend(self, lease_s: Seconds) -> "asyncio.Future[Effect]":
+    def extend(self, lease_s: Seconds) -> asyncio.Future[Effect]:
         """Extend the lease explicitly. The client also extends it while its event loop runs.
 
         Args:

@@ -77,7 +77,7 @@ class LoopState:
             pool.close()
         self._on_closed()
 
-    async def _close_on_shutdown(self) -> AsyncGenerator[None, None]:
+    async def _close_on_shutdown(self) -> AsyncGenerator[None]:
         try:
             yield
         except GeneratorExit:

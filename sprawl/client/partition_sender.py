@@ -347,7 +347,7 @@ class PartitionSender:
         self._reset_sequence(keep_id=True)
 
 
-def _mark_retrieved(future: "asyncio.Future[Response]") -> None:
+def _mark_retrieved(future: asyncio.Future[Response]) -> None:
     """Stop asyncio from logging the future's exception as never retrieved."""
     if not future.cancelled():
         future.exception()

@@ -49,7 +49,7 @@ class Pool:
 
     def deadline(
         self, timeout_s: float | None, *, is_idempotent: bool = True, wait_s: float = 0
-    ) -> "_Deadline":
+    ) -> _Deadline:
         """Return the scope in which to wait for this node, which may hold the request for ``wait_s``."""
         return _Deadline(self, self._pending, timeout_s, is_idempotent=is_idempotent, wait_s=wait_s)
 
@@ -218,7 +218,7 @@ class _Deadline:
     def __init__(
         self,
         pool: Pool,
-        pending: "dict[_Deadline, float]",
+        pending: dict[_Deadline, float],
         timeout_s: float | None,
         *,
         is_idempotent: bool,

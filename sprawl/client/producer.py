@@ -462,7 +462,7 @@ class Producer(Collector[Batch]):
 class TracedProducer(Producer):
     """A producer that gives each message a span. Separate, so that others pay nothing for it."""
 
-    spans: "Spans"
+    spans: Spans
 
     async def __aenter__(self) -> Self:
         await self.spans.keyed.check()  # ``publish_nowait`` cannot wait for it.

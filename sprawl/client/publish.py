@@ -165,7 +165,7 @@ def receipt_of(response: Response, topic: str) -> Receipt:
     """Parse the response to a single publish, sent either as a raw body or as a batch."""
     try:
         return _RECEIPT_DECODER.decode(response.body).convert(topic, response)
-    except (msgspec.DecodeError, ValueError):
+    except msgspec.DecodeError, ValueError:
         return placed_of(response).receipt(topic, 0)
 
 

@@ -485,7 +485,7 @@ class Subscription:
                 # A failed extension is retried in the next round. Iteration reports outages.
                 await asyncio.wait(extended)
 
-    def _extend_due(self) -> "list[asyncio.Future[Effect]]":
+    def _extend_due(self) -> list[asyncio.Future[Effect]]:
         """Extend due leases. Separate from the loop, whose locals would keep leases referenced."""
         now_s = asyncio.get_running_loop().time()
         kept = [lease for lease in self._leases.values() if not lease.is_settled]

@@ -181,7 +181,7 @@ class Subscriptions:
         self._caller = caller
         self._retry = retry
 
-    def with_retry(self, retry: Retry) -> "Subscriptions":
+    def with_retry(self, retry: Retry) -> Subscriptions:
         """Return the same API with other retry limits than the client's."""
         return Subscriptions(self._caller, retry)
 

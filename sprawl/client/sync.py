@@ -238,7 +238,7 @@ class Client:
         on_full: OnFull = "block",
         durability: str | None = None,
         compression: str = "none",
-    ) -> "Producer":
+    ) -> Producer:
         """Create a batching producer.
 
         Args:
@@ -283,7 +283,7 @@ class Client:
         headers: Mapping[str, TextLike] | None = None,
         on_gap: OnGap = "raise",
         wait_for_topic: bool = False,
-    ) -> "Reader":
+    ) -> Reader:
         """Create a reader for a topic or pattern.
 
         Args:
@@ -409,7 +409,7 @@ class Client:
         """Return the subscription administration API."""
         return Subscriptions(self._loop, self._client.subscriptions())
 
-    def topics(self) -> "Topics":
+    def topics(self) -> Topics:
         """Return the topic administration API."""
         return Topics(self._loop, self._client.topics())
 

@@ -77,7 +77,7 @@ class LeasedMessage(Message, frozen=True, gc=False, kw_only=True):
         """
         return self._call(partial(self.leased.extend, lease_s))
 
-    def _call(self, operation: "Callable[[], asyncio.Future[Effect]]") -> Effect:
+    def _call(self, operation: Callable[[], asyncio.Future[Effect]]) -> Effect:
         async def run() -> Effect:
             return await operation()
 

@@ -142,7 +142,7 @@ def _jwt_expiry(token: str) -> float | None:
     try:
         _, claims, _ = token.split(".")
         return float(json.loads(base64.urlsafe_b64decode(claims + "=="))["exp"])
-    except (ValueError, KeyError, TypeError):
+    except ValueError, KeyError, TypeError:
         return None
 
 

@@ -257,7 +257,7 @@ class Worker:
         self._running[task] = message
         task.add_done_callback(partial(self._on_task_done, source, time.monotonic()))
 
-    def _on_task_done(self, source: Source, began_s: float, task: "asyncio.Task[None]") -> None:
+    def _on_task_done(self, source: Source, began_s: float, task: asyncio.Task[None]) -> None:
         assert self._puller is not None
         del self._running[task]
         source.window.record_job(time.monotonic() - began_s)

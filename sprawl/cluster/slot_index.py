@@ -47,7 +47,7 @@ class SlotIndex:
 
     def with_table(
         self, table: SlotTable | None, table_entries: Sequence[_TableEntry] = ()
-    ) -> "SlotIndex":
+    ) -> SlotIndex:
         """Return the index of another table.
 
         Pass the ``table_entries`` from which it was built, if they are at hand and never modified.
@@ -87,7 +87,7 @@ class SlotIndex:
         by_leader = dict(sorted(by_leader.items(), key=lambda item: item[1] & -item[1]))
         return SlotIndex(table, entries, by_leader, by_replica, by_count, redundant, new)
 
-    def changed_since(self, earlier: "SlotIndex") -> Iterable[int]:
+    def changed_since(self, earlier: SlotIndex) -> Iterable[int]:
         """Return the slots whose entry may differ in an earlier index."""
         if earlier is self:
             return ()

@@ -19,7 +19,7 @@ class SubscriptionRpc:
         self,
         node_id: str,
         links: Links,
-        spawn: Callable[[str, Coroutine[Any, Any, None]], "asyncio.Task[None]"],
+        spawn: Callable[[str, Coroutine[Any, Any, None]], asyncio.Task[None]],
     ) -> None:
         self.node_id: Final = node_id
         self._links: Final = links
@@ -43,6 +43,6 @@ class SubscriptionRpc:
         """Send a request to a peer and return its response. Fails as ``Links.call`` does."""
         return self._links.call(node_id, Channel.FORWARD, body, timeout_s)
 
-    def spawn(self, work: Coroutine[Any, Any, None]) -> "asyncio.Task[None]":
+    def spawn(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
         """Run ``work`` as a background task."""
         return self._spawn("delivery.parts", work)

@@ -84,7 +84,7 @@ class ClusterView:
     leader_id: str | None
     cluster_id: str = ""
     term: int = 0
-    table: "SlotTable | None" = None
+    table: SlotTable | None = None
     placement: tuple[PlacedNode, ...] = ()
     leader_overrides: Mapping[int, str] = field(default_factory=dict)
     pending_replicas: tuple[str, ...] = ()

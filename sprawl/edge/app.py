@@ -64,7 +64,7 @@ def openapi_bytes(version: str) -> bytes:
     return orjson.dumps(document(ENDPOINTS, version), option=orjson.OPT_INDENT_2) + b"\n"
 
 
-def build_app(context: Context) -> "Application":
+def build_app(context: Context) -> Application:
     """Build the application for one port. The health port serves only a subset of endpoints."""
     served = [e for e in ENDPOINTS if e.ports == "both" or not context.is_health_port]
     return Application(context, served)
@@ -105,7 +105,7 @@ class Application:
     def __contains__(self, path: str) -> bool:
         return path in self._route_cache
 
-    def remember(self, path: str, endpoint: "_PathEndpoint", values: dict[str, str]) -> None:
+    def remember(self, path: str, endpoint: _PathEndpoint, values: dict[str, str]) -> None:
         """Cache a short path's endpoint and path parameter ``values``. A full cache is cleared."""
         if len(path) <= _CACHED_PATH_LENGTH_MAX:
             if len(self._route_cache) >= KNOWN_PATHS_MAX:

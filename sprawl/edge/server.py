@@ -208,7 +208,7 @@ class EdgeServer:
             client, principal
         )
 
-    def _create_port(self, *, is_health_port: bool) -> "_Port":
+    def _create_port(self, *, is_health_port: bool) -> _Port:
         context = Context(
             broker=self._broker,
             connect=self.connect,

@@ -50,7 +50,7 @@ class Connection(asyncio.BufferedProtocol):
         replicas: ReplicaSelector,
         send_buffers: SendBuffers,
         shared_buffer: bytearray,
-        registry: set["Connection"],
+        registry: set[Connection],
         log_close: Callable[[str, str], None],
         log_rejection: Callable[[str, str], None],
     ) -> None:

@@ -54,7 +54,7 @@ class Dispatcher:
             request = decoder.body(has_rows=True)
             call = Call(request, version, client_id, login, self._node, self._brokers)
             return api.fast_path(call, partial(encode_response, key, version, correlation_id))
-        except (ProtocolError, TooManyItems):
+        except ProtocolError, TooManyItems:
             return None
         except Exception:  # noqa: BLE001 # logged, and the handler responds
             _log.exception("The fast path of a Kafka request failed")

@@ -66,13 +66,13 @@ class InvalidRegex(ValueError):
 
 
 class _Repeat(NamedTuple):
-    item: "_Node"
+    item: _Node
     minimum: int
     maximum: int | None
 
 
 class _Choice(NamedTuple):
-    options: list["_Node"]
+    options: list[_Node]
 
 
 _Node: TypeAlias = frozenset[str] | str | list["_Node"] | _Repeat | _Choice

@@ -131,7 +131,7 @@ class OpenLog:
             _log.warning("the disk has space again: accepting publishes")
 
 
-def log_task_failure(task: "asyncio.Task[object]") -> None:
+def log_task_failure(task: asyncio.Task[object]) -> None:
     """Log the error of a finished background task that nothing awaits."""
     if not task.cancelled() and (error := task.exception()) is not None:
         _log.error("%s failed: %s", task.get_name(), error, exc_info=error)

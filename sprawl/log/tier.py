@@ -102,7 +102,7 @@ class DiskTier(OpenLog):
         clock: Clock,
         now_ns: Callable[[], int],
         on_failed: Callable[[SprawlError], None],
-        new_pruning: Callable[["DiskTier", Engine], Pruning],
+        new_pruning: Callable[[DiskTier, Engine], Pruning],
     ) -> None:
         super().__init__(
             recovered, clock=clock, now_ns=now_ns, on_durable=self._on_durable, on_failed=on_failed

@@ -193,7 +193,7 @@ def _run_queue_seconds() -> float | None:
     """Return the total time that this thread has waited for a CPU, if the kernel reports it."""
     try:
         return int(_SCHEDSTAT_PATH.read_bytes().split()[1]) / SECOND_NS
-    except (OSError, IndexError, ValueError):
+    except OSError, IndexError, ValueError:
         return None
 
 

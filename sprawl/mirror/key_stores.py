@@ -58,7 +58,7 @@ def _parse_pem(blocks: list[tuple[str, str]], key_password: str | None) -> KeySt
             password = key_password.encode() if label.startswith("ENCRYPTED") else None
             try:
                 store.key = _encode_key(serialization.load_pem_private_key(text.encode(), password))
-            except (TypeError, ValueError):
+            except TypeError, ValueError:
                 raise ValueError("ssl.key.password is wrong, or the key is corrupt") from None
     return store
 

@@ -61,7 +61,7 @@ def to_records(messages: list[Message]) -> list[Record]:
     )
     try:
         return list(zip(*columns, strict=True))
-    except (SystemError, UnicodeDecodeError):
+    except SystemError, UnicodeDecodeError:
         # confluent-kafka does not check for this decoding error, so it surfaces as SystemError.
         offsets = f"{messages[0].offset()} to {messages[-1].offset()}"
         raise InvalidRequest(f"a header name in offsets {offsets} is not UTF-8") from None

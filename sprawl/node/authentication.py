@@ -164,7 +164,7 @@ def _load_ticket_key(path: Path) -> bytes:
     return key
 
 
-def _jwt_verifier(settings: Settings, directory: Path, clock: Clock) -> "JwtVerifier":
+def _jwt_verifier(settings: Settings, directory: Path, clock: Clock) -> JwtVerifier:
     from sprawl.security.jwks import KeySet
     from sprawl.security.jwks_source import fetch_jwks
     from sprawl.security.jwt_verifier import JwtVerifier

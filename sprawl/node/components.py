@@ -35,7 +35,7 @@ class StatsSource(Protocol):
 class EdgeService(Protocol):
     """The server for the HTTP and health ports."""
 
-    def services(self) -> "Services":
+    def services(self) -> Services:
         """Return the parts that the Kafka listener shares. Call this after ``start``."""
 
     async def start(
@@ -63,7 +63,7 @@ class ClusterService(Protocol):
     async def stop(self, *, leaves: bool) -> None:
         """Stop the service, notifying peers first if ``leaves`` is set."""
 
-    def use_ring(self, ring: "KeyRing") -> None:
+    def use_ring(self, ring: KeyRing) -> None:
         """Switch to a new set of cluster secrets."""
 
 
@@ -118,7 +118,7 @@ class Components(Struct, frozen=True):
 
     engine: StatsSource
     edge: EdgeService
-    disk: "DiskTier | None" = None
+    disk: DiskTier | None = None
     cloud: CloudService | None = None
     predictor: PredictorService | None = None
     clock: NodeClock | None = None

@@ -385,7 +385,7 @@ async def _wait_for_connection(
 
 async def _run_until(
     event: asyncio.Event, work: Coroutine[Any, Any, None], timeout_s: float | None = None
-) -> "asyncio.Task[None] | None":
+) -> asyncio.Task[None] | None:
     """Return the finished task, or cancel it and return None on ``event`` or a timeout."""
     task, waiter = asyncio.ensure_future(work), asyncio.ensure_future(event.wait())
     try:
@@ -401,7 +401,7 @@ def _identity_log_fields(view: LiveView) -> dict[str, object]:
     return {"node_id": view.node_id, "pid": os.getpid()}
 
 
-async def _seal_for_metadata_object(disk: "DiskTier | None") -> None:
+async def _seal_for_metadata_object(disk: DiskTier | None) -> None:
     """Seal a standalone node's log, so that the last metadata object has current subscriptions."""
     if disk is None or disk.replica.is_replica:
         return

@@ -36,11 +36,11 @@ class Platform:
         self,
         module: str,
         *,
-        spawn: Callable[[str, Coroutine[Any, Any, None]], "asyncio.Task[None]"],
+        spawn: Callable[[str, Coroutine[Any, Any, None]], asyncio.Task[None]],
         clock: Clock,
-        share: "CpuShare",
+        share: CpuShare,
         environment: Mapping[str, str] | None = None,
-    ) -> "Worker":
+    ) -> Worker:
         """Return a worker that runs the handlers of ``module``; see ``Worker``."""
         from sprawl.worker.host import Worker
 

@@ -55,9 +55,9 @@ class StoreCheck:
         """
         try:
             await self._check_task
-        except (StoreRefused, StartError, LogDamaged):
+        except StoreRefused, StartError, LogDamaged:
             raise
-        except (SprawlError, TimeoutError):
+        except SprawlError, TimeoutError:
             # The store is unavailable. ``CloudTier.open`` retries and logs the outage.
             return
 
@@ -97,7 +97,7 @@ class StoreCheck:
                 if not settings.start_fenced:
                     raise
 
-    def _spawn(self, name: str, work: Coroutine[Any, Any, None]) -> "asyncio.Task[None]":
+    def _spawn(self, name: str, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
         task = asyncio.create_task(work, name=name)
         self._worker_tasks.append(task)
         return task

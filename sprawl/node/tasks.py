@@ -37,7 +37,7 @@ class Tasks:
     def __len__(self) -> int:
         return len(self._running)
 
-    def start(self, name: str, work: Coroutine[Any, Any, None]) -> "asyncio.Task[None]":
+    def start(self, name: str, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
         """Start a task named ``component.action``. Raise TaskFailed during shutdown."""
         if self._is_stopping:
             work.close()
@@ -50,7 +50,7 @@ class Tasks:
         """Start a task that runs the periodic job ``name``."""
         self.start(name, jobs.every(name, interval_s, step))
 
-    def adopt(self, task: "asyncio.Task[None]") -> None:
+    def adopt(self, task: asyncio.Task[None]) -> None:
         """Supervise a task that is already running."""
         self._running[task] = None
         task.add_done_callback(self._on_done)
@@ -70,7 +70,7 @@ class Tasks:
         for task in running:
             await asyncio.wait({task})
 
-    def _on_done(self, task: "asyncio.Task[None]") -> None:
+    def _on_done(self, task: asyncio.Task[None]) -> None:
         self._running.pop(task, None)
         if task.cancelled():
             return

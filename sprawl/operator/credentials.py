@@ -157,7 +157,7 @@ def _authority(cluster: Cluster, data: Mapping[str, str], now: datetime) -> KeyP
         return create_authority(f"Sprawl {cluster.name} CA", now)
     try:
         authority = KeyPair.from_pem(data.get("ca.crt", ""), data["ca.key"])
-    except (ValueError, TypeError):
+    except ValueError, TypeError:
         detail = f"Secret {cluster.operator_secret} has an invalid CA; restore or delete the Secret"
         raise ReconcileError("InvalidSecret", detail) from None
     return renew_authority(authority, now) if _is_due(authority.certificate, now) else authority
@@ -195,7 +195,7 @@ def _supplied_certificate(found: Secrets, name: str) -> dict[str, str]:
         key = load_pem_private_key(files["tls.key"].encode(), None)
         if "ca.crt" in files:
             x509.load_pem_x509_certificates(files["ca.crt"].encode())
-    except (ValueError, TypeError):
+    except ValueError, TypeError:
         detail = f"Secret {name}: {', '.join(keys)} must be PEM, without a passphrase"
         raise ReconcileError("InvalidSecret", detail) from None
     if key.public_key() != certificate.public_key():

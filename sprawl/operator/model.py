@@ -35,7 +35,7 @@ class Cluster:
     spec: Json
 
     @classmethod
-    def from_resource(cls, resource: Json) -> "Cluster":
+    def from_resource(cls, resource: Json) -> Cluster:
         """Read a resource as the API server returns it."""
         metadata = resource["metadata"]
         return cls(metadata["name"], metadata["namespace"], metadata["uid"], resource["spec"])

@@ -60,7 +60,7 @@ class NodeApi:
         self._options: Final = options
 
     @classmethod
-    async def load(cls, kube: Kube, http: aiohttp.ClientSession, cluster: Cluster) -> "NodeApi":
+    async def load(cls, kube: Kube, http: aiohttp.ClientSession, cluster: Cluster) -> NodeApi:
         """Read the cluster's current credentials."""
         token = (await kube.secret(cluster.operator_secret)).get("token", b"").decode()
         options = tls_options(await kube.secret(cluster.node_secret))

@@ -78,7 +78,7 @@ class Samples:
 
     def series(
         self, resource: str, step_s: int, now_s: int, count: int | None = None
-    ) -> "array[float]":
+    ) -> array[float]:
         """Return the last ``count`` (default: all) full steps before ``now_s``, oldest first."""
         ring = self._rings[step_s]
         wanted = ring.count if count is None else min(count, ring.count)
@@ -167,7 +167,7 @@ class _Ring:
         """Return the value of every resource at one step."""
         return [column[number % self.count] for column in self._columns]
 
-    def read(self, column: int, start: int, end: int) -> "array[float]":
+    def read(self, column: int, start: int, end: int) -> array[float]:
         """Return steps ``[start, end)`` of one resource, with gaps for steps outside the ring."""
         newest = -1 if self.newest is None else self.newest
         low = max(start, newest + 1 - self.count, 0)
@@ -184,7 +184,7 @@ class _Ring:
         end = (self.newest or 0) + 1
         return self.read(column, end - self.count, end).tobytes()
 
-    def fill(self, newest: int, columns: "Sequence[array[float]]") -> None:
+    def fill(self, newest: int, columns: Sequence[array[float]]) -> None:
         """Replace the contents. Each column has ``count`` steps, oldest first."""
         self.newest = newest
         rotation = (newest + 1) % self.count

@@ -94,13 +94,11 @@ class SlotHistory:
                 quarters[at] = max(quarters[at], rate)
 
 
-def _gaps(count: int) -> "array[float]":
+def _gaps(count: int) -> array[float]:
     return array("f", [GAP]) * count
 
 
-def _split_rows(
-    slots: "array[int]", values: "array[float]", length: int
-) -> "dict[int, array[float]]":
+def _split_rows(slots: array[int], values: array[float], length: int) -> dict[int, array[float]]:
     """Divide ``values`` evenly among ``slots``, and pad each series to ``length`` with gaps."""
     count = len(values) // max(len(slots), 1)
     return {

@@ -173,7 +173,7 @@ def _try_save(path: Path, data: bytes) -> None:
         _log.warning("%s", error.detail)
 
 
-def _read(call: Call) -> "tuple[ModelRequest, Floats]":
+def _read(call: Call) -> tuple[ModelRequest, Floats]:
     request = msgspec.convert(call.members, prepared(ModelRequest))
     assert request.resource in RESOURCES
     _limit_blas_threads()

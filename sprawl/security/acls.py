@@ -103,7 +103,7 @@ class AclSet(Struct, frozen=True, array_like=True, dict=True, eq=False):
         return hashlib.sha256(msgpack.encode(self.bindings)).hexdigest()[:32]
 
     @cached_property
-    def denials(self) -> "AclSet":
+    def denials(self) -> AclSet:
         """The bindings that deny an operation."""
         return AclSet(tuple(one for one in self.bindings if one.permission == Permission.DENY))
 
@@ -121,7 +121,7 @@ class AclSet(Struct, frozen=True, array_like=True, dict=True, eq=False):
             if one.resource_type == ResourceType.TOPIC and one.permission == Permission.ALLOW
         )
 
-    def includes(self, other: "AclSet") -> bool:
+    def includes(self, other: AclSet) -> bool:
         """Return True if this set has every Allow of ``other``, and no further Deny."""
         return self == other or _includes(self, other)
 

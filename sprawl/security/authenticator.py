@@ -63,7 +63,7 @@ class RuleAuthenticator:
         rules: Collection[Rule],
         clock: Clock,
         ticket_keys: Callable[[], Sequence[bytes]],
-        jwts: "JwtVerifier | None" = None,
+        jwts: JwtVerifier | None = None,
         *,
         principal_mapping: PrincipalMapping | None = None,
     ) -> None:

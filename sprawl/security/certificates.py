@@ -143,7 +143,7 @@ class Certificates:
         self.first_authority = first_authority_validity(ca_pem, chain)
         return contexts
 
-    def _explain_rejection(self, rejection: Rejection, validity: "Validity | None") -> str:
+    def _explain_rejection(self, rejection: Rejection, validity: Validity | None) -> str:
         if rejection.code == INVALID_PURPOSE:
             usage = "clientAuth" if rejection.by_server else "serverAuth"
             return (
@@ -222,7 +222,7 @@ def _end_ns(validity: Validity) -> int:
     return validity.end_ns
 
 
-def _validity_of(certificate: "x509.Certificate") -> Validity:
+def _validity_of(certificate: x509.Certificate) -> Validity:
     start_ns = int(certificate.not_valid_before_utc.timestamp()) * SECOND_NS
     return validity_between(start_ns, int(certificate.not_valid_after_utc.timestamp()) * SECOND_NS)
 

@@ -50,7 +50,7 @@ def parse_keys(data: bytes) -> tuple[PublicKey, ...]:
     """Return the usable signature keys of a JWKS document. Raises ValueError if there are none."""
     try:
         entries = json.loads(data)["keys"][:KEYS_MAX]
-    except (ValueError, LookupError, TypeError, RecursionError):
+    except ValueError, LookupError, TypeError, RecursionError:
         raise ValueError('the key set is not a JSON object with a "keys" array') from None
     keys = tuple(key for entry in entries if isinstance(entry, dict) and (key := _parse_key(entry)))
     if not keys:
@@ -63,7 +63,7 @@ def _parse_key(entry: dict[str, Any]) -> PublicKey | None:
     try:
         supported = _ALGORITHMS[entry["kty"], entry.get("crv")]
         key = jwt.PyJWK(public).key
-    except (jwt.PyJWTError, ValueError, LookupError, TypeError):
+    except jwt.PyJWTError, ValueError, LookupError, TypeError:
         return None
     algorithms = tuple(name for name in supported if entry.get("alg", name) == name)
     is_weak = entry["kty"] == "RSA" and key.key_size < _RSA_BITS_MIN

@@ -68,7 +68,7 @@ def _discover_jwks_url(issuer: str) -> str:
     try:
         document = json.loads(data)
         named, location = document["issuer"], str(document["jwks_uri"])
-    except (ValueError, LookupError, TypeError, RecursionError):
+    except ValueError, LookupError, TypeError, RecursionError:
         raise ValueError(f"{url} is not a JSON object with issuer and jwks_uri") from None
     if named != issuer:
         raise ValueError(f"{url} names the issuer {named!r}; -jwtIssuer must match it exactly")

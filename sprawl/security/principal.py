@@ -29,7 +29,7 @@ class Quotas:
         """Whether the bytes on its connections must be counted."""
         return bool(self.publish_bytes_per_s or self.read_bytes_per_s)
 
-    def with_defaults(self, defaults: "Quotas") -> "Quotas":
+    def with_defaults(self, defaults: Quotas) -> Quotas:
         """Return these quotas, with each unset one taken from ``defaults``."""
         names = (one.name for one in fields(self))
         return Quotas(*(getattr(self, name) or getattr(defaults, name) for name in names))
@@ -86,7 +86,7 @@ class Principal:
         """Whether it is a user of the cluster, to which an ACL can also grant something."""
         return len(self.acls) > 1
 
-    def includes_rights(self, other: "Principal") -> bool:
+    def includes_rights(self, other: Principal) -> bool:
         """Return True if it has all rights of ``other``. ACLs are not compared."""
         lists = ("publish", "read", "fetch", "describe", "manage", "subscriptions")
         return self.admin or (

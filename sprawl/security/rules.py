@@ -188,7 +188,7 @@ def parse_time(text: str) -> int:
     try:
         time = datetime.fromisoformat(bare_time(text).upper())
         return int(time.replace(tzinfo=time.tzinfo or UTC).astimezone(UTC).timestamp())
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         raise ValueError(
             f"{text!r} is not a date or time such as 2030-01-31 or 2030-01-31T12:00:00Z"
         ) from None

@@ -749,7 +749,7 @@ class Settings:
         return "memory"
 
 
-def _row(item: "dataclasses.Field[Any]") -> Setting:
+def _row(item: dataclasses.Field[Any]) -> Setting:
     row = dict(item.metadata)
     if row["flag"] is None:
         row["flag"] = camel(item.name)

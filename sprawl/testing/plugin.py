@@ -41,7 +41,7 @@ def sprawl_cluster(
 
 
 @pytest.hookimpl(hookwrapper=True)
-def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, Any, None]:
+def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, Any]:
     """Attach the nodes' logs to the report of a failed test."""
     report = (yield).get_result()
     if report.failed:

@@ -146,7 +146,7 @@ class Node:
                 connection.request("GET", "/ready")
                 with connection.getresponse() as response:
                     return response.status == 200
-            except (OSError, HTTPException):
+            except OSError, HTTPException:
                 return False
 
 

@@ -71,7 +71,7 @@ class _Request:
     body: tuple[Body, ...] = field(compare=False)
     body_bytes: int = field(compare=False)
     deadline_ns: int = field(compare=False)
-    response: "asyncio.Future[Response]" = field(compare=False)
+    response: asyncio.Future[Response] = field(compare=False)
     hang_timer: asyncio.TimerHandle | None = field(compare=False, default=None)
     starvation_timer: asyncio.TimerHandle | None = field(compare=False, default=None)
     rest_s: float = field(compare=False, default=0.0)
@@ -91,7 +91,7 @@ class Worker:
         self,
         modules: Sequence[str],
         *,
-        spawn: Callable[[str, Coroutine[Any, Any, None]], "asyncio.Task[None]"],
+        spawn: Callable[[str, Coroutine[Any, Any, None]], asyncio.Task[None]],
         clock: Clock,
         rng: random.Random,
         share: CpuShare = SOME,
@@ -359,7 +359,7 @@ class Worker:
             link.close()
             await self._reap(process)
 
-    async def _reap(self, process: "subprocess.Popen[bytes]") -> None:
+    async def _reap(self, process: subprocess.Popen[bytes]) -> None:
         if self._closing.is_set():
             # The worker exits when its socket closes, but may wait a long time to be scheduled.
             process.kill()
@@ -468,7 +468,7 @@ def _split_body(body: Sequence[Body]) -> Iterator[memoryview]:
 
 def _start(
     command: list[str], child_socket: socket.socket, share: CpuShare, defaults: dict[str, str]
-) -> "subprocess.Popen[bytes]":
+) -> subprocess.Popen[bytes]:
     # Pass on sys.path so that the worker imports the same modules as the node.
     environment = os.environ | {"PYTHONPATH": os.pathsep.join(filter(None, sys.path))} | _ONE_HEAP
     process = subprocess.Popen(  # noqa: S603 # our own interpreter and module
@@ -485,7 +485,7 @@ def _start(
     return process
 
 
-def _wait_or_kill(process: "subprocess.Popen[bytes]") -> int:
+def _wait_or_kill(process: subprocess.Popen[bytes]) -> int:
     """Wait for the process, kill it on timeout, and return its exit status."""
     try:
         return process.wait(WORKER_STOP_S)

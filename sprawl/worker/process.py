@@ -48,7 +48,7 @@ def main(arguments: list[str]) -> None:
         os._exit(0)
 
 
-def serve(connection: socket.socket, queue: "Queue") -> None:
+def serve(connection: socket.socket, queue: Queue) -> None:
     """Queue incoming requests and apply cancellations until the connection closes."""
     reader = FrameReader()
     while True:

@@ -126,7 +126,7 @@ def _copy_if_unchanged(source: Path, target: Path) -> bool:
         before = list_files()
         shutil.copytree(source, target)
         return list_files() == before
-    except (FileNotFoundError, shutil.Error):
+    except FileNotFoundError, shutil.Error:
         return False
 
 

@@ -49,7 +49,7 @@ class Context:
     model: Model
     steps: list[str] = field(default_factory=list)
     user: User = field(default_factory=User)
-    neighbors: list["Context"] = field(default_factory=list, repr=False)
+    neighbors: list[Context] = field(default_factory=list, repr=False)
     """The contexts of the other users."""
     scheduler: Scheduler = field(default_factory=Scheduler)
     step: int = -1

@@ -63,7 +63,7 @@ class Topic:
     original_name: str
     is_compacted: bool
     is_deleted: bool = False
-    messages: list["Message"] = field(default_factory=list, repr=False)
+    messages: list[Message] = field(default_factory=list, repr=False)
     imported_ends: list[int] | None = None
     """The end offsets of a mirror, until its promotion."""
     group_offsets: dict[int, int] = field(default_factory=dict)
@@ -94,7 +94,7 @@ class Topic:
         return f"/v1/consumer-groups/{self.group}"
 
     @property
-    def readable(self) -> list["Message"]:
+    def readable(self) -> list[Message]:
         return [message for message in self.messages if message.removed_by is None]
 
 
@@ -156,7 +156,7 @@ class Message:
     def ordering_key(self) -> str | None:
         return None if self.delay_s else self.key
 
-    def shares_key_with(self, other: "Message") -> bool:
+    def shares_key_with(self, other: Message) -> bool:
         """Whether key order keeps the two from being leased together."""
         places = [(one.topic, one.partition, one.key) for one in (self, other)]
         is_stored = (
@@ -164,7 +164,7 @@ class Message:
         )
         return self.key is not None and places[0] == places[1] and is_stored
 
-    def follows(self, other: "Message") -> bool:
+    def follows(self, other: Message) -> bool:
         is_same_partition = (self.topic, self.partition) == (other.topic, other.partition)
         return is_same_partition and self.offset > other.offset
 

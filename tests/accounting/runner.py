@@ -102,7 +102,7 @@ class _Call:
         shared = [f"{one.name}" for one in uses & Uses.CLUSTER]
         return frozenset(shared + [f"{one.name} {self.user}" for one in uses & Uses.USER])
 
-    def may_join(self, group: Sequence["_Call"]) -> bool:
+    def may_join(self, group: Sequence[_Call]) -> bool:
         if any(one.entry.uses & Uses.ALONE for one in (self, *group)):
             return False
         is_changed = any(one.user == self.user and one.changes_user for one in group)

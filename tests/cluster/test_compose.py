@@ -34,7 +34,7 @@ class Container(NodeProcess):
     def url(self) -> str:
         return f"http://{self._address}:{self.settings['SPRAWL_HTTP_PORT']}"
 
-    def spawn(self) -> "subprocess.Popen[bytes]":
+    def spawn(self) -> subprocess.Popen[bytes]:
         assert not self.is_running()
         own = {"SPRAWL_BIND_ADDR": self._address, "SPRAWL_HTTP_ADDR": self._address}
         kept = {k: v for k, v in os.environ.items() if not k.startswith(("SPRAWL_", "MINIO_"))}

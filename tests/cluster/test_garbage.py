@@ -84,7 +84,7 @@ class Peer:
             self._write()
             while not any(frame.id == request for frame in self._take(self._read())):
                 self._write()
-        except (OSError, EOFError):
+        except OSError, EOFError:
             self._socket.close()
             return False
         return True
@@ -130,7 +130,7 @@ def strangers(node: NodeProcess, rng: Random) -> None:
                 tcp.sendall(changed(rng.choice(greetings), greetings, rng))
 
 
-def members(node: NodeProcess, cluster_id: str, rng: Random, numbers: "count[int]") -> None:
+def members(node: NodeProcess, cluster_id: str, rng: Random, numbers: count[int]) -> None:
     """Send authenticated garbage on every channel, as one-way messages and as RPC requests."""
     runs, boot = kept(RUNS / "replica"), Boot(1, 1)
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as udp:

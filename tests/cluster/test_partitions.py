@@ -144,7 +144,7 @@ def test_every_form_of_publishing_reaches_every_partition(three: list[NodeProces
             """Retry the messages that have not been acknowledged."""
             try:
                 results = publish(draw.choice(three), missing)  # noqa: B023 # it has run before the next
-            except (httpx.TransportError, WebSocketException, OSError):
+            except httpx.TransportError, WebSocketException, OSError:
                 return False
             taken = ["offset" in result or "base_offset" in result for result in results]
             taken += [False] * (len(missing) - len(taken))  # noqa: B023

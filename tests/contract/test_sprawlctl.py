@@ -167,7 +167,7 @@ def test_node_clock_is_shown_and_accepted(url: str) -> None:
         assert abs(clock["difference_s"]) < 60
 
 
-def _json(done: "subprocess.CompletedProcess[str]") -> Any:
+def _json(done: subprocess.CompletedProcess[str]) -> Any:
     assert (done.returncode, done.stderr) == (0, "")
     return json.loads(done.stdout)
 

@@ -27,7 +27,7 @@ LOST_OFFSETS = 1 << 24
 pytestmark = pytest.mark.parametrize("kind", KINDS)
 
 
-def sub(node: NodeProcess, topic: str, *options: str) -> "subprocess.CompletedProcess[str]":
+def sub(node: NodeProcess, topic: str, *options: str) -> subprocess.CompletedProcess[str]:
     """Read a whole topic, one line per message."""
     return ctl_offline(
         {}, "sub", topic, "-n", node.url, "--from=earliest", "-e", "-o=ndjson", *options

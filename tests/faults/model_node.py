@@ -349,7 +349,7 @@ async def _serve(node: Node, reader: asyncio.StreamReader, writer: asyncio.Strea
             writer.write(b"HTTP/1.1 %d X\r\nContent-Length: %d\r\n\r\n" % (status, len(content)))
             writer.write(content)
             await writer.drain()
-    except (asyncio.IncompleteReadError, ConnectionError):
+    except asyncio.IncompleteReadError, ConnectionError:
         # The client disconnected.
         writer.close()
 

@@ -196,7 +196,7 @@ def _start_empty() -> None:
     def emptied(location: LogLocation, *args: Any, **named: Any) -> Any:
         try:
             return original_open(location, *args, **named)
-        except (errors.StartError, errors.LogDamaged):
+        except errors.StartError, errors.LogDamaged:
             shutil.rmtree(location.path / FOLDER_NAME, ignore_errors=True)
             fresh = BootHistory(location.boots.number, 0, was_clean=True)
             return original_open(LogLocation(location.path, fresh), *args, **named)

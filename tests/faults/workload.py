@@ -396,7 +396,7 @@ class _Client:
         assert self._wire is not None
         try:
             answer = self._wire.answer() if self._wire.send(request) else None
-        except (OSError, AssertionError, ValueError):
+        except OSError, AssertionError, ValueError:
             answer = None
         if answer is None or answer.headers.get("connection") == "close":
             self.close()

@@ -272,15 +272,15 @@ class _Log:
     """Fake cloud tier."""
 
     @property
-    def recorder(self) -> "_Log":
+    def recorder(self) -> _Log:
         return self
 
     @property
-    def early_uploader(self) -> "_Log":
+    def early_uploader(self) -> _Log:
         return self
 
     @property
-    def binding(self) -> "_Log":
+    def binding(self) -> _Log:
         return self
 
     async def status(self, cluster_id: str, claim: str) -> tuple[str, str, str, str, bool]:
@@ -305,7 +305,7 @@ class _Log:
         return ""
 
     @property
-    def slots(self) -> "_Log":
+    def slots(self) -> _Log:
         return self
 
     revisions = reclaimer = read_repair = slots

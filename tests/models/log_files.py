@@ -131,7 +131,7 @@ class Extent:
                 for word, entry_hash in table
             )
             extent = cls(ExtentKind(kind), salt, file, offset, lsn, spans)
-        except (struct.error, ValueError):
+        except struct.error, ValueError:
             return None
         return extent if extent._is_valid() and data.startswith(extent.encode()) else None
 

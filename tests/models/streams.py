@@ -72,7 +72,7 @@ class Stream:
         "written",
     )
 
-    def __init__(self, bundle: "Streams", number: int, mark: int) -> None:
+    def __init__(self, bundle: Streams, number: int, mark: int) -> None:
         self.number = number
         self.is_open = True
         self.is_dismissed = False

@@ -27,7 +27,7 @@ class Calls:
 
     def __init__(
         self,
-        host: "Host",
+        host: Host,
         loop: asyncio.AbstractEventLoop,
         spawn: Callable[[Coroutine[Any, Any, None]], object],
     ) -> None:

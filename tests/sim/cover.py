@@ -74,14 +74,14 @@ def measured_files() -> list[Path]:
     return [_PACKAGE / package / f"{name}.py" for package in CORES for name in CORES[package]]
 
 
-def _new_coverage(folder: Path) -> "Coverage":
+def _new_coverage(folder: Path) -> Coverage:
     from coverage import Coverage
 
     files = list(map(str, measured_files()))
     return Coverage(folder / "lines", data_suffix=True, config_file=False, include=files)
 
 
-def start_coverage(folder: Path) -> "Coverage":
+def start_coverage(folder: Path) -> Coverage:
     """Start measuring in this process. The caller must call ``stop`` and ``save``."""
     measurement = _new_coverage(folder)
     measurement.start()

@@ -36,7 +36,7 @@ if TYPE_CHECKING:
 FAULTS_S: Final = 18
 
 
-def _victim(world: "World") -> str:
+def _victim(world: World) -> str:
     """Pick the coordinator half of the time, and otherwise any node."""
     coordinator = world.coordinator()
     return (
@@ -46,46 +46,46 @@ def _victim(world: "World") -> str:
     )
 
 
-def _kill(world: "World") -> None:
+def _kill(world: World) -> None:
     """K1: kill a process and restart it."""
     name = _victim(world)
     world.crash(name, has_power=True)
     world.later(world.rng.choice((0.05, 1, 5)) * world.rng.random(), world.restart, name)
 
 
-def _kill_after_ack(world: "World") -> None:
+def _kill_after_ack(world: World) -> None:
     """K1, K2: slow all disks, and kill up to three leaders right after an ack at `quorum`."""
     world.kills_count += world.rng.randint(1, 3)
     for host in world.hosts.values():
         _slow_down(world, host)
 
 
-def _cut_power(world: "World") -> None:
+def _cut_power(world: World) -> None:
     """P1: cut the power of one machine."""
     name = _victim(world)
     world.crash(name, has_power=False)
     world.later(world.rng.uniform(0.5, 8), world.restart, name)
 
 
-def _cut_all_power(world: "World") -> None:
+def _cut_all_power(world: World) -> None:
     """P2: cut the power of all machines at almost the same time."""
     for name in world.names:
         world.later(world.rng.uniform(0, 0.2), _cut_power_of, world, name)
         world.later(world.rng.uniform(0.5, 3), world.restart, name)
 
 
-def _cut_power_of(world: "World", name: str) -> None:
+def _cut_power_of(world: World, name: str) -> None:
     world.crash(name, has_power=False)
 
 
-def _stop(world: "World", name: str) -> None:
+def _stop(world: World, name: str) -> None:
     """Stop a process after it has announced its departure by gossip."""
     if name in world.hosts:
         world.announce_leave(name)
     world.crash(name, has_power=True)
 
 
-def _isolate(world: "World") -> None:
+def _isolate(world: World) -> None:
     """N1: block one node's outgoing traffic, incoming traffic, or both."""
     name = _victim(world)
     others = [other for other in world.names if other != name]
@@ -94,7 +94,7 @@ def _isolate(world: "World") -> None:
     world.later(world.rng.uniform(0.3, 8), world.heal)
 
 
-def _bridge(world: "World") -> None:
+def _bridge(world: World) -> None:
     """N1: partition two nodes, or two pairs out of five, while the rest reach both sides."""
     names = world.rng.sample(world.names, min(len(world.names), 4))
     half = len(names) // 2 if len(world.names) == 5 else 1
@@ -103,61 +103,61 @@ def _bridge(world: "World") -> None:
     world.later(world.rng.uniform(1, 8), world.heal)
 
 
-def _reset_links(world: "World") -> None:
+def _reset_links(world: World) -> None:
     """N2: reset random connections."""
     for _ in range(world.rng.randint(1, 6)):
         world.later(world.rng.uniform(0, 3), _reset, world)
 
 
-def _reset(world: "World") -> None:
+def _reset(world: World) -> None:
     links = [link for side in world.hosts.values() for link in side.links.values()]
     if links:
         world.end(world.rng.choice(links))
 
 
-def _lose_datagrams(world: "World") -> None:
+def _lose_datagrams(world: World) -> None:
     """N3: drop and duplicate gossip datagrams."""
     world.loss, world.duplicates = 0.3, 0.1
     world.later(world.rng.uniform(2, 8), _restore_datagrams, world)
 
 
-def _restore_datagrams(world: "World") -> None:
+def _restore_datagrams(world: World) -> None:
     world.loss = world.duplicates = 0.0
 
 
-def _pause(world: "World") -> None:
+def _pause(world: World) -> None:
     """N5: pause a process."""
     host = world.hosts.get(_victim(world))
     if host is not None:
         world.pause_process(host, world.rng.choice((0.7, 3, 8)) * world.rng.random())
 
 
-def _slow_disk(world: "World") -> None:
+def _slow_disk(world: World) -> None:
     """D2: slow down one node's fsyncs."""
     host = world.hosts.get(_victim(world))
     if host is not None:
         _slow_down(world, host)
 
 
-def _slow_down(world: "World", host: "Host") -> None:
+def _slow_down(world: World, host: Host) -> None:
     host.disk_ns = (20 * MS, 400 * MS)
     world.later(world.rng.uniform(1, 6), setattr, host, "disk_ns", (MS // 10, 3 * MS))
 
 
-def _stall(world: "World") -> None:
+def _stall(world: World) -> None:
     """D1, T1: make a node report that it is stalled."""
     name = _victim(world)
     world.set_stuck(name, True)
     world.later(world.rng.uniform(1, 12), world.set_stuck, name, False)
 
 
-def _slow_net(world: "World") -> None:
+def _slow_net(world: World) -> None:
     """Add network latency, which reorders messages across connections."""
     before, world.delay_ms = world.delay_ms, (5, 200)
     world.later(world.rng.uniform(1, 5), setattr, world, "delay_ms", before)
 
 
-def _step_down(world: "World") -> None:
+def _step_down(world: World) -> None:
     """Restart the coordinator after it has started to step down."""
     coordinator = world.coordinator()
     if coordinator is not None:
@@ -166,26 +166,26 @@ def _step_down(world: "World") -> None:
         world.later(world.rng.uniform(1, 3), world.restart, coordinator.name)
 
 
-def _stop_gracefully(world: "World") -> None:
+def _stop_gracefully(world: World) -> None:
     """Gracefully restart one or both nodes of a two-node cluster."""
     names = world.rng.sample(world.names, world.rng.choice((1, 1, 2)))
     for name in names:
         world.later(world.rng.choice((0, 0.5)) * world.rng.random(), _leave, world, name)
 
 
-def _leave(world: "World", name: str) -> None:
+def _leave(world: World, name: str) -> None:
     host = world.hosts.get(name)
     if host is not None:
         host.leave(partial(_end, world, host))
 
 
-def _end(world: "World", host: "Host") -> None:
+def _end(world: World, host: Host) -> None:
     if world.hosts.get(host.name) is host:
         _stop(world, host.name)
         world.later(world.rng.choice((0.5, 5)) * world.rng.random(), world.restart, host.name)
 
 
-def _force(world: "World") -> None:
+def _force(world: World) -> None:
     """Crash or partition one of two nodes, force its removal, and bring it back."""
     gone, left = world.rng.sample(world.names, 2)
     if world.rng.random() < 0.7:
@@ -198,7 +198,7 @@ def _force(world: "World") -> None:
         world.later(world.rng.uniform(1, 8), _force_removal, world, left, gone)
 
 
-def _force_after_withdrawal(world: "World") -> None:
+def _force_after_withdrawal(world: World) -> None:
     """Withdraw one of two nodes, lose the other, and try a forced removal that must be rejected."""
     left, gone = world.rng.sample(world.names, 2)
     host = world.hosts.get(left)
@@ -206,7 +206,7 @@ def _force_after_withdrawal(world: "World") -> None:
         host.leave(partial(_swap_survivor, world, host, gone))
 
 
-def _swap_survivor(world: "World", host: "Host", gone: str) -> None:
+def _swap_survivor(world: World, host: Host, gone: str) -> None:
     if world.hosts.get(host.name) is host:
         _stop(world, host.name)
         world.later(world.rng.uniform(0, 1), partial(world.crash, has_power=True), gone)
@@ -216,7 +216,7 @@ def _swap_survivor(world: "World", host: "Host", gone: str) -> None:
         world.later(world.rng.uniform(7, 9), world.restart, gone)
 
 
-def _force_removal(world: "World", left: str, gone: str) -> None:
+def _force_removal(world: World, left: str, gone: str) -> None:
     host = world.hosts.get(left)
     # An operator never forces the removal on both nodes.
     if host is None or world.left_alone not in ("", left) or gone in world.removed:
@@ -229,7 +229,7 @@ def _force_removal(world: "World", left: str, gone: str) -> None:
         host.force_sole_voter(gone)
 
 
-def _remove(world: "World") -> None:
+def _remove(world: World) -> None:
     """N4: remove a node, which may be down, so that its replicas are reassigned."""
     name = _victim(world)
     if _is_spare(world, name) and len(world.hosts) > 1:
@@ -239,13 +239,13 @@ def _remove(world: "World") -> None:
         world.remove(name)
 
 
-def _is_spare(world: "World", name: str) -> bool:
+def _is_spare(world: World, name: str) -> bool:
     """Return whether the cluster keeps three nodes and its replication factor without a node."""
     without = {name, *world.leaving}
     return len(world.names) - len(without) >= 3 and world.copies(without) == world.copies()
 
 
-def _decommission(world: "World") -> None:
+def _decommission(world: World) -> None:
     """N4: move all slots off a node. Half of the time this is cancelled, and the slots return."""
     name, codes = _victim(world), ("ok", "last_replica", "unknown_member")
     if _is_spare(world, name):
@@ -255,14 +255,14 @@ def _decommission(world: "World") -> None:
             world.later(world.rng.uniform(0.1, 8), _request, world, Decommission(name, True), codes)
 
 
-def _replace(world: "World") -> None:
+def _replace(world: World) -> None:
     """Keep a node down for long enough to be replaced, in the runs with a short delay for that."""
     name = _victim(world)
     world.crash(name, has_power=True)
     world.later(world.rng.uniform(5, 10), world.restart, name)
 
 
-def _relabel(world: "World") -> None:
+def _relabel(world: World) -> None:
     """Restart a node in another zone."""
     name = _victim(world)
     if not world.labels[name].process_group:
@@ -271,7 +271,7 @@ def _relabel(world: "World") -> None:
         world.later(world.rng.random(), world.restart, name)
 
 
-def _cut_domain_power(world: "World") -> None:
+def _cut_domain_power(world: World) -> None:
     """P2: cut the power of a zone or a process group, or of two nodes without labels."""
     domain = world.labels[_victim(world)][1:]
     names = [name for name, node in world.labels.items() if node[1:] == domain]
@@ -280,17 +280,17 @@ def _cut_domain_power(world: "World") -> None:
         world.later(world.rng.uniform(2, 8), world.restart, name)
 
 
-def _hold_proposals(world: "World") -> None:
+def _hold_proposals(world: World) -> None:
     """Delay promotions and elections on their way to Raft, so that other commands overtake them."""
     world.proposals_held_until_ns = world.now_ns + world.rng.randrange(4_000 * MS)
 
 
-def _delete_entries(world: "World") -> None:
+def _delete_entries(world: World) -> None:
     """Make lagging followers need snapshots."""
     world.deletes_entries = True
 
 
-def corrupt_slots(world: "World") -> None:
+def corrupt_slots(world: World) -> None:
     """Make a node replace its slots with snapshots, as if they were corrupt."""
     if world.hosts and len(world.names) > 2:
         replicator = world.rng.choice(list(world.hosts.values())).replicator
@@ -299,21 +299,21 @@ def corrupt_slots(world: "World") -> None:
             replicator.snapshots.sources.corrupt |= replicator.context.assignments.stored
 
 
-def _lose_log(world: "World") -> None:
+def _lose_log(world: World) -> None:
     """Replace a node's log with an empty one, if other nodes have all its entries."""
     names = [name for name, host in world.hosts.items() if host.replicator.is_redundant]
     if names and len(world.names) == 3:
         world.lose_log(world.rng.choice(names))
 
 
-def _propose_commands(world: "World") -> None:
+def _propose_commands(world: World) -> None:
     """Propose harmless and invalid Raft commands."""
     for _ in range(world.rng.randint(2, 8)):
         command, codes = world.rng.choice(_requests(world))
         world.later(world.rng.uniform(0, 2), _request, world, command, codes)
 
 
-def _request(world: "World", command: Command, codes: tuple[str, ...]) -> None:
+def _request(world: World, command: Command, codes: tuple[str, ...]) -> None:
     def done(outcome: Outcome | None) -> None:
         assert outcome is None or outcome.code in codes, f"{command} had {outcome}"
 
@@ -321,7 +321,7 @@ def _request(world: "World", command: Command, codes: tuple[str, ...]) -> None:
         world.rng.choice(list(world.hosts.values())).agree(command, done)
 
 
-def _requests(world: "World") -> list[tuple[Command, tuple[str, ...]]]:
+def _requests(world: World) -> list[tuple[Command, tuple[str, ...]]]:
     """Return commands with their allowed outcome codes."""
     name, key = world.rng.choice(world.names), SigningKey(world.rng.randint(1, 9), bytes(32))
     gone = "unknown_member"
@@ -341,7 +341,7 @@ def _requests(world: "World") -> list[tuple[Command, tuple[str, ...]]]:
     ]
 
 
-SEVERE: Final[dict[str, Callable[["World"], None]]] = {
+SEVERE: Final[dict[str, Callable[[World], None]]] = {
     "kill": _kill,
     "kill after ack": _kill_after_ack,
     "power": _cut_power,
@@ -382,7 +382,7 @@ MILD: Final = {
 }
 
 
-def _schedule_moves(world: "World") -> None:
+def _schedule_moves(world: World) -> None:
     rng = world.rng
     if rng.random() < 0.5:
         _delete_entries(world)
@@ -393,7 +393,7 @@ def _schedule_moves(world: "World") -> None:
         world.faults += [move, fault]
 
 
-def schedule_faults(world: "World") -> None:
+def schedule_faults(world: World) -> None:
     """Schedule the random faults of one run."""
     rng = world.rng
     names = [rng.choice(list(SEVERE)), *rng.choices(list(FAULTS), k=rng.choice((1, 1, 2, 3)))]

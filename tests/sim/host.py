@@ -58,7 +58,7 @@ class Waiting(NamedTuple):
     """A publish that was appended but not yet acknowledged."""
 
     mark: int
-    message: "Message"
+    message: Message
     topic_id: int
     partition: int
     offset: int
@@ -70,7 +70,7 @@ class Waiting(NamedTuple):
 class Host(ReplicaNode):
     """One process of a node. Its disk belongs to the ``World`` and outlives it."""
 
-    def __init__(self, name: str, world: "World", disk: Disk, voters: tuple[str, ...]) -> None:
+    def __init__(self, name: str, world: World, disk: Disk, voters: tuple[str, ...]) -> None:
         rng = world.rng
         self.world: Final = world
         self.disk: Final = disk
@@ -456,7 +456,7 @@ class Host(ReplicaNode):
 
     # --- Clients. ---
 
-    def publish(self, message: "Message") -> str:
+    def publish(self, message: Message) -> str:
         """Append a message and return "", or return the error code if it is rejected."""
         table = self.table
         if table is None or table.leader_id(message.slot) != self.name:

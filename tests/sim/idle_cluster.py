@@ -36,7 +36,7 @@ _RAFT_POSITION: Final = (0, 0)
 class Node:
     """Connects one node's state machines as ``Links``, ``Gossip`` and ``PeerMonitor`` do."""
 
-    def __init__(self, cluster: "IdleCluster", member: Member, rng: Random) -> None:
+    def __init__(self, cluster: IdleCluster, member: Member, rng: Random) -> None:
         self.name = member.node_id
         self.sent: Counter[str] = Counter()
         self.phase_ns = rng.randrange(_HEARTBEAT_NS)
@@ -73,7 +73,7 @@ class Node:
         self._send_frame(kind, peer, partial(peer._send_frame, kind, self, lambda: None, flags))
 
     def _send_frame(
-        self, kind: str, peer: "Node", handle: Callable[[], None], flags: int = 0
+        self, kind: str, peer: Node, handle: Callable[[], None], flags: int = 0
     ) -> None:
         def receive() -> None:
             if self.name in peer.links:
@@ -129,7 +129,7 @@ class Node:
         self._awaited.add(name)
         self._send_frame("load", peer, serve)
 
-    def _receive_datagram(self, datagram: Datagram, sender: "Node") -> None:
+    def _receive_datagram(self, datagram: Datagram, sender: Node) -> None:
         self.swim.receive(datagram, sender.swim.me.address, self._cluster.now_ns)
         self._run_swim_effects()
 

@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 _WORK_MAX: Final = 40_000
 
 
-def balance(coordinator: "Host", slots: Sequence[int]) -> None:
+def balance(coordinator: Host, slots: Sequence[int]) -> None:
     """Gossip random load for these slots, and run the coordinator's balancer shortly afterwards."""
     world, table = coordinator.world, coordinator.state.table
     assert table is not None, "the coordinator has a slot table"
@@ -38,7 +38,7 @@ def balance(coordinator: "Host", slots: Sequence[int]) -> None:
             world.at(coordinator, 20 * MS, _move, coordinator, rates)
 
 
-def _move(coordinator: "Host", own: Rates) -> None:
+def _move(coordinator: Host, own: Rates) -> None:
     """Run one automatic or manual rebalancing step."""
     world, table = coordinator.world, coordinator.state.table
     if table is None or not coordinator.replicator.leadership.may_balance:

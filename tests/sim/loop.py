@@ -19,7 +19,7 @@ def is_panic(error: BaseException | None) -> TypeGuard[BaseException]:
 class Loop(asyncio.AbstractEventLoop):
     """One process's event loop. Its pending callbacks are dropped when the process exits."""
 
-    def __init__(self, host: "Host") -> None:
+    def __init__(self, host: Host) -> None:
         self._host: Final = host
 
     def time(self) -> float:
@@ -64,15 +64,15 @@ class Loop(asyncio.AbstractEventLoop):
     def _timer_handle_cancelled(self, handle: asyncio.TimerHandle) -> None:
         """Do nothing. ``_run`` skips cancelled handles."""
 
-    def create_future(self) -> "asyncio.Future[Any]":
+    def create_future(self) -> asyncio.Future[Any]:
         return asyncio.Future(loop=self)
 
     def create_task(
         self, coro: Any, *, name: str | None = None, context: Any = None
-    ) -> "asyncio.Task[Any]":
+    ) -> asyncio.Task[Any]:
         return asyncio.Task(coro, loop=self, name=name, context=context)
 
-    def run_in_executor(self, executor: Any, func: Any, *args: Any) -> "asyncio.Future[Any]":
+    def run_in_executor(self, executor: Any, func: Any, *args: Any) -> asyncio.Future[Any]:
         """Run the function immediately instead of on a thread."""
         future = self.create_future()
         try:

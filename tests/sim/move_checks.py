@@ -13,7 +13,7 @@ if TYPE_CHECKING:
 class MoveChecks:
     """Compares each committed slot table with the disks."""
 
-    def __init__(self, world: "World", committed: list[list[bytes]]) -> None:
+    def __init__(self, world: World, committed: list[list[bytes]]) -> None:
         self._world: Final = world
         self._committed: Final = committed
         self.state = State()
@@ -41,7 +41,7 @@ class MoveChecks:
                     f"slot {slot} moves to {replicas}, but only {having} have its committed entries"
                 )
 
-    def check_drop(self, host: "Host", slots: Iterable[int]) -> None:
+    def check_drop(self, host: Host, slots: Iterable[int]) -> None:
         """Check that enough other nodes have synced the entries that a node drops."""
         others = [disk for disk in self._world.disks.values() if disk is not host.disk]
         for slot in slots:

@@ -27,13 +27,13 @@ class Side(Protocol):
     """The callbacks through which the network drives a node."""
 
     name: str
-    links: dict[str, "Link"]
+    links: dict[str, Link]
     paused_until_ns: int
 
     def handle_message(self, peer: str, channel: Channel, body: bytes) -> None:
         """Handle a peer's message."""
 
-    def up(self, peer: str, link: "Link") -> None:
+    def up(self, peer: str, link: Link) -> None:
         """Handle a new connection."""
 
     def down(self, peer: str) -> None:

@@ -26,7 +26,7 @@ PATIENCE_NS: Final = 38 * SECOND_NS // 10
 class Oracle:
     """The global history of Raft commands, leaders, committed entries and acks."""
 
-    def __init__(self, world: "World", slots_count: int) -> None:
+    def __init__(self, world: World, slots_count: int) -> None:
         self._world: Final = world
         self.commands: dict[int, bytes] = {}
         """The command at each Raft index."""
@@ -53,7 +53,7 @@ class Oracle:
 
     # --- Raft and elections ---
 
-    def watch(self, host: "Host") -> None:
+    def watch(self, host: Host) -> None:
         """Instrument a node to check every Raft command it applies and every election it decides."""
         self._watch_failover(host)
         consensus = host.consensus
@@ -69,7 +69,7 @@ class Oracle:
 
         consensus.apply = checked  # type: ignore[method-assign]
 
-    def _watch_failover(self, host: "Host") -> None:
+    def _watch_failover(self, host: Host) -> None:
         failover = host.replicator._elections._failover
         learn, take = failover.set_vacancies, failover.elect
 
@@ -95,7 +95,7 @@ class Oracle:
         failover.set_vacancies = learned  # type: ignore[method-assign]
         failover.elect = checked  # type: ignore[method-assign]
 
-    def _is_intact(self, host: "Host", name: str, slot: int) -> bool:
+    def _is_intact(self, host: Host, name: str, slot: int) -> bool:
         """Return whether a replica has lost nothing in a slot and is not considered dead."""
         other = self._world.hosts.get(name)
         if other is None or (name in host.replicator.context.dead and name not in host.links):
@@ -107,13 +107,13 @@ class Oracle:
             or slot in other.log.possibly_incomplete_slots()
         )
 
-    def check_term(self, host: "Host") -> None:
+    def check_term(self, host: Host) -> None:
         state = host.state
         if state.is_leader:
             first = self.led.setdefault(state.term, host.name)
             assert first == host.name, f"{first} and {host.name} lead term {state.term}"
 
-    def check_routes(self, host: "Host") -> None:
+    def check_routes(self, host: Host) -> None:
         """Check that only one node accepts writes for each slot and epoch."""
         table = host.table
         if table is None:
@@ -134,7 +134,7 @@ class Oracle:
                         f"{first} and {name} both lead slot {slot} at epoch {epoch}"
                     )
 
-    def _check_complete(self, host: "Host", slot: int, epoch: int) -> None:
+    def _check_complete(self, host: Host, slot: int, epoch: int) -> None:
         """Check that a new leader has the entries that earlier leaders committed."""
         committed = self.committed[slot]
         if committed and epoch_of(committed[-1]) < epoch:
@@ -145,7 +145,7 @@ class Oracle:
 
     # --- Logs. ---
 
-    def check_truncations(self, host: "Host", cuts: list[tuple[int, int]]) -> None:
+    def check_truncations(self, host: Host, cuts: list[tuple[int, int]]) -> None:
         """Check that no committed entry is truncated, unless the same write appends it again."""
         for slot, sequence in cuts:
             if slot in host.unassigned:
@@ -156,7 +156,7 @@ class Oracle:
                 f"{host.name} truncates slot {slot} at {sequence}, committed up to {kept}"
             )
 
-    def check_log(self, host: "Host") -> None:
+    def check_log(self, host: Host) -> None:
         """Check the memory limit, monotonic high watermarks and identical committed entries."""
         held_bytes = host.engine.head_lsn() - host.engine.tail_lsn()
         # Re-appended entries, at most half of the total, may exceed the limit until they are
@@ -203,7 +203,7 @@ class Oracle:
 
     # --- Acknowledgements ---
 
-    def check_ack(self, host: "Host", waiting: "Waiting") -> None:
+    def check_ack(self, host: Host, waiting: Waiting) -> None:
         """Check that an acked message is synced on a majority, and its leader is not stale."""
         table, message = host.table, waiting.message
         assert table is not None
@@ -226,7 +226,7 @@ class Oracle:
         )
         self.newest[slot] = max(self.newest[slot], waiting.epoch)
 
-    def record_quorum_ack(self, waiting: "Waiting") -> None:
+    def record_quorum_ack(self, waiting: Waiting) -> None:
         """Record a publish acked at `quorum`, and check that its leader is not stale."""
         slot, message = waiting.message.slot, waiting.message
         assert waiting.epoch >= message.seen_epoch or self._is_repeated(waiting), (
@@ -235,12 +235,12 @@ class Oracle:
         self._quorum_acks[slot].append(waiting)
         self.newest[slot] = max(self.newest[slot], waiting.epoch)
 
-    def _is_repeated(self, waiting: "Waiting") -> bool:
+    def _is_repeated(self, waiting: Waiting) -> bool:
         """Return whether a message is already committed, so a stale leader may ack its retry."""
         value = waiting.message.value.encode()
         return any(value in envelope for envelope in self.committed[waiting.message.slot])
 
-    def _check_quorum_acks(self, host: "Host", slot: int, epoch: int) -> None:
+    def _check_quorum_acks(self, host: Host, slot: int, epoch: int) -> None:
         """Check that a new leader has all `quorum` acks, unless an election was unclean."""
         acks = self._quorum_acks.pop(slot)
         # A leader may learn of its epoch after later epochs have already acked messages.
@@ -254,7 +254,7 @@ class Oracle:
                 waiting.message.is_lost = True
 
     @staticmethod
-    def _has(host: "Host", waiting: "Waiting") -> bool:
+    def _has(host: Host, waiting: Waiting) -> bool:
         """Return whether a leader has a message, on disk or readable from memory."""
         message, now_ns = waiting.message, host.node_ns()
         value = message.value.encode()
@@ -274,12 +274,12 @@ class Oracle:
         before = replicas | self._world.removed
         return any(2 * len(having & nodes) > len(nodes) for nodes in (replicas, before))
 
-    def forget(self, host: "Host") -> None:
+    def forget(self, host: Host) -> None:
         """Run a last check on an exited process and drop its state."""
         self.check_log(host)
         self._marks.pop(host, None)
 
-    def forget_slots(self, host: "Host", slots: list[int]) -> None:
+    def forget_slots(self, host: Host, slots: list[int]) -> None:
         """Reset the checked positions of slots that a node drops."""
         self._marks.pop(host, None)
         for slot in slots:

@@ -39,9 +39,9 @@ TWICE_EVERY: Final = 80
 # One in this many seeds also runs a two-node cluster, which has its own rules.
 PAIR_EVERY: Final = 16
 # The next seed to run, shared by all workers. Set to the end after too many failures.
-_next: "Synchronized[int]"
-_coverage: "Coverage | None" = None
-_library: "_Library"
+_next: Synchronized[int]
+_coverage: Coverage | None = None
+_library: _Library
 
 
 @dataclass(slots=True)
@@ -65,7 +65,7 @@ class Report:
     faults: Counter[str] = field(default_factory=Counter)
     failures: dict[int, str] = field(default_factory=dict)
 
-    def add(self, other: "Report") -> None:
+    def add(self, other: Report) -> None:
         for name in self.__dataclass_fields__:
             if name in ("faults", "failures"):
                 getattr(self, name).update(getattr(other, name))
@@ -91,7 +91,7 @@ def _folder() -> Iterator[Path]:
         yield Path(name)
 
 
-def _begin_run(next_seed: "Synchronized[int]", bug: str, lines: Path | None, nodes: int) -> None:
+def _begin_run(next_seed: Synchronized[int], bug: str, lines: Path | None, nodes: int) -> None:
     global _next  # noqa: PLW0603 # per-process state
     _next = next_seed
     begin(bug, lines)
@@ -159,7 +159,7 @@ class _Library:
 
 
 def run_scenario(
-    seed: int, scenario: Callable[["World"], Result], names: Sequence[str] = ""
+    seed: int, scenario: Callable[[World], Result], names: Sequence[str] = ""
 ) -> Result:
     """Run a scenario on a new ``World`` and clean up. Call ``begin`` first.
 

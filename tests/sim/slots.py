@@ -51,7 +51,7 @@ class FewSlots:
             ]
         return self._groups
 
-    def without_leaders(self, slots: Iterable[int]) -> "FewSlots":
+    def without_leaders(self, slots: Iterable[int]) -> FewSlots:
         gone = frozenset(slots)
         if (table := self._without.get(gone)) is None:
             entries = [

@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 _PAGE_ENTRIES: Final = 8
 
 
-def run_step(host: "Host", step: Step) -> None:
+def run_step(host: Host, step: Step) -> None:
     """Run a step in the background. A crash can interrupt it at every ``yield``."""
     work = _run(host, step)
 
@@ -35,7 +35,7 @@ def run_step(host: "Host", step: Step) -> None:
     host.world.at(host, MS, resume)
 
 
-def _run(host: "Host", step: Step) -> Iterator[None]:
+def _run(host: Host, step: Step) -> Iterator[None]:
     page = None
     match step:
         case Fetch(name, request):
@@ -62,14 +62,14 @@ def _run(host: "Host", step: Step) -> Iterator[None]:
     host.replicator.snapshots.step_finished(page)
 
 
-def drop_sealed(host: "Host", slots: list[int]) -> None:
+def drop_sealed(host: Host, slots: list[int]) -> None:
     """Remove slots whose entries are all sealed from the log and the disk."""
     ids = [topic for topic, number in host.log.drop_slots(slots) if number == 0]
     host.disk.drop(slots, host.engine.topic_states(ids))
     host.world.oracle.forget_slots(host, slots)
 
 
-def _read(source: "Host", request: Request) -> Page:
+def _read(source: Host, request: Request) -> Page:
     if request.mode == "verify":
         return Page()
     ends = source.engine.snapshots.sealed_ends(request.slots)
@@ -109,7 +109,7 @@ def _install(host, topics, logs, ends, records, metadata) -> Iterator[None]:
     host.world.snapshots_count += 1
 
 
-def seal_log(host: "Host") -> Iterator[None]:
+def seal_log(host: Host) -> Iterator[None]:
     end_lsn, is_unblocked = host.engine.head_lsn(), False
     yield
     while host.disk.sealed_lsn < end_lsn:

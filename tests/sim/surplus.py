@@ -23,7 +23,7 @@ class Copies:
 
     pruned_slots = 0
 
-    def __init__(self, host: "Host") -> None:
+    def __init__(self, host: Host) -> None:
         self._host: Final = host
         self._loop: Final = Loop(host)
         self.calls: Final = Calls(host, self._loop, self._spawn)

@@ -36,7 +36,7 @@ def last_link(names: list[str]) -> list[tuple[str, str]]:
     return list(product(names[:1], names[2:]))
 
 
-def _leaders_are_connected(five: "World", cuts: list[tuple[str, str]]) -> bool:
+def _leaders_are_connected(five: World, cuts: list[tuple[str, str]]) -> bool:
     """Return whether every slot that has a fully connected replica is led by one."""
     coordinator = five.coordinator()
     if coordinator is None:
@@ -46,7 +46,7 @@ def _leaders_are_connected(five: "World", cuts: list[tuple[str, str]]) -> bool:
     return all(one.leader in connected or connected.isdisjoint(one.replicas) for one in groups)
 
 
-def _table_epoch(five: "World") -> int:
+def _table_epoch(five: World) -> int:
     return five.oracle.moves.state.table_epoch
 
 

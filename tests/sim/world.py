@@ -522,7 +522,7 @@ class World(Net):
 
     # --- A complete run ---
 
-    def run(self, schedule_faults: Callable[["World"], None]) -> Result:
+    def run(self, schedule_faults: Callable[[World], None]) -> Result:
         """Form the cluster, publish under the scheduled faults, heal, and run the final checks."""
         begin_ns = self.now_ns
         self.form()

@@ -52,7 +52,7 @@ def _unreliable(request: Callable[..., Any]) -> Callable[..., Any]:
     """Let a request fail before it has any effect, or afterwards."""
 
     @wraps(request)
-    def send(store: "_Store", key: str, *arguments: Any, **options: Any) -> Any:
+    def send(store: _Store, key: str, *arguments: Any, **options: Any) -> Any:
         store.buckets.scheduler.trace(f"bucket {request.__name__}", key.encode())
         store.buckets.on_request(request.__name__, key)
         store.buckets.maybe_fail()

@@ -68,13 +68,13 @@ class Loop(asyncio.AbstractEventLoop):
                 except BaseException as error:  # noqa: BLE001 # a Rust panic is no Exception
                     self._scheduler.report("a callback failed", error)
 
-    def create_future(self) -> "asyncio.Future[Any]":
+    def create_future(self) -> asyncio.Future[Any]:
         return asyncio.Future(loop=self)
 
-    def create_task(self, coro: Any, **options: Any) -> "asyncio.Task[Any]":
+    def create_task(self, coro: Any, **options: Any) -> asyncio.Task[Any]:
         return asyncio.Task(coro, loop=self, **options)
 
-    def run_in_executor(self, executor: Any, func: Any, *arguments: Any) -> "asyncio.Future[Any]":
+    def run_in_executor(self, executor: Any, func: Any, *arguments: Any) -> asyncio.Future[Any]:
         return asyncio.wrap_future((executor or self._executor).submit(func, *arguments), loop=self)
 
     def call_exception_handler(self, context: dict[str, Any]) -> None:

@@ -54,12 +54,12 @@ class Network:
         for transport in self.transports:
             self.scheduler.after(self.draw_latency_ns(), transport.process, transport.deliver)
 
-    def bind(self, process: Process, port: int, kind: int = socket.SOCK_STREAM) -> "Socket":
+    def bind(self, process: Process, port: int, kind: int = socket.SOCK_STREAM) -> Socket:
         assert (kind, port) not in self.sockets, f"port {port} is in use"
         bound = self.sockets[kind, port] = Socket(self, process, port, kind)
         return bound
 
-    def connect(self, process: Process, host: str, port: int) -> "Transport":
+    def connect(self, process: Process, host: str, port: int) -> Transport:
         """Return the client's end of a new connection. Raises ConnectionRefusedError."""
         listener = self.sockets.get((socket.SOCK_STREAM, port))
         if listener is None or host not in (HOST, "localhost"):
@@ -94,7 +94,7 @@ class Socket:
     def getsockname(self) -> tuple[str, int]:
         return HOST, self.port
 
-    def fileno(self) -> "Socket | None":
+    def fileno(self) -> Socket | None:
         """Return what ``add_reader`` takes. A connection has no descriptor for direct writes."""
         return self if self.type == socket.SOCK_DGRAM else None
 
@@ -137,7 +137,7 @@ class Socket:
 class Transport(asyncio.Transport):
     """One end of a connection. Input stays in ``received`` while there is no protocol."""
 
-    peer: "Transport"
+    peer: Transport
 
     def __init__(self, network: Network, process: Process, port: int) -> None:
         super().__init__()

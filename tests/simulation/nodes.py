@@ -59,7 +59,7 @@ class SimulatedNodes:
         logger.handlers, logger.propagate = [_LogHandler(self)], False
         logger.setLevel(logging.INFO)
 
-    def make(self, name: str, *seeds: "SimulatedNode", **settings: str) -> "SimulatedNode":
+    def make(self, name: str, *seeds: SimulatedNode, **settings: str) -> SimulatedNode:
         """Create a node without starting it."""
         if seeds:
             addresses = ",".join(f"{HOST}:{node.bind_port}" for node in seeds)
@@ -231,7 +231,7 @@ class SimulatedNode:
             self.kill_after(self._fatal_request[1])
             self._fatal_request = "", 0
 
-    def _on_exit(self, task: "asyncio.Task[int]") -> None:
+    def _on_exit(self, task: asyncio.Task[int]) -> None:
         if isinstance(error := task.exception(), SprawlError):
             self.write_log("ERROR", error.detail)
         elif error is not None:

@@ -56,7 +56,7 @@ class SimulatedPlatform(Platform):
     def new_worker(self, module: str, **_: Any) -> Any:
         return _Worker(self._network.scheduler, self._process, module, self._on_worker_request)
 
-    def new_load_sampler(self, *_: Any) -> "_IdleLoad":
+    def new_load_sampler(self, *_: Any) -> _IdleLoad:
         return _IdleLoad()
 
     def cpu_cores(self) -> float:
@@ -120,7 +120,7 @@ class _Worker:
         delay_ns = self._scheduler.draw_delay_ns(_WORKER_LATENCY_NS)
         self._scheduler.after(delay_ns, self._process, callback, *arguments)
 
-    def _execute(self, name: str, call: Call, response: "asyncio.Future[Response]") -> None:
+    def _execute(self, name: str, call: Call, response: asyncio.Future[Response]) -> None:
         if self.is_stopped:
             return
         if (stalled_ns := self._process.worker_resumes_ns - self._scheduler.now_ns) > 0:
@@ -140,7 +140,7 @@ class _Worker:
         self._later(_complete, response, result)
 
 
-def _complete(response: "asyncio.Future[Response]", result: Response | SprawlError) -> None:
+def _complete(response: asyncio.Future[Response], result: Response | SprawlError) -> None:
     if not response.done():
         (response.set_result if isinstance(result, Response) else response.set_exception)(result)
 

@@ -487,7 +487,7 @@ def memory_limit() -> str | None:
         with memory_group() as group:
             group.limit(1 << 30)
             return str(group.path.parent)
-    except (Missing, OSError):
+    except Missing, OSError:
         return None
 
 

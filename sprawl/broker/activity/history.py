@@ -18,7 +18,7 @@ class Sample(NamedTuple):
 
 @dataclass(slots=True)
 class _Series:
-    values: "array[float]" = field(default_factory=lambda: array("d"))
+    values: array[float] = field(default_factory=lambda: array("d"))
     """The values of all samples, oldest sample first."""
     topics: Sequence[str] = ()
     zero_samples_count: int = 0

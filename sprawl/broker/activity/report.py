@@ -52,7 +52,7 @@ async def cluster_activity(
                 return await router.run(
                     ReportActivity(request.scope, request.count, request.name, leader_of=slot)
                 )
-        except (SprawlError, TimeoutError):
+        except SprawlError, TimeoutError:
             return None
 
     remote = await asyncio.gather(*map(fetch, slot_by_leader.values()))

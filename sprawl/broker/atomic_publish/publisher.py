@@ -75,7 +75,7 @@ class AtomicPublisher:
 
     def submit(
         self, body: bytes, idempotency_key: str | None, caller: Caller, prefer: str
-    ) -> "asyncio.Future[TransactionResult]":
+    ) -> asyncio.Future[TransactionResult]:
         """Publish the messages of a JSON body. Errors are those of a publish, with a location.
 
         If the call itself raises, it has had no effect. Cancelling the result does not interrupt
@@ -121,7 +121,7 @@ class AtomicPublisher:
             check_partitions(request.messages, topics)
             request.set_topics(topics)
             check_partitions_count(request)
-        except (InvalidRequest, TooLarge):
+        except InvalidRequest, TooLarge:
             return False
         return True
 
@@ -151,7 +151,7 @@ class AtomicPublisher:
                 with suppress(NotFound):
                     topics[name] = await self._router.run(DescribeTopic(name))
             check_partitions(request.messages, topics)
-        except (InvalidRequest, TooLarge):
+        except InvalidRequest, TooLarge:
             if (receipts := await self._find_receipts(request)) is None:
                 raise
             return receipts

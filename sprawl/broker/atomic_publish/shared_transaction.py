@@ -195,7 +195,7 @@ class SharedTransaction:
         coordinator = self._transactions.coordinator
         try:
             await coordinator.verify_participants(self._id, producer, Participants(), None)
-        except (SprawlError, TransactionRejected):
+        except SprawlError, TransactionRejected:
             return False
         return True
 

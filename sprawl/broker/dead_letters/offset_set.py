@@ -60,7 +60,7 @@ class OffsetSet(Struct, array_like=True):
                 self._set_bits(base, bits)
             index = bisect_left(bounds, block_end)
 
-    def count_outside(self, other: "OffsetSet") -> int:
+    def count_outside(self, other: OffsetSet) -> int:
         """Count the offsets that are not in ``other``."""
         count = sum(
             to - since

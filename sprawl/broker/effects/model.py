@@ -132,7 +132,7 @@ class Effects:
                 yield
         except raises:
             raise
-        except (SprawlError, TimeoutError):
+        except SprawlError, TimeoutError:
             self.add_unknown(resource, subject, name)
         except Exception:  # noqa: BLE001 - a bug in a preview must not block the change
             _log.exception("computing the effect on %s failed", subject)

@@ -102,7 +102,7 @@ class DeliveryExplainer(Struct, frozen=True):
         try:
             async with asyncio.timeout(EXPLAIN_SEARCH_S):
                 return await self._explain_settled(state)
-        except (TimeoutError, Expired):
+        except TimeoutError, Expired:
             return DeliveryStatus(
                 "unknown", "it is settled, but the dead-letter search did not finish"
             )

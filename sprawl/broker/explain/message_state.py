@@ -113,7 +113,7 @@ async def _has_key(engine: Engine, disk: DiskWaits, message_id: str, key: bytes 
     await asyncio.sleep(0)
     try:
         return ordering_key(await find_message(engine, disk, message_id)) == key
-    except (Expired, NotFound):
+    except Expired, NotFound:
         return False
 
 

@@ -174,7 +174,7 @@ async def _remote_totals(it: Execution, name: str, config: SubscriptionConfig) -
     """Fetch the counts that an edit must keep. A topic can be removed while its leader is down."""
     try:
         return await it.broker.delivery.remote_totals(name, config)
-    except (Unavailable, Timeout):
+    except Unavailable, Timeout:
         it.warnings.append(
             "a partition leader did not respond, so dead_letters, lost, dropped and filtered "
             "may no longer include the counts of the removed topics"

@@ -102,7 +102,7 @@ class Acks:
             else:
                 done(results if isinstance(results, bytes) else results.response_body())
 
-        def on_written(written: "asyncio.Future[None]") -> None:
+        def on_written(written: asyncio.Future[None]) -> None:
             error = written.exception()
             if isinstance(error, SprawlError):
                 done(error)

@@ -88,7 +88,7 @@ class DirectPull:
 
     async def _ack_and_lease(
         self, ack_body: bytes
-    ) -> "tuple[PulledBatch | None, asyncio.Future[bytes | SprawlError] | None]":
+    ) -> tuple[PulledBatch | None, asyncio.Future[bytes | SprawlError] | None]:
         """Return the leased messages, and the result of the acks if they are not yet durable."""
         if not self._delegate.may_lease:
             return None, None
@@ -105,7 +105,7 @@ class DirectPull:
         await self._wait_for_acks(acked)
         return await self._lease(), None
 
-    async def _wait_for_acks(self, acked: "asyncio.Future[bytes | SprawlError]") -> None:
+    async def _wait_for_acks(self, acked: asyncio.Future[bytes | SprawlError]) -> None:
         if isinstance(result := await asyncio.shield(acked), SprawlError):
             raise result
         self.ack_results = result
@@ -117,7 +117,7 @@ class DirectPull:
         try:
             async with asyncio.timeout(min(SHARD_READ_WAIT_S, delegate.remaining_s)):
                 batch = await delegate.live.pull(self._options, 0, is_shard=True)
-        except (TimeoutError, SprawlError):
+        except TimeoutError, SprawlError:
             # The owner tries the other shards, and reports an error if they have no messages.
             batch = None
         delegate.record_pull(self._worker, has_leased=batch is not None)

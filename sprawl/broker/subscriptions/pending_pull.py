@@ -42,7 +42,7 @@ class PullScheduler:
         self.spawn: Final = spawn
         self._timeout_buckets: dict[int, set[PendingPull]] = {}
 
-    def timeout_bucket(self, deadline: float) -> "set[PendingPull]":
+    def timeout_bucket(self, deadline: float) -> set[PendingPull]:
         """Return the set of pulls that time out together, just after ``deadline`` (loop time)."""
         index = int(deadline * _TIMEOUT_BUCKETS_PER_S) + 1
         bucket = self._timeout_buckets.get(index)

@@ -132,7 +132,7 @@ class Pulls:
         def on_synced(is_durable: bool) -> None:
             done(None if is_durable else leader_lost())
 
-        def on_written(written: "asyncio.Future[None]") -> None:
+        def on_written(written: asyncio.Future[None]) -> None:
             if isinstance(error := written.exception(), SprawlError):
                 done(error)
             else:

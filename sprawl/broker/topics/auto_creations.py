@@ -56,7 +56,7 @@ class AutoCreations:
                     await stack.enter_async_context(self._quotas.reserve_partitions(topic, count))
             except RateLimited:
                 raise
-            except (SprawlError, TimeoutError):
+            except SprawlError, TimeoutError:
                 # A publish must not depend on the coordinator. The engine still checks locally.
                 pass
             yield

@@ -31,7 +31,7 @@ class Retention(NamedTuple):
             age_s, bytes_max, count_max, bool(limits.get("acknowledged")), policy != "delete"
         )
 
-    def stricter_than(self, old: "Retention") -> "Retention":
+    def stricter_than(self, old: Retention) -> Retention:
         """Return only the settings that remove more than ``old`` does."""
 
         def lowered(new: int, before: int) -> int:

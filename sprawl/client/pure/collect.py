@@ -61,7 +61,7 @@ class Delivery:
             return outcome
         raise outcome.with_traceback(self._batch.trace_of(self._index))
 
-    def add_done_callback(self, callback: Callable[["Delivery"], object]) -> None:
+    def add_done_callback(self, callback: Callable[[Delivery], object]) -> None:
         """Call ``callback(delivery)`` from the loop once the message is done."""
         self._batch.call(callback, self)
 

@@ -495,7 +495,7 @@ class Recorder:
             downloaded = await asyncio.gather(
                 *map(self._download_manifests, keys_by_build.values())
             )
-        except (ObjectNotFound, LogDamaged):
+        except ObjectNotFound, LogDamaged:
             # The manifests changed after verification, so the uploader must rebuild.
             self.permits.invalidate(permit)
             raise

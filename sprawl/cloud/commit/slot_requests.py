@@ -214,7 +214,7 @@ class SlotReport(Struct, omit_defaults=True):
     uploaded_until_ns: int = 0
     """A time before which all messages are uploaded. 0 means unknown."""
 
-    def merge(self, other: "SlotReport") -> None:
+    def merge(self, other: SlotReport) -> None:
         """Add the result for further slots."""
         times = [one.oldest_local_ns for one in (self, other) if one.slots] or [0]
         self.oldest_local_ns = min((one for one in times if one is not None), default=None)

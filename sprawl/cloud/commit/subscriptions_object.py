@@ -75,6 +75,6 @@ def _records_except(data: bytes, slots: set[int]) -> dict[bytes, bytes]:
             for key, record in state_entries(value)
             if record is not None and slot_of_subscription_key(key) not in slots
         }
-    except (LogDamaged, ObjectDamaged):
+    except LogDamaged, ObjectDamaged:
         # A restore could not use the previous object either.
         return {}

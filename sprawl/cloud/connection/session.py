@@ -133,7 +133,7 @@ class BucketSession:
         try:
             async with asyncio.timeout(CLOUD_OPEN_TIMEOUT_S):
                 await self._connect()
-        except (StoreRefused, StartError):
+        except StoreRefused, StartError:
             raise
         except (SprawlError, TimeoutError) as error:
             self.health.fail(
@@ -323,7 +323,7 @@ class BucketSession:
     async def _verify_or_recover_marker(self, history: str, predecessor: str) -> None:
         try:
             await self._verify_history(history, predecessor)
-        except (ObjectNotFound, ObjectArchived):
+        except ObjectNotFound, ObjectArchived:
             may_write = not self._ownership.fence_reason
             is_ours = await recover_marker(
                 self._prefix,

@@ -102,7 +102,7 @@ def _parse_marker(remote: RemoteStore, data: bytes) -> tuple[str, int]:
         ) from error
     try:
         return str(orjson.loads(data)["history"]), level
-    except (orjson.JSONDecodeError, KeyError, TypeError):
+    except orjson.JSONDecodeError, KeyError, TypeError:
         return "", level
 
 

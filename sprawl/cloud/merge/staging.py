@@ -169,5 +169,5 @@ def _decode_index(data: bytes | None) -> BuildTransactions | None:
         raise MergePostponed("the transaction index of a build was not found")
     try:
         return decode_index(key for value in unpack_values(data) for key, _ in state_entries(value))
-    except (LogDamaged, ObjectDamaged):
+    except LogDamaged, ObjectDamaged:
         return None

@@ -184,7 +184,7 @@ class CloudReader:
             following = await self._run_in_pool(partial(self._locate_next_data, rest, left))
         return await self._run_in_pool(partial(_page_of, want, found))
 
-    async def _read_or_skip(self, cold: CloudReadRequest, found: "_PageBuilder") -> bool:
+    async def _read_or_skip(self, cold: CloudReadRequest, found: _PageBuilder) -> bool:
         """Add a chunk to a page, or skip an unreadable range. Return whether more may be added."""
         bypass_cache = False
         while True:
@@ -213,7 +213,7 @@ class CloudReader:
                     return True
 
     async def _replace_or_skip(
-        self, cold: CloudReadRequest, found: "_PageBuilder", error: SprawlError
+        self, cold: CloudReadRequest, found: _PageBuilder, error: SprawlError
     ) -> CloudReadRequest | None:
         """Return the read of the segment that has replaced an unreadable one, or skip its range."""
         if replacement := await self._find_replacement(cold):
@@ -262,7 +262,7 @@ class CloudReader:
             self._corrupt_ranges[place] = gap
 
     async def _read_chunk(
-        self, cold: CloudReadRequest, found: "_PageBuilder", bypass_cache: bool
+        self, cold: CloudReadRequest, found: _PageBuilder, bypass_cache: bool
     ) -> bool:
         """Add entries of one chunk to a page. Return whether a gap or the disk may follow them."""
         want, end, groups_max = cold.request, None, COLD_SEGMENTS_MAX
@@ -325,7 +325,7 @@ class CloudReader:
         self.stats.fetched_bytes += counts.fetched_bytes
         return response
 
-    def _start_task(self, work: Coroutine[Any, Any, T]) -> "asyncio.Task[T]":
+    def _start_task(self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
         task = asyncio.get_running_loop().create_task(work, name="log.cold-read")
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)

@@ -106,7 +106,7 @@ class SegmentReadHandlers:
                 found = SegmentManifest(group.manifest_part).page(
                     group.byte_range.start, download.result(), wanted, request.bytes_max - size
                 )
-            except (LogDamaged, ObjectArchived, ObjectNotFound):
+            except LogDamaged, ObjectArchived, ObjectNotFound:
                 if not parts:
                     raise
                 page.is_next_unreadable = True

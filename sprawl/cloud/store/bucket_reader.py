@@ -203,7 +203,7 @@ class Bucket:
         """
         try:
             level = marker_level(self._read_marker())
-        except (ObjectNotFound, ObjectDamaged):
+        except ObjectNotFound, ObjectDamaged:
             level = UNMARKED_LEVEL  # ``history`` reports it.
         if unknown := self._list_internal_names() - INTERNAL_NAMES:
             raise unknown_object_error(min(unknown))
@@ -213,14 +213,14 @@ class Bucket:
         """Return the history marker, or an equivalent if a lifecycle rule has removed it."""
         try:
             return self.read(HISTORY_KEY)
-        except (ObjectNotFound, ObjectArchived):
+        except ObjectNotFound, ObjectArchived:
             if (owner := self._read_last_owner()) is None and not self.has(METADATA_KEY):
                 raise
         owner = owner or _Owner(UNKNOWN_HISTORY)
         level = max(owner.feature_level, UNMARKED_LEVEL)
         return msgspec.json.encode(History(1, self.cluster_id, owner.history, level))
 
-    def _read_last_owner(self) -> "_Owner | None":
+    def _read_last_owner(self) -> _Owner | None:
         """Return the writer of the newest fencing generation, unless that is unreadable."""
         keys = (info.key for info in self.objects(OWNER_PREFIX))
         if key := max(

@@ -170,7 +170,7 @@ class RemoteStore:
                 return await self.worker.call(
                     name, members, *body, timeout_s=wait_s, urgency=urgency
                 )
-            except (StoreRefused, StoreUnreachable, StorageFull):
+            except StoreRefused, StoreUnreachable, StorageFull:
                 self.failed_writes_count += name in _WRITE_REQUESTS
                 raise
 

@@ -256,7 +256,7 @@ class FolderStore:
                     for entry in entries
                     if entry.name != _UPLOADS_FOLDER and not (entry.is_symlink() and entry.is_dir())
                 }
-        except (FileNotFoundError, NotADirectoryError):
+        except FileNotFoundError, NotADirectoryError:
             return
         for key in sorted(key for key in found if key.startswith(prefix)):
             if key.endswith("/") and (key > after or after.startswith(key)):

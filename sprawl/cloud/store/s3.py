@@ -338,7 +338,7 @@ class S3Store:
             rules += read("object-lock", parse_object_lock)
         try:
             rules += read("lifecycle", parse_lifecycle)
-        except (StoreRefused, ObjectNotFound):
+        except StoreRefused, ObjectNotFound:
             headers = self._call(f"head {key}", deadline, partial(self._stat, key)).metadata or {}
             if found := _EXPIRATION_HEADER.search(headers.get("x-amz-expiration", "")):
                 rules.append(BucketRule("expire", "by age", unquote(found[1])))

@@ -96,7 +96,7 @@ class RoleProvider(Provider):
         except OSError as error:
             reason = f"cannot read {error.filename}: {error.strerror}"
             raise StoreRefused(_failure_message(self._role, reason)) from None
-        except (ValueError, LookupError, TypeError, AttributeError, ParseError):
+        except ValueError, LookupError, TypeError, AttributeError, ParseError:
             # These errors may quote the response.
             raise invalid from None
         if not is_valid or fresh.expiration is None:

@@ -426,7 +426,7 @@ def _read_transaction_indexes(
         try:
             values = unpack_values(data.result())
             yield decode_index(name for value in values for name, _ in state_entries(value))
-        except (LogDamaged, ObjectDamaged):
+        except LogDamaged, ObjectDamaged:
             yield None
 
 

@@ -114,7 +114,7 @@ def _unique_names(names: Sequence[str]) -> list[str]:
     return unique
 
 
-def _configure_connection(connection: Any, folder: str, files: "_Files") -> None:
+def _configure_connection(connection: Any, folder: str, files: _Files) -> None:
     connection.register_filesystem(_file_system(files))
     connection.execute(
         f"set temp_directory = '{folder}'; set timezone = 'UTC';"

@@ -140,7 +140,7 @@ def _check_metadata(bucket: Bucket, report: Fault) -> None:
 
 
 def _verify_current_segments(
-    bucket: Bucket, ledger: "_ManifestDatabase", report: Fault, progress: Progress
+    bucket: Bucket, ledger: _ManifestDatabase, report: Fault, progress: Progress
 ) -> Listing:
     """Verify all segments, and the replacements of those that are removed before they are read."""
     checked: set[str] = set()
@@ -161,7 +161,7 @@ def _verify_current_segments(
 def _verify_segments(
     bucket: Bucket,
     segments: Sequence[ListedSegment],
-    ledger: "_ManifestDatabase",
+    ledger: _ManifestDatabase,
     report: Fault,
     progress: Progress,
 ) -> Iterator[str]:
@@ -253,7 +253,7 @@ class _Checksums:
 
 
 def _check_topic_objects(
-    bucket: Bucket, listing: Listing, ledger: "_ManifestDatabase", report: Fault, progress: Progress
+    bucket: Bucket, listing: Listing, ledger: _ManifestDatabase, report: Fault, progress: Progress
 ) -> None:
     objects = [
         info for build, info in listing.topics.items() if build not in listing.ignored_builds
@@ -289,7 +289,7 @@ def _check_subscription_records(bucket: Bucket, report: Fault) -> None:
 
 
 def _check_segments_without_manifest(
-    bucket: Bucket, ledger: "_ManifestDatabase", report: Fault
+    bucket: Bucket, ledger: _ManifestDatabase, report: Fault
 ) -> int:
     """Report the segments of complete uploads that lack a manifest.
 

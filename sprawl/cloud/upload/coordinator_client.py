@@ -30,7 +30,7 @@ class Assignment(Struct, frozen=True):
     slots: Epochs
     coordinator: tuple[str | None, int] = (None, 0)
 
-    def includes(self, other: "Assignment") -> bool:
+    def includes(self, other: Assignment) -> bool:
         """Return whether an upload started under ``other`` is still valid under this assignment."""
         return self.coordinator == other.coordinator and other.slots.items() <= self.slots.items()
 

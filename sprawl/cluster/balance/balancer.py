@@ -43,7 +43,7 @@ class Balancer:
         self._continue_until_ns = 0
         self._started_by: Cause = "load"
 
-    def next_step(self, loads: Mapping[str, Rates], table: "SlotTable", now_ns: int) -> Plan:
+    def next_step(self, loads: Mapping[str, Rates], table: SlotTable, now_ns: int) -> Plan:
         """Plan the next automatic rebalancing step from ``loads``, each node's reported rates.
 
         The plan may have no moves. If it has any, the caller must execute them at once, because
@@ -83,7 +83,7 @@ class Balancer:
         """Reset the imbalance timers while leadership cannot be moved."""
         self._since_ns = self._step_ns = None
 
-    def plan_manual(self, loads: Mapping[str, Rates], table: "SlotTable") -> Plan:
+    def plan_manual(self, loads: Mapping[str, Rates], table: SlotTable) -> Plan:
         """Plan the first step of a manual rebalance, ignoring utilization and cooldowns."""
         return replace(_plan(_workloads(loads, table, ()), BALANCE_EXCESS_END), cause="manual")
 
@@ -94,7 +94,7 @@ class Balancer:
         self._record_step(plan, now_ns)
 
     def _explain(
-        self, plan: Plan, loads: Mapping[str, Rates], table: "SlotTable", *, is_continuing: bool
+        self, plan: Plan, loads: Mapping[str, Rates], table: SlotTable, *, is_continuing: bool
     ) -> Plan:
         """Add the cause to an automatic step: a forecast, if measured load would not justify it."""
         measured = _workloads(
@@ -147,7 +147,7 @@ def _without_peaks(load: Rates) -> Rates:
 
 
 def _workloads(
-    loads: Mapping[str, Rates], table: "SlotTable", cooldowns: Container[int]
+    loads: Mapping[str, Rates], table: SlotTable, cooldowns: Container[int]
 ) -> dict[str, Workload]:
     """Return the load of each reporting storage node, counting slots in cooldown as fixed.
 
@@ -186,7 +186,7 @@ def _workloads(
     return workloads
 
 
-def _transferred_load(loads: Mapping[str, Rates], table: "SlotTable") -> dict[int, float]:
+def _transferred_load(loads: Mapping[str, Rates], table: SlotTable) -> dict[int, float]:
     """Return, by member index, the load of slots that only their previous leader has reported."""
     reported = {
         reported.slot: max(reported.work, reported.peak)

@@ -37,7 +37,7 @@ class Balancing:
         mover: LeaderMover,
         *,
         loads: Callable[[], Mapping[str, Rates]],
-        table: Callable[[], "SlotTable | None"],
+        table: Callable[[], SlotTable | None],
         clock: Clock,
     ) -> None:
         self._mover: Final = mover

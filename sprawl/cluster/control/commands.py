@@ -250,7 +250,7 @@ def decode_request(data: bytes) -> Request | None:
     """Decode a request, or return None if it is malformed or has an unsupported version."""
     try:
         return _decoder.decode(data)
-    except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):
+    except msgspec.MsgspecError, UnicodeDecodeError, RecursionError:
         return None
 
 

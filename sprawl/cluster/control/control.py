@@ -280,7 +280,7 @@ class Control:
             )
         return reason
 
-    def _create_future(self) -> "asyncio.Future[Any]":
+    def _create_future(self) -> asyncio.Future[Any]:
         if self._loop is None or self._thread_exited.is_set():
             raise self._failure or Closed("Raft is not running on this node")
         return self._loop.create_future()
@@ -410,6 +410,6 @@ def forget_cluster(directory: Path) -> None:
         shutil.rmtree(gone)
 
 
-def _resolve(future: "asyncio.Future[_Value]", value: _Value) -> None:
+def _resolve(future: asyncio.Future[_Value], value: _Value) -> None:
     if not future.done():
         future.set_result(value)

@@ -136,7 +136,7 @@ def decode_frame(data: bytes) -> Frame | None:
         return None
     try:
         frame: Frame = _decoder.decode(memoryview(data)[1:])
-    except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):
+    except msgspec.MsgspecError, UnicodeDecodeError, RecursionError:
         return None
     if isinstance(frame, Append) and not _is_contiguous(frame):
         return None
@@ -242,7 +242,7 @@ class ChangeCodec:
         """Decode (kind, node id). Invalid input yields a kind that the library ignores."""
         try:
             change = _change_decoder.decode(data)
-        except (msgspec.MsgspecError, UnicodeDecodeError):
+        except msgspec.MsgspecError, UnicodeDecodeError:
             return "none", ""
         return change.kind, change.node_id
 

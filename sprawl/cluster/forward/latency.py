@@ -28,7 +28,7 @@ class Latencies:
         self.expected: Mapping[str, int] = {}
         """The expected latency in nanoseconds, by node id."""
 
-    def update(self, loads: Mapping[str, Load], table: "SlotTable") -> None:
+    def update(self, loads: Mapping[str, Load], table: SlotTable) -> None:
         """Update the latency estimates from load reports, dropping nodes without one."""
         others = {
             node_id: load
@@ -55,7 +55,7 @@ class Latencies:
         }
 
 
-def _peak_cpu_utilization(node_id: str, load: Load, table: "SlotTable") -> float:
+def _peak_cpu_utilization(node_id: str, load: Load, table: SlotTable) -> float:
     """Return a node's CPU utilization as a fraction, scaled up to its forecast peak load."""
     led = [entry for entry in load.slots if table.leader_id(entry.slot) == node_id]
     now = (

@@ -426,7 +426,7 @@ class Gossip:
         loop = asyncio.get_running_loop()
         try:
             found = await loop.getaddrinfo(*parse_address(seed), type=socket.SOCK_DGRAM)
-        except (OSError, UnicodeError):
+        except OSError, UnicodeError:
             self._rejection_log.warn(_NO_ADDRESS, seed, self._clock.monotonic_ns())
             return []
         return [

@@ -125,7 +125,7 @@ def decoded(sender: str, body: bytes) -> Datagram | None:
     try:
         cluster_id, message, updates = msgspec.structs.astuple(_decoder.decode(body))
     # msgspec raises a plain UnicodeDecodeError for invalid UTF-8.
-    except (msgspec.MsgspecError, UnicodeDecodeError):
+    except msgspec.MsgspecError, UnicodeDecodeError:
         return None
     named = [update.member.address for update in updates]
     if isinstance(message, IndirectPing):

@@ -260,7 +260,7 @@ def _decode_plaintext(name: bytes, plain: bytes, size: int) -> Datagram | Drop:
     body = plain[_LENGTH.size :][: _LENGTH.unpack_from(plain)[0]]
     try:
         sender = msgspec.convert(name.decode("ascii"), prepared(NodeId))
-    except (UnicodeDecodeError, msgspec.ValidationError):
+    except UnicodeDecodeError, msgspec.ValidationError:
         return Drop.MALFORMED
     datagram = decoded(sender, body)
     # A page can fill a datagram, so its request must be padded to avoid amplification.

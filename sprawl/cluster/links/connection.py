@@ -106,28 +106,28 @@ class Owner(Protocol):
     def key_material(self) -> KeyMaterial:
         """Generate the nonce and private key for one handshake."""
 
-    def register(self, connection: "Connection") -> None:
+    def register(self, connection: Connection) -> None:
         """Register a new socket. Raises LinkRefused to reject it before the handshake."""
 
-    def admit(self, connection: "Connection", peer: Hello) -> None:
+    def admit(self, connection: Connection, peer: Hello) -> None:
         """Check the identity in a peer's handshake message. Raises LinkRefused to reject it."""
 
-    def proved(self, connection: "Connection", peer: Hello) -> None:
+    def proved(self, connection: Connection, peer: Hello) -> None:
         """Handle the successful authentication of an incoming connection."""
 
-    def on_authenticated(self, connection: "Connection") -> None:
+    def on_authenticated(self, connection: Connection) -> None:
         """Handle a connection that both sides have authenticated."""
 
-    def message(self, connection: "Connection", channel: int, body: bytes) -> None:
+    def message(self, connection: Connection, channel: int, body: bytes) -> None:
         """Handle a one-way message from the peer."""
 
-    def request(self, connection: "Connection", channel: int, request_id: int, body: bytes) -> None:
+    def request(self, connection: Connection, channel: int, request_id: int, body: bytes) -> None:
         """Handle a request, and respond through ``reply`` or ``fail``."""
 
-    def credited(self, connection: "Connection") -> None:
+    def credited(self, connection: Connection) -> None:
         """Handle new flow-control credit, after a send had failed for lack of it."""
 
-    def ended(self, connection: "Connection", error: SprawlError) -> None:
+    def ended(self, connection: Connection, error: SprawlError) -> None:
         """Handle the close of a connection."""
 
 

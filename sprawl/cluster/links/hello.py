@@ -103,7 +103,7 @@ class Hello:
         )
 
     @classmethod
-    def decode(cls, data: bytes) -> "Hello":
+    def decode(cls, data: bytes) -> Hello:
         """Decode a hello. Raises LinkBroken if it is malformed."""
         if len(data) < _FIXED_FIELDS_LAYOUT.size:
             raise LinkBroken(f"a hello of {len(data)} bytes is too short")

@@ -356,7 +356,7 @@ class Links:
 
     def call(
         self, node_id: str, channel: Channel, body: bytes, timeout_s: float
-    ) -> "asyncio.Future[bytes]":
+    ) -> asyncio.Future[bytes]:
         """Send a request and return a future of the peer's response or error.
 
         If nothing was sent, this raises at once: ConnectionFailed (``connection_failed``) without a
@@ -469,7 +469,7 @@ class Links:
         if peer and peer.hello_s is None:
             peer.hello_s = self._loop.time()
 
-    def _is_hello_overdue(self, peer: "_Peer") -> bool:
+    def _is_hello_overdue(self, peer: _Peer) -> bool:
         """Return True if a peer's incoming handshake has stalled, so that it may be a replay."""
         return peer.hello_s is not None and self._loop.time() - peer.hello_s > _HELLO_S
 
@@ -596,7 +596,7 @@ class Links:
                 raise rejection_error(Rejection.WRONG_NODE)
             link.handshake_key, link.authorities = connection.handshake_key, connection.authorities
             link.certificate_end_s = connection.certificate_end_s
-        except (SprawlError, TimeoutError):
+        except SprawlError, TimeoutError:
             is_expired = link.certificate_end_s < time.time()
             cause = "its certificate has expired" if is_expired else "its secret or CA was removed"
             link.close(ConnectionFailed(cause, code="connection_lost"))
@@ -614,7 +614,7 @@ class Links:
                 link.probe_mtu()
                 self.probe(node_id)
 
-    def _record_lost_probe(self, peer: "_Peer") -> None:
+    def _record_lost_probe(self, peer: _Peer) -> None:
         if peer.node_id not in self._links:
             peer.lost_probes += 1
             if peer.lost_probes == _LOST_PROBES_MIN:
@@ -659,7 +659,7 @@ class Links:
             raise
         return connection
 
-    async def _dial(self, peer: "_Peer") -> None:
+    async def _dial(self, peer: _Peer) -> None:
         """Dial a peer whenever it has no link, with exponential backoff."""
         backoff_s = LINK_RETRY_S_MIN
 
@@ -690,7 +690,7 @@ class Links:
     def _jittered_backoff_s(self, backoff_s: float) -> float:
         return backoff_s * self._rng.uniform(0.5, 1)
 
-    async def _dial_once(self, peer: "_Peer") -> None:
+    async def _dial_once(self, peer: _Peer) -> None:
         was_port_closed = peer.is_port_closed
         try:
             async with asyncio.timeout(LINK_HANDSHAKE_S):
@@ -769,7 +769,7 @@ async def _respond(connection: Connection, request_id: int, response: Awaitable[
 
 
 def _respond_from_future(
-    connection: Connection, request_id: int, response: "asyncio.Future[bytes]"
+    connection: Connection, request_id: int, response: asyncio.Future[bytes]
 ) -> None:
     error = Closed("the request was cancelled") if response.cancelled() else response.exception()
     if error is None:

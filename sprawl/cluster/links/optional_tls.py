@@ -25,7 +25,7 @@ class OptionalTlsServer:
         listener: socket.socket,
         new_protocol: Callable[[], asyncio.BaseProtocol],
         context: ssl.SSLContext,
-        spawn: Callable[[str, Coroutine[Any, Any, None]], "asyncio.Task[None]"],
+        spawn: Callable[[str, Coroutine[Any, Any, None]], asyncio.Task[None]],
     ) -> None:
         self._loop: Final = asyncio.get_running_loop()
         self._listener: Final = listener
@@ -53,7 +53,7 @@ class OptionalTlsServer:
     def _accept(self) -> None:
         try:
             accepted, _ = self._listener.accept()
-        except (BlockingIOError, ConnectionError):
+        except BlockingIOError, ConnectionError:
             return
         except OSError:
             # Without a free file descriptor, the socket stays readable.

@@ -22,7 +22,7 @@ class Timing(NamedTuple):
     clock_ahead_s: float
 
     @classmethod
-    def measure(cls, sent_ns: int, peer_ns: int, received_ns: int) -> "Timing":
+    def measure(cls, sent_ns: int, peer_ns: int, received_ns: int) -> Timing:
         """Assume that the peer read its clock halfway through the request."""
         trip_ns = received_ns - sent_ns
         ahead_ns = peer_ns - sent_ns - trip_ns // 2

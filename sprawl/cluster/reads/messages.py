@@ -127,7 +127,7 @@ CHANGES: Final = msgspec.msgpack.Decoder(list[Change])
 encode: Final = msgspec.msgpack.encode
 
 
-def decode(decoder: "msgspec.msgpack.Decoder[_T]", body: bytes) -> _T:
+def decode(decoder: msgspec.msgpack.Decoder[_T], body: bytes) -> _T:
     """Decode a peer's message. Raises LinkBroken if it is malformed."""
     try:
         return decoder.decode(body)

@@ -24,7 +24,7 @@ _RETRY_DELAY_S: Final = 0.1
 class _Fetch:
     """A request in flight, shared by the readers at the same position."""
 
-    task: "asyncio.Task[None]"
+    task: asyncio.Task[None]
     result: Result | None = None
     page: Page | None = None
 

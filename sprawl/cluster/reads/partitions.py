@@ -200,7 +200,7 @@ class Partitions:
         node_id: str | None,
         targets: Sequence[Target],
         new_request: Callable[[list[Target]], object],
-        decoder: "Decoder[list[_T | None]]",
+        decoder: Decoder[list[_T | None]],
         timeout_s: float,
     ) -> list[_T | None]:
         results: list[_T | None] = []

@@ -94,7 +94,7 @@ class ReadService:
             self._notifier.watch(node_id, request.targets, request.lease_s)
         return encode(await partitions.local.read(request.targets))
 
-    def _start_task(self, work: Coroutine[None, None, None]) -> "asyncio.Task[None]":
+    def _start_task(self, work: Coroutine[None, None, None]) -> asyncio.Task[None]:
         self._idle_timer.interrupt()
         task = asyncio.create_task(work, name="cluster.read")
         self._tasks.add(task)

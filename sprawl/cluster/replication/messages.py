@@ -40,7 +40,7 @@ class LogPosition(NamedTuple):
     is_witness: bool = False
     """Whether the replica has discarded entries below this position, so that it cannot lead."""
 
-    def as_witness(self, former: tuple[int, int]) -> "LogPosition":
+    def as_witness(self, former: tuple[int, int]) -> LogPosition:
         """Return the report of a replica that once had the (last epoch, end) ``former``."""
         last_epoch, end = max(former, (self.last_epoch, self.end))
         return self._replace(last_epoch=last_epoch, end=end, is_witness=True)

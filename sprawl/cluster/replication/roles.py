@@ -32,7 +32,7 @@ class _Inputs(NamedTuple):
     idle: frozenset[int] = frozenset()
     fetchers: frozenset[str] = frozenset()
 
-    def changed_since(self, earlier: "_Inputs") -> set[int]:
+    def changed_since(self, earlier: _Inputs) -> set[int]:
         """Return the slots whose role or epoch may have changed."""
         new, old = self.assignments, earlier.assignments
         slots = set(new.index.changed_since(old.index))

@@ -40,7 +40,7 @@ from sprawl.model import short_id
 
 _log: Final = logging.getLogger("sprawl.cluster")
 
-_Job = Generator[Step, Page | None, None]
+_Job = Generator[Step, Page | None]
 
 
 class _StepFailed(Exception):

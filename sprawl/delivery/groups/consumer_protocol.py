@@ -25,7 +25,7 @@ def subscribed_topics(metadata: bytes) -> list[str]:
     reader = _Reader(metadata)
     try:
         return [reader.string() for _ in range(min(reader.number(), SUBSCRIPTION_TOPICS_MAX + 1))]
-    except (struct.error, ValueError):
+    except struct.error, ValueError:
         return []
 
 
@@ -37,7 +37,7 @@ def assigned_partitions(assignment: bytes, counts: Mapping[str, int]) -> list[tu
     """
     try:
         return _Reader(assignment).partitions(counts)
-    except (struct.error, ValueError):
+    except struct.error, ValueError:
         return []
 
 
@@ -51,7 +51,7 @@ def owned_partitions(metadata: bytes, counts: Mapping[str, int]) -> list[tuple[s
             reader.string()
         reader.skip_user_data()
         return reader.partitions(counts)
-    except (struct.error, ValueError):
+    except struct.error, ValueError:
         return []
 
 
@@ -61,7 +61,7 @@ def has_user_data(assignment: bytes) -> bool:
     try:
         reader.partitions({})
         return reader.skip_user_data() > 0
-    except (struct.error, ValueError):
+    except struct.error, ValueError:
         return bool(assignment)
 
 

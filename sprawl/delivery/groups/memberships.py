@@ -108,7 +108,7 @@ class Membership(Struct, frozen=True):
         """The topics that any member subscribes to."""
         return set[str]().union(*(member.topics for member in self.members))
 
-    def without_members(self) -> "Membership":
+    def without_members(self) -> Membership:
         """Return the snapshot of an empty group in the same generation."""
         return structs.replace(
             self, state="Empty", protocol="", leader_id="", members=(), topic_metadata=None

@@ -101,7 +101,7 @@ class Connection:
             )
         raise BadAnswer(f"incomplete or invalid HTTP response{head.error_suffix}")
 
-    async def _read_chunk(self, head: "_ResponseParser") -> bytes:
+    async def _read_chunk(self, head: _ResponseParser) -> bytes:
         """Return the next bytes, or none if the connection has closed or failed."""
         try:
             return await self._reader.read(_READ_BYTES)

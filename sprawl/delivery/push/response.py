@@ -58,5 +58,5 @@ def _parse_http_date(text: str) -> float | None:
     try:
         parsed = parsedate_to_datetime(text)
         return parsed.replace(tzinfo=parsed.tzinfo or UTC).timestamp()
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         return None

@@ -45,7 +45,7 @@ class DeliveryHealth:
                 return
             await asyncio.sleep(0)
 
-    def join(self, other: "DeliveryHealth") -> None:
+    def join(self, other: DeliveryHealth) -> None:
         """Merge in the report of another partition leader."""
         self.due_ns = min(self.due_ns, other.due_ns)
         self.loaded_ns = max(self.loaded_ns, other.loaded_ns)

@@ -47,7 +47,7 @@ class Outcomes:
         if dropped:
             self.dropped_ns = now_ns
 
-    def join(self, other: "Outcomes") -> None:
+    def join(self, other: Outcomes) -> None:
         """Merge in the outcomes at another partition leader."""
         for name in ("acked_ns", "failed_ns", "lost_ns", "dropped_ns", "longest_ack_wait_ns"):
             setattr(self, name, max(getattr(self, name), getattr(other, name)))

@@ -44,7 +44,7 @@ class ShardRouter(Protocol):
     def follower_commits(self) -> CommitConfirmation:
         """The commits that a follower confirms."""
 
-    async def await_commit(self, written: "asyncio.Future[None] | None") -> object:
+    async def await_commit(self, written: asyncio.Future[None] | None) -> object:
         """Wait until this node's changes so far are committed. Raises Timeout."""
 
     def leaders(self, slots: Slots) -> Mapping[str | None, Slots]:
@@ -59,7 +59,7 @@ class ShardRouter(Protocol):
         None stands for leaderless slots and always fails.
         """
 
-    def spawn(self, work: Coroutine[Any, Any, None]) -> "asyncio.Task[None]":
+    def spawn(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
         """Run a coroutine as a background task."""
 
     def new_consumer(self) -> int:

@@ -98,7 +98,7 @@ class StateSummary:
             },
         )
 
-    def join(self, other: "StateSummary", leases_max: int) -> None:
+    def join(self, other: StateSummary, leases_max: int) -> None:
         """Merge in the summary of other partitions, keeping ``leases_max`` leases per consumer."""
         for name in COUNT_FIELDS:
             setattr(self, name, getattr(self, name) + getattr(other, name))

@@ -137,7 +137,7 @@ class SubscriptionStats:
         if is_listed and len(self.partitions) < PARTITION_STATS_LISTED_MAX:
             self.partitions.append(PartitionSummary(*_get_summary_fields(one)))
 
-    def join(self, other: "SubscriptionStats", leases_max: int = 1) -> None:
+    def join(self, other: SubscriptionStats, leases_max: int = 1) -> None:
         """Merge in the same subscription's statistics from another partition leader."""
         for name in _SUMMED_FIELDS:
             setattr(self, name, getattr(self, name) + getattr(other, name))
@@ -168,7 +168,7 @@ class SubscriptionStats:
             is_exact=False,
         )
 
-    def _merge_times(self, one: "PartitionStats | SubscriptionStats") -> None:
+    def _merge_times(self, one: PartitionStats | SubscriptionStats) -> None:
         self.oldest_ns = _earlier(self.oldest_ns, one.oldest_ns)
         self.until_ns = _earlier(self.until_ns, one.until_ns)
         self.is_dated &= one.is_dated

@@ -24,7 +24,7 @@ class ScheduleConfig(Struct, frozen=True, omit_defaults=True):
     every_s: int = 0
     missed: MissedPolicy = "latest"
 
-    def has_same_times(self, other: "ScheduleConfig") -> bool:
+    def has_same_times(self, other: ScheduleConfig) -> bool:
         """Return True if both have the same cron expression and time zone, or the same interval."""
         times = self.cron, self.timezone, self.every_s
         return times == (other.cron, other.timezone, other.every_s)

@@ -94,7 +94,7 @@ class Leaders(Protocol):
         Raises SprawlError if the request fails or times out.
         """
 
-    def spawn(self, work: Coroutine[Any, Any, None]) -> "asyncio.Task[None]":
+    def spawn(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
         """Run a coroutine as a background task."""
 
 
@@ -351,7 +351,7 @@ class LocalShards:
         response.unconfirmed = await self.await_commit(written, followed)
 
     async def await_commit(
-        self, written: "asyncio.Future[None] | None", followed: Slots = 0
+        self, written: asyncio.Future[None] | None, followed: Slots = 0
     ) -> list[LeaderEnd]:
         """Wait until changes so far are committed. Raises Timeout if the outcome is unknown.
 

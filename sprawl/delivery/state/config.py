@@ -85,7 +85,7 @@ class SubscriptionConfig:
         """The average time between the deliveries of one key, or 0 without a limit."""
         return math.ceil(SECOND_NS / self.max_rate_per_key) if self.max_rate_per_key else 0
 
-    def has_same_webhook(self, other: "SubscriptionConfig") -> bool:
+    def has_same_webhook(self, other: SubscriptionConfig) -> bool:
         """Return True if both configurations push to the same URL."""
         return self.push is not None and other.push is not None and self.push.url == other.push.url
 

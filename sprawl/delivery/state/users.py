@@ -35,7 +35,7 @@ class UsersVersion(NamedTuple):
     incarnation: int = 0
     writes: int = 0
 
-    def includes(self, other: "UsersVersion") -> bool:
+    def includes(self, other: UsersVersion) -> bool:
         """Return True if this version is known to have all changes of ``other``."""
         return self.incarnation == other.incarnation and self.writes >= other.writes
 

@@ -44,7 +44,7 @@ class AckForwarder:
     def forward(
         self,
         acks: ForwardedAcks,
-        written: "asyncio.Future[None] | None",
+        written: asyncio.Future[None] | None,
         verb: Verb = "ack",
         seconds: float | None = None,
         reason: str = "",

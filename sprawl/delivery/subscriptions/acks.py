@@ -74,7 +74,7 @@ class AckHandler:
         reason: str = "",
         *,
         accepts_late: bool = False,
-    ) -> "tuple[list[str], asyncio.Future[None] | None]":
+    ) -> tuple[list[str], asyncio.Future[None] | None]:
         """Like ``apply``, but return at once with the results and the pending write, if any.
 
         The future is shared, so await it through ``asyncio.shield``. Results for remote partitions
@@ -108,7 +108,7 @@ class AckHandler:
         reason: str,
         *,
         accepts_late: bool = False,
-    ) -> "tuple[list[str], asyncio.Future[None] | None]":
+    ) -> tuple[list[str], asyncio.Future[None] | None]:
         """Like ``apply_nowait``, but only for the partitions that this node serves.
 
         Returns a result per id, ``elsewhere`` for other partitions, and any pending progress write.
@@ -128,7 +128,7 @@ class AckHandler:
 
     def ack(
         self, live: LiveSubscription, body: bytes, delegate: AckDelegate | None = None
-    ) -> "tuple[bytes | ForwardedAcks, asyncio.Future[None] | None] | None":
+    ) -> tuple[bytes | ForwardedAcks, asyncio.Future[None] | None] | None:
         """Apply a plain ack request body natively. Returns the response body and any pending write.
 
         If other leaders apply some of the acks, the body is available from the returned object once

@@ -35,7 +35,7 @@ class _LeaseCheck:
     touched_ns: int
     until_ns: int
     is_pending: bool = False
-    stats: "asyncio.Task[SubscriptionStats | None] | None" = None
+    stats: asyncio.Task[SubscriptionStats | None] | None = None
 
     def finish(self, remote_until_ns: int) -> None:
         self.until_ns = max(self.until_ns, remote_until_ns)

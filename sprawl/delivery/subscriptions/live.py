@@ -105,12 +105,12 @@ class LiveSubscription:
         name: str,
         config: SubscriptionConfig,
         native: Subscription,
-        busy: "set[LiveSubscription]",
+        busy: set[LiveSubscription],
         counters: dict[str, int],
         now_ns: Callable[[], int],
         revision: int = 0,
         *,
-        write_leases: "Callable[[LiveSubscription], object]",
+        write_leases: Callable[[LiveSubscription], object],
     ) -> None:
         """Wrap ``native``, the subscription's Rust state machine.
 
@@ -454,7 +454,7 @@ class LiveSubscription:
         progress.is_at_shards = True
         try:
             return await shards.take(options, poll_all=poll_all)
-        except (asyncio.CancelledError, SprawlError):
+        except asyncio.CancelledError, SprawlError:
             # Let the next waiter try.
             self.wake()
             raise

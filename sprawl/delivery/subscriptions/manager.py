@@ -472,7 +472,7 @@ class Subscriptions:
 
     def seek(
         self, name: str, start: str | Offsets, positions: Positions | None = None
-    ) -> "Awaitable[None] | None":
+    ) -> Awaitable[None] | None:
         """Move a subscription to a read's ``from`` position or to explicit offsets.
 
         A cursor or an offset list affects only the partitions it names. Their outstanding ack ids

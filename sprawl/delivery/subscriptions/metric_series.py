@@ -24,7 +24,7 @@ class Backlog:
     dead_letters: int = 0
     due_messages: int = 0
 
-    def add(self, other: "Backlog") -> None:
+    def add(self, other: Backlog) -> None:
         """Merge in the backlog of other partitions."""
         self.messages += other.messages
         self.due_messages += other.due_messages

@@ -31,7 +31,7 @@ class ProgressWriter:
 
     def write_soon(
         self, live: LiveSubscription, *, with_leases: bool = False
-    ) -> "asyncio.Future[None]":
+    ) -> asyncio.Future[None]:
         """Schedule a progress write. ``with_leases`` includes partitions that have only leased.
 
         Returns a future shared by all writes in this loop iteration.

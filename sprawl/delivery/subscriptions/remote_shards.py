@@ -372,7 +372,7 @@ class RemoteShards:
     def commit_leases(
         self,
         batch: PulledBatch,
-        written: "asyncio.Future[None]",
+        written: asyncio.Future[None],
         done: Callable[[SprawlError | None], None],
     ) -> None:
         """Call ``done`` once a batch's leases are durable at all their leaders, or with an error.
@@ -517,7 +517,7 @@ class RemoteShards:
         try:
             slots = self._remote_slots | slots_of(self._live.native.slots)
             await at_all_leaders(self._router, slots, stats_at, OFFSET_WAIT_S)
-        except (Unavailable, Timeout):
+        except Unavailable, Timeout:
             found.is_whole = found.states.is_exact = False
         for stats in by_node.values():
             found.join(stats, leases_max)
@@ -540,7 +540,7 @@ class RemoteShards:
         async def check() -> None:
             try:
                 await at_all_leaders(self._router, self._remote_slots, check_at, OFFSET_WAIT_S)
-            except (Unavailable, Timeout):
+            except Unavailable, Timeout:
                 ends.append(self._now_ns())
             done(max(ends))
 
@@ -588,7 +588,7 @@ class RemoteShards:
         led = slots | self._router.leaders(self._remote_slots).get(node_id, 0)
         try:
             response = await self._router.request(node_id, address, request)
-        except (SprawlError, asyncio.CancelledError):
+        except SprawlError, asyncio.CancelledError:
             self._schedule_poll(node_id, _RETRY_NS, led)
             raise
         if directive is not None:

@@ -20,7 +20,7 @@ _Key = tuple[str, int, int]
 @dataclass(slots=True)
 class _Entry:
     offset: int = -1
-    times: "MessageTimes | None" = None
+    times: MessageTimes | None = None
 
 
 class StoredExpiries:
@@ -35,7 +35,7 @@ class StoredExpiries:
         """Evict the entries that were not used since the previous call."""
         self._previous_entries, self._entries = self._entries, {}
 
-    def get(self, subscription: str, stats: PartitionStats) -> "MessageTimes | None":
+    def get(self, subscription: str, stats: PartitionStats) -> MessageTimes | None:
         """Return the last known times of the oldest unsettled message, and queue any refresh."""
         key = subscription, stats.topic_id, stats.partition
         entry = self._entries[key] = self._previous_entries.get(key) or _Entry()
@@ -43,9 +43,7 @@ class StoredExpiries:
             self._wanted_offsets[key] = stats.floor
         return entry.times
 
-    async def run(
-        self, look_up: Callable[[int, int, int], Awaitable["MessageTimes | None"]]
-    ) -> None:
+    async def run(self, look_up: Callable[[int, int, int], Awaitable[MessageTimes | None]]) -> None:
         """Call ``look_up(topic_id, partition, offset)`` for the queued entries until cancelled."""
 
         async def look_up_queued() -> None:

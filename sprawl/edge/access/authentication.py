@@ -63,7 +63,7 @@ class GuardFactory:
 
     def new_guard(
         self, protocol: Protocol, native: Connection, transport: asyncio.BaseTransport
-    ) -> "ConnectionGuard | None":
+    ) -> ConnectionGuard | None:
         """Return the guard of a new connection, or None if its requests are not restricted."""
         # A forwarded principal is enforced even if this node has authentication off.
         identity = transport.get_extra_info("identity") if protocol.is_forwarded else None

@@ -218,7 +218,7 @@ class TopicSocket:
         reply = self._loopback.send(Request("POST", target, _NDJSON_HEADERS, b"\n".join(lines)))
         reply.add_done_callback(partial(self._on_forwarded, len(lines)))
 
-    def _on_forwarded(self, count: int, reply: "asyncio.Future[Response]") -> None:
+    def _on_forwarded(self, count: int, reply: asyncio.Future[Response]) -> None:
         """Relay the results of ``count`` forwarded messages, then forward the next batch."""
         self._is_forwarding = False
         error = reply.exception()

@@ -80,7 +80,7 @@ class TransactionFastPath:
     def _respond(
         self,
         connection: Connection,
-        done: "asyncio.Future[TransactionResult]",
+        done: asyncio.Future[TransactionResult],
     ) -> None:
         if done.cancelled():
             connection.close()

@@ -82,7 +82,7 @@ class AsgiServer:
         if running is not None and running[0] is task:
             del self._running_requests[protocol]
 
-    async def _run(self, exchange: "_Exchange", scope: Scope) -> None:
+    async def _run(self, exchange: _Exchange, scope: Scope) -> None:
         try:
             await self._application(scope, exchange.receive, exchange.send)
         except asyncio.CancelledError:

@@ -21,7 +21,7 @@ _SCAN_INTERVAL_NS: Final = 60 * SECOND_NS
 class _Handshake(NamedTuple):
     validity: Validity
     at_ns: int
-    session: "weakref.ref[ssl.SSLObject]"
+    session: weakref.ref[ssl.SSLObject]
 
     def is_expiring(self, now_ns: int) -> bool:
         """Return True if the certificate is near its end, and its client has not gone before."""

@@ -73,7 +73,7 @@ class _ExcessConnection(asyncio.Protocol):
         self,
         transport: asyncio.Transport,
         response: Callable[[], bytes],
-        leave: Callable[["_ExcessConnection"], object],
+        leave: Callable[[_ExcessConnection], object],
     ) -> None:
         self._transport: Final = transport
         self._probe_response: Final = response

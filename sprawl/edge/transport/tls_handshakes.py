@@ -154,14 +154,14 @@ class _BoundedSet:
         self._count_max: Final = count_max
         self.addresses: Final[dict[_Handshake, str]] = {}
 
-    def add(self, handshake: "_Handshake", address: str) -> None:
+    def add(self, handshake: _Handshake, address: str) -> None:
         if len(self.addresses) >= self._count_max:
             [(busiest, _)] = Counter(self.addresses.values()).most_common(1)
             oldest = next(other for other, source in self.addresses.items() if source == busiest)
             oldest.abort("too many concurrent handshakes")
         self.addresses[handshake] = address
 
-    def discard(self, handshake: "_Handshake") -> None:
+    def discard(self, handshake: _Handshake) -> None:
         self.addresses.pop(handshake, None)
 
 

@@ -64,7 +64,7 @@ _log.setLevel(logging.WARNING)
 class WebSocketApplication(Protocol):
     """The callbacks of the application on a WebSocket."""
 
-    def opened(self, socket: "WebSocket") -> None:
+    def opened(self, socket: WebSocket) -> None:
         """Handle a completed handshake. Messages can now be sent on ``socket``."""
 
     def text(self, message: bytes) -> None:
@@ -96,7 +96,7 @@ class WebSocket:
         application: WebSocketApplication,
         *,
         subprotocols: Sequence[str] = (),
-        on_closed: Callable[["WebSocket"], object] | None = None,
+        on_closed: Callable[[WebSocket], object] | None = None,
         budget: InputBudget | None = None,
     ) -> None:
         self._input_budget = budget or InputBudget()

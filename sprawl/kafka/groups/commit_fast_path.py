@@ -42,7 +42,7 @@ def try_commit(
         topics = _check(coordinator, call)
         if not topics or not node.groups.replace_offsets(request.group_id, topics, changes):
             return None
-    except (Rejected, SprawlError):
+    except Rejected, SprawlError:
         return None
     response: asyncio.Future[bytes] = asyncio.Future()
     is_durable = False

@@ -54,7 +54,7 @@ class OwnerRecord(msgspec.Struct, frozen=True):
     is_behind: bool = False
     """The bucket had messages past the end of this log. Later appends would hide that."""
 
-    def for_history(self, history: str) -> "OwnerRecord":
+    def for_history(self, history: str) -> OwnerRecord:
         """Return this record if it belongs to the log identified by ``history``.
 
         Otherwise, as after a restore, return a blank record that keeps only ``serial``.

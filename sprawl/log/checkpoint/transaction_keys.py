@@ -86,7 +86,7 @@ def read_key_records(
         elif chunk := store.get(prefix):
             try:
                 retention_s = decode_chunk(chunk).retention_s
-            except (DecodeError, UnicodeDecodeError):
+            except DecodeError, UnicodeDecodeError:
                 # The record was logged when the node loaded it.
                 continue
             yield KeyRecords(retention_s, [(key, chunk)])

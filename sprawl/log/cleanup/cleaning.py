@@ -158,7 +158,7 @@ class WindowCleaner:
         await self._run_scan(self._recent_scan, CLEAN_VALUES_MAX)
 
     async def _run_scan(
-        self, scan: "_ReclaimableScan", values_max: int, *, skips_live_groups: bool = False
+        self, scan: _ReclaimableScan, values_max: int, *, skips_live_groups: bool = False
     ) -> None:
         end_lsn = self._sealed_lsn()
         scan.begin_round()

@@ -19,7 +19,7 @@ class WindowUsage(NamedTuple):
     settled_bytes: int = 0
     stored_bytes: int = 0
 
-    def plus(self, other: "WindowUsage") -> "WindowUsage":
+    def plus(self, other: WindowUsage) -> WindowUsage:
         """Return the sum of both."""
         return WindowUsage(*map(sum, zip(self, other, strict=True)))
 

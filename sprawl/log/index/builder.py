@@ -34,7 +34,7 @@ class BuiltIndex(Struct, frozen=True):
     ``cleaned_bytes`` is the size of the obsolete batches that were removed from the window.
     """
 
-    header: "_WindowHeader"
+    header: _WindowHeader
     items: Sequence[Item]
     cleaned_bytes: int
 
@@ -84,7 +84,7 @@ def rebuild_index(
 
 def build_live_index(
     store: StateStore, first_lsn: int, parts: Sequence[bytes], skip: Sequence[tuple[int, int]]
-) -> tuple["_WindowHeader", Sequence[Item]]:
+) -> tuple[_WindowHeader, Sequence[Item]]:
     """Index a window's bytes, except for the ``skip`` ranges and the entries of dropped slots."""
     built = build_window(first_lsn, parts, True, skip)
     if dead := dead_slots(load_floors(store), first_lsn):

@@ -57,7 +57,7 @@ _BLOOM_KEY: Final = struct.Struct(">QBH")
 class IndexCorrupted(LogDamaged):
     """A window's index is corrupt. It can be rebuilt from the log."""
 
-    def __init__(self, window: "Window", detail: str) -> None:
+    def __init__(self, window: Window, detail: str) -> None:
         super().__init__(detail, members={"lsn": window.first_lsn, "end_lsn": window.end_lsn})
         self.window: Final = window
 
@@ -71,7 +71,7 @@ def reporting_index_corruption(window: Window) -> Iterator[None]:
         raise IndexCorrupted(window, error.detail) from error
 
 
-def verify_index(values: Iterable[tuple[bytes, bytes]]) -> tuple["_WindowHeader | None", str]:
+def verify_index(values: Iterable[tuple[bytes, bytes]]) -> tuple[_WindowHeader | None, str]:
     """Check that the key-value pairs of a sealed log window's index are intact and complete.
 
     Return the decoded header (None if unreadable) and a description of the first fault, or "".
@@ -97,7 +97,7 @@ def verify_index(values: Iterable[tuple[bytes, bytes]]) -> tuple["_WindowHeader 
     return header, fault
 
 
-def window_of(header: "_WindowHeader", cleaned_bytes: int = 0) -> Window:
+def window_of(header: _WindowHeader, cleaned_bytes: int = 0) -> Window:
     """Create a ``Window`` from its index header."""
     return Window(
         first_lsn=header["first_lsn"],
@@ -368,7 +368,7 @@ class Windows(WindowList):
 
     def _find_index_entries(
         self, window: Window, topic_id: int, partition: int, offset: int, bytes_max: int
-    ) -> "tuple[list[_PartitionEntry], bool]":
+    ) -> tuple[list[_PartitionEntry], bool]:
         """Return the partition's next index entries in a window, and whether more may follow."""
         key = _BATCH_KEY.pack(window.first_lsn, Section.PARTITIONS, topic_id, partition, offset)
         if (cached := self._cached_indexes.get(window)) is not None:
@@ -405,7 +405,7 @@ def _items_from(index: View, key: bytes, section: bytes) -> Iterator[tuple[bytes
 
 def _search_values(
     values: Iterable[bytes | memoryview], topic_id: int, partition: int, offset: int, bytes_max: int
-) -> "tuple[list[_PartitionEntry], bool]":
+) -> tuple[list[_PartitionEntry], bool]:
     """Return the partition's next entries in consecutive values, and whether more may follow."""
     for value in values:
         entries, is_at_end = find_entries(value, topic_id, partition, offset, bytes_max)
@@ -420,7 +420,7 @@ def _search_values(
 
 
 def _has_later_entry(
-    value: bytes | memoryview, topic_id: int, partition: int, last: "_PartitionEntry"
+    value: bytes | memoryview, topic_id: int, partition: int, last: _PartitionEntry
 ) -> bool:
     """Return whether an index value has an entry of the partition after ``last``."""
     base, _, _, records, _ = last

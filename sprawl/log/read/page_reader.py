@@ -106,7 +106,7 @@ class PageReader:
 
         # A future keeps its callbacks. If this one referred to the future, each page would stay in
         # memory until the next garbage collection.
-        def finished(future: "Future[_Result]") -> None:
+        def finished(future: Future[_Result]) -> None:
             self._loop.call_soon_threadsafe(self._on_local_read, request, future, done)
 
         self._pool.submit(self._read_local, request, is_last=False).add_done_callback(finished)
@@ -125,7 +125,7 @@ class PageReader:
             self.read(request, done)
             return
 
-        def finished(future: "Future[LoadedRecords]") -> None:
+        def finished(future: Future[LoadedRecords]) -> None:
             self._loop.call_soon_threadsafe(done, _result_of(future))
 
         self._pool.submit(self._loader.load_records, request).add_done_callback(finished)
@@ -213,7 +213,7 @@ class PageReader:
         )
 
     def _on_local_read(
-        self, request: ReadRequest, future: "Future[_Result]", done: PageCallback
+        self, request: ReadRequest, future: Future[_Result], done: PageCallback
     ) -> None:
         error = None if future.cancelled() else future.exception()
         if isinstance(error, IndexCorrupted):
@@ -305,7 +305,7 @@ class PageReader:
         return UnverifiedPage(parts.end, located, data, parts.gaps)
 
 
-def _result_of(read: "Future[_T] | asyncio.Task[_T]") -> _T | None:
+def _result_of(read: Future[_T] | asyncio.Task[_T]) -> _T | None:
     if read.cancelled():
         return None
     if error := read.exception():

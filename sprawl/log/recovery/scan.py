@@ -235,7 +235,7 @@ class _IndexScanResult:
 
 def _read_headers(
     store: LogStore, summaries: Summaries
-) -> Iterable[tuple[bytes, "_WindowHeader | None", str]]:
+) -> Iterable[tuple[bytes, _WindowHeader | None, str]]:
     """Yield each window's key prefix, its header and the fault of its index, in log order."""
 
     def skip_to(key: bytes) -> bytes | None:

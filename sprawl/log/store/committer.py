@@ -217,7 +217,7 @@ class Committer:
 
     def submit_states(
         self, states: Mapping[bytes, bytes], deletes: Sequence[bytes] = ()
-    ) -> "asyncio.Future[None]":
+    ) -> asyncio.Future[None]:
         """Queue the writes and deletes of state records, and return a future for the sync."""
         done: asyncio.Future[None] = self._loop.create_future()
         self.submit((), partial(_resolve, done), state=states, state_deletes=deletes)
@@ -277,7 +277,7 @@ class Committer:
             nonlocal is_complete
             try:
                 yield from begin()
-            except (DiskFull, Unavailable):
+            except DiskFull, Unavailable:
                 is_complete = False
 
         await self._run_job(steps)
@@ -510,6 +510,6 @@ def _single_step(action: Callable[[], None]) -> Iterator[None]:
     yield
 
 
-def _resolve(done: "asyncio.Future[None]") -> None:
+def _resolve(done: asyncio.Future[None]) -> None:
     if not done.done():
         done.set_result(None)

@@ -473,7 +473,7 @@ def read_closed(path: Path, database: Database, read: Callable[[Cursor], T]) -> 
             handle = environment.open_db(database.encode(), create=False)
             with environment.begin(buffers=True) as txn, txn.cursor(handle) as cursor:
                 return read(cursor)
-    except (OSError, datafile.InvalidDataFile, lmdb.Error):
+    except OSError, datafile.InvalidDataFile, lmdb.Error:
         return None
 
 

@@ -261,7 +261,7 @@ class LogStore:
     def _discarding_on_failure(self, rewrite: Rewrite | None) -> Iterator[None]:
         try:
             yield
-        except (DiskFull, Unavailable):
+        except DiskFull, Unavailable:
             if rewrite is not None:
                 self.payloads.discard(rewrite)
             raise

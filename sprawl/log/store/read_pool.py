@@ -26,6 +26,6 @@ class DiskPool(ThreadPoolExecutor):
         self._loop = asyncio.get_running_loop()
         self._jobs = jobs.current_supervisor()
 
-    def run(self, work: Callable[[], T]) -> "asyncio.Future[T]":
+    def run(self, work: Callable[[], T]) -> asyncio.Future[T]:
         """Run blocking ``work`` on a pool thread and return a future for its result."""
         return self._loop.run_in_executor(self, self._jobs.charge_to_caller(work))

@@ -30,7 +30,7 @@ class Threads:
         """Return an event on which such a thread can wait."""
         return threading.Event()
 
-    def new_queue(self) -> "queue.SimpleQueue[Any]":
+    def new_queue(self) -> queue.SimpleQueue[Any]:
         """Return a queue on which such a thread can wait."""
         return queue.SimpleQueue()
 

@@ -91,7 +91,7 @@ class AdminClient:
                 if self._idle[address]:
                     try:
                         return await self._send(self._idle[address].pop(), address, api, fields)
-                    except (ConnectionError, ssl.SSLError):
+                    except ConnectionError, ssl.SSLError:
                         # The broker has restarted, or has closed idle or expired sessions.
                         self._close_idle(address)
                 connection = await Connection.open(address, self._options)

@@ -93,7 +93,7 @@ class Connection:
             if int.from_bytes(await self._reader.readexactly(4)) != self._requests_count:
                 raise Unavailable("the response is not for this request; is this a Kafka port?")
             return decode_response(api.key, version, await self._reader.readexactly(size - 4))
-        except (asyncio.IncompleteReadError, ConnectionError):
+        except asyncio.IncompleteReadError, ConnectionError:
             raise ConnectionResetError(f"the connection was closed{self._close_hint()}") from None
         except ProtocolError as error:
             raise Unavailable(f"the {api.name} response is malformed: {error}") from None

@@ -46,7 +46,7 @@ async def log_in(
         message = await asyncio.to_thread(steps.send, await exchange(message))
 
 
-def _negotiate(config: Mapping[str, str], host: str) -> Generator[bytes | None, Any, None]:
+def _negotiate(config: Mapping[str, str], host: str) -> Generator[bytes | None, Any]:
     """Yield each message for the broker and receive its response. Yield None at the end."""
     library, minor = _load_library(), c_uint32()
     service = config.get("sasl.kerberos.service.name", "kafka")

@@ -93,7 +93,7 @@ class Login:
             raise kind(f"the OAuth token endpoint responded with {error.code}") from None
         except (OSError, HTTPException) as error:
             raise Unavailable(f"cannot reach the OAuth token endpoint: {error}") from None
-        except (KeyError, TypeError, ValueError):
+        except KeyError, TypeError, ValueError:
             raise Unavailable("the OAuth token endpoint's response has no access_token") from None
 
 
@@ -106,7 +106,7 @@ async def _run_scram(exchange: Exchange, digest: str, user: str, password: str) 
     try:
         salt, iterations = base64.b64decode(fields["s"]), int(fields["i"])
         is_valid = fields["r"].startswith(nonce) and 0 < iterations <= _ITERATIONS_MAX
-    except (KeyError, ValueError):
+    except KeyError, ValueError:
         is_valid = False
     if not is_valid:
         raise NotAllowed("the broker sent an invalid SCRAM challenge")

@@ -83,7 +83,7 @@ def _identity_of(path: Path) -> Identity | None:
     """Return the identity in another node's directory, or None if it cannot be read."""
     try:
         return read_identity(path)
-    except (OSError, StartError):
+    except OSError, StartError:
         return None
 
 

@@ -37,7 +37,7 @@ class AddressWatch:
         loop = asyncio.get_running_loop()
         try:
             found = await loop.getaddrinfo(self._name, None, type=socket.SOCK_DGRAM)
-        except (OSError, UnicodeError):
+        except OSError, UnicodeError:
             return
         addresses = sorted({str(address[0]) for *_, address in found})
         parsed = [ip_address(address.partition("%")[0]) for address in addresses]

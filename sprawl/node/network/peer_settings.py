@@ -151,7 +151,7 @@ def secret_warnings(settings: Settings) -> tuple[str, ...]:
     return tuple(warnings)
 
 
-def cluster_certificates(settings: Settings) -> "Certificates | None":
+def cluster_certificates(settings: Settings) -> Certificates | None:
     """Return the TLS certificates for peer connections, if configured."""
     if not settings.cluster_tls_dir:
         return None

@@ -109,7 +109,7 @@ def _owning_process(port: int) -> tuple[int, str, list[int]]:
 
     try:
         connections = psutil.net_connections("inet")
-    except (psutil.Error, OSError):
+    except psutil.Error, OSError:
         # macOS shows other processes' sockets to the superuser only.
         return 0, "", []
     bound = [(int(c.laddr.port), c.pid, c.status) for c in connections if c.laddr and not c.raddr]

@@ -11,7 +11,7 @@ if TYPE_CHECKING:
     from sprawl.edge.transport.tls_certificate import ServerCertificate
 
 
-def load_certificate(settings: Settings, clock: Clock) -> "ServerCertificate | None":
+def load_certificate(settings: Settings, clock: Clock) -> ServerCertificate | None:
     """Load the configured certificate, if any. Raise SettingsError if it is unusable."""
     given = [name for name in ("tls_cert", "tls_key", "tls_client_ca") if getattr(settings, name)]
     if not given:

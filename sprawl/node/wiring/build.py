@@ -54,7 +54,7 @@ def build_components(
     tasks: Tasks,
     directory: Directory,
     *,
-    store_check: "StoreCheck | None" = None,
+    store_check: StoreCheck | None = None,
     platform: Platform = HOST,
 ) -> Components:
     """Build the production components, loading the extensions and recovering the log.
@@ -70,7 +70,7 @@ def build_components(
 
 
 def _wire_components(
-    context: NodeContext, store_check: "StoreCheck | None", on_failure: ExitStack
+    context: NodeContext, store_check: StoreCheck | None, on_failure: ExitStack
 ) -> Components:
     from sprawl._hot.listener import Listener
     from sprawl._hot.timing import NodeTime
@@ -148,7 +148,7 @@ def _wire_components(
         # A replica gets a discarded commit from its peers again.
         cluster.has_discarded_commit = disk.store.has_discarded_commit
 
-    def connected(listener: "Listening") -> None:
+    def connected(listener: Listening) -> None:
         if disk is not None and replica_storage is not None:
             disk.start(listener)
             replica_storage.use(listener)
@@ -231,13 +231,13 @@ def _wire_components(
     )
 
 
-async def _bucket_warnings(cloud: "CloudTier") -> list[str]:
+async def _bucket_warnings(cloud: CloudTier) -> list[str]:
     from sprawl.cloud.cleanup.versioning import versioning_warnings
 
     return await versioning_warnings(cloud.recorder.prefix)
 
 
-def _new_compaction(disk: "DiskTier", cloud: "CloudTier | None") -> "LogCompaction":
+def _new_compaction(disk: DiskTier, cloud: CloudTier | None) -> LogCompaction:
     from sprawl.log.full_compaction import FullCompaction
 
     return FullCompaction(disk, None if cloud is None else cloud.release_windows)

@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 
 
 def build_capacity_monitor(
-    context: NodeContext, storage: Storage, cloud: "CloudTier | None"
+    context: NodeContext, storage: Storage, cloud: CloudTier | None
 ) -> CapacityMonitor:
     """Build the monitor, which the predictor runs."""
     settings, view, engine, disk = context.settings, context.view, storage.engine, storage.disk

@@ -22,13 +22,13 @@ if TYPE_CHECKING:
 
 def build_cloud_tier(
     context: NodeContext,
-    worker: "Worker",
-    engine: "Engine",
-    disk: "DiskTier",
-    peers: Callable[[], "TieringRpc | None"],
+    worker: Worker,
+    engine: Engine,
+    disk: DiskTier,
+    peers: Callable[[], TieringRpc | None],
     *,
     has_quorum: Callable[[], bool],
-) -> "CloudTier":
+) -> CloudTier:
     """Build the cloud tier. ``peers`` returns None while this node is standalone."""
     from sprawl._native import Replicas
     from sprawl.cloud.plan.interfaces import LocalLog, Membership

@@ -22,10 +22,10 @@ if TYPE_CHECKING:
 class Delivery(Struct, frozen=True):
     """The delivery components. ``ownership`` is None on a node without a log."""
 
-    subscriptions: "Subscriptions"
-    groups: "Groups"
-    push: "PushManager"
-    ownership: "Ownership | None"
+    subscriptions: Subscriptions
+    groups: Groups
+    push: PushManager
+    ownership: Ownership | None
 
 
 def build_delivery(context: NodeContext, storage: Storage) -> Delivery:

@@ -66,17 +66,17 @@ class LazyCluster:
     def __init__(
         self,
         context: NodeContext,
-        engine: "Engine",
+        engine: Engine,
         delivery: Delivery,
         *,
         clock: NodeClock,
-        caps: "ConnectionCaps",
+        caps: ConnectionCaps,
         authenticator: RuleAuthenticator | None,
-        server_certificate: "ServerCertificate | None",
-        forecasts: "SlotForecasts | None",
-        storage: "ReplicaStorage | None",
-        cloud: "CloudTier | None",
-        partitions: "Partitions",
+        server_certificate: ServerCertificate | None,
+        forecasts: SlotForecasts | None,
+        storage: ReplicaStorage | None,
+        cloud: CloudTier | None,
+        partitions: Partitions,
     ) -> None:
         from sprawl.broker.storage.usage import describe_user_data
 
@@ -148,7 +148,7 @@ class LazyCluster:
         self._engine.set_slots(leaderless)
         view.set_cluster(view.alone(leads=False))
 
-    def use(self, listener: "Listening", operations: "OperationRouter") -> None:
+    def use(self, listener: Listening, operations: OperationRouter) -> None:
         """Attach what forwards requests to peers, and start the background tasks."""
         self._listener, self._operations = listener, operations
         self._tasks.start("cluster.meter", self._meter.run(self._report_rates))
@@ -283,7 +283,7 @@ class LazyCluster:
         )
 
     @property
-    def tiering_rpc(self) -> "TieringRpc | None":
+    def tiering_rpc(self) -> TieringRpc | None:
         """The cloud tier's RPC interface to peers, or None on a standalone node."""
         if self._cluster is None:
             if not self.is_alone:
@@ -505,7 +505,7 @@ class LazyCluster:
             return Plan("this node is alone")
         return self._cluster.admin.rebalance(is_dry=is_dry)
 
-    async def remove(self, node_id: str, *, is_forced: bool = False) -> "Removal":
+    async def remove(self, node_id: str, *, is_forced: bool = False) -> Removal:
         """Permanently remove a member."""
         return await self._require_cluster(node_id).admin.remover.remove(
             node_id, is_forced=is_forced
@@ -515,7 +515,7 @@ class LazyCluster:
         """Transfer leadership away from a member."""
         await self._require_cluster(node_id).admin.drain(node_id)
 
-    def _require_cluster(self, node_id: str) -> "Cluster":
+    def _require_cluster(self, node_id: str) -> Cluster:
         """Return the cluster for an operation on ``node_id``, or raise if there is none."""
         if self._cluster is None:
             if not self.is_alone:

@@ -22,8 +22,8 @@ _USE_SUBSCRIPTION: Final = "The read ends at the limit. Use a subscription or a 
 def register_limits(
     broker: LocalBroker,
     engine: Engine,
-    disk: "DiskTier | None",
-    caps: "ConnectionCaps",
+    disk: DiskTier | None,
+    caps: ConnectionCaps,
     settings: Settings,
 ) -> None:
     """Register the limits of the broker's tables, of retention and of the client connections."""
@@ -127,7 +127,7 @@ def register_limits(
     )
 
 
-def register_read_limits(broker: LocalBroker, listener: "Listener") -> None:
+def register_read_limits(broker: LocalBroker, listener: Listener) -> None:
     """Register the limits of the pattern reads that are open on the HTTP port."""
     for dimension, name in enumerate(("read_topics_max", "read_partitions_max")):
         broker.limits.register(name, partial(_widest_read, listener, dimension), _USE_SUBSCRIPTION)
@@ -138,7 +138,7 @@ def _ttl_history_usage(engine: Engine) -> Usage:
     return (0, "") if longest is None else (longest[0], f"topic {longest[1]}")
 
 
-def _widest_read(listener: "Listener", dimension: int) -> Usage:
+def _widest_read(listener: Listener, dimension: int) -> Usage:
     """Return the largest value at index ``dimension`` of the pattern reads' ``live_size``."""
     sizes = (
         (reader.live_size()[dimension], f"pattern {pattern}")

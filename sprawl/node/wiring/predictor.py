@@ -14,8 +14,8 @@ if TYPE_CHECKING:
 
 
 def build_predictor(
-    context: NodeContext, storage: Storage, cloud: "CloudTier | None"
-) -> "Predictor | None":
+    context: NodeContext, storage: Storage, cloud: CloudTier | None
+) -> Predictor | None:
     """Build the predictor if it is enabled. Its worker process starts on demand."""
     settings, view, engine = context.settings, context.view, storage.engine
     if not settings.enable_ai:

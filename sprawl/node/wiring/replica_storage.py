@@ -53,7 +53,7 @@ class ReplicaStorage:
         disk: DiskTier,
         ownership: Ownership,
         *,
-        cloud: "CloudTier | None",
+        cloud: CloudTier | None,
         snapshot_bytes_per_second: int = 0,
         is_volatile: bool = False,
     ) -> None:
@@ -145,7 +145,7 @@ class ReplicaStorage:
 
         await self.drop_slots(slots, is_allowed=lambda: not is_in_use() and is_allowed())
 
-    async def rewrite_windows(self, copies: "SlotCopies") -> None:
+    async def rewrite_windows(self, copies: SlotCopies) -> None:
         """Reclaim the space of dropped slots and refill pruned ones, until cancelled."""
         self._pruned.copies = copies
         self._disk.window_rewriter.unpruned_slots = copies.unpruned_slots

@@ -25,13 +25,13 @@ if TYPE_CHECKING:
 class Storage(Struct, frozen=True):
     """The engine and its log. ``disk`` is None on a standalone node without a disk tier."""
 
-    engine: "Engine"
-    disk: "DiskTier | None" = None
+    engine: Engine
+    disk: DiskTier | None = None
     was_clean_shutdown: bool = False
 
 
 def open_storage(
-    context: NodeContext, time: "NodeTime", clock: NodeClock, on_failure: ExitStack
+    context: NodeContext, time: NodeTime, clock: NodeClock, on_failure: ExitStack
 ) -> Storage:
     """Create the engine, recover the log into it, and connect the node clock to both.
 
@@ -81,7 +81,7 @@ def _dedup_keys_max(memory_bytes: int, processes: int) -> int:
     return memory_bytes * limits.DEDUP_MEMORY_PERCENT // (100 * processes * limits.DEDUP_KEY_BYTES)
 
 
-def _memory_only(engine: "Engine", clock: NodeClock) -> Storage:
+def _memory_only(engine: Engine, clock: NodeClock) -> Storage:
     async def add_downtime(start_ns: int, end_ns: int) -> None:
         engine.add_downtime(start_ns, end_ns)
 
@@ -91,8 +91,8 @@ def _memory_only(engine: "Engine", clock: NodeClock) -> Storage:
 
 def _open_log(
     context: NodeContext,
-    new_engine: Callable[..., "Engine"],
-    time: "NodeTime",
+    new_engine: Callable[..., Engine],
+    time: NodeTime,
     clock: NodeClock,
     on_failure: ExitStack,
 ) -> Storage:
@@ -122,7 +122,7 @@ def _open_log(
         starts = BootHistory(number, identity.log_start, was_clean)
         location = LogLocation(directory.path, starts)
 
-    def new_disk_engine(end_lsn: int) -> "Engine":
+    def new_disk_engine(end_lsn: int) -> Engine:
         engine = new_engine(disk_lsn=end_lsn, is_volatile=is_volatile)
         if view.first_epoch > 1:
             engine.set_slots(SlotTable.single(view.node_id, view.first_epoch))

@@ -38,14 +38,14 @@ class PrunedLog:
         self._engine: Final = engine
 
     @cached_property
-    def fetcher(self) -> "RemoteFetcher":
+    def fetcher(self) -> RemoteFetcher:
         """The client and server of remote fetches."""
         from sprawl.upgrade.pruning.remote_fetch import RemoteFetcher
 
         return RemoteFetcher(self._disk, self._engine, lambda: self.copies, self._count_fetched)
 
     @cached_property
-    def _refiller(self) -> "Refiller":
+    def _refiller(self) -> Refiller:
         from sprawl.upgrade.pruning.refill import Refiller
 
         return Refiller(self._disk, self.windows, self.fetcher, self._engine.tail_lsn)
@@ -115,7 +115,7 @@ class PrunedLog:
             raise Unavailable(f"cannot fetch missing messages: {fetched.why}", retry_after_s=1)
         return fetched.found
 
-    async def serve_batches(self, asked: "BatchIds") -> Sequence[bytes | Absence]:
+    async def serve_batches(self, asked: BatchIds) -> Sequence[bytes | Absence]:
         """Read batches for a peer that pruned them."""
         return await self.fetcher.serve_batches(asked)
 

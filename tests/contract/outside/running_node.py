@@ -29,7 +29,7 @@ class RunningNode:
         self._environment = environment
         self.log_path = directory / "node.log"
 
-    def start(self) -> "RunningNode":
+    def start(self) -> RunningNode:
         """Start the process on free ports and wait until it responds."""
         self.bind_port, self.port, self.health_port = free_ports(3)
         kept = {k: v for k, v in os.environ.items() if not k.startswith("SPRAWL_")}

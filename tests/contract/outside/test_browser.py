@@ -132,19 +132,17 @@ socket.onerror = () => fetch(origin + "/v1/topics/own/messages", {method: "POST"
 
 
 @pytest.fixture(scope="module")
-def browser(tmp_path_factory: pytest.TempPathFactory) -> Iterator["Chrome"]:
+def browser(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Chrome]:
     with open_browser(tmp_path_factory.mktemp("browser")) as opened:
         yield opened
 
 
-def on_page(browser: "Chrome", node: RunningNode) -> None:
+def on_page(browser: Chrome, node: RunningNode) -> None:
     browser.get(f"{node.url}/openapi.json")
     assert '"openapi"' in browser.page_source
 
 
-def test_event_source_reads_a_topic_from_its_beginning(
-    browser: "Chrome", node: RunningNode
-) -> None:
+def test_event_source_reads_a_topic_from_its_beginning(browser: Chrome, node: RunningNode) -> None:
     node.fill("read", 500, "zß ")
     on_page(browser, node)
     seen: list[list[str]] = browser.execute_async_script(EVENTS, "read", 500)
@@ -153,7 +151,7 @@ def test_event_source_reads_a_topic_from_its_beginning(
 
 
 @pytest.mark.long
-def test_event_source_resumes_after_disconnect(browser: "Chrome", node: RunningNode) -> None:
+def test_event_source_resumes_after_disconnect(browser: Chrome, node: RunningNode) -> None:
     """The browser reconnects with Last-Event-ID and misses no message."""
     node.fill("again", 20)
     with Relay(node.port) as relay:
@@ -171,13 +169,13 @@ def test_event_source_resumes_after_disconnect(browser: "Chrome", node: RunningN
         browser.get("about:blank")
 
 
-def seen_by(browser: "Chrome") -> list[str]:
+def seen_by(browser: Chrome) -> list[str]:
     seen: list[str] = browser.execute_script("return window.seen")
     return seen
 
 
 @pytest.mark.long
-def test_web_socket_publishes_and_reads_with_credit(browser: "Chrome", node: RunningNode) -> None:
+def test_web_socket_publishes_and_reads_with_credit(browser: Chrome, node: RunningNode) -> None:
     node.fill("socket", 99)
     on_page(browser, node)
     result: dict[str, Any] = browser.execute_async_script(SOCKET, "socket", 100)
@@ -191,7 +189,7 @@ def test_web_socket_publishes_and_reads_with_credit(browser: "Chrome", node: Run
     assert (result["code"], result["wasClean"]) == (1000, True)
 
 
-def test_cross_origin_page_cannot_read_or_write(browser: "Chrome", node: RunningNode) -> None:
+def test_cross_origin_page_cannot_read_or_write(browser: Chrome, node: RunningNode) -> None:
     """The page is loaded from ``localhost`` and calls ``127.0.0.1``, a different origin."""
     node.fill("own", 3)
     browser.get(f"http://localhost:{node.port}/openapi.json")
@@ -209,7 +207,7 @@ def test_cross_origin_page_cannot_read_or_write(browser: "Chrome", node: Running
     ],
 )
 def test_a_page_consumes_a_subscription_across_a_crash_of_its_node(
-    browser: "Chrome", start: Start, page: str, count: int
+    browser: Chrome, start: Start, page: str, count: int
 ) -> None:
     """The page's acks survive the crash, and it reconnects for the other messages."""
     node = start()
@@ -245,12 +243,12 @@ def test_a_page_consumes_a_subscription_across_a_crash_of_its_node(
     browser.get("about:blank")
 
 
-def of_page(browser: "Chrome", name: str) -> Any:
+def of_page(browser: Chrome, name: str) -> Any:
     return browser.execute_script(f"return window.{name}")
 
 
 def test_cross_origin_page_cannot_consume_a_subscription(
-    browser: "Chrome", node: RunningNode
+    browser: Chrome, node: RunningNode
 ) -> None:
     made = {"topics": ["queue"], "ack": "none"}
     assert httpx.put(f"{node.url}/v1/subscriptions/own", json=made).status_code == 201

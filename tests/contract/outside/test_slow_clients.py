@@ -49,7 +49,7 @@ class SlowClient:
                 self.socket.recv(1)
             elif self.is_open:
                 self.socket.sendall(bytes(islice(self.drops, 1)))
-        except (ConnectionResetError, BrokenPipeError):
+        except ConnectionResetError, BrokenPipeError:
             self.is_open = False
 
     def check_closed(self) -> None:

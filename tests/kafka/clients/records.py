@@ -20,7 +20,7 @@ class Record(NamedTuple):
         return b"\t".join(b"NULL" if field is None else field for field in fields) + b"\n"
 
     @classmethod
-    def decode(cls, line: bytes) -> "Record":
+    def decode(cls, line: bytes) -> Record:
         fields = line.removesuffix(b"\n").split(b"\t")
         timestamp, key, value, *rest = (None if field == b"NULL" else field for field in fields)
         headers = zip(map(bytes.decode, rest[::2]), rest[1::2], strict=True)
@@ -36,6 +36,6 @@ class Consumed(NamedTuple):
         return b"%d\t%d\t%s" % (self.partition, self.offset, self.record.encode())
 
     @classmethod
-    def decode(cls, line: bytes) -> "Consumed":
+    def decode(cls, line: bytes) -> Consumed:
         partition, offset, record = line.split(b"\t", 2)
         return cls(int(partition), int(offset), Record.decode(record))

@@ -93,7 +93,7 @@ def test_version_requests_do_not_postpone_the_authentication_timeout(secured):
         try:
             for _ in range(50):
                 wire.call(18, 0, {})
-        except (OSError, EOFError):
+        except OSError, EOFError:
             return True
         return False
 

@@ -159,7 +159,7 @@ class Observer:
         """Return what the target lacks, or None if it cannot be read."""
         try:
             state = self.read_state()
-        except (httpx.HTTPError, SprawlError):
+        except httpx.HTTPError, SprawlError:
             self.urls = [*self.urls[1:], self.urls[0]]
             return None
         required = self.workload.required(before_s)

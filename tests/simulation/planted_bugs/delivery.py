@@ -43,7 +43,7 @@ def _ack_unwritten() -> None:
 
     def never(
         _self: progress_writer.ProgressWriter, _live: LiveSubscription, **_: bool
-    ) -> "asyncio.Future[None]":
+    ) -> asyncio.Future[None]:
         written = asyncio.get_running_loop().create_future()
         written.set_result(None)
         return written

@@ -50,7 +50,7 @@ class Wire:
         """Send all bytes. Return False if the node closed the connection first."""
         try:
             self.socket.sendall(data)
-        except (BrokenPipeError, ConnectionResetError):
+        except BrokenPipeError, ConnectionResetError:
             return False
         return True
 

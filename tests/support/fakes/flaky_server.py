@@ -77,7 +77,7 @@ class FlakyServer:
         self._writers: set[asyncio.StreamWriter] = set()
 
     @asynccontextmanager
-    async def serve(self) -> AsyncIterator["FlakyServer"]:
+    async def serve(self) -> AsyncIterator[FlakyServer]:
         """Listen on an ephemeral port for the duration of the block."""
         server = await asyncio.start_server(self._connected, "127.0.0.1", 0)
         host, port = server.sockets[0].getsockname()[:2]
@@ -106,7 +106,7 @@ class FlakyServer:
         try:
             while await self._serve_request(reader, writer, number):
                 pass
-        except (ConnectionError, asyncio.IncompleteReadError):
+        except ConnectionError, asyncio.IncompleteReadError:
             pass  # the client disconnected
         finally:
             self._writers.discard(writer)
@@ -154,7 +154,7 @@ class FlakyServer:
         await writer.drain()
         return True
 
-    def _script_of(self, path: str) -> "deque[Any]":
+    def _script_of(self, path: str) -> deque[Any]:
         if path.startswith(QUEUE):
             return self.queue.script[path.removeprefix(QUEUE).removeprefix(":")]
         return self.script if path.endswith(("messages", "/publish")) else deque()

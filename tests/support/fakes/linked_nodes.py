@@ -19,7 +19,7 @@ SECRET = KeyRing([b"secret"])
 until = partial(async_until, timeout_s=T)
 
 
-def spawn(name: str, work: Coroutine[Any, Any, None]) -> "asyncio.Task[None]":
+def spawn(name: str, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
     """Start a named task."""
     return asyncio.get_running_loop().create_task(work, name=name)
 
@@ -86,16 +86,16 @@ class Node:
         await asyncio.sleep(0)
         return body
 
-    async def start(self) -> "Node":
+    async def start(self) -> Node:
         """Start listening."""
         await self.links.start([self.socket])
         return self
 
-    def connect(self, other: "Node") -> None:
+    def connect(self, other: Node) -> None:
         """Keep a link to ``other``."""
         self.links.connect(other.node_id, other.address)
 
-    async def call_address(self, other: "Node", body: bytes = b"hello") -> bytes | SprawlError:
+    async def call_address(self, other: Node, body: bytes = b"hello") -> bytes | SprawlError:
         """Send a one-shot request to ``other`` and return its response or error."""
         try:
             return await self.links.call_address(other.address, body, T)

@@ -155,7 +155,7 @@ class ReplicaNode:
 class Node(ReplicaNode):
     """A node of a ``World``. With ``copied``, it restarts from those log bytes."""
 
-    def __init__(self, name: str, world: "World", copied: bytes = b"") -> None:
+    def __init__(self, name: str, world: World, copied: bytes = b"") -> None:
         self._world = world
         self.commits: deque[tuple[int, int, bytes]] = deque()
         self.disk = copied

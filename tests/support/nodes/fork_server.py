@@ -73,7 +73,7 @@ def start(
     stdin: BinaryIO | None = None,
     stdout: BinaryIO | None = None,
     stderr: BinaryIO,
-) -> "Forked":
+) -> Forked:
     """Run ``python -c CODE``, ``python -m MODULE`` or ``python SCRIPT``, with any arguments."""
     line, its_line = socket.socketpair()
     with its_line, Path(os.devnull).open("r+b") as null, _lock:

@@ -19,7 +19,7 @@ _FLAGS = (
 
 
 @contextmanager
-def open_browser(profile: Path, *flags: str, loopback_host: str = "") -> Iterator["Chrome"]:
+def open_browser(profile: Path, *flags: str, loopback_host: str = "") -> Iterator[Chrome]:
     """Start a browser that keeps its data in the empty directory ``profile``.
 
     No name resolves except localhost and ``loopback_host``, which is not a secure context.

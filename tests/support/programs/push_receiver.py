@@ -204,7 +204,7 @@ class Authority:
         tls.load_cert_chain(path)
         return tls
 
-    def equip(self, folder: Path, name: str, *others: "Authority") -> None:
+    def equip(self, folder: Path, name: str, *others: Authority) -> None:
         """Write a node's ``tls.crt``, ``tls.key`` and ``ca.crt``, also trusting ``others``."""
         self.serve(name)
         both = (self._folder / f"{name}.pem").read_bytes()

@@ -82,9 +82,7 @@ class Result:
 class Running:
     """A command running in its own process group, with its output captured in two files."""
 
-    def __init__(
-        self, command: str, workspace: "Workspace", environment: Mapping[str, str]
-    ) -> None:
+    def __init__(self, command: str, workspace: Workspace, environment: Mapping[str, str]) -> None:
         self.command = command
         number = len(list(workspace.outputs.iterdir()))
         self._files = [workspace.outputs / f"{number}.{name}" for name in ("stdout", "stderr")]
@@ -158,9 +156,7 @@ class Running:
 class Terminal(Running):
     """A command whose output is a terminal."""
 
-    def __init__(
-        self, command: str, workspace: "Workspace", environment: Mapping[str, str]
-    ) -> None:
+    def __init__(self, command: str, workspace: Workspace, environment: Mapping[str, str]) -> None:
         self._reader, self._writer = pty.openpty()
         os.set_blocking(self._reader, False)
         self._read = b""

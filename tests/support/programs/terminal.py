@@ -15,7 +15,7 @@ _SILENCE_S_MAX = 120
 class Terminal:
     """The controlling side of a pseudo-terminal. ``text`` is the output so far, without styles."""
 
-    def __init__(self, descriptor: int, process: "subprocess.Popen[bytes]") -> None:
+    def __init__(self, descriptor: int, process: subprocess.Popen[bytes]) -> None:
         self._descriptor = descriptor
         self._output = b""
         self.process = process

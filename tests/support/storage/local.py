@@ -83,7 +83,7 @@ class Storage:
     window_bytes: int = 1 << 20
     engine: Engine = field(init=False)
     tier: DiskTier = field(init=False)
-    marks: "asyncio.Queue[int]" = field(default_factory=asyncio.Queue)
+    marks: asyncio.Queue[int] = field(default_factory=asyncio.Queue)
     keys_looked_up: asyncio.Event = field(default_factory=asyncio.Event)
 
     @property

@@ -51,20 +51,20 @@ class Space:
             if ctypes.CDLL(None, use_errno=True).setns(file.fileno(), _CLONE_NEWNET):
                 raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()), self.name)
 
-    def lose(self, to: "Space") -> None:
+    def lose(self, to: Space) -> None:
         """Silently drop packets to the other namespace."""
         peer = [to.address, "lladdr", _NOBODY, "dev", "eth0", "nud", "permanent"]
         run("ip", "-n", self.name, "neigh", "replace", *peer)
 
-    def find(self, to: "Space") -> None:
+    def find(self, to: Space) -> None:
         """Stop dropping packets to the other namespace."""
         run("ip", "-n", self.name, "neigh", "del", to.address, "dev", "eth0")
 
-    def refuse(self, to: "Space") -> None:
+    def refuse(self, to: Space) -> None:
         """Reset connections to the other namespace and drop packets from it."""
         run("ip", "-n", self.name, "address", "add", f"{to.address}/32", "dev", "lo")
 
-    def accept(self, to: "Space") -> None:
+    def accept(self, to: Space) -> None:
         """Stop rejecting traffic to the other namespace."""
         run("ip", "-n", self.name, "address", "del", f"{to.address}/32", "dev", "lo")
 

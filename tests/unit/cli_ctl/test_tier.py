@@ -20,7 +20,7 @@ SECRETS = {"MINIO_ACCESS_KEY": "key-of-nobody", "MINIO_SECRET_KEY": "secret-of-n
 
 def tier(
     *arguments: str, cwd: Path | None = None, **variables: str
-) -> "subprocess.CompletedProcess[str]":
+) -> subprocess.CompletedProcess[str]:
     environment = {
         name: value
         for name, value in os.environ.items()

@@ -124,7 +124,7 @@ async def corrupt_message(storage: Storage, payload: bytes) -> None:
     await storage.tier.committer.execute(act)
 
 
-async def cancel_tasks(*tasks: "asyncio.Task[Any]") -> None:
+async def cancel_tasks(*tasks: asyncio.Task[Any]) -> None:
     for task in tasks:
         task.cancel()
         with suppress(asyncio.CancelledError):

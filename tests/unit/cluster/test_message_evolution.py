@@ -95,7 +95,7 @@ def test_added_fields_are_ignored_at_every_depth():
     for name, struct in _STRUCTS.items():
         try:
             today = _round_trip(struct, is_extended=False)
-        except (NameError, TypeError, msgspec.ValidationError):
+        except NameError, TypeError, msgspec.ValidationError:
             # It is never serialised, or a minimal value breaks a rule that relates its fields.
             continue
         if struct.__name__ not in _NOT_PEER_MESSAGES:

@@ -28,7 +28,7 @@ class Node:
     """A fake log and fake links for one ``SlotCopies``."""
 
     state: ClusterState
-    others: Mapping[str, "Node"]
+    others: Mapping[str, Node]
     pruned_slots: Slots = 0
     ends: dict[int, int] = field(default_factory=lambda: {SLOT: 9})
     has_booted: bool = True

@@ -29,7 +29,7 @@ _T = TypeVar("_T")
 class Host:
     """Stands in for a node's links and HTTP server."""
 
-    def __init__(self, node: Node, log: "ShardedLog") -> None:
+    def __init__(self, node: Node, log: ShardedLog) -> None:
         self.node_id = node.name
         self._node = node
         self._log = log
@@ -58,7 +58,7 @@ class Host:
             raise ConnectionFailed("the link broke", code="connection_lost")
         return response
 
-    def spawn(self, work: Coroutine[Any, Any, None]) -> "asyncio.Task[None]":
+    def spawn(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
         self._log.tasks.append(asyncio.ensure_future(work))
         return self._log.tasks[-1]
 
@@ -208,7 +208,7 @@ class ShardedLog(SharedLog):
         )
         return messages_of(await self.done(live.pull(ask, wait_s)))
 
-    async def waiting(self) -> "asyncio.Task[PulledBatch | None]":
+    async def waiting(self) -> asyncio.Task[PulledBatch | None]:
         """Start a long poll and return its task once it is waiting."""
         live, ask = self.owner.all.open_consumer(
             "work", "json", messages_max=100, bytes_max=1 << 20

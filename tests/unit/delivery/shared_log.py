@@ -29,7 +29,7 @@ class Node:
     With ``disk`` it restarts from those bytes and does not yet know the retention holds.
     """
 
-    def __init__(self, name: str, log: "SharedLog", disk: bytes = b"") -> None:
+    def __init__(self, name: str, log: SharedLog, disk: bytes = b"") -> None:
         self.name = name
         self._log = log
         self._watching: dict[Any, Callable[[], None]] = {}

@@ -38,7 +38,7 @@ class FakeBroker:
                     decoder.body()
                 )
                 writer.write(encode_response(key, version, number, fields))
-        except (asyncio.IncompleteReadError, ConnectionError):
+        except asyncio.IncompleteReadError, ConnectionError:
             writer.close()
 
     def disconnect(self):

@@ -27,7 +27,7 @@ def run(samples: Samples, start_s: int, values: list[float | None]) -> int:
     return start_s + len(values)
 
 
-def known(series: "array[float]") -> list[float | None]:
+def known(series: array[float]) -> list[float | None]:
     return [None if math.isnan(value) else value for value in series]
 
 

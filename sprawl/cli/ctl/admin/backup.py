@@ -211,7 +211,7 @@ def _warn(text: str) -> None:
 
 
 @contextmanager
-def _operation_with_progress(*, quiet: bool) -> Iterator["Progress"]:
+def _operation_with_progress(*, quiet: bool) -> Iterator[Progress]:
     """Yield a progress reporter, clean up on SIGTERM, and report file errors in one line."""
     from sprawl.cloud.tools.progress import Progress
 
@@ -224,7 +224,7 @@ def _operation_with_progress(*, quiet: bool) -> Iterator["Progress"]:
         signal.signal(signal.SIGTERM, previous)
 
 
-def _print_summary(row: out.Row, manifest: "Manifest", output: str) -> None:
+def _print_summary(row: out.Row, manifest: Manifest, output: str) -> None:
     for description in manifest.skipped:
         out.print_stderr(f"warning: not in this backup: {description}")
     summary = {

@@ -440,7 +440,7 @@ def copy_back(
 
 
 async def _list_unpromoted(
-    source: "KafkaCluster", target: Target, selection: Selection, *, keeps_existing: bool = False
+    source: KafkaCluster, target: Target, selection: Selection, *, keeps_existing: bool = False
 ) -> set[str]:
     """Return the selected source topics, without the promoted ones or only the deleted of those."""
     topics = await source.list_topics(selection)
@@ -472,7 +472,7 @@ async def _find_unpromoted(target: Target, names: list[str]) -> list[str]:
     return pending
 
 
-def _open_cluster(arguments: tuple[str, ...], role: str = "source") -> "KafkaCluster":
+def _open_cluster(arguments: tuple[str, ...], role: str = "source") -> KafkaCluster:
     if importlib.util.find_spec("confluent_kafka") is None:
         raise InvalidRequest(
             "this command needs the mirror extra: run pip install 'confluent-kafka>=2.12,<3'"
@@ -487,7 +487,7 @@ def _open_cluster(arguments: tuple[str, ...], role: str = "source") -> "KafkaClu
     return cluster
 
 
-def _open_listener(arguments: tuple[str, ...], nodes: tuple[str, ...]) -> "KafkaCluster":
+def _open_listener(arguments: tuple[str, ...], nodes: tuple[str, ...]) -> KafkaCluster:
     if arguments:
         return _open_cluster(arguments, "target")
     from sprawl.mirror.kafka_cluster import KafkaCluster
@@ -501,7 +501,7 @@ def _open_listener(arguments: tuple[str, ...], nodes: tuple[str, ...]) -> "Kafka
 def _run(
     nodes: tuple[str, ...],
     work: Callable[[Target], Awaitable[bool]],
-    *clusters: "KafkaCluster | None",
+    *clusters: KafkaCluster | None,
 ) -> None:
     """Run ``work``, close the clusters, and exit with a failure status unless it returns True."""
 

@@ -27,7 +27,7 @@ class RestoreTarget(NamedTuple):
     pause_webhooks: bool
 
     @property
-    def mode(self) -> "RestoreMode":
+    def mode(self) -> RestoreMode:
         """The restrictions of the restored node."""
         from sprawl.node.data.restore import RestoreMode
 

@@ -147,7 +147,7 @@ def _format_cells(found: Sequence[Row]) -> tuple[list[str], list[list[str]]]:
     ]
 
 
-def _rich_table(found: Sequence[Row]) -> "Group":
+def _rich_table(found: Sequence[Row]) -> Group:
     """Build a styled table that fits the terminal."""
     # Imported late, because rich is slow to load.
     from sprawl.cli.ctl.common.tables import fit_table

@@ -43,7 +43,7 @@ def run(work: Coroutine[Any, Any, int | None], *, fast: bool = False) -> None:
         with asyncio.Runner(loop_factory=factory) as runner:
             runner.get_loop().add_signal_handler(signal.SIGTERM, _terminate)
             status = runner.run(work, context=context)
-    except (KeyboardInterrupt, asyncio.CancelledError):
+    except KeyboardInterrupt, asyncio.CancelledError:
         raise CommandExit(exits.INTERRUPTED) from None
     except BrokenPipeError:
         raise CommandExit(discard_stdout()) from None

@@ -107,7 +107,7 @@ def _has_piped_input() -> bool:
             return False
         is_open_and_idle = not select.select([sys.stdin], [], [], 0)[0]
         return is_open_and_idle or any(fcntl.ioctl(sys.stdin, termios.FIONREAD, bytes(4)))
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return False  # It is closed, or a device such as /dev/null.
 
 

@@ -112,7 +112,7 @@ async def _follow_topic(
     client: Client,
     topic: str,
     reader: Reader | None,
-    seen: "_Seen",
+    seen: _Seen,
     form: str,
     decoder: MessageDecoder,
 ) -> None:

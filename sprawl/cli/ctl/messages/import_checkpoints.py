@@ -45,7 +45,7 @@ class Checkpoint(msgspec.Struct):
     """When the oldest unconfirmed record was sent."""
     is_finished: bool = False
 
-    def without_rejected_end(self) -> "Checkpoint":
+    def without_rejected_end(self) -> Checkpoint:
         """Return a copy that ends before the last rejected lines, so that the user may delete them."""
         last_line = self.last_line
         while last_line in self.rejected_lines:

@@ -224,7 +224,7 @@ def is_printed_message(line: bytes) -> bool:
     """Return whether ``line`` is a message as ``sub -o ndjson`` prints it."""
     try:
         fields = _DECODER.decode(line)
-    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
+    except msgspec.DecodeError, UnicodeDecodeError, RecursionError:
         return False
     return all(getattr(fields, name) is not UNSET for name in _ASSIGNED_FIELDS[:4])
 

@@ -79,7 +79,7 @@ def _check_payload_argument(topic: str, payload: str | None, line_flag: str | No
 def _parse_encoding(name: str) -> str:
     try:
         "a".encode(name)
-    except (LookupError, UnicodeError):
+    except LookupError, UnicodeError:
         raise click.BadParameter(f"{name!r} is not a text encoding, such as cp1252") from None
     return name
 

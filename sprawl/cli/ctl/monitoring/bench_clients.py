@@ -280,6 +280,6 @@ class Workers(DeliveryChecker):
                 for message in page:
                     message.ack().add_done_callback(self._on_ack)
 
-    def _on_ack(self, ack: "asyncio.Future[bool | None]") -> None:
+    def _on_ack(self, ack: asyncio.Future[bool | None]) -> None:
         if ack.exception() is not None or not ack.result():
             self._totals.errors += 1

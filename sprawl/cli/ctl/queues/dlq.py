@@ -184,7 +184,7 @@ def _celery_fields(letter: Message) -> dict[str, object]:
     """Return the name and id of a Celery task, or no fields for any other message."""
     try:
         headers = msgspec.json.decode(letter.data, type=prepared(_CeleryTask)).headers
-    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
+    except msgspec.DecodeError, UnicodeDecodeError, RecursionError:
         return {}
     return {"task": headers.task, "task_id": headers.id}
 

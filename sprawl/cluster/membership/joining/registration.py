@@ -218,7 +218,7 @@ class Registration:
                 # A journal persists its commit index with the next entry. One more entry makes a
                 # majority remember this boot after a crash.
                 await raft.propose(Barrier())
-        except (Unavailable, Timeout):
+        except Unavailable, Timeout:
             return False
         if outcome.code == "unknown_member":
             raise removed_error(self._node.directory)

@@ -35,7 +35,7 @@ _RETRY_TICKS: Final = round(3 / REPLICA_TICK_S)
 class LogRepair:
     """Drives the repair of the local log, and serves peers that repair theirs."""
 
-    def __init__(self, replicator: Replicator, storage: "DiskRepairs", links: Links) -> None:
+    def __init__(self, replicator: Replicator, storage: DiskRepairs, links: Links) -> None:
         self._replicator: Final = replicator
         self._storage: Final = storage
         self.rpc: Final = RepairRpc(replicator, links)

@@ -46,7 +46,7 @@ class SnapshotStorage(Protocol):
         """Whether the log was discarded as corrupt, and has not been restored yet."""
 
     @property
-    def repairs(self) -> "DiskRepairs":
+    def repairs(self) -> DiskRepairs:
         """The in-place repairs, which are tried before a snapshot."""
 
     def corrupt_slots(self) -> Slots:

@@ -44,7 +44,7 @@ def decode_link_report(encoded: bytes) -> frozenset[str] | None:
     """Return the peers that a node cannot reach, or None if its report is absent or malformed."""
     try:
         return frozenset(_decoder.decode(encoded).unreachable)
-    except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):
+    except msgspec.MsgspecError, UnicodeDecodeError, RecursionError:
         return None
 
 

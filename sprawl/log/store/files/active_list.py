@@ -21,7 +21,7 @@ def read_active_list(log_folder: Path) -> list[int]:
     try:
         data = (log_folder / _FILE_NAME).read_bytes()
         numbers = [number for (number,) in _NUMBER.iter_unpack(data)][:-1]
-    except (OSError, struct.error):
+    except OSError, struct.error:
         return []
     return numbers if data == _encode(numbers) else []
 

@@ -67,7 +67,7 @@ async def _scrubbed(
 ) -> None:
     loop = asyncio.get_running_loop()
 
-    def run(work: Callable[[], T]) -> "asyncio.Future[T]":
+    def run(work: Callable[[], T]) -> asyncio.Future[T]:
         return loop.run_in_executor(None, work)
 
     with LogStore(directory, disk_bytes_max=0, is_new=False, clock=SystemClock()) as store:
