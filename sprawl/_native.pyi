@@ -9,7 +9,7 @@ Long tuples are named in ``sprawl.native_types``, unless they are created per me
 
 import os
 from collections.abc import Callable, Iterable, Sequence
-from typing import ClassVar, Literal, Self, TypeAlias, TypedDict, final
+from typing import ClassVar, Literal, Self, TypedDict, final
 
 from sprawl.broker.engine import Stats, StoredMessage, TopicInfo, TopicSummary
 from sprawl.broker.operations.requests.topics import TopicEntry
@@ -45,7 +45,7 @@ __version__: str
 # codec
 
 # offset, timestamp_ms, key, value (None: null), headers, ttl_s, idempotency_key, content_type
-_Record: TypeAlias = tuple[
+type _Record = tuple[
     int,
     int,
     bytes | None,
@@ -158,9 +158,9 @@ def cursor_decode(text: str) -> list[tuple[int, int, int, int]]:
 
 # Read-only and contiguous. A view into LMDB's map is valid until its transaction ends: the caller
 # keeps that from happening during a call, nothing is kept after it.
-_Buffer: TypeAlias = bytes | memoryview | Slice
+type _Buffer = bytes | memoryview | Slice
 # base offset, window-relative LSN, bytes of envelope and batch, records, append time
-_PartitionEntry: TypeAlias = tuple[int, int, int, int, int]
+type _PartitionEntry = tuple[int, int, int, int, int]
 
 class _WindowHeader(TypedDict):
     first_lsn: int
@@ -573,9 +573,9 @@ class TtlIndex:
 # routing
 
 # leader (member index or None), epoch, replicas (indexes), bits of the replicas in sync
-_SlotEntry: TypeAlias = tuple[int | None, int, list[int], int]
+type _SlotEntry = tuple[int | None, int, list[int], int]
 # topic index, slot of partition 0, leader
-_Route: TypeAlias = tuple[int, int, int]
+type _Route = tuple[int, int, int]
 
 @final
 class SlotTable:
@@ -632,8 +632,8 @@ class SlotTable:
     def __eq__(self, other: object, /) -> bool: ...
     __hash__: ClassVar[None]  # type: ignore[assignment]
 
-_SlotEnd: TypeAlias = tuple[int, int, list[tuple[int, int]], list[int]]
-_PartitionOffsets: TypeAlias = tuple[int, int, int, int]
+type _SlotEnd = tuple[int, int, list[tuple[int, int]], list[int]]
+type _PartitionOffsets = tuple[int, int, int, int]
 
 @final
 class SlotSnapshots:
@@ -1118,10 +1118,10 @@ def pattern_matches(pattern: str, topic: str) -> bool:
 # engine
 
 # A step's argument: a request, a reader, a split publish, or (node id, bytes) to forward.
-_Payload: TypeAlias = Request | Reader | Split | tuple[str, bytes] | None
+type _Payload = Request | Reader | Split | tuple[str, bytes] | None
 # Response bytes; (responses, step, payload, deadline); True if responses are waiting for
 # durability; or None if more input is needed.
-_Step: TypeAlias = bytes | tuple[bytes | None, int, _Payload, int] | Literal[True] | None
+type _Step = bytes | tuple[bytes | None, int, _Payload, int] | Literal[True] | None
 
 @final
 class Engine:
@@ -2114,9 +2114,9 @@ class Engine:
         """Return the engine's counters and gauges."""
 
 # Topic id, leader epoch and end offset of a partition.
-_VerificationGuard: TypeAlias = tuple[int, int, int]
+type _VerificationGuard = tuple[int, int, int]
 # A partition's state record, and further records of aborted ranges with their first offsets.
-_TransactionCheckpoint: TypeAlias = tuple[bytes, list[tuple[int, bytes]]]
+type _TransactionCheckpoint = tuple[bytes, list[tuple[int, bytes]]]
 
 @final
 class LogTransactions:
@@ -2666,7 +2666,7 @@ class ForwardedAcks:
     def response_body(self) -> bytes:
         """Return ``results`` as the JSON response to an ack request."""
 
-_DeadLetterOrigin: TypeAlias = tuple[str, int, str]
+type _DeadLetterOrigin = tuple[str, int, str]
 """The topic, partition and id of a dead message."""
 
 @final
@@ -3353,8 +3353,8 @@ class Page:
     def export(self) -> tuple[bytes, int, list[tuple[int, int]]]:
         """Return the envelopes, end and gaps from which a peer can build the same page."""
 
-_PartitionKey: TypeAlias = tuple[int, int]
-_Offsets: TypeAlias = tuple[int, int, int, int, int, int, int, int]
+type _PartitionKey = tuple[int, int]
+type _Offsets = tuple[int, int, int, int, int, int, int, int]
 
 @final
 class RemoteReads:
@@ -3435,7 +3435,7 @@ class Slice:
     def __buffer__(self, flags: int, /) -> memoryview: ...
     def __len__(self) -> int: ...
 
-_Cover: TypeAlias = tuple[int, int, int, int]
+type _Cover = tuple[int, int, int, int]
 
 def bundle_progress(record: bytes, pages: dict[int, bytes]) -> bytes:
     """Join a progress record with the stored pages of its partition, by number, for a restore.

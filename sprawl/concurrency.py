@@ -3,15 +3,12 @@
 import asyncio
 from collections import deque
 from collections.abc import Awaitable, Callable, Iterable
-from typing import Final, TypeVar
+from typing import Final
 
 _REQUESTS_MAX: Final = 16
 
-T = TypeVar("T")
-R = TypeVar("R")
 
-
-async def map_concurrently(
+async def map_concurrently[T, R](
     request: Callable[[T], Awaitable[R]],
     items: Iterable[T],
     limit: int = _REQUESTS_MAX,

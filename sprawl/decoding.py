@@ -6,11 +6,9 @@ second thread that decodes the class meanwhile crashes the process (seen in 0.22
 
 import os
 import threading
-from typing import Final, TypeVar
+from typing import Final
 
 import msgspec
-
-_T = TypeVar("_T")
 
 _prepared_types: Final[set[object]] = set()
 _lock = threading.RLock()
@@ -26,7 +24,7 @@ if hasattr(os, "register_at_fork"):
     os.register_at_fork(after_in_child=_reset_lock)
 
 
-def prepared(kind: _T) -> _T:
+def prepared[T](kind: T) -> T:
     """Return the type ``kind`` once msgspec has built its information, and that of nested types.
 
     Wrap the type of every ``decode`` or ``convert`` call in this, or use a module-level decoder.

@@ -2,7 +2,6 @@
 
 from collections.abc import Callable, Generator, Mapping
 from datetime import datetime
-from typing import Generic, TypeAlias, TypeVar
 
 from typing_extensions import disjoint_base
 
@@ -10,8 +9,8 @@ from sprawl.client._values import TextLike
 from sprawl.client.message import Receipt
 from sprawl.errors import SprawlError
 
-_Extra: TypeAlias = list[tuple[bytes, bytes]]
-_Record: TypeAlias = tuple[bytes | None, bytes | None, _Extra | None, int]
+type _Extra = list[tuple[bytes, bytes]]
+type _Record = tuple[bytes | None, bytes | None, _Extra | None, int]
 
 @disjoint_base
 class Collected:
@@ -26,8 +25,6 @@ class Collected:
     @property
     def timestamp_ms(self) -> int: ...
 
-_B = TypeVar("_B", bound=Collected)
-
 @disjoint_base
 class Delivery:
     """The future of one published message: await it for the receipt."""
@@ -40,10 +37,10 @@ class Delivery:
     def add_done_callback(self, callback: Callable[[Delivery], object]) -> None: ...
 
 @disjoint_base
-class Collector(Generic[_B]):
+class Collector[B: Collected]:
     """Buffers messages into batches, which the subclass creates and sends."""
 
-    open: dict[str, _B]
+    open: dict[str, B]
     room: int
     def __init__(
         self,

@@ -3,14 +3,12 @@
 import asyncio
 import time
 from collections.abc import AsyncIterator, Iterable
-from typing import Final, TypeVar
-
-_T = TypeVar("_T")
+from typing import Final
 
 _TIME_SLICE_S: Final = 0.002
 
 
-async def paced(items: Iterable[_T]) -> AsyncIterator[_T]:
+async def paced[T](items: Iterable[T]) -> AsyncIterator[T]:
     """Yield ``items``, and let other tasks run whenever the loop has used up a time slice.
 
     Shared state may change between any two items.

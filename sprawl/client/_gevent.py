@@ -10,14 +10,12 @@ import selectors
 from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Any, Final, Generic, TypeVar
+from typing import Any, Final
 
 import gevent
 from gevent.event import Event
 from gevent.lock import Semaphore
 from gevent.monkey import get_original
-
-_T = TypeVar("_T")
 
 _WAIT_STEP_S: Final = 3_600
 
@@ -58,13 +56,13 @@ class GeventLoop(asyncio.SelectorEventLoop):
         """Start a greenlet in the application's thread."""
         self.call_in_hub(gevent.spawn, function)
 
-    def run_in_executor(  # type: ignore[override]
-        self, executor: Any, func: Callable[..., _T], *args: Any
-    ) -> asyncio.Future[_T]:
+    def run_in_executor[T](  # type: ignore[override]
+        self, executor: Any, func: Callable[..., T], *args: Any
+    ) -> asyncio.Future[T]:
         """Run ``func`` in a greenlet, unless an executor is given."""
         if executor is not None:
             return super().run_in_executor(executor, func, *args)
-        future: asyncio.Future[_T] = self.create_future()
+        future: asyncio.Future[T] = self.create_future()
 
         def finish(setter: Callable[[Any], object], value: object) -> None:
             with suppress(RuntimeError):  # The loop has closed.
@@ -80,20 +78,20 @@ class GeventLoop(asyncio.SelectorEventLoop):
         return future
 
 
-class GreenletQueue(Generic[_T]):
+class GreenletQueue[T]:
     """A ``SimpleQueue`` from the loop's thread to the greenlets that the loop spawns."""
 
     def __init__(self, loop: GeventLoop) -> None:
         self._loop = loop
-        self._items: deque[_T] = deque()
+        self._items: deque[T] = deque()
         self._available = Semaphore(0)
 
-    def put(self, item: _T) -> None:
+    def put(self, item: T) -> None:
         """Add an item."""
         self._items.append(item)
         self._loop.call_in_hub(self._available.release)
 
-    def get(self) -> _T:
+    def get(self) -> T:
         """Wait for the oldest item and remove it."""
         self._available.acquire()
         return self._items.popleft()

@@ -6,13 +6,12 @@ therefore ignores the case of ASCII letters, as the node's filters do.
 
 import string
 from collections.abc import Iterable
-from typing import Final, TypeVar
+from typing import Final
 
-_Value = TypeVar("_Value")
 _LOWER_CASE: Final = str.maketrans(string.ascii_uppercase, string.ascii_lowercase)
 
 
-def header_values(headers: Iterable[tuple[str | bytes, _Value]], name: str) -> list[_Value]:
+def header_values[Value](headers: Iterable[tuple[str | bytes, Value]], name: str) -> list[Value]:
     """Return the values of all headers with this name. A name in bytes is not UTF-8."""
     wanted = name.translate(_LOWER_CASE)
     return [

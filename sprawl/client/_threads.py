@@ -9,11 +9,9 @@ import asyncio
 import sys
 from collections.abc import Callable, Coroutine
 from contextlib import AbstractContextManager, suppress
-from typing import Any, TypeVar
+from typing import Any
 
 from sprawl.errors import Closed
-
-_T = TypeVar("_T")
 
 
 def is_gevent_patched() -> bool:
@@ -75,9 +73,9 @@ def _create_waiter() -> tuple[Callable[[], object], Callable[[float | None], boo
     return lock.release, lambda s: lock.acquire(timeout=-1 if s is None else max(s, 0))
 
 
-def submit(
-    loop: asyncio.AbstractEventLoop, work: Coroutine[Any, Any, _T]
-) -> Callable[[float | None], _T]:
+def submit[T](
+    loop: asyncio.AbstractEventLoop, work: Coroutine[Any, Any, T]
+) -> Callable[[float | None], T]:
     """Start ``work`` on another thread's loop.
 
     Returns:
@@ -85,13 +83,13 @@ def submit(
         ``work``. If the loop cancels it, the function raises ``Closed``.
     """
     finished = Latch()
-    tasks: list[asyncio.Task[_T]] = []
+    tasks: list[asyncio.Task[T]] = []
 
     def start() -> None:
         tasks.append(loop.create_task(work))
         tasks[0].add_done_callback(lambda _: finished.set())
 
-    def result(timeout_s: float | None) -> _T:
+    def result(timeout_s: float | None) -> T:
         try:
             finished.wait(timeout_s)
         except BaseException:

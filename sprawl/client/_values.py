@@ -5,7 +5,7 @@ from collections import UserString
 from collections.abc import Mapping
 from datetime import date, time, tzinfo
 from enum import Enum
-from typing import TYPE_CHECKING, Final, TypeAlias, TypeVar
+from typing import TYPE_CHECKING, Final
 from urllib.parse import urlencode
 
 if TYPE_CHECKING:
@@ -14,13 +14,12 @@ if TYPE_CHECKING:
     from pathlib import PurePath
     from uuid import UUID
 
-    TextLike: TypeAlias = (
+    type TextLike = (
         str | Enum | UUID | Decimal | date | time | tzinfo | PurePath | IPv4Address | IPv6Address
     )
 else:
     TextLike = str  # Avoids the imports at run time.
 
-_T = TypeVar("_T")
 
 # These are not imported: a value can have such a type only if its module is already loaded.
 _TEXT_TYPES: Final = (
@@ -33,7 +32,7 @@ _TEXT_TYPES: Final = (
 )
 
 
-def plain_text(value: _T) -> _T | str:
+def plain_text[T](value: T) -> T | str:
     """Return a ``str`` for a value with a standard text form, and any other value unchanged.
 
     >>> plain_text(Enum("Kind", {"MAIL": "mail"}, type=str).MAIL), plain_text(date(2030, 1, 2))

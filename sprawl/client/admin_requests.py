@@ -1,7 +1,7 @@
 """The requests that the administration APIs share: dry runs, deletions and paged lists."""
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 import msgspec
 
@@ -11,16 +11,12 @@ from sprawl.client.http import Request, Response
 from sprawl.decoding import prepared
 from sprawl.errors import BadAnswer, NotFound
 
-_T = TypeVar("_T")
 _Call = Callable[[Request], Awaitable[Response]]
 
 
 class _Page(Protocol):
     @property
     def next_page_token(self) -> str | None: ...
-
-
-_PageT = TypeVar("_PageT", bound=_Page)
 
 
 def with_dry_run(target: str, dry_run: bool) -> str:
@@ -41,9 +37,9 @@ async def delete_resource(call: _Call, path: str, dry_run: bool) -> list[Effect]
     return decode_result(response, Result, "deletion").effects if response.body else None
 
 
-async def list_pages(
-    call: _Call, path: str, query: Mapping[str, str | None], model: type[_PageT], subject: str
-) -> AsyncIterator[_PageT]:
+async def list_pages[PageT: _Page](
+    call: _Call, path: str, query: Mapping[str, str | None], model: type[PageT], subject: str
+) -> AsyncIterator[PageT]:
     """Yield the pages of a list. A parameter whose value is None is omitted."""
     given = {name: value for name, value in query.items() if value is not None}
     while True:
@@ -54,7 +50,7 @@ async def list_pages(
         given["page_token"] = page.next_page_token
 
 
-def decode_result(response: Response, model: type[_T], subject: str) -> _T:
+def decode_result[T](response: Response, model: type[T], subject: str) -> T:
     """Decode a JSON response. Raises BadAnswer, which names ``subject``."""
     try:
         return msgspec.json.decode(response.body, type=prepared(model))

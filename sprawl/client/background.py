@@ -6,7 +6,7 @@ import threading
 import weakref
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
 from functools import partial
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol
 
 from sprawl.client import forking
 from sprawl.client._logging import get_logger
@@ -19,15 +19,13 @@ try:
 except ModuleNotFoundError:  # sprawl-client does not depend on uvloop, because of its size.
     from asyncio import new_event_loop  # type: ignore[assignment]
 
-_T = TypeVar("_T")
-
 
 class _ResolverExecutor(concurrent.futures.ThreadPoolExecutor):
     """Resolves host names for an asyncio loop, also during the flush at interpreter exit."""
 
-    def submit(
-        self, fn: Callable[..., _T], /, *args: Any, **kwargs: Any
-    ) -> concurrent.futures.Future[_T]:
+    def submit[T](
+        self, fn: Callable[..., T], /, *args: Any, **kwargs: Any
+    ) -> concurrent.futures.Future[T]:
         try:
             return super().submit(fn, *args, **kwargs)
         except RuntimeError:  # Thread pools reject work once the interpreter is shutting down.
@@ -37,7 +35,7 @@ class _ResolverExecutor(concurrent.futures.ThreadPoolExecutor):
 class LoopCaller(Protocol):
     """Runs coroutines on the event loop of another thread."""
 
-    def call(self, work: Coroutine[Any, Any, _T]) -> _T:
+    def call[T](self, work: Coroutine[Any, Any, T]) -> T:
         """Run ``work`` and return its result."""
 
 
@@ -98,7 +96,7 @@ class BackgroundLoop:
         self._lock = native_lock()
         self._loop = None
 
-    def call(self, work: Coroutine[Any, Any, _T], timeout_s: float | None = None) -> _T:
+    def call[T](self, work: Coroutine[Any, Any, T], timeout_s: float | None = None) -> T:
         """Run ``work`` on the loop and return its result. An interrupt cancels it."""
         with self._lock:
             if self.is_stopped:
@@ -106,15 +104,15 @@ class BackgroundLoop:
             wait_for_result = submit(self._ensure_started(), work)
         return wait_for_result(timeout_s)
 
-    def next(self, source: AsyncIterator[_T]) -> _T | None:
+    def next[T](self, source: AsyncIterator[T]) -> T | None:
         """Return the next item of ``source``, or None when it is exhausted."""
 
-        async def step() -> _T | None:
+        async def step() -> T | None:
             return await anext(source, None)
 
         return self.call(step())
 
-    def each(self, source: AsyncIterator[_T]) -> Iterator[_T]:
+    def each[T](self, source: AsyncIterator[T]) -> Iterator[T]:
         """Iterate lazily over ``source``."""
         while (item := self.next(source)) is not None:
             yield item

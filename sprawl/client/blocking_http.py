@@ -7,7 +7,7 @@ import time
 from collections.abc import Callable
 from contextlib import suppress
 from functools import lru_cache
-from typing import Final, TypeVar
+from typing import Final
 
 import httptools
 
@@ -17,8 +17,6 @@ from sprawl.client.http import Response
 from sprawl.client.tls_errors import connect_failure
 from sprawl.errors import BadAnswer, ConnectionFailed, Timeout
 
-_A = TypeVar("_A")
-_T = TypeVar("_T")
 _HealthCheck = Callable[[float], bool] | None
 
 _READ_BYTES: Final = 16 * 1024
@@ -136,13 +134,13 @@ class BlockingConnection:
         }
         return Response(response.status, headers, bytes(response.body))
 
-    def _transfer(
+    def _transfer[A, T](
         self,
-        operation: Callable[[_A], _T],
-        argument: _A,
+        operation: Callable[[A], T],
+        argument: A,
         deadline_s: float,
         is_unresponsive: _HealthCheck,
-    ) -> _T:
+    ) -> T:
         """Call ``send`` or ``recv``, with health checks while it blocks."""
         while True:
             timeout_s = max(min(deadline_s - time.monotonic(), bounds.HEALTH_INTERVAL_S), 0.001)

@@ -11,7 +11,7 @@ import random
 from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
 from dataclasses import replace
-from typing import Final, TypeVar
+from typing import Final
 
 import msgspec
 
@@ -32,8 +32,6 @@ from sprawl.client.seeks import Seeks
 from sprawl.client.validation import encode_json
 from sprawl.decoding import prepared
 from sprawl.errors import BadAnswer, Closed, NotFound, SprawlError
-
-_T = TypeVar("_T")
 
 _log: Final = get_logger(__name__)
 
@@ -144,9 +142,9 @@ class Caller:
         """Send a request that may be slow, such as a long poll, on a dedicated connection."""
         return await self._call_with_retries(_exchange_alone, request, retry, answer_timeout_s)
 
-    async def call_json(
-        self, method: str, target: str, body: object, model: type[_T], *, idempotency_key: str = ""
-    ) -> _T:
+    async def call_json[T](
+        self, method: str, target: str, body: object, model: type[T], *, idempotency_key: str = ""
+    ) -> T:
         """Send ``body`` as JSON unless it is None, and decode the response as ``model``."""
         headers = [] if body is None else [("Content-Type", "application/json")]
         if idempotency_key:

@@ -3,7 +3,7 @@
 import asyncio
 import secrets
 from collections.abc import AsyncIterator, Mapping, Sequence
-from typing import Final, Literal, TypedDict, TypeVar, Unpack
+from typing import Final, Literal, TypedDict, Unpack
 from urllib.parse import urlencode
 
 import msgspec
@@ -17,7 +17,6 @@ from sprawl.client.subscriptions import path_of
 from sprawl.client.validation import encode_json
 from sprawl.errors import Conflict
 
-_T = TypeVar("_T")
 _POLL_S: Final = 0.25
 _PAGE_MESSAGES: Final = 1_000
 
@@ -161,5 +160,5 @@ class DeadLetters:
             "POST", f"{self._path}:{verb}", (("Content-Type", "application/json"),), body
         )
 
-    async def _call(self, request: Request, model: type[_T]) -> _T:
+    async def _call[T](self, request: Request, model: type[T]) -> T:
         return decode_result(await self._caller.call_alone(request), model, "dead-letter")

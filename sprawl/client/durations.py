@@ -3,7 +3,7 @@
 import math
 from datetime import timedelta
 from numbers import Number
-from typing import SupportsFloat, TypeVar, cast
+from typing import SupportsFloat, cast
 
 Seconds = float | timedelta
 """A duration: a number of seconds or a ``timedelta``."""
@@ -11,10 +11,8 @@ Seconds = float | timedelta
 WholeSeconds = int | timedelta
 """A duration that a node stores in whole seconds. A ``timedelta`` is rounded up."""
 
-_T = TypeVar("_T")
 
-
-def to_seconds(value: _T | timedelta) -> _T | float:
+def to_seconds[T](value: T | timedelta) -> T | float:
     """Convert a ``timedelta``, or a number such as a ``Decimal``. Return other values unchanged."""
     if isinstance(value, timedelta):
         return value.total_seconds()
@@ -23,7 +21,7 @@ def to_seconds(value: _T | timedelta) -> _T | float:
     return int(value) if isinstance(value, int) else float(cast("SupportsFloat", value))
 
 
-def to_whole_seconds(value: _T | timedelta) -> _T | int:
+def to_whole_seconds[T](value: T | timedelta) -> T | int:
     """Convert like ``to_seconds``, but round away from zero, because 0 often means unlimited."""
     if not isinstance(value, timedelta):
         return int(value) if isinstance(value, int) else value

@@ -4,7 +4,7 @@ import os
 import re
 from collections.abc import Iterable
 from functools import partial
-from typing import TYPE_CHECKING, Final, Self, TypeVar
+from typing import TYPE_CHECKING, Final, Self
 from urllib.parse import unquote, urlsplit
 
 import msgspec
@@ -19,7 +19,6 @@ if TYPE_CHECKING:
 KeySource = str | bytes | os.PathLike[str]
 """The path of a PEM file, or its contents."""
 
-_Message = TypeVar("_Message", bound=Message)
 _invalid: Final = partial(InvalidRequest, code="invalid_parameter")
 
 
@@ -120,7 +119,7 @@ class Encryption:
 
     # Called by the library.
 
-    def decrypt_message(self, message: _Message) -> _Message:
+    def decrypt_message[MessageT: Message](self, message: MessageT) -> MessageT:
         """Return a copy of ``message`` with its original payload, or raise ``DecryptionFailed``."""
         data = self._decrypt(message.data, message.key, message)
         return msgspec.structs.replace(message, data=data)

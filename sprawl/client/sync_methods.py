@@ -7,32 +7,29 @@ in ``_loop``, and the asyncio object in ``_api``.
 import inspect
 from collections.abc import AsyncIterator, Callable, Coroutine, Iterator
 from types import GenericAlias
-from typing import Any, Concatenate, ParamSpec, TypeVar, get_args
-
-_P = ParamSpec("_P")
-_T = TypeVar("_T")
+from typing import Any, Concatenate, get_args
 
 
-def blocking(
-    method: Callable[Concatenate[Any, _P], Coroutine[Any, Any, _T]],
-) -> Callable[Concatenate[Any, _P], _T]:
+def blocking[**P, T](
+    method: Callable[Concatenate[Any, P], Coroutine[Any, Any, T]],
+) -> Callable[Concatenate[Any, P], T]:
     """Return a method that runs a coroutine method and waits for its result."""
 
-    def call(self: Any, /, *args: _P.args, **kwargs: _P.kwargs) -> _T:
-        result: _T = self._loop.call(getattr(self._api, method.__name__)(*args, **kwargs))
+    def call(self: Any, /, *args: P.args, **kwargs: P.kwargs) -> T:
+        result: T = self._loop.call(getattr(self._api, method.__name__)(*args, **kwargs))
         return result
 
     _describe(call, method, inspect.signature(method).return_annotation)
     return call
 
 
-def blocking_iterator(
-    method: Callable[Concatenate[Any, _P], AsyncIterator[_T]],
-) -> Callable[Concatenate[Any, _P], Iterator[_T]]:
+def blocking_iterator[**P, T](
+    method: Callable[Concatenate[Any, P], AsyncIterator[T]],
+) -> Callable[Concatenate[Any, P], Iterator[T]]:
     """Return a method that iterates lazily over the items of an asynchronous generator method."""
 
-    def iterate(self: Any, /, *args: _P.args, **kwargs: _P.kwargs) -> Iterator[_T]:
-        items: Iterator[_T] = self._loop.each(getattr(self._api, method.__name__)(*args, **kwargs))
+    def iterate(self: Any, /, *args: P.args, **kwargs: P.kwargs) -> Iterator[T]:
+        items: Iterator[T] = self._loop.each(getattr(self._api, method.__name__)(*args, **kwargs))
         return items
 
     item_types = get_args(inspect.signature(method).return_annotation)

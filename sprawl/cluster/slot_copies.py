@@ -8,7 +8,7 @@ import asyncio
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 from itertools import chain, repeat, starmap
-from typing import Annotated, Final, NamedTuple, Protocol, TypeVar
+from typing import Annotated, Final, NamedTuple, Protocol
 
 import msgspec
 from msgspec import Meta
@@ -32,8 +32,6 @@ from sprawl.limits import (
 from sprawl.log.compaction.plan import CleanOffset
 from sprawl.log.index.slot_entries import Envelopes
 from sprawl.model import ALL_SLOTS, Absence, Slots, slot_bits, slots_of
-
-T = TypeVar("T")
 
 BatchIds = Sequence[tuple[int, int, Sequence[int]]]
 """Requested batches, as (topic id, partition, base offsets)."""
@@ -420,7 +418,7 @@ class SlotCopies:
         result = await asyncio.gather(*map(status, node_ids))
         return {node_id: one for node_id, one in result if one is not None}
 
-    async def _call(self, node_id: str, request: _Request, kind: type[T]) -> T:
+    async def _call[T](self, node_id: str, request: _Request, kind: type[T]) -> T:
         body = msgspec.msgpack.encode(request)
         response = await self._links.call(node_id, Channel.TABLE, body, REMOTE_FETCH_TIMEOUT_S)
         try:

@@ -8,12 +8,11 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from itertools import compress, count
 from operator import is_not, ne
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 from sprawl._native import SlotTable
 from sprawl.model import Slots, slots_of
 
-_Key = TypeVar("_Key")
 _TableEntry = tuple[int | None, int, list[int], int]
 BOTH_IN_SYNC: Final = 0b11
 
@@ -57,11 +56,11 @@ class SlotIndex:
         if table is None:
             return EMPTY_INDEX
         names = table.members
-        if self.table is not None and any(map(ne, self.table.members, names)):
+        if self.table is not None and any(map(ne, self.table.members, names, strict=False)):
             # A member index has changed its meaning.
             return EMPTY_INDEX.with_table(table, table_entries)
         new = table_entries or table.entries()
-        differs = map(is_not if table_entries else ne, self._table_entries, new)
+        differs = map(is_not if table_entries else ne, self._table_entries, new, strict=False)
         entries = list(self.entries) or [SlotEntry(None, 0, (), 0)] * len(new)
         changes: dict[tuple[SlotEntry, int | None, int, tuple[int, ...], int], list[int]] = {}
         for slot in compress(count(), differs) if self.entries else range(len(new)):
@@ -93,7 +92,7 @@ class SlotIndex:
             return ()
         if not earlier.entries:
             return range(len(self.entries))
-        return compress(count(), map(is_not, earlier.entries, self.entries))
+        return compress(count(), map(is_not, earlier.entries, self.entries, strict=False))
 
     def group_by_entry(self, slots: Iterable[int]) -> dict[SlotEntry, list[int]]:
         """Group slots that have equal entries."""
@@ -106,8 +105,8 @@ class SlotIndex:
 EMPTY_INDEX: Final = SlotIndex()
 
 
-def _move_slots(
-    bitmaps: dict[_Key, Slots], slots: Slots, sources: Sequence[_Key], targets: Sequence[_Key]
+def _move_slots[Key](
+    bitmaps: dict[Key, Slots], slots: Slots, sources: Sequence[Key], targets: Sequence[Key]
 ) -> None:
     for key in sources:
         if key not in targets and (remaining := bitmaps.pop(key, 0) & ~slots):

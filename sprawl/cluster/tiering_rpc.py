@@ -7,7 +7,7 @@ docs/design/cloud.md.
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Mapping, Sequence
-from typing import Annotated, Final, Protocol, TypeVar
+from typing import Annotated, Final, Protocol
 
 import msgspec
 from msgspec import Meta
@@ -31,8 +31,6 @@ BySlot = Mapping[int, int]
 
 BucketStatus = tuple[str, str, str, str, bool]
 """A node's bucket status. The first field is the reason if the status is unavailable."""
-
-T = TypeVar("T")
 
 
 class Recorder(Protocol):
@@ -237,7 +235,7 @@ class _Permit(msgspec.Struct, array_like=True):
     watermarks: dict[int, int]
 
 
-def _decode_response(body: bytes, kind: type[T]) -> T:
+def _decode_response[T](body: bytes, kind: type[T]) -> T:
     try:
         return msgspec.msgpack.decode(body, type=prepared(kind))
     except msgspec.MsgspecError as error:

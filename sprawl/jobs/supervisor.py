@@ -12,7 +12,7 @@ import time
 import types
 from collections.abc import Awaitable, Callable, Generator
 from dataclasses import dataclass
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 from weakref import WeakKeyDictionary
 
 from msgspec import Struct
@@ -21,7 +21,6 @@ from sprawl.errors import InternalError, LinkBroken, SprawlError, Timeout, Unava
 from sprawl.jobs.table import JOBS
 from sprawl.limits import JOB_BACKOFF_S_MAX, JOB_FAILURE_GRACE_S
 
-T = TypeVar("T")
 Step = Callable[[], object]
 """One round of a job: a function or a coroutine function."""
 Wait = Callable[[], Awaitable[object]]
@@ -134,7 +133,7 @@ class Supervisor:
         finally:
             self._failing.pop(instance, None)
 
-    def charge_to_caller(self, work: Callable[[], T]) -> Callable[[], T]:
+    def charge_to_caller[T](self, work: Callable[[], T]) -> Callable[[], T]:
         """Wrap work for another thread, so that its CPU time counts for the calling job, if any."""
         if (stats := self._running) is None:
             return work
@@ -150,7 +149,7 @@ class Supervisor:
         return measured
 
     @types.coroutine
-    def _measure(self, stats: JobStats, work: Awaitable[T]) -> Generator[Any, None, T]:
+    def _measure[T](self, stats: JobStats, work: Awaitable[T]) -> Generator[Any, None, T]:
         """Await ``work``, counting the CPU time between its suspensions."""
         steps = work.__await__()
         thrown: BaseException | None = None

@@ -9,7 +9,7 @@ import re
 import string
 import unicodedata
 from collections.abc import Generator
-from typing import Final, NamedTuple, TypeAlias
+from typing import Final, NamedTuple
 
 from sprawl.limits import GROUP_REGEX_LENGTH_MAX, GROUP_REGEX_STATES_MAX, GROUP_REGEX_WORK_MAX
 
@@ -75,7 +75,7 @@ class _Choice(NamedTuple):
     options: list[_Node]
 
 
-_Node: TypeAlias = frozenset[str] | str | list["_Node"] | _Repeat | _Choice
+type _Node = frozenset[str] | str | list[_Node] | _Repeat | _Choice
 """A character class, an assertion, a sequence, a repetition or an alternation."""
 
 

@@ -9,7 +9,7 @@ import time
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple
 
 import msgspec
 
@@ -20,8 +20,6 @@ from sprawl.mirror.admin_client import apis
 from sprawl.mirror.admin_client.client import AdminClient
 from sprawl.mirror.admin_client.connection import Address
 from sprawl.mirror.selection import Partition, Selection
-
-_Item = TypeVar("_Item")
 
 OFFSETS_TOPIC: Final = "__consumer_offsets"
 _TOPIC_RESOURCE: Final = 2
@@ -99,9 +97,9 @@ class KafkaCluster:
         """Close the connections."""
         self.client.close()
 
-    async def repeat(
-        self, attempt: Callable[[], Awaitable[_Item]], is_final: Callable[[_Item], bool]
-    ) -> _Item:
+    async def repeat[Item](
+        self, attempt: Callable[[], Awaitable[Item]], is_final: Callable[[Item], bool]
+    ) -> Item:
         """Return the first final result, or the last one within ``patience_s``."""
         deadline_s = time.monotonic() + self.patience_s
         while not is_final(result := await attempt()) and time.monotonic() < deadline_s:  # noqa: ASYNC110
@@ -242,7 +240,7 @@ class KafkaCluster:
         return Topic(listed.name, identity, leaders, topic_id_of(uuid) is not None, error)
 
 
-def split(items: Sequence[_Item], size: int) -> Iterator[Sequence[_Item]]:
+def split[Item](items: Sequence[Item], size: int) -> Iterator[Sequence[Item]]:
     """Yield consecutive parts of at most ``size`` items."""
     return (items[start : start + size] for start in range(0, len(items), size))
 

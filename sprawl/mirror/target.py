@@ -5,7 +5,7 @@ import random
 from collections import defaultdict
 from collections.abc import Collection, Iterator, Mapping
 from itertools import groupby
-from typing import Any, Final, Literal, TypeVar
+from typing import Any, Final, Literal
 from urllib.parse import urlencode
 
 import msgspec
@@ -22,7 +22,6 @@ from sprawl.mirror.last_record import LastRecord
 from sprawl.mirror.selection import Partition
 
 Fields = dict[str, Any]
-_Item = TypeVar("_Item")
 
 _IMPORT_HEADERS: Final = (("Content-Type", "application/vnd.sprawl.import+msgpack"),)
 _JSON_HEADERS: Final = (("Content-Type", "application/json"),)
@@ -238,7 +237,7 @@ def _topic_path(name: str) -> str:
     return f"/v1/topics/{path_segment(name, 'topic name')}"
 
 
-def _split_by_size(items: list[_Item]) -> Iterator[list[_Item]]:
+def _split_by_size[Item](items: list[Item]) -> Iterator[list[Item]]:
     if len(items) > 1 and len(msgspec.json.encode(items)) > COLD_BODY_BYTES_MAX // 2:
         yield from _split_by_size(items[: len(items) // 2])
         yield from _split_by_size(items[len(items) // 2 :])

@@ -7,12 +7,12 @@ time.
 
 import math
 from bisect import bisect_right
-from typing import Final, Literal, NamedTuple, TypeAlias
+from typing import Final, Literal, NamedTuple
 
 from sprawl.clock import SECOND_NS
 from sprawl.limits import LOSS_HORIZON_S, LOSS_WARNING_S
 
-Cause: TypeAlias = Literal["age", "bytes", "count", "memory"]
+type Cause = Literal["age", "bytes", "count", "memory"]
 
 # Time constant of the arrival rate's moving average.
 _RATE_WINDOW_S: Final = 300

@@ -75,4 +75,4 @@ def reserves(pattern: str, topic: str) -> bool:
     granted, tokens = filled.split("."), topic.split(".")
     if granted[-1] == ">" or is_prefix(pattern):
         granted[-1], tokens = granted[-1].replace(">", "*"), tokens[: len(granted)]
-    return len(granted) == len(tokens) and all(map(fnmatchcase, tokens, granted))
+    return len(granted) == len(tokens) and all(map(fnmatchcase, tokens, granted, strict=False))

@@ -6,7 +6,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace
 from datetime import datetime
 from itertools import pairwise
-from typing import Any, TypeVar
+from typing import Any
 
 from sprawl.client.replies import REPLY_HEADER, ReplyAddress
 from sprawl.limits import BATCH_RECORDS_MAX
@@ -26,8 +26,6 @@ from tests.accounting.model import (
 from tests.accounting.scheduler import Scheduler
 from tests.accounting.users import User
 from tests.support.api.imports import IMPORT, import_body
-
-T = TypeVar("T")
 
 _GAPS = (0, 0, 1, 1, 5, 20_000, 1 << 33)
 VERBS: tuple[Verb, ...] = ("ack", "nack", "term")
@@ -107,12 +105,12 @@ class Context:
             model.handovers += 1
             model.reload()
 
-    def choose(self, options: Sequence[T]) -> T:
+    def choose[T](self, options: Sequence[T]) -> T:
         if not options:
             raise NotApplicable
         return self.random.choice(options)
 
-    def choose_some(self, options: Sequence[T]) -> list[T]:
+    def choose_some[T](self, options: Sequence[T]) -> list[T]:
         if not options:
             raise NotApplicable
         return self.random.sample(options, self.random.randint(1, len(options)))

@@ -441,7 +441,7 @@ class _Check:
             return False
         downwards = [self.at[offset] for offset in sorted(self.at, reverse=True)]
         responses = accumulate(map(attrgetter("t_ret"), downwards), min)
-        return all(map(ge, responses, map(attrgetter("t_inv"), downwards)))
+        return all(map(ge, responses, map(attrgetter("t_inv"), downwards), strict=False))
 
     def _readers(self) -> None:
         """Check that every reader advances monotonically and skips no stored message."""

@@ -19,7 +19,7 @@ import threading
 import time
 from collections.abc import Iterator, Sequence
 from pathlib import Path
-from typing import Final, Generic, Literal, TypeVar
+from typing import Final, Literal
 
 import psutil
 
@@ -40,10 +40,8 @@ _MEMBERS: Final = "cgroup.procs"
 
 Shape = Literal["silence", "mute", "deaf", "refusal"]
 
-T = TypeVar("T")
 
-
-class Fault(Generic[T]):
+class Fault[T]:
     """Base class that records fault events. An ``is_armed`` fault can fire until it is stopped."""
 
     is_armed = False

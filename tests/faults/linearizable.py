@@ -9,7 +9,7 @@ linearizability (2017).
 """
 
 from collections.abc import Callable, Hashable, Iterable, Sequence
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 
 class Operation(Protocol):
@@ -22,11 +22,7 @@ class Operation(Protocol):
     def is_answered(self) -> bool: ...
 
 
-Op = TypeVar("Op", bound=Operation)
-State = TypeVar("State", bound=Hashable)
-
-
-def unexplained(
+def unexplained[Op: Operation, State: Hashable](
     operations: Sequence[Op], first: State, step: Callable[[State, Op], Iterable[State]]
 ) -> list[Op]:
     """Return the completed operations that block the longest linearization, if any.

@@ -30,7 +30,7 @@ def swap(state: int, op: Swap) -> list[int]:
 def is_an_order(order: Sequence[Swap]) -> bool:
     states = [0, *(op.new for op in order)]
     pairs = itertools.combinations(order, 2)
-    return all(map(swap, states, order)) and not any(
+    return all(map(swap, states, order, strict=False)) and not any(
         later.is_answered and later.t_ret < earlier.t_inv for earlier, later in pairs
     )
 

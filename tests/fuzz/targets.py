@@ -10,7 +10,7 @@ from collections.abc import Callable, Coroutine, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from random import Random
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import orjson
 from kio.index import UnknownAPIKey, UnknownEntity
@@ -72,8 +72,6 @@ from sprawl.security import KeyRing
 from tests.models.link_records import Sealer as RecordSealer
 from tests.support.fakes.native_link import NativeLink
 from tests.support.peer_messages import COMMANDS, MEMBER
-
-T = TypeVar("T")
 
 # Fixed values in place of a node's random ones.
 RING: Final = KeyRing([b"secret"])
@@ -342,7 +340,7 @@ class _Links:
 _loop: Final = asyncio.new_event_loop()
 
 
-def _ends(work: Coroutine[Any, Any, T]) -> T:
+def _ends[T](work: Coroutine[Any, Any, T]) -> T:
     return _loop.run_until_complete(work)
 
 

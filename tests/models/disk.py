@@ -7,14 +7,11 @@ corruption they inject.
 import re
 import struct
 from dataclasses import dataclass, replace
-from typing import TypeVar
 
 import xxhash
 
 from tests.models import batch as batch_model
 from tests.models import envelope as envelope_model
-
-T = TypeVar("T")
 
 VALUE_BYTES_MAX = 65_520
 HEAD = 16
@@ -173,7 +170,7 @@ def transaction_entry(item: Stored) -> bytes:
     return TRANSACTION.pack(e.topic_id, item.base, producer_id, e.append_ns, e.expiry_ns, *numbers)
 
 
-def _split(entries: list[T], most: int) -> list[list[T]]:
+def _split[T](entries: list[T], most: int) -> list[list[T]]:
     return [entries[at : at + most] for at in range(0, len(entries), most)]
 
 

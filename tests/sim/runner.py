@@ -23,7 +23,7 @@ from importlib.machinery import SourceFileLoader
 from pathlib import Path
 from string import ascii_lowercase
 from types import ModuleType
-from typing import TYPE_CHECKING, Final, TypeVar
+from typing import TYPE_CHECKING, Final
 
 if TYPE_CHECKING:
     from multiprocessing.sharedctypes import Synchronized
@@ -32,7 +32,6 @@ if TYPE_CHECKING:
 
     from tests.sim.world import World
 
-Result = TypeVar("Result")
 
 # One in this many seeds runs twice, to check that the traces are identical.
 TWICE_EVERY: Final = 80
@@ -158,7 +157,7 @@ class _Library:
         return self._copies[self._used_count - 1][0]
 
 
-def run_scenario(
+def run_scenario[Result](
     seed: int, scenario: Callable[[World], Result], names: Sequence[str] = ""
 ) -> Result:
     """Run a scenario on a new ``World`` and clean up. Call ``begin`` first.

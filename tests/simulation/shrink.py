@@ -1,12 +1,9 @@
 """Reduce a failing list of steps by delta debugging."""
 
 from collections.abc import Callable, Sequence
-from typing import TypeVar
-
-T = TypeVar("T")
 
 
-def shrink(steps: Sequence[T], fails: Callable[[tuple[T, ...]], bool]) -> tuple[T, ...]:
+def shrink[T](steps: Sequence[T], fails: Callable[[tuple[T, ...]], bool]) -> tuple[T, ...]:
     """Return a subsequence that still fails, and from which no single step can be removed."""
     kept, size = tuple(steps), max(1, len(steps) // 2)
     while kept:

@@ -3,9 +3,8 @@
 import asyncio
 import time
 from collections.abc import Callable
-from typing import Final, TypeVar
+from typing import Final
 
-T = TypeVar("T")
 Description = str | Callable[[], object]
 """Text for the timeout error, or a function that computes it at the time of the failure."""
 
@@ -16,7 +15,7 @@ class ConditionTimeout(AssertionError):
     """A condition did not become true in time."""
 
 
-def until(
+def until[T](
     condition: Callable[[], T],
     description: Description = "",
     *,
@@ -37,7 +36,7 @@ def until(
     return value
 
 
-async def async_until(
+async def async_until[T](
     condition: Callable[[], T],
     description: Description = "",
     *,

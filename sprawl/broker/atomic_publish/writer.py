@@ -3,7 +3,7 @@
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
@@ -20,8 +20,6 @@ from sprawl.broker.transactions.served_slots import ServedSlots
 from sprawl.delivery.transactions.records import Producer, slot_of_transaction
 from sprawl.errors import SprawlError, Unavailable
 from sprawl.model import slots_of
-
-_T = TypeVar("_T")
 
 _LOST_ATTEMPT_CODES: Final = frozenset(
     {"transaction_aborted", "producer_fenced", "invalid_transaction_state"}
@@ -104,15 +102,12 @@ class TransactionWriter:
         return Appended([receipts[number] for number in range(len(batches))], results)
 
 
-_Item = TypeVar("_Item")
-
-
-async def gather_outcomes(
-    call: Callable[[_Item], Awaitable[_T]], items: Iterable[_Item]
-) -> list[_T | SprawlError]:
+async def gather_outcomes[Item, T](
+    call: Callable[[Item], Awaitable[T]], items: Iterable[Item]
+) -> list[T | SprawlError]:
     """Make a call for each item concurrently, and return each result or SprawlError."""
 
-    async def outcome_of(item: _Item) -> _T | SprawlError:
+    async def outcome_of(item: Item) -> T | SprawlError:
         try:
             return await call(item)
         except SprawlError as error:

@@ -79,7 +79,9 @@ class DelayHolds:
         async for durable in paced(steps):
             partition = durable.found.partition
             current = self._find_settled(partition, durable.first, durable.end)
-            engine.release_holds(partition, *map(min, durable.release, current.release))
+            engine.release_holds(
+                partition, *map(min, durable.release, current.release, strict=False)
+            )
             if ranges := intersect_ranges(durable.ranges, current.ranges):
                 engine.remove_settled(partition, ranges)
                 recorded_end = self._recorded_ends.get(partition, 0)

@@ -9,7 +9,7 @@ import asyncio
 import dataclasses
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
-from typing import Final, TypeVar
+from typing import Final
 
 from msgspec.structs import replace
 
@@ -43,9 +43,6 @@ from sprawl.features import Feature
 from sprawl.limits import SHARD_LEADER_WAIT_S
 from sprawl.model import ALL_SLOTS, Slots, slots_of
 from sprawl.security.authenticator import RuleAuthenticator
-
-_T = TypeVar("_T")
-_Query = TypeVar("_Query", FindClaims, FindGroupOffsets)
 
 # Groups per partition and coordinator that ``of_topic`` lists.
 _LISTED_GROUPS_MAX: Final = 100
@@ -258,14 +255,14 @@ class Claims:
             return await self._serve_claims(query)
         return await self._serve_group_offsets(query)
 
-    async def _ask_leaders(
+    async def _ask_leaders[Query: (FindClaims, FindGroupOffsets), T](
         self,
         slots: Slots,
-        query: Callable[[Slots], _Query],
-        serve_locally: Callable[[_Query], Awaitable[_T]],
-        kind: type[_T],
+        query: Callable[[Slots], Query],
+        serve_locally: Callable[[Query], Awaitable[T]],
+        kind: type[T],
         wait_s: float,
-    ) -> list[_T]:
+    ) -> list[T]:
         """Return the response of each leader of ``slots``. Raises Unavailable or Timeout."""
         router, responses = self._delivery.positions.router, []
         if router is None or not self._engine.supports(Feature.CLAIMS):

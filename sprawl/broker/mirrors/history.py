@@ -8,7 +8,7 @@ from collections.abc import Iterator, Sequence
 from heapq import merge
 from itertools import groupby
 from operator import attrgetter
-from typing import Final, TypeVar
+from typing import Final
 
 from sprawl.broker.operations.requests.mirrors import RememberPromotion
 from sprawl.broker.transactions.served_slots import ServedSlots
@@ -18,8 +18,6 @@ from sprawl.errors import Conflict
 from sprawl.features import Feature, require_feature
 from sprawl.model import COORDINATOR_SLOT
 from sprawl.security.fair_share import Owner, owner_of
-
-_V = TypeVar("_V")
 
 
 class MirrorHistory:
@@ -96,7 +94,7 @@ class MirrorHistory:
         await self._slots.disk_waits.synced(self._engine.mark())
 
 
-def _values_after(names: NameMap[_V], after: str) -> Iterator[_V]:
+def _values_after[V](names: NameMap[V], after: str) -> Iterator[V]:
     while (name := names.first_name_from(f"{after}\0")) is not None:
         yield names[name]
         after = name

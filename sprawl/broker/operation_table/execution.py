@@ -10,7 +10,7 @@ from sprawl.broker.effects.model import Effects
 from sprawl.broker.operation_table import permissions
 from sprawl.broker.operation_table.row import Audit, Execution
 from sprawl.broker.operation_table.rows import OPERATIONS
-from sprawl.broker.operations.requests.base import Caller, Operation, Result
+from sprawl.broker.operations.requests.base import Caller, Operation
 from sprawl.errors import NotAllowed
 from sprawl.security import audit, rights
 
@@ -38,7 +38,7 @@ def authorize(execution: Execution, operation: Operation[Any]) -> None:
         )
 
 
-async def execute(execution: Execution, operation: Operation[Result]) -> Result:
+async def execute[Result](execution: Execution, operation: Operation[Result]) -> Result:
     """Authorize and run an operation for a front end that writes the audit record itself."""
     authorize(execution, operation)
     return await _handle(execution, operation)
@@ -83,7 +83,7 @@ async def execute_audited(execution: Execution, operation: Operation[Any]) -> ob
     return result
 
 
-async def _handle(execution: Execution, operation: Operation[Result]) -> Result:
+async def _handle[Result](execution: Execution, operation: Operation[Result]) -> Result:
     result = OPERATIONS[type(operation)].handler(execution, operation)
     return cast("Result", await result if isawaitable(result) else result)
 

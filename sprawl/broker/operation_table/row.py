@@ -2,12 +2,13 @@
 
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import KW_ONLY, dataclass, field
-from typing import Generic, NamedTuple
+from typing import Any, NamedTuple
 
 from sprawl.broker.effects.model import Effects
 from sprawl.broker.operation_table.permissions import Permission
+from sprawl.broker.operations.requests import base
 from sprawl.broker.operations.requests.base import Caller
-from sprawl.broker.operations.routing import Request, Routing
+from sprawl.broker.operations.routing import Routing
 from sprawl.broker.services import BrokerServices
 from sprawl.security.acls import Operation
 from sprawl.security.principal import Principal
@@ -43,7 +44,7 @@ class Audit(NamedTuple):
 
 
 @dataclass(frozen=True)
-class Row(Routing[Request], Generic[Request]):
+class Row[Request: base.Operation[Any]](Routing[Request]):
     """One operation. Its ``handler`` returns the result, or an awaitable of it."""
 
     handler: Callable[[Execution, Request], object]

@@ -4,14 +4,14 @@ import asyncio
 from collections.abc import Mapping
 from typing import Final
 
-from sprawl.broker.operations.requests.base import Operation, Result
+from sprawl.broker.operations.requests.base import Operation
 from sprawl.broker.operations.router import OperationRouter
 from sprawl.errors import SprawlError, Timeout
 
 _REQUESTS_AT_ONCE: Final = 16
 
 
-async def run_in_subscriptions(
+async def run_in_subscriptions[Result](
     router: OperationRouter, operations: Mapping[str, Operation[Result]], success: str
 ) -> dict[str, Result]:
     """Run each subscription's operation, and return the results of those that still exist.

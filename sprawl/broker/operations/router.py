@@ -5,14 +5,14 @@ import time
 from collections.abc import Awaitable, Callable, Mapping
 from functools import reduce
 from operator import or_
-from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Final, cast
 
 import msgspec
 
 from sprawl.broker.engine import Engine
 from sprawl.broker.leadership_check import confirm_slot_table, depends_on_replicated_state
 from sprawl.broker.node_view import NodeView
-from sprawl.broker.operations.requests.base import Caller, Operation, Result
+from sprawl.broker.operations.requests.base import Caller, Operation
 from sprawl.broker.operations.requests.monitoring import MetricsReport, ReportMetrics
 from sprawl.broker.operations.routing import Routing
 from sprawl.broker.peers import Peers
@@ -41,7 +41,6 @@ Execute = Callable[[Operation[Any], Caller | None], Awaitable[object]]
 
 Table = Mapping[type[Operation[Any]], Routing[Any]]
 
-_T = TypeVar("_T")
 _RETRY_INTERVAL_S: Final = 0.05
 _WRITE_TIMEOUT_S: Final = PUBLISH_TIMEOUT_S + FORWARD_SLACK_S
 # A read may need the cloud tier.
@@ -49,8 +48,8 @@ _READ_TIMEOUT_S: Final = 30 + FORWARD_SLACK_S
 _VOTERS_WITHOUT_FAILOVER_MAX: Final = 2
 
 
-class _Envelope(msgspec.Struct, Generic[_T], array_like=True):
-    operation: _T
+class _Envelope[T](msgspec.Struct, array_like=True):
+    operation: T
     caller: Caller | None
     hops: int
 
@@ -107,7 +106,9 @@ class OperationRouter:
         )
         """Set by the HTTP server, which has some of the metrics."""
 
-    async def run(self, operation: Operation[Result], caller: Caller | None = None) -> Result:
+    async def run[Result](
+        self, operation: Operation[Result], caller: Caller | None = None
+    ) -> Result:
         """Run an operation with the rights of ``caller``, or with all rights, and return its result.
 
         Raises the operation's error, Unavailable if the slot has no leader for a second, or Timeout
@@ -123,7 +124,7 @@ class OperationRouter:
                     raise
             await asyncio.sleep(_RETRY_INTERVAL_S)
 
-    async def run_on(
+    async def run_on[Result](
         self, node_id: str, operation: Operation[Result], caller: Caller | None = None
     ) -> Result:
         """Like ``run``, for a node-local operation on a member. Raises its error or Unavailable."""

@@ -2,7 +2,7 @@
 
 from collections.abc import Callable
 from dataclasses import KW_ONLY, dataclass
-from typing import Any, Final, Generic, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple
 
 from sprawl._native import slot_of
 from sprawl.broker.engine import Engine
@@ -10,8 +10,6 @@ from sprawl.broker.operations.requests.base import Operation
 from sprawl.delivery.state.records import slot_of_subscription
 from sprawl.features import Feature
 from sprawl.model import COORDINATOR_SLOT
-
-Request = TypeVar("Request", bound=Operation[Any])
 
 
 class Route(NamedTuple):
@@ -28,7 +26,7 @@ BY_SUBSCRIPTION: Final = Route(lambda op, _: slot_of_subscription(op.subscriptio
 
 
 @dataclass(frozen=True)
-class Routing(Generic[Request]):
+class Routing[Request: Operation[Any]]:
     """Where an operation runs. Without a ``route``, it runs on the node that receives it."""
 
     request: type[Request]

@@ -209,7 +209,7 @@ class TopicAdmin:
             partitions = await self._leader_partitions(name, topic_id)
         offsets = [one.stable_end for one in partitions]
         if below is not None:
-            offsets = list(map(min, offsets, below))
+            offsets = list(map(min, offsets, below, strict=False))
         return PurgePlan(offsets, _count_blocked(partitions, wanted))
 
     async def purge(self, name: str, offsets: Sequence[int]) -> bool:

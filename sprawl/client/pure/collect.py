@@ -3,7 +3,7 @@
 import asyncio
 from collections.abc import Callable, Generator, Mapping
 from datetime import datetime
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from msgspec import UNSET
 
@@ -72,10 +72,7 @@ class Delivery:
         return outcome
 
 
-_B = TypeVar("_B", bound=Collected)
-
-
-class Collector(Generic[_B]):
+class Collector[B: Collected]:
     """Buffers messages into batches, which the subclass creates and sends."""
 
     # Hooks that the subclass implements.
@@ -84,14 +81,14 @@ class Collector(Generic[_B]):
     with_delay: Callable[..., Mapping[str, TextLike | bytes] | None]
     extra_of: Callable[..., _Headers]
     checked_bytes: Callable[..., int]
-    begin: Callable[..., _B]
+    begin: Callable[..., B]
     add_last: Callable[..., Delivery]
     refuse: Callable[..., Delivery]
 
     def __init__(
         self, *, room: int, batch_bytes_max: int, batch_records_max: int, record_overhead_bytes: int
     ) -> None:
-        self.open: dict[str, _B] = {}
+        self.open: dict[str, B] = {}
         self.room = room
         self.batch_bytes_max = batch_bytes_max
         self.batch_records_max = batch_records_max

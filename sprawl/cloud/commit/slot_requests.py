@@ -1,6 +1,6 @@
 """The cloud tier's requests to slot leaders, and their response."""
 
-from typing import Annotated, TypeVar
+from typing import Annotated
 
 import msgspec
 from msgspec import Meta, Struct
@@ -20,8 +20,6 @@ From feature level 12, the start and the end of each settled range follow.
 
 PartitionEnds = dict[tuple[_Number, Slot], tuple[_Number, int]]
 """The last offset and the newest append time, by topic id and partition."""
-
-T = TypeVar("T")
 
 
 class _Message(Struct, array_like=True):
@@ -242,7 +240,7 @@ class SlotReport(Struct, omit_defaults=True):
         self.mirror_gaps += other.mirror_gaps
 
 
-def decode_message(body: bytes, kind: type[T]) -> T:
+def decode_message[T](body: bytes, kind: type[T]) -> T:
     """Parse a peer's MessagePack message. Raises LinkBroken."""
     try:
         return msgspec.msgpack.decode(body, type=prepared(kind))

@@ -3,7 +3,7 @@
 import asyncio
 from collections.abc import Callable, Collection, Sequence
 from functools import partial
-from typing import Final, ParamSpec, TypeVar
+from typing import Final
 
 from sprawl._native import last_entries
 from sprawl.cloud.plan.interfaces import Disk
@@ -27,9 +27,6 @@ INTERNAL_TOPIC_ID_MAX: Final = 3
 
 _PARTITIONS_SECTION: Final = b"\x01"
 
-P = ParamSpec("P")
-T = TypeVar("T")
-
 
 class WindowQueries:
     """Read-only queries on the indexes of sealed log windows, for planning uploads.
@@ -43,7 +40,7 @@ class WindowQueries:
         self._catalogue: Final = catalogue
         self._disk: Final = disk
 
-    async def query(self, function: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
+    async def query[**P, T](self, function: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
         """Run a query on a thread. If an index is corrupt, rebuild it and retry once."""
         try:
             return await asyncio.to_thread(function, *args, **kwargs)

@@ -10,7 +10,7 @@ from collections.abc import Awaitable, Callable, Coroutine, Hashable, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import msgspec
 
@@ -55,7 +55,6 @@ from sprawl.worker.host import URGENT
 from sprawl.worker.work import Response
 
 _log: Final = logging.getLogger("sprawl.log")
-T = TypeVar("T")
 
 
 class ReadStats(msgspec.Struct):
@@ -325,7 +324,7 @@ class CloudReader:
         self.stats.fetched_bytes += counts.fetched_bytes
         return response
 
-    def _start_task(self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
+    def _start_task[T](self, work: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
         task = asyncio.get_running_loop().create_task(work, name="log.cold-read")
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)

@@ -22,7 +22,7 @@ from collections.abc import Callable, Iterator
 from functools import partial
 from http import HTTPStatus
 from itertools import islice
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 from urllib.parse import unquote
 from xml.etree.ElementTree import ParseError
 
@@ -81,7 +81,6 @@ from sprawl.limits import (
 from sprawl.worker.pacing import native_yield_point
 
 _log: Final = logging.getLogger("sprawl.log.cloud")
-_T = TypeVar("_T")
 _BAD_CREDENTIALS_CODES: Final = frozenset(
     {"InvalidAccessKeyId", "SignatureDoesNotMatch", "InvalidToken", "InvalidTokenId"}
 )
@@ -502,14 +501,14 @@ class S3Store:
             raise
         raise ObjectExists(f"object {key} already exists at {self._display_name}")
 
-    def _call(
+    def _call[T](
         self,
         what: str,
         deadline: Deadline,
-        attempt: Callable[[], _T],
+        attempt: Callable[[], T],
         *,
         needs_listener: bool = False,
-    ) -> _T:
+    ) -> T:
         """Retry ``attempt`` until it succeeds, fails permanently or reaches the deadline.
 
         With ``needs_listener``, a refused connection, a DNS failure, a non-TLS response and an

@@ -3,32 +3,29 @@
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
-from typing import Final, TypeVar
+from typing import Final
 
 from sprawl.cloud.store.bucket_reader import Bucket
 from sprawl.cloud.store.objects import ObjectInfo
 from sprawl.limits import MIB, STORE_CONNECTIONS_MAX
-
-_Item = TypeVar("_Item")
-_Result = TypeVar("_Result")
 
 _PENDING_BYTES_MAX: Final = 256 * MIB
 # Queued calls keep the threads busy while the caller waits for a slow one.
 _PENDING_PER_THREAD: Final = 4
 
 
-def run_concurrently(
-    function: Callable[[_Item], _Result],
-    items: Iterable[_Item],
-    size_of: Callable[[_Item], int] = lambda _: 0,
+def run_concurrently[Item, Result](
+    function: Callable[[Item], Result],
+    items: Iterable[Item],
+    size_of: Callable[[Item], int] = lambda _: 0,
     threads_count: int = STORE_CONNECTIONS_MAX,
-) -> Iterator[tuple[_Item, Future[_Result]]]:
+) -> Iterator[tuple[Item, Future[Result]]]:
     """Call ``function`` on threads, and yield each item with the future of its result, in order.
 
     ``size_of`` estimates the memory of one call and its result. Wait for each future before taking
     the next. Closing the iterator cancels the queued calls and waits for the running ones.
     """
-    pending: deque[tuple[_Item, Future[_Result]]] = deque()
+    pending: deque[tuple[Item, Future[Result]]] = deque()
     pending_bytes = 0
     pool = ThreadPoolExecutor(threads_count)
     try:

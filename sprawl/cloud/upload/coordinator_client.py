@@ -1,7 +1,7 @@
 """The uploader's side of the permit protocol: grant, announce, upload, commit."""
 
 from collections.abc import Awaitable, Callable, Sequence
-from typing import Final, TypeVar
+from typing import Final
 
 from msgspec import Struct
 
@@ -12,8 +12,6 @@ from sprawl.cloud.plan.permits import Epochs, Sequences
 from sprawl.cloud.plan.window_queries import ALL_SLOTS
 from sprawl.errors import SprawlError, Unavailable
 from sprawl.log.catalogue.manifest_records import SlotSequence
-
-T = TypeVar("T")
 
 
 class CoordinatorUnavailable(Unavailable):
@@ -111,7 +109,7 @@ class CoordinatorClient:
             # A node without a cluster leads no slots.
             return Assignment({})
 
-    async def _call(
+    async def _call[T](
         self,
         local: Callable[..., Awaitable[T]],
         remote: Callable[[Peers], Callable[..., Awaitable[T]]],

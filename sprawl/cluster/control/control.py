@@ -14,7 +14,7 @@ from collections import deque
 from collections.abc import Awaitable, Callable, Sequence
 from pathlib import Path
 from random import Random
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from sprawl.clock import Clock
 from sprawl.cluster.control.commands import (
@@ -40,7 +40,6 @@ from sprawl.log.store.filesystem import sync_folder
 from sprawl.log.store.threads import current_threads
 
 _log: Final = logging.getLogger("sprawl.cluster")
-_Value = TypeVar("_Value")
 _Work = Callable[[Consensus], object]
 # How long to wait for the Raft thread to report whether a proposal was sent. It may be in an fsync.
 _QUERY_TIMEOUT_S: Final = 0.2
@@ -214,11 +213,11 @@ class Control:
             await self.wait(lambda state: state.is_leader)
         return reason
 
-    async def _run_on_thread(
-        self, work: Callable[[Consensus], _Value], timeout_s: float = CONTROL_TIMEOUT_S
-    ) -> _Value:
+    async def _run_on_thread[Value](
+        self, work: Callable[[Consensus], Value], timeout_s: float = CONTROL_TIMEOUT_S
+    ) -> Value:
         """Run ``work`` on the Raft thread and return its result. Raises Timeout and Closed."""
-        result: asyncio.Future[_Value] = self._create_future()
+        result: asyncio.Future[Value] = self._create_future()
         self._inbox.put(
             lambda consensus: self._call_on_event_loop(_resolve, result, work(consensus))
         )
@@ -410,6 +409,6 @@ def forget_cluster(directory: Path) -> None:
         shutil.rmtree(gone)
 
 
-def _resolve(future: asyncio.Future[_Value], value: _Value) -> None:
+def _resolve[Value](future: asyncio.Future[Value], value: Value) -> None:
     if not future.done():
         future.set_result(value)

@@ -3,7 +3,7 @@
 Records of one member are ordered by ``rank``, whatever their source and order of arrival.
 """
 
-from typing import Annotated, Final, Literal, TypeAlias, get_args
+from typing import Annotated, Final, Literal, get_args
 
 from msgspec import Meta, Struct
 
@@ -14,9 +14,7 @@ State = Literal["alive", "suspect", "dead", "left"]
 
 NodeId = Annotated[str, Meta(pattern=rf"^[A-Za-z0-9_.:-]{{1,{NODE_ID_BYTES_MAX}}}\Z")]
 Incarnation = Annotated[int, Meta(ge=0, le=GOSSIP_INCARNATION_MAX)]
-Address: TypeAlias = tuple[
-    Annotated[str, Meta(max_length=45)], Annotated[int, Meta(ge=1, le=65_535)]
-]
+type Address = tuple[Annotated[str, Meta(max_length=45)], Annotated[int, Meta(ge=1, le=65_535)]]
 """An IP address as text, and a port."""
 
 _STATE_PRECEDENCE: Final = {state: rank for rank, state in enumerate(get_args(State))}

@@ -5,7 +5,7 @@ Decoding never raises: it returns None for invalid input, and enforces all size 
 
 from functools import lru_cache
 from ipaddress import ip_address
-from typing import Annotated, Final, TypeAlias
+from typing import Annotated, Final
 
 import msgspec
 from msgspec import Meta, Struct
@@ -86,7 +86,7 @@ class Page(Struct, frozen=True, array_like=True, tag=6):
     until: After
 
 
-Message: TypeAlias = Ping | Ack | Nack | IndirectPing | Broadcast | PageRequest | Page
+type Message = Ping | Ack | Nack | IndirectPing | Broadcast | PageRequest | Page
 
 
 class Update(Struct, frozen=True, array_like=True):

@@ -3,7 +3,7 @@
 A response lists one result per requested partition, which is None if the node cannot serve it.
 """
 
-from typing import Annotated, Final, NamedTuple, TypeVar
+from typing import Annotated, Final, NamedTuple
 
 import msgspec
 from msgspec import Meta, Struct
@@ -25,7 +25,6 @@ STALE: Final = "is_stale"
 
 _Offset = Annotated[int, Meta(ge=0, le=OFFSET_MAX)]
 _Time = Annotated[int, Meta(ge=-OFFSET_MAX, le=OFFSET_MAX)]
-_T = TypeVar("_T")
 
 Key = tuple[Annotated[int, Meta(ge=0)], Annotated[int, Meta(ge=0, lt=PARTITIONS_MAX)]]
 """A topic id and a partition number."""
@@ -127,7 +126,7 @@ CHANGES: Final = msgspec.msgpack.Decoder(list[Change])
 encode: Final = msgspec.msgpack.encode
 
 
-def decode(decoder: msgspec.msgpack.Decoder[_T], body: bytes) -> _T:
+def decode[T](decoder: msgspec.msgpack.Decoder[T], body: bytes) -> T:
     """Decode a peer's message. Raises LinkBroken if it is malformed."""
     try:
         return decoder.decode(body)

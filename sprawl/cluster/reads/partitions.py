@@ -3,7 +3,7 @@
 import asyncio
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Iterable, Sequence
-from typing import TYPE_CHECKING, Final, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from msgspec import structs
 
@@ -42,7 +42,6 @@ _STORAGE_TIMEOUT_S: Final = 30.0
 # A follower's counts are an acceptable substitute for those of a slow leader.
 _DESCRIBE_TIMEOUT_S: Final = 2.0
 _RETRY_DELAYS_S: Final = (0, 0.02, 0.08, 0.3, 0.6)
-_T = TypeVar("_T")
 
 
 class PartitionOffsets(NamedTuple):
@@ -195,15 +194,15 @@ class Partitions:
             node_id, targets, lambda some: Read(some, watch_s > 0, watch_s), RESULTS, timeout_s
         )
 
-    async def _request(
+    async def _request[T](
         self,
         node_id: str | None,
         targets: Sequence[Target],
         new_request: Callable[[list[Target]], object],
-        decoder: Decoder[list[_T | None]],
+        decoder: Decoder[list[T | None]],
         timeout_s: float,
-    ) -> list[_T | None]:
-        results: list[_T | None] = []
+    ) -> list[T | None]:
+        results: list[T | None] = []
         while some := list(targets[len(results) : len(results) + TARGETS_MAX]):
             try:
                 found = decode(

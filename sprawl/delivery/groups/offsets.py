@@ -16,7 +16,7 @@ from collections.abc import Callable, Collection, Container, Iterable, Iterator,
 from dataclasses import dataclass, replace
 from itertools import islice
 from operator import attrgetter, gt
-from typing import Any, Final, Literal, Protocol, TypeVar
+from typing import Any, Final, Literal, Protocol
 
 import msgspec
 import orjson
@@ -73,7 +73,6 @@ _metadata_of: Final = attrgetter("metadata")
 MIRRORED_EPOCH: Final = -(1 << 31)
 """The leader epoch that marks an offset as copied from a mirror's source. Clients see -1."""
 
-_T = TypeVar("_T")
 
 Place = tuple[str, str, int]
 """Group, topic, partition."""
@@ -406,11 +405,11 @@ class Groups:
         if group is None:
             raise group_not_found(name)
         counts, known = self._count_partitions(group.topics), self._partition_counts.get(name)
-        if known is None or any(map(gt, counts, known)):
+        if known is None or any(map(gt, counts, known, strict=False)):
             # The assignment has changed. Members learn this from the generation.
             generation = group.generation + (known is not None)
             group = replace(group, generation=generation)
-            self._save_group(group, tuple(map(max, counts, known or counts)))
+            self._save_group(group, tuple(map(max, counts, known or counts, strict=False)))
         return group
 
     def _count_partitions(self, topics: Sequence[str]) -> tuple[int, ...]:
@@ -878,9 +877,9 @@ def _offset_digest(place: Place) -> bytes:
     return xxhash.xxh3_128_digest(orjson.dumps(place))
 
 
-def _read_optional(
-    found: Mapping[bytes, bytes], key: bytes, decode: Callable[[bytes], _T], default: bytes
-) -> _T:
+def _read_optional[T](
+    found: Mapping[bytes, bytes], key: bytes, decode: Callable[[bytes], T], default: bytes
+) -> T:
     """Decode a record that adds to another one, or ``default`` if it is absent or invalid."""
     return decode_or_log("group", key, found.get(key, default), decode) or decode(default)
 

@@ -5,7 +5,7 @@ decoding. A malformed message fails the call.
 """
 
 from collections.abc import Sequence
-from typing import Annotated, Final, Literal, TypeVar
+from typing import Annotated, Final, Literal
 
 import msgspec
 from msgspec import Meta, Struct
@@ -44,7 +44,6 @@ DELEGATION_S: Final = 0.5
 REPORTED_WORKERS_MAX: Final = 256
 """The number of workers in one ``ReportPulls``."""
 
-_T = TypeVar("_T")
 _U64 = Annotated[int, Meta(ge=0)]
 _U16 = Annotated[int, Meta(ge=0, lt=2**16)]
 _U32 = Annotated[int, Meta(ge=0, lt=2**32)]
@@ -492,7 +491,7 @@ def decode_response(body: bytes) -> Response:
         raise LinkBroken(f"malformed subscription shard response: {error}") from error
 
 
-def decode_result(data: bytes, kind: type[_T]) -> _T:
+def decode_result[T](data: bytes, kind: type[T]) -> T:
     """Decode the result of a query. Raises LinkBroken if it is malformed."""
     try:
         return msgspec.msgpack.decode(data, type=prepared(kind))

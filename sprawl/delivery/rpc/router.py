@@ -2,7 +2,7 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol
 
 from sprawl.delivery.rpc.messages import (
     Address,
@@ -16,8 +16,6 @@ from sprawl.delivery.rpc.messages import (
 from sprawl.errors import SprawlError, Timeout, Unavailable
 from sprawl.limits import SHARD_RETRY_S
 from sprawl.model import Slots, slot_bits
-
-_T = TypeVar("_T")
 
 
 class CommitConfirmation(Protocol):
@@ -105,9 +103,9 @@ async def at_all_leaders(
             await asyncio.sleep(SHARD_RETRY_S)
 
 
-async def query_leader(
-    router: ShardRouter, node_id: str | None, slots: Slots, query: Query, kind: type[_T]
-) -> _T:
+async def query_leader[T](
+    router: ShardRouter, node_id: str | None, slots: Slots, query: Query, kind: type[T]
+) -> T:
     """Return the result of a query about ``slots``. Raises SprawlError, which is safe to retry."""
     try:
         response = await router.request(node_id, Address(0, 0, slot_bits(slots)), query)

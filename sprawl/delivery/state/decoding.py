@@ -3,13 +3,11 @@
 import logging
 import struct
 from collections.abc import Callable
-from typing import Final, TypeVar
+from typing import Final
 
 from msgspec import DecodeError
 
 from sprawl.errors import SprawlError
-
-_T = TypeVar("_T")
 
 DECODE_ERRORS: Final = (
     DecodeError,
@@ -27,7 +25,7 @@ DECODE_ERRORS: Final = (
 _log: Final = logging.getLogger("sprawl.delivery")
 
 
-def decode_or_log(kind: str, key: bytes, value: bytes, decode: Callable[[bytes], _T]) -> _T | None:
+def decode_or_log[T](kind: str, key: bytes, value: bytes, decode: Callable[[bytes], T]) -> T | None:
     """Return the decoded value, or log the key and return None. The value may contain secrets."""
     try:
         return decode(value)

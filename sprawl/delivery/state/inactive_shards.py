@@ -5,7 +5,7 @@ partition's slot wins over the start position in the owner's slot.
 """
 
 from collections.abc import Callable, Container, Iterable, Iterator, Mapping
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 from sprawl._native import bundle_progress, progress_page_numbers
 from sprawl.delivery.state.records import (
@@ -15,9 +15,6 @@ from sprawl.delivery.state.records import (
     progress_of,
     progress_pages,
 )
-
-_K = TypeVar("_K")
-_S = TypeVar("_S")
 
 Rank = tuple[int, bool]
 """A record's revision, and whether it is stored outside the owner's slot."""
@@ -140,9 +137,9 @@ class InactiveShards:
             self.take(number, lambda saved: saved.slot in slots)
 
 
-def _take(
-    by_subscription: dict[int, dict[_K, _S]], number: int, predicate: Callable[[_S], bool]
-) -> list[_S]:
+def _take[K, S](
+    by_subscription: dict[int, dict[K, S]], number: int, predicate: Callable[[S], bool]
+) -> list[S]:
     of = by_subscription.get(number, {})
     taken = [of.pop(place) for place, saved in tuple(of.items()) if predicate(saved)]
     if not of:

@@ -1,12 +1,9 @@
 """A dictionary whose keys can be paged through in sorted order."""
 
 from bisect import bisect_left, insort
-from typing import TypeVar
-
-_V = TypeVar("_V")
 
 
-class NameMap(dict[str, _V]):
+class NameMap[V](dict[str, V]):
     """Maps names to values. The sorted index is built on first use, so that loading is linear.
 
     Change it only by assignment, ``del`` or ``discard``. Other ``dict`` methods bypass the index.
@@ -14,7 +11,7 @@ class NameMap(dict[str, _V]):
 
     _sorted: list[str] | None = None
 
-    def __setitem__(self, name: str, value: _V) -> None:
+    def __setitem__(self, name: str, value: V) -> None:
         if self._sorted is not None and name not in self:
             insort(self._sorted, name)
         super().__setitem__(name, value)
@@ -24,7 +21,7 @@ class NameMap(dict[str, _V]):
         if self._sorted is not None:
             del self._sorted[bisect_left(self._sorted, name)]
 
-    def discard(self, name: str) -> _V | None:
+    def discard(self, name: str) -> V | None:
         """Remove a name if it is present, and return its value."""
         if (value := self.get(name)) is not None:
             del self[name]

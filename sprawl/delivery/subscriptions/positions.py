@@ -6,7 +6,7 @@ invalid target is rejected before any partition moves.
 
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import Final, TypeVar
+from typing import Final
 
 from sprawl._native import Engine, SlotSet, Subscription, cursor_decode, cursor_encode, slot_of
 from sprawl.delivery.rpc.messages import (
@@ -32,7 +32,6 @@ Positions = list[tuple[int, Position]]
 """Resolved targets, each with the slot of its partition."""
 
 _CURSOR_PREFIX: Final = "cursor:"
-_T = TypeVar("_T")
 
 _TargetForSlots = Callable[[Slots], str | Offsets]
 """Returns the part of a seek target that concerns the given slots."""
@@ -138,13 +137,13 @@ class PositionResolver:
             slots, lambda led: CheckCursor(select(led)), list[CursorEntry]
         )
 
-    async def _query_leaders(
-        self, slots: Slots, query: Callable[[Slots], Query], kind: type[list[_T]]
-    ) -> list[_T]:
+    async def _query_leaders[T](
+        self, slots: Slots, query: Callable[[Slots], Query], kind: type[list[T]]
+    ) -> list[T]:
         """Query the leaders of ``slots`` concurrently, and concatenate their results."""
         router = self.router
         assert router is not None, "there are other leaders"
-        found: list[_T] = []
+        found: list[T] = []
         rejections: list[SprawlError] = []
 
         async def query_at(node_id: str | None, led: Slots) -> None:
@@ -201,7 +200,7 @@ def cursor_entries(start: str) -> list[CursorEntry]:
         return []
 
 
-def _by_slot(items: Sequence[tuple[int, _T]]) -> tuple[Slots, Callable[[Slots], list[_T]]]:
+def _by_slot[T](items: Sequence[tuple[int, T]]) -> tuple[Slots, Callable[[Slots], list[T]]]:
     """Return the slots of (slot, item) pairs, and a function that selects items by their slots."""
     slots = slots_of(slot for slot, _ in items)
     return slots, lambda some: [item for slot, item in items if some >> slot & 1]

@@ -19,7 +19,9 @@ _CONSUMER_PATH: Final = re.compile(r"/v1/subscriptions/([^/]+?)(?::|%3[Aa])pull"
 def has_lost_nothing(old: Principal, new: Principal) -> bool:
     """Return True if ``new`` may do everything that ``old`` may."""
     before = old.acls or (AclSet(),) * len(new.acls)
-    has_acls = len(before) == len(new.acls) and all(map(AclSet.includes, new.acls, before))
+    has_acls = len(before) == len(new.acls) and all(
+        map(AclSet.includes, new.acls, before, strict=False)
+    )
     return new.admin or (new.includes_rights(old) and has_acls)
 
 

@@ -64,7 +64,7 @@ def _describe(call: Call, topics: Sequence[TopicSummary]) -> list[dict[str, obje
     wanted = set[int]().union(*slots)
     entries = dict(zip(wanted, call.view.cluster.slots(wanted), strict=True))
     nodes = [sorted({name for slot in own for name in entries[slot].replicas}) for own in slots]
-    return list(map(partial(_describe_topic, call), topics, nodes))
+    return list(map(partial(_describe_topic, call), topics, nodes, strict=False))
 
 
 def _describe_topic(call: Call, topic: TopicSummary, nodes: list[str]) -> dict[str, object]:

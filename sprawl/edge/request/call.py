@@ -16,7 +16,7 @@ from sprawl.broker.messages.lookup import FoundMessage, SearchScope, await_messa
 from sprawl.broker.node_view import NodeView
 from sprawl.broker.operation_table.execution import execute, preview
 from sprawl.broker.operation_table.row import Execution
-from sprawl.broker.operations.requests.base import Caller, Operation, Result
+from sprawl.broker.operations.requests.base import Caller, Operation
 from sprawl.edge.request.query import flag
 from sprawl.edge.transport.interfaces import Body, Guard
 from sprawl.edge.transport.loopback import Connect
@@ -137,7 +137,7 @@ class Call(Struct, kw_only=True):
         """Return the context in which an operation runs for this client."""
         return Execution(self.broker, self.caller, warnings=self.warnings)
 
-    async def run(self, operation: Operation[Result]) -> Result:
+    async def run[Result](self, operation: Operation[Result]) -> Result:
         """Authorize and run an operation on this node, to which the engine routed the request."""
         return await execute(self.execution(), operation)
 

@@ -6,7 +6,7 @@ or ``invalid_member`` with the JSON pointer (RFC 6901) of the field, its constra
 
 from codecs import BOM_UTF8, BOM_UTF16_BE, BOM_UTF16_LE
 from collections.abc import Iterator, Sized, ValuesView
-from typing import Annotated, Any, Final, TypeGuard, TypeVar, get_args, get_origin
+from typing import Annotated, Any, Final, TypeGuard, get_args, get_origin
 
 import msgspec
 import orjson
@@ -15,8 +15,6 @@ from msgspec import UnsetType, inspect, structs
 from sprawl.decoding import prepared
 from sprawl.errors import InvalidRequest
 from sprawl.limits import JSON_DEPTH_MAX
-
-_T = TypeVar("_T")
 
 _TYPE_DESCRIPTIONS: Final[dict[type[inspect.Type], str]] = {
     inspect.NoneType: "null",
@@ -30,7 +28,7 @@ _TYPE_DESCRIPTIONS: Final[dict[type[inspect.Type], str]] = {
 }
 
 
-def decode(body: bytes, model: type[_T]) -> _T:
+def decode[T](body: bytes, model: type[T]) -> T:
     """Decode a JSON body as ``model``. An empty body counts as ``{}``. Raises InvalidRequest."""
     return _validate(_parse_optional(body), model)[1]
 
@@ -42,7 +40,7 @@ def decode_fields(body: bytes, model: type[msgspec.Struct]) -> dict[str, object]
     return fields
 
 
-def convert(value: object, model: type[_T], pointer: str = "") -> _T:
+def convert[T](value: object, model: type[T], pointer: str = "") -> T:
     """Convert parsed JSON to ``model``. ``pointer`` is the value's location, used in errors."""
     try:
         return msgspec.convert(value, prepared(model))
@@ -95,7 +93,7 @@ def unknown_field(name: str, allowed: list[str], pointer: str = "") -> InvalidRe
     return InvalidRequest(detail, code="invalid_member", location=_join_json_pointer(pointer, name))
 
 
-def _validate(document: object, model: type[_T]) -> tuple[object, _T]:
+def _validate[T](document: object, model: type[T]) -> tuple[object, T]:
     """Return the document and its conversion. Like JSON Schema, accept 3600.0 as an integer."""
     try:
         return document, msgspec.convert(document, prepared(model))

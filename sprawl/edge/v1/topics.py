@@ -173,7 +173,7 @@ def _details(call: Call, topic: TopicInfo) -> dict[str, object]:
         "created": rfc3339(topic["created_ns"]),
         "messages": sum(partition["records"] for partition in partitions),
         "bytes": sum(partition["bytes"] for partition in partitions),
-        "partitions": list(map(_partition, partitions, slots)),
+        "partitions": list(map(_partition, partitions, slots, strict=False)),
     }
 
 

@@ -2,7 +2,7 @@
 
 from collections.abc import Iterator, Mapping
 from enum import IntEnum
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from sprawl.kafka.errors import ErrorCode
 from sprawl.kafka.rejection import Rejected
@@ -23,8 +23,6 @@ ALL_HOSTS: Final = "*"
 _ANY: Final = 1
 _MATCH: Final = 2
 _SCAN_BATCH: Final = 50
-
-_Code = TypeVar("_Code", bound=IntEnum)
 
 
 def parse_creation(creation: Any) -> tuple[str, AclBinding]:
@@ -95,11 +93,11 @@ class AclFilter:
         return binding.name in (name, "*")
 
 
-def _selected(kind: type[_Code], code: int) -> tuple[_Code, ...]:
+def _selected[Code: IntEnum](kind: type[Code], code: int) -> tuple[Code, ...]:
     return tuple(kind) if code == _ANY else (_parse(kind, code),)
 
 
-def _parse(kind: type[_Code], code: int) -> _Code:
+def _parse[Code: IntEnum](kind: type[Code], code: int) -> Code:
     try:
         return kind(code)
     except ValueError as error:

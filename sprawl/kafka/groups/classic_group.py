@@ -14,7 +14,7 @@ from collections import Counter
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from math import inf
-from typing import Final, Generic, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 from msgspec.structs import replace
 
@@ -33,8 +33,6 @@ from sprawl.kafka.groups.members import (
     new_member_id,
 )
 from sprawl.kafka.rejection import Rejected
-
-Waiter = TypeVar("Waiter")
 
 
 class Join(NamedTuple):
@@ -62,7 +60,7 @@ class Reply(NamedTuple):
 
 
 @dataclass(slots=True)
-class _Session(Generic[Waiter]):
+class _Session[Waiter]:
     member: Member
     expires_s: float
     # The pending JoinGroup or SyncGroup, depending on the state. It keeps the session alive.
@@ -70,7 +68,7 @@ class _Session(Generic[Waiter]):
     needs_sync: bool = False
 
 
-class ClassicGroup(Generic[Waiter]):
+class ClassicGroup[Waiter]:
     """One group. Times are monotonic seconds.
 
     After each call, the driver stores a snapshot if ``is_dirty``, sends ``replies`` once that is

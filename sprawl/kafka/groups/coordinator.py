@@ -17,7 +17,7 @@ from dataclasses import dataclass
 from functools import partial
 from math import inf
 from operator import itemgetter
-from typing import Final, TypeVar
+from typing import Final
 
 from msgspec.structs import replace
 
@@ -61,7 +61,6 @@ _LARGE_GROUP_TIMER_SLACK_S: Final = 0.05
 
 _Classic = ClassicGroup[asyncio.Future[Reply]]
 _Group = _Classic | MixedGroup
-_G = TypeVar("_G", bound=_Group)
 
 
 @dataclass(slots=True)
@@ -351,7 +350,7 @@ class GroupCoordinator:
             raise Rejected(code, describe_requirement(Feature.GROUP_MIGRATION, what))
 
     @contextmanager
-    def _mutate_group(self, group: _G) -> Iterator[_G]:
+    def _mutate_group[G: _Group](self, group: G) -> Iterator[G]:
         """Yield a group, then store it and send its replies. A rejection leaves no state."""
         yield group
         self._commit_group(group)

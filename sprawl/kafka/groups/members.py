@@ -1,7 +1,7 @@
 """The types and limits that the state machines of both group protocols share."""
 
 from collections.abc import Callable, Collection, Iterable, Mapping
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 from sprawl import limits
 from sprawl.delivery.groups.memberships import Member, TopicMetadata
@@ -12,7 +12,6 @@ from sprawl.kafka.rejection import Rejected
 MEMBER_BYTES: Final = 1024
 ITEM_BYTES: Final = 128
 
-_K = TypeVar("_K")
 
 TopicLookup = Callable[[Iterable[str], Mapping[str, TopicMetadata]], dict[str, TopicMetadata]]
 """Returns the metadata of those named topics that exist, given its previous result."""
@@ -26,10 +25,10 @@ class Identity(NamedTuple):
     generation: int = -1
 
 
-class MemberCounts(dict[_K, int]):
+class MemberCounts[K](dict[K, int]):
     """The number of members that have each key, such as a topic. No count is zero."""
 
-    def add(self, keys: Iterable[_K], change: int) -> None:
+    def add(self, keys: Iterable[K], change: int) -> None:
         """Count a member's keys with a ``change`` of 1, or remove them with -1."""
         for key in keys:
             if count := self.get(key, 0) + change:
@@ -37,7 +36,7 @@ class MemberCounts(dict[_K, int]):
             else:
                 del self[key]
 
-    def of_others(self, own: Iterable[_K]) -> set[_K]:
+    def of_others(self, own: Iterable[K]) -> set[K]:
         """Return the keys that remain without the member that has the keys ``own``."""
         return self.keys() - {key for key in own if self[key] == 1}
 

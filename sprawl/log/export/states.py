@@ -3,7 +3,7 @@
 import struct
 from collections.abc import Iterable, Iterator, Sequence
 from heapq import merge
-from typing import Final, TypeVar
+from typing import Final
 
 from sprawl._native import SegmentManifest
 from sprawl.limits import SNAPSHOT_PAGE_BYTES, SNAPSHOT_PAGE_ENTRIES_MAX
@@ -13,7 +13,6 @@ from sprawl.log.checkpoint.transactions import records_of_slots
 from sprawl.log.index.windows import Window
 from sprawl.log.store.log_store import LogStore
 
-T = TypeVar("T")
 _SECTION_KEY_STRUCT: Final = struct.Struct(">QB")
 _DEDUP_SECTIONS: Final = (6, 7)
 
@@ -23,7 +22,7 @@ Position = tuple[int, bytes]
 START: Final[Position] = (0, b"")
 
 
-def take_page(
+def take_page[T](
     items: Iterable[tuple[Position, int, T]], first: Position
 ) -> tuple[list[T], Position | None]:
     """Take a page of ascending (position, size, item), and return the next position, if any."""

@@ -8,11 +8,10 @@ from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from operator import attrgetter
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 from sprawl._native import find_in_directory, windows_of_slots
 
-T = TypeVar("T")
 DirectoryKey = tuple[int, int]
 """A topic id and a partition, or the result of ``slot_key``."""
 
@@ -211,7 +210,7 @@ class WindowList:
         self._lists = _Lists(windows, (*parts[:at], *before, *new, *after, *parts[at + 1 :]))
 
 
-def _find_last_start(
+def _find_last_start[T](
     items: Sequence[T], first_in: Callable[[T], int | None], target: int
 ) -> T | None:
     """Binary-search for the last item that starts at or below ``target``, skipping empty ones."""

@@ -4,7 +4,7 @@ import resource
 import time
 from collections.abc import Callable, Sequence
 from contextlib import suppress
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 from sprawl._native import (
     ExtentReader,
@@ -32,8 +32,6 @@ _GAP_BYTES_MAX: Final = 128 * KIB
 _BLOCK_BYTES: Final = 4 * KIB
 # The unit of ``ru_inblock``.
 _SECTOR_BYTES: Final = 512
-
-_T = TypeVar("_T")
 
 
 class LoadedPlan(NamedTuple):
@@ -127,9 +125,9 @@ class DiskLoader:
         is_cheap = entry_bytes >= _BLOCK_BYTES and size > max(DISK_PAGE_BYTES, 4 * device_bytes)
         return None if pages is None else LoadedPlan(pages, is_cheap)
 
-    def _read_cached(
-        self, lsn: int, end_lsn: int, read: Callable[[ExtentReader], _T | None]
-    ) -> _T | None:
+    def _read_cached[T](
+        self, lsn: int, end_lsn: int, read: Callable[[ExtentReader], T | None]
+    ) -> T | None:
         """Read with cached extents. Return None if there are none, or they may be out of date."""
         if (reader := self._cache.reader(lsn, end_lsn)) is None:
             return None

@@ -9,7 +9,7 @@ import logging
 from collections.abc import Awaitable, Callable, Coroutine
 from concurrent.futures import Future
 from functools import partial
-from typing import Final, TypeVar
+from typing import Final
 
 from msgspec import Struct
 
@@ -26,8 +26,6 @@ from sprawl.log.store.payloads import Pruned, is_corrupt
 from sprawl.native_types import ReadRequest
 
 _log: Final = logging.getLogger("sprawl.log")
-
-_T = TypeVar("_T")
 
 
 class _LostBatchRead(Struct, frozen=True):
@@ -305,7 +303,7 @@ class PageReader:
         return UnverifiedPage(parts.end, located, data, parts.gaps)
 
 
-def _result_of(read: Future[_T] | asyncio.Task[_T]) -> _T | None:
+def _result_of[T](read: Future[T] | asyncio.Task[T]) -> T | None:
     if read.cancelled():
         return None
     if error := read.exception():

@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterator
 from contextlib import suppress
 from functools import partial
 from itertools import chain, islice
-from typing import Final, TypeVar
+from typing import Final
 
 from msgspec import Struct
 
@@ -28,7 +28,6 @@ _log: Final = logging.getLogger("sprawl.log")
 # The base offset in a log entry: the first field after the envelope.
 _BASE_OFFSET: Final = slice(64, 72)
 
-T = TypeVar("T")
 
 LARGE_PAGE: Final = 1 << 62
 """A request for ``LARGE_PAGE + n`` records gets a page of ``n`` times the normal size."""
@@ -153,7 +152,7 @@ def read_parts(
     return _read(windows, request, find_cloud_range, bytes_max, load, report, is_last=is_last)
 
 
-def _read(
+def _read[T](
     windows: Windows,
     request: ReadRequest,
     find_cloud_range: FindCloudRange | None,
@@ -251,7 +250,7 @@ def _next_page_ranges(batches: Iterator[IndexedBatch]) -> list[LogRange]:
 
 def _read_unverified(store: PayloadStore, located: _LocatedPage) -> UnverifiedPage:
     parts = store.read_entries([(batch.lsn, batch.length) for batch in located.batches])
-    checked = list(map(_reject_stale, located.batches, parts))
+    checked = list(map(_reject_stale, located.batches, parts, strict=False))
     return UnverifiedPage(located.end, located.batches, checked, [])
 
 

@@ -4,7 +4,7 @@ import asyncio
 import logging
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
-from typing import Final, TypeVar
+from typing import Final
 
 from sprawl.errors import SprawlError
 from sprawl.limits import REPAIR_TIMEOUT_S
@@ -13,7 +13,6 @@ from sprawl.log.recovery.scrub import Scrubber
 from sprawl.log.store.read_pool import RunInPool
 
 _log: Final = logging.getLogger("sprawl.log")
-T = TypeVar("T")
 
 
 class IndexRepair:
@@ -31,7 +30,7 @@ class IndexRepair:
         except (SprawlError, TimeoutError) as error:
             _log.error("failed to rebuild the index of window %d: %r", window.first_lsn, error)
 
-    async def run(self, lookup: Callable[[], T]) -> T:
+    async def run[T](self, lookup: Callable[[], T]) -> T:
         """Run ``lookup`` on a pool thread. If an index is corrupt, rebuild it and retry once."""
         try:
             return await self._run_in_pool(lookup)

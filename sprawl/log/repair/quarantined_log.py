@@ -9,7 +9,7 @@ import asyncio
 import logging
 from collections.abc import Callable, Sequence
 from contextlib import suppress
-from typing import Final, TypeVar
+from typing import Final
 
 from sprawl._native import last_sequences
 from sprawl.errors import LogDamaged, StartError
@@ -48,7 +48,6 @@ from sprawl.log.store.journal import JOURNAL_NAME, make_journal
 from sprawl.log.store.log_store import LogStore
 
 _log: Final = logging.getLogger("sprawl.log")
-T = TypeVar("T")
 
 
 class QuarantinedLog:
@@ -169,7 +168,7 @@ class QuarantinedLog:
             self._layout = self._unindexed_entries = None
             await self._log.pool.run(lambda: delete_quarantined_log(self._directory))
 
-    async def _with_open_store(self, work: Callable[[LogStore], T]) -> T:
+    async def _with_open_store[T](self, work: Callable[[LogStore], T]) -> T:
         def run() -> T:
             with open_quarantined_log(self._directory, self._log.clock) as store:
                 return work(store)

@@ -1,6 +1,6 @@
 """The messages of a slot snapshot transfer. See docs/design/protocols.md."""
 
-from typing import Annotated, Literal, TypeVar
+from typing import Annotated, Literal
 
 from msgspec import DecodeError, Meta, Struct, msgpack
 
@@ -9,7 +9,6 @@ from sprawl.errors import InvalidRequest
 from sprawl.limits import SLOTS_COUNT
 from sprawl.log.wire_types import Number, Slot, SlotEnd
 
-T = TypeVar("T")
 SlotList = Annotated[list[Slot], Meta(max_length=SLOTS_COUNT)]
 _Partition = Annotated[int, Meta(ge=0, lt=1 << 16)]
 
@@ -63,7 +62,7 @@ class PageContent(Struct, omit_defaults=True):
     transactions: list[Record] = []
 
 
-def decode(data: bytes, kind: type[T]) -> T:
+def decode[T](data: bytes, kind: type[T]) -> T:
     """Decode a snapshot message. Raises InvalidRequest."""
     try:
         return msgpack.decode(data, type=prepared(kind))

@@ -17,7 +17,7 @@ import sys
 import threading
 from collections.abc import Callable, Iterator
 from pathlib import Path
-from typing import Final, Literal, TypeAlias, TypeVar, get_args
+from typing import Final, Literal, get_args
 
 import lmdb
 
@@ -49,16 +49,14 @@ from sprawl.log.store.filesystem import (
 )
 from sprawl.log.store.reader_table import ReaderTable
 
-T = TypeVar("T")
-
 SkipTo = Callable[[bytes], bytes | None]
 """Returns the key at which a scan continues if it skips the given one, or else None."""
 
 Database = Literal["log", "index", "state"]
 """The name of an LMDB database: extents, window indexes or state records."""
 
-Transaction: TypeAlias = "lmdb.Transaction[memoryview]"
-Cursor: TypeAlias = "lmdb.Cursor[memoryview]"
+type Transaction = lmdb.Transaction[memoryview]
+type Cursor = lmdb.Cursor[memoryview]
 
 FOLDER_NAME: Final = "log"
 DATA_NAME: Final = "data.mdb"
@@ -463,7 +461,7 @@ class View:
         return bytes(self._cursor.key()), self._cursor.value()
 
 
-def read_closed(path: Path, database: Database, read: Callable[[Cursor], T]) -> T | None:
+def read_closed[T](path: Path, database: Database, read: Callable[[Cursor], T]) -> T | None:
     """Run ``read`` on a closed log without modifying it. Return None if LMDB cannot read it."""
     try:
         datafile.validate_data_file(path / DATA_NAME)

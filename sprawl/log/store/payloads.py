@@ -4,16 +4,14 @@ Callers deal only in log positions and entries. ``files`` implements the interfa
 """
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from typing import NamedTuple, Protocol, TypeAlias, TypeVar
+from typing import NamedTuple, Protocol
 
 from msgspec import Struct
 
 from sprawl._native import ExtentReader, Slice, SlotSnapshots
 from sprawl.log.store.environment import Transaction
 
-T = TypeVar("T")
-
-Buffer: TypeAlias = bytes | memoryview | Slice
+type Buffer = bytes | memoryview | Slice
 
 Range = tuple[int, int]
 """The log positions ``[start, end)``, on entry boundaries."""
@@ -133,7 +131,7 @@ class PayloadStore(Protocol):
         With ``allow_stale``, the data may include valid entries that were not written there.
         """
 
-    def with_extents(
+    def with_extents[T](
         self, ranges: Sequence[tuple[int, int]], read: Callable[[ExtentReader], T]
     ) -> T:
         """Run a native ``read`` of each ``(lsn, length)``; again if they were rewritten meanwhile."""

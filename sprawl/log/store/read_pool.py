@@ -3,18 +3,16 @@
 import asyncio
 from collections.abc import Awaitable, Callable
 from concurrent.futures import ThreadPoolExecutor
-from typing import Protocol, TypeVar
+from typing import Protocol
 
 from sprawl import jobs
 from sprawl.limits import DISK_READERS_COUNT
-
-T = TypeVar("T")
 
 
 class RunInPool(Protocol):
     """A callable that runs blocking work on a pool thread."""
 
-    def __call__(self, work: Callable[[], T], /) -> Awaitable[T]:
+    def __call__[T](self, work: Callable[[], T], /) -> Awaitable[T]:
         """Run ``work`` and return its result."""
 
 
@@ -26,6 +24,6 @@ class DiskPool(ThreadPoolExecutor):
         self._loop = asyncio.get_running_loop()
         self._jobs = jobs.current_supervisor()
 
-    def run(self, work: Callable[[], T]) -> asyncio.Future[T]:
+    def run[T](self, work: Callable[[], T]) -> asyncio.Future[T]:
         """Run blocking ``work`` on a pool thread and return a future for its result."""
         return self._loop.run_in_executor(self, self._jobs.charge_to_caller(work))

@@ -7,15 +7,13 @@ import queue
 import threading
 from collections.abc import Callable
 from contextvars import ContextVar
-from typing import Any, Final, Protocol, TypeVar
+from typing import Any, Final, Protocol
 
 from sprawl._native import CommitSignal, ExtentWriter
 
-Commit_co = TypeVar("Commit_co", covariant=True)
 
-
-class _BlockingSource(Protocol[Commit_co]):
-    def wait_for_commit(self, signal: CommitSignal, bytes_max: int, timeout_s: float) -> Commit_co:
+class _BlockingSource[Commit](Protocol):
+    def wait_for_commit(self, signal: CommitSignal, bytes_max: int, timeout_s: float) -> Commit:
         """See ``committer.CommitSource``."""
 
 
@@ -38,13 +36,13 @@ class Threads:
         """Return the signal that ends ``wait_for_commit``."""
         return CommitSignal()
 
-    def wait_for_commit(
+    def wait_for_commit[Commit](
         self,
-        source: _BlockingSource[Commit_co],
+        source: _BlockingSource[Commit],
         signal: CommitSignal,
         bytes_max: int,
         timeout_s: float,
-    ) -> Commit_co:
+    ) -> Commit:
         """Block in the native commit loop of ``source``."""
         return source.wait_for_commit(signal, bytes_max, timeout_s)
 

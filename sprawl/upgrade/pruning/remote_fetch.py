@@ -209,7 +209,7 @@ class RemoteFetcher:
         ]
         responses = await peers.batches(node_id, asked)
         return await self._run_with_index_repair(
-            lambda: list(map(_verify_response, ordered, responses))
+            lambda: list(map(_verify_response, ordered, responses, strict=False))
         )
 
     async def _advance_log_start_offsets(self, gone: Sequence[Batch]) -> None:

@@ -177,7 +177,7 @@ async def test_only_one_concurrent_create_succeeds(sprawl):
             await admin.close()
         return response.topic_errors[0][1]
 
-    codes = await asyncio.gather(*map(create, range(1, 7), sprawl.nodes * 6))
+    codes = await asyncio.gather(*map(create, range(1, 7), sprawl.nodes * 6, strict=False))
     assert sorted(codes) == [0, *[aiokafka.errors.TopicAlreadyExistsError.errno] * 5]
     assert sprawl.get(f"/v1/topics/{name}")["config"]["partitions"] == codes.index(0) + 1
 

@@ -19,7 +19,6 @@ import sysconfig
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 from pathlib import Path
-from typing import TypeVar
 
 import httpx
 import pytest
@@ -27,8 +26,6 @@ from _pytest.mark import ParameterSet
 
 from tests.support.polling import until
 from tests.support.ports import free_ports
-
-T = TypeVar("T")
 
 ROOT = Path(__file__).resolve().parents[3]
 DEADLINE_S = 90
@@ -117,7 +114,7 @@ class Running:
         """Wait for the text to appear and return the output so far."""
         return self.until(lambda: self.output() if text in self.output() else None, repr(text))
 
-    def until(self, found: Callable[[], T | None], what: str) -> T:
+    def until[T](self, found: Callable[[], T | None], what: str) -> T:
         """Return the first truthy result of ``found``. Fail on process exit or timeout."""
 
         def describe() -> str:

@@ -3,7 +3,7 @@
 import asyncio
 import json
 from collections.abc import Awaitable, Callable, Coroutine, Mapping
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from sprawl.broker.disk_waits import DiskWaits
 from sprawl.broker.follower_commits import FollowerCommits
@@ -23,7 +23,6 @@ _STEP_NS: Final = SECOND_NS // 100
 _STEPS_MAX: Final = 1_000
 # Event loop iterations per step, enough for a request and its response.
 _TURNS: Final = 12
-_T = TypeVar("_T")
 
 
 class Host:
@@ -184,7 +183,7 @@ class ShardedLog(SharedLog):
             await self.step()
         raise AssertionError("the condition was never met")
 
-    async def done(self, work: Awaitable[_T]) -> _T:
+    async def done[T](self, work: Awaitable[T]) -> T:
         """Run the nodes until ``work`` completes, and return its result."""
         future = asyncio.ensure_future(work)
         await self.until(future.done)

@@ -4,7 +4,7 @@ import asyncio
 import json
 from collections.abc import Callable, Coroutine, Mapping, Sequence
 from itertools import permutations
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from sprawl._native import Engine, Replicas, SlotTable, encode_batch, slot_of
 from sprawl.clock import SECOND_NS
@@ -20,7 +20,6 @@ from sprawl.upgrade.subscription_records import UnprefixedRecords
 NAMES: Final = ("a", "b", "c")
 START_NS: Final = 1_700_000_000 * SECOND_NS
 _ROUNDS_MAX: Final = 100
-_T = TypeVar("_T")
 
 
 class Node:
@@ -261,13 +260,13 @@ class SharedLog:
         return any(messages)
 
 
-def _done(work: Coroutine[None, None, _T]) -> _T:
+def _done[T](work: Coroutine[None, None, T]) -> T:
     """Run a coroutine that only yields, and return its result."""
     for _ in range(SLOTS_COUNT):
         try:
             assert work.send(None) is None
         except StopIteration as end:
-            result: _T = end.value
+            result: T = end.value
             return result
     raise AssertionError("the coroutine did not finish")
 

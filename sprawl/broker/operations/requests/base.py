@@ -1,12 +1,11 @@
 """The base class of operations, and the types that all subjects share."""
 
-from typing import Annotated, Any, Generic, TypeVar, get_args
+from typing import Annotated, Any, get_args
 
 from msgspec import Meta, Struct
 
 from sprawl.security.principal import Principal
 
-Result = TypeVar("Result")
 PartitionNumber = Annotated[int, Meta(ge=0)]
 
 
@@ -17,7 +16,7 @@ class Caller(Struct, array_like=True, frozen=True):
     address: str
 
 
-class Operation(Struct, Generic[Result], array_like=True, frozen=True):
+class Operation[Result](Struct, array_like=True, frozen=True):
     """A request that returns a ``Result``. Its row in the operation table says how it is run."""
 
     @classmethod

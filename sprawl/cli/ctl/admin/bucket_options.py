@@ -5,13 +5,11 @@ the node's settings table, which takes 20 ms to import; a test keeps the two in 
 """
 
 from collections.abc import Callable
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import click
 
 from sprawl.cli.ctl.common.options import ParamType, SettingOption
-
-_Command = TypeVar("_Command", bound=Callable[..., Any])
 
 _PREFER_ENV_HELP: Final = "Prefer the environment variable: flags are visible in ps."
 SETTINGS: Final = {
@@ -48,7 +46,7 @@ class _Location(ParamType[str]):
         return str(value)
 
 
-def bucket_options(command: _Command) -> _Command:
+def bucket_options[Command: Callable[..., Any]](command: Command) -> Command:
     """Add the ``--s3-…`` options."""
     for name, (variables, default, text) in reversed(SETTINGS.items()):
         command = click.option(
@@ -64,7 +62,7 @@ def bucket_options(command: _Command) -> _Command:
     return command
 
 
-def source_options(command: _Command) -> _Command:
+def source_options[Command: Callable[..., Any]](command: Command) -> Command:
     """Add the options that make up an ``offline.Source``."""
     command = bucket_options(quiet_option(command))
     command = click.option(

@@ -1,7 +1,7 @@
 """Confirmation and deletion logic shared by the topic and subscription commands."""
 
 from collections.abc import Callable, Coroutine, Sequence
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol
 
 from sprawl.cli.ctl.common import output as out
 from sprawl.cli.ctl.common.previews import (
@@ -14,29 +14,26 @@ from sprawl.client import Client
 from sprawl.client.effects import Effect
 from sprawl.client.urls import path_segment
 
-_Details_co = TypeVar("_Details_co", covariant=True)
-_Details = TypeVar("_Details")
 
-
-class Resources(Protocol[_Details_co]):
+class Resources[Details](Protocol):
     """The client API for either topics or subscriptions."""
 
-    def get(self, name: str, /) -> Coroutine[Any, Any, _Details_co]:
+    def get(self, name: str, /) -> Coroutine[Any, Any, Details]:
         """Return the resource's details. Raise NotFound if it does not exist."""
 
     def delete(self, name: str, /) -> Coroutine[Any, Any, list[Effect] | None]:
         """Delete the resource, and return the effects if the node reports them."""
 
 
-async def delete_all(
+async def delete_all[Details](
     client: Client,
-    resources: Resources[_Details],
+    resources: Resources[Details],
     names: Sequence[str],
     output: str,
     *,
     noun: str,
     fate: str,
-    messages: Callable[[_Details], int],
+    messages: Callable[[Details], int],
     yes: bool,
     dry_run: bool,
 ) -> None:

@@ -2,7 +2,7 @@
 
 from collections.abc import Callable
 from functools import partial, wraps
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import click
 
@@ -11,9 +11,6 @@ from sprawl.client import Message
 from sprawl.client.encryption import Encryption
 from sprawl.client.message import ENVELOPE_MAGIC
 from sprawl.errors import DecryptionFailed
-
-_Message = TypeVar("_Message", bound=Message)
-
 
 _encrypt_to: Final = partial(
     click.option,
@@ -89,7 +86,7 @@ class MessageDecoder:
         self._requires_key = requires_key
         self._has_warned = False
 
-    def decode(self, message: _Message) -> _Message | DecryptionFailed:
+    def decode[MessageT: Message](self, message: MessageT) -> MessageT | DecryptionFailed:
         """Return the message to print, or the error that was reported instead."""
         try:
             if self._encryption is not None:

@@ -6,7 +6,7 @@ import re
 import sys
 from collections.abc import Callable, Sequence
 from types import GenericAlias
-from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Final, cast
 
 import click
 from click.core import ParameterSource
@@ -36,8 +36,6 @@ else:
 
         __class_getitem__ = classmethod(GenericAlias)
 
-
-_Command = TypeVar("_Command", bound=Callable[..., Any])
 
 # The key of a command's ``Target`` in click's ``Context.meta``.
 _TARGET_KEY: Final = "sprawl.target"
@@ -206,7 +204,7 @@ def _merge_node_urls(
     return tuple(dict.fromkeys(url for urls in values for url in urls))
 
 
-def connection_options(command: _Command) -> _Command:
+def connection_options[CommandT: Callable[..., Any]](command: CommandT) -> CommandT:
     """Add ``--nodes`` and the credential options. Read them with ``take_connection_options``."""
     for flag, variable, metavar, text in reversed(_CREDENTIAL_OPTIONS):
         click.option(flag, envvar=variable, metavar=metavar, help=f"{text} {variable}.")(command)
@@ -239,7 +237,7 @@ def take_connection_options(options: dict[str, Any]) -> tuple[ConnectionOptions,
     )
 
 
-def nodes_option(command: _Command) -> _Command:
+def nodes_option[CommandT: Callable[..., Any]](command: CommandT) -> CommandT:
     """Add the connection options and ``--context``.
 
     The command gets the URLs as ``nodes``, and the credentials apply to every client it creates.
@@ -262,10 +260,10 @@ def nodes_option(command: _Command) -> _Command:
         metavar="NAME",
         help=f"Saved context with the URLs and credentials. Also {CONTEXT_VARIABLE}.",
     )
-    return cast("_Command", connection_options(context_option(run)))
+    return cast("CommandT", connection_options(context_option(run)))
 
 
-def output_option(command: _Command) -> _Command:
+def output_option[CommandT: Callable[..., Any]](command: CommandT) -> CommandT:
     """Add ``-o, --output``."""
     return click.option(
         "-o",
@@ -277,17 +275,19 @@ def output_option(command: _Command) -> _Command:
     )(command)
 
 
-def topic_option(default: str) -> Callable[[_Command], _Command]:
+def topic_option[CommandT: Callable[..., Any]](default: str) -> Callable[[CommandT], CommandT]:
     """Return a decorator that adds ``-t, --topic``."""
     return click.option(
         "-t", "--topic", default=default, show_default=True, help="Name of the topic."
     )
 
 
-def option_set(*options: Callable[[Any], Any]) -> Callable[[_Command], _Command]:
+def option_set[CommandT: Callable[..., Any]](
+    *options: Callable[[Any], Any],
+) -> Callable[[CommandT], CommandT]:
     """Combine option decorators, so that several commands can share them."""
 
-    def decorate(command: _Command) -> _Command:
+    def decorate(command: CommandT) -> CommandT:
         for option in reversed(options):
             command = option(command)
         return command
@@ -295,7 +295,7 @@ def option_set(*options: Callable[[Any], Any]) -> Callable[[_Command], _Command]
     return decorate
 
 
-def yes_options(command: _Command) -> _Command:
+def yes_options[CommandT: Callable[..., Any]](command: CommandT) -> CommandT:
     """Add ``--yes`` and ``--dry-run`` to a destructive command."""
     command = click.option("--yes", is_flag=True, help="Skip the confirmation prompt.")(command)
     return click.option("--dry-run", is_flag=True, help="Preview without making changes.")(command)

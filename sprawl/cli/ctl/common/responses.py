@@ -1,7 +1,7 @@
 """Fetch and validate node responses, including the member list. Malformed ones raise BadAnswer."""
 
 from collections.abc import Awaitable, Callable, Sequence
-from typing import Final, TypeVar
+from typing import Final
 
 import msgspec
 
@@ -10,15 +10,13 @@ from sprawl.client import Client
 from sprawl.decoding import prepared
 from sprawl.errors import BadAnswer, NotAvailable, SprawlError
 
-_Response = TypeVar("_Response")
-
 _MEMBERS_PATH: Final = "/v1/cluster?load=true"
 REHEARSAL_NOTE: Final = (
     "this is a restore rehearsal: it accepts no peer, calls no webhook and writes to no bucket"
 )
 
 
-def read(response: object, kind: type[_Response]) -> _Response:
+def read[Response](response: object, kind: type[Response]) -> Response:
     """Convert a response to ``kind``. Raise BadAnswer if it does not match."""
     try:
         return msgspec.convert(response, prepared(kind))
@@ -26,7 +24,7 @@ def read(response: object, kind: type[_Response]) -> _Response:
         raise BadAnswer(f"unexpected response from the node: {error}") from error
 
 
-async def require_endpoint(request: Awaitable[_Response], *, since: str) -> _Response:
+async def require_endpoint[Response](request: Awaitable[Response], *, since: str) -> Response:
     """Await a request. Raise NotAvailable if the node is too old to have its endpoint."""
     try:
         return await request

@@ -12,7 +12,7 @@ import re
 from collections.abc import Callable, Iterator
 from contextlib import aclosing
 from itertools import islice
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 from sprawl.client import Client, Message
 from sprawl.client.gap import places_of
@@ -27,8 +27,6 @@ _SEARCH_POSITIONS_MAX: Final = 1_000_000
 _BATCH_BYTES_MAX: Final = 32 * 1024 * 1024
 # The approximate memory of a message or a header, excluding its contents.
 _OBJECT_OVERHEAD_BYTES: Final = 256
-
-_T = TypeVar("_T")
 
 
 class Position(NamedTuple):
@@ -159,17 +157,17 @@ class _PartitionSearch:
             found += await self._find_in_range(start, middle, count - len(upper)) + upper
         return found[-count:]
 
-    async def read(
+    async def read[T](
         self,
         start: int,
         end: int,
         limit: int,
-        convert: Callable[[Message], _T],
+        convert: Callable[[Message], T],
         *,
         with_times: bool = False,
-    ) -> list[_T]:
+    ) -> list[T]:
         """Convert and return the first ``limit`` messages of the offsets ``[start, end)``."""
-        found: list[_T] = []
+        found: list[T] = []
         while start < end and len(found) < limit:
             reader = self._client.read(
                 self._topic,

@@ -46,7 +46,8 @@ class ReceiptPrinter:
             cells.insert(0, [name.upper() for name in rows[0]])
             self._column_widths = [max(map(len, column)) for column in zip(*cells, strict=True)]
         return "".join(
-            "  ".join(map(str.ljust, row, self._column_widths)).rstrip() + "\n" for row in cells
+            "  ".join(map(str.ljust, row, self._column_widths, strict=False)).rstrip() + "\n"
+            for row in cells
         )
 
 

@@ -9,7 +9,7 @@ import sys
 import time
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
-from typing import Any, TypeVar
+from typing import Any
 
 import click
 
@@ -28,7 +28,6 @@ from sprawl.cli.ctl.monitoring.bench_clients import (
 )
 from sprawl.client import Client
 
-_Command = TypeVar("_Command", bound=Callable[..., Any])
 _SETTLE_S = 5.0
 
 
@@ -37,8 +36,8 @@ def bench() -> None:
     """Measure throughput and latency (open loop with --rate)."""
 
 
-def _bench_options(*, rate: float) -> Callable[[_Command], _Command]:
-    def decorate(command: _Command) -> _Command:
+def _bench_options[Command: Callable[..., Any]](*, rate: float) -> Callable[[Command], Command]:
+    def decorate(command: Command) -> Command:
         for option in (
             nodes_option,
             output_option,

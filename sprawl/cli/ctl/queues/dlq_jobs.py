@@ -5,7 +5,7 @@ import re
 import sys
 from collections.abc import Callable
 from functools import partial
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import click
 import msgspec
@@ -28,12 +28,11 @@ from sprawl.client.subscriptions import path_of
 from sprawl.decoding import prepared
 from sprawl.errors import NotFound
 
-_Command = TypeVar("_Command", bound=Callable[..., Any])
 _BROKER_ID: Final = re.compile(r"[a-z2-7]{13}-[0-9]+-[0-9]+")
 
 
-def _job_options(command: _Command) -> _Command:
-    decorators: tuple[Callable[[_Command], _Command], ...] = (
+def _job_options[Command: Callable[..., Any]](command: Command) -> Command:
+    decorators: tuple[Callable[[Command], Command], ...] = (
         click.argument("subscription"),
         click.argument("ids", metavar="[ID]...", nargs=-1),
         click.option("--topic", help="Only messages from this topic."),

@@ -2,7 +2,7 @@
 
 import asyncio
 from collections.abc import Collection, Sequence
-from typing import Annotated, Final, TypeVar
+from typing import Annotated, Final
 
 from msgspec import Meta, Struct, msgpack
 
@@ -14,7 +14,6 @@ from sprawl.log.repair.messages import Entries, PeerCopies, Wanted
 from sprawl.log.snapshot.messages import SlotList, decode
 from sprawl.model import short_id
 
-T = TypeVar("T")
 # Snapshot requests share the channel, and start as a MessagePack array.
 _REPAIR_REQUEST_PREFIX: Final = b"repair"
 
@@ -92,7 +91,7 @@ class RepairRpc:
         responses = [await self._call(name, AcceptLoss(), LossAccepted) for name in peers]
         return {slot for response in responses for slot in response.slots}
 
-    async def _call(self, name: str, request: FetchEntries | AcceptLoss, kind: type[T]) -> T:
+    async def _call[T](self, name: str, request: FetchEntries | AcceptLoss, kind: type[T]) -> T:
         if name not in self._replicator.context.connected:
             raise Unavailable(f"node {short_id(name)} is not connected", retry_after_s=1)
         body = _REPAIR_REQUEST_PREFIX + msgpack.encode(request)

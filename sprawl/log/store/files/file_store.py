@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from functools import partial
 from itertools import pairwise
 from operator import itemgetter
-from typing import Final, TypeVar
+from typing import Final
 
 from sprawl._native import ExtentReader, parse_extent
 from sprawl.clock import Clock
@@ -46,8 +46,6 @@ from sprawl.log.store.payloads import (
     StoredRanges,
 )
 from sprawl.native_types import Extent
-
-T = TypeVar("T")
 
 _SPAN_KINDS: Final = {Cleaned: SpanKind.CLEANED, Pruned: SpanKind.PRUNED, Corruption: SpanKind.LOST}
 
@@ -154,7 +152,7 @@ class FileStore:
         extents = filter(None, map(parse_extent, self.extents.values([(lsn, end_lsn - lsn)])))
         return any(extent.file_number in self.space.missing_numbers for extent in extents)
 
-    def with_extents(
+    def with_extents[T](
         self, ranges: Sequence[tuple[int, int]], read: Callable[[ExtentReader], T]
     ) -> T:
         space = self.space

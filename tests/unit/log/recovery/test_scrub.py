@@ -3,7 +3,6 @@
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from pathlib import Path
-from typing import TypeVar
 
 import pytest
 
@@ -21,7 +20,6 @@ from tests.support.storage.corruption import overwrite_index
 from tests.support.storage.local import open_store
 from tests.support.storage.payloads import flip_byte, lose_bytes
 
-T = TypeVar("T")
 FAST = 1e12
 
 
@@ -67,7 +65,7 @@ async def _scrubbed(
 ) -> None:
     loop = asyncio.get_running_loop()
 
-    def run(work: Callable[[], T]) -> asyncio.Future[T]:
+    def run[T](work: Callable[[], T]) -> asyncio.Future[T]:
         return loop.run_in_executor(None, work)
 
     with LogStore(directory, disk_bytes_max=0, is_new=False, clock=SystemClock()) as store:
