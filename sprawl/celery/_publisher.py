@@ -215,10 +215,9 @@ class Publisher:
         if queue and message.task_key and queue not in message.conflicting_queues:
             # The header makes an identical task a conflict rather than a duplicate.
             headers = arguments.get("headers", {}) | {"publish-id": message.idempotency_key}
+            keyed: dict[str, Any] = {"idempotency_key": message.task_key, "headers": headers}
             try:
-                await client.publish(
-                    **(arguments | {"idempotency_key": message.task_key, "headers": headers})
-                )
+                await client.publish(**(arguments | keyed))
             except Conflict as error:
                 if error.code != "idempotency_conflict":
                     raise

@@ -11,7 +11,8 @@ class JsonRecord(msgspec.Struct, frozen=True):
 
     def __iter__(self) -> Iterator[tuple[str, object]]:
         """Yield the fields as JSON values, with nested results as dictionaries."""
-        return iter(msgspec.to_builtins(self).items())
+        fields: dict[str, object] = msgspec.to_builtins(self)
+        return iter(fields.items())
 
     @classmethod
     def __get_pydantic_core_schema__(cls, _source: object, handler: Any) -> Any:

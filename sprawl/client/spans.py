@@ -77,7 +77,8 @@ class Spans:
     def process(self, subscription: str, message: LeasedMessage) -> Iterator[None]:
         """Trace one attempt. It continues the message's trace unless another span is active."""
         headers = message.headers
-        attributes = _position_attributes(message.id, message.partition) | {
+        attributes: dict[str, str | int] = {
+            **_position_attributes(message.id, message.partition),
             "messaging.destination.subscription.name": subscription,
             "messaging.sprawl.message.attempt": message.attempt,
         }
