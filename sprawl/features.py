@@ -12,6 +12,8 @@ from sprawl.errors import NotAvailable
 _RELEASE_BY_LEVEL: Final = {8: "0.2.0", 9: "0.3.0", 10: "0.4.0", 11: "0.5.0", 12: "0.6.0"}
 SUPPORTED_FEATURE_LEVEL: Final = max(_RELEASE_BY_LEVEL)
 """The highest level of this version. A new cluster starts with it."""
+BASE_FEATURE_LEVEL: Final = 12
+"""The level that the code assumes. An older directory is raised to it when it is opened."""
 AUTOMATIC_LEVEL_MAX: Final = 11
 """The highest level that a node announces before an admin finalizes its upgrade."""
 

@@ -323,7 +323,7 @@ class Machine:
     def _record_broker_id(self, node_id: str) -> None:
         """Store the id of a node that joins or leaves, unless a member can only derive ids."""
         state = self.state
-        if all(member.supports(Feature.BROKER_IDS) for member in state.members.values()):
+        if all(member.feature_level >= Feature.BROKER_IDS for member in state.members.values()):
             state.broker_ids = assign_broker_id(state.broker_ids, node_id, state.members)
 
     def _placed_ids(self) -> set[str]:
@@ -376,7 +376,7 @@ class Machine:
     def _override_leaders(self, leaders: dict[int, str]) -> Outcome:
         state = self.state
         for name, member in state.members.items():
-            if not member.supports(Feature.LEADER_OVERRIDES):
+            if member.feature_level < Feature.LEADER_OVERRIDES:
                 return Outcome("unsupported", f"{name} supports only level {member.feature_level}")
         for name in leaders.values():
             if name not in state.members:
@@ -447,7 +447,7 @@ class Machine:
         state = self.state
         lost = state.members.keys() & node_ids
         for name, member in state.members.items():
-            if name not in lost and not member.supports(Feature.FORCED_REMOVAL):
+            if name not in lost and member.feature_level < Feature.FORCED_REMOVAL:
                 return Outcome("unsupported", f"{name} supports only level {member.feature_level}")
         survivors = self._placed_ids() - lost or set(self._assigned_nodes()) - lost
         if not survivors:
@@ -472,7 +472,7 @@ class Machine:
     def _record_loss(self, slots: Sequence[int], at_ns: int) -> Outcome:
         state = self.state
         for name, member in state.members.items():
-            if not member.supports(Feature.OFFSET_SKIPS):
+            if member.feature_level < Feature.OFFSET_SKIPS:
                 return Outcome("unsupported", f"{name} supports only level {member.feature_level}")
         state.lost_slots = tuple(sorted({*state.lost_slots, *slots}))
         state.lost_at_ns = max(state.lost_at_ns, at_ns)

@@ -55,6 +55,7 @@ from sprawl.cluster.surplus import SurplusSlots
 from sprawl.cluster.tiering_rpc import TieringRpc
 from sprawl.cluster.view import ClusterView
 from sprawl.errors import NotAvailable
+from sprawl.features import BASE_FEATURE_LEVEL
 from sprawl.limits import GOSSIP_SEEDS_MAX
 from sprawl.model import short_id
 from sprawl.security import KeyRing
@@ -667,7 +668,8 @@ class Cluster:
             self._on_fatal(conflict)
             return
         state = self._with_own_level(state)
-        self._replicas.common_feature_level = min(m.feature_level for m in state.members.values())
+        lowest = min(member.feature_level for member in state.members.values())
+        self._replicas.common_feature_level = max(lowest, BASE_FEATURE_LEVEL)
         if self._replication is not None:
             router.table_epoch = state.table_epoch
             down = {name for name, status in peers.liveness().items() if status in ("dead", "left")}

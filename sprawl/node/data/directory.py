@@ -22,7 +22,7 @@ from msgspec import Struct
 
 from sprawl.cluster.alone import is_alone
 from sprawl.errors import StartError
-from sprawl.features import AUTOMATIC_LEVEL_MAX
+from sprawl.features import BASE_FEATURE_LEVEL
 from sprawl.limits import GOSSIP_SEEDS_MAX
 from sprawl.log.store.environment import FOLDER_NAME
 from sprawl.log.store.filesystem import require_writable, sync_folder
@@ -219,7 +219,7 @@ def open_directory(
                 identity = next_identity(found, bind_port, node_id, version, make_id)
                 if found is None and has_seeds:
                     # The cluster that it will join may still be able to roll back.
-                    identity = replace(identity, feature_level=AUTOMATIC_LEVEL_MAX)
+                    identity = replace(identity, feature_level=BASE_FEATURE_LEVEL)
                 if found is not None and found.node_id != identity.node_id:
                     _reject_id_change(chosen, found.node_id)
                 warnings += _identity_differences(chosen, found, identity)
@@ -291,7 +291,7 @@ def new_directory(
         identity = replace(
             fresh,
             cluster_id=cluster_id,
-            feature_level=feature_level,
+            feature_level=max(feature_level, BASE_FEATURE_LEVEL),
             created_level=min(created_level, feature_level),
         )
         return Directory(chosen, identity, True, (), _lock(chosen))

@@ -20,7 +20,7 @@ from sprawl.cluster.broker_ids import derived_broker_id
 from sprawl.cluster.control.commands import BrokerId, NodeId
 from sprawl.decoding import prepared
 from sprawl.errors import StartError
-from sprawl.features import AUTOMATIC_LEVEL_MAX, SUPPORTED_FEATURE_LEVEL
+from sprawl.features import AUTOMATIC_LEVEL_MAX, BASE_FEATURE_LEVEL, SUPPORTED_FEATURE_LEVEL
 from sprawl.limits import NODE_FILE_BYTES_MAX, NODE_ID_BYTES_MAX
 from sprawl.log.store.filesystem import sync_folder
 from sprawl.model import first_start, first_start_after
@@ -222,6 +222,7 @@ def next_identity(
         )
     return replace(
         found,
+        feature_level=max(found.feature_level, BASE_FEATURE_LEVEL),
         node_id=node_id or found.node_id,
         bind_port=bind_port,
         boot_counter=found.boot_counter + 1,

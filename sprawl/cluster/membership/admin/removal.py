@@ -254,7 +254,7 @@ class Remover:
 
     def _require_upgraded(self, lost: Collection[str]) -> None:
         for name, member in self._raft.state.members.items():
-            if name not in lost and not member.supports(Feature.FORCED_REMOVAL):
+            if name not in lost and member.feature_level < Feature.FORCED_REMOVAL:
                 raise Conflict(
                     f"{name} last joined with version 0.2.0 or earlier, which cannot apply this "
                     "removal: upgrade it or, if the cluster has no majority, restore a backup",

@@ -26,7 +26,7 @@ from sprawl.cluster.membership.joining.seed_query import query_seed
 from sprawl.cluster.membership.local_node import LocalNode
 from sprawl.cluster.membership.raft_group import RaftGroup
 from sprawl.errors import SprawlError, StartError, Unavailable
-from sprawl.features import AUTOMATIC_LEVEL_MAX, SUPPORTED_FEATURE_LEVEL
+from sprawl.features import AUTOMATIC_LEVEL_MAX, BASE_FEATURE_LEVEL, SUPPORTED_FEATURE_LEVEL
 
 _log: Final = logging.getLogger("sprawl.cluster")
 
@@ -225,7 +225,7 @@ class Discovery:
         self._node.boots.record_announcement()
         # The node has no data. With the cluster's level, it can roll back whenever the others can.
         self._node.boots.record_feature_level(
-            min(max(cluster_level, AUTOMATIC_LEVEL_MAX), SUPPORTED_FEATURE_LEVEL)
+            min(max(cluster_level, BASE_FEATURE_LEVEL), SUPPORTED_FEATURE_LEVEL)
         )
         request = JoinRequest(
             VERSION,
