@@ -22,7 +22,8 @@ SHARED_NAMES = {
 FIELD_NAMES = {name for name, row in TABLE.items() if name != row.key} - SHARED_NAMES
 # The client's worker has its own ``drain_timeout_s``.
 CLIENT_FILES = {"sprawl/client/worker.py", "docs/reference/python-client.md"}
-CONTRIBUTOR_PAGES = ("docs/design/", "docs/contributing/")
+# The changelog names removed settings, and contributor pages name Python fields.
+UNCHECKED_PAGES = ("docs/changelog/", "docs/design/", "docs/contributing/")
 
 
 def _python_strings(source):
@@ -52,7 +53,7 @@ def texts():
         name: "\n".join(text for text in read(path.read_text()) if " " in text)
         for pattern, read in readers.items()
         for path in ROOT.glob(pattern)
-        if not (name := str(path.relative_to(ROOT))).startswith(CONTRIBUTOR_PAGES)
+        if not (name := str(path.relative_to(ROOT))).startswith(UNCHECKED_PAGES)
     }
 
 
