@@ -306,7 +306,7 @@ impl ExtentReader {
         lsn: u64,
         mut span: Span,
         data: &mut Vec<u8>,
-    ) -> Result<impl Iterator<Item = Span>> {
+    ) -> Result<impl Iterator<Item = Span> + use<>> {
         if !self.extent_at(lsn).map_or(Ok(true), |extent| self.may_have_stale_entries(extent))? {
             span.hash = 0;
         }

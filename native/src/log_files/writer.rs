@@ -19,7 +19,7 @@ const REQUEST_NEXT_AT_SHARE: u64 = 8;
 static PADDING: [u8; PAGE_LEN] = [0; PAGE_LEN];
 
 /// Returns the bytes of an extent in its file: the header, the data and the padding.
-fn file_parts<'a>(extent: &Extent, header: &'a [u8], data: &'a [&'a [u8]]) -> impl Iterator<Item = &'a [u8]> {
+fn file_parts<'a>(extent: &Extent, header: &'a [u8], data: &'a [&'a [u8]]) -> impl Iterator<Item = &'a [u8]> + use<'a> {
     let padding = &PADDING[..(extent.file_len() - extent.data_len()) as usize - header.len()];
     [header].into_iter().chain(data.iter().copied()).chain([padding])
 }

@@ -41,7 +41,7 @@ impl DeadLetterSources {
     }
 
     /// Returns the topics and patterns of the subscriptions that send dead letters to `topic`.
-    pub(super) fn declared(&self, topic: &[u8]) -> impl Iterator<Item = &str> {
+    pub(super) fn declared(&self, topic: &[u8]) -> impl Iterator<Item = &str> + use<'_> {
         self.by_topic.get(original_name(topic)).into_iter().flatten().map(String::as_str)
     }
 
@@ -61,7 +61,7 @@ impl DeadLetterSources {
 
 impl Log {
     /// Returns the sources in the record of a live topic.
-    pub fn stored_dead_letter_sources(&self, topic: &[u8]) -> impl Iterator<Item = &str> {
+    pub fn stored_dead_letter_sources(&self, topic: &[u8]) -> impl Iterator<Item = &str> + use<'_> {
         self.stored_dead_letter_sources_at(self.topics().find(topic, name_hash(topic)))
     }
 

@@ -113,7 +113,7 @@ impl Progress {
         policy: &Policy,
         offset: u64,
         key: u64,
-    ) -> impl Iterator<Item = u64> + '_ {
+    ) -> impl Iterator<Item = u64> + use<'_> {
         let may_be_held = offset >= self.keyed_from
             || self.is_in_held_range(offset, key)
             || self.keys.is_in_backlog(offset, key);

@@ -142,7 +142,7 @@ pub fn write_members(out: &mut Vec<u8>, clock: &mut Clock, origin: &Origin<'_>, 
     }
 }
 
-fn user_headers<'a>(record: &RecordRef<'a>) -> impl Iterator<Item = (&'a [u8], Option<&'a [u8]>)> {
+fn user_headers<'a>(record: &RecordRef<'a>) -> impl Iterator<Item = (&'a [u8], Option<&'a [u8]>)> + use<'a> {
     record
         .headers
         .abridged(RECORD_HEADERS_SHOWN_MAX)

@@ -112,7 +112,7 @@ impl TtlIndex {
         topic_id: u64,
         partition: u16,
         offsets: &Range<u64>,
-    ) -> impl Iterator<Item = &ExpiryEntry> {
+    ) -> impl Iterator<Item = &ExpiryEntry> + use<'_> {
         let partition_id = (topic_id, partition);
         let end = offsets.end;
         let start = self.runs.partition_point(|run| {
