@@ -354,11 +354,7 @@ impl Request {
 
     #[getter]
     fn http_version(&self) -> &'static str {
-        if self.inner.minor_version == 0 {
-            "1.0"
-        } else {
-            "1.1"
-        }
+        if self.inner.minor_version == 0 { "1.0" } else { "1.1" }
     }
 
     #[getter]

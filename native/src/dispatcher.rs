@@ -1,7 +1,7 @@
 //! Bindings of the replication dispatcher, which connect it to peer links or to Python callbacks.
 use crate::engine::Engine;
 use crate::errors::to_py;
-use crate::link::{too_large, Link};
+use crate::link::{Link, too_large};
 use crate::slice::View;
 use pyo3::prelude::*;
 use pyo3::types::PyBytes;

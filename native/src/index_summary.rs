@@ -5,7 +5,7 @@ use crate::engine::Engine;
 use crate::slice::View;
 use pyo3::prelude::*;
 use sprawl_core::disk::summary;
-use sprawl_core::log::{TtlIndex, INTERNAL_ID_MAX};
+use sprawl_core::log::{INTERNAL_ID_MAX, TtlIndex};
 
 #[pyclass(module = "sprawl._native")]
 struct SummaryBuilder {

@@ -1,6 +1,6 @@
 //! Journal file I/O, and the choice between the journal and a log file for each commit.
 use crate::commits::locked;
-use crate::log_files::{evict, os_error, sync_linked, ExtentWriter};
+use crate::log_files::{ExtentWriter, evict, os_error, sync_linked};
 use crate::slice::View;
 use pyo3::prelude::*;
 use pyo3::types::PyBytes;
@@ -10,8 +10,8 @@ use std::fs::{File, OpenOptions};
 use std::io::Error;
 use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::Mutex;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 /// The file offset of the first record.
 const FIRST_RECORD_AT: u64 = JOURNAL_PAGE_LEN as u64;

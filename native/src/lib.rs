@@ -50,18 +50,18 @@ mod _native {
 
     #[pymodule_export]
     use super::access::{
-        acl_verdict, acls_allow_any, acls_name_topic, has_dead_letter_suffix, pattern_covers, AclIndex,
-        Grant, QuotaUsage,
+        AclIndex, Grant, QuotaUsage, acl_verdict, acls_allow_any, acls_name_topic, has_dead_letter_suffix,
+        pattern_covers,
     };
     #[pymodule_export]
     use super::backup::{
-        are_entries_intact, batch_ranges, has_extended_batch, summarize_entries, EntryMerger, RangeChecksums,
-        StartOffsets,
+        EntryMerger, RangeChecksums, StartOffsets, are_entries_intact, batch_ranges, has_extended_batch,
+        summarize_entries,
     };
     #[pymodule_export]
     use super::commits::CommitSignal;
     #[pymodule_export]
-    use super::compaction::{erase_entry, remove_offsets, KeyIndex};
+    use super::compaction::{KeyIndex, erase_entry, remove_offsets};
     #[pymodule_export]
     use super::connection::{Connection, Request, Split};
     #[pymodule_export]
@@ -114,8 +114,8 @@ mod _native {
     use super::subscription::{DeadLetterBatch, DeadLetterCopier, DeadLetterStep, ForwardedAcks};
     #[pymodule_export]
     use super::transaction_checkpoint::{
-        abort_open_transactions, aborted_ranges_without, hide_offsets, skip_offsets,
-        summarize_hidden_offsets, TransactionIndex,
+        TransactionIndex, abort_open_transactions, aborted_ranges_without, hide_offsets, skip_offsets,
+        summarize_hidden_offsets,
     };
     #[pymodule_export]
     use super::ttl_index::TtlIndex;

@@ -6,7 +6,7 @@ use pyo3::prelude::*;
 use pyo3::pybacked::PyBackedBytes;
 use pyo3::types::PyBytes;
 use sprawl_core::limits::LINK_KEY_RECORDS_MAX;
-use sprawl_core::link::{self, Body, BodyTooLarge, Channel, Frame, Kind, ProtocolError, KEY_LEN};
+use sprawl_core::link::{self, Body, BodyTooLarge, Channel, Frame, KEY_LEN, Kind, ProtocolError};
 use sprawl_core::log;
 
 /// Flags in the result of [`Link::receive`]. They must match those in `sprawl/_hot/link.pyx`.

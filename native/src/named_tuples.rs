@@ -1,10 +1,10 @@
 //! Structs that Python receives as the named tuples of `sprawl/native_types.py`, which describes
 //! their fields. Results that are created per message or per batch are plain tuples, which cost less.
+use pyo3::IntoPyObjectExt;
 use pyo3::exceptions::PyImportError;
 use pyo3::prelude::*;
 use pyo3::sync::PyOnceLock;
 use pyo3::types::{PyBytes, PyTuple};
-use pyo3::IntoPyObjectExt;
 
 /// A `NamedTuple` class, and `tuple.__new__`.
 struct Class {

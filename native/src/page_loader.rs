@@ -1,13 +1,13 @@
 //! Reads pages of batches from the log files in one call without the GIL.
 use crate::commits::locked;
-use crate::log_files::{os_error, AlignedBuffer, DirectReader, ExtentReader, FileRange};
+use crate::log_files::{AlignedBuffer, DirectReader, ExtentReader, FileRange, os_error};
 use crate::named_tuples::ReadRequest;
 use crate::read_plan::{PageSet, ReadPlan};
-use crate::reader::{want_of, Page};
+use crate::reader::{Page, want_of};
 use pyo3::prelude::*;
 use sprawl_core::arena::{Chunk, Slice, Tail};
 use sprawl_core::edge::read::page::{self, Want};
-use sprawl_core::envelope::{Envelope, ENVELOPE_LEN};
+use sprawl_core::envelope::{ENVELOPE_LEN, Envelope};
 use sprawl_core::limits::KAFKA_TURN_BYTES_MAX;
 use std::io::Result;
 use std::ops::Range;

@@ -1,7 +1,7 @@
 //! Bindings of a disk read that serves many partitions, and of its result.
 use crate::disk::corrupt;
 use crate::named_tuples::ReadRequest;
-use crate::reader::{read_request, want_of, Page};
+use crate::reader::{Page, read_request, want_of};
 use crate::slice::View;
 use pyo3::prelude::*;
 use sprawl_core::edge::read::page;

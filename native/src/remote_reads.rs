@@ -2,7 +2,7 @@
 use crate::engine::Engine;
 use crate::named_tuples::ReadRequest;
 use crate::partition_info::partition_info;
-use crate::reader::{self, export_page, read_request, PyPage};
+use crate::reader::{self, PyPage, export_page, read_request};
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyDict};
 use sprawl_core::edge::read::hidden_ranges::write_placeholders;

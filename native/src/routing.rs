@@ -9,7 +9,7 @@ use pyo3::types::PyBytes;
 use sprawl_core::hashring;
 use sprawl_core::limits::{ROUTES_COUNT_MAX, SLOTS_COUNT};
 use sprawl_core::route_cache::{self, Route};
-use sprawl_core::slot_table::{self, SlotEntry, NO_LEADER};
+use sprawl_core::slot_table::{self, NO_LEADER, SlotEntry};
 use sprawl_core::trie;
 
 /// (leader or None, epoch, replicas, bits of the replicas in sync)

@@ -8,7 +8,7 @@ use pyo3::pybacked::PyBackedBytes;
 use sprawl_core::segment::{Cover, Merge, MergeTarget};
 
 use crate::scheduling::call_yield_point;
-use crate::segment::{to_py_error, to_topics, PyCover, PyTopic, SegmentManifest};
+use crate::segment::{PyCover, PyTopic, SegmentManifest, to_py_error, to_topics};
 use crate::slice::Slice;
 
 #[pyclass(frozen, module = "sprawl._native")]

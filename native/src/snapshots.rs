@@ -5,7 +5,7 @@ use crate::errors::to_py;
 use crate::slice::View;
 use pyo3::prelude::*;
 use pyo3::types::PyBytes;
-use sprawl_core::disk::{self, has_slot, SlotBits};
+use sprawl_core::disk::{self, SlotBits, has_slot};
 use sprawl_core::envelope::Envelope;
 use sprawl_core::log::{PartitionOffsets, SlotEnd};
 

@@ -10,24 +10,24 @@ pub use dead_letters::{DeadLetterBatch, DeadLetterCopier, DeadLetterStep};
 use crate::engine::Engine;
 use crate::errors::to_py;
 use crate::named_tuples::{DeliveryGap, PendingDeadLetter};
-use crate::reader::{read_request, Page};
+use crate::reader::{Page, read_request};
 use crate::record_read::{LoadedRecords, RecordRead};
-use progress_records::{append, ProgressWrite};
+use progress_records::{ProgressWrite, append};
+use pyo3::IntoPyObjectExt;
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 use pyo3::pybacked::PyBackedStr;
 use pyo3::types::PyBytes;
-use pyo3::IntoPyObjectExt;
-use sprawl_core::delivery::ack_id::{AckKeys, ACK_KEY_LEN};
+use sprawl_core::delivery::ack_id::{ACK_KEY_LEN, AckKeys};
 use sprawl_core::delivery::progress::{CancelOutcome, Cause, Policy, Progress};
 use sprawl_core::delivery::subscription::{
     self as core, AckAction, AckError, Counts, KeyReport, PartitionId, PullRequest, Pulled, Read, RecordKind,
 };
 use sprawl_core::disk::SlotBits;
+use sprawl_core::edge::Edge;
 use sprawl_core::edge::read::encode::Form;
 use sprawl_core::edge::read::query_params::{self, From};
 use sprawl_core::edge::read::reader::Filter;
-use sprawl_core::edge::Edge;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 struct State {
@@ -679,7 +679,7 @@ impl Subscription {
             ("start", Some(ns)) => AckAction::Start(ns),
             ("term", None) => AckAction::Term,
             _ => {
-                return Err(PyValueError::new_err(format!("invalid ack action {verb} with duration {ns:?}")))
+                return Err(PyValueError::new_err(format!("invalid ack action {verb} with duration {ns:?}")));
             }
         };
         let (mut state, keys) = (self.lock(), self.seal.get().lock());

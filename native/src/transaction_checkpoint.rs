@@ -3,7 +3,7 @@ use crate::codec::released;
 use crate::errors::to_py;
 use crate::slice::View;
 use pyo3::prelude::*;
-use sprawl_core::disk::{transaction_entries, Corruption, TransactionEntry};
+use sprawl_core::disk::{Corruption, TransactionEntry, transaction_entries};
 use sprawl_core::log::transaction_checkpoint::{self as checkpoint, Checkpoint};
 use std::collections::BTreeMap;
 

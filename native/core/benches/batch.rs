@@ -1,7 +1,7 @@
 //! Batches of 128-byte records: verify, build, read; `cargo bench -p sprawl-core --bench batch`.
-use criterion::{criterion_group, criterion_main, BatchSize, Criterion, Throughput};
-use sprawl_core::batch::{records, verify, Builder, Codec, Record};
-use sprawl_core::envelope::{Envelope, ENVELOPE_LEN, KIND_BATCH};
+use criterion::{BatchSize, Criterion, Throughput, criterion_group, criterion_main};
+use sprawl_core::batch::{Builder, Codec, Record, records, verify};
+use sprawl_core::envelope::{ENVELOPE_LEN, Envelope, KIND_BATCH};
 use std::hint::black_box;
 
 const COUNT: usize = 100;

@@ -4,7 +4,7 @@ use std::hint::black_box;
 use std::mem::MaybeUninit;
 use std::ops::ControlFlow;
 
-use criterion::{criterion_group, criterion_main, Criterion, Throughput};
+use criterion::{Criterion, Throughput, criterion_group, criterion_main};
 use sprawl_core::http::response::{self, Connection, ErrorContext};
 use sprawl_core::http::{chunked, head, query};
 use sprawl_core::json::{publish, write_string};

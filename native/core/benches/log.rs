@@ -4,7 +4,7 @@
 mod common;
 
 use common::NOW;
-use criterion::{criterion_group, criterion_main, Criterion, Throughput};
+use criterion::{Criterion, Throughput, criterion_group, criterion_main};
 use sprawl_core::batch::verify;
 use sprawl_core::log::{NewRecord, Options};
 

@@ -1,5 +1,5 @@
 //! Slots, routes, placement, patterns: `cargo bench -p sprawl-core --bench routing`.
-use criterion::{criterion_group, criterion_main, Criterion, Throughput};
+use criterion::{Criterion, Throughput, criterion_group, criterion_main};
 use sprawl_core::hashring::{HashRing, WEIGHT_ORDINARY};
 use sprawl_core::route_cache::{Route, RouteCache};
 use sprawl_core::slot_table::SlotTable;

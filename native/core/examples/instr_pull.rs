@@ -1,7 +1,7 @@
 //! One job of each of 16 keys published, pulled and acknowledged, in a fair subscription without limits.
 mod common;
 
-use sprawl_core::delivery::ack_id::{AckKeys, ACK_ID_LEN};
+use sprawl_core::delivery::ack_id::{ACK_ID_LEN, AckKeys};
 use sprawl_core::delivery::progress::Policy;
 use sprawl_core::delivery::subscription::{AckAction, PullRequest, Subscription};
 use sprawl_core::edge::read::encode::Form;

@@ -3,7 +3,7 @@
 //! `cargo run --release -p sprawl-core --example segment_rate [bytes of a value] [messages of a batch]`
 use sprawl_core::batch::{Builder, Record};
 use sprawl_core::envelope::{Envelope, KIND_BATCH};
-use sprawl_core::segment::{build, page, Bounds, Seek, Topic};
+use sprawl_core::segment::{Bounds, Seek, Topic, build, page};
 
 const WINDOW_BYTES: usize = 64 * 1024 * 1024;
 const TOPICS_COUNT: u64 = 100;

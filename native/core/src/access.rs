@@ -1,11 +1,11 @@
 //! The topic rights and rate quotas of an authenticated caller, independent of any protocol.
 
 use crate::acls::{
-    Acls, ALTER_CONFIGS, CLUSTER, CLUSTER_NAME, CREATE, DELETE, READ, TOPIC, TRANSACTIONAL_ID, WRITE,
+    ALTER_CONFIGS, Acls, CLUSTER, CLUSTER_NAME, CREATE, DELETE, READ, TOPIC, TRANSACTIONAL_ID, WRITE,
 };
-use crate::log::{has_dead_letter_suffix, Log};
-use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
+use crate::log::{Log, has_dead_letter_suffix};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 
 const SECOND_NS: i64 = 1_000_000_000;
 

@@ -7,8 +7,8 @@
 
 use std::ops::{Deref, DerefMut, Range};
 use std::ptr::NonNull;
-use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 /// The owner of memory that is not from the global allocator.
 type Owner = dyn DerefMut<Target = [u8]> + Send;

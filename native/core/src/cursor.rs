@@ -153,7 +153,7 @@ pub fn decode(text: &str) -> Result<Vec<Entry>, Problem> {
         _ => {
             return Err(invalid(&format!(
                 "cursor has version {version}, this node reads up to {VERSION_PACKED}"
-            )))
+            )));
         }
     };
     let entries = entries.ok_or_else(|| invalid("cursor has a malformed partition list"))?;

@@ -5,7 +5,7 @@
 //! implementation. Hashes are XXH3-64 with seed 0.
 use std::fmt;
 
-use xxhash_rust::xxh3::{xxh3_64, Xxh3};
+use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 
 use crate::limits::TOPIC_BYTES_MAX;
 use crate::problem::{Code, Problem};
@@ -42,11 +42,7 @@ pub fn parse_topic_id(text: &[u8]) -> Option<u64> {
         };
         bits = bits << 5 | u128::from(value);
     }
-    if bits & 1 == 0 {
-        Some((bits >> 1) as u64)
-    } else {
-        None
-    }
+    if bits & 1 == 0 { Some((bits >> 1) as u64) } else { None }
 }
 
 /// The last component of a message id.

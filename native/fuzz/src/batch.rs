@@ -1,8 +1,8 @@
 //! Fuzzes batch parsing, on raw input and with the length, magic and checksum fixed up so that
 //! records are reached.
 use sprawl_core::batch::{
-    clear_transactional_bit, records, verify, verify_extended, verify_transactional, with_timestamp, Builder,
-    ControlRecord, Header, Record, HEADER_LEN,
+    Builder, ControlRecord, HEADER_LEN, Header, Record, clear_transactional_bit, records, verify,
+    verify_extended, verify_transactional, with_timestamp,
 };
 
 /// Verifies `data` both ways; what verifies must read back, and encode again to the same records.

@@ -1,6 +1,6 @@
 //! Fuzzes cursor, id and topic name parsing. Accepted text must round-trip exactly.
 use sprawl_core::cursor;
-use sprawl_core::ids::{parse_topic_id, topic_id_text, valid_topic, MessageId};
+use sprawl_core::ids::{MessageId, parse_topic_id, topic_id_text, valid_topic};
 
 /// Runs every parser on `data`.
 pub fn run(data: &[u8]) {

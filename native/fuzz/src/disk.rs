@@ -1,6 +1,6 @@
 //! Fuzzes the index formats: no panics, and lookups stay in bounds.
 use sprawl_core::disk::{
-    self, check_value, locate_bloom_block, state_entries, Bloom, Header, Key, PartitionEntries, SlotEntries,
+    self, Bloom, Header, Key, PartitionEntries, SlotEntries, check_value, locate_bloom_block, state_entries,
 };
 use sprawl_core::log::transaction_checkpoint as checkpoint;
 

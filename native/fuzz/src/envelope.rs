@@ -1,5 +1,5 @@
 //! Fuzzes envelope parsing. Valid envelopes must round-trip exactly.
-use sprawl_core::envelope::{Envelope, ENVELOPE_LEN};
+use sprawl_core::envelope::{ENVELOPE_LEN, Envelope};
 
 /// Checks `data` as given, and again with a correct length and checksum.
 pub fn run(data: &[u8]) {

@@ -1,7 +1,7 @@
 //! Fuzzes chunked decoding. The first byte sets the read size, which must not affect the result.
 
-use sprawl_core::http::chunked::Decoder;
 use sprawl_core::http::HttpError;
+use sprawl_core::http::chunked::Decoder;
 
 const LIMIT: usize = 4096;
 

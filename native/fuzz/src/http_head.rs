@@ -1,9 +1,9 @@
 //! Fuzzes request head parsing: no panics, bounded buffering, and agreement with httparse on
 //! accepted input.
 
-use sprawl_core::http::head::{parse, Framing};
-use sprawl_core::http::{query, Known};
-use sprawl_core::limits::{HEADERS_COUNT_MAX, HEAD_BYTES_MAX};
+use sprawl_core::http::head::{Framing, parse};
+use sprawl_core::http::{Known, query};
+use sprawl_core::limits::{HEAD_BYTES_MAX, HEADERS_COUNT_MAX};
 
 /// Checks one fuzz input.
 pub fn run(bytes: &[u8]) {

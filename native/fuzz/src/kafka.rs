@@ -1,9 +1,9 @@
 //! Fuzzes a Kafka connection: no panics, exact buffer accounting, and complete response frames that
 //! do not depend on how the input is split.
 use sprawl_core::access::Grant;
+use sprawl_core::edge::Edge;
 use sprawl_core::edge::kafka::{Connection, ListOffsets, ReplicaCandidate, Step};
 use sprawl_core::edge::rate_limits::Address;
-use sprawl_core::edge::Edge;
 use sprawl_core::limits::{BODY_BYTES_MAX, KAFKA_TURN_BYTES_MAX};
 use sprawl_core::log::Config;
 use sprawl_core::log::{Log, Setup};

@@ -1,9 +1,9 @@
 //! Fuzzes the log file format: headers round-trip, a scan reports every byte that differs from what
 //! was written, and a rewrite keeps every position.
-use sprawl_core::disk::extent::{spans_of_entries, Extent, ExtentKind, FileHeader, Span, SpanKind};
-use sprawl_core::disk::rewrite::{apply_edits, Change, Edit, ExtentBuilder};
-use sprawl_core::disk::scan::{scan, scan_within, CorruptRange};
-use sprawl_core::envelope::{Envelope, ENVELOPE_LEN};
+use sprawl_core::disk::extent::{Extent, ExtentKind, FileHeader, Span, SpanKind, spans_of_entries};
+use sprawl_core::disk::rewrite::{Change, Edit, ExtentBuilder, apply_edits};
+use sprawl_core::disk::scan::{CorruptRange, scan, scan_within};
+use sprawl_core::envelope::{ENVELOPE_LEN, Envelope};
 use std::ops::Range;
 use xxhash_rust::xxh3::xxh3_64;
 

@@ -1,7 +1,7 @@
 //! Fuzzes replication messages, with and without valid checksums. A node must not panic, and must
 //! be able to recover whatever it accepted.
 use sprawl_core::disk;
-use sprawl_core::envelope::{Envelope, ENVELOPE_LEN};
+use sprawl_core::envelope::{ENVELOPE_LEN, Envelope};
 use sprawl_core::ids::slot_of;
 use sprawl_core::log::AssignedRole;
 use sprawl_core::log::{Log, NewRecord, Options, Setup, TopicRecord};

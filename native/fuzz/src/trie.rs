@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use sprawl_core::trie::{pattern_matches, valid_pattern, TopicTrie};
+use sprawl_core::trie::{TopicTrie, pattern_matches, valid_pattern};
 
 // Lines: an operation byte, an id byte, then a pattern or a name.
 /// Checks one fuzz input.

@@ -1,12 +1,12 @@
 //! Parses, validates and appends the messages of `POST /v1/transactions`.
-use super::transactions::{from_py_guard, PyGuard};
 use super::Engine;
+use super::transactions::{PyGuard, from_py_guard};
 use crate::errors::to_py;
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyString};
-use sprawl_core::edge::rate_limits::Address;
 use sprawl_core::edge::TransactionBatch;
-use sprawl_core::json::transaction::{split_messages, Message};
+use sprawl_core::edge::rate_limits::Address;
+use sprawl_core::json::transaction::{Message, split_messages};
 use sprawl_core::log::Feature;
 use sprawl_core::problem::{Code, Problem};
 

@@ -1,7 +1,7 @@
 //! Looks up single messages.
-use super::{id_text, Engine};
+use super::{Engine, id_text};
 use crate::errors::to_py;
-use crate::reader::{read_request, Page};
+use crate::reader::{Page, read_request};
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyDict, PyList};
 use sprawl_core::edge::{Edge, Lookup};

@@ -1,5 +1,5 @@
 //! Rebuilds the log's state from window indexes, checkpoints and manifests at startup.
-use super::{cloud_range, Engine};
+use super::{Engine, cloud_range};
 use crate::errors::to_py;
 use crate::slice::View;
 use crate::state::EngineState;

@@ -1,5 +1,5 @@
 //! Applies TTLs and retention limits to the disk and cloud tiers.
-use super::{cloud_range, Engine};
+use super::{Engine, cloud_range};
 use crate::errors::to_py;
 use crate::named_tuples::{CloudSpan, PartitionOverRetention};
 use crate::reader::Page;
@@ -86,11 +86,7 @@ impl Engine {
 
     fn retire(&self, partition_id: (u64, u16), batches: Vec<PyStored>, ttl_index: &TtlIndex) -> usize {
         let step = ttl_index.inner.step(stored_of(partition_id, batches).into_iter());
-        if self.lock().edge.log.retire_stored(&step, &ttl_index.inner) {
-            step.len()
-        } else {
-            0
-        }
+        if self.lock().edge.log.retire_stored(&step, &ttl_index.inner) { step.len() } else { 0 }
     }
 
     fn retire_cloud(&self, spans: Vec<CloudSpan>) -> bool {
@@ -189,9 +185,5 @@ fn stored_of((topic_id, partition): (u64, u16), batches: Vec<PyStored>) -> Vec<S
 }
 
 fn tier(is_cloud: bool) -> Tier {
-    if is_cloud {
-        Tier::Cloud
-    } else {
-        Tier::Disk
-    }
+    if is_cloud { Tier::Cloud } else { Tier::Disk }
 }

@@ -1,9 +1,9 @@
 //! Bindings for the time index: recent spans, scans, and retention by record time.
 use super::Engine;
 use crate::named_tuples::{IndexedPartition, TimestampScanStep};
-use crate::reader::{read_request, Page};
-use pyo3::prelude::*;
+use crate::reader::{Page, read_request};
 use pyo3::IntoPyObjectExt;
+use pyo3::prelude::*;
 use sprawl_core::edge::read::timestamp_scan::{Scanned, TimestampScan};
 use sprawl_core::log::{Isolation, Log, Start};
 

@@ -160,11 +160,7 @@ where
 }
 
 fn time_basis(uses_record_time: bool) -> &'static str {
-    if uses_record_time {
-        "record"
-    } else {
-        "append"
-    }
+    if uses_record_time { "record" } else { "append" }
 }
 
 fn discard(config: &Config, log: &Log) -> &'static str {

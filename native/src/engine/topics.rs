@@ -1,5 +1,5 @@
 //! Lists, exports, deletes and purges topics.
-use super::{id_text, topic_config, Engine};
+use super::{Engine, id_text, topic_config};
 use crate::errors::to_py;
 use crate::partition_info::{partition_info, tiers};
 use pyo3::prelude::*;

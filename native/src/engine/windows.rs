@@ -1,5 +1,5 @@
 //! Measures, cleans, compacts and deletes sealed windows, one index value at a time.
-use super::{cloud_range, Engine};
+use super::{Engine, cloud_range};
 use crate::errors::to_py;
 use crate::named_tuples::{CompactedPartition, ResizedBatch};
 use crate::segment::SegmentManifest;

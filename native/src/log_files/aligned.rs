@@ -1,6 +1,6 @@
 //! The buffer that direct I/O transfers from or to.
 #![allow(unsafe_code)]
-use std::alloc::{handle_alloc_error, Layout};
+use std::alloc::{Layout, handle_alloc_error};
 use std::ops::{Deref, DerefMut};
 use std::ptr::null_mut;
 

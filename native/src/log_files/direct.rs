@@ -34,7 +34,7 @@ impl FileRange {
 #[cfg(all(target_os = "linux", target_endian = "little"))]
 mod linux {
     use super::FileRange;
-    use crate::log_files::aio::{Context, Request, REQUESTS_MAX};
+    use crate::log_files::aio::{Context, REQUESTS_MAX, Request};
     use std::io::{Error, ErrorKind};
     use std::os::fd::AsRawFd;
 

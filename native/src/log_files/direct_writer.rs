@@ -4,7 +4,7 @@
 
 #[cfg(all(target_os = "linux", target_endian = "little"))]
 mod linux {
-    use crate::log_files::aio::{Context, Request, OPCODE_WRITE};
+    use crate::log_files::aio::{Context, OPCODE_WRITE, Request};
     use crate::log_files::aligned::AlignedBuffer;
     use crate::log_files::sys;
     use std::fs::File;

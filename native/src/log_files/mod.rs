@@ -23,8 +23,8 @@ pub use reader::ExtentReader;
 pub use sys::evict;
 pub use writer::ExtentWriter;
 
-use pyo3::exceptions::PyOSError;
 use pyo3::PyErr;
+use pyo3::exceptions::PyOSError;
 use std::fs::File;
 use std::io::Error;
 

@@ -1,12 +1,12 @@
 //! Reads and verifies the log bytes of a given set of extents.
-use super::descriptors::{read_available, LogFiles, OpenFile};
+use super::descriptors::{LogFiles, OpenFile, read_available};
 use super::direct::FileRange;
 use super::format::parse_value;
 use super::{os_error, sys};
 use crate::slice::View;
-use pyo3::prelude::*;
 use pyo3::IntoPyObjectExt;
-use sprawl_core::disk::extent::{Extent, Span, SpanKind, SPAN_BYTES_MAX};
+use pyo3::prelude::*;
+use sprawl_core::disk::extent::{Extent, SPAN_BYTES_MAX, Span, SpanKind};
 use sprawl_core::disk::scan::{self, CorruptRange};
 use std::io::Result;
 use std::ops::Range;

@@ -5,9 +5,9 @@ use super::writer::FileWriter;
 use crate::errors::to_py;
 use crate::slice::View;
 use pyo3::prelude::*;
-use sprawl_core::disk::extent::{Extent, ExtentKind, Span, SpanKind};
-use sprawl_core::disk::rewrite::{apply_edits, Change, Edit, Edited, ExtentBuilder, Piece};
 use sprawl_core::disk::Corruption;
+use sprawl_core::disk::extent::{Extent, ExtentKind, Span, SpanKind};
+use sprawl_core::disk::rewrite::{Change, Edit, Edited, ExtentBuilder, Piece, apply_edits};
 use std::io::{Error, Result};
 use std::path::PathBuf;
 

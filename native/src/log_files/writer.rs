@@ -4,7 +4,7 @@ use super::{os_error, sync_linked, sys};
 use crate::commits::locked;
 use crate::slice::View;
 use pyo3::prelude::*;
-use sprawl_core::disk::extent::{spans_of_entries, Extent, ExtentKind, Span, PAGE_LEN};
+use sprawl_core::disk::extent::{Extent, ExtentKind, PAGE_LEN, Span, spans_of_entries};
 use std::fs::{File, OpenOptions};
 use std::io::{IoSlice, Result};
 use std::path::{Path, PathBuf};
@@ -19,7 +19,11 @@ const REQUEST_NEXT_AT_SHARE: u64 = 8;
 static PADDING: [u8; PAGE_LEN] = [0; PAGE_LEN];
 
 /// Returns the bytes of an extent in its file: the header, the data and the padding.
-fn file_parts<'a>(extent: &Extent, header: &'a [u8], data: &'a [&'a [u8]]) -> impl Iterator<Item = &'a [u8]> + use<'a> {
+fn file_parts<'a>(
+    extent: &Extent,
+    header: &'a [u8],
+    data: &'a [&'a [u8]],
+) -> impl Iterator<Item = &'a [u8]> + use<'a> {
     let padding = &PADDING[..(extent.file_len() - extent.data_len()) as usize - header.len()];
     [header].into_iter().chain(data.iter().copied()).chain([padding])
 }

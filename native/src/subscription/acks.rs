@@ -1,5 +1,5 @@
 //! Bindings for plain ack requests, and for acks that other partition leaders must apply.
-use super::{outcome, slot_bits, Subscription};
+use super::{Subscription, outcome, slot_bits};
 use pyo3::prelude::*;
 use pyo3::pybacked::PyBackedStr;
 use pyo3::types::{PyBytes, PyList};

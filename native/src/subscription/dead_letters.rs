@@ -3,7 +3,7 @@ use super::Subscription;
 use crate::engine::Engine;
 use crate::errors::to_py;
 use crate::named_tuples::ReadRequest;
-use crate::reader::{read_request, Page};
+use crate::reader::{Page, read_request};
 use pyo3::prelude::*;
 use pyo3::types::PyBytes;
 use sprawl_core::delivery::dead_letters::{Copier, LetterBatch, Origin, Sender};

@@ -1,7 +1,7 @@
 //! Bindings that look up, list and count the delivery states of messages.
 use super::Subscription;
 use crate::named_tuples::{DeliverySummary, ListedRecord, ListingStep, RecordState};
-use crate::reader::{read_request, Page};
+use crate::reader::{Page, read_request};
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 use sprawl_core::delivery::progress::{self, DeliveryState};

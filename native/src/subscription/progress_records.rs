@@ -7,7 +7,7 @@ use pyo3::types::PyBytes;
 use sprawl_core::delivery::progress;
 use sprawl_core::delivery::subscription::{RecordKind, Unsaved};
 use sprawl_core::envelope::COORDINATOR_SLOT;
-use sprawl_core::log::{key_in_slot, Log, LEASES, PROGRESS, PROGRESS_PAGE, SHARD_PROGRESS};
+use sprawl_core::log::{LEASES, Log, PROGRESS, PROGRESS_PAGE, SHARD_PROGRESS, key_in_slot};
 use std::collections::BTreeMap;
 
 impl Subscription {

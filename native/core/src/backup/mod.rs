@@ -7,9 +7,9 @@ pub mod checksums;
 
 use crate::batch;
 use crate::compaction::erase_entry;
-use crate::disk::{has_slot, PartitionEntries, SlotBits};
+use crate::disk::{PartitionEntries, SlotBits, has_slot};
 use crate::edge::read::hidden_ranges::entry_offsets;
-use crate::envelope::{Envelope, ENVELOPE_LEN};
+use crate::envelope::{ENVELOPE_LEN, Envelope};
 use crate::limits::SLOTS_COUNT;
 use crate::log::INTERNAL_ID_MAX;
 use crate::problem::{Code, Problem};

@@ -1,12 +1,12 @@
 //! Encodes records into a batch: bytes are appended to one buffer, the header is written at the
 //! end.
-use super::http_limits::{check_count, check_key, HeaderUsage};
+use super::http_limits::{HeaderUsage, check_count, check_key};
 use super::reserved::{
-    check_idempotency_key, check_ttl, content_type_code, content_type_fault, content_type_text, is_reserved,
-    CONTENT_TYPE, IDEMPOTENCY_KEY, TTL,
+    CONTENT_TYPE, IDEMPOTENCY_KEY, TTL, check_idempotency_key, check_ttl, content_type_code,
+    content_type_fault, content_type_text, is_reserved,
 };
-use super::varint::{varint_len, Small};
-use super::{BatchError, Codec, Header, RecordRef, HEADER_LEN};
+use super::varint::{Small, varint_len};
+use super::{BatchError, Codec, HEADER_LEN, Header, RecordRef};
 use crate::limits::{BATCH_BYTES_MAX, INFLATED_RATIO_MAX, PAYLOAD_BYTES_MAX};
 
 /// One record to encode, borrowed.
@@ -88,20 +88,12 @@ impl Builder {
 
     /// Timestamp of the first record in milliseconds (0 while empty).
     pub fn base_timestamp_ms(&self) -> i64 {
-        if self.is_empty() {
-            0
-        } else {
-            self.base_timestamp_ms
-        }
+        if self.is_empty() { 0 } else { self.base_timestamp_ms }
     }
 
     /// Largest timestamp in milliseconds (0 while empty).
     pub fn max_timestamp_ms(&self) -> i64 {
-        if self.is_empty() {
-            0
-        } else {
-            self.max_timestamp_ms
-        }
+        if self.is_empty() { 0 } else { self.max_timestamp_ms }
     }
 
     /// Bytes that [`Builder::finish_into`] writes.

@@ -1,5 +1,5 @@
 //! Removes records from a batch without changing the offsets or bytes of the others.
-use super::{least_ttl_s, records, BatchError, Codec, Header, RecordRef, HEADER_LEN};
+use super::{BatchError, Codec, HEADER_LEN, Header, RecordRef, least_ttl_s, records};
 
 /// The zstd levels to try. The second is slow, but matches a producer that compressed as hard.
 const ZSTD_LEVELS: [i32; 2] = [3, 19];

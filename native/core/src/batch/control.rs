@@ -1,7 +1,7 @@
 //! Transaction markers, which are control batches of one record, and the transactional bit.
 
 use super::header::{CONTROL, TRANSACTIONAL};
-use super::{Header, HEADER_LEN};
+use super::{HEADER_LEN, Header};
 
 /// A control record: its length, attributes and deltas, its key (version 0 and type), its value
 /// (version 0 and coordinator epoch) and its header count. Lengths are zigzag varints.

@@ -3,7 +3,7 @@
 //! The broker appends them without the limits of HTTP publishes, so that every stored record can be
 //! copied. A client's HTTP batch of the same form has those limits.
 
-use super::{records, Codec, Header};
+use super::{Codec, Header, records};
 
 /// See `delivery/dead_letters/letter.rs` and `sprawl/broker/dead_letters/headers.py`.
 const LETTER_ORIGIN: &[u8] = b"dead-letter-origin";

@@ -2,10 +2,10 @@
 //!
 //! A publish and its stored bytes hash identically, so deduplication state can be rebuilt from the
 //! log.
-use super::{records, BatchError, RecordRef};
+use super::{BatchError, RecordRef, records};
 use crate::delay;
 use crate::envelope::{Envelope, FLAG_JOB_IDS};
-use xxhash_rust::xxh3::{xxh3_128, Xxh3};
+use xxhash_rust::xxh3::{Xxh3, xxh3_128};
 
 /// A record with an idempotency key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,6 +1,6 @@
 //! Erases unreadable records from a batch. See `docs/design/erasure.md`.
 use super::varint::Small;
-use super::{least_ttl_s, records, BatchError, Codec, Header, RecordRef, HEADER_LEN, TTL};
+use super::{BatchError, Codec, HEADER_LEN, Header, RecordRef, TTL, least_ttl_s, records};
 use crate::limits::BATCH_BYTES_MAX;
 use std::ops::Range;
 

@@ -26,22 +26,22 @@ mod verify;
 pub use build::{Builder, Producer, Record};
 pub use codec::Codec;
 pub use compact::remove_records;
-pub use control::{clear_transactional_bit, encode_gap, encode_skip, skip_start, ControlRecord};
-pub use dead_letters::{is_copy, BROKER_HEADERS_BYTES_MAX};
+pub use control::{ControlRecord, clear_transactional_bit, encode_gap, encode_skip, skip_start};
+pub use dead_letters::{BROKER_HEADERS_BYTES_MAX, is_copy};
 pub use dedup_hashes::{
-    content_hash, is_generated_key, key_hash, keyed, may_be_legacy_key, record_hash, Keyed,
+    Keyed, content_hash, is_generated_key, key_hash, keyed, may_be_legacy_key, record_hash,
 };
 pub use erase::erase_records;
 pub use error::BatchError;
-pub use header::{stamp, Header, HEADER_LEN};
+pub use header::{HEADER_LEN, Header, stamp};
 pub use http_limits::is_extended;
 pub use record::{
-    base_timestamp_ms, encoded_records, least_ttl_s, record, records, Headers, RecordRef, Records,
+    Headers, RecordRef, Records, base_timestamp_ms, encoded_records, least_ttl_s, record, records,
 };
 pub use reserved::{
-    content_type_code, content_type_text, is_reserved, Reserved, CONTENT_TYPE, CONTENT_TYPES,
-    IDEMPOTENCY_KEY, TTL,
+    CONTENT_TYPE, CONTENT_TYPES, IDEMPOTENCY_KEY, Reserved, TTL, content_type_code, content_type_text,
+    is_reserved,
 };
 pub use timestamps::{mark_append_time, with_timestamp};
 pub(crate) use verify::RECORD_BYTES_MAX;
-pub use verify::{verify, verify_extended, verify_records, verify_transactional, verify_with, Verified};
+pub use verify::{Verified, verify, verify_extended, verify_records, verify_transactional, verify_with};

@@ -1,7 +1,7 @@
 //! One record at a time, borrowed from the batch (or from its inflated records).
-use super::reserved::{is_reserved, Reserved};
+use super::reserved::{Reserved, is_reserved};
 use super::varint::Reader;
-use super::{BatchError, Codec, Header, HEADER_LEN};
+use super::{BatchError, Codec, HEADER_LEN, Header};
 
 /// The raw fields of one encoded record.
 #[derive(Clone, Copy)]

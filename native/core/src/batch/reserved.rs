@@ -47,11 +47,7 @@ pub fn content_type_text(stored: &[u8]) -> Option<&str> {
     let is_text = !stored.is_empty()
         && stored.len() <= CONTENT_TYPE_BYTES_MAX
         && stored.iter().all(|byte| (0x20..=0x7e).contains(byte));
-    if is_text {
-        std::str::from_utf8(stored).ok()
-    } else {
-        None
-    }
+    if is_text { std::str::from_utf8(stored).ok() } else { None }
 }
 
 /// The reserved headers of one record.
@@ -82,11 +78,7 @@ impl<'a> Reserved<'a> {
             }
             _ => return Err(malformed("clients may set 0x01, 0x02 and 0x03 only")),
         };
-        if is_repeated {
-            Err(malformed("it appears twice in one record"))
-        } else {
-            Ok(())
-        }
+        if is_repeated { Err(malformed("it appears twice in one record")) } else { Ok(()) }
     }
 }
 
@@ -117,5 +109,7 @@ pub(super) fn check_idempotency_key(key: &[u8]) -> Result<(), String> {
 
 pub(super) fn content_type_fault(stored: &[u8]) -> String {
     let length = stored.len();
-    format!("content type of {length} bytes is neither a code 1 to 8 nor 1 to {CONTENT_TYPE_BYTES_MAX} bytes of ASCII")
+    format!(
+        "content type of {length} bytes is neither a code 1 to 8 nor 1 to {CONTENT_TYPE_BYTES_MAX} bytes of ASCII"
+    )
 }

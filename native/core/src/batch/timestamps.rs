@@ -4,7 +4,7 @@
 
 use super::header::LOG_APPEND_TIME;
 use super::varint::{Reader, Small};
-use super::{records, BatchError, Header, HEADER_LEN};
+use super::{BatchError, HEADER_LEN, Header, records};
 use crate::limits::BATCH_BYTES_MAX;
 
 /// Returns a verified batch with every timestamp set to `timestamp_ms`.

@@ -1,9 +1,9 @@
 //! Validates a producer's batch in one pass, without per-record allocation.
 use super::header::{CONTROL, LOG_APPEND_TIME, TRANSACTIONAL};
-use super::http_limits::{check_count, check_key, HeaderUsage};
-use super::record::{parts, walk_headers, Parts};
+use super::http_limits::{HeaderUsage, check_count, check_key};
+use super::record::{Parts, parts, walk_headers};
 use super::varint::Reader;
-use super::{BatchError, Codec, Header, Reserved, HEADER_LEN};
+use super::{BatchError, Codec, HEADER_LEN, Header, Reserved};
 use crate::delay::is_delay_header;
 use crate::limits::{BATCH_BYTES_MAX, KEY_BYTES_MAX, PAYLOAD_BYTES_MAX};
 use crate::problem::Code;

@@ -2,7 +2,7 @@
 
 use crate::batch::{self, RecordRef};
 use crate::disk::verify_all;
-use crate::envelope::{Envelope, ENVELOPE_LEN};
+use crate::envelope::{ENVELOPE_LEN, Envelope};
 use crate::problem::{Code, Problem};
 use std::ops::Range;
 

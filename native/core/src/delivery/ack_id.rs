@@ -3,8 +3,8 @@
 //! Any node with the cluster's keys can verify an ack id without having issued it. The signature is
 //! SipHash-2-4. The layout is in `docs/design/formats.md`.
 
-use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use base64::Engine;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use siphasher::sip::SipHasher24;
 use std::hash::Hasher;
 

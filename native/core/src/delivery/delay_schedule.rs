@@ -81,11 +81,7 @@ impl Schedule {
     }
 
     fn unloaded_due_ns(&self) -> i64 {
-        if self.unloaded.is_empty() {
-            i64::MAX
-        } else {
-            self.unloaded_due_ns
-        }
+        if self.unloaded.is_empty() { i64::MAX } else { self.unloaded_due_ns }
     }
 
     /// Returns a lower bound for the next due time; [`i64::MAX`] if nothing is pending.
@@ -224,11 +220,7 @@ impl Schedule {
             return 0;
         }
         let missing = std::mem::take(&mut self.unloaded_count);
-        if std::mem::take(&mut self.is_purged) {
-            0
-        } else {
-            missing
-        }
+        if std::mem::take(&mut self.is_purged) { 0 } else { missing }
     }
 
     pub fn encode(&self, out: &mut Vec<u8>) {

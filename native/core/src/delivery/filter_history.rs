@@ -23,11 +23,7 @@ pub(super) fn filter_id(filter: &Filter) -> u32 {
 impl FilterHistory {
     /// Returns the results of the filter with this id, which are empty if it has examined nothing.
     pub(super) fn of(self, filter_id: u32) -> Self {
-        if self.filter_id == filter_id {
-            self
-        } else {
-            Self { filter_id, ..Self::default() }
-        }
+        if self.filter_id == filter_id { self } else { Self { filter_id, ..Self::default() } }
     }
 
     pub(super) fn encode(self, out: &mut Vec<u8>) {

@@ -491,11 +491,7 @@ impl Progress {
         if matches!(status, Status::InFlight { .. }) {
             self.keys.begin_turn(&mut self.open, policy.is_fair, offset);
         }
-        if status == Status::Ready {
-            Offer::Ready
-        } else {
-            Offer::Blocked
-        }
+        if status == Status::Ready { Offer::Ready } else { Offer::Blocked }
     }
 
     /// Opens a listed record. Returns `false` if it must wait for an earlier record of its key.

@@ -2,7 +2,7 @@
 //!
 //! A partition is either a local source or listed here as remote, never both.
 
-use crate::disk::{has_slot, SlotBits};
+use crate::disk::{SlotBits, has_slot};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 

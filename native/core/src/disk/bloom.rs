@@ -2,8 +2,8 @@
 //!
 //! Each partition maps to one 64-byte block, so a lookup reads one index value. A value holds 63
 //! blocks: with its header it fits one page, and verifying it takes under a microsecond.
-use super::index_keys::{open_sized, Section};
 use super::Corruption;
+use super::index_keys::{Section, open_sized};
 use xxhash_rust::xxh3::xxh3_64;
 
 /// Bytes of a block.

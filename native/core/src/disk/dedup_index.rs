@@ -2,8 +2,8 @@
 //!
 //! Section 6 lists every idempotency key by hash and also serves message lookups by key. Section 7
 //! lists the latest [`PRODUCER_BATCHES_COUNT`] batches per producer and partition, in log order.
-use super::index_keys::{open_sized, Section, BODY_BYTES_MAX};
-use super::{field, i64_at, u16_at, u32_at, u64_at, Corruption};
+use super::index_keys::{BODY_BYTES_MAX, Section, open_sized};
+use super::{Corruption, field, i64_at, u16_at, u32_at, u64_at};
 use crate::batch::{self, HEADER_LEN};
 use crate::envelope::Envelope;
 

@@ -3,7 +3,7 @@
 //! An extent covers a range of log positions with a table of spans. Its header precedes its data in
 //! a log file, and a copy of the header is its value in the `log` database.
 use super::slice_stream::Stream;
-use super::{u16_at, u32_at, u64_at, Corruption, VERSION};
+use super::{Corruption, VERSION, u16_at, u32_at, u64_at};
 use crate::envelope::{ENVELOPE_BYTES_MAX, ENVELOPE_LEN};
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -98,11 +98,7 @@ impl Span {
 
     /// Returns the number of stored bytes.
     pub fn data_len(self) -> u64 {
-        if self.kind.has_data() {
-            u64::from(self.length)
-        } else {
-            0
-        }
+        if self.kind.has_data() { u64::from(self.length) } else { 0 }
     }
 }
 

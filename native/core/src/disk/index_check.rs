@@ -1,7 +1,7 @@
 //! Integrity check for index values of any section.
 use super::index_keys::Key;
 use super::window_header::Header;
-use super::{bloom, dedup_index, index_entries, state_section, transaction_index, Corruption};
+use super::{Corruption, bloom, dedup_index, index_entries, state_section, transaction_index};
 
 /// Checks an index value's framing, checksum and counts, and that it matches its key.
 pub fn check_value(key: &[u8], value: &[u8]) -> Result<(), Corruption> {

@@ -2,8 +2,8 @@
 //!
 //! The caller opens the value with the greatest key <= the target, or the section's first value if
 //! there is none. Matches may start in the next value, so each lookup reports whether to continue.
-use super::index_keys::{open_sized, Section, BODY_BYTES_MAX};
-use super::{i64_at, u16_at, u32_at, u64_at, Corruption};
+use super::index_keys::{BODY_BYTES_MAX, Section, open_sized};
+use super::{Corruption, i64_at, u16_at, u32_at, u64_at};
 use crate::batch;
 use crate::envelope::Envelope;
 

@@ -1,5 +1,5 @@
 //! Keys of the `index` database, and the checksummed framing that all its values share.
-use super::{field, u32_at, u64_at, Corruption, VERSION};
+use super::{Corruption, VERSION, field, u32_at, u64_at};
 use crate::arena::Tail;
 use crate::limits::{DISK_VALUE_BYTES_MAX, KEY_BYTES_MAX, PROGRESS_BYTES_MAX};
 use std::ops::Range;
@@ -44,11 +44,7 @@ pub enum Section {
 impl Section {
     /// Returns the format version of this section.
     fn version(self) -> u8 {
-        if self == Section::Header {
-            HEADER_VERSION
-        } else {
-            VERSION
-        }
+        if self == Section::Header { HEADER_VERSION } else { VERSION }
     }
 }
 

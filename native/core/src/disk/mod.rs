@@ -28,24 +28,24 @@ mod truncations;
 mod window;
 mod window_header;
 
-pub use bloom::{locate_block as locate_bloom_block, BlockLocation, Bloom};
+pub use bloom::{BlockLocation, Bloom, locate_block as locate_bloom_block};
 pub use dedup_index::{
-    key_entries, producer_entries, KeyEntry, ProducerEntry, KEY_ENTRY_LEN, PRODUCER_BATCHES_COUNT,
+    KEY_ENTRY_LEN, KeyEntry, PRODUCER_BATCHES_COUNT, ProducerEntry, key_entries, producer_entries,
 };
 pub use index_check::check_value;
 pub use index_entries::{
-    expiry_entries, ExpiryEntry, PartitionEntries, PartitionEntry, SlotEntries, SlotEntry,
+    ExpiryEntry, PartitionEntries, PartitionEntry, SlotEntries, SlotEntry, expiry_entries,
 };
 pub use index_keys::{Key, Section};
-pub use journal::{begun as journal_begun, read as journal_read, record as journal_record};
 pub use journal::{PAGE_LEN as JOURNAL_PAGE_LEN, RECORD_HEADER_LEN as JOURNAL_RECORD_HEADER_LEN};
-pub use slot_bits::{has_slot, SlotBits};
-pub use state_section::{entries as state_entries, pack as state_pack, State};
-pub use transaction_index::{transaction_entries, TransactionEntry};
+pub use journal::{begun as journal_begun, read as journal_read, record as journal_record};
+pub use slot_bits::{SlotBits, has_slot};
+pub use state_section::{State, entries as state_entries, pack as state_pack};
+pub use transaction_index::{TransactionEntry, transaction_entries};
 pub(crate) use truncations::truncated_ranges;
 pub use window::filter::{dedup_without, filter_dedup, filter_keys, without_slots};
 pub(crate) use window::verify_all;
-pub use window::{build, find_key, seal, Window};
+pub use window::{Window, build, find_key, seal};
 pub use window_header::Header;
 
 use crate::arena::{Chunk, Slice};

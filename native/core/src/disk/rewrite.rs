@@ -1,6 +1,6 @@
 //! Applies edits to extents, and packs the result into new extents. Positions never change.
-use super::extent::{Extent, Span, SpanKind, SPANS_MAX, SPAN_BYTES_MAX, SPAN_TARGET_BYTES};
 use super::Corruption;
+use super::extent::{Extent, SPAN_BYTES_MAX, SPAN_TARGET_BYTES, SPANS_MAX, Span, SpanKind};
 use std::ops::Range;
 
 /// The data size after which a rewritten extent ends. A later edit copies whole extents.
@@ -108,7 +108,7 @@ fn changed_span<'a>(
             (SpanKind::Entries, Some(&bytes[within]))
         }
         (Change::Refill(_), _) => {
-            return Err(Corruption::new(format!("nothing was pruned at log position {}", range.start)))
+            return Err(Corruption::new(format!("nothing was pruned at log position {}", range.start)));
         }
     })
 }

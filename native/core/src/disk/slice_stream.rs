@@ -1,6 +1,6 @@
 //! Log bytes given as several slices, read as one.
 use super::Corruption;
-use crate::envelope::{Envelope, ENVELOPE_LEN};
+use crate::envelope::{ENVELOPE_LEN, Envelope};
 
 /// A read cursor over the concatenation of `parts`.
 pub(super) struct Stream<'a> {

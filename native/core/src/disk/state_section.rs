@@ -4,8 +4,8 @@
 //! An entry is a u16 key length, a u32 value length (0xffffffff for a tombstone), the key and the
 //! value. An entry never spans two index values, so a large progress record gets an oversized value of
 //! its own.
-use super::index_keys::{open, put, Section, BODY_BYTES_MAX, HEAD_LEN, STATE_ENTRY_HEAD_LEN};
-use super::{u16_at, u32_at, Corruption};
+use super::index_keys::{BODY_BYTES_MAX, HEAD_LEN, STATE_ENTRY_HEAD_LEN, Section, open, put};
+use super::{Corruption, u16_at, u32_at};
 use crate::arena::{Slice, Tail};
 use crate::batch;
 use crate::limits::{KEY_BYTES_MAX, PROGRESS_BYTES_MAX};

@@ -2,10 +2,10 @@
 //!
 //! The *directory* tells lookups which windows have a partition or a slot. The *runs*, *TTLs* and
 //! *sequences* restore the same totals as the indexes do, without a row for each batch.
-use super::index_entries::{partition_point, EXPIRY_ENTRY_LEN};
+use super::index_entries::{EXPIRY_ENTRY_LEN, partition_point};
 use super::{
-    expiry_entries, field, i64_at, state_entries, u16_at, u32_at, u64_at, Corruption, ExpiryEntry, Header,
-    Key, PartitionEntries, PartitionEntry, Section, SlotEntries,
+    Corruption, ExpiryEntry, Header, Key, PartitionEntries, PartitionEntry, Section, SlotEntries,
+    expiry_entries, field, i64_at, state_entries, u16_at, u32_at, u64_at,
 };
 use crate::ids::slot_of_topic_id;
 use std::collections::BTreeMap;

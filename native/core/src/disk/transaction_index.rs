@@ -1,6 +1,6 @@
 //! Section 8 of a window index: the transactional batches, markers and imported entries, in log order.
-use super::index_keys::{open_sized, Section, BODY_BYTES_MAX};
-use super::{i64_at, u16_at, u32_at, u64_at, Corruption};
+use super::index_keys::{BODY_BYTES_MAX, Section, open_sized};
+use super::{Corruption, i64_at, u16_at, u32_at, u64_at};
 use crate::batch::{ControlRecord, Header};
 use crate::envelope::Envelope;
 
@@ -65,13 +65,8 @@ impl TransactionEntry {
             partition: envelope.partition,
             slot: envelope.slot,
             marker: marker.transpose()?,
-            imported_records: is_imported.then(|| {
-                if envelope.is_control() {
-                    0
-                } else {
-                    envelope.stored_count(batch)
-                }
-            }),
+            imported_records: is_imported
+                .then(|| if envelope.is_control() { 0 } else { envelope.stored_count(batch) }),
         })
     }
 

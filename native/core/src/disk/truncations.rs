@@ -2,9 +2,9 @@
 //!
 //! The log is append-only, so truncation appends a marker. The marker invalidates the earlier
 //! envelopes of its slot whose sequence is at or above its own. See `docs/design/replication.md`.
-use super::slice_stream::Stream;
 use super::Corruption;
-use crate::envelope::{is_local, KIND_TRUNCATION};
+use super::slice_stream::Stream;
+use crate::envelope::{KIND_TRUNCATION, is_local};
 use std::collections::HashMap;
 
 /// An envelope's slot sequence and LSN range.

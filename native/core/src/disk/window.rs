@@ -2,22 +2,22 @@
 pub(super) mod filter;
 
 use super::dedup_index::{
-    KeyEntry, ProducerEntry, KEY_ENTRIES_MAX, KEY_ENTRY_LEN, PRODUCER_ENTRIES_MAX, PRODUCER_ENTRY_LEN,
+    KEY_ENTRIES_MAX, KEY_ENTRY_LEN, KeyEntry, PRODUCER_ENTRIES_MAX, PRODUCER_ENTRY_LEN, ProducerEntry,
 };
-use super::index_entries::{ExpiryEntry, EXPIRY_ENTRIES_MAX, EXPIRY_ENTRY_LEN};
-use super::index_entries::{PartitionEntry, SlotEntry, PARTITION_ENTRIES_MAX, PARTITION_ENTRY_LEN};
+use super::index_entries::{EXPIRY_ENTRIES_MAX, EXPIRY_ENTRY_LEN, ExpiryEntry};
+use super::index_entries::{PARTITION_ENTRIES_MAX, PARTITION_ENTRY_LEN, PartitionEntry, SlotEntry};
 use super::index_entries::{SLOT_ENTRIES_MAX, SLOT_ENTRY_LEN};
-use super::index_keys::{put, Key, Section, HEAD_LEN};
+use super::index_keys::{HEAD_LEN, Key, Section, put};
 use super::slice_stream::Stream;
 use super::state_section::States;
-use super::transaction_index::{TransactionEntry, TRANSACTION_ENTRIES_MAX, TRANSACTION_ENTRY_LEN};
+use super::transaction_index::{TRANSACTION_ENTRIES_MAX, TRANSACTION_ENTRY_LEN, TransactionEntry};
 use super::window_header::Header;
-use super::{bloom, pairs, truncations, Corruption, Pair};
+use super::{Corruption, Pair, bloom, pairs, truncations};
 use crate::arena::Tail;
 use crate::batch::{self, HEADER_LEN};
 use crate::envelope::{
-    is_local, Envelope, COORDINATOR_SLOT, ENVELOPE_LEN, KIND_BATCH, KIND_LOCAL_SUBSCRIPTIONS,
-    KIND_LOCAL_TOPICS, KIND_MANIFEST, KIND_SUBSCRIPTIONS, KIND_TOPICS, KIND_TRUNCATION,
+    COORDINATOR_SLOT, ENVELOPE_LEN, Envelope, KIND_BATCH, KIND_LOCAL_SUBSCRIPTIONS, KIND_LOCAL_TOPICS,
+    KIND_MANIFEST, KIND_SUBSCRIPTIONS, KIND_TOPICS, KIND_TRUNCATION, is_local,
 };
 use crate::limits::WINDOW_BYTES_MAX;
 

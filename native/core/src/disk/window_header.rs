@@ -1,6 +1,6 @@
 //! The window header: section 0 of a window's index.
-use super::index_keys::{open_sized, put, Section, HEAD_LEN};
-use super::{bloom, i64_at, index_entries, u32_at, u64_at, Corruption};
+use super::index_keys::{HEAD_LEN, Section, open_sized, put};
+use super::{Corruption, bloom, i64_at, index_entries, u32_at, u64_at};
 use crate::arena::Tail;
 use crate::limits::WINDOW_BYTES_MAX;
 use std::ops::Range;

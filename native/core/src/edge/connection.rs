@@ -17,11 +17,11 @@ use super::state::Edge;
 use super::stats::Publishes;
 use super::throttle::Publisher;
 use super::trusted_proxies::ProxyPeer;
+use crate::http::Head;
 use crate::http::chunked::Decoder;
 use crate::http::head;
 use crate::http::response;
 use crate::http::response_parser::ResponseParser;
-use crate::http::Head;
 use crate::log::Log;
 use crate::problem::Problem;
 use std::borrow::Cow;
@@ -52,11 +52,7 @@ impl PendingRead {
     /// Returns the disk read needed to continue, if any.
     #[must_use]
     pub fn want(&self, log: &Log) -> Option<Want> {
-        if self.streams {
-            self.reader.want(log)
-        } else {
-            self.reader.want_few(log, self.messages_max)
-        }
+        if self.streams { self.reader.want(log) } else { self.reader.want_few(log, self.messages_max) }
     }
 }
 

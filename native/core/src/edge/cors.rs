@@ -6,7 +6,7 @@
 
 use crate::http::chunked::Decoder;
 use crate::http::response_parser::ResponseParser;
-use crate::http::{head, response, Framing, Known, Method};
+use crate::http::{Framing, Known, Method, head, response};
 use std::collections::VecDeque;
 use std::sync::Arc;
 

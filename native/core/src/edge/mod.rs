@@ -50,7 +50,7 @@ pub use handlers::read::Progress;
 pub use handlers::transaction::TransactionBatch;
 pub use proxy::split::{Split, SubRequest};
 pub use request::exchange::Exchange;
-pub use request::publish_params::{level, PublishOptions};
+pub use request::publish_params::{PublishOptions, level};
 pub use request::slow_path::Request;
 pub use request::warnings::Warnings;
 pub use state::Edge;

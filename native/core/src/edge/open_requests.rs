@@ -1,7 +1,7 @@
 //! What a connection's requests in progress read or write, so that a change of rights ends only the
 //! ones that it forbids.
 
-use super::request::route::{is_media_type, reads_messages, FastRoute, IMPORT};
+use super::request::route::{FastRoute, IMPORT, is_media_type, reads_messages};
 use crate::http::{Framing, Head, Known};
 
 /// Different reads that one connection may pipeline.

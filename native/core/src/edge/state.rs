@@ -1,6 +1,6 @@
 //! State shared by all connections: the log, memory budgets, rate limits and scratch buffers.
 
-use super::awaited_slots::{AwaitedSlots, ANY_SLOT};
+use super::awaited_slots::{ANY_SLOT, AwaitedSlots};
 use super::connection::{Connection, State};
 use super::cors::Origins;
 use super::fair_budget::FairBudget;
@@ -21,8 +21,8 @@ use crate::limits::{
     ACTIVE_REQUEST_BYTES_MAX, BUFFERED_BYTES_MAX, FORWARDED_BYTES_MAX, HELD_RESPONSES_BYTES_MAX,
     KAFKA_FETCH_STATE_BYTES_MAX, PREALLOCATED_BYTES_MAX, UNSENT_BYTES_MAX,
 };
-use crate::log::stricter_mark;
 use crate::log::Log;
+use crate::log::stricter_mark;
 use crate::problem::{Outcome, Problem};
 use crate::time_format::Clock;
 

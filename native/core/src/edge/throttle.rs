@@ -65,11 +65,7 @@ impl Throttle {
     /// Returns 0 to admit a publish, or else the time after which to call this again for it.
     #[inline]
     pub fn delay_ns(&mut self, publisher: &mut Publisher, bytes: usize, now_ns: i64) -> i64 {
-        if self.is_active() {
-            self.enqueue(publisher, bytes as u64, now_ns)
-        } else {
-            0
-        }
+        if self.is_active() { self.enqueue(publisher, bytes as u64, now_ns) } else { 0 }
     }
 
     /// Returns whether a queued publish must continue to wait.

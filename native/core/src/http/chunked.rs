@@ -6,7 +6,7 @@
 //! decoder and its connection must not be used.
 
 use super::known_headers::Known;
-use super::{hex_value, is_token_byte, HttpError};
+use super::{HttpError, hex_value, is_token_byte};
 
 /// The size limit for one chunk's extensions.
 pub const EXTENSION_BYTES_MAX: usize = 256;

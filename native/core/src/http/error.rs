@@ -1,7 +1,7 @@
 //! Errors for malformed or oversized requests. They allocate nothing until they are formatted.
 
 use super::known_headers::Known;
-use crate::limits::{HEADERS_COUNT_MAX, HEAD_BYTES_MAX, REQUEST_LINE_BYTES_MAX};
+use crate::limits::{HEAD_BYTES_MAX, HEADERS_COUNT_MAX, REQUEST_LINE_BYTES_MAX};
 use crate::problem::{Code, Problem};
 
 /// A fatal request error. The connection must close because the next request cannot be located.

@@ -8,11 +8,11 @@
 use std::mem::MaybeUninit;
 
 use super::known_headers::{
-    has_sprawl_prefix, is_cloud_event_attribute, is_underscore_alias, record_header_name, Known,
+    Known, has_sprawl_prefix, is_cloud_event_attribute, is_underscore_alias, record_header_name,
 };
 use super::response::Connection;
-use super::{hex_value, HttpError};
-use crate::limits::{HEADERS_COUNT_MAX, HEAD_BYTES_MAX, REQUEST_LINE_BYTES_MAX};
+use super::{HttpError, hex_value};
+use crate::limits::{HEAD_BYTES_MAX, HEADERS_COUNT_MAX, REQUEST_LINE_BYTES_MAX};
 
 /// A request method. Methods are case-sensitive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -190,7 +190,7 @@ pub fn parse(bytes: &[u8]) -> Result<Option<Head<'_>>, HttpError> {
         [] => return Ok(None),
         [b'\r'] if start == 0 => return Ok(None),
         [b'\r' | b'\n', ..] => {
-            return Err(HttpError::Malformed("empty line where a request line is expected"))
+            return Err(HttpError::Malformed("empty line where a request line is expected"));
         }
         _ => {}
     }
@@ -403,7 +403,7 @@ impl<'a> Fields<'a> {
     fn framing(&self, method: Method<'_>, minor_version: u8) -> Result<Framing, HttpError> {
         let framing = match (self.is_chunked, self.length) {
             (true, Some(_)) => {
-                return Err(HttpError::Malformed("Content-Length and Transfer-Encoding together"))
+                return Err(HttpError::Malformed("Content-Length and Transfer-Encoding together"));
             }
             (true, None) if minor_version == 0 => {
                 return Err(HttpError::Malformed("Transfer-Encoding in HTTP/1.0"));
@@ -506,7 +506,7 @@ fn split_path(target: &str) -> Result<(&str, &str), HttpError> {
             0 => {
                 return Err(HttpError::Malformed(
                     "character that must be percent-encoded in the request target",
-                ))
+                ));
             }
             _ if byte == b'?' => {
                 question.get_or_insert(at);

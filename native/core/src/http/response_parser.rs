@@ -1,7 +1,7 @@
 //! Incremental parser for the HTTP responses of another node.
 
 use crate::http::chunked::Decoder;
-use crate::limits::{HEADERS_COUNT_MAX, HEAD_BYTES_MAX};
+use crate::limits::{HEAD_BYTES_MAX, HEADERS_COUNT_MAX};
 
 /// Finds the end of each response while passing its bytes through.
 #[derive(Debug)]

@@ -1,6 +1,6 @@
 //! Groups imported records into batches, and covers the offsets between batches with gap entries.
 
-use crate::batch::{self, BatchError, Builder, Codec, Record, RECORD_BYTES_MAX};
+use crate::batch::{self, BatchError, Builder, Codec, RECORD_BYTES_MAX, Record};
 use crate::envelope::{FLAG_CONTROL, FLAG_IMPORTED, FLAG_PLAIN, FLAG_TRANSACTIONAL};
 use crate::limits::BATCH_RECORDS_MAX;
 use crate::problem::Code;

@@ -1,7 +1,7 @@
 //! Canonical padded base64 with the standard alphabet (RFC 4648, section 4).
 
-use base64::engine::general_purpose::STANDARD;
 use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
 
 /// Appends the base64 encoding of `bytes`.
 pub fn encode(out: &mut Vec<u8>, bytes: &[u8]) {

@@ -1,6 +1,6 @@
 //! Splits an NDJSON body into lines and parses them. A line ends with LF, CRLF or CR.
 
-use super::publish::{parse_item, parse_value, Item};
+use super::publish::{Item, parse_item, parse_value};
 use super::strip_bom;
 use crate::problem::{Code, Problem};
 

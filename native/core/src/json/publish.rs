@@ -17,7 +17,7 @@ use std::ops::ControlFlow;
 use serde::de::{DeserializeSeed, IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde_json::value::RawValue;
 
-use super::scan::{is_depth_within, pointer, Name, Scalar};
+use super::scan::{Name, Scalar, is_depth_within, pointer};
 use super::{base64, strip_bom};
 use crate::delay::{self, AT_PREFIX, DELAY_PREFIX};
 use crate::limits::{
@@ -345,7 +345,7 @@ impl<'a> Message<'a> {
                 ));
             }
             _ if self.contents & 8 != 0 => {
-                return Err(invalid("tombstone", "a tombstone has no payload, json or base64"))
+                return Err(invalid("tombstone", "a tombstone has no payload, json or base64"));
             }
             (count, _) => {
                 let detail = format!("one of payload, json and base64 is needed, {count} were given");

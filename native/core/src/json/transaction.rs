@@ -5,7 +5,7 @@ use std::fmt;
 use serde::de::{Deserializer as _, MapAccess, Visitor};
 use serde_json::value::RawValue;
 
-use super::publish::{message_texts, parse_message, Item};
+use super::publish::{Item, message_texts, parse_message};
 use super::scan::{Name, Scalar};
 use super::{base64, write_string};
 use crate::limits::{KEY_BYTES_MAX, PARTITIONS_MAX};

@@ -5,8 +5,8 @@
 
 use super::ProtocolError;
 use crate::limits::LINK_RECORD_BYTES_MAX;
-use ring::aead::{Aad, LessSafeKey, Nonce, UnboundKey, AES_256_GCM, NONCE_LEN};
-use ring::hkdf::{Prk, HKDF_SHA256};
+use ring::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
+use ring::hkdf::{HKDF_SHA256, Prk};
 
 /// Bytes of a session key.
 pub const KEY_LEN: usize = 32;

@@ -16,7 +16,7 @@ mod send_queue;
 pub use body::Body;
 pub use channel::Channel;
 pub use cipher::KEY_LEN;
-pub use frame::{Frame, Kind, HEADER_LEN};
+pub use frame::{Frame, HEADER_LEN, Kind};
 
 use crate::limits::{LINK_BODY_BYTES_MAX, LINK_REQUESTS_MAX};
 use cipher::{Cipher, LENGTH_LEN, TAG_LEN};

@@ -1,7 +1,7 @@
 //! Outgoing frames of one priority, grouped into the plaintext of records.
 
 use super::frame::header;
-use super::{Body, Channel, Kind, HEADER_LEN};
+use super::{Body, Channel, HEADER_LEN, Kind};
 use crate::limits::LINK_PART_BYTES;
 use bytes::Bytes;
 use std::collections::VecDeque;

@@ -1,5 +1,6 @@
 //! Appending: single records that share a batch per tick, and whole batches.
 
+use super::Log;
 use super::clock::{millis, seconds};
 use super::dedup::originals::{BatchKeys, KeyQuery, Original};
 use super::dedup::producers::{Producer, SequenceCheck};
@@ -9,11 +10,10 @@ use super::partitions::visibility::VisibilityUpdate;
 use super::storage::admission::message_bytes;
 use super::topics::config::check_compactable;
 use super::topics::new_record::{NewRecord, Options};
-use super::Log;
-use crate::batch::{self, Builder, Keyed, Record, Verified, HEADER_LEN};
+use crate::batch::{self, Builder, HEADER_LEN, Keyed, Record, Verified};
 use crate::disk::TransactionEntry;
 use crate::envelope::{
-    Envelope, ENVELOPE_LEN, FLAG_CONTROL, FLAG_JOB_IDS, FLAG_PLAIN, FLAG_TRANSACTIONAL, KIND_BATCH,
+    ENVELOPE_LEN, Envelope, FLAG_CONTROL, FLAG_JOB_IDS, FLAG_PLAIN, FLAG_TRANSACTIONAL, KIND_BATCH,
 };
 use crate::log::Feature;
 use crate::problem::{Code, Problem};
@@ -268,11 +268,7 @@ impl Log {
             if let Some(key) = record.idempotency_key {
                 let key_use = self.check_key(handle, (record, key), options, now_ns).map_err(|problem| {
                     let is_conflict = problem.code == Code::IdempotencyConflict;
-                    if is_conflict {
-                        problem.at(format!("/messages/{at}"))
-                    } else {
-                        problem
-                    }
+                    if is_conflict { problem.at(format!("/messages/{at}")) } else { problem }
                 })?;
                 let (key, content) = match key_use {
                     KeyUse::Duplicate(original) => (batch::key_hash(key), original.content),

@@ -1,11 +1,11 @@
 //! Ends ticks, and makes batches visible once they are durable. See `docs/design/storage.md`.
 
+use super::Log;
 use super::append::OpenBatch;
 use super::disk::durability_level::Level;
 use super::partitions::visibility::VisibilityUpdate;
 use super::replication::Replication;
 use super::storage::Storage;
-use super::Log;
 use crate::limits::JOURNAL_RECORD_BYTES_MAX;
 
 /// The size at which a tick ends, so that its commit is likely to fit in the journal.

@@ -1,8 +1,8 @@
 //! Appends imported entries to a partition of a mirror topic. See `docs/design/mirror.md`.
 
+use super::Log;
 use super::clock::seconds;
 use super::topics::new_record::{NewRecord, Options};
-use super::Log;
 use crate::batch;
 use crate::disk::TransactionEntry;
 use crate::envelope::ENVELOPE_LEN;

@@ -2,9 +2,9 @@
 //!
 //! Transaction markers and aborted records are *hidden*. See `docs/design/transactions.md`.
 
+use super::Log;
 use super::memory::Batch;
 use super::partitions::partition::Partition;
-use super::Log;
 
 /// The share of their limit from which topics that are never evicted count as nearly full.
 const NEARLY_FULL_PERCENT: u64 = 80;

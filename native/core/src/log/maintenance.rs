@@ -1,12 +1,12 @@
 //! Periodic work: TTL expiry, retention and the purge of deleted topics.
 
+use super::Log;
 use super::append::OpenBatch;
 use super::clock::seconds;
 use super::partitions::cloud_range::CloudRange;
 use super::partitions::partition::NOT_PENDING;
 use super::partitions::stored_batch::{StoredBatch, TtlIndex};
 use super::retention::limits::OverLimitPartition;
-use super::Log;
 use crate::limits::CLOCK_STEP_S_MAX;
 
 /// Partitions checked per sweep call. A call always finishes its current topic.

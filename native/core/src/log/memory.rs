@@ -5,8 +5,8 @@ use super::setup::Setup;
 use super::topics::Topics;
 use super::verified_entries::parsed;
 use crate::arena::Slice;
-use crate::batch::{self, is_copy, BROKER_HEADERS_BYTES_MAX};
-use crate::envelope::{Envelope, ENVELOPE_LEN, KIND_SUBSCRIPTIONS, KIND_TOPICS};
+use crate::batch::{self, BROKER_HEADERS_BYTES_MAX, is_copy};
+use crate::envelope::{ENVELOPE_LEN, Envelope, KIND_SUBSCRIPTIONS, KIND_TOPICS};
 use crate::memory_ring::{Position, Ring};
 
 /// One stored batch.

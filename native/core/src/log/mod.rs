@@ -55,10 +55,10 @@ mod verified_entries;
 pub use activity::{Activity, SlotLoad, WriteCounts};
 pub(crate) use append::encoded;
 pub use append::{BatchReceipt, Receipt};
-pub use clock::downtime::Downtime;
 pub use clock::LogClock;
+pub use clock::downtime::Downtime;
 pub(crate) use clock::{seconds, whole_second};
-pub use dead_letter_sources::{has_dead_letter_suffix, DeadLetterSources};
+pub use dead_letter_sources::{DeadLetterSources, has_dead_letter_suffix};
 pub use dedup::checks::KeyChecks;
 pub use dedup::indexed::IndexedKeys;
 pub use dedup::job_ids::{JobIds, JobIdsCheckpoint};
@@ -67,24 +67,25 @@ pub use dedup::lookups::{KeyLookups, KeySearch};
 pub(crate) use dedup::originals::KeyQuery;
 pub use dedup::originals::{FoundKeys, Original};
 pub use dedup::producer_eviction::ExcessProducers;
-pub use dedup::producers::{Producer, Producers, SequenceCheck, IDLE_PRODUCERS_MAX};
-pub use dedup::{Blocked, Deduplicator, KeyScope, UnindexedKeyBatches, RETRY_WINDOW_S};
-pub use disk::durability_level::{stricter_mark, Level};
-pub use disk::recovered_offsets::{RecoveredOffsets, LOST_TAIL_OFFSETS};
+pub use dedup::producers::{IDLE_PRODUCERS_MAX, Producer, Producers, SequenceCheck};
+pub use dedup::{Blocked, Deduplicator, KeyScope, RETRY_WINDOW_S, UnindexedKeyBatches};
+pub use disk::durability_level::{Level, stricter_mark};
+pub use disk::recovered_offsets::{LOST_TAIL_OFFSETS, RecoveredOffsets};
 pub use disk::{DiskLimits, DiskTier, GroupCommit, Window};
 pub use isolation::Isolation;
 pub use memory::{Batch, MemoryTier};
-pub use offset_skips::{offset_after_skip, LostSlots};
+pub use offset_skips::{LostSlots, offset_after_skip};
+pub use partitions::Partitions;
 pub use partitions::cloud_range::CloudRange;
 pub use partitions::counters::Counters;
 pub use partitions::oldest_record::OldestLookup;
-pub use partitions::partition::{CloudPrefix, Index, IndexEntry, Partition, Tier, TierTotals, NOT_PENDING};
+pub use partitions::partition::{CloudPrefix, Index, IndexEntry, NOT_PENDING, Partition, Tier, TierTotals};
 pub use partitions::read::OwnedRecord;
 pub use partitions::stored_batch::{StoredBatch, TtlIndex};
 pub use partitions::visibility::VisibilityFeed;
-pub use partitions::Partitions;
 pub use read::Start;
 pub use remote_reads::{Extent, Offsets, Refresh, RemotePartitions};
+pub use replication::Replication;
 pub use replication::cluster_features::{Feature, Features};
 pub use replication::dispatcher::{
     Dispatcher, Outgoing, PeerCredit, ReceiveEvents, RejectedAppend, ReplicaStatus,
@@ -92,26 +93,25 @@ pub use replication::dispatcher::{
 pub use replication::follower::MessageOutcome;
 pub use replication::follower_commit::{Confirmation, LeaderEnd};
 pub use replication::leadership::{Leadership, SlotLeader};
-pub use replication::metadata::{is_metadata_key, Metadata};
+pub use replication::metadata::{Metadata, is_metadata_key};
 pub use replication::position_reports::{PendingMessages, ReplicaPosition};
 pub use replication::replicas::CatchUpRead;
 pub use replication::roles::AssignedRole;
 pub use replication::snapshot::{PartitionOffsets, SlotEnd};
 pub use replication::subscription_records::WritePosition;
-pub use replication::Replication;
+pub use retention::Retention;
 pub use retention::compaction::CompactedPartition;
 pub use retention::holds::delays::HoldCause;
 pub use retention::limits::OverLimitPartition;
 pub use retention::record_time::TimestampCutoff;
-pub use retention::Retention;
-pub use settled::batches::SettledPart;
 pub use settled::SettledRanges;
+pub use settled::batches::SettledPart;
 pub use setup::Setup;
 pub use storage::Storage;
 pub use topic_admin::PutOutcome;
-pub use topics::config::{check_config, CleanupPolicy, Config, TopicDefaults};
+pub use topics::config::{CleanupPolicy, Config, TopicDefaults, check_config};
 pub use topics::internal::{
-    key_in_slot, StateRecord, CONFIGS_ID, INTERNAL_ID_MAX, MANIFESTS_ID, SUBSCRIPTIONS_ID,
+    CONFIGS_ID, INTERNAL_ID_MAX, MANIFESTS_ID, SUBSCRIPTIONS_ID, StateRecord, key_in_slot,
 };
 pub use topics::kafka_config::KafkaConfig;
 pub use topics::mirror::Mirror;
@@ -121,7 +121,7 @@ pub use topics::record::TopicRecord;
 pub use topics::record_kinds::{LEASES, PROGRESS, PROGRESS_PAGE, RECORD_KINDS, SHARD_PROGRESS};
 pub use topics::tagged::{TaggedSettings, TaggedValue};
 pub use topics::ttl_history::{expiry_ns, given_ttl_s};
-pub use topics::{name_hash, Creation, PartitionHandles, Topic, Topics};
+pub use topics::{Creation, PartitionHandles, Topic, Topics, name_hash};
 pub use transactions::checkpoint as transaction_checkpoint;
 pub use transactions::{
     ForgottenAborts, Marker, OpenTransaction, PartitionTransactions, ProducerDescription, VerificationGuard,

@@ -5,7 +5,7 @@
 //! writable when the messages were lost. See `docs/design/backup.md`.
 
 use super::topics::Topic;
-use super::{Feature, Log, LOST_TAIL_OFFSETS};
+use super::{Feature, LOST_TAIL_OFFSETS, Log};
 use crate::batch;
 use crate::envelope::{ENVELOPE_LEN, FLAG_CONTROL, FLAG_IMPORTED, FLAG_TRANSACTIONAL};
 use crate::import::ImportEntry;

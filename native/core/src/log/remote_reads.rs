@@ -4,13 +4,13 @@
 //! node does not store its slot. The driver (`sprawl/cluster/reads`) sends the queued requests to
 //! the leaders and applies their responses. See `docs/design/reads.md`.
 
+use super::Log;
 use super::partitions::Partitions;
 use super::read::Start;
-use super::replication::leadership::Leadership;
 use super::replication::Replication;
+use super::replication::leadership::Leadership;
 use super::storage::Storage;
 use super::topics::Topics;
-use super::Log;
 use hashbrown::{HashMap, HashSet};
 
 /// How long the state of a partition is kept after its last use.

@@ -2,8 +2,8 @@
 //!
 //! The driver moves closed spans to the replicated time index. See `docs/design/time-index.md`.
 
-use super::partitions::partition::Partition;
 use super::Log;
+use super::partitions::partition::Partition;
 use crate::batch::Header;
 use crate::envelope::Envelope;
 use hashbrown::{HashMap, HashSet};

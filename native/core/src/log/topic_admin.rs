@@ -6,14 +6,14 @@
 //! A purge stores an offset per partition in the topic's record. Once that record is committed,
 //! every replica applies the offsets as a retention limit that overrides retention holds.
 
+use super::Log;
 use super::clock::seconds;
 use super::partitions::partition::NOT_PENDING;
 use super::replication::leadership::SlotLeader;
-use super::topics::config::{check_config, CleanupPolicy, Config};
+use super::topics::config::{CleanupPolicy, Config, check_config};
 use super::topics::earlier_layouts::{EarlierLayouts, Layout};
 use super::topics::internal::INTERNAL_ID_MAX;
-use super::topics::{name_hash, PartitionHandles, Topic};
-use super::Log;
+use super::topics::{PartitionHandles, Topic, name_hash};
 use crate::ids;
 use crate::limits::TOPIC_BYTES_MAX;
 use crate::log::Feature;

@@ -1,8 +1,8 @@
 //! Measures topics for the partition and storage quotas. See `docs/design/quotas.md`.
 
 use super::topics::name_hash;
-use super::topics::quota_table::{may_hold_dead_letters, Attribution, Footprint};
-use super::{has_dead_letter_suffix, Config, Feature, Log, TaggedValue};
+use super::topics::quota_table::{Attribution, Footprint, may_hold_dead_letters};
+use super::{Config, Feature, Log, TaggedValue, has_dead_letter_suffix};
 use crate::ids::original_name;
 use crate::problem::Problem;
 

@@ -5,7 +5,7 @@
 use parquet::basic::{Compression, ZstdLevel};
 use parquet::file::metadata::ColumnChunkMetaData;
 
-use super::schema::{descriptor, Index, COLUMNS_COUNT};
+use super::schema::{COLUMNS_COUNT, Index, descriptor};
 
 /// Starts every compressed page. An uncompressed one starts with the length of its definition levels,
 /// which is far smaller.

@@ -7,11 +7,11 @@ use parquet::data_type::{ByteArray, ByteArrayType, DataType, Int32Type, Int64Typ
 use parquet::errors::Result;
 use parquet::file::writer::{SerializedFileWriter, SerializedRowGroupWriter, TrackedWrite};
 
-use super::page_compression::{zstd_codec, CompressingWriter, PageCompressor};
-use super::schema::{descriptor, Index, LISTED_HEADERS_MAX, PACKED_NAME, RAW_NAME};
+use super::YieldPoint;
+use super::page_compression::{CompressingWriter, PageCompressor, zstd_codec};
+use super::schema::{Index, LISTED_HEADERS_MAX, PACKED_NAME, RAW_NAME, descriptor};
 use super::value_column::ValueColumn;
 use super::writer_properties::properties;
-use super::YieldPoint;
 use crate::batch::{Header, RecordRef};
 use crate::envelope::Envelope;
 

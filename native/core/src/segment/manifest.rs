@@ -1,9 +1,9 @@
 //! Segment manifests: the object key, checksums and index of one Parquet file.
 use xxhash_rust::xxh3::xxh3_64;
 
+use super::SegmentError;
 use super::checksums::{DigestAlgorithm, FileDigest};
 use super::expiry_runs::{self, Run};
-use super::SegmentError;
 
 /// The format versions, which differ only in the file's digest.
 const SHA256_VERSION: u8 = 2;

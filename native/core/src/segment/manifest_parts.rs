@@ -2,9 +2,9 @@
 use std::collections::BTreeSet;
 use std::ops::Range;
 
-use super::expiry_runs::{Encoder, Run};
-use super::manifest::{Manifest, PartitionRange, GROUP_LEN, PARTITION_LEN};
 use super::SegmentError;
+use super::expiry_runs::{Encoder, Run};
+use super::manifest::{GROUP_LEN, Manifest, PARTITION_LEN, PartitionRange};
 
 /// A slot and its encoded manifest parts.
 pub type SlotParts = (u16, Vec<Vec<u8>>);

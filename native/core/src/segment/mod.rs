@@ -27,16 +27,16 @@ mod value_column;
 mod write;
 mod writer_properties;
 
-pub use checksums::{crc32c, DigestAlgorithm, FileDigest};
+pub use checksums::{DigestAlgorithm, FileDigest, crc32c};
 pub use manifest::{Cover, Group, Located, Manifest, PartitionRange, Seek};
 pub use manifest_parts::SlotParts;
 pub use manifest_trim::PartitionEnds;
-pub use read::{page, ColdPage};
+pub use read::{ColdPage, page};
 pub use removal::{GroupUsage, Removal, Removals};
 pub use time_spans::RowGroupSpan;
 pub use write::merge::{Merge, MergeTarget};
-pub use write::rewrite::{rewrite, ObsoleteOffsets};
-pub use write::{build, build_replicated, Bounds, Segment, Segments, Topic, UploadContext};
+pub use write::rewrite::{ObsoleteOffsets, rewrite};
+pub use write::{Bounds, Segment, Segments, Topic, UploadContext, build, build_replicated};
 
 use crate::problem::{Code, Problem};
 

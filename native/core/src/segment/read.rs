@@ -8,12 +8,12 @@ use parquet::data_type::{ByteArray, ByteArrayType, DataType, Int32Type, Int64Typ
 use parquet::file::metadata::ColumnChunkMetaData;
 use xxhash_rust::xxh3::xxh3_64;
 
+use super::SegmentError;
 use super::column_chunks::column_chunks;
 use super::columns::sequence_at;
 use super::manifest::{Group, Manifest, PartitionRange, Seek};
 use super::page_compression::PageDecompressor;
 use super::schema::{Index, PACKED_NAME, RAW_NAME};
-use super::SegmentError;
 use crate::batch::{Builder, Headers, Producer, Record};
 use crate::edge::read::hidden_ranges::write_placeholders;
 use crate::envelope::{Envelope, KIND_BATCH};

@@ -4,11 +4,11 @@ use proptest::prelude::*;
 use sha2::{Digest, Sha256};
 
 use super::*;
-use crate::batch::{self, Builder, Codec, Producer, Record, HEADER_LEN};
+use crate::batch::{self, Builder, Codec, HEADER_LEN, Producer, Record};
 use crate::edge::read::hidden_ranges::entry_offsets;
 use crate::edge::read::page::{Page, Want};
 use crate::envelope::{
-    Envelope, ENVELOPE_LEN, FLAG_CONTROL, FLAG_TRANSACTIONAL, KIND_BATCH, KIND_MANIFEST, KIND_TOPICS,
+    ENVELOPE_LEN, Envelope, FLAG_CONTROL, FLAG_TRANSACTIONAL, KIND_BATCH, KIND_MANIFEST, KIND_TOPICS,
     KIND_TRUNCATION,
 };
 use crate::ids;

@@ -16,8 +16,8 @@ use parquet::file::writer::SerializedRowGroupWriter;
 use parquet::schema::types::ColumnDescPtr;
 use zstd::bulk::Compressor;
 
-use super::page_compression::zstd_codec;
 use super::YieldPoint;
+use super::page_compression::zstd_codec;
 
 /// A page ends after this many bytes or rows.
 const PAGE_BYTES: usize = 512 * 1024;

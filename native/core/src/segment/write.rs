@@ -12,19 +12,19 @@ use parquet::errors::ParquetError;
 use parquet::file::writer::SerializedFileWriter;
 use xxhash_rust::xxh3::Xxh3;
 
-use super::checksums::{xxh3, DigestAlgorithm, FileHasher};
+use super::checksums::{DigestAlgorithm, FileHasher, xxh3};
 use super::columns::{Rows, Shared};
 use super::expiry_runs::{self, Run};
 use super::manifest::{Cover, Group, Manifest, PartitionRange};
-use super::removal::{share, Removal, Removals, NO_REMOVAL};
+use super::removal::{NO_REMOVAL, Removal, Removals, share};
 use super::schema::schema;
 use super::writer_properties::properties;
-use super::{SegmentError, YieldPoint, VERSION};
+use super::{SegmentError, VERSION, YieldPoint};
 use crate::batch::{self, Header};
 use crate::disk::truncated_ranges;
 use crate::envelope::{
-    is_local, Envelope, ENVELOPE_LEN, KIND_BATCH, KIND_MANIFEST, KIND_SUBSCRIPTIONS, KIND_TOPICS,
-    KIND_TRUNCATION,
+    ENVELOPE_LEN, Envelope, KIND_BATCH, KIND_MANIFEST, KIND_SUBSCRIPTIONS, KIND_TOPICS, KIND_TRUNCATION,
+    is_local,
 };
 use crate::ids;
 use crate::limits::{

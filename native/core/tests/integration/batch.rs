@@ -1,8 +1,8 @@
 //! Record batch tests: valid batches round-trip, and corrupt ones are rejected without a panic.
 use proptest::prelude::*;
 use sprawl_core::batch::{
-    records, stamp, verify, BatchError, Builder, Codec, Header, Producer, Record, RecordRef, CONTENT_TYPES,
-    HEADER_LEN,
+    BatchError, Builder, CONTENT_TYPES, Codec, HEADER_LEN, Header, Producer, Record, RecordRef, records,
+    stamp, verify,
 };
 use sprawl_core::limits::{
     BATCH_BYTES_MAX, BATCH_RECORDS_MAX, INFLATED_BYTES_MAX, KEY_BYTES_MAX, PAYLOAD_BYTES_MAX,

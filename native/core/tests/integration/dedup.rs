@@ -9,8 +9,8 @@ use sprawl_core::disk;
 use sprawl_core::log::Config;
 use sprawl_core::log::Producer;
 use sprawl_core::log::{
-    KeySearch, Log, NewRecord, Options, Setup, StoredBatch, TopicRecord, TtlIndex, IDLE_PRODUCERS_MAX,
-    RETRY_WINDOW_S,
+    IDLE_PRODUCERS_MAX, KeySearch, Log, NewRecord, Options, RETRY_WINDOW_S, Setup, StoredBatch, TopicRecord,
+    TtlIndex,
 };
 use sprawl_core::problem::Code;
 use sprawl_core::slot_table::SlotTable;

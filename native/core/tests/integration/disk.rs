@@ -1,10 +1,10 @@
 //! Corruption and rewrite tests of the log file format. `tests/unit/log/store` runs them on files.
 use proptest::prelude::*;
 use sprawl_core::batch::{Builder, Record};
-use sprawl_core::disk::extent::{spans_of_entries, Extent, ExtentKind, Span, SpanKind};
-use sprawl_core::disk::rewrite::{apply_edits, Change, Edit, ExtentBuilder};
+use sprawl_core::disk::extent::{Extent, ExtentKind, Span, SpanKind, spans_of_entries};
+use sprawl_core::disk::rewrite::{Change, Edit, ExtentBuilder, apply_edits};
 use sprawl_core::disk::scan::{scan, scan_within};
-use sprawl_core::envelope::{Envelope, ENVELOPE_LEN, KIND_BATCH};
+use sprawl_core::envelope::{ENVELOPE_LEN, Envelope, KIND_BATCH};
 
 /// Envelopes of one topic with payloads of these sizes, and where each begins.
 fn log_of(first_lsn: u64, sizes: &[usize]) -> (Vec<u8>, Vec<(u64, u64)>) {

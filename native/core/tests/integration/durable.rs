@@ -7,13 +7,13 @@
 use proptest::prelude::*;
 use sprawl_core::batch;
 use sprawl_core::disk::{self, PartitionEntries, SlotEntries};
-use sprawl_core::envelope::{Envelope, ENVELOPE_LEN, KIND_BATCH};
+use sprawl_core::envelope::{ENVELOPE_LEN, Envelope, KIND_BATCH};
 use sprawl_core::log::Level;
 use sprawl_core::log::NOT_PENDING;
-use sprawl_core::log::{name_hash, Config};
 use sprawl_core::log::{
-    CloudRange, Log, NewRecord, Options, Setup, StoredBatch, TopicRecord, TtlIndex, INTERNAL_ID_MAX,
+    CloudRange, INTERNAL_ID_MAX, Log, NewRecord, Options, Setup, StoredBatch, TopicRecord, TtlIndex,
 };
+use sprawl_core::log::{Config, name_hash};
 use sprawl_core::segment::{self, Bounds, Manifest, PartitionRange, Seek, Topic};
 use sprawl_core::slot_table::SlotTable;
 use std::collections::{BTreeMap, HashMap};

@@ -2,17 +2,17 @@
 
 use sprawl_core::batch::{Builder, Producer, Record};
 use sprawl_core::cursor::{self, Entry};
-use sprawl_core::edge::read::encode::{write_frame, write_label, write_position, Form};
+use sprawl_core::edge::read::encode::{Form, write_frame, write_label, write_position};
 use sprawl_core::edge::{Connection, Edge, Step};
-use sprawl_core::ids::{slot_of, slot_of_topic_id, MessageId, Position};
+use sprawl_core::ids::{MessageId, Position, slot_of, slot_of_topic_id};
 use sprawl_core::limits::{
-    FORWARDED_BYTES_MAX, FORWARD_HOPS_MAX, LEADER_PAUSE_NS, LEADER_WAIT_NS, SLOTS_COUNT,
+    FORWARD_HOPS_MAX, FORWARDED_BYTES_MAX, LEADER_PAUSE_NS, LEADER_WAIT_NS, SLOTS_COUNT,
     WRITE_BUFFER_BYTES_MAX,
 };
 use sprawl_core::log::AssignedRole;
 use sprawl_core::log::Config;
 use sprawl_core::log::{Log, Setup};
-use sprawl_core::slot_table::{SlotEntry, SlotTable, NO_LEADER};
+use sprawl_core::slot_table::{NO_LEADER, SlotEntry, SlotTable};
 use std::sync::Arc;
 
 const NOW: i64 = 1_700_000_000 * 1_000_000_000;
@@ -1266,11 +1266,7 @@ fn a_replica_rejects_reads_of_a_partition_until_it_catches_up() {
             return "forwarded".to_owned();
         }
         // A slow-path step means that the request is served locally.
-        if matches!(step, Step::Cold(_)) {
-            "200".to_owned()
-        } else {
-            status(&text(out)).to_owned()
-        }
+        if matches!(step, Step::Cold(_)) { "200".to_owned() } else { status(&text(out)).to_owned() }
     };
     for (path, expected) in &reads {
         assert_eq!(call(&mut edge, path), *expected, "{path}");
@@ -1299,7 +1295,10 @@ fn a_corrupt_batch_fails_the_whole_publish_before_it_is_split() {
         builder.finish_into(&mut batches, 0, 0, Some(Producer { id, epoch: 0, sequence: 0 }));
     }
     let request = |body: &[u8]| {
-        let head = format!("POST /v1/topics/{name}/messages HTTP/1.1\r\nHost: n\r\nContent-Type: application/x-sprawl-batch\r\nContent-Length: {}\r\n\r\n", body.len());
+        let head = format!(
+            "POST /v1/topics/{name}/messages HTTP/1.1\r\nHost: n\r\nContent-Type: application/x-sprawl-batch\r\nContent-Length: {}\r\n\r\n",
+            body.len()
+        );
         [head.as_bytes(), body].concat()
     };
     let mut send = |body: &[u8]| {

@@ -1,11 +1,11 @@
 //! The fixed formats against vectors that another implementation made (`tests/golden/make.py`).
 use serde_json::Value;
-use sprawl_core::batch::{records, stamp, verify, Header};
+use sprawl_core::batch::{Header, records, stamp, verify};
 use sprawl_core::cursor::{self, Entry};
 use sprawl_core::delivery::progress::Progress;
 use sprawl_core::disk;
-use sprawl_core::disk::extent::{spans_of_entries, Extent, ExtentKind, FileHeader, Span, SpanKind};
-use sprawl_core::envelope::{Envelope, ENVELOPE_LEN};
+use sprawl_core::disk::extent::{Extent, ExtentKind, FileHeader, Span, SpanKind, spans_of_entries};
+use sprawl_core::envelope::{ENVELOPE_LEN, Envelope};
 use sprawl_core::ids;
 use sprawl_core::log::TopicRecord;
 

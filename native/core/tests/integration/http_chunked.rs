@@ -1,8 +1,8 @@
 //! Strict decoding of chunked bodies under any input fragmentation.
 
 use proptest::prelude::*;
-use sprawl_core::http::chunked::{Decoder, EXTENSIONS_BYTES_MAX, EXTENSION_BYTES_MAX, TRAILER_BYTES_MAX};
-use sprawl_core::http::{response, HttpError};
+use sprawl_core::http::chunked::{Decoder, EXTENSION_BYTES_MAX, EXTENSIONS_BYTES_MAX, TRAILER_BYTES_MAX};
+use sprawl_core::http::{HttpError, response};
 
 const LIMIT: usize = 1 << 20;
 

@@ -1,10 +1,10 @@
 //! Request head parsing: ambiguous forms are rejected and valid ones are preserved.
 
 use proptest::prelude::*;
-use sprawl_core::http::head::{parse, Framing, Head, Method};
+use sprawl_core::http::head::{Framing, Head, Method, parse};
 use sprawl_core::http::response::Connection;
 use sprawl_core::http::{HttpError, Known};
-use sprawl_core::limits::{HEADERS_COUNT_MAX, HEAD_BYTES_MAX, REQUEST_LINE_BYTES_MAX};
+use sprawl_core::limits::{HEAD_BYTES_MAX, HEADERS_COUNT_MAX, REQUEST_LINE_BYTES_MAX};
 use sprawl_core::problem::Code;
 
 fn accept(bytes: &[u8]) -> Head<'_> {

@@ -1,7 +1,7 @@
 //! Response serialization: heads, body framing and both error formats.
 
 use proptest::prelude::*;
-use serde_json::{json, Value};
+use serde_json::{Value, json};
 use sprawl_core::http::response::{self, Connection, ErrorContext};
 use sprawl_core::problem::{Code, Outcome, Problem};
 

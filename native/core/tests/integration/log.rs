@@ -290,11 +290,7 @@ impl Twin {
             partition: if key.is_none() { Some(0) } else { None },
             expect: expect.map(|empty| {
                 let part = &self.topics[at].parts[number.unwrap_or(0) as usize];
-                if empty {
-                    Expect::Empty
-                } else {
-                    Expect::Last((part.records.len() as u64).wrapping_sub(1))
-                }
+                if empty { Expect::Empty } else { Expect::Last((part.records.len() as u64).wrapping_sub(1)) }
             }),
             ..Options::default()
         };

@@ -33,7 +33,9 @@ fn node() -> Edge {
 
 fn publish(edge: &mut Edge, partition: u32, payload: &str) {
     let length = payload.len();
-    let request = format!("POST /v1/topics/t/messages?partition={partition} HTTP/1.1\r\nHost: n\r\nContent-Length: {length}\r\n\r\n{payload}");
+    let request = format!(
+        "POST /v1/topics/t/messages?partition={partition} HTTP/1.1\r\nHost: n\r\nContent-Length: {length}\r\n\r\n{payload}"
+    );
     let mut out = Vec::new();
     edge.receive(&mut Connection::new(2, true), request.as_bytes(), NOW, &mut out);
     assert!(edge.log.partition(partition).end > 0, "{}", String::from_utf8_lossy(&out));

@@ -17,7 +17,7 @@ use sprawl_core::edge::read::encode::Form;
 use sprawl_core::edge::read::encode_cache::EncodeCache;
 use sprawl_core::edge::read::reader::Filter;
 use sprawl_core::envelope::{
-    Envelope, ENVELOPE_LEN, KIND_BATCH, KIND_MANIFEST, KIND_TOPICS, KIND_TRUNCATION,
+    ENVELOPE_LEN, Envelope, KIND_BATCH, KIND_MANIFEST, KIND_TOPICS, KIND_TRUNCATION,
 };
 use sprawl_core::ids::slot_of;
 use sprawl_core::log::Config;
@@ -25,11 +25,11 @@ use sprawl_core::log::Level;
 use sprawl_core::log::Producer;
 use sprawl_core::log::{AssignedRole, CatchUpRead, ReplicaPosition};
 use sprawl_core::log::{
-    CloudRange, Log, NewRecord, Options, Setup, SlotLeader, Start, StoredBatch, TopicRecord, TtlIndex,
-    LOST_TAIL_OFFSETS,
+    CloudRange, LOST_TAIL_OFFSETS, Log, NewRecord, Options, Setup, SlotLeader, Start, StoredBatch,
+    TopicRecord, TtlIndex,
 };
 use sprawl_core::problem::Code;
-use sprawl_core::slot_table::{SlotEntry, SlotTable, NO_LEADER};
+use sprawl_core::slot_table::{NO_LEADER, SlotEntry, SlotTable};
 use sprawl_core::time_format::Clock;
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -1161,12 +1161,14 @@ fn deleted_topic_is_purged_only_after_catch_up() {
         }
     }
     let elsewhere = slot_of(b"three", 1);
-    assert!(world.nodes[0]
-        .log
-        .replication
-        .positions()
-        .iter()
-        .any(|stand| stand.slot == elsewhere && stand.end > 0));
+    assert!(
+        world.nodes[0]
+            .log
+            .replication
+            .positions()
+            .iter()
+            .any(|stand| stand.slot == elsewhere && stand.end > 0)
+    );
     world.configure(0, 2, |log, name, now_ns| assert!(log.delete_topic(name, now_ns)));
     world.now_ns += 1_000_601 * SECOND;
     world.lose(0, 1);
@@ -1219,11 +1221,13 @@ fn a_crash_loses_nothing_that_a_majority_had_in_memory() {
     assert_eq!((world.table[&slot].1, world.doubts), (Some(1), 0));
     world.heal();
     world.check_equal();
-    assert!(world.nodes.iter().all(|node| node
-        .log
-        .replication
-        .slots_with_possible_loss(&node.log.storage.disk)
-        .is_empty()));
+    assert!(
+        world.nodes.iter().all(|node| node
+            .log
+            .replication
+            .slots_with_possible_loss(&node.log.storage.disk)
+            .is_empty())
+    );
 
     // Two of three nodes crash before the next record is synced, which exceeds the guarantee.
     publish(&mut world, 1);

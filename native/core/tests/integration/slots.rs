@@ -2,7 +2,7 @@
 use proptest::collection::{btree_set, vec};
 use proptest::prelude::*;
 use sprawl_core::limits::{MEMBERS_COUNT_MAX, NODE_ID_BYTES_MAX, REPLICAS_COUNT_MAX, SLOTS_COUNT};
-use sprawl_core::slot_table::{SlotEntry, SlotTable, NO_LEADER};
+use sprawl_core::slot_table::{NO_LEADER, SlotEntry, SlotTable};
 use xxhash_rust::xxh3::xxh3_64;
 
 const SLOTS: u16 = 4096;

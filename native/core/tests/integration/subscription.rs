@@ -13,7 +13,7 @@ mod queue_model;
 
 use proptest::prelude::*;
 use sprawl_core::cursor::Entry;
-use sprawl_core::delivery::ack_id::{AckId, AckKeys, ACK_ID_LEN};
+use sprawl_core::delivery::ack_id::{ACK_ID_LEN, AckId, AckKeys};
 use sprawl_core::delivery::progress::{Policy, Progress};
 use sprawl_core::delivery::subscription::{AckAction, AckError, PullRequest, Subscription};
 use sprawl_core::edge::read::encode::Form;

@@ -3,7 +3,7 @@ use std::collections::BTreeSet;
 
 use proptest::collection::vec;
 use proptest::prelude::*;
-use sprawl_core::trie::{pattern_matches, valid_pattern, InvalidPattern, TopicTrie};
+use sprawl_core::trie::{InvalidPattern, TopicTrie, pattern_matches, valid_pattern};
 
 /// A recursive reference implementation of pattern matching.
 fn means(pattern: &[&str], topic: &[&str]) -> bool {

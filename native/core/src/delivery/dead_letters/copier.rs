@@ -5,14 +5,14 @@
 //! - A dead letter's idempotency key does not depend on the batch that it is in.
 //! - A record that cannot be copied now stays dead, and the copier continues with the next one.
 
+use super::RecordId;
 use super::letter::{Letter, Sender};
 use super::path::Path;
-use super::RecordId;
 use crate::batch::{self, Builder, RecordRef};
 use crate::delivery::subscription::{Dead, PartitionId, Subscription};
 use crate::edge::read::encode::write_id;
 use crate::edge::read::page::{Page, Want};
-use crate::log::{expiry_ns, given_ttl_s, name_hash, Batch, Log, NewRecord, Options};
+use crate::log::{Batch, Log, NewRecord, Options, expiry_ns, given_ttl_s, name_hash};
 use crate::problem::Problem;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;

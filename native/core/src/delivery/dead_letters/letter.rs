@@ -11,8 +11,8 @@ use crate::delivery::progress::{Cause, SEEKS_MAX};
 use crate::delivery::subscription::Dead;
 use crate::edge::read::encode::write_id;
 use crate::ids::redrive_slot;
-use blake2::digest::{consts::U16, KeyInit, Mac};
 use blake2::Blake2bMac;
+use blake2::digest::{KeyInit, Mac, consts::U16};
 
 const CAUSE: &[u8] = b"dead-letter-cause";
 const REASON: &[u8] = b"dead-letter-reason";

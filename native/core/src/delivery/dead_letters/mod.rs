@@ -10,7 +10,7 @@ mod path;
 
 pub use copier::{Copier, LetterBatch, Origin, Step};
 pub(super) use letter::original_idempotency_key;
-pub use letter::{key_of_delivery, Sender};
+pub use letter::{Sender, key_of_delivery};
 
 use super::subscription::PartitionId;
 

@@ -1,8 +1,8 @@
 //! Starts and ends delivery attempts: leases, acks, nacks, timeouts and dead records.
 
 use super::{
-    Attempts, Cause, LeaseInfo, Open, Parked, Policy, Progress, Saved, Stale, Status, Timeout,
-    RESTORED_CONSUMER, SEEKS_MAX,
+    Attempts, Cause, LeaseInfo, Open, Parked, Policy, Progress, RESTORED_CONSUMER, SEEKS_MAX, Saved, Stale,
+    Status, Timeout,
 };
 
 impl Progress {

@@ -1,6 +1,6 @@
 //! Counts and finds the unsettled records by state, from memory. [`Progress::state_of`] defines the states.
 
-use super::{Attempts, DeliveryState, Policy, Progress, Status, RESTORED_CONSUMER};
+use super::{Attempts, DeliveryState, Policy, Progress, RESTORED_CONSUMER, Status};
 use std::ops::Range;
 
 /// The number of offsets that one search for candidates covers.

@@ -182,13 +182,13 @@ impl Progress {
             (_, Some(Saved::Open { is_in_flight: true, until_ns, .. }))
                 if until_ns != 0 || self.resumed.leased_until_ns > now_ns =>
             {
-                return CancelOutcome::Leased
+                return CancelOutcome::Leased;
             }
             (Some(Status::Dead(_)), _) | (_, Some(Saved::Dead(..) | Saved::Settled)) => {
-                return CancelOutcome::Settled
+                return CancelOutcome::Settled;
             }
             (None, None) if offset < self.next && due.is_none() && !is_parked && !is_held => {
-                return CancelOutcome::Settled
+                return CancelOutcome::Settled;
             }
             _ => {}
         }

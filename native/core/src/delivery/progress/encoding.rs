@@ -3,7 +3,7 @@
 use super::held_ranges::HeldRanges;
 use super::job_state::JobState;
 use super::paged_record::unbundle;
-use super::{compression, Attempts, Cause, Policy, Progress, Resumed, Saved, Schedule, Totals};
+use super::{Attempts, Cause, Policy, Progress, Resumed, Saved, Schedule, Totals, compression};
 use crate::delivery::delay_schedule::{read_offsets, write_offsets};
 use crate::delivery::filter_history::FilterHistory;
 use crate::delivery::lease_record;

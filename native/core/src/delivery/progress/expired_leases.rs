@@ -1,6 +1,6 @@
 //! Accepts late actions on leases that have expired.
 
-use super::{Policy, Progress, Status, RESTORED_CONSUMER};
+use super::{Policy, Progress, RESTORED_CONSUMER, Status};
 
 impl Progress {
     /// Restores an expired lease for the action that follows, unless the record was delivered again or is

@@ -37,7 +37,7 @@ impl Progress {
             restored.find(|(_, it)| is_failed(it.0, it.1)).map(|(at, _)| at),
             parked
                 .find(|(count, (_, it))| it.attempts.delivered > 0 || *count >= PARKED_MAX)
-                .map(|it| it.1 .0.offset),
+                .map(|it| it.1.0.offset),
         ];
         firsts.into_iter().flatten().fold(u64::MAX, u64::min)
     }

@@ -3,8 +3,8 @@
 //!
 //! The offsets are stored as a bitmap, because workers with different filters can reject every other record.
 
-use super::page_format::EntryId;
 use super::Progress;
+use super::page_format::EntryId;
 use crate::offset_set::OffsetSet;
 use std::collections::BTreeMap;
 use std::ops::Range;

@@ -3,7 +3,7 @@
 //! Any position could skip or repeat messages. The partition therefore delivers nothing, retains
 //! everything and leaves its records unchanged, until a seek replaces this state.
 
-use super::{bundled_page_numbers, Progress, SEEKS_MAX};
+use super::{Progress, SEEKS_MAX, bundled_page_numbers};
 use xxhash_rust::xxh3::xxh3_64;
 
 impl Progress {

@@ -2,7 +2,7 @@
 
 use super::cancellation::Recovery;
 use super::open_record::LeaseInfo;
-use super::page_format::{read_delta, read_u64, write_delta, EntryId};
+use super::page_format::{EntryId, read_delta, read_u64, write_delta};
 use super::{Progress, Status};
 use crate::leb128;
 use std::collections::BTreeMap;

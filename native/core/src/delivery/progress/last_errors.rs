@@ -1,7 +1,7 @@
 //! Remembers why consumers last failed the unsettled records.
 
-use super::page_format::EntryId;
 use super::Progress;
+use super::page_format::EntryId;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 

@@ -1,9 +1,9 @@
 //! The open records of a partition, with their indexes and counts by status.
 
 use super::open_record::LeaseInfo;
-use super::{Attempts, Cause, Open, Policy, Status, RESTORED_CONSUMER};
+use super::{Attempts, Cause, Open, Policy, RESTORED_CONSUMER, Status};
 use crate::limits::{SUBSCRIPTION_IN_FLIGHT_MAX, SUBSCRIPTION_OPEN_MAX, SUBSCRIPTION_PARKED_DEAD_MAX};
-use std::collections::{btree_map, BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, btree_map};
 use std::ops::RangeBounds;
 
 /// With a high in-flight limit, due records are opened only while fewer than this many are ready.

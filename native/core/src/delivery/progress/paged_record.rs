@@ -1,7 +1,7 @@
 //! Encodes the progress record that accompanies pages, and the *bundle* of a record with its pages.
 //! See `docs/design/formats.md`.
 
-use super::page_format::{self, read_delta, read_sized, read_u64, write_delta, write_sized, EntryId};
+use super::page_format::{self, EntryId, read_delta, read_sized, read_u64, write_delta, write_sized};
 use super::replay::Origin;
 use super::{Policy, Progress};
 use crate::leb128;

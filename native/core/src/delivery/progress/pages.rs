@@ -207,11 +207,7 @@ impl<'a> PagedState<'a> {
 }
 
 fn stored_due_ns(due: Due) -> i64 {
-    if due.ns == OVERDUE_NS {
-        0
-    } else {
-        due.ns
-    }
+    if due.ns == OVERDUE_NS { 0 } else { due.ns }
 }
 
 /// Merges two iterators that are sorted by offset.

@@ -30,21 +30,13 @@ impl Parked {
 
     /// Returns the key that orders the record across partitions, or 0.
     pub fn ordering_key(self) -> u64 {
-        if self.was_delayed {
-            0
-        } else {
-            self.key
-        }
+        if self.was_delayed { 0 } else { self.key }
     }
 }
 
 impl Status {
     pub(super) fn of_parked(due: Due) -> Self {
-        if matches!(due.ns, 0 | OVERDUE_NS) {
-            Self::Ready
-        } else {
-            Self::Waiting { until_ns: due.ns }
-        }
+        if matches!(due.ns, 0 | OVERDUE_NS) { Self::Ready } else { Self::Waiting { until_ns: due.ns } }
     }
 }
 
@@ -139,11 +131,7 @@ impl Progress {
     }
 
     fn can_release(&self, policy: &Policy) -> bool {
-        if policy.is_fair {
-            self.open.can_queue()
-        } else {
-            self.open.can_open(policy)
-        }
+        if policy.is_fair { self.open.can_queue() } else { self.open.can_open(policy) }
     }
 
     /// Opens or queues the parked records that are due. Returns `true` if there were any.

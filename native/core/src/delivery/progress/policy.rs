@@ -71,10 +71,6 @@ impl Policy {
 
     /// Returns how many cancellations the progress record lists before they move to pages.
     pub(super) fn listed_cancellations_max(&self) -> usize {
-        if self.allows_pages {
-            4 * self.listed_retries_max
-        } else {
-            usize::MAX
-        }
+        if self.allows_pages { 4 * self.listed_retries_max } else { usize::MAX }
     }
 }

@@ -95,11 +95,7 @@ impl Progress {
         let before = located_count(self);
         self.pass(to);
         // Until a seek by time is resolved, it is unknown whether these records were wanted.
-        if self.since_ns == 0 {
-            before - located_count(self)
-        } else {
-            0
-        }
+        if self.since_ns == 0 { before - located_count(self) } else { 0 }
     }
 
     /// Returns the origins of the keyed records that a TTL or compaction may remove while they are leased.

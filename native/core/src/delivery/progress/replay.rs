@@ -1,7 +1,7 @@
 //! Restored state, which is matched against the log to find the keys of the open records.
 
 use super::held_ranges::{HeldRange, HeldRanges};
-use super::{Attempts, Cause, LeaseInfo, Policy, Progress, Stale, Status, RESTORED_CONSUMER};
+use super::{Attempts, Cause, LeaseInfo, Policy, Progress, RESTORED_CONSUMER, Stale, Status};
 use crate::limits::SUBSCRIPTION_IN_FLIGHT_MAX;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 

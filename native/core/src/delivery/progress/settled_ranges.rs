@@ -1,7 +1,7 @@
 //! Finds the offset ranges that a subscription no longer needs, for retention.
 
-use super::by_state::QUEUES_MAX;
 use super::Progress;
+use super::by_state::QUEUES_MAX;
 use std::ops::Range;
 
 impl Progress {

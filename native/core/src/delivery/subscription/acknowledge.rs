@@ -4,7 +4,7 @@ use super::local_partition::{UnreadScan, Unwritten};
 use super::requests_and_stats::{AckAction, AckError, Dead, MS_NS};
 use super::{PartitionId, Subscription};
 use crate::delivery::ack_id::{AckId, AckKeys, InvalidAckId};
-use crate::delivery::progress::{CancelOutcome, Progress, Settlement, Stale, Totals, SEEKS_MAX};
+use crate::delivery::progress::{CancelOutcome, Progress, SEEKS_MAX, Settlement, Stale, Totals};
 use crate::log::Log;
 use xxhash_rust::xxh3::xxh3_64;
 

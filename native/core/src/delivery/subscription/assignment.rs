@@ -3,13 +3,13 @@
 use super::burst::Burst;
 use super::local_partition::Source;
 use super::requests_and_stats::tombstones;
-use super::{has_pattern, Subscription};
+use super::{Subscription, has_pattern};
 use crate::delivery::ack_id::AckKeys;
 use crate::delivery::progress::Progress;
 use crate::delivery::shard_scope::{PartitionId, PartitionRef};
-use crate::disk::{has_slot, SlotBits};
-use crate::log::name_hash;
+use crate::disk::{SlotBits, has_slot};
 use crate::log::Log;
+use crate::log::name_hash;
 use crate::trie::pattern_matches;
 use std::collections::BTreeSet;
 use std::sync::Arc;

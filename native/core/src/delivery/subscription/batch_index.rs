@@ -2,7 +2,7 @@
 
 use crate::batch::{self, HEADER_LEN};
 use crate::delivery::bounded_map::{BoundedMap, Weighed};
-use crate::delivery::record_read::{checksum, BatchInfo, Location};
+use crate::delivery::record_read::{BatchInfo, Location, checksum};
 use crate::delivery::shard_scope::PartitionId;
 use crate::limits::SUBSCRIPTION_INDEX_BYTES_MAX;
 use crate::log::Batch;

@@ -25,11 +25,7 @@ impl Burst {
 
     /// Returns when the burst ends; [`i64::MAX`] if there is none.
     pub fn due_ns(self) -> i64 {
-        if let Self::Until(ns) = self {
-            ns
-        } else {
-            i64::MAX
-        }
+        if let Self::Until(ns) = self { ns } else { i64::MAX }
     }
 
     /// Ends a burst whose time is over. Returns `true` if it did.

@@ -5,7 +5,7 @@ use super::scan::key_hash;
 use super::{PartitionId, Subscription};
 use crate::batch::{self, RecordRef};
 use crate::delivery::progress::{DeliveryState, RecordState};
-use crate::log::{expiry_ns, given_ttl_s, Batch, Log};
+use crate::log::{Batch, Log, expiry_ns, given_ttl_s};
 use xxhash_rust::xxh3::xxh3_64;
 
 impl Subscription {

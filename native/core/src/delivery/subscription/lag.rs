@@ -2,8 +2,8 @@
 //!
 //! A delayed record ages from its due time, and any other record from its append time.
 
-use super::local_partition::{Source, UnreadScan};
 use super::Subscription;
+use super::local_partition::{Source, UnreadScan};
 use crate::delivery::progress::{Progress, UnreadDelays};
 use crate::log::Log;
 use crate::{batch, delay};

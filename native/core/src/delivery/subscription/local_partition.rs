@@ -6,7 +6,7 @@ use crate::delivery::progress::{Policy, Progress};
 use crate::delivery::shard_scope::{PartitionId, PartitionRef};
 use crate::edge::read::reader::Filter;
 use crate::ids::redrive_slot;
-use crate::log::{seconds, CleanupPolicy, HoldCause, Log};
+use crate::log::{CleanupPolicy, HoldCause, Log, seconds};
 use crate::problem::{Code, Problem};
 use std::sync::LazyLock;
 

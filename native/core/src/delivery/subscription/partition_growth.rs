@@ -7,11 +7,11 @@
 //! Delayed records are not fenced, but claim their keys; see `key_claims`. One that was leased before the growth or a restore
 //! has no claim. Its key is reported with the time 0, and until no partition reports one, records of any age are fenced.
 
-use super::key_claims::{KeyClaims, KEY_CLAIMS};
-use super::local_partition::Source;
 use super::Subscription;
+use super::key_claims::{KEY_CLAIMS, KeyClaims};
+use super::local_partition::Source;
 use crate::delivery::progress::Policy;
-use crate::log::{seconds, Feature, Log};
+use crate::log::{Feature, Log, seconds};
 use std::collections::{BTreeSet, HashMap};
 
 /// Seconds for which producers may keep using the previous partition count. By default, most Kafka clients refresh

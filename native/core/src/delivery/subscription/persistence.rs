@@ -1,9 +1,9 @@
 //! Saves and restores progress, and keeps the retention hold in step with it.
 
-use super::local_partition::Unwritten;
-use super::requests_and_stats::{tombstones, RecordKind, Unsaved};
-use super::retention_hold::RetentionHold;
 use super::Subscription;
+use super::local_partition::Unwritten;
+use super::requests_and_stats::{RecordKind, Unsaved, tombstones};
+use super::retention_hold::RetentionHold;
 use crate::delivery::progress::{PageWrites, Progress};
 use crate::delivery::shard_scope::PartitionId;
 use crate::envelope::COORDINATOR_SLOT;

@@ -4,7 +4,7 @@ use super::local_partition::Unwritten;
 use super::page_reader::{Purpose, Read};
 use super::requests_and_stats::{PullRequest, Pulled};
 use super::scan::Scan;
-use super::{has_pattern, Subscription};
+use super::{Subscription, has_pattern};
 use crate::delivery::ack_id::AckKeys;
 use crate::delivery::progress::Totals;
 use crate::edge::read::encode::Form;

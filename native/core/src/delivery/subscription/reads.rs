@@ -1,9 +1,9 @@
 //! Hands a subscription's disk reads to the caller, and takes their results.
 
+use super::Subscription;
 use super::batch_index::BatchIndex;
 use super::page_reader::{Purpose, Read};
 use super::record_cache::CachedRecord;
-use super::Subscription;
 use crate::delivery::record_read::LoadedRecords;
 use crate::edge::read::page::Page;
 use crate::log::Log;

@@ -3,8 +3,8 @@
 //! The copies bypass the subscription's filter and are delivered under their original topic name.
 //! `sprawl/broker/dead_letters/` writes them.
 
-use super::local_partition::Source;
 use super::Subscription;
+use super::local_partition::Source;
 use crate::batch::RecordRef;
 use crate::log::Log;
 

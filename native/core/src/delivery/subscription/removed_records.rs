@@ -2,14 +2,14 @@
 //!
 //! A pull does this as it goes. These operations keep the counts current without a consumer.
 
-use super::local_partition::{Source, Unwritten};
-use super::pull::{Pass, ScanKind, DRY_RUN};
-use super::scan::widen;
 use super::Subscription;
+use super::local_partition::{Source, Unwritten};
+use super::pull::{DRY_RUN, Pass, ScanKind};
+use super::scan::widen;
 use crate::delivery::ack_id::AckKeys;
 use crate::delivery::progress::Totals;
 use crate::edge::read::encode_cache::EncodeCache;
-use crate::log::{Log, LOST_TAIL_OFFSETS};
+use crate::log::{LOST_TAIL_OFFSETS, Log};
 use crate::time_format::Clock;
 use std::ops::Range;
 
@@ -33,11 +33,7 @@ impl Source {
             && (to - partition.retained_start..LOST_TAIL_OFFSETS / 2).contains(&removed)
             && !log.topics().may_have_compacted(self.topic)
             && log.gap_at(self.handle, from, to).is_none();
-        if is_expired {
-            to
-        } else {
-            from
-        }
+        if is_expired { to } else { from }
     }
 }
 

@@ -2,7 +2,7 @@
 
 use super::local_partition::{Source, Unwritten};
 use super::requests_and_stats::Position;
-use super::{has_pattern, Subscription};
+use super::{Subscription, has_pattern};
 use crate::cursor;
 use crate::edge::read::divergence;
 use crate::ids::topic_id_text;
@@ -66,7 +66,9 @@ impl Subscription {
                 _ => {
                     let (id, number) = (topic_id_text(entry.topic_id), entry.partition);
                     let id = String::from_utf8_lossy(&id);
-                    let detail = format!("the cursor refers to topic id {id}, partition {number}, which the subscription does not have");
+                    let detail = format!(
+                        "the cursor refers to topic id {id}, partition {number}, which the subscription does not have"
+                    );
                     return Err(Problem::new(Code::InvalidCursor, detail));
                 }
             }

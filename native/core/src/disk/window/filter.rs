@@ -1,8 +1,8 @@
 //! Removes dropped slots from a window's index, without reading the log.
-use super::super::dedup_index::{key_entries, producer_entries, KeyEntry, KEY_ENTRY_LEN, PRODUCER_ENTRY_LEN};
-use super::super::index_entries::{expiry_entries, PartitionEntries, SlotEntries};
-use super::super::index_keys::{put, Key, Section, HEAD_LEN};
-use super::super::{has_slot, state_section, transaction_entries, Corruption, Header, SlotBits};
+use super::super::dedup_index::{KEY_ENTRY_LEN, KeyEntry, PRODUCER_ENTRY_LEN, key_entries, producer_entries};
+use super::super::index_entries::{PartitionEntries, SlotEntries, expiry_entries};
+use super::super::index_keys::{HEAD_LEN, Key, Section, put};
+use super::super::{Corruption, Header, SlotBits, has_slot, state_section, transaction_entries};
 use super::{Builder, Window};
 use crate::arena::Tail;
 use crate::ids::slot_of_topic_id;

@@ -8,7 +8,7 @@ use crate::edge::proxy::split::{BodyFormat, Ending, Split};
 use crate::edge::rate_limits::Address;
 use crate::edge::request::exchange::Exchange;
 use crate::edge::request::publish_params::PublishOptions;
-use crate::edge::request::route::{check_origin, route, FastRoute, NDJSON};
+use crate::edge::request::route::{FastRoute, NDJSON, check_origin, route};
 use crate::edge::routing::publish::slot_of_name;
 use crate::edge::server::access_check::check_creation;
 use crate::edge::state::Edge;
@@ -160,11 +160,7 @@ impl Edge {
         response::end_chunks(out);
         let keep_alive = lines.keep_alive;
         connection.state = State::Request;
-        if keep_alive {
-            Served::Next(consumed)
-        } else {
-            Served::Step(consumed, Step::Close)
-        }
+        if keep_alive { Served::Next(consumed) } else { Served::Step(consumed, Step::Close) }
     }
 
     /// Splits the next NDJSON lines among their leaders. Returns `None` to publish them locally.

@@ -6,17 +6,17 @@ use crate::edge::rate_limits::Address;
 use crate::edge::read::encode::write_id;
 use crate::edge::request::exchange::Exchange;
 use crate::edge::request::publish_params::{
-    check_record, delay_values, level, parse_ttl_header, reject_dry_run, PublishOptions,
+    PublishOptions, check_record, delay_values, level, parse_ttl_header, reject_dry_run,
 };
-use crate::edge::request::route::{is_media_type, BATCH, IMPORT, MESSAGES_JSON, NDJSON};
+use crate::edge::request::route::{BATCH, IMPORT, MESSAGES_JSON, NDJSON, is_media_type};
 use crate::edge::request::warnings::Warnings;
 use crate::edge::state::Edge;
+use crate::http::Known;
 use crate::http::known_headers::{is_cloud_event_attribute, record_header_name};
 use crate::http::response::{self, write_number};
-use crate::http::Known;
 use crate::json::batch_detection::may_be_batch;
 use crate::json::ndjson::{parse_line, split_lines};
-use crate::json::publish::{for_each_message, parse_legacy, Item, LegacyPublish};
+use crate::json::publish::{Item, LegacyPublish, for_each_message, parse_legacy};
 use crate::json::write_string;
 use crate::limits;
 use crate::log::Level;

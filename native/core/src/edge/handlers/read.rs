@@ -6,12 +6,12 @@ use crate::edge::read::encode::Form;
 use crate::edge::read::query_params::{self, Fetch};
 use crate::edge::read::reader::{Pulled, Reader};
 use crate::edge::request::exchange::Exchange;
-use crate::edge::request::route::{wanted_form, BATCH, NDJSON};
+use crate::edge::request::route::{BATCH, NDJSON, wanted_form};
 use crate::edge::request::warnings::Warnings;
 use crate::edge::routing::read_barrier::unreachable;
 use crate::edge::state::Edge;
-use crate::http::response::{self, ErrorContext};
 use crate::http::Known;
+use crate::http::response::{self, ErrorContext};
 use crate::limits::{READ_SCAN_S_MAX, UNSENT_BYTES_MAX};
 use crate::problem::{Code, Problem};
 

@@ -5,7 +5,7 @@ use crate::batch::{self, Builder, Producer};
 use crate::edge::rate_limits::Address;
 use crate::edge::state::Edge;
 use crate::json::transaction::Message;
-use crate::log::{encoded, Level, NewRecord, Options, VerificationGuard};
+use crate::log::{Level, NewRecord, Options, VerificationGuard, encoded};
 use crate::problem::Problem;
 
 /// The messages that a transaction sends to one partition.

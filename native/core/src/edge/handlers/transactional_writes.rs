@@ -1,8 +1,8 @@
 //! Appends transactional batches and markers for Python, and holds the response for their commit.
 
 use crate::batch;
-use crate::edge::rate_limits::Address;
 use crate::edge::Edge;
+use crate::edge::rate_limits::Address;
 use crate::log::{BatchReceipt, Level, Marker, Options, VerificationGuard};
 use crate::problem::{Code, Problem};
 

@@ -9,16 +9,16 @@ use super::fetch_response::FetchResponse;
 use super::produce::{self, Caller, Producer, Wait};
 use super::produce_quota::ProduceQuota;
 use super::produce_stream::{Parsed, ProduceStream};
-use super::request_memory::{is_memory_low, RequestMemory};
+use super::request_memory::{RequestMemory, is_memory_low};
 use super::verification::VerificationRequest;
 use super::wire::{Decoder, Malformed, TOO_MANY_ITEMS};
 use crate::access::{Denial, Grant};
+use crate::edge::Edge;
 use crate::edge::fair_budget::Client;
 use crate::edge::rate_limits::Address;
 use crate::edge::reservation::{Reservation, SMALL_BODY_BYTES};
 use crate::edge::stats::Publishes;
 use crate::edge::throttle::Publisher;
-use crate::edge::Edge;
 use crate::limits::{
     BODY_BYTES_MAX, HEAD_BYTES_MAX, KAFKA_REQUEST_BYTES_MAX, KAFKA_TURN_BYTES_MAX, WRITE_BUFFER_BYTES_MAX,
 };
@@ -486,11 +486,7 @@ impl Connection {
     /// Returns the throttle time for a Produce response, which is 0 once the quota is removed.
     fn throttle_ms(&self, now_ns: i64) -> i32 {
         let has_quota = self.caller.grant.as_ref().is_some_and(|grant| grant.publish_bytes_per_s > 0);
-        if has_quota {
-            self.produce_quota.throttle_ms(now_ns)
-        } else {
-            0
-        }
+        if has_quota { self.produce_quota.throttle_ms(now_ns) } else { 0 }
     }
 
     fn end_request(&mut self) {

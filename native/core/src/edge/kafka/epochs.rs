@@ -7,9 +7,9 @@
 use super::error::ErrorCode;
 use super::partition::{batch_reader, led_partition, require_leader};
 use super::records::batches;
+use crate::edge::Edge;
 use crate::edge::read::reader::Reader;
 use crate::edge::read::reader_partition::ReadPosition;
-use crate::edge::Edge;
 use crate::log::{Isolation, Log, Start};
 use std::cmp::Ordering;
 

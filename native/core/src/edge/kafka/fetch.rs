@@ -7,20 +7,20 @@
 use super::epochs::Epochs;
 use super::error::ErrorCode;
 use super::fetch_positions::{Positions, Priority};
-use super::fetch_records::{write_records, RecordsRequest, Written, SLICE_BYTES};
-use super::fetch_replica::{commit_lag, select_replica, ReplicaCandidate, ReplicaRole};
+use super::fetch_records::{RecordsRequest, SLICE_BYTES, Written, write_records};
+use super::fetch_replica::{ReplicaCandidate, ReplicaRole, commit_lag, select_replica};
 use super::fetch_response::FetchResponse;
-use super::fetch_session::{ReportedOffsets, Requested, Selection, Session, FINAL_EPOCH};
+use super::fetch_session::{FINAL_EPOCH, ReportedOffsets, Requested, Selection, Session};
 use super::gap_marker::write_gap_marker;
 use super::partition::{batch_reader, resolve_name};
 use super::produce::Caller;
 use super::wire::{Decoder, Encode, Format, Malformed, Topic, TopicRef};
 use crate::access::{Denial, Grant};
+use crate::edge::Edge;
 use crate::edge::read::page::{Page, Want};
 use crate::edge::read::read_plan::{PlannedPage, ReadPlan};
 use crate::edge::read::reader::Reader;
 use crate::edge::read::reader_partition::ReadPosition;
-use crate::edge::Edge;
 use crate::import::times::COPIER_RACK;
 use crate::limits::{FETCH_WAIT_S_MAX, KAFKA_TURN_BYTES_MAX};
 use crate::log::{Isolation, Start};
@@ -231,11 +231,7 @@ impl Fetch {
     /// Returns how long the driver must delay the request for the read quota.
     #[must_use]
     pub fn delay_ms(&self) -> i64 {
-        if self.omits_records() {
-            EMPTY_THROTTLE_MS
-        } else {
-            self.throttle_ms
-        }
+        if self.omits_records() { EMPTY_THROTTLE_MS } else { self.throttle_ms }
     }
 
     /// Returns true if the read quota is overdrawn for longer than the client would wait.
@@ -409,11 +405,7 @@ impl Fetch {
     }
 
     fn response_bytes_max(&self, edge: &Edge) -> usize {
-        if edge.unsent.is_used_up() {
-            self.bytes_max.min(SLICE_BYTES)
-        } else {
-            self.bytes_max
-        }
+        if edge.unsent.is_used_up() { self.bytes_max.min(SLICE_BYTES) } else { self.bytes_max }
     }
 
     pub(super) fn respond(&mut self, edge: &mut Edge, consumer: &mut Consumer, now_ns: i64) -> FetchResponse {

@@ -5,8 +5,8 @@
 //! often the consumer is redirected to a follower.
 
 use super::error::ErrorCode;
-use crate::edge::read::reader_partition::ReadPosition;
 use crate::edge::Edge;
+use crate::edge::read::reader_partition::ReadPosition;
 use crate::limits::KAFKA_REQUEST_ITEMS_MAX;
 use crate::log::name_hash;
 use hashbrown::HashMap;

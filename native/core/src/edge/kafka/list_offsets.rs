@@ -7,8 +7,8 @@ use super::epochs::{Epochs, NO_EPOCH};
 use super::error::ErrorCode;
 use super::partition::led_partition;
 use super::wire::{Decoder, Encode, Format, Malformed, Topic};
-use crate::edge::read::reader_partition::ReadPosition;
 use crate::edge::Edge;
+use crate::edge::read::reader_partition::ReadPosition;
 use crate::log::{Isolation, Start};
 use std::collections::HashMap;
 

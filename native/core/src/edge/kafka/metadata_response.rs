@@ -2,7 +2,7 @@
 
 use super::cluster_metadata::{Broker, PartitionMetadata, Placement, TopicMetadata};
 use super::error::ErrorCode;
-use super::wire::{topic_uuid, Encode, Format};
+use super::wire::{Encode, Format, topic_uuid};
 
 const FIRST_FLEXIBLE: i16 = 9;
 /// The authorized operations in the response to a request that did not ask for them.

@@ -37,6 +37,6 @@ pub use fetch_response::FetchResponse;
 pub use list_offsets::{ListOffsets, PendingSearch};
 pub use metadata_response::MetadataResponse;
 pub use partitioner_check::{PartitionerMismatch, PartitionerMismatches};
-pub use request_memory::is_memory_low;
 pub(super) use request_memory::RequestBudgets;
+pub use request_memory::is_memory_low;
 pub use verification::VerificationRequest;

@@ -2,10 +2,10 @@
 
 use super::error::ErrorCode;
 use super::wire::TopicRef;
+use crate::edge::Edge;
 use crate::edge::read::encode::Form;
 use crate::edge::read::reader::{Filter, Reader};
-use crate::edge::read::reader_partition::{position_at, ReadPosition};
-use crate::edge::Edge;
+use crate::edge::read::reader_partition::{ReadPosition, position_at};
 use crate::log::Isolation;
 use crate::{ids, log};
 

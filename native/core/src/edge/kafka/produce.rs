@@ -1,7 +1,7 @@
 //! Produce, versions 3 to 13. Batches are verified and appended as the client encoded them.
 
 use super::error::{ErrorCode, Rejection};
-use super::min_insync::{require_in_sync, ReplicaWait};
+use super::min_insync::{ReplicaWait, require_in_sync};
 use super::partition::{led_partition, resolve_name};
 use super::partitioner_check::{self, SAMPLE_INTERVAL_NS};
 use super::validation::validate;
@@ -9,9 +9,9 @@ use super::verification::{Verdict, Verification, VerificationRequest};
 use super::wire::{Decoder, Encode, Format, Malformed, Topic, TopicRef};
 use crate::access::{Denial, Grant};
 use crate::batch::{self, Header, Verified};
+use crate::edge::Edge;
 use crate::edge::rate_limits::Address;
 use crate::edge::read::reader_partition::ReadPosition;
-use crate::edge::Edge;
 use crate::limits::KAFKA_TURN_BYTES_MAX;
 use crate::log::Level;
 use crate::log::{Log, Options, VerificationGuard};

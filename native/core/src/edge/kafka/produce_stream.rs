@@ -100,7 +100,7 @@ impl ProduceStream {
             match next {
                 Ok(next) => self.consume(input, available - fields.remaining(), next),
                 Err(reason) if fields.missing == 0 || available + fields.missing > self.remaining => {
-                    return Err(reason)
+                    return Err(reason);
                 }
                 Err(_) => return self.await_input(available + fields.missing),
             }

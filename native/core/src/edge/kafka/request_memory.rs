@@ -2,9 +2,9 @@
 //! waits, with the rest of its bytes in the socket.
 
 use super::connection::Step;
+use crate::edge::Edge;
 use crate::edge::fair_budget::{Client, FairBudget, Permit};
 use crate::edge::reservation::SMALL_BODY_BYTES;
-use crate::edge::Edge;
 use crate::limits::{ACTIVE_REQUEST_BYTES_MAX, BUFFERED_BYTES_MAX};
 
 /// An estimate of the size of a decoded request and its response, relative to the encoded request.

@@ -4,7 +4,7 @@
 //! The node does not know a producer's partitioner, so it tries the defaults of the common clients.
 
 use crate::delivery::subscription::STALE_ROUTING_S;
-use crate::log::{seconds, Config};
+use crate::log::{Config, seconds};
 use crate::partitioner::Partitioner;
 
 /// How long after a change producers are checked. A custom partitioner can look like an earlier count.

@@ -1,7 +1,7 @@
 //! Builds the head of a forwarded request and tracks it until its response is complete.
 
 use super::replica_selection::InFlightToken;
-use crate::edge::request::route::{is_media_type, route, FastRoute, NDJSON};
+use crate::edge::request::route::{FastRoute, NDJSON, is_media_type, route};
 use crate::http::response::{self, ErrorContext};
 use crate::http::{Head, Known, Method};
 use crate::problem::{Outcome, Problem};

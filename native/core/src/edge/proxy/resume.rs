@@ -9,9 +9,9 @@ use super::websocket::WebSocketProxy;
 use crate::cursor;
 use crate::edge::read::query_params::Fetch;
 use crate::edge::read::reader::is_pattern;
-use crate::edge::request::route::{is_pull, route, FastRoute};
+use crate::edge::request::route::{FastRoute, is_pull, route};
 use crate::http::head;
-use crate::http::response_parser::{header_value, read_head, ParseStatus, ResponseParser};
+use crate::http::response_parser::{ParseStatus, ResponseParser, header_value, read_head};
 use crate::limits::LEADER_PAUSE_NS;
 
 /// A resumed stream must run this long before another failure restarts the resume timeout.

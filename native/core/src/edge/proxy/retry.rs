@@ -7,10 +7,10 @@ use super::request::begin_request;
 use crate::edge::read::encode::Form;
 use crate::edge::read::query_params::Fetch;
 use crate::edge::read::reader::Reader;
-use crate::edge::request::route::{is_pull, route, wanted_form, FastRoute};
+use crate::edge::request::route::{FastRoute, is_pull, route, wanted_form};
 use crate::http::head;
-use crate::http::{query, response};
 use crate::http::{Head, Known, Method};
+use crate::http::{query, response};
 use crate::json::strip_bom;
 use crate::limits::LEADER_PAUSE_NS;
 use crate::time_format::Clock;
@@ -39,11 +39,7 @@ pub fn leader_wait_ns(head: &Head<'_>, body: &[u8]) -> i64 {
     let is_read = is_pull(head) || matches!(route(head), Some(FastRoute::Fetch(_)));
     let streams = head.upgrade_websocket
         || matches!(wanted_form(head.get(Known::Accept).unwrap_or_default()), Form::Sse | Form::Ndjson);
-    if is_read && streams {
-        LEADER_PAUSE_NS
-    } else {
-        wait_ns(head, body)
-    }
+    if is_read && streams { LEADER_PAUSE_NS } else { wait_ns(head, body) }
 }
 
 /// Returns the long-poll duration of a read or pull, and 0 for other requests.

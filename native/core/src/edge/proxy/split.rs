@@ -7,7 +7,7 @@ use super::request::ForwardedRequest;
 use crate::edge::stats::Stats;
 use crate::http::chunked::Decoder;
 use crate::http::response::{self, ErrorContext};
-use crate::http::response_parser::{read_head, ParseStatus, ResponseParser};
+use crate::http::response_parser::{ParseStatus, ResponseParser, read_head};
 use crate::log::{Log, SlotLeader};
 use crate::problem::{Code, Outcome, Problem};
 use crate::slot_table::NO_LEADER;

@@ -1,6 +1,6 @@
 //! Proxies an SSE or NDJSON stream. Only complete events are passed to the client.
 
-use super::stream_position::{StreamPosition, PARTIAL_BYTES_MAX};
+use super::stream_position::{PARTIAL_BYTES_MAX, StreamPosition};
 use crate::http::chunked::{Decoder, Progress};
 use crate::http::response;
 use crate::limits::WRITE_BUFFER_BYTES_MAX;
@@ -57,11 +57,7 @@ impl EventProxy {
     }
 
     const fn delimiter(&self) -> &'static [u8] {
-        if self.is_sse {
-            b"\n\n"
-        } else {
-            b"\n"
-        }
+        if self.is_sse { b"\n\n" } else { b"\n" }
     }
 
     fn flush(&mut self, length: usize, position: &mut StreamPosition, out: &mut Vec<u8>) {

@@ -4,14 +4,14 @@
 //! upstream gets the remaining credit and any partial command. No command runs twice, and only the
 //! message that exhausts the credit may exceed it.
 
-use super::stream_position::{StreamPosition, PARTIAL_BYTES_MAX};
+use super::stream_position::{PARTIAL_BYTES_MAX, StreamPosition};
 use crate::credit::{Allowance, CREDIT_MAX};
 use crate::edge::read::encode::{read_label, write_frame};
-use crate::http::response::{write_problem, ErrorContext};
+use crate::http::response::{ErrorContext, write_problem};
 use crate::json::strip_bom;
 use crate::limits::WRITE_BUFFER_BYTES_MAX;
 use crate::problem::{Code, Outcome, Problem};
-use serde_json::{json, Value};
+use serde_json::{Value, json};
 
 const FIN: u8 = 0x80;
 const COMPRESSED: u8 = 0x40;

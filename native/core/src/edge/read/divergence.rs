@@ -13,7 +13,7 @@
 use super::page::{Page, Want};
 use super::reader_partition::{Check, ReadPosition, Recheck};
 use crate::cursor::{self, Entry};
-use crate::log::{Log, LOST_TAIL_OFFSETS};
+use crate::log::{LOST_TAIL_OFFSETS, Log};
 use crate::problem::{Code, Problem};
 
 /// The resolution of a stamp. Stopping, restoring and starting a node takes longer.
@@ -92,11 +92,7 @@ impl Check {
     }
 
     pub(crate) fn decide(next: u64, resume_at: u64) -> Self {
-        if resume_at < next {
-            Self::Diverged(resume_at)
-        } else {
-            Self::Valid
-        }
+        if resume_at < next { Self::Diverged(resume_at) } else { Self::Valid }
     }
 }
 

@@ -1,10 +1,10 @@
 //! Batches of one partition that were read from disk, cloud storage or another node for a reader.
 
 use super::compacted;
-use super::hidden_ranges::{entry_offsets, write_placeholders, HiddenRanges};
+use super::hidden_ranges::{HiddenRanges, entry_offsets, write_placeholders};
 use crate::arena::Slice;
 use crate::batch;
-use crate::envelope::{Envelope, ENVELOPE_LEN, FLAG_PLAIN, KIND_BATCH};
+use crate::envelope::{ENVELOPE_LEN, Envelope, FLAG_PLAIN, KIND_BATCH};
 use crate::log::{Batch, Partition};
 use std::borrow::Cow;
 use std::ops::Range;

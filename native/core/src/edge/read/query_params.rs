@@ -2,8 +2,8 @@
 
 use super::divergence;
 use super::encode::Form;
-use super::reader::{is_pattern, Checkpoints, Filter, Reader};
-use super::reader_partition::{check_size, position_at, ReadPosition};
+use super::reader::{Checkpoints, Filter, Reader, is_pattern};
+use super::reader_partition::{ReadPosition, check_size, position_at};
 use crate::cursor;
 use crate::http::query;
 use crate::limits::{

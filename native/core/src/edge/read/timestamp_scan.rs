@@ -3,8 +3,8 @@
 use super::page::{Page, Want};
 use crate::batch;
 use crate::limits::READ_SCAN_BYTES_MAX;
-use crate::log::time_spans::{scan_cost, EMPTY_SPAN, NO_TIMESTAMP};
-use crate::log::{expiry_ns, given_ttl_s, Batch, Isolation, Log};
+use crate::log::time_spans::{EMPTY_SPAN, NO_TIMESTAMP, scan_cost};
+use crate::log::{Batch, Isolation, Log, expiry_ns, given_ttl_s};
 use std::ops::Range;
 
 /// A search of a local partition for the first readable record with at least a given timestamp.

@@ -1,10 +1,10 @@
 //! Parses and validates the query parameters and headers of a publish.
 
 use super::exchange::Exchange;
-use super::route::{is_media_type, MESSAGES_JSON, NDJSON};
+use super::route::{MESSAGES_JSON, NDJSON, is_media_type};
 use crate::delay::{self, AT_PREFIX, DELAY_PREFIX};
 use crate::http::known_headers::record_header_name;
-use crate::http::{query, Head, Known};
+use crate::http::{Head, Known, query};
 use crate::json::ndjson::LineFormat;
 use crate::limits;
 use crate::log::Level;
@@ -166,8 +166,7 @@ impl PublishOptions {
     pub(crate) fn check_batches(&self, head: &Head<'_>, count: usize) -> Result<(), Problem> {
         check_single(head, self.is_tombstone, "each record of a batch carries its own")?;
         if self.options.producer.is_some() {
-            let detail =
-                "Producer-Id, Producer-Epoch and Producer-Seq number a single message; a batch carries \
+            let detail = "Producer-Id, Producer-Epoch and Producer-Seq number a single message; a batch carries \
                           these numbers in its own header";
             return Err(Problem::new(Code::InvalidHeader, detail));
         }

@@ -3,10 +3,10 @@
 //! The header is a comma-separated list, so a warning never contains a comma. It names the input but
 //! never its value, which could be a secret. `sprawl/edge/request/ignored_input.py` covers the slow path.
 
-use super::route::{is_media_type, BATCH, MESSAGES_JSON, NDJSON};
+use super::route::{BATCH, MESSAGES_JSON, NDJSON, is_media_type};
 use crate::http::known_headers::{has_sprawl_prefix, is_cloud_event_attribute, record_header_name};
-use crate::http::{query, response, Head, Known};
-use crate::json::batch_detection::{detect_batch, BatchShape};
+use crate::http::{Head, Known, query, response};
+use crate::json::batch_detection::{BatchShape, detect_batch};
 use crate::json::publish::IGNORED_FIELDS_MAX as WARNINGS_MAX;
 
 const NAME_CHARS_MAX: usize = 64;

@@ -1,12 +1,12 @@
 //! Decides which node serves a request. Nothing is stored or created here.
 
-use super::publish::{slot_of_name, PublishTarget};
+use super::publish::{PublishTarget, slot_of_name};
 use super::subscription::slot_of_delivery;
 use crate::edge::connection::Connection;
 use crate::edge::proxy::split::{BodyFormat, RoutedMessage};
 use crate::edge::proxy::upstream::Upstream;
-use crate::edge::read::query_params::{partition_of, Fetch};
-use crate::edge::request::route::{is_pull, strip_verb, FastRoute};
+use crate::edge::read::query_params::{Fetch, partition_of};
+use crate::edge::request::route::{FastRoute, is_pull, strip_verb};
 use crate::edge::state::Edge;
 use crate::envelope::COORDINATOR_SLOT;
 use crate::http::{Head, Known, Method};
@@ -168,18 +168,14 @@ impl Edge {
     ) -> Result<Destination<'a>, Problem> {
         let delivery = if fast_route.is_none() { slot_of_delivery(head, body) } else { None };
         let delivery = delivery.map(|slot| {
-            if self.log.replication.leadership.delivers_by_name {
-                slot
-            } else {
-                COORDINATOR_SLOT
-            }
+            if self.log.replication.leadership.delivers_by_name { slot } else { COORDINATOR_SLOT }
         });
         let slot = match fast_route {
             Some(FastRoute::Publish(topic)) => match self.publish_target(connection.id, head, topic, body) {
                 PublishTarget::Invalid => None,
                 PublishTarget::Slot(slot) => Some(slot),
                 PublishTarget::Several(..) if connection.hops >= FORWARD_HOPS_MAX => {
-                    return Err(self.misrouted())
+                    return Err(self.misrouted());
                 }
                 PublishTarget::Several(form, items) => return Ok(Destination::Several(form, items)),
             },

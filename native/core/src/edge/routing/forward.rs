@@ -3,10 +3,10 @@
 //! While forwarded requests are outstanding, a connection only accepts more requests for the same
 //! leader. This keeps responses in request order.
 
-use super::destination::{is_follower_read, Destination};
+use super::destination::{Destination, is_follower_read};
 use super::publish::slot_of_name;
 use crate::edge::connection::{Connection, RemainingBody, Served, State, Step};
-use crate::edge::proxy::request::{begin_request, ForwardedRequest};
+use crate::edge::proxy::request::{ForwardedRequest, begin_request};
 use crate::edge::proxy::retry;
 use crate::edge::proxy::split::{BodyFormat, Ending, RoutedMessage, Split};
 use crate::edge::proxy::upstream::Upstream;
@@ -14,7 +14,7 @@ use crate::edge::rate_limits::Address;
 use crate::edge::read::encode::Form;
 use crate::edge::request::exchange::Exchange;
 use crate::edge::request::publish_params::PublishOptions;
-use crate::edge::request::route::{is_long_poll, is_pull, route, wanted_form, FastRoute, NDJSON};
+use crate::edge::request::route::{FastRoute, NDJSON, is_long_poll, is_pull, route, wanted_form};
 use crate::edge::state::Edge;
 use crate::http::chunked::Decoder;
 use crate::http::head;
@@ -22,7 +22,7 @@ use crate::http::response;
 use crate::http::{Framing, Head, Known, Method};
 use crate::json::publish::parse_legacy;
 use crate::limits::{
-    FORWARDED_BYTES_MAX, FORWARDED_REQUESTS_MAX, FORWARD_HOPS_MAX, LEADER_PAUSE_NS, LEADER_WAIT_NS,
+    FORWARD_HOPS_MAX, FORWARDED_BYTES_MAX, FORWARDED_REQUESTS_MAX, LEADER_PAUSE_NS, LEADER_WAIT_NS,
 };
 use crate::log::SlotLeader;
 use crate::problem::{Code, Outcome, Problem};

@@ -7,7 +7,7 @@ use super::destination::no_leader;
 use crate::edge::connection::Connection;
 use crate::edge::read::query_params::partition_of;
 use crate::edge::request::exchange::Exchange;
-use crate::edge::request::route::{route, FastRoute};
+use crate::edge::request::route::{FastRoute, route};
 use crate::edge::state::Edge;
 use crate::http::Head;
 use crate::log::Refresh;

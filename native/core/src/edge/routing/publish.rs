@@ -7,7 +7,7 @@ use crate::edge::proxy::split::{BodyFormat, RoutedMessage};
 use crate::edge::rate_limits::Address;
 use crate::edge::request::exchange::Exchange;
 use crate::edge::request::publish_params::PublishOptions;
-use crate::edge::request::route::{check_origin, is_media_type, BATCH, MESSAGES_JSON, NDJSON};
+use crate::edge::request::route::{BATCH, MESSAGES_JSON, NDJSON, check_origin, is_media_type};
 use crate::edge::state::Edge;
 use crate::http::{Head, Known};
 use crate::ids;

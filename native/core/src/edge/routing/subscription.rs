@@ -4,8 +4,8 @@
 //! coordinator, which serves lists and rejects invalid requests.
 
 use crate::envelope::COORDINATOR_SLOT;
-use crate::http::query::percent_decode_path;
 use crate::http::Head;
+use crate::http::query::percent_decode_path;
 use crate::ids;
 use crate::json::strip_bom;
 use crate::limits::SLOTS_COUNT;

@@ -8,7 +8,7 @@ use crate::access::{Denial, Grant};
 use crate::edge::auth_state::{Credential, Denied, Session, Verdict};
 use crate::edge::connection::{Connection, RemainingBody, Served, State, Step};
 use crate::edge::request::route::{
-    is_media_type, is_pull, is_transaction, reads_messages, FastRoute, IMPORT,
+    FastRoute, IMPORT, is_media_type, is_pull, is_transaction, reads_messages,
 };
 use crate::edge::request::slow_path::Request;
 use crate::http::chunked::Decoder;
@@ -152,15 +152,15 @@ fn admit(
     let length = if let Framing::Length(length) = head.framing { length } else { 0 };
     let publishes = match fast_route {
         Some(FastRoute::Publish(topic)) if !session.last_publish.check(grant, log, topic) => {
-            return Err(Denial::Publish(topic.to_string()))
+            return Err(Denial::Publish(topic.to_string()));
         }
         Some(FastRoute::Publish(topic))
             if is_media_type(head.get(Known::ContentType), IMPORT) && !grant.may_manage(topic) =>
         {
-            return Err(Denial::Import(topic.to_string()))
+            return Err(Denial::Import(topic.to_string()));
         }
         Some(FastRoute::Fetch(topic)) if !grant.may_read(log, topic) => {
-            return Err(Denial::Read(topic.to_string()))
+            return Err(Denial::Read(topic.to_string()));
         }
         Some(FastRoute::LegacyPublish) => {
             let body = usize::try_from(length).ok().and_then(|length| received.get(..length));

@@ -9,7 +9,7 @@ use crate::edge::proxy::retry;
 use crate::edge::read::encode::write_event_id;
 use crate::edge::request::exchange::Exchange;
 use crate::edge::request::route::{
-    check_origin, is_long_poll, is_media_type, is_transaction, route, FastRoute, NDJSON,
+    FastRoute, NDJSON, check_origin, is_long_poll, is_media_type, is_transaction, route,
 };
 use crate::edge::request::slow_path::Request;
 use crate::edge::reservation::SMALL_BODY_BYTES;
@@ -304,11 +304,7 @@ impl Edge {
         }
         (connection.requests, connection.is_legacy) = (exchange.number, exchange.is_legacy);
         self.reject(exchange, &problem, out);
-        if exchange.head.keep_alive {
-            Served::Next(consumed)
-        } else {
-            Served::Step(consumed, Step::Close)
-        }
+        if exchange.head.keep_alive { Served::Next(consumed) } else { Served::Step(consumed, Step::Close) }
     }
 
     pub(crate) fn collect(

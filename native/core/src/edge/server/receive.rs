@@ -105,11 +105,7 @@ impl Edge {
             connection.awaited_slots.remove_committed(&self.log);
         }
         self.stats.bytes_out += bytes as u64;
-        if connection.holds() || !connection.closes {
-            Step::More
-        } else {
-            Step::Close
-        }
+        if connection.holds() || !connection.closes { Step::More } else { Step::Close }
     }
 
     /// Ends a connection whose commit or upstream response timed out, reporting an unknown outcome.
@@ -326,7 +322,7 @@ impl Edge {
                 self.break_lines(&problem, out);
             }
             State::Relay(_) | State::Discard(_) | State::Spliced | State::Pending | State::Closed => {
-                return None
+                return None;
             }
         }
         self.end(connection);

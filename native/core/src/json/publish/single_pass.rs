@@ -3,7 +3,7 @@
 //! Reporting errors takes two passes, because a syntax error fails the whole document but a malformed
 //! string or number fails only its message. This parser therefore stops at the first error of any kind.
 
-use super::{object, Item, Members, Message, Walk};
+use super::{Item, Members, Message, Walk, object};
 use crate::limits::BATCH_RECORDS_MAX;
 use serde::de::{Deserialize, Deserializer, Error, MapAccess, SeqAccess, Visitor};
 use std::fmt;

@@ -9,12 +9,12 @@ pub(super) mod traffic;
 use super::clock::seconds;
 use super::replication::leadership::Leadership;
 use super::storage::Storage;
-use super::topics::{name_hash, Topics};
+use super::topics::{Topics, name_hash};
 use crate::envelope::{Envelope, KIND_BATCH};
 use crate::limits::SLOTS_COUNT;
 use std::cmp::Reverse;
 use std::collections::HashMap;
-use traffic::{Traffic, RANK_INTERVAL_S};
+use traffic::{RANK_INTERVAL_S, Traffic};
 
 /// A count of appended records and bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

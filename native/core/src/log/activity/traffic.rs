@@ -5,7 +5,7 @@
 
 use super::WriteCounts;
 use crate::ids::redrive_slot;
-use crate::log::topics::{name_hash, Topic, Topics};
+use crate::log::topics::{Topic, Topics, name_hash};
 use std::cmp::Reverse;
 use std::collections::HashMap;
 

@@ -11,7 +11,7 @@
 
 pub(super) mod downtime;
 
-use crate::delay::{self, is_delay_header, AT_PREFIX};
+use crate::delay::{self, AT_PREFIX, is_delay_header};
 use downtime::Downtime;
 
 pub(super) const SECOND_NS: i64 = 1_000_000_000;

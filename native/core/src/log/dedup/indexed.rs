@@ -4,7 +4,7 @@
 //! checkpoint. Keys with the same source and a similar deduplication window form a *group*, which
 //! expires with its last key. A fingerprint names its group, so a hit needs to search one index.
 
-use super::fingerprints::{Fingerprints, BUCKETS_COUNT, GROUPS_COUNT};
+use super::fingerprints::{BUCKETS_COUNT, Fingerprints, GROUPS_COUNT};
 use crate::disk::KeyEntry;
 use crate::log::clock::seconds;
 use hashbrown::HashMap;

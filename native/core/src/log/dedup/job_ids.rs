@@ -7,8 +7,8 @@
 use super::checks::PartitionId;
 use super::indexed::IndexedKeys;
 use crate::disk::KeyEntry;
-use crate::log::clock::seconds;
 use crate::log::Log;
+use crate::log::clock::seconds;
 use hashbrown::{HashMap, HashSet};
 use std::collections::BTreeMap;
 use std::ops::Bound;

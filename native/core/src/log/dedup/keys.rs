@@ -1,7 +1,7 @@
 //! The table of the idempotency keys that are not indexed on disk yet.
 
 use super::job_ids::SettledOffsets;
-use super::key_shard::{table_hash, Shard};
+use super::key_shard::{Shard, table_hash};
 use hashbrown::{HashMap, HashSet};
 use std::cmp::Reverse;
 use std::collections::{BinaryHeap, VecDeque};

@@ -3,7 +3,7 @@
 //! A publish requests a lookup and stores nothing. The driver takes all requested keys as one
 //! [`KeySearch`], feeds it the index values off the event loop, returns it, and retries the publish.
 
-use crate::disk::{key_entries, Corruption, KeyEntry};
+use crate::disk::{Corruption, KeyEntry, key_entries};
 use crate::log::clock::seconds;
 use hashbrown::HashMap;
 use std::collections::BTreeMap;

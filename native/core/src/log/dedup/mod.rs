@@ -20,12 +20,12 @@ pub(super) mod producer_eviction;
 pub(super) mod producers;
 pub(super) mod released;
 
-use super::clock::{millis, seconds, LogClock};
+use super::clock::{LogClock, millis, seconds};
 use super::memory::MemoryTier;
 use super::storage::Storage;
 use super::topics::config::Config;
 use crate::arena::Slice;
-use crate::disk::{KeyEntry, KEY_ENTRY_LEN};
+use crate::disk::{KEY_ENTRY_LEN, KeyEntry};
 use crate::limits::WINDOW_BYTES_MAX;
 use crate::problem::{Code, Problem};
 use checks::KeyChecks;

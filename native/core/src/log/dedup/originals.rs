@@ -6,7 +6,7 @@
 use super::checks::{Check, PartitionId};
 use super::keys::DedupEntry;
 use super::{Blocked, RETRY_WINDOW_S};
-use crate::batch::{self, is_generated_key, may_be_legacy_key, Keyed};
+use crate::batch::{self, Keyed, is_generated_key, may_be_legacy_key};
 use crate::log::clock::{millis, seconds};
 use crate::log::topics::earlier_layouts::{EarlierLayouts, Layout};
 use crate::log::{Feature, Log, NewRecord, Options};

@@ -3,7 +3,7 @@
 //! A producer is never evicted while it may still retry, however many others there are. Those beyond
 //! [`IDLE_PRODUCERS_MAX`] share their topic's capacity with its idempotency keys.
 
-use super::producers::{Producer, Producers, IDLE_PRODUCERS_MAX};
+use super::producers::{IDLE_PRODUCERS_MAX, Producer, Producers};
 use super::subtract;
 use crate::log::clock::{millis, seconds};
 use crate::log::partitions::partition::Partition;

@@ -6,11 +6,11 @@
 //! retry is stored again after a cancellation whose outcome was unknown.
 
 use crate::limits::CLOCK_STEP_S_MAX;
+use crate::log::Feature;
+use crate::log::Log;
 use crate::log::clock::seconds;
 use crate::log::topics::internal::key_in_slot;
 use crate::log::topics::record_kinds::RELEASED_KEY;
-use crate::log::Feature;
-use crate::log::Log;
 use crate::problem::Problem;
 use std::collections::BTreeSet;
 

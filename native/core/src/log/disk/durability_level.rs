@@ -7,11 +7,7 @@ pub(crate) const QUORUM_FLAG: u64 = 1 << 63;
 #[must_use]
 pub fn stricter_mark(one: u64, other: u64) -> u64 {
     // Committed data is also in the memory of a majority.
-    if one == 0 || other == 0 {
-        one.max(other)
-    } else {
-        one.min(other)
-    }
+    if one == 0 || other == 0 { one.max(other) } else { one.min(other) }
 }
 
 /// Durability level of an acknowledgement, weakest first.

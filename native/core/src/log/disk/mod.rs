@@ -11,10 +11,10 @@ pub(super) mod durability_level;
 pub(super) mod recovered_offsets;
 
 use super::memory::MemoryTier;
-use super::partitions::visibility::VisibilityUpdate;
 use super::partitions::Partitions;
-use super::topics::internal::{CONFIGS_ID, MANIFESTS_ID, SUBSCRIPTIONS_ID};
+use super::partitions::visibility::VisibilityUpdate;
 use super::topics::Topics;
+use super::topics::internal::{CONFIGS_ID, MANIFESTS_ID, SUBSCRIPTIONS_ID};
 use crate::arena::Slice;
 use crate::limits::SLOTS_COUNT;
 use crate::problem::{Code, Problem};

@@ -3,15 +3,15 @@
 //! After a crash or corruption, a partition skips the offsets that it may have assigned before.
 //! Readers see them as a gap, and a follower still accepts them from its leader.
 
-use super::durability_level::Level;
 use super::DiskTier;
+use super::durability_level::Level;
 use crate::disk::summary::Run;
 use crate::envelope::ENVELOPE_LEN;
 use crate::log::clock::LogClock;
-use crate::log::partitions::stored_batch::{StoredBatch, TtlIndex};
 use crate::log::partitions::Partitions;
-use crate::log::topics::internal::LOCAL_PARTITION;
+use crate::log::partitions::stored_batch::{StoredBatch, TtlIndex};
 use crate::log::topics::Topics;
+use crate::log::topics::internal::LOCAL_PARTITION;
 use hashbrown::{HashMap, HashSet};
 use std::collections::BTreeMap;
 

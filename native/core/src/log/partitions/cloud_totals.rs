@@ -2,11 +2,11 @@
 //!
 //! Records arrive here when their window leaves the disk, or from manifests at startup.
 
+use super::Partitions;
 use super::cloud_range::CloudRange;
 use super::expiry_schedule::Expiring;
 use super::partition::{CloudPrefix, Tier};
 use super::stored_batch::{StoredBatch, TtlIndex};
-use super::Partitions;
 use crate::log::clock::whole_second;
 use crate::log::topics::Topics;
 use crate::problem::{Code, Problem};
@@ -131,11 +131,7 @@ impl Partitions {
     /// Returns the unexpired records and bytes of a range from offset `from`.
     pub(crate) fn live_from(&self, handle: u32, range: &CloudRange, from: u64) -> Expiring {
         let is_over = range.expiry_ns().is_some_and(|at_ns| at_ns <= self.expiry.evicted_until_ns(handle));
-        if is_over {
-            Expiring::default()
-        } else {
-            range.from(from)
-        }
+        if is_over { Expiring::default() } else { range.from(from) }
     }
 
     /// Subtracts the offsets below `to`, which is inside the cloud prefix, from the totals. Returns the

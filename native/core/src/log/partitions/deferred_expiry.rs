@@ -6,10 +6,10 @@ use std::collections::BTreeSet;
 
 use hashbrown::HashMap;
 
+use super::Partitions;
 use super::cloud_range::CloudRange;
 use super::expiry_schedule::Expiring;
 use super::stored_batch::Usage;
-use super::Partitions;
 use crate::log::clock::SECOND_NS;
 use crate::log::topics::Topics;
 

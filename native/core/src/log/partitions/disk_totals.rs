@@ -3,17 +3,17 @@
 //! The totals are exact: a batch subtracts on expiry, upload or removal what it added on eviction
 //! or recovery. Expiry times on disk are rounded up to whole seconds.
 
+use super::Partitions;
 use super::expiry_schedule::Expiring;
 use super::partition::Tier;
 use super::stored_batch::{StoredBatch, TtlIndex, Usage};
-use super::Partitions;
-use crate::disk::summary::Run;
 use crate::disk::ExpiryEntry;
+use crate::disk::summary::Run;
 use crate::envelope::Envelope;
-use crate::log::clock::{whole_second, LogClock};
+use crate::log::clock::{LogClock, whole_second};
 use crate::log::memory::MemoryTier;
-use crate::log::topics::ttl_history::expiry_ns;
 use crate::log::topics::Topics;
+use crate::log::topics::ttl_history::expiry_ns;
 use crate::log::verified_entries::base_offset;
 
 impl Partitions {

@@ -3,16 +3,16 @@
 //! Partitions without TTLs have no state here. Expiry does not move the log start offset and is not
 //! reported as a gap.
 
+use super::Partitions;
 use super::expiry_schedule::Expiring;
 use super::partition::{IndexEntry, Tier};
-use super::Partitions;
 use crate::batch;
-use crate::envelope::{Envelope, ENVELOPE_LEN};
-use crate::log::clock::{whole_second, LogClock, SECOND_NS};
+use crate::envelope::{ENVELOPE_LEN, Envelope};
+use crate::log::clock::{LogClock, SECOND_NS, whole_second};
 use crate::log::memory::MemoryTier;
+use crate::log::topics::Topics;
 use crate::log::topics::record::TopicRecord;
 use crate::log::topics::ttl_history::{effective_ttl_history, expiry_ns, given_ttl_s};
-use crate::log::topics::Topics;
 use crate::log::verified_entries::{base_offset, is_compacted};
 use crate::memory_ring::Position;
 use crate::problem::{Code, Problem};
@@ -37,11 +37,7 @@ pub(crate) struct UnexpiredRecords {
 }
 
 fn earlier(one_ns: i64, other_ns: i64) -> i64 {
-    if one_ns == 0 || other_ns == 0 {
-        one_ns.max(other_ns)
-    } else {
-        one_ns.min(other_ns)
-    }
+    if one_ns == 0 || other_ns == 0 { one_ns.max(other_ns) } else { one_ns.min(other_ns) }
 }
 
 impl Partitions {

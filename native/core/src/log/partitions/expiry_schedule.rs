@@ -1,7 +1,7 @@
 //! When each partition's records expire, and how many of its offsets are unreadable.
 
 use super::deferred_expiry::DeferredExpiries;
-use crate::log::clock::{whole_second, SECOND_NS};
+use crate::log::clock::{SECOND_NS, whole_second};
 use hashbrown::{HashMap, HashSet};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -134,11 +134,7 @@ impl ExpirySchedule {
         let (second_ns, end) = self.evicted_until;
         let until_ns = if handle < end { second_ns } else { second_ns - SECOND_NS };
         let (ahead_ns, handles) = &self.ahead;
-        if *ahead_ns > until_ns && handles.contains(&handle) {
-            *ahead_ns
-        } else {
-            until_ns
-        }
+        if *ahead_ns > until_ns && handles.contains(&handle) { *ahead_ns } else { until_ns }
     }
 
     /// Returns the time through which disk and cloud expiry has been applied to all partitions.

@@ -23,13 +23,13 @@ use super::dedup::producers::{Producer, ProducerSnapshot, Producers, SequenceChe
 use super::memory::MemoryTier;
 use super::topics::{PartitionHandles, Topics};
 use crate::batch::Header;
-use crate::disk::{has_slot, SlotBits};
-use crate::envelope::{Envelope, ENVELOPE_LEN};
+use crate::disk::{SlotBits, has_slot};
+use crate::envelope::{ENVELOPE_LEN, Envelope};
 use crate::problem::Problem;
 use counters::Counters;
 use expiry_schedule::ExpirySchedule;
 use oldest_record::OldestLookups;
-use partition::{IndexEntry, Partition, NOT_PENDING};
+use partition::{IndexEntry, NOT_PENDING, Partition};
 use std::collections::BTreeSet;
 use std::ops::IndexMut;
 use visibility::VisibilityFeed;

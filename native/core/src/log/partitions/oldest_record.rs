@@ -4,9 +4,9 @@
 //! queued, once per tier, for a lookup. A stale time is too early, never too late. Lookups run
 //! oldest first and never rescan offsets.
 
+use super::Partitions;
 use super::partition::Tier;
 use super::stored_batch::{StoredBatch, TtlIndex};
-use super::Partitions;
 use crate::log::clock::whole_second;
 use crate::log::memory::Batch;
 use crate::log::topics::Topics;

@@ -5,8 +5,8 @@ use crate::batch::Headers;
 use crate::log::disk::DiskTier;
 use crate::log::isolation::Isolation;
 use crate::log::memory::{Batch, MemoryTier};
-use crate::log::topics::ttl_history::{expiry_ns, given_ttl_s};
 use crate::log::topics::Topics;
+use crate::log::topics::ttl_history::{expiry_ns, given_ttl_s};
 
 /// An owned copy of a record.
 pub struct OwnedRecord {
@@ -104,11 +104,7 @@ impl Partitions {
         let partition = &self[handle];
         let is_whole = !disk.has_disk() || partition.retained_start >= partition.memory_start();
         let oldest = partition.index.get(0).map(|entry| memory.envelope_at(entry).0.append_ns);
-        if is_whole || oldest.is_some_and(|oldest| oldest < ns) {
-            0
-        } else {
-            ns.max(1)
-        }
+        if is_whole || oldest.is_some_and(|oldest| oldest < ns) { 0 } else { ns.max(1) }
     }
 
     /// Oldest and newest append time of what a partition has in memory, ns since the Unix epoch.

@@ -1,6 +1,6 @@
 //! On-disk batches and the TTLs of their records, as a window's index describes them.
 
-use crate::disk::{expiry_entries, Corruption, ExpiryEntry, PartitionEntry};
+use crate::disk::{Corruption, ExpiryEntry, PartitionEntry, expiry_entries};
 use crate::envelope::Envelope;
 use crate::log::verified_entries::is_compacted;
 use std::ops::Range;

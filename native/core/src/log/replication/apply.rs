@@ -14,9 +14,10 @@
 use super::replicas::Undo;
 use super::start_offsets::StartOffset;
 use crate::batch::{self, Header, Keyed};
-use crate::disk::{verify_all, TransactionEntry};
-use crate::envelope::{is_local, Envelope, ENVELOPE_LEN, KIND_BATCH, KIND_TOPICS, KIND_TRUNCATION};
+use crate::disk::{TransactionEntry, verify_all};
+use crate::envelope::{ENVELOPE_LEN, Envelope, KIND_BATCH, KIND_TOPICS, KIND_TRUNCATION, is_local};
 use crate::limits::{CLOCK_STEP_S_MAX, KEY_BYTES_MAX};
+use crate::log::Log;
 use crate::log::clock::{millis, seconds};
 use crate::log::dedup::keys::DedupEntry;
 use crate::log::dedup::producers::Producer;
@@ -32,7 +33,6 @@ use crate::log::topics::internal::{internal_id, state_bytes_max};
 use crate::log::topics::record::TopicRecord;
 use crate::log::topics::{PartitionHandles, Topic};
 use crate::log::verified_entries::base_offset;
-use crate::log::Log;
 use crate::memory_ring::Position;
 use crate::problem::{Code, Problem};
 

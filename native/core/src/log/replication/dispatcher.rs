@@ -6,7 +6,7 @@
 
 use super::replicas::{CatchUpRead, Replicas};
 use super::wire::{self, Kind};
-use crate::limits::{REPLICA_MESSAGES_COUNT, REPLICA_MESSAGE_BYTES};
+use crate::limits::{REPLICA_MESSAGE_BYTES, REPLICA_MESSAGES_COUNT};
 use crate::link::{Body, Channel};
 use crate::log::Log;
 use crate::problem::{Code, Problem};

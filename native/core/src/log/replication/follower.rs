@@ -1,15 +1,15 @@
 //! Follower side of replication: reports log positions, checks for divergence and applies
 //! envelopes.
 
-use super::replicas::{queue_ack, Following, Role, Stream};
-use super::wire::{self, Entry, Kind, Run, FLAG_ACK_EARLY, FLAG_END, FLAG_GAPS};
 use super::Replication;
+use super::replicas::{Following, Role, Stream, queue_ack};
+use super::wire::{self, Entry, FLAG_ACK_EARLY, FLAG_END, FLAG_GAPS, Kind, Run};
 use crate::batch::Header;
-use crate::envelope::{Envelope, ENVELOPE_LEN, KIND_BATCH, KIND_TRUNCATION};
+use crate::envelope::{ENVELOPE_LEN, Envelope, KIND_BATCH, KIND_TRUNCATION};
 use crate::limits::CLOCK_STEP_S_MAX;
+use crate::log::Log;
 use crate::log::partitions::visibility::VisibilityUpdate;
 use crate::log::verified_entries::base_offset;
-use crate::log::Log;
 use crate::problem::{Code, Problem};
 
 /// Limit on sequences, offsets and nanosecond times, which leaves headroom against overflow.

@@ -4,8 +4,8 @@
 //! leader's synced end can therefore apply the leader's commit rule itself. These queries move no high
 //! watermark. See "Commits confirmed by a follower" in `docs/design/replication.md`.
 
-use super::replicas::{Role, Stream};
 use super::Replication;
+use super::replicas::{Role, Stream};
 use crate::log::Log;
 
 /// The end of a leader's log in one slot. Its last entry is of the leader's own epoch.

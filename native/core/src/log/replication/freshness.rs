@@ -1,8 +1,8 @@
 //! Whether the local replica of a slot shows readers everything that is committed.
 
+use super::Replication;
 use super::leadership::SlotLeader;
 use super::replicas::{Role, Stream, Uncommitted, Undo};
-use super::Replication;
 use crate::limits::SLOTS_COUNT;
 use crate::log::partitions::Partitions;
 use crate::log::topics::Topics;

@@ -1,9 +1,9 @@
 //! Leader side of replication: sends envelopes and tracks each follower's progress.
 
-use super::epochs::SlotEnds;
-use super::replicas::{queue_send, CatchUpRead, Follower, Role, Stream, Uncommitted, Undo};
-use super::wire::{self, Entry, Kind, Run, FLAG_ACK_EARLY, FLAG_END, FLAG_GAPS, HEAD_LEN, RUN_LEN};
 use super::Replication;
+use super::epochs::SlotEnds;
+use super::replicas::{CatchUpRead, Follower, Role, Stream, Uncommitted, Undo, queue_send};
+use super::wire::{self, Entry, FLAG_ACK_EARLY, FLAG_END, FLAG_GAPS, HEAD_LEN, Kind, RUN_LEN, Run};
 use crate::envelope::Envelope;
 use crate::link::Body;
 use crate::log::disk::DiskTier;

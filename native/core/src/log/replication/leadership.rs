@@ -6,7 +6,7 @@ use crate::log::partitions::Partitions;
 use crate::log::topics::new_record::{NewRecord, Options};
 use crate::log::topics::{Topic, Topics};
 use crate::problem::{Code, Problem};
-use crate::slot_table::{SlotTable, NO_LEADER};
+use crate::slot_table::{NO_LEADER, SlotTable};
 use std::sync::Arc;
 use xxhash_rust::xxh3::xxh3_64;
 

@@ -1,7 +1,7 @@
 //! Reports the log positions of this node and its peers, for elections and replica changes.
 
-use super::replicas::{Role, Stream};
 use super::Replication;
+use super::replicas::{Role, Stream};
 use crate::limits::SLOTS_COUNT;
 use crate::log::disk::DiskTier;
 use crate::log::memory::MemoryTier;

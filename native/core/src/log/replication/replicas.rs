@@ -160,11 +160,7 @@ impl Stream {
     /// Returns the high watermark to send to followers. It excludes unsynced data that only this
     /// node has, which a power failure could lose.
     pub(super) fn advertised_high_watermark(&self) -> u64 {
-        if self.synced < self.unreplicated_end {
-            self.committed.min(self.synced)
-        } else {
-            self.committed
-        }
+        if self.synced < self.unreplicated_end { self.committed.min(self.synced) } else { self.committed }
     }
 
     /// Returns whether this node leads the slot or has reached the last reported high watermark.

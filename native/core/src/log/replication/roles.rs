@@ -1,16 +1,16 @@
 //! Assigns this node's role in each slot.
 
-use super::leadership::SlotLeader;
-use super::replicas::{Follower, Following, Replicas, Role, Stream, Unsynced, OPEN_BYTES_MAX};
 use super::Replication;
-use crate::envelope::{is_local, KIND_TRUNCATION};
+use super::leadership::SlotLeader;
+use super::replicas::{Follower, Following, OPEN_BYTES_MAX, Replicas, Role, Stream, Unsynced};
+use crate::envelope::{KIND_TRUNCATION, is_local};
 use crate::ids;
+use crate::log::Log;
 use crate::log::disk::{CommitProgress, DiskTier};
 use crate::log::memory::{Location, MemoryTier};
 use crate::log::storage::Storage;
 use crate::log::topics::Topics;
 use crate::log::verified_entries::parsed;
-use crate::log::Log;
 use crate::problem::{Code, Problem};
 use std::collections::VecDeque;
 

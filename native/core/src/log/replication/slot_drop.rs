@@ -3,11 +3,11 @@
 //! Only memory changes here. The caller seals the log first, and then removes the slots from the
 //! stored indexes and state records. Topics are kept. See `docs/design/storage.md`.
 
-use super::replicas::Role;
 use super::Replication;
+use super::replicas::Role;
+use crate::log::Log;
 use crate::log::disk::DiskTier;
 use crate::log::topics::internal::INTERNAL_ID_MAX;
-use crate::log::Log;
 use crate::problem::{Code, Problem};
 use hashbrown::HashSet;
 use std::collections::VecDeque;

@@ -3,18 +3,18 @@
 //! A snapshot is a slot's sealed state, which is committed. Installing it leaves the log as
 //! recovery would leave the source. Every step is idempotent, because pages repeat after a crash.
 
+use super::Replication;
 use super::follower::check_ranges;
 use super::replicas::{Follower, Role, Stream};
-use super::Replication;
 use crate::disk::verify_all;
-use crate::envelope::{Envelope, ENVELOPE_LEN, KIND_BATCH, KIND_MANIFEST};
+use crate::envelope::{ENVELOPE_LEN, Envelope, KIND_BATCH, KIND_MANIFEST};
+use crate::log::Log;
 use crate::log::disk::DiskTier;
 use crate::log::memory::MemoryTier;
 use crate::log::partitions::Partitions;
 use crate::log::storage::Storage;
 use crate::log::topics::internal::{CONFIGS_ID, MANIFESTS_ID, SUBSCRIPTIONS_ID};
 use crate::log::verified_entries::{base_offset, parsed};
-use crate::log::Log;
 use crate::problem::{Code, Problem};
 use hashbrown::HashSet;
 

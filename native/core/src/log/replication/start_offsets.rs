@@ -6,14 +6,14 @@
 //!
 //! The pages of settled ranges wait for their commit here too.
 
-use super::leadership::SlotLeader;
 use super::Replication;
+use super::leadership::SlotLeader;
+use crate::log::Feature;
 use crate::log::disk::DiskTier;
 use crate::log::partitions::Partitions;
 use crate::log::settled::pages::SettledPage;
-use crate::log::topics::record_kinds::START_OFFSET;
 use crate::log::topics::Topics;
-use crate::log::Feature;
+use crate::log::topics::record_kinds::START_OFFSET;
 use std::collections::{BTreeMap, VecDeque};
 
 /// Partitions per sweep that are checked for a start offset that the other replicas lack.

@@ -4,18 +4,18 @@
 //! Only committed records are returned, so none can be truncated later. See
 //! `docs/design/delivery.md`.
 
-use super::replicas::{Role, Stream};
 use super::Replication;
+use super::replicas::{Role, Stream};
 use crate::envelope::{COORDINATOR_SLOT, KIND_SUBSCRIPTIONS, KIND_TOPICS};
+use crate::log::Log;
 use crate::log::disk::DiskTier;
 use crate::log::memory::{Location, MemoryTier};
-use crate::log::topics::internal::{key_in_slot, kind_of, StateRecord, IN_SLOT};
+use crate::log::topics::internal::{IN_SLOT, StateRecord, key_in_slot, kind_of};
 use crate::log::topics::record_kinds::{
     COMMITTED_OFFSET_KINDS, CONFIG, LEASES, PROGRESS, PROGRESS_PAGE, RELEASED_KEY, SETTLED_RANGES,
     SHARD_PROGRESS, START_OFFSET, TIME_INDEX,
 };
 use crate::log::verified_entries::parsed;
-use crate::log::Log;
 use std::collections::BTreeMap;
 
 /// A write position, as an LSN and a slot sequence, whose durability can be checked later.

@@ -2,14 +2,14 @@
 //!
 //! Truncation restores the state from before the first truncated envelope.
 
-use super::replicas::{finish_creation, Role, Uncommitted, Undo, OPEN_BYTES_MAX};
 use super::Replication;
+use super::replicas::{OPEN_BYTES_MAX, Role, Uncommitted, Undo, finish_creation};
 use crate::batch::{self, Keyed};
-use crate::envelope::{Envelope, ENVELOPE_LEN, KIND_BATCH};
+use crate::envelope::{ENVELOPE_LEN, Envelope, KIND_BATCH};
+use crate::log::Log;
 use crate::log::memory::{Location, MemoryTier};
 use crate::log::storage::Storage;
 use crate::log::verified_entries::{base_offset, parsed};
-use crate::log::Log;
 
 /// Uncommitted envelopes block sealing and eviction. They may be re-appended once they block more
 /// than the memory tier divided by this.

@@ -4,9 +4,9 @@
 //! finds the offset from their progress.
 
 use crate::ids::redrive_slot;
+use crate::log::Log;
 use crate::log::dead_letter_sources::has_dead_letter_suffix;
 use crate::log::topics::config::CleanupPolicy;
-use crate::log::Log;
 use crate::trie::pattern_matches;
 use std::ops::Range;
 

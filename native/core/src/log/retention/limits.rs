@@ -1,7 +1,7 @@
 //! Computes how far partitions exceed their retention limits.
 
-use super::plan::Plan;
 use super::Retention;
+use super::plan::Plan;
 use crate::log::clock::seconds;
 use crate::log::partitions::retention_excess::Excess;
 use crate::log::replication::Replication;

@@ -16,18 +16,18 @@ mod schedule;
 mod segments;
 mod topic_set;
 
+use super::partitions::Partitions;
 use super::partitions::cloud_range::CloudRange;
 use super::partitions::expiry_schedule::Expiring;
 use super::partitions::partition::Tier;
 use super::partitions::stored_batch::{StoredBatch, TtlIndex};
-use super::partitions::Partitions;
-use super::replication::start_offsets::StartOffset;
 use super::replication::Replication;
+use super::replication::start_offsets::StartOffset;
 use super::storage::Storage;
 use super::topics::Topics;
 use hashbrown::HashMap;
-use holds::delays::{DelayHolds, DelayRecord};
 use holds::Holds;
+use holds::delays::{DelayHolds, DelayRecord};
 use plan::Plan;
 use schedule::RetentionSchedule;
 

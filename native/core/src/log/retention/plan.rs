@@ -5,11 +5,11 @@
 use super::Retention;
 use crate::envelope::ENVELOPE_LEN;
 use crate::log::memory::MemoryTier;
+use crate::log::partitions::Partitions;
 use crate::log::partitions::cloud_range::CloudRange;
 use crate::log::partitions::expiry_schedule::Expiring;
 use crate::log::partitions::retention_excess::Excess;
 use crate::log::partitions::stored_batch::{StoredBatch, TtlIndex};
-use crate::log::partitions::Partitions;
 use crate::log::replication::Replication;
 use crate::log::storage::Storage;
 use crate::log::topics::Topics;

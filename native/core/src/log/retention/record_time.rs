@@ -1,8 +1,8 @@
 //! Retention by record time. `sprawl/broker/timestamps/retention.py` finds the offsets.
 
+use crate::log::Log;
 use crate::log::clock::{millis, seconds};
 use crate::log::topics::config::CleanupPolicy;
-use crate::log::Log;
 
 /// The timestamps below which a partition's records exceed its age limit.
 pub struct TimestampCutoff {

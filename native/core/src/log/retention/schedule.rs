@@ -9,8 +9,8 @@ use super::limits::MINIMUM_SLACK_SHARE;
 use super::topic_set::TopicSet;
 use crate::log::clock::seconds;
 use crate::log::storage::Storage;
-use crate::log::topics::config::{CleanupPolicy, Config};
 use crate::log::topics::Topics;
+use crate::log::topics::config::{CleanupPolicy, Config};
 use std::collections::BTreeSet;
 
 /// The partitions that are checked each second although they are not due.

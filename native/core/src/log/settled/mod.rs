@@ -34,11 +34,7 @@ impl SettledRanges {
     /// Returns a number that changes whenever a page is applied, or 0 if no partition has a page.
     #[must_use]
     pub fn version(&self) -> u64 {
-        if self.by_partition.is_empty() {
-            0
-        } else {
-            self.version
-        }
+        if self.by_partition.is_empty() { 0 } else { self.version }
     }
 
     /// Iterates over the topic ids and numbers of the partitions that have pages.

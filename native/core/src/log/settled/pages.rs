@@ -4,7 +4,7 @@
 //! only adds offsets, so a replica may apply an old page again.
 
 use crate::leb128;
-use crate::log::topics::internal::{key_in_slot, IN_SLOT};
+use crate::log::topics::internal::{IN_SLOT, key_in_slot};
 use crate::log::topics::record_kinds::SETTLED_RANGES;
 use crate::offset_set::OffsetSet;
 use std::collections::BTreeSet;

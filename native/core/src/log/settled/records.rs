@@ -1,8 +1,8 @@
 //! Appends and applies the records of settled ranges.
 
 use super::pages::{SettledPage, StoredRanges};
-use crate::log::replication::leadership::SlotLeader;
 use crate::log::replication::Replication;
+use crate::log::replication::leadership::SlotLeader;
 use crate::log::storage::Storage;
 use crate::log::topics::config::CleanupPolicy;
 use crate::log::{Feature, Log};

@@ -1,4 +1,4 @@
-use super::pages::{SettledPage, StoredRanges, PAGE_RANGES_MAX};
+use super::pages::{PAGE_RANGES_MAX, SettledPage, StoredRanges};
 use crate::offset_set::OffsetSet;
 use proptest::prelude::*;
 use std::collections::BTreeMap;

@@ -1,8 +1,8 @@
 //! Checks that a publish is valid for its topic and that there is space for it.
 
 use super::Storage;
-use crate::batch::{self, is_copy, Header, Verified, BROKER_HEADERS_BYTES_MAX};
-use crate::delay::{self, is_delay_header, AT_PREFIX};
+use crate::batch::{self, BROKER_HEADERS_BYTES_MAX, Header, Verified, is_copy};
+use crate::delay::{self, AT_PREFIX, is_delay_header};
 use crate::limits::DELAY_S_MAX;
 use crate::log::clock::seconds;
 use crate::log::disk::durability_level::Level;
@@ -142,7 +142,9 @@ impl Storage {
             self.check_discard_policy(topic, room)?;
         }
         if commits.is_full() && self.level_of(topic, replication) != Level::Memory {
-            let detail = format!("the disk is full: publishes at level disk are rejected until space is freed; reads still work. {FREE_SPACE_ADVICE}");
+            let detail = format!(
+                "the disk is full: publishes at level disk are rejected until space is freed; reads still work. {FREE_SPACE_ADVICE}"
+            );
             return Err(Problem::new(Code::StorageFull, detail));
         }
         self.fits_backlog(commits, size)?;
@@ -173,8 +175,9 @@ impl Storage {
             return Ok(());
         }
         if commits.is_full() {
-            let detail =
-                format!("the disk is full and {unsynced} bytes are waiting to be written; the limit is half of {bound}");
+            let detail = format!(
+                "the disk is full and {unsynced} bytes are waiting to be written; the limit is half of {bound}"
+            );
             return Err(Problem::new(Code::StorageFull, detail));
         }
         let detail = format!(

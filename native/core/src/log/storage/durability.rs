@@ -51,11 +51,7 @@ impl Storage {
     /// The level of a topic that is created by a publish.
     #[must_use]
     pub fn level_of_new(&self, replication: &Replication) -> Level {
-        if self.disk.has_disk() {
-            self.effective_level(Level::Disk, replication)
-        } else {
-            Level::Memory
-        }
+        if self.disk.has_disk() { self.effective_level(Level::Disk, replication) } else { Level::Memory }
     }
 
     /// Returns the mark that a response at `level` must wait for, or 0 if it need not wait.

@@ -1,7 +1,7 @@
 //! Removes batches from memory, at its size limit or by age.
 
 use super::Storage;
-use crate::envelope::{Envelope, ENVELOPE_LEN};
+use crate::envelope::{ENVELOPE_LEN, Envelope};
 use crate::log::disk::CommitProgress;
 use crate::log::partitions::expiry::UnexpiredRecords;
 use crate::log::partitions::partition::IndexEntry;

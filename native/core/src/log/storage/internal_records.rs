@@ -3,20 +3,20 @@
 use super::Storage;
 use crate::batch::{Builder, Record};
 use crate::envelope::{
-    Envelope, ENVELOPE_LEN, KIND_MANIFEST, KIND_SUBSCRIPTIONS, KIND_TOPICS, KIND_TRUNCATION,
+    ENVELOPE_LEN, Envelope, KIND_MANIFEST, KIND_SUBSCRIPTIONS, KIND_TOPICS, KIND_TRUNCATION,
 };
 use crate::limits::{BATCH_RECORDS_MAX, KEY_BYTES_MAX, SLOTS_COUNT};
 use crate::log::clock::millis;
 use crate::log::partitions::partition::Partition;
+use crate::log::replication::Replication;
 use crate::log::replication::leadership::SlotLeader;
 use crate::log::replication::replicas::Undo;
 use crate::log::replication::start_offsets::StartOffset;
-use crate::log::replication::Replication;
 use crate::log::topics::internal::{
-    internal_id, key_in_slot, state, state_bytes_max, STATES_BYTES_MAX, STATE_HEAD_MAX,
+    STATE_HEAD_MAX, STATES_BYTES_MAX, internal_id, key_in_slot, state, state_bytes_max,
 };
 use crate::log::topics::record::TOPIC_KEY_LEN;
-use crate::log::topics::record_kinds::{declared_kind, START_OFFSET};
+use crate::log::topics::record_kinds::{START_OFFSET, declared_kind};
 use crate::memory_ring::Position;
 use crate::problem::{Code, Problem};
 
@@ -122,7 +122,9 @@ impl Storage {
         let rejection = |detail: String| Err(Problem::new(Code::InvalidParameter, detail));
         if !self.disk.has_disk() || usize::from(slot) >= SLOTS_COUNT || records.is_empty() {
             let count = records.len();
-            return rejection(format!("cannot append {count} records of kind {kind} to slot {slot}: requires a disk tier, a valid slot and at least one record"));
+            return rejection(format!(
+                "cannot append {count} records of kind {kind} to slot {slot}: requires a disk tier, a valid slot and at least one record"
+            ));
         }
         replication.check_leads(slot)?;
         let now_ns = self.clock.advance(now_ns);

@@ -12,13 +12,13 @@ pub(super) mod internal_records;
 pub(super) mod recovery;
 pub(super) mod trimming;
 
-use super::clock::{seconds, LogClock};
+use super::clock::{LogClock, seconds};
 use super::dedup::Deduplicator;
-use super::disk::recovered_offsets::RecoveredOffsets;
 use super::disk::DiskTier;
+use super::disk::recovered_offsets::RecoveredOffsets;
 use super::memory::MemoryTier;
-use super::partitions::partition::{Partition, TierTotals};
 use super::partitions::Partitions;
+use super::partitions::partition::{Partition, TierTotals};
 use super::replication::Replication;
 use super::settled::SettledRanges;
 use super::setup::Setup;

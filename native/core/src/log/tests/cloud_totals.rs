@@ -2,9 +2,9 @@
 
 use super::*;
 use crate::disk::{self, ExpiryEntry};
-use crate::log::{name_hash, Config};
+use crate::log::{Config, name_hash};
 use crate::log::{DiskLimits, Level};
-use crate::log::{NewRecord, Options, Setup, TopicRecord, LOST_TAIL_OFFSETS};
+use crate::log::{LOST_TAIL_OFFSETS, NewRecord, Options, Setup, TopicRecord};
 use crate::slot_table::SlotTable;
 use proptest::prelude::*;
 use std::sync::Arc;

@@ -8,8 +8,8 @@ use super::*;
 use crate::batch::Record;
 use crate::envelope::ENVELOPE_LEN;
 use crate::limits::TTL_HISTORY_MAX;
-use crate::log::verified_entries::parsed;
 use crate::log::Producer;
+use crate::log::verified_entries::parsed;
 use crate::log::{DiskLimits, Level};
 use crate::problem::{Code, Problem};
 

@@ -1,12 +1,12 @@
 use super::*;
 use crate::batch;
 use crate::envelope::{Envelope, KIND_BATCH};
+use crate::log::CloudRange;
+use crate::log::Config;
+use crate::log::tests::cloud_totals::{ID, SECOND};
 use crate::log::tests::cloud_totals::{
     batch as stored, empty, forever, handle, living, range, topic, two_tiers,
 };
-use crate::log::tests::cloud_totals::{ID, SECOND};
-use crate::log::CloudRange;
-use crate::log::Config;
 
 fn oldest_s(log: &Log) -> i64 {
     log.partitions().time_range(handle(log), &log.storage.memory).unwrap().0 / SECOND

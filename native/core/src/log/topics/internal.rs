@@ -59,11 +59,7 @@ pub(crate) fn kind_of(key: &[u8]) -> Option<u8> {
 
 /// Returns the size limit of a value in the internal topic of this kind.
 pub(crate) fn state_bytes_max(kind: u8) -> usize {
-    if kind == KIND_SUBSCRIPTIONS {
-        PROGRESS_BYTES_MAX
-    } else {
-        TOPIC_STATE_BYTES_MAX
-    }
+    if kind == KIND_SUBSCRIPTIONS { PROGRESS_BYTES_MAX } else { TOPIC_STATE_BYTES_MAX }
 }
 
 /// A record of an internal topic.

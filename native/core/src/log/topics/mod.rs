@@ -27,7 +27,7 @@ use hashbrown::HashTable;
 use internal::StateRecord;
 use name_index::NameIndex;
 use new_record::{NewRecord, Options};
-use quota_table::{literal_prefix, Footprint, QuotaTable};
+use quota_table::{Footprint, QuotaTable, literal_prefix};
 use record::TopicRecord;
 use std::collections::BTreeSet;
 use std::ops::Bound;

@@ -6,8 +6,8 @@
 use super::token_index::TokenIndex;
 use super::{Topic, Topics};
 use crate::trie::pattern_matches;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::OnceLock;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 /// A page that reaches this length is split.
 const PAGE_LEN_MAX: usize = 512;

@@ -1,6 +1,6 @@
 //! The stored form of a topic's configuration: one record in `$sys.topics`.
 
-use super::config::{check_config, CleanupPolicy, Config};
+use super::config::{CleanupPolicy, Config, check_config};
 use super::earlier_layouts::EarlierLayouts;
 use super::kafka_config::KafkaConfig;
 use super::mirror::Mirror;

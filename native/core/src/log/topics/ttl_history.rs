@@ -6,7 +6,7 @@ use super::Topics;
 use crate::batch;
 use crate::envelope::Envelope;
 use crate::limits::TTL_HISTORY_MAX;
-use crate::log::clock::{seconds, LogClock};
+use crate::log::clock::{LogClock, seconds};
 use crate::problem::{Code, Problem};
 
 /// Returns a record's expiry time, ns since the Unix epoch, or 0 for never. An own TTL of 0 counts

@@ -9,12 +9,12 @@ use super::state::ProducerState;
 use crate::batch::{self, ControlRecord, Verified};
 use crate::disk::TransactionEntry;
 use crate::envelope::{ENVELOPE_LEN, FLAG_CONTROL, FLAG_TRANSACTIONAL};
+use crate::log::Feature;
+use crate::log::Log;
 use crate::log::append::BatchReceipt;
 use crate::log::clock::millis;
 use crate::log::dedup::producers::Producer;
 use crate::log::topics::new_record::{NewRecord, Options};
-use crate::log::Feature;
-use crate::log::Log;
 use crate::problem::{Code, Problem};
 
 /// The position of a partition before its leader asked the coordinator about a transaction.

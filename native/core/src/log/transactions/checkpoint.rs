@@ -3,7 +3,7 @@
 //! It has one state record, which every window with transactions replaces, and any number of records
 //! with aborted ranges. Nothing here uses the running log, so it can run on any thread.
 
-use super::hidden::{Span, SPANS_MAX};
+use super::hidden::{SPANS_MAX, Span};
 use super::state::{BatchRange, OpenBatches, ProducerState, TransactionState};
 use crate::batch::varint::{Reader, Small, VARINT_LEN_MAX};
 use crate::disk::{Corruption, TransactionEntry};

@@ -10,8 +10,8 @@ use bytes::Bytes;
 
 use super::rewrite::for_each_entry;
 use super::{
-    day_text, expiry_runs, topic_texts, Bounds, FileKey, Files, Manifest, Open, Rows, Run, Segment,
-    SegmentError, Source, Topic, CLASS_BYTES_MIN, DAY_NS,
+    Bounds, CLASS_BYTES_MIN, DAY_NS, FileKey, Files, Manifest, Open, Rows, Run, Segment, SegmentError,
+    Source, Topic, day_text, expiry_runs, topic_texts,
 };
 use crate::limits::{SEGMENT_PARTITIONS_MAX, SEGMENT_PARTS_MAX};
 use crate::segment::{Cover, Located, PartitionRange, Removals, YieldPoint};

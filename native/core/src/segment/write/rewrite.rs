@@ -6,15 +6,15 @@ use std::ops::Range;
 use bytes::Bytes;
 
 use super::{
-    expiry_runs, topic_texts, Bounds, FileKey, Files, Manifest, Open, Rows, Segment, SegmentError, Source,
-    Topic,
+    Bounds, FileKey, Files, Manifest, Open, Rows, Segment, SegmentError, Source, Topic, expiry_runs,
+    topic_texts,
 };
 use crate::edge::read::hidden_ranges::entry_offsets;
-use crate::envelope::{Envelope, ENVELOPE_LEN};
+use crate::envelope::{ENVELOPE_LEN, Envelope};
 use crate::limits::SEGMENT_GROUP_BYTES;
 use crate::segment::expiry_runs::Run;
 use crate::segment::removal::NO_REMOVAL;
-use crate::segment::{page, FileDigest, PartitionRange, Removals, Seek};
+use crate::segment::{FileDigest, PartitionRange, Removals, Seek, page};
 
 /// Ascending offsets by topic id and partition.
 pub type ObsoleteOffsets = HashMap<(u64, u16), Vec<u64>>;

@@ -5,7 +5,7 @@
 //! 3. A restore changes nothing that a user can see of a job.
 
 use super::delays::Queue;
-use super::job_state::{pull, state_of, Delivery, WORKER};
+use super::job_state::{Delivery, WORKER, pull, state_of};
 use super::paged_model::Store;
 use super::*;
 use sprawl_core::delivery::progress::{CancelOutcome, Settlement};

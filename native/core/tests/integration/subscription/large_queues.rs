@@ -3,7 +3,7 @@
 use super::delays::Queue;
 use super::paged_model::Store;
 use super::*;
-use sprawl_core::delivery::progress::{bundle, CancelOutcome};
+use sprawl_core::delivery::progress::{CancelOutcome, bundle};
 
 const HOUR: i64 = 3_600 * SECOND;
 
@@ -82,11 +82,7 @@ fn a_missing_page_redelivers_instead_of_losing_retries() {
     let (mut queue, mut store) = (Queue::new(1_000, 99, false), Store::default());
     (0..2_000).for_each(|_| queue.publish(None, 0));
     respond_to_all(&mut queue, &mut store, |at| {
-        if at < 700 {
-            AckAction::Ack
-        } else {
-            AckAction::Nack(Some(HOUR))
-        }
+        if at < 700 { AckAction::Ack } else { AckAction::Nack(Some(HOUR)) }
     });
     store.pages.pop_last();
     store.restore(&mut queue);

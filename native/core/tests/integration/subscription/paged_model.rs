@@ -5,7 +5,7 @@
 
 use super::delays::Queue;
 use super::*;
-use sprawl_core::delivery::progress::{bundle, CancelOutcome};
+use sprawl_core::delivery::progress::{CancelOutcome, bundle};
 use sprawl_core::delivery::subscription::RecordKind;
 
 /// The stored progress record and pages of a partition.

@@ -218,8 +218,10 @@ impl Model {
             self.harness.subscription.partition_stats(&self.harness.log, 0, usize::MAX).collect();
         let unsettled =
             self.count(|it| it.is_open(self.harness.now_ns))..=self.count(|it| it.state != State::Settled);
-        assert!(unsettled
-            .contains(&rows.iter().map(|row| row.in_flight + row.waiting + row.held + row.dead).sum()));
+        assert!(
+            unsettled
+                .contains(&rows.iter().map(|row| row.in_flight + row.waiting + row.held + row.dead).sum())
+        );
     }
 
     fn respond(&mut self, which: usize, action: AckAction) {

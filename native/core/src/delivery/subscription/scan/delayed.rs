@@ -65,7 +65,7 @@ impl Scan<'_> {
                 Tier::Disk => return true,
                 // A new leader shows its last records only once they are committed.
                 Tier::Memory if range.end > log.partition(self.source.handle).last_stable_offset() => {
-                    return true
+                    return true;
                 }
                 Tier::Memory => self
                     .reload_batches(

@@ -1,6 +1,6 @@
 //! Reads the log again for held records that were evicted from memory, or not loaded after a restore.
 
-use super::{key_hash, Scan, Tier, Unwritten};
+use super::{Scan, Tier, Unwritten, key_hash};
 use crate::edge::read::page::Page;
 use crate::envelope::ENVELOPE_LEN;
 use crate::log::Batch;

@@ -12,7 +12,7 @@ use crate::delivery::subscription::record_cache::CachedRecord;
 use crate::edge::read::page::Page;
 use crate::envelope::ENVELOPE_LEN;
 use crate::limits::{READ_SCAN_BYTES_MAX, SUBSCRIPTION_CACHE_BYTES_MAX};
-use crate::log::{given_ttl_s, Batch};
+use crate::log::{Batch, given_ttl_s};
 use std::sync::Arc;
 
 /// Records in one read by position.

@@ -5,24 +5,24 @@
 //! that is older than its metadata, it appends the newer records again in the same tick.
 
 use super::state::{belongs_to, topic_id_of};
-use super::wire::{decode_version, is_subscription_record, malformed, version_slot, VERSION_KEY};
-use super::{is_metadata_key, LocalRecord, Metadata, Version};
+use super::wire::{VERSION_KEY, decode_version, is_subscription_record, malformed, version_slot};
+use super::{LocalRecord, Metadata, Version, is_metadata_key};
 use crate::batch::{self, Builder};
 use crate::envelope::{
-    Envelope, ENVELOPE_LEN, KIND_LOCAL_SUBSCRIPTIONS, KIND_LOCAL_TOPICS, KIND_SUBSCRIPTIONS, KIND_TOPICS,
+    ENVELOPE_LEN, Envelope, KIND_LOCAL_SUBSCRIPTIONS, KIND_LOCAL_TOPICS, KIND_SUBSCRIPTIONS, KIND_TOPICS,
 };
 use crate::limits::{BATCH_RECORDS_MAX, SLOTS_COUNT};
+use crate::log::Log;
 use crate::log::disk::DiskTier;
-use crate::log::memory::{for_each_record, Location, MemoryTier};
-use crate::log::replication::replicas::{Stream, Undo};
+use crate::log::memory::{Location, MemoryTier, for_each_record};
 use crate::log::replication::Replication;
+use crate::log::replication::replicas::{Stream, Undo};
 use crate::log::storage::Storage;
 use crate::log::topics::internal::{
-    state, StateRecord, CONFIGS_ID, LOCAL_PARTITION, STATE_HEAD_MAX, SUBSCRIPTIONS_ID,
+    CONFIGS_ID, LOCAL_PARTITION, STATE_HEAD_MAX, SUBSCRIPTIONS_ID, StateRecord, state,
 };
 use crate::log::topics::record::TopicRecord;
 use crate::log::topics::record_kinds::declared_kind;
-use crate::log::Log;
 use crate::problem::Problem;
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -4,14 +4,14 @@
 //! record does not arrive, it asks the batch's leader, which either has the record or has purged the
 //! topic. Replication therefore never depends on another slot having a leader.
 
-use super::wire::{self, put_value, read_topic, Kind, Reader, TopicRequest};
 use super::Metadata;
+use super::wire::{self, Kind, Reader, TopicRequest, put_value, read_topic};
 use crate::envelope::Envelope;
 use crate::ids;
-use crate::log::replication::replicas::{Role, Undo};
-use crate::log::replication::Replication;
-use crate::log::topics::Topics;
 use crate::log::Log;
+use crate::log::replication::Replication;
+use crate::log::replication::replicas::{Role, Undo};
+use crate::log::topics::Topics;
 use crate::problem::Problem;
 use std::collections::{BTreeMap, BTreeSet};
 

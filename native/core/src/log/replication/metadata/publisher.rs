@@ -5,10 +5,10 @@
 
 use super::wire::{self, Kind, Reader, Scope, Subscribe, Update};
 use super::{Metadata, Version};
-use crate::log::replication::replicas::Role;
-use crate::log::replication::Replication;
-use crate::log::topics::Topics;
 use crate::log::Log;
+use crate::log::replication::Replication;
+use crate::log::replication::replicas::Role;
+use crate::log::topics::Topics;
 use crate::problem::Problem;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 

@@ -1,17 +1,17 @@
 //! Reads a slot's committed metadata, and merges updates into it.
 
-use super::wire::{decode_version, version_slot, Reader, Scope, Update};
-use super::{is_metadata_key, slot_of_key, Metadata, Version};
+use super::wire::{Reader, Scope, Update, decode_version, version_slot};
+use super::{Metadata, Version, is_metadata_key, slot_of_key};
 use crate::envelope::Envelope;
+use crate::log::Log;
 use crate::log::clock::seconds;
 use crate::log::memory::{Location, MemoryTier};
-use crate::log::replication::replicas::Undo;
 use crate::log::replication::Replication;
+use crate::log::replication::replicas::Undo;
 use crate::log::storage::Storage;
+use crate::log::topics::Topics;
 use crate::log::topics::internal::StateRecord;
 use crate::log::topics::record::TopicRecord;
-use crate::log::topics::Topics;
-use crate::log::Log;
 use crate::problem::Problem;
 use std::collections::{BTreeMap, BTreeSet};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
@@ -128,7 +128,7 @@ impl Log {
             Scope::Unchanged(digest)
                 if digest != self.replication.metadata_digest(slot, &mut 0, &self.storage.topics) =>
             {
-                return false
+                return false;
             }
             Scope::Full => {
                 let listed: BTreeSet<_> = records.iter().map(|(key, _)| key).collect();

@@ -3,7 +3,7 @@
 //! A subscription lasts for one epoch and one connection. An update that cannot be applied ends it,
 //! and the next request fetches the slot's state again.
 
-use super::wire::{self, malformed, Kind, Reader, Scope, Subscribe, Update};
+use super::wire::{self, Kind, Reader, Scope, Subscribe, Update, malformed};
 use crate::log::Log;
 use crate::problem::Problem;
 use hashbrown::HashMap;

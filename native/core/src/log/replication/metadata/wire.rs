@@ -1,10 +1,10 @@
 //! Wire format of metadata messages. Numbers are little-endian. See `docs/design/protocols.md`.
 
-use super::{is_metadata_key, slot_of_key, Version};
+use super::{Version, is_metadata_key, slot_of_key};
 use crate::envelope::{KIND_SUBSCRIPTIONS, KIND_TOPICS};
 use crate::ids;
 use crate::limits::{KEY_BYTES_MAX, SLOTS_COUNT};
-use crate::log::topics::internal::{state_bytes_max, StateRecord, INTERNAL_ID_MAX};
+use crate::log::topics::internal::{INTERNAL_ID_MAX, StateRecord, state_bytes_max};
 use crate::log::topics::record::TopicRecord;
 use crate::problem::{Code, Problem};
 

@@ -8,12 +8,12 @@
 //! A second list of steps holds the records that have failed, until their retry or their dead letter.
 
 use crate::batch;
-use crate::log::clock::{seconds, LogClock};
+use crate::log::Log;
+use crate::log::clock::{LogClock, seconds};
 use crate::log::replication::cluster_features::Feature;
 use crate::log::topics::config::CleanupPolicy;
-use crate::log::topics::internal::{key_in_slot, IN_SLOT};
+use crate::log::topics::internal::{IN_SLOT, key_in_slot};
 use crate::log::topics::record_kinds::DELAY_HOLD;
-use crate::log::Log;
 use std::collections::BTreeMap;
 use std::ops::{Bound, Range};
 
@@ -262,11 +262,7 @@ impl Log {
         let (epoch, _) = self.epoch_and_end(handle);
         let is_past_all = holds
             .is_some_and(|it| it.epoch == Some(epoch) && it.by_cause[HoldCause::Delay as usize].end <= from);
-        if is_past_all {
-            u64::MAX
-        } else {
-            self.delay_hold(handle)
-        }
+        if is_past_all { u64::MAX } else { self.delay_hold(handle) }
     }
 
     /// Returns the first offset of a partition that is held for any cause, or [`u64::MAX`].

@@ -3,8 +3,8 @@
 //! `sprawl/broker/claims/excess.py` finds the offsets for the age and size limits from the batch sizes, and
 //! the offset jumps that the count limit must ignore.
 
-use crate::log::clock::seconds;
 use crate::log::Log;
+use crate::log::clock::seconds;
 
 /// The limits of a led partition.
 #[derive(Clone, Copy, Debug)]

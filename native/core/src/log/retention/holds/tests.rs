@@ -1,10 +1,10 @@
 //! Tests of retention holds in all tiers. Randomized consumers are in `tests/integration/subscription.rs`.
 
-use crate::log::tests::cloud_totals::{
-    batch, empty, forever, handle, range, sync, topic, two_tiers, ID, SECOND,
-};
 use crate::log::Config;
 use crate::log::Log;
+use crate::log::tests::cloud_totals::{
+    ID, SECOND, batch, empty, forever, handle, range, sync, topic, two_tiers,
+};
 use crate::log::{NewRecord, Options};
 use proptest::prelude::*;
 
