@@ -127,7 +127,7 @@ impl CommitSignal {
     fn report(&self, commit: &GroupCommit, took: Duration) -> Result<(), Error> {
         let mut completed = locked(&self.completed);
         let nanos = took.as_nanos() as u64;
-        let bucket = (u64::BITS - nanos.leading_zeros()) as usize;
+        let bucket = nanos.bit_width() as usize;
         completed.commits += 1;
         completed.log_bytes += commit.end_lsn - commit.first_lsn;
         completed.sum_ns += nanos;

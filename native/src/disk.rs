@@ -82,7 +82,7 @@ fn dedup_without_partitions(
 
 /// Decodes the little-endian u32 positions returned by `Engine.window`.
 fn positions(bytes: &[u8]) -> Vec<u32> {
-    bytes.chunks_exact(4).map(|at| u32::from_le_bytes([at[0], at[1], at[2], at[3]])).collect()
+    bytes.as_chunks().0.iter().copied().map(u32::from_le_bytes).collect()
 }
 
 #[pyfunction]

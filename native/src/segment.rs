@@ -301,7 +301,7 @@ impl SegmentManifest {
         let rewritten = py.detach(|| {
             let mut offsets = segment::ObsoleteOffsets::new();
             for (partition, packed) in &obsolete {
-                let unpacked = packed.chunks_exact(8).flat_map(TryInto::try_into).map(u64::from_le_bytes);
+                let unpacked = packed.as_chunks().0.iter().copied().map(u64::from_le_bytes);
                 offsets.entry(*partition).or_default().extend(unpacked);
             }
             segment::rewrite(&self.inner, data, &to_topics(&topics), &offsets, &removals, key)

@@ -219,7 +219,7 @@ mod tests {
         let reader = std::thread::spawn(move || {
             while chunk.len() < 1 << 16 {
                 let seen = chunk.bytes();
-                assert!(seen.len() % 8 == 0 && seen.iter().all(|b| *b == 7));
+                assert!(seen.len().is_multiple_of(8) && seen.iter().all(|b| *b == 7));
                 std::thread::yield_now();
             }
         });

@@ -114,9 +114,9 @@ mod tests {
     fn returned_credit_can_be_spent_again() {
         let mut credit = Credit::of(10);
         credit.spend(12);
-        assert!((credit.left(), credit.is_used_up()) == (-2, true));
+        assert_eq!((credit.left(), credit.is_used_up()), (-2, true));
         credit.give_back(3);
-        assert!((credit.left(), credit.used(), credit.is_used_up()) == (1, 9, false));
+        assert_eq!((credit.left(), credit.used(), credit.is_used_up()), (1, 9, false));
     }
 
     #[test]

@@ -124,7 +124,7 @@ pub fn try_encode(entries: &[Entry]) -> Result<String, Problem> {
     } else {
         bytes.push(VERSION);
         bytes.resize(1 + sorted.len() * ENTRY_LEN, 0);
-        for (entry, at) in sorted.iter().zip(bytes[1..].chunks_exact_mut(ENTRY_LEN)) {
+        for (entry, at) in sorted.iter().zip(bytes[1..].as_chunks_mut::<ENTRY_LEN>().0) {
             entry.write(at);
         }
     }
@@ -148,7 +148,7 @@ pub fn decode(text: &str) -> Result<Vec<Entry>, Problem> {
     }
     let entries: Option<Vec<Entry>> = match *version {
         VERSION => (body.len() % ENTRY_LEN == 0 && body.len() <= PLAIN_ENTRIES_MAX * ENTRY_LEN)
-            .then(|| body.chunks_exact(ENTRY_LEN).map(entry_of).collect()),
+            .then(|| body.as_chunks::<ENTRY_LEN>().0.iter().map(entry_of).collect()),
         VERSION_PACKED => packed::read(body).filter(|entries| entries.len() > PLAIN_ENTRIES_MAX),
         _ => {
             return Err(invalid(&format!(
@@ -172,7 +172,7 @@ fn check_of(bytes: &[u8]) -> [u8; CHECK_LEN] {
     (xxh3_64(bytes) as u32).to_le_bytes()
 }
 
-fn entry_of(bytes: &[u8]) -> Entry {
+fn entry_of(bytes: &[u8; ENTRY_LEN]) -> Entry {
     fn number(bytes: &[u8]) -> u64 {
         bytes.iter().rev().fold(0, |value, &byte| value << 8 | u64::from(byte))
     }

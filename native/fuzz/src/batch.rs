@@ -23,10 +23,10 @@ pub fn run(data: &[u8]) {
 }
 
 fn check_transactional(data: &[u8]) {
-    if let Ok(Some(header)) = Header::parse(data) {
-        if let Some(marker) = ControlRecord::parse(&header, data) {
-            assert_eq!(marker.encode(0, 0, 0)[HEADER_LEN..], data[HEADER_LEN..]);
-        }
+    if let Ok(Some(header)) = Header::parse(data)
+        && let Some(marker) = ControlRecord::parse(&header, data)
+    {
+        assert_eq!(marker.encode(0, 0, 0)[HEADER_LEN..], data[HEADER_LEN..]);
     }
     if let Ok(Some(verified)) = verify_transactional(data, &mut Vec::new()) {
         assert_eq!(verified.header.is_transactional(), verify_extended(data, &mut Vec::new()).is_err());

@@ -4,10 +4,10 @@ use sprawl_core::ids::{MessageId, parse_topic_id, topic_id_text, valid_topic};
 
 /// Runs every parser on `data`.
 pub fn run(data: &[u8]) {
-    if let Ok(text) = std::str::from_utf8(data) {
-        if let Ok(entries) = cursor::decode(text) {
-            assert_eq!(cursor::encode(&entries), text);
-        }
+    if let Ok(text) = std::str::from_utf8(data)
+        && let Ok(entries) = cursor::decode(text)
+    {
+        assert_eq!(cursor::encode(&entries), text);
     }
     if let Ok(id) = MessageId::parse(data) {
         assert_eq!(id.to_string().as_bytes(), data);

@@ -103,7 +103,7 @@ fn corrupted_log(layout: [u8; 5], instructions: &[u8]) {
     let mut stale = entries(sizes ^ u16::from_le_bytes([layout[2], layout[3]]), 0).concat();
     stale.resize(written.len(), 0);
     let mut stored = written.clone();
-    for step in instructions.chunks_exact(5).take(4) {
+    for step in instructions.as_chunks::<5>().0.iter().take(4) {
         let start = usize::from(u16::from_le_bytes([step[1], step[2]])) % written.len();
         let end = written.len().min(start + usize::from(u16::from_le_bytes([step[3], step[4]])));
         match step[0] % 3 {

@@ -86,7 +86,7 @@ fn join_extents(
 
 #[pyfunction]
 fn extent_spans(value: View) -> Vec<(u8, u32)> {
-    let spans = parse_value(&value).map(|extent| extent.spans).unwrap_or_default();
+    let spans = parse_value(&value).map_or_default(|extent| extent.spans);
     spans.into_iter().map(|span| (span.kind as u8, span.length)).collect()
 }
 

@@ -74,12 +74,12 @@ impl StartOffsets {
         while let Ok(Some((envelope, length))) = Envelope::parse(&entries[at..]) {
             let Some(entry) = entries.get(at..at + length) else { break };
             let start = self.get(envelope.topic_id, envelope.partition).unwrap_or_default();
-            if entry_offsets(&envelope, &entry[ENVELOPE_LEN..]).is_some_and(|it| it.start < start) {
-                if let Some(trimmed) = erase_entry(entry, start, &[])? {
-                    out.extend_from_slice(&entries[copied..at]);
-                    out.extend_from_slice(&trimmed);
-                    copied = at + length;
-                }
+            if entry_offsets(&envelope, &entry[ENVELOPE_LEN..]).is_some_and(|it| it.start < start)
+                && let Some(trimmed) = erase_entry(entry, start, &[])?
+            {
+                out.extend_from_slice(&entries[copied..at]);
+                out.extend_from_slice(&trimmed);
+                copied = at + length;
             }
             at += length;
         }

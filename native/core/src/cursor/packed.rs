@@ -61,7 +61,7 @@ fn write_column(entries: &[Entry], value_of: impl Fn(&Entry) -> u64, out: &mut V
     for block in entries.chunks(BLOCK_LEN) {
         let values = || block.iter().map(&value_of);
         let (min, max) = values().fold((u64::MAX, 0), |(min, max), value| (min.min(value), value.max(max)));
-        let width = u64::BITS - (max - min).leading_zeros();
+        let width = (max - min).bit_width();
         leb128::write(out, min);
         out.push(width as u8);
         let (mut bits, mut filled) = (0u128, 0);

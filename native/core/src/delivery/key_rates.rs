@@ -119,7 +119,7 @@ impl KeyRates {
 
     /// On a shard, takes the usage since the last call.
     pub fn take_usage(&mut self) -> Vec<u8> {
-        self.usage.as_mut().map(std::mem::take).unwrap_or_default()
+        self.usage.as_mut().map_or_default(std::mem::take)
     }
 
     /// On the owner, adds the usage of a shard.
@@ -206,7 +206,7 @@ fn write_entry(out: &mut Vec<u8>, key: u64, time_ns: i64, since_ns: i64) {
 }
 
 fn read_entries(bytes: &[u8]) -> impl Iterator<Item = (u64, i64, i64)> + '_ {
-    bytes.chunks_exact(ENTRY_BYTES).map(|entry| {
+    bytes.as_chunks::<ENTRY_BYTES>().0.iter().map(|entry| {
         let field = |at: usize| entry[at..at + 8].try_into().expect("a field has 8 bytes");
         (u64::from_le_bytes(field(0)), i64::from_le_bytes(field(8)), i64::from_le_bytes(field(16)))
     })

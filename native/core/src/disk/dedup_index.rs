@@ -68,7 +68,7 @@ impl KeyEntry {
         out[52..56].copy_from_slice(&self.job_delay_s.unwrap_or_default().to_le_bytes());
     }
 
-    fn read(bytes: &[u8]) -> Self {
+    fn read(bytes: &[u8; KEY_ENTRY_LEN]) -> Self {
         Self {
             key: u128::from_be_bytes(field(bytes, 0)),
             topic_id: u64_at(bytes, 16),
@@ -85,7 +85,7 @@ impl KeyEntry {
 /// offset.
 pub fn key_entries(value: &[u8]) -> Result<impl Iterator<Item = KeyEntry> + '_, Corruption> {
     let (_, body) = open_sized(value, Section::Keys, KEY_ENTRY_LEN)?;
-    Ok(body.chunks_exact(KEY_ENTRY_LEN).map(KeyEntry::read))
+    Ok(body.as_chunks::<KEY_ENTRY_LEN>().0.iter().map(KeyEntry::read))
 }
 
 /// A batch that carries producer sequence numbers.
@@ -155,7 +155,7 @@ impl ProducerEntry {
         out[46..48].copy_from_slice(&self.partition.to_le_bytes());
     }
 
-    fn read(bytes: &[u8]) -> Self {
+    fn read(bytes: &[u8; PRODUCER_ENTRY_LEN]) -> Self {
         Self {
             producer_id: i64_at(bytes, 0),
             topic_id: u64_at(bytes, 8),
@@ -173,5 +173,5 @@ impl ProducerEntry {
 /// Verifies a value of section 7 and returns its entries in log order.
 pub fn producer_entries(value: &[u8]) -> Result<impl Iterator<Item = ProducerEntry> + '_, Corruption> {
     let (_, body) = open_sized(value, Section::Producers, PRODUCER_ENTRY_LEN)?;
-    Ok(body.chunks_exact(PRODUCER_ENTRY_LEN).map(ProducerEntry::read))
+    Ok(body.as_chunks::<PRODUCER_ENTRY_LEN>().0.iter().map(ProducerEntry::read))
 }

@@ -153,7 +153,7 @@ impl Extent {
         if xxh3_64(&bytes[..checksum_at]) != u64_at(bytes, checksum_at) {
             return invalid("checksum mismatch");
         }
-        let spans = bytes[TABLE_AT..checksum_at].chunks_exact(SPAN_LEN).map(|span| {
+        let spans = bytes[TABLE_AT..checksum_at].as_chunks::<SPAN_LEN>().0.iter().map(|span| {
             let kind = SpanKind::from_code((u32_at(span, 0) >> KIND_SHIFT) as u8)?;
             Some(Span { kind, length: u32_at(span, 0) & SPAN_BYTES_MAX, hash: u32_at(span, 4) })
         });
@@ -174,7 +174,7 @@ impl Extent {
             ExtentKind::Marker => (self.salt, self.file, self.offset) == (0, 0, 0),
             ExtentKind::Adopted => (self.salt, self.file) == (0, 0),
             ExtentKind::Append | ExtentKind::Rewrite => {
-                self.file > 0 && self.offset > 0 && self.offset % PAGE_LEN as u64 == 0
+                self.file > 0 && self.offset > 0 && self.offset.is_multiple_of(PAGE_LEN as u64)
             }
         };
         is_located

@@ -363,7 +363,7 @@ impl ExpiryEntry {
         out[40..42].copy_from_slice(&self.partition.to_le_bytes());
     }
 
-    pub(super) fn read(bytes: &[u8]) -> Self {
+    pub(super) fn read(bytes: &[u8; EXPIRY_ENTRY_LEN]) -> Self {
         Self {
             topic_id: u64_at(bytes, 0),
             first: u64_at(bytes, 8),
@@ -379,7 +379,7 @@ impl ExpiryEntry {
 /// Verifies a value of the TTL index and returns its entries.
 pub fn expiry_entries(value: &[u8]) -> Result<Vec<ExpiryEntry>, Corruption> {
     let (_, body) = open_sized(value, Section::Expiries, EXPIRY_ENTRY_LEN)?;
-    Ok(body.chunks_exact(EXPIRY_ENTRY_LEN).map(ExpiryEntry::read).collect())
+    Ok(body.as_chunks::<EXPIRY_ENTRY_LEN>().0.iter().map(ExpiryEntry::read).collect())
 }
 
 /// Binary-searches `0..count` for the first index at which `is_before` is false.

@@ -72,7 +72,7 @@ impl Run {
         out.extend(self.partition.to_le_bytes());
     }
 
-    fn read(row: &[u8]) -> Self {
+    fn read(row: &[u8; RUN_LEN]) -> Self {
         Self {
             topic_id: u64_at(row, 0),
             base: u64_at(row, 8),
@@ -269,16 +269,16 @@ pub fn has_trimmed_run(encoded: &[u8], start_offsets: &[u8]) -> bool {
 
 /// Decodes runs. Those of each partition are in log order.
 pub fn runs(encoded: &[u8]) -> impl Iterator<Item = Run> + '_ {
-    encoded.chunks_exact(RUN_LEN).map(Run::read)
+    encoded.as_chunks::<RUN_LEN>().0.iter().map(Run::read)
 }
 
 /// Decodes the TTLs of the runs that have any.
 pub fn ttls(encoded: &[u8]) -> Vec<ExpiryEntry> {
-    encoded.chunks_exact(EXPIRY_ENTRY_LEN).map(ExpiryEntry::read).collect()
+    encoded.as_chunks::<EXPIRY_ENTRY_LEN>().0.iter().map(ExpiryEntry::read).collect()
 }
 
 /// Decodes the (slot, sequence, epoch) of the first and the last entry of each epoch.
 pub fn sequences(encoded: &[u8]) -> impl Iterator<Item = (u16, u64, u32)> + '_ {
-    let rows = encoded.chunks_exact(SEQUENCE_ROW_LEN);
+    let rows = encoded.as_chunks::<SEQUENCE_ROW_LEN>().0.iter();
     rows.flat_map(|row| [0, 8].map(|at| (u16_at(row, 20), u64_at(row, at), u32_at(row, 16))))
 }

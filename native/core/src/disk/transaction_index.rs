@@ -95,7 +95,7 @@ impl TransactionEntry {
         };
     }
 
-    fn read(bytes: &[u8]) -> Self {
+    fn read(bytes: &[u8; TRANSACTION_ENTRY_LEN]) -> Self {
         let kind = bytes[54];
         Self {
             topic_id: u64_at(bytes, 0),
@@ -119,5 +119,5 @@ impl TransactionEntry {
 /// Verifies a value of section 8 and returns its entries in log order.
 pub fn transaction_entries(value: &[u8]) -> Result<impl Iterator<Item = TransactionEntry> + '_, Corruption> {
     let (_, body) = open_sized(value, Section::Transactions, TRANSACTION_ENTRY_LEN)?;
-    Ok(body.chunks_exact(TRANSACTION_ENTRY_LEN).map(TransactionEntry::read))
+    Ok(body.as_chunks::<TRANSACTION_ENTRY_LEN>().0.iter().map(TransactionEntry::read))
 }

@@ -295,7 +295,7 @@ impl Builder {
             };
             let size = chunk.len() * PARTITION_ENTRY_LEN;
             let range = put(&mut tail, Section::Partitions, chunk.len(), size, |out| {
-                for (index, out) in chunk.iter().zip(out.chunks_exact_mut(PARTITION_ENTRY_LEN)) {
+                for (index, out) in chunk.iter().zip(out.as_chunks_mut::<PARTITION_ENTRY_LEN>().0) {
                     self.batches[*index as usize].write(out);
                 }
             });
@@ -306,7 +306,7 @@ impl Builder {
             let key = Key::Slots { window: first_lsn, slot: first.slot, sequence: first.sequence };
             let size = chunk.len() * SLOT_ENTRY_LEN;
             let range = put(&mut tail, Section::Slots, chunk.len(), size, |out| {
-                for (index, out) in chunk.iter().zip(out.chunks_exact_mut(SLOT_ENTRY_LEN)) {
+                for (index, out) in chunk.iter().zip(out.as_chunks_mut::<SLOT_ENTRY_LEN>().0) {
                     self.streams[*index as usize].write(out);
                 }
             });
@@ -326,7 +326,7 @@ impl Builder {
             let key = Key::Expiries { window: first_lsn, topic_id, partition, first };
             let size = chunk.len() * EXPIRY_ENTRY_LEN;
             let range = put(&mut tail, Section::Expiries, chunk.len(), size, |out| {
-                for (entry, out) in chunk.iter().zip(out.chunks_exact_mut(EXPIRY_ENTRY_LEN)) {
+                for (entry, out) in chunk.iter().zip(out.as_chunks_mut::<EXPIRY_ENTRY_LEN>().0) {
                     entry.write(out);
                 }
             });
@@ -337,7 +337,7 @@ impl Builder {
             let key = Key::Keys { window: first_lsn, key, topic_id, partition, offset };
             let size = chunk.len() * KEY_ENTRY_LEN;
             let range = put(&mut tail, Section::Keys, chunk.len(), size, |out| {
-                for (entry, out) in chunk.iter().zip(out.chunks_exact_mut(KEY_ENTRY_LEN)) {
+                for (entry, out) in chunk.iter().zip(out.as_chunks_mut::<KEY_ENTRY_LEN>().0) {
                     entry.write(out);
                 }
             });
@@ -347,7 +347,7 @@ impl Builder {
             let key = Key::Producers { window: first_lsn, number: number as u16 };
             let size = chunk.len() * PRODUCER_ENTRY_LEN;
             let range = put(&mut tail, Section::Producers, chunk.len(), size, |out| {
-                for (entry, out) in chunk.iter().zip(out.chunks_exact_mut(PRODUCER_ENTRY_LEN)) {
+                for (entry, out) in chunk.iter().zip(out.as_chunks_mut::<PRODUCER_ENTRY_LEN>().0) {
                     entry.write(out);
                 }
             });
@@ -359,7 +359,7 @@ impl Builder {
             let range = put(&mut tail, Section::Transactions, chunk.len(), size, |out| {
                 chunk
                     .iter()
-                    .zip(out.chunks_exact_mut(TRANSACTION_ENTRY_LEN))
+                    .zip(out.as_chunks_mut::<TRANSACTION_ENTRY_LEN>().0)
                     .for_each(|(entry, out)| entry.write(out));
             });
             placed.push((key.encode(), range));

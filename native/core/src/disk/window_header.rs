@@ -73,7 +73,7 @@ impl Header {
         let covered = header.end_lsn.checked_sub(header.first_lsn);
         let holds = covered.is_some_and(|covered| (1..=WINDOW_BYTES_MAX).contains(&covered))
             && header.oldest_ns <= header.newest_ns
-            && header.bloom_bytes as usize % bloom::BLOCK_LEN == 0
+            && (header.bloom_bytes as usize).is_multiple_of(bloom::BLOCK_LEN)
             && (header.batches == 0) == (header.bloom_bytes == 0)
             && header.value_counts == header.expected_value_counts();
         if !holds {

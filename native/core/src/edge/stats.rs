@@ -60,7 +60,7 @@ impl PublishLatency {
     /// Records publishes that completed or timed out at `now_ns`.
     pub fn complete(&mut self, publishes: Publishes, now_ns: i64) {
         let elapsed_ns = u64::try_from(now_ns - publishes.started_ns).unwrap_or(0);
-        let bucket = (u64::BITS - elapsed_ns.leading_zeros()) as usize;
+        let bucket = elapsed_ns.bit_width() as usize;
         self.counts[bucket.min(BUCKETS_COUNT - 1)] += publishes.count;
         self.sum_ns += u128::from(elapsed_ns) * u128::from(publishes.count);
     }

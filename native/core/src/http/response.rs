@@ -166,7 +166,7 @@ pub fn chunk(out: &mut Vec<u8>, data: &[u8]) {
     if data.is_empty() {
         return;
     }
-    let digits_count = (usize::BITS - data.len().leading_zeros()).div_ceil(4);
+    let digits_count = data.len().bit_width().div_ceil(4);
     out.extend((0..digits_count).rev().map(|digit| DIGITS[data.len() >> (4 * digit) & 15]));
     out.extend_from_slice(b"\r\n");
     out.extend_from_slice(data);

@@ -115,7 +115,7 @@ impl Log {
     pub(super) fn skip_before_first_write(&mut self, handle: u32, now_ns: i64) -> Result<(), Problem> {
         let partition = self.partition(handle);
         // A mirror's partition has transaction state, unless it is empty apart from recovery's jumps.
-        if partition.end % LOST_TAIL_OFFSETS == 0 || partition.has_transactions() {
+        if partition.end.is_multiple_of(LOST_TAIL_OFFSETS) || partition.has_transactions() {
             return self.skip_if_missed(handle, now_ns);
         }
         Ok(())

@@ -120,7 +120,7 @@ impl Log {
             .skipped_ranges(from.min(to)..to)
             .any(|(_, is_reported)| is_reported)
         {
-            return Some((to, "damaged")).filter(|_| from < to);
+            return (from < to).then_some((to, "damaged"));
         }
         let hidden = self.storage.partitions[handle].hidden_count(from.min(to)..to);
         let missing = to.saturating_sub(from).saturating_sub(hidden);

@@ -218,7 +218,7 @@ impl Rows {
 
     fn clear(&mut self, blob: Bytes) {
         // No other references remain, so the next group can reuse the allocation.
-        self.blob = blob.try_into_mut().map(Vec::from).unwrap_or_default();
+        self.blob = blob.try_into_mut().map_or_default(Vec::from);
         self.blob.clear();
         self.topics.clear();
         self.partitions.clear();

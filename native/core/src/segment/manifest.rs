@@ -391,7 +391,7 @@ impl Manifest {
 
     /// Whether the groups hold all rows of a range.
     fn holds_rows(&self, row: u64, end: u64) -> bool {
-        let groups = &self.groups[self.group_of(row).map_or(self.groups.len(), |index| index)..];
+        let groups = &self.groups[self.group_of(row).unwrap_or(self.groups.len())..];
         let mut next = row;
         for group in groups {
             if group.row > next {

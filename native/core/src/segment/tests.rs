@@ -635,7 +635,8 @@ fn object_keys_differ_between_leader_epochs() {
 
 /// A batch of `count` records, each with `headers_count` tiny headers and every reserved header.
 fn batch_with_headers(count: usize, headers_count: usize) -> BatchSpec {
-    let header = |n: usize| (vec![0xff; usize::from(n == 1)], (n % 3 > 0).then(|| vec![n as u8; n % 2]));
+    let header =
+        |n: usize| (vec![0xff; usize::from(n == 1)], (!n.is_multiple_of(3)).then(|| vec![n as u8; n % 2]));
     let headers: Headers = (0..headers_count).map(header).collect();
     let record = (0, None, None, headers, Some(9), Some("k".to_owned()), Some("a/b".to_owned()));
     BatchSpec { records: vec![record; count], ..batch_spec(0, 0) }
@@ -667,7 +668,7 @@ fn headers_round_trip_and_a_row_group_lists_a_bounded_number() {
     let at = manifest.locate(&seek, 100, u64::MAX).unwrap();
     let bytes = data[at.at as usize..(at.at + at.length) as usize].to_vec();
     let page = page(manifest, at.at, bytes, &seek, 0, usize::MAX).unwrap().unwrap();
-    assert!(records_of(&page.envelopes) == records_of(&log));
+    assert_eq!(records_of(&page.envelopes), records_of(&log));
 }
 
 /// Topic id, partition, first offset and end offset.

@@ -68,7 +68,7 @@ impl ValueColumn {
             self.values_at = self.buffer.len() + LEVELS_BYTES_MAX;
             self.buffer.resize(self.values_at, 0);
         }
-        if self.rows % 8 == 0 {
+        if self.rows.is_multiple_of(8) {
             self.bitmap.push(0);
         }
         if let Some(value) = value {

@@ -509,7 +509,7 @@ impl Files<'_> {
             rows.push(&shared, (record.offset - header.base_offset) as i32, &record);
             if rows.len() >= bounds.group_rows || rows.bytes() >= bounds.group_bytes {
                 open.flush(rows, texts, yield_point)?;
-            } else if rows.len() % YIELD_ROWS == 0 {
+            } else if rows.len().is_multiple_of(YIELD_ROWS) {
                 yield_point();
             }
         }

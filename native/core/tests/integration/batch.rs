@@ -379,7 +379,7 @@ fn sizes_at_their_limit_pass_and_one_more_is_rejected_by_builder_and_verifier_al
     builder.finish_into(&mut out, 0, 0, None);
     assert!(verify(&out).unwrap().is_some());
 
-    let name = [b'n'];
+    let name = *b"n";
     let pair = (&name[..], &b""[..]);
     let headers = vec![pair; RECORD_HEADERS_COUNT_MAX + 1];
     let mut builder = Builder::new();

@@ -94,10 +94,7 @@ impl Pair {
     }
 
     fn forwarded(&mut self) -> String {
-        self.client
-            .take_forwarded()
-            .map(|(member, bytes)| (assert_eq!(member, 1), text(bytes)).1)
-            .unwrap_or_default()
+        self.client.take_forwarded().map_or_default(|(member, bytes)| (assert_eq!(member, 1), text(bytes)).1)
     }
 
     fn at_b(&mut self, data: &str) -> Vec<u8> {
@@ -499,7 +496,7 @@ fn a_leaderless_slot_stores_nothing_and_sends_retry_after() {
         response.contains("\"code\":\"no_leader\"") && response.contains("\"outcome\":\"none\""),
         "{response}"
     );
-    assert_eq!(edge.log.counters().records, u64::from(slot_of(b"none.else", 0) % 2 == 0));
+    assert_eq!(edge.log.counters().records, u64::from(slot_of(b"none.else", 0).is_multiple_of(2)));
 }
 
 #[test]
@@ -911,7 +908,7 @@ fn client_sends(pair: &mut Pair, data: &[u8]) -> Vec<u8> {
     let mut out = Vec::new();
     pair.a.receive(&mut pair.client, data, NOW, &mut out);
     assert!(out.is_empty());
-    pair.client.take_forwarded().map(|(_, bytes)| bytes).unwrap_or_default()
+    pair.client.take_forwarded().map_or_default(|(_, bytes)| bytes)
 }
 
 fn frame(opcode: u8, payload: &[u8]) -> Vec<u8> {

@@ -600,7 +600,7 @@ impl World {
         }
         // After partitions were added, a duplicate's receipt can name another partition.
         let (topic_id, slot) = (node.log.topics().get(index).id, slot_of(name, receipt.partition));
-        let level = if self.count % 3 == 0 { Level::Quorum } else { Level::Disk };
+        let level = if self.count.is_multiple_of(3) { Level::Quorum } else { Level::Disk };
         let mark = node.log.storage.mark_of(level, &mut node.log.replication);
         node.waiting.push(Published {
             mark,
@@ -1267,7 +1267,7 @@ fn truncated_keys_are_not_indexed() {
         node: 0,
         topic: at % 2,
         size: 1,
-        key: (at % 3 > 0).then_some(at as u8 % 6),
+        key: (!at.is_multiple_of(3)).then_some(at as u8 % 6),
         producer: None,
     };
     let both = |at: usize| [publish(at), Op::Commit { node: 0 }];

@@ -31,7 +31,7 @@ fn step() -> impl Strategy<Value = Step> {
 
 /// Names of all lengths around the inline bound, some of them long.
 fn name(index: usize) -> Vec<u8> {
-    let length = if index % 3 == 0 { 200 + index % 49 } else { 1 + index };
+    let length = if index.is_multiple_of(3) { 200 + index % 49 } else { 1 + index };
     let mut name = vec![b'x'; length];
     name[length - 1] = b'A' + u8::try_from(index / 2).unwrap();
     name

@@ -525,12 +525,12 @@ impl Harness {
                 self.now_ns += seconds * SECOND;
                 let is_over = self.subscription.due_ns() <= self.now_ns;
                 for (_, fate) in self.records.values_mut() {
-                    if let Fate::Taken { until_ns, .. } | Fate::Waiting { until_ns } = *fate {
-                        if until_ns <= self.now_ns {
-                            // Restored retry deadlines are scheduled only after replay.
-                            assert!(is_over || self.is_resumed, "due when a lease or wait is over");
-                            *fate = Fate::Free;
-                        }
+                    if let Fate::Taken { until_ns, .. } | Fate::Waiting { until_ns } = *fate
+                        && until_ns <= self.now_ns
+                    {
+                        // Restored retry deadlines are scheduled only after replay.
+                        assert!(is_over || self.is_resumed, "due when a lease or wait is over");
+                        *fate = Fate::Free;
                     }
                 }
                 self.subscription.expire(self.now_ns);

@@ -235,7 +235,7 @@ fn read_extended<'a>(rest: &mut &'a [u8], previous: &mut Previous<'a>, offset: u
     Some(match read_u8(rest)? {
         NOT_OPEN => Change::Open(offset, None),
         OPEN => Change::Open(offset, Some(read_record(rest, previous)?)),
-        FILTERED if offset % BLOCK_LEN == 0 => Change::Filtered(offset, leb128::read(rest)?),
+        FILTERED if offset.is_multiple_of(BLOCK_LEN) => Change::Filtered(offset, leb128::read(rest)?),
         NO_ERROR => Change::Error(offset, None),
         ERROR => {
             previous.error = std::str::from_utf8(read_sized(rest)?).ok()?;

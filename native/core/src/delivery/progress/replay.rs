@@ -128,11 +128,11 @@ impl Resumed {
     /// wait for a pull, because the idempotency key of one that is already stored would expire.
     pub(super) fn mark_exhausted(&mut self, policy: &Policy) {
         for (offset, known) in &mut self.listed {
-            if let Saved::Open { attempts, is_in_flight: false, .. } = *known {
-                if attempts.are_used_up(policy) {
-                    *known = Saved::Dead(attempts, Cause::Attempts);
-                    self.dead.insert(*offset);
-                }
+            if let Saved::Open { attempts, is_in_flight: false, .. } = *known
+                && attempts.are_used_up(policy)
+            {
+                *known = Saved::Dead(attempts, Cause::Attempts);
+                self.dead.insert(*offset);
             }
         }
     }

@@ -40,10 +40,7 @@ impl InFlight {
 
     /// Takes the partitions in which a consumer may have leases.
     pub fn take_partition_ids(&mut self, consumer: u32) -> BTreeSet<PartitionId> {
-        self.by_consumer
-            .get_mut(&consumer)
-            .map(|leased| std::mem::take(&mut leased.partition_ids))
-            .unwrap_or_default()
+        self.by_consumer.get_mut(&consumer).map_or_default(|leased| std::mem::take(&mut leased.partition_ids))
     }
 
     /// Subtracts the leases that `progress` has released, and returns their number.

@@ -283,7 +283,7 @@ impl Subscription {
     /// Returns the remote slots that gained records or became remote since the last call.
     pub fn take_remote_updates(&mut self, log: &mut Log) -> BTreeSet<u16> {
         self.take_updates(log);
-        self.scope.as_mut().map(|scope| scope.take_updates()).unwrap_or_default()
+        self.scope.as_mut().map_or_default(|scope| scope.take_updates())
     }
 
     /// Takes the unreported gaps as (topic id, partition, start, exclusive end, reason). The reason

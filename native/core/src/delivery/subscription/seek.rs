@@ -17,10 +17,11 @@ impl Subscription {
     /// `offset_out_of_range` if the offset is past the end of a partition. Nothing is changed.
     pub fn seek(&mut self, log: &mut Log, start: Start) -> Result<(), Problem> {
         for source in &self.sources {
-            if let Start::Offset(offset) = start {
-                if !log.topics().is_deleted(source.topic, source.topic_id) && !source.is_redrive {
-                    source.check_end(log, offset)?;
-                }
+            if let Start::Offset(offset) = start
+                && !log.topics().is_deleted(source.topic, source.topic_id)
+                && !source.is_redrive
+            {
+                source.check_end(log, offset)?;
             }
         }
         for source in &mut self.sources {

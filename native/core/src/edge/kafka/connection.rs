@@ -411,10 +411,10 @@ impl Connection {
             return Ok(self.serve_stream(edge, input, now_ns, out)?);
         }
         let Some((key, size)) = self.frame(input)? else { return Ok(Some(Step::More)) };
-        if edge.throttle.is_active() {
-            if let delay_ns @ 1.. = self.throttle_delay_ns(edge, input, now_ns) {
-                return Ok(Some(Step::Pause(delay_ns)));
-            }
+        if edge.throttle.is_active()
+            && let delay_ns @ 1.. = self.throttle_delay_ns(edge, input, now_ns)
+        {
+            return Ok(Some(Step::Pause(delay_ns)));
         }
         let is_streamed = size > self.buffered_size_max(key);
         // A streamed request starts once the throttle has seen it.
@@ -428,10 +428,8 @@ impl Connection {
         }
         if let (Some(grant), None) = (&self.caller.grant, self.started_ns) {
             let is_metered = key == PRODUCE && grant.publish_bytes_per_s > 0;
-            if is_metered {
-                if let delay_ns @ 1.. = self.produce_quota.delay_ns(grant, now_ns) {
-                    return Ok(Some(Step::Pause(delay_ns)));
-                }
+            if is_metered && let delay_ns @ 1.. = self.produce_quota.delay_ns(grant, now_ns) {
+                return Ok(Some(Step::Pause(delay_ns)));
             }
             if let Err(Denial::RequestRate(wait_ns)) = grant.charge_request(None, now_ns) {
                 return Ok(Some(Step::Pause(wait_ns)));

@@ -44,7 +44,7 @@ impl ReplicaSelector {
     /// Replaces the latency estimates and keeps the in-flight counts of the remaining peers.
     pub fn set_latencies(&mut self, nodes: Vec<(Box<str>, u64)>) {
         let peer = |(id, latency_ns): (Box<str>, u64)| Peer {
-            in_flight: self.peer(&id).map(|peer| Arc::clone(&peer.in_flight)).unwrap_or_default(),
+            in_flight: self.peer(&id).map_or_default(|peer| Arc::clone(&peer.in_flight)),
             id,
             latency_ns,
         };

@@ -117,12 +117,12 @@ impl PublishOptions {
         if let Some(value) = head.get(Known::SprawlDurability) {
             requested.level = level(value, offered)?;
         }
-        if let Some(coding) = head.get(Known::ContentEncoding) {
-            if !coding.eq_ignore_ascii_case(b"identity") {
-                let detail =
-                    "Content-Encoding is not supported; send a compressed binary batch instead".to_owned();
-                return Err(Problem::new(Code::UnsupportedMediaType, detail));
-            }
+        if let Some(coding) = head.get(Known::ContentEncoding)
+            && !coding.eq_ignore_ascii_case(b"identity")
+        {
+            let detail =
+                "Content-Encoding is not supported; send a compressed binary batch instead".to_owned();
+            return Err(Problem::new(Code::UnsupportedMediaType, detail));
         }
         if let Some(value) = head.get(Known::IfMatch) {
             let text = value.strip_prefix(b"\"").and_then(|v| v.strip_suffix(b"\"")).unwrap_or(value);

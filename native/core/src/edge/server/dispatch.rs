@@ -42,22 +42,22 @@ impl Edge {
             connection.is_blocked = true;
             return Ok(Served::Incomplete);
         }
-        if connection.proxy_peer.is_some() {
-            if let Some(served) = self.identify_client(connection, &head) {
-                return Ok(served);
-            }
+        if connection.proxy_peer.is_some()
+            && let Some(served) = self.identify_client(connection, &head)
+        {
+            return Ok(served);
         }
-        if connection.session.is_some() {
-            if let Some(served) = access_check::check(
+        if connection.session.is_some()
+            && let Some(served) = access_check::check(
                 connection,
                 &self.log,
                 &head,
                 fast_route.as_ref(),
                 &input[head.consumed..],
                 now_ns,
-            ) {
-                return Ok(served);
-            }
+            )
+        {
+            return Ok(served);
         }
         let bound =
             if fast_route.is_some() || is_transaction(&head) { BODY_BYTES_MAX } else { COLD_BODY_BYTES_MAX };
@@ -86,10 +86,8 @@ impl Edge {
             && connection.is_hot
             && (!self.log.leadership().leads_all() || connection.is_forwarding())
         {
-            if streams {
-                if let Some(served) = self.begin_relay(connection, &head, now_ns, out)? {
-                    return Ok(served);
-                }
+            if streams && let Some(served) = self.begin_relay(connection, &head, now_ns, out)? {
+                return Ok(served);
             }
             let needs_position_report =
                 head.framing == Framing::Chunked || (head.expect_continue && !connection.has_continued);
@@ -235,12 +233,13 @@ impl Edge {
             }
         };
         (connection.requests, connection.is_legacy) = (exchange.number, is_legacy);
-        if let Step::Wait(waiting, _) = &step {
-            if connection.hops > 0 && retry::begins_at_end(head) {
-                // Send the cursor to the proxy, or a retry would skip messages published in
-                // between.
-                response::early_cursor(out, &waiting.reader.cursor());
-            }
+        if let Step::Wait(waiting, _) = &step
+            && connection.hops > 0
+            && retry::begins_at_end(head)
+        {
+            // Send the cursor to the proxy, or a retry would skip messages published in
+            // between.
+            response::early_cursor(out, &waiting.reader.cursor());
         }
         if let Step::Stream(waiting) = &mut step {
             // The proxy passes an HTTP/1.0 response through unchanged.
@@ -328,12 +327,11 @@ impl Edge {
         };
         let head = head::parse(&head_bytes).map_err(HttpError::problem)?.expect("it was parsed before");
         let fast_route = route(&head).filter(|_| connection.is_hot);
-        if matches!(fast_route, Some(FastRoute::LegacyPublish)) {
-            if let Some(denied) =
+        if matches!(fast_route, Some(FastRoute::LegacyPublish))
+            && let Some(denied) =
                 access_check::check_chunked(connection, &self.log, &head, &body, progress.consumed)
-            {
-                return Ok(denied);
-            }
+        {
+            return Ok(denied);
         }
         let served = self.dispatch(connection, &head, fast_route, &body, progress.consumed, now_ns, out);
         if connection.awaits_leader() {

@@ -277,7 +277,7 @@ mod tests {
 
     fn sources(keys: &IndexedKeys, topic_id: u64, number: u64, at_s: u64) -> Vec<u64> {
         let found = keys.candidates(topic_id, key_hash(&number.to_le_bytes()), seconds(at_s));
-        found.map(|found| found.sources).unwrap_or_default()
+        found.map_or_default(|found| found.sources)
     }
 
     #[test]

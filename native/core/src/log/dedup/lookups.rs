@@ -151,10 +151,10 @@ impl KeySearch {
         let (mut first, mut last) = (u128::MAX, 0);
         for entry in key_entries(value)? {
             (first, last) = (first.min(entry.key), entry.key);
-            if keys.binary_search(&(entry.key, entry.topic_id)).is_ok() {
-                if let Some(Some(found)) = self.found.get_mut(&(entry.topic_id, entry.key)) {
-                    found.push(entry);
-                }
+            if keys.binary_search(&(entry.key, entry.topic_id)).is_ok()
+                && let Some(Some(found)) = self.found.get_mut(&(entry.topic_id, entry.key))
+            {
+                found.push(entry);
             }
         }
         Ok((first, last))

@@ -301,13 +301,13 @@ impl DiskTier {
     /// Ends the open tick, if it was used, at LSN `head` and with `records` records appended so far.
     #[inline]
     pub(super) fn close_tick(&mut self, head: u64, records: u64) {
-        if let Some(commits) = &mut self.commits {
-            if commits.is_used {
-                (commits.is_used, commits.is_awaited) = (false, false);
-                commits.counted.push_back((commits.tick, records));
-                commits.ended.push_back((commits.tick, head));
-                commits.tick += 1;
-            }
+        if let Some(commits) = &mut self.commits
+            && commits.is_used
+        {
+            (commits.is_used, commits.is_awaited) = (false, false);
+            commits.counted.push_back((commits.tick, records));
+            commits.ended.push_back((commits.tick, head));
+            commits.tick += 1;
         }
     }
 

@@ -228,10 +228,8 @@ impl Log {
                 &self.storage.topics,
                 &self.storage.memory,
             );
-        } else if is_late {
-            if let Some(commits) = &mut self.storage.disk.commits {
-                commits.hide(end_lsn, update);
-            }
+        } else if is_late && let Some(commits) = &mut self.storage.disk.commits {
+            commits.hide(end_lsn, update);
         }
         if !is_late {
             let woken = self.make_visible(&[update]);
@@ -299,16 +297,14 @@ impl Log {
             }
             _ => {}
         }
-        let batches = known
-            .map(|index| {
-                self.storage.partitions.batches_to_recount(
-                    index,
-                    record,
-                    &self.storage.topics,
-                    &self.storage.memory,
-                )
-            })
-            .unwrap_or_default();
+        let batches = known.map_or_default(|index| {
+            self.storage.partitions.batches_to_recount(
+                index,
+                record,
+                &self.storage.topics,
+                &self.storage.memory,
+            )
+        });
         let window_s = record.config.dedup_window_s;
         if known.is_some_and(|it| self.storage.topics.get(it).config().dedup_window_s < window_s) {
             // Batches in other slots may have arrived before this record. Their leader used the new

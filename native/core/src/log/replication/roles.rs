@@ -153,15 +153,15 @@ impl Replication {
                         && envelope.kind != KIND_TRUNCATION
                         && !is_local(envelope.kind)
                 };
-                if let Some(stream) = stream.filter(is_new) {
-                    if stream.held.back().is_none_or(|held| held.sequence < envelope.sequence) {
-                        let (sequence, length) = (envelope.sequence, length as u32);
-                        stream.held.push_back(Location { sequence, lsn, length });
-                        if lsn + u64::from(length) > synced_lsn {
-                            stream.synced = stream.synced.min(sequence);
-                            let (end_lsn, next) = (lsn + u64::from(length), sequence + 1);
-                            replicas.unsynced.push_back(Unsynced { end_lsn, slot: envelope.slot, next });
-                        }
+                if let Some(stream) = stream.filter(is_new)
+                    && stream.held.back().is_none_or(|held| held.sequence < envelope.sequence)
+                {
+                    let (sequence, length) = (envelope.sequence, length as u32);
+                    stream.held.push_back(Location { sequence, lsn, length });
+                    if lsn + u64::from(length) > synced_lsn {
+                        stream.synced = stream.synced.min(sequence);
+                        let (end_lsn, next) = (lsn + u64::from(length), sequence + 1);
+                        replicas.unsynced.push_back(Unsynced { end_lsn, slot: envelope.slot, next });
                     }
                 }
                 lsn += length as u64;

@@ -196,8 +196,7 @@ impl Log {
         self.replication
             .replicas
             .as_mut()
-            .map(|replicas| std::mem::take(&mut replicas.subscription_records))
-            .unwrap_or_default()
+            .map_or_default(|replicas| std::mem::take(&mut replicas.subscription_records))
     }
 
     /// Queues newly committed records for [`Log::take_subscription_records`] and the broadcast.

@@ -211,10 +211,10 @@ impl Storage {
         let lsn = self.memory.ring().head_lsn();
         let position = self.append_whole(&bytes, replication);
         let (envelope, _) = parsed(&bytes);
-        if envelope.kind == KIND_BATCH {
-            if let Some(handle) = self.topics.find_partition(envelope.topic_id, envelope.partition) {
-                self.partitions[handle].index.relocate(base_offset(&bytes[ENVELOPE_LEN..]), position);
-            }
+        if envelope.kind == KIND_BATCH
+            && let Some(handle) = self.topics.find_partition(envelope.topic_id, envelope.partition)
+        {
+            self.partitions[handle].index.relocate(base_offset(&bytes[ENVELOPE_LEN..]), position);
         }
         self.dedup.relocate_keyed_batch(held.lsn, lsn);
         let stream = replication.replicas.as_deref_mut().and_then(|replicas| replicas.stream(slot));

@@ -172,13 +172,13 @@ pub(super) fn next_run<'a>(rest: &mut &'a [u8]) -> Result<Option<(Run, &'a [u8])
 
 /// The entries of a message of this kind.
 pub(super) fn entries(kind: Kind, bytes: &[u8]) -> Result<Vec<Entry>, Problem> {
-    if bytes.len() % ENTRY_LEN != 0 || bytes.len() / ENTRY_LEN > SLOTS_COUNT {
+    if !bytes.len().is_multiple_of(ENTRY_LEN) || bytes.len() / ENTRY_LEN > SLOTS_COUNT {
         return Err(malformed(&format!("{} bytes of entries", bytes.len())));
     }
-    let read = |bytes: &[u8]| {
+    let read = |bytes: &[u8; ENTRY_LEN]| {
         let (last, synced) =
             if kind == Kind::Positions { (u32_at(bytes, 16), 0) } else { (0, u64_at(bytes, 16)) };
         Ok(Entry { slot: slot_at(bytes)?, epoch: u32_at(bytes, 4), end: u64_at(bytes, 8), last, synced })
     };
-    bytes.chunks_exact(ENTRY_LEN).map(read).collect()
+    bytes.as_chunks::<ENTRY_LEN>().0.iter().map(read).collect()
 }

@@ -98,10 +98,11 @@ impl Storage {
     /// whose creation was rolled back; those remain until the leader truncates them.
     pub(super) fn add_missing_partitions(&mut self, envelope: &Envelope) {
         let count = u32::from(envelope.partition) + 1;
-        if envelope.kind == KIND_BATCH && count <= PARTITIONS_MAX {
-            if let Some(index) = self.topics.find_id(envelope.topic_id) {
-                self.grow_partitions(index, count);
-            }
+        if envelope.kind == KIND_BATCH
+            && count <= PARTITIONS_MAX
+            && let Some(index) = self.topics.find_id(envelope.topic_id)
+        {
+            self.grow_partitions(index, count);
         }
     }
 
@@ -117,7 +118,7 @@ impl Storage {
         newest.map(|(index, _)| index).filter(|index| !self.may_be_purged(*index, replication)).ok_or_else(
             || {
                 let name = String::from_utf8_lossy(name);
-                let with_id = topic_id.map(|id| format!(" with id {}", id_text(id))).unwrap_or_default();
+                let with_id = topic_id.map_or_default(|id| format!(" with id {}", id_text(id)));
                 let detail = format!(
                     "no topic {name}{with_id} was deleted within the grace period, or it has been purged"
                 );

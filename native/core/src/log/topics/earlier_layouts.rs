@@ -66,12 +66,12 @@ impl EarlierLayouts {
         let (changed_ns, rest) = bytes.split_first_chunk()?;
         let (count, rest) = rest.split_first_chunk()?;
         let (layouts, rest) = rest.split_at_checked(usize::from(u16::from_le_bytes(*count)) * LAYOUT_LEN)?;
-        let decode = |bytes: &[u8]| {
+        let decode = |bytes: &[u8; LAYOUT_LEN]| {
             let partitions = u16::from_le_bytes([bytes[0], bytes[1]]);
             let partitioner = *Partitioner::ALL.get(usize::from(bytes[2]))?;
             (1..=PARTITIONS_MAX).contains(&partitions.into()).then_some(Layout { partitions, partitioner })
         };
-        let layouts = layouts.chunks_exact(LAYOUT_LEN).map(decode).collect::<Option<_>>()?;
+        let layouts = layouts.as_chunks::<LAYOUT_LEN>().0.iter().map(decode).collect::<Option<_>>()?;
         Some((Self { changed_ns: i64::from_le_bytes(*changed_ns), layouts }, rest))
     }
 }

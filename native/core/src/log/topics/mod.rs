@@ -529,7 +529,7 @@ impl Topics {
         }
         let number = if let Some(key) = record.key {
             let config = self.get(topic).config.as_deref();
-            config.map(|config| config.partitioner).unwrap_or_default().partition(key, count)
+            config.map_or_default(|config| config.partitioner).partition(key, count)
         } else if let Some(producer) = options.producer {
             ids::partition_of_key(&producer.id.to_le_bytes(), count)
         } else if let Some(key) = record.idempotency_key {

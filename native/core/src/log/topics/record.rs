@@ -176,11 +176,9 @@ impl TopicRecord {
             3 => Some(Level::Quorum),
             _ => return None,
         };
-        let long = |at: usize| {
-            bytes[12 + 8 * at..20 + 8 * at].try_into().map(u64::from_le_bytes).unwrap_or_default()
-        };
+        let long = |at: usize| bytes[12 + 8 * at..20 + 8 * at].try_into().map_or_default(u64::from_le_bytes);
         let config = Config {
-            partitions: bytes[4..8].try_into().map(u32::from_le_bytes).unwrap_or_default(),
+            partitions: bytes[4..8].try_into().map_or_default(u32::from_le_bytes),
             level,
             ttl_s: long(0),
             retention_age_s: long(1),
@@ -244,17 +242,16 @@ fn split_key_settings(bytes: &[u8]) -> Option<(Config, &[u8])> {
 fn split_offsets(bytes: &[u8]) -> Option<(Vec<u64>, &[u8])> {
     let (count, rest) = bytes.split_first_chunk()?;
     let (offsets, rest) = rest.split_at_checked(usize::from(u16::from_le_bytes(*count)) * 8)?;
-    let offsets = offsets.chunks_exact(8).map(|offset| offset.try_into().ok().map(u64::from_le_bytes));
-    Some((offsets.collect::<Option<_>>()?, rest))
+    Some((offsets.as_chunks().0.iter().copied().map(u64::from_le_bytes).collect(), rest))
 }
 
 /// Decodes a TTL history. Returns `None` if it is too long, unsorted or has an out-of-range TTL.
 fn decode_ttl_history(bytes: &[u8]) -> Option<Vec<(i64, u64)>> {
-    let read = |entry: &[u8]| {
+    let read = |entry: &[u8; TTL_ENTRY_LEN]| {
         let (since_ns, ttl_s) = entry.split_first_chunk()?;
         Some((i64::from_le_bytes(*since_ns), u64::from_le_bytes(ttl_s.try_into().ok()?)))
     };
-    let ttl_history = bytes.chunks_exact(TTL_ENTRY_LEN).map(read).collect::<Option<Vec<_>>>()?;
+    let ttl_history = bytes.as_chunks::<TTL_ENTRY_LEN>().0.iter().map(read).collect::<Option<Vec<_>>>()?;
     let is_valid = ttl_history.len() <= TTL_HISTORY_MAX
         && ttl_history.is_sorted_by(|one, next| one.0 < next.0)
         && ttl_history.iter().all(|(_, ttl_s)| *ttl_s <= TTL_S_MAX);

@@ -43,7 +43,7 @@ pub fn advance_over_losses(
             discarded.extend(open.iter().map(|it| it.start).min().zip(open.iter().map(|it| it.end).max()));
             aborted.extend(open);
         }
-        aborted.extend(entry.map(|entry| state.apply(entry)).unwrap_or_default());
+        aborted.extend(entry.map_or_default(|entry| state.apply(entry)));
     }
     state.evict_idle_producers(entries.last().map_or(0, |entry| entry.append_ns));
     Ok((encode(&state, aborted), discarded))

@@ -23,8 +23,11 @@ impl Scan<'_> {
                 return !self.is_over_budget();
             }
             let progress = &self.source.progress;
-            self.source.checked.unread = Some((removed, progress.next(), progress.seeks()))
-                .filter(|_| progress.next() < partition.last_stable_offset());
+            self.source.checked.unread = (progress.next() < partition.last_stable_offset()).then_some((
+                removed,
+                progress.next(),
+                progress.seeks(),
+            ));
             if progress.may_count_removed_delays(partition.retained_start) && !self.reload() {
                 return false;
             }

@@ -63,13 +63,13 @@ impl DelayRecord {
         let [IN_SLOT, _, _, DELAY_HOLD, fields @ ..] = key else { return None };
         let (topic_id, number) = fields.get(8..)?.split_first_chunk()?;
         let partition_id = (u64::from_be_bytes(*topic_id), u16::from_be_bytes(number.try_into().ok()?));
-        let step = |bytes: &[u8]| {
+        let step = |bytes: &[u8; STEP_LEN]| {
             let (offset, until_ns) = (bytes.first_chunk()?, bytes.last_chunk()?);
             Some(Step { offset: u64::from_le_bytes(*offset), until_ns: i64::from_le_bytes(*until_ns) })
         };
         let (delays_count, rest) = value.unwrap_or(&[0]).split_first()?;
         let lists: [&[u8]; 2] = rest.split_at_checked(usize::from(*delays_count) * STEP_LEN)?.into();
-        let steps = lists.map(|list| list.chunks_exact(STEP_LEN).filter_map(step).collect());
+        let steps = lists.map(|list| list.as_chunks::<STEP_LEN>().0.iter().filter_map(step).collect());
         Some(Self { partition_id, steps })
     }
 }
