@@ -114,7 +114,7 @@ pub fn try_encode(entries: &[Entry]) -> Result<String, Problem> {
     }
     let mut sorted = entries.to_vec();
     sorted.sort_unstable();
-    if sorted.windows(2).any(|pair| pair[0].partition_id() == pair[1].partition_id()) {
+    if sorted.array_windows().any(|[one, next]| one.partition_id() == next.partition_id()) {
         return Err(invalid("cursor has a partition twice"));
     }
     let mut bytes = Vec::with_capacity(1 + sorted.len().min(PLAIN_ENTRIES_MAX) * ENTRY_LEN + CHECK_LEN);
@@ -157,7 +157,7 @@ pub fn decode(text: &str) -> Result<Vec<Entry>, Problem> {
         }
     };
     let entries = entries.ok_or_else(|| invalid("cursor has a malformed partition list"))?;
-    if entries.windows(2).any(|pair| pair[0].partition_id() >= pair[1].partition_id()) {
+    if entries.array_windows().any(|[one, next]| one.partition_id() >= next.partition_id()) {
         return Err(invalid("cursor has partitions out of order"));
     }
     Ok(entries)

@@ -79,8 +79,8 @@ impl HashRing {
             sorted.push((id, *weight, index));
         }
         sorted.sort_unstable();
-        if let Some(pair) = sorted.windows(2).find(|pair| pair[0].0 == pair[1].0) {
-            return Err(HashRingError(format!("member {:?} is named twice", pair[0].0)));
+        if let Some([(id, ..), _]) = sorted.array_windows().find(|[one, next]| one.0 == next.0) {
+            return Err(HashRingError(format!("member {id:?} is named twice")));
         }
         let mut tokens = Vec::new();
         let mut name = Vec::new();

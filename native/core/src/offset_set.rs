@@ -119,7 +119,7 @@ mod tests {
             prop_assert_eq!(set.contains(from), model.contains(&from));
             prop_assert_eq!(set.end(), model.last().map_or(0, |last| last + 1));
             let all: Vec<_> = set.within(0..u64::MAX).collect();
-            prop_assert!(all.windows(2).all(|pair| pair[0].end < pair[1].start));
+            prop_assert!(all.array_windows().all(|[one, next]| one.end < next.start));
         }
     }
 }

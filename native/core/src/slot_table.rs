@@ -365,10 +365,8 @@ fn check_members(members: &[Box<str>]) -> Result<(), SlotTableError> {
     }
     let mut sorted: Vec<&str> = members.iter().map(AsRef::as_ref).collect();
     sorted.sort_unstable();
-    for pair in sorted.windows(2) {
-        if pair[0] == pair[1] {
-            return Err(SlotTableError(format!("member {:?} is named twice", pair[0])));
-        }
+    if let Some([id, _]) = sorted.array_windows().find(|[one, next]| one == next) {
+        return Err(SlotTableError(format!("member {id:?} is named twice")));
     }
     for id in sorted {
         if id.is_empty() || id.len() > NODE_ID_BYTES_MAX {

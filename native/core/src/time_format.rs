@@ -115,7 +115,7 @@ fn digits(text: &[u8]) -> Option<i64> {
 pub fn strip_time_prefix(text: &str) -> &str {
     match text.split_at_checked(5) {
         Some((prefix, time)) if prefix.eq_ignore_ascii_case("time:") => time,
-        _ => text.strip_prefix('@').unwrap_or(text),
+        _ => text.trim_prefix('@'),
     }
 }
 

@@ -43,7 +43,10 @@ impl ExtentReader {
             .collect();
         let rewritten = py.detach(|| {
             edits.sort_unstable_by_key(|edit| edit.range.start);
-            assert!(edits.windows(2).all(|pair| pair[0].range.end <= pair[1].range.start), "edits overlap");
+            assert!(
+                edits.array_windows().all(|[one, next]| one.range.end <= next.range.start),
+                "edits overlap"
+            );
             let mut edited = Vec::new();
             for extent in &self.extents {
                 let one = apply_edits(extent, &edits, &bounds).map_err(Failure::Corrupt)?;

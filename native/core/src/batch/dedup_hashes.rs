@@ -49,7 +49,7 @@ pub fn is_generated_key(key: &[u8]) -> bool {
 #[must_use]
 pub fn may_be_legacy_key(key: &[u8]) -> bool {
     let Some((prefix, counter @ [first, ..])) = key.split_at_checked(16) else { return false };
-    let pairs = || prefix.windows(2).map(|pair| (pair[0], pair[1]));
+    let pairs = || prefix.array_windows().map(|&[a, b]| (a, b));
     let changes_case = |(a, b): &(u8, u8)| {
         a.is_ascii_alphabetic() && b.is_ascii_alphabetic() && a.is_ascii_uppercase() != b.is_ascii_uppercase()
     };

@@ -263,7 +263,7 @@ impl Schedule {
 fn merge(ranges: &mut Vec<Range<u64>>) {
     ranges.sort_unstable_by_key(|range| range.start);
     loop {
-        let gaps = ranges.windows(2).map(|pair| pair[1].start.saturating_sub(pair[0].end));
+        let gaps = ranges.array_windows().map(|[one, next]| next.start.saturating_sub(one.end));
         let closest =
             gaps.zip(0..).min().filter(|(gap, _)| *gap < RANGE_GAP_MIN || ranges.len() > RANGES_MAX);
         let Some((_, at)) = closest else { return };

@@ -80,11 +80,11 @@ impl RecordRead {
         let mut rest = &self.locations[..];
         std::iter::from_fn(move || {
             let start = rest.first()?.lsn;
-            let joins = |pair: &&[Location]| {
-                pair[1].lsn <= pair[0].end_lsn() + gap_max && pair[1].end_lsn() - start <= bytes_max
+            let joins = |[one, next]: &&[Location; 2]| {
+                next.lsn <= one.end_lsn() + gap_max && next.end_lsn() - start <= bytes_max
             };
             let run;
-            (run, rest) = rest.split_at(1 + rest.windows(2).take_while(joins).count());
+            (run, rest) = rest.split_at(1 + rest.array_windows().take_while(joins).count());
             Some((start..run.iter().map(Location::end_lsn).max()?, run))
         })
     }

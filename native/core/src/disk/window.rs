@@ -377,8 +377,8 @@ impl Builder {
         let mut keys: Vec<u128> = keys.map(|(index, entry)| sort_key(entry) | index as u128).collect();
         keys.sort_unstable();
         let out: Vec<u32> = keys.iter().map(|&key| key as u32).collect();
-        for pair in out.windows(2) {
-            let (a, b) = (&self.batches[pair[0] as usize], &self.batches[pair[1] as usize]);
+        for &[one, next] in out.array_windows() {
+            let (a, b) = (&self.batches[one as usize], &self.batches[next as usize]);
             if (a.topic_id, a.partition) == (b.topic_id, b.partition) && b.base < a.end() {
                 let (end, base, partition) = (a.end(), b.base, a.partition);
                 return Err(Corruption::new(format!(
@@ -402,8 +402,8 @@ impl Builder {
             keys.map(|(index, entry)| u64::from(entry.slot) << 32 | index as u64).collect();
         keys.sort_unstable();
         let out: Vec<u32> = keys.into_iter().map(|key| key as u32).collect();
-        for pair in out.windows(2) {
-            let (a, b) = (&self.streams[pair[0] as usize], &self.streams[pair[1] as usize]);
+        for &[one, next] in out.array_windows() {
+            let (a, b) = (&self.streams[one as usize], &self.streams[next as usize]);
             if a.slot == b.slot && b.sequence <= a.sequence {
                 return Err(Corruption::new(format!(
                     "sequence {} of slot {} follows {} in the log",

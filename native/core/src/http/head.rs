@@ -355,7 +355,7 @@ impl<'a> Fields<'a> {
         match known {
             Known::ContentLength => self.length = Some(content_length(raw)?),
             Known::TransferEncoding => {
-                if raw.strip_prefix(b" ").unwrap_or(raw) != b"chunked" {
+                if raw.trim_prefix(b" ") != b"chunked" {
                     return Err(HttpError::Malformed("Transfer-Encoding other than exactly \"chunked\""));
                 }
                 self.is_chunked = true;
@@ -431,7 +431,7 @@ fn line_end(window: &[u8], at: usize) -> Result<usize, HttpError> {
 /// Parses decimal digits after at most one space. Rejects signs, lists, leading zeros and overflow.
 fn content_length(raw: &[u8]) -> Result<u64, HttpError> {
     const MALFORMED: HttpError = HttpError::Malformed("malformed Content-Length");
-    let digits = raw.strip_prefix(b" ").unwrap_or(raw);
+    let digits = raw.trim_prefix(b" ");
     let has_leading_zero = digits.len() > 1 && digits[0] == b'0';
     if digits.is_empty() || digits.len() > 18 || has_leading_zero {
         return Err(MALFORMED);

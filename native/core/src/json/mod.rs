@@ -20,5 +20,5 @@ pub use write::write_string;
 /// Removes a leading UTF-8 byte order mark, which RFC 8259, section 8.1 allows a parser to ignore.
 #[must_use]
 pub fn strip_bom(document: &[u8]) -> &[u8] {
-    document.strip_prefix("\u{feff}".as_bytes()).unwrap_or(document)
+    document.trim_prefix("\u{feff}".as_bytes())
 }

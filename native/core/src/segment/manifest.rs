@@ -335,23 +335,23 @@ impl Manifest {
         is_ordered(is_padded == (self.digest.algorithm == DigestAlgorithm::Xxh3), "version or digest")?;
         is_ordered(self.part < self.parts, "part numbers")?;
         is_ordered(self.footer_at.checked_add(8).is_some_and(|end| end <= self.size), "footer bounds")?;
-        is_ordered(self.covers.windows(2).all(|pair| pair[0].slot < pair[1].slot), "slots")?;
+        is_ordered(self.covers.array_windows().all(|[one, next]| one.slot < next.slot), "slots")?;
         is_ordered(
             self.groups.iter().all(|group| {
                 group.rows > 0 && group.at.checked_add(group.length).is_some_and(|end| end <= self.footer_at)
             }),
             "row group bounds",
         )?;
-        let is_after = |pair: &[Group]| {
-            pair[0].ordinal < pair[1].ordinal
-                && pair[0].at + pair[0].length <= pair[1].at
-                && pair[0].row.checked_add(u64::from(pair[0].rows)).is_some_and(|end| end <= pair[1].row)
+        let is_after = |[one, next]: &[Group; 2]| {
+            one.ordinal < next.ordinal
+                && one.at + one.length <= next.at
+                && one.row.checked_add(u64::from(one.rows)).is_some_and(|end| end <= next.row)
         };
-        is_ordered(self.groups.windows(2).all(is_after), "row group order")?;
-        let is_after = |pair: &[PartitionRange]| {
-            (pair[0].topic_id, pair[0].partition) < (pair[1].topic_id, pair[1].partition)
+        is_ordered(self.groups.array_windows().all(is_after), "row group order")?;
+        let is_after = |[one, next]: &[PartitionRange; 2]| {
+            (one.topic_id, one.partition) < (next.topic_id, next.partition)
         };
-        is_ordered(self.partitions.windows(2).all(is_after), "partition order")?;
+        is_ordered(self.partitions.array_windows().all(is_after), "partition order")?;
         is_ordered(
             self.partitions.iter().all(|range| {
                 let count = u64::from(range.count);

@@ -254,8 +254,8 @@ fn assert_parts(manifest: &Manifest, bytes_max: usize) {
         let own = found.remove(&(range.topic_id, range.partition)).unwrap();
         let (first, last) = (own[0], own[own.len() - 1]);
         assert_eq!((first.first, first.row, last.last), (range.first, range.row, range.last));
-        assert!(own.windows(2).all(|pair| pair[0].last < pair[1].first));
-        assert!(own.windows(2).all(|pair| pair[0].row + u64::from(pair[0].count) == pair[1].row));
+        assert!(own.array_windows().all(|[one, next]| one.last < next.first));
+        assert!(own.array_windows().all(|[one, next]| one.row + u64::from(one.count) == next.row));
         assert_eq!(own.iter().map(|part| part.count).sum::<u32>(), range.count);
         assert_eq!(own.iter().map(|part| part.log_bytes).sum::<u64>(), range.log_bytes);
     }

@@ -52,7 +52,7 @@ impl Pending {
 
     fn origin(&self, log: &Log) -> Origin {
         let topic = log.topics().find_id(self.dead.topic_id).map(|index| log.topics().get(index).name_str());
-        let message_id = String::from_utf8_lossy(&self.message_id()).into_owned();
+        let message_id = String::from_utf8_lossy_owned(self.message_id());
         (topic.unwrap_or_default().into(), self.dead.partition, message_id)
     }
 }

@@ -57,7 +57,7 @@ impl Sender<'_> {
     pub(super) fn idempotency_key(&self, generation: u64, message_id: &[u8]) -> Vec<u8> {
         if self.uses_legacy_keys {
             // A shared id ends with a redrive count, which is empty at first. Version 0.2.0 has none.
-            let message_id = message_id.strip_suffix(b"/").unwrap_or(message_id);
+            let message_id = message_id.trim_suffix(b"/");
             return [format!("{:x}/", self.id).as_bytes(), message_id].concat();
         }
         let mut hash =

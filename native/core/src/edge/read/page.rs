@@ -98,7 +98,7 @@ impl Page {
     ) -> Result<Self, String> {
         let start = ranges.first().map_or(0, |first| first.start);
         let bytes = buffer.sub(start..ranges.last().map_or(0, |last| last.end));
-        let between = ranges.windows(2).map(|pair| pair[0].end - start..pair[1].start - start);
+        let between = ranges.array_windows().map(|[one, next]| one.end - start..next.start - start);
         let padding = between.filter(|range| !range.is_empty()).collect();
         Self::parse(want, end, &bytes, padding, Vec::new(), false)
     }

@@ -125,7 +125,7 @@ impl PublishOptions {
             return Err(Problem::new(Code::UnsupportedMediaType, detail));
         }
         if let Some(value) = head.get(Known::IfMatch) {
-            let text = value.strip_prefix(b"\"").and_then(|v| v.strip_suffix(b"\"")).unwrap_or(value);
+            let text = value.strip_circumfix(b"\"", b"\"").unwrap_or(value);
             let offset = integer("If-Match", text, i64::MAX.unsigned_abs())?;
             requested.options.expect = Some(Expect::Last(offset));
         }

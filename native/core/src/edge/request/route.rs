@@ -52,7 +52,7 @@ pub(crate) fn is_long_poll(head: &Head<'_>) -> bool {
 
 /// Returns true if the response can contain messages, and so counts against the read quota.
 pub(crate) fn reads_messages(head: &Head<'_>) -> bool {
-    let path = head.path.strip_prefix("/v1").unwrap_or(head.path);
+    let path = head.path.trim_prefix("/v1");
     // Tests the first and third segments, which name collections. The others are user-defined.
     let names_messages =
         || path.split('/').skip(1).step_by(2).any(|it| matches!(it, "messages" | "dead-letters"));

@@ -53,7 +53,7 @@ pub(crate) fn no_leader(detail: &str) -> Problem {
 impl Edge {
     /// Returns the slot that the path refers to, or `None` if any node can serve the request.
     fn slot_of_path(&self, head: &Head<'_>) -> Option<u16> {
-        let path = head.path.strip_prefix("/v1").unwrap_or(head.path).strip_prefix('/')?;
+        let path = head.path.trim_prefix("/v1").strip_prefix('/')?;
         let (list, rest) = path.split_once('/').unwrap_or((path, ""));
         let one = || crate::http::query::percent_decode_path(rest.split('/').next()?).ok();
         let slot = match list {
@@ -248,7 +248,7 @@ impl Edge {
 
     /// Returns true if this replica may serve the read although no leader can be elected.
     fn serves_without_leader(&self, head: &Head<'_>, fast_route: Option<&FastRoute<'_>>, slot: u16) -> bool {
-        let path = head.path.strip_prefix("/v1").unwrap_or(head.path);
+        let path = head.path.trim_prefix("/v1");
         let is_of_messages = ["/topics", "/messages"].iter().any(|list| path.starts_with(list));
         self.shows_committed
             && matches!(head.method, Method::Get | Method::Head)

@@ -23,7 +23,7 @@ fn topic_of<'a>(head: &'a Head<'_>, fast_route: Option<&'a FastRoute<'_>>) -> Op
     match fast_route {
         Some(FastRoute::Fetch(topic)) => Some(Cow::Borrowed(topic)),
         None if head.method == Method::Head => {
-            percent_decode_path(head.path.strip_prefix("/v1/topics/")?.strip_suffix("/messages")?).ok()
+            percent_decode_path(head.path.strip_circumfix("/v1/topics/", "/messages")?).ok()
         }
         _ => None,
     }

@@ -15,7 +15,7 @@ use xxhash_rust::xxh3::xxh3_128;
 
 /// Returns the slot of the subscription or group in a request, or `None` for other routes.
 pub(crate) fn slot_of_delivery(head: &Head<'_>, body: &[u8]) -> Option<u16> {
-    let path = head.path.strip_prefix("/v1").unwrap_or(head.path).strip_prefix('/')?;
+    let path = head.path.trim_prefix("/v1").strip_prefix('/')?;
     let mut parts = path.split('/');
     let list = parts.next()?;
     let mut next = || parts.next().and_then(|part| percent_decode_path(part).ok());

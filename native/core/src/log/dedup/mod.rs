@@ -344,9 +344,7 @@ impl Deduplicator {
 
     /// Stops tracking keyed batches below `lsn`, which are now indexed or evicted.
     pub(super) fn untrack_keyed_batches_below(&mut self, lsn: u64) {
-        while self.keyed_lsns.front().is_some_and(|&at| at < lsn) {
-            self.keyed_lsns.pop_front();
-        }
+        while self.keyed_lsns.pop_front_if(|at| *at < lsn).is_some() {}
     }
 
     /// Returns the positions, relative to `first_lsn`, of batches with idempotency keys in

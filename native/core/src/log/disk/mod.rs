@@ -287,12 +287,8 @@ impl DiskTier {
         let commits = self.commits.as_mut()?;
         let first_lsn = commits.taken_lsn;
         let (mut mark, mut end_lsn) = commits.ended.pop_front()?;
-        while let Some(&(next, lsn)) = commits.ended.front() {
-            if lsn - first_lsn > bytes_max {
-                break;
-            }
-            (mark, end_lsn) = (next, lsn);
-            commits.ended.pop_front();
+        while let Some(next) = commits.ended.pop_front_if(|(_, lsn)| *lsn - first_lsn <= bytes_max) {
+            (mark, end_lsn) = next;
         }
         commits.taken_lsn = end_lsn;
         Some(GroupCommit { first_lsn, end_lsn, mark, slices: memory.ring().range(first_lsn, end_lsn) })
@@ -316,13 +312,11 @@ impl DiskTier {
         let commits = self.commits.as_mut()?;
         commits.synced_lsn = commits.synced_lsn.max(end_lsn);
         commits.synced_mark = commits.synced_mark.max(mark);
-        while let Some(&(_, records)) = commits.counted.front().filter(|(tick, _)| *tick <= mark) {
+        while let Some((_, records)) = commits.counted.pop_front_if(|(tick, _)| *tick <= mark) {
             commits.synced_records = records;
-            commits.counted.pop_front();
         }
         let mut updates = Vec::new();
-        while commits.hidden.front().is_some_and(|h| h.end_lsn <= end_lsn) {
-            let Some(hidden) = commits.hidden.pop_front() else { break };
+        while let Some(hidden) = commits.hidden.pop_front_if(|h| h.end_lsn <= end_lsn) {
             updates.push(hidden.update);
         }
         Some(updates)

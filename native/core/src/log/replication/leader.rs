@@ -43,9 +43,7 @@ impl Replication {
             let Some(slot) = state.send_queue.pop_front() else { break };
             let Some(stream) = replicas.streams[usize::from(slot)].as_deref_mut() else { continue };
             let (epoch, committed) = (stream.epoch, stream.advertised_high_watermark());
-            while stream.held.front().is_some_and(|held| held.lsn < memory_lsn) {
-                stream.held.pop_front();
-            }
+            while stream.held.pop_front_if(|held| held.lsn < memory_lsn).is_some() {}
             stream.check_invariants(slot);
             let Role::Leading(followers) = &mut stream.role else { continue };
             let Some(follower) = followers.iter_mut().find(|follower| follower.peer == peer) else {

@@ -47,8 +47,6 @@ impl Ticks {
         let at = self.0.partition_point(|(other, _)| *other < tick);
         debug_assert!(self.0[at].0 == tick && self.0[at].1 > 0, "tick {tick} has no outstanding envelope");
         self.0[at].1 -= 1;
-        while self.0.front().is_some_and(|(_, count)| *count == 0) {
-            self.0.pop_front();
-        }
+        while self.0.pop_front_if(|(_, count)| *count == 0).is_some() {}
     }
 }

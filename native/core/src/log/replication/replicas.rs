@@ -357,9 +357,7 @@ impl Replicas {
             end_lsn,
             "a window has an uncommitted envelope, or lacks a truncation marker"
         );
-        while self.truncations.front().is_some_and(|(_, end)| *end <= end_lsn) {
-            self.truncations.pop_front();
-        }
+        while self.truncations.pop_front_if(|(_, end)| *end <= end_lsn).is_some() {}
         for stream in self.streams.iter_mut().flatten() {
             let gone = stream.held.partition_point(|held| held.lsn < memory_lsn);
             if gone > 0 {
@@ -400,8 +398,9 @@ impl Replicas {
 
     /// Handles a local fsync up to `end_lsn`, adding the resulting visibility updates to `updates`.
     pub fn synced(&mut self, end_lsn: u64, ends: &SlotEnds, updates: &mut Vec<VisibilityUpdate>) {
-        while self.unsynced.front().is_some_and(|unsynced| unsynced.end_lsn <= end_lsn) {
-            let Some(Unsynced { slot, next, .. }) = self.unsynced.pop_front() else { break };
+        while let Some(Unsynced { slot, next, .. }) =
+            self.unsynced.pop_front_if(|unsynced| unsynced.end_lsn <= end_lsn)
+        {
             let Some(stream) = self.streams[usize::from(slot)].as_deref_mut() else { continue };
             let was_alone = stream.synced < stream.unreplicated_end;
             stream.synced = stream.synced.max(next);

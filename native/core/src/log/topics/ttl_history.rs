@@ -144,6 +144,6 @@ impl Topics {
     /// order.
     pub(crate) fn growth_times(&self, topic: u32) -> impl DoubleEndedIterator<Item = i64> + '_ {
         let changes = self.ttl_histories.get(&topic).map_or(&[][..], Vec::as_slice);
-        changes.windows(2).filter(|pair| pair[0].1 == pair[1].1).map(|pair| pair[1].0)
+        changes.array_windows().filter(|[one, next]| one.1 == next.1).map(|[_, next]| next.0)
     }
 }

@@ -125,18 +125,14 @@ impl AbortedRanges {
     /// below `local_start` count as removed from now on.
     pub fn forget_removed(&mut self, local_start: u64) -> Vec<Range<u64>> {
         self.mark_removed(0..local_start);
-        let mut forgotten = Vec::new();
-        self.by_start.retain(|start, range| {
-            match range.presence {
-                Presence::Stored | Presence::Missing => {}
-                Presence::Removed => range.presence = Presence::RemovedEarlier,
-                Presence::RemovedEarlier => {
-                    forgotten.push(*start..range.end);
-                    return false;
-                }
+        let removed = self.by_start.extract_if(.., |_, range| match range.presence {
+            Presence::Stored | Presence::Missing => false,
+            Presence::Removed => {
+                range.presence = Presence::RemovedEarlier;
+                false
             }
-            true
+            Presence::RemovedEarlier => true,
         });
-        forgotten
+        removed.map(|(start, range)| start..range.end).collect()
     }
 }

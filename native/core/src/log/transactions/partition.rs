@@ -107,8 +107,7 @@ impl PartitionTransactions {
 
     /// Discards the pending entries from offset `from` on.
     pub(crate) fn truncate(&mut self, from: u64) {
-        while let Some(&(entry, replaced)) = self.pending.back().filter(|(entry, _)| entry.base >= from) {
-            self.pending.pop_back();
+        while let Some((entry, replaced)) = self.pending.pop_back_if(|(entry, _)| entry.base >= from) {
             match replaced.filter(|replaced| replaced.base >= self.committed.end) {
                 Some(replaced) => self.latest.insert(entry.producer_id, replaced),
                 None => self.latest.remove(&entry.producer_id),
@@ -155,9 +154,7 @@ impl Partition {
     #[inline(never)]
     fn apply_pending_entries(&mut self) {
         let Some(transactions) = self.transactions.as_deref_mut() else { return };
-        while let Some(&(entry, _)) = transactions.pending.front().filter(|(it, _)| it.end() <= self.visible)
-        {
-            transactions.pending.pop_front();
+        while let Some((entry, _)) = transactions.pending.pop_front_if(|(it, _)| it.end() <= self.visible) {
             if transactions.latest.get(&entry.producer_id).is_some_and(|latest| latest.base == entry.base) {
                 transactions.latest.remove(&entry.producer_id);
             }
