@@ -2,7 +2,7 @@
 //!
 //! Decompressed output is limited to `INFLATED_BYTES_MAX`. The limit applies to the actual output,
 //! so a forged length cannot force a larger allocation.
-use std::io::{Read, Write};
+use std::io::{ErrorKind, Read, Write};
 
 use super::BatchError;
 use crate::limits::INFLATED_BYTES_MAX;
@@ -16,6 +16,8 @@ const XERIAL_HEAD_LEN: usize = 16;
 const XERIAL_BLOCK_LEN: usize = 32 * 1024;
 /// The densest snappy element encodes 64 bytes in 3.
 const SNAPPY_RATIO_MAX: usize = 22;
+/// First bytes of an LZ4 frame.
+const LZ4_MAGIC: [u8; 4] = 0x184D_2204_u32.to_le_bytes();
 /// Maximum zstd window. Streaming encoders declare this much at level 22, whatever the input size.
 const ZSTD_WINDOW_LOG_MAX: u32 = 27;
 const ZSTD_LEVEL: i32 = 3;
@@ -77,14 +79,7 @@ impl Codec {
             Codec::Gzip => read_limited(self, flate2::bufread::MultiGzDecoder::new(source), out),
             Codec::Snappy if source.starts_with(&XERIAL_MAGIC) => inflate_xerial(source, out),
             Codec::Snappy => inflate_snappy(source, out),
-            Codec::Lz4 => {
-                let mut rest = source;
-                read_limited(self, lz4_flex::frame::FrameDecoder::new(&mut rest), out)?;
-                if !rest.is_empty() {
-                    return Err(corrupt(self, format!("{} bytes after the frame", rest.len())));
-                }
-                Ok(())
-            }
+            Codec::Lz4 => inflate_lz4(source, out),
             Codec::Zstd => {
                 let mut decoder =
                     zstd::stream::read::Decoder::with_buffer(source).map_err(|e| corrupt(self, e))?;
@@ -132,6 +127,46 @@ fn check_size(inflated: usize) -> Result<(), BatchError> {
 fn read_limited(codec: Codec, decoder: impl Read, out: &mut Vec<u8>) -> Result<(), BatchError> {
     decoder.take(INFLATED_BYTES_MAX as u64 + 1).read_to_end(out).map_err(|error| corrupt(codec, error))?;
     check_size(out.len())
+}
+
+fn inflate_lz4(source: &[u8], out: &mut Vec<u8>) -> Result<(), BatchError> {
+    let mut rest = source;
+    let decoder = lz4_flex::frame::FrameDecoder::new(&mut rest);
+    match decoder.take(INFLATED_BYTES_MAX as u64 + 1).read_to_end(out) {
+        Ok(_) => {}
+        // Releases up to 0.6.0 accept and store frames without an end mark. lz4_flex rejects them.
+        Err(error) if error.kind() == ErrorKind::UnexpectedEof && lacks_only_lz4_end_mark(source) => {}
+        Err(error) => return Err(corrupt(Codec::Lz4, error)),
+    }
+    check_size(out.len())?;
+    if !rest.is_empty() {
+        return Err(corrupt(Codec::Lz4, format!("{} bytes after the frame", rest.len())));
+    }
+    Ok(())
+}
+
+/// Returns whether an LZ4 frame has only complete blocks, but no complete end mark after them.
+#[cold]
+fn lacks_only_lz4_end_mark(frame: &[u8]) -> bool {
+    const HAS_CONTENT_SIZE: u8 = 0x08;
+    const HAS_BLOCK_CHECKSUMS: u8 = 0x10;
+    const IS_UNCOMPRESSED: u32 = 1 << 31;
+    let (header_len, checksum_len) = match frame.strip_prefix(&LZ4_MAGIC) {
+        Some([flags, ..]) => (
+            if flags & HAS_CONTENT_SIZE == 0 { 7 } else { 15 },
+            if flags & HAS_BLOCK_CHECKSUMS == 0 { 0 } else { 4 },
+        ),
+        // The header of the legacy frame format is only its magic number.
+        _ => (LZ4_MAGIC.len(), 0),
+    };
+    let mut rest = frame.get(header_len..);
+    while let Some((size, block)) = rest.and_then(<[u8]>::split_first_chunk) {
+        match u32::from_le_bytes(*size) {
+            0 => return false,
+            size => rest = block.get((size & !IS_UNCOMPRESSED) as usize + checksum_len..),
+        }
+    }
+    rest.is_some()
 }
 
 /// Decompresses one raw snappy block. Its declared length is checked before allocating and enforced

@@ -495,3 +495,25 @@ fn raw_snappy_and_trailing_bytes() {
         assert_eq!(refused(&forged(attributes, 0, 1, &bytes)).code, Code::InvalidBatch, "{attributes}");
     }
 }
+
+/// Releases up to 0.6.0 accept exactly these truncations, so their logs may contain such batches.
+#[test]
+fn lz4_frame_may_lack_only_its_end_mark() {
+    let records = record(0, b"a", &[]);
+    for options in 0..8 {
+        let [has_size, has_block_checksums, has_checksum] = [1, 2, 4].map(|bit| options & bit != 0);
+        let info = lz4_flex::frame::FrameInfo::new()
+            .content_size(has_size.then_some(records.len() as u64))
+            .block_checksums(has_block_checksums)
+            .content_checksum(has_checksum);
+        let mut lz4 = lz4_flex::frame::FrameEncoder::with_frame_info(info, Vec::new());
+        std::io::Write::write_all(&mut lz4, &records).unwrap();
+        let frame = lz4.finish().unwrap();
+        let end_mark_at = frame.len() - if has_checksum { 8 } else { 4 };
+        for length in 0..=frame.len() {
+            let is_valid = length == frame.len() || (end_mark_at..end_mark_at + 4).contains(&length);
+            let verified = verify(&forged(3, 0, 1, &frame[..length]));
+            assert_eq!(verified.is_ok(), is_valid, "options {options}, {length} of {} bytes", frame.len());
+        }
+    }
+}
