@@ -141,3 +141,15 @@ impl Letter<'_> {
         (header(b"redrive-origin").unwrap_or(self.message_id), header(b"redrive-topic").unwrap_or(self.topic))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The expected key is from Python's `hashlib.blake2b`.
+    #[test]
+    fn idempotency_key_is_keyed_blake2b() {
+        let sender = Sender { id: 7, name: "", dead_letter_topic: "", uses_legacy_keys: false };
+        assert_eq!(sender.idempotency_key(3, b"message"), b"399a0108ae161fcf8bd8b7347c611787");
+    }
+}
