@@ -17,7 +17,7 @@ use crate::http::{self, Body};
 use crate::message::{Form, MAGIC};
 use crate::reader::{Decoder, Kind};
 use crate::unit::post;
-use crate::wire::{nats_next, NatsItem, NATS_CONNECT};
+use crate::wire::{NATS_CONNECT, NatsItem, nats_next};
 
 /// The limit on unacknowledged messages, for every system under test.
 const IN_FLIGHT_MAX: usize = 2000;
@@ -107,10 +107,10 @@ fn is_created(data: &[u8]) -> Result<bool, String> {
     while let Some((item, used)) = nats_next(&data[at..])? {
         match item {
             NatsItem::Message { payload, .. } if memmem::find(payload, b"\"error\"").is_none() => {
-                return Ok(true)
+                return Ok(true);
             }
             NatsItem::Message { payload, .. } | NatsItem::Error(payload) => {
-                return Err(http::excerpt(payload))
+                return Err(http::excerpt(payload));
             }
             _ => at += used,
         }

@@ -1,14 +1,14 @@
 //! Loads that hold connections open: idle readers, and readers that stop reading.
 
 use std::io::Read;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use crate::args::Args;
 use crate::clock::{now_ns, ns};
 use crate::conn::{Conn, EpollSet, SCRATCH_BYTES};
 use crate::message::Form;
-use crate::reader::{hello, Decoder, Kind};
+use crate::reader::{Decoder, Kind, hello};
 use crate::report::Line;
 
 #[derive(Clone, Copy, PartialEq, Eq)]

@@ -13,11 +13,11 @@ use crate::encoder::Encoder;
 use crate::http::Responses;
 use crate::message::{Form, Message, PROBE};
 use crate::order::{Arrival, Order};
-use crate::reader::{hello, Decoder, Kind};
+use crate::reader::{Decoder, Kind, hello};
 use crate::replies::Replies;
 use crate::report::{Histogram, Line};
 use crate::unit::post;
-use crate::wire::{mqtt_connect, mqtt_packet, Acks, Resp, NATS_CONNECT};
+use crate::wire::{Acks, NATS_CONNECT, Resp, mqtt_connect, mqtt_packet};
 
 struct Publisher {
     conn: Conn,

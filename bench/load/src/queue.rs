@@ -12,7 +12,7 @@ use crate::clock::{cpu_seconds, now_ns, ns};
 use crate::conn::{Conn, EpollSet, Event, SCRATCH_BYTES};
 use crate::consumer::{Consumer, Source};
 use crate::encoder::Encoder;
-use crate::http::{excerpt, Responses};
+use crate::http::{Responses, excerpt};
 use crate::message::{Form, Message, PROBE};
 use crate::replies::Replies;
 use crate::report::{Histogram, Line};

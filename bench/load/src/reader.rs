@@ -4,7 +4,7 @@ use crate::http::{self, Body, Chunks};
 use crate::message::{Form, MAGIC};
 use crate::record_batch;
 use crate::wire::{
-    mqtt_connect, mqtt_next, mqtt_packet, nats_next, resp_command, NatsItem, Resp, Token, NATS_CONNECT,
+    NATS_CONNECT, NatsItem, Resp, Token, mqtt_connect, mqtt_next, mqtt_packet, nats_next, resp_command,
 };
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

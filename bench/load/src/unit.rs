@@ -7,8 +7,8 @@ use crate::http::{Expected, Responses};
 use crate::kafka::produce_request;
 use crate::message::{Form, Message};
 use crate::random::Payloads;
-use crate::record_batch::{seal, set_timestamps, Template};
-use crate::wire::{mqtt_connect, mqtt_packet, resp_command, Acks, Resp, NATS_CONNECT};
+use crate::record_batch::{Template, seal, set_timestamps};
+use crate::wire::{Acks, NATS_CONNECT, Resp, mqtt_connect, mqtt_packet, resp_command};
 
 pub struct Unit {
     /// Sent once after connecting.

@@ -6,12 +6,13 @@
 
 use bytes::{Buf, BufMut};
 use foca::{
-    AccumulatingRuntime, Codec, Config, Foca, Header, Identity, Member, PeriodicParams, State, Timer,
+    AccumulatingRuntime, Codec, Config, Foca, Header, Identity, Member, PeriodicParams, State,
+    Timer,
 };
-use rand::{rngs::SmallRng, SeedableRng};
+use rand::{SeedableRng, rngs::SmallRng};
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
-use std::io::{stdin, BufRead};
+use std::io::{BufRead, stdin};
 use std::num::{NonZeroU8, NonZeroUsize};
 use std::time::Duration;
 
@@ -47,7 +48,11 @@ thread_local! {
 impl Codec<Node> for Places {
     type Error = Infallible;
 
-    fn encode_header(&mut self, header: &Header<Node>, mut out: impl BufMut) -> Result<(), Infallible> {
+    fn encode_header(
+        &mut self,
+        header: &Header<Node>,
+        mut out: impl BufMut,
+    ) -> Result<(), Infallible> {
         HEADERS.with_borrow_mut(|all| {
             out.put_u32(all.len() as u32);
             all.push(header.clone());
@@ -59,7 +64,11 @@ impl Codec<Node> for Places {
         Ok(HEADERS.with_borrow(|all| all[data.get_u32() as usize].clone()))
     }
 
-    fn encode_member(&mut self, member: &Member<Node>, mut out: impl BufMut) -> Result<(), Infallible> {
+    fn encode_member(
+        &mut self,
+        member: &Member<Node>,
+        mut out: impl BufMut,
+    ) -> Result<(), Infallible> {
         MEMBERS.with_borrow_mut(|all| {
             out.put_u32(all.len() as u32);
             all.push(member.clone());
@@ -126,12 +135,17 @@ impl World {
             &mut AccumulatingRuntime<Node>,
         ) -> Result<(), foca::Error>,
     ) {
-        let Some((me, foca)) = self.nodes.get_mut(&node) else { return };
+        let Some((me, foca)) = self.nodes.get_mut(&node) else {
+            return;
+        };
         let (me, mut effects) = (*me, AccumulatingRuntime::new());
         // Errors are expected: foca rejects late messages and those from dead members.
         let _ = act(foca, &mut effects);
         while let Some((to, data)) = effects.to_send() {
-            self.put(Duration::from_millis(1), Event::Datagram(node, to, data.to_vec()));
+            self.put(
+                Duration::from_millis(1),
+                Event::Datagram(node, to, data.to_vec()),
+            );
         }
         while let Some((after, timer)) = effects.to_schedule() {
             self.put(after, Event::Timer(me, timer));
@@ -139,11 +153,16 @@ impl World {
     }
 
     fn run(&mut self, until: Duration) {
-        while let Some((&(at, number), _)) = self.events.first_key_value().filter(|((at, _), _)| *at <= until)
+        while let Some((&(at, number), _)) = self
+            .events
+            .first_key_value()
+            .filter(|((at, _), _)| *at <= until)
         {
             self.now = at;
             match self.events.remove(&(at, number)).expect("it was there") {
-                Event::Timer(who, timer) if self.nodes.get(&who.0).is_some_and(|(me, _)| *me == who) => {
+                Event::Timer(who, timer)
+                    if self.nodes.get(&who.0).is_some_and(|(me, _)| *me == who) =>
+                {
                     self.on(who.0, |foca, effects| foca.handle_timer(timer, effects));
                 }
                 Event::Datagram(from, to, data)
@@ -158,10 +177,15 @@ impl World {
     }
 
     fn start(&mut self, node: u16, seed: u16) {
-        let life = self.lives.entry(node).and_modify(|life| *life += 1).or_default();
+        let life = self
+            .lives
+            .entry(node)
+            .and_modify(|life| *life += 1)
+            .or_default();
         let me = Node(node, *life);
         let rng = SmallRng::seed_from_u64(u64::from(node) << 16 | u64::from(*life));
-        self.nodes.insert(node, (me, Foca::new(me, config(), rng, Places)));
+        self.nodes
+            .insert(node, (me, Foca::new(me, config(), rng, Places)));
         if let Some((seed, _)) = self.nodes.get(&seed).filter(|_| seed != node) {
             let seed = *seed;
             self.on(node, |foca, effects| foca.announce(seed, effects));
@@ -174,7 +198,11 @@ impl World {
         let all: Vec<u16> = self.nodes.keys().copied().collect();
         let is_alone = |node: &u16| self.nodes[node].1.iter_members().next().is_none();
         for node in all.iter().copied().filter(is_alone).collect::<Vec<_>>() {
-            let seed = all.iter().copied().find(|seed| *seed != node).unwrap_or(node);
+            let seed = all
+                .iter()
+                .copied()
+                .find(|seed| *seed != node)
+                .unwrap_or(node);
             self.start(node, seed);
         }
     }
@@ -191,7 +219,11 @@ impl World {
                 };
                 states.insert(member.id().0, state);
             }
-            found.extend(states.iter().map(|(other, state)| format!("{node}:{other}={state}")));
+            found.extend(
+                states
+                    .iter()
+                    .map(|(other, state)| format!("{node}:{other}={state}")),
+            );
         }
         found.join(" ")
     }
