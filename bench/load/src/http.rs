@@ -166,10 +166,11 @@ impl Responses {
         }
         self.count += 1;
         let mut is_good = (200..300).contains(&self.status);
-        if self.is_inspected && is_good {
-            if let Some(expected) = &self.expected {
-                is_good = memmem::find_iter(&self.body, expected.token).count() == expected.count;
-            }
+        if self.is_inspected
+            && is_good
+            && let Some(expected) = &self.expected
+        {
+            is_good = memmem::find_iter(&self.body, expected.token).count() == expected.count;
         }
         if is_good {
             seen.acks += 1;
@@ -192,7 +193,7 @@ impl Responses {
                     self.status = head.status;
                     self.body.clear();
                     self.is_inspected = head.status >= 300
-                        || (self.expected.is_some() && (self.count < 3 || self.count % 64 == 0));
+                        || (self.expected.is_some() && (self.count < 3 || self.count.is_multiple_of(64)));
                     match head.body {
                         Body::Length(0) => self.finish(seen),
                         Body::Length(length) => self.state = State::Fixed(length),

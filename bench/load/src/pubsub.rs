@@ -128,7 +128,7 @@ impl Plan {
         let connections: usize = args.number("--connections", 1)?;
         let mut window = args.number("--window", 1000)?;
         if in_flight > 0 {
-            if in_flight % connections != 0 {
+            if !in_flight.is_multiple_of(connections) {
                 return Err(format!("--in-flight {in_flight} over {connections} connections"));
             }
             window = in_flight / connections;

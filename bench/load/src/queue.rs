@@ -304,7 +304,7 @@ pub fn fill(args: &Args) -> Result<String, String> {
     let plan = Plan::new(args)?;
     let mut tally = new_tally(&plan);
     let count: u64 = args.number("--messages", 100_000)?;
-    if count % plan.batch as u64 != 0 {
+    if !count.is_multiple_of(plan.batch as u64) {
         return Err(format!(
             "--messages {count} is not a multiple of --batch {}",
             plan.batch

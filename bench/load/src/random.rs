@@ -27,7 +27,7 @@ fn word(bytes: &[u8]) -> u64 {
 
 impl Payloads {
     pub fn new(size: usize) -> Result<Self, String> {
-        if size < 16 || size % 8 != 0 {
+        if size < 16 || !size.is_multiple_of(8) {
             return Err(format!(
                 "--size {size}: a random payload needs a multiple of 8 bytes, and at least 16"
             ));
@@ -40,8 +40,8 @@ impl Payloads {
     /// Writes the payload of message `number` at the start of `out`.
     pub fn write(&self, number: u64, out: &mut [u8]) {
         let key = number.wrapping_mul(MULTIPLIER);
-        for (slot, pad) in out.chunks_exact_mut(8).zip(&self.pad) {
-            slot.copy_from_slice(&(key ^ pad).to_le_bytes());
+        for (slot, pad) in out.as_chunks_mut().0.iter_mut().zip(&self.pad) {
+            *slot = (key ^ pad).to_le_bytes();
         }
     }
 
@@ -51,7 +51,7 @@ impl Payloads {
             return None;
         }
         let key = word(&payload[..8]);
-        let words = payload.chunks_exact(8).zip(&self.pad);
+        let words = payload.as_chunks::<8>().0.iter().zip(&self.pad);
         let difference = words.fold(0, |bits, (bytes, pad)| bits | (word(bytes) ^ pad ^ key));
         (difference == 0).then(|| key.wrapping_mul(INVERSE))
     }

@@ -24,7 +24,7 @@ pub fn nats_next(data: &[u8]) -> Result<Option<(NatsItem<'_>, usize)>, String> {
     let Some(end) = memchr(b'\n', data) else {
         return Ok(None);
     };
-    let line = data[..end].strip_suffix(b"\r").unwrap_or(&data[..end]);
+    let line = data[..end].trim_suffix(b"\r");
     let used = end + 1;
     if let Some(head) = line.strip_prefix(b"MSG ") {
         let digits = head.rsplit(|byte| *byte == b' ').next().unwrap_or_default();

@@ -86,10 +86,12 @@ enum Event {
     Datagram(u16, Node, Vec<u8>),
 }
 
+type Protocol = Foca<Node, Places, SmallRng, foca::NoCustomBroadcast>;
+
 #[derive(Default)]
 struct World {
     now: Duration,
-    nodes: BTreeMap<u16, (Node, Foca<Node, Places, SmallRng, foca::NoCustomBroadcast>)>,
+    nodes: BTreeMap<u16, (Node, Protocol)>,
     lives: BTreeMap<u16, u16>,
     events: BTreeMap<(Duration, u64), Event>,
     count: u64,
@@ -130,10 +132,7 @@ impl World {
     fn on(
         &mut self,
         node: u16,
-        act: impl FnOnce(
-            &mut Foca<Node, Places, SmallRng, foca::NoCustomBroadcast>,
-            &mut AccumulatingRuntime<Node>,
-        ) -> Result<(), foca::Error>,
+        act: impl FnOnce(&mut Protocol, &mut AccumulatingRuntime<Node>) -> Result<(), foca::Error>,
     ) {
         let Some((me, foca)) = self.nodes.get_mut(&node) else {
             return;
