@@ -27,6 +27,10 @@ if [ ! -e "$folder/built" ]; then
     export CARGO_PROFILE_EDIT_OPT_LEVEL=1 CARGO_PROFILE_EDIT_INCREMENTAL=false CARGO_PROFILE_EDIT_LTO=off
     "$python" setup.py --quiet build_ext --inplace
     rm -rf build
+    # Versions of kio name the fields of Kafka requests differently, so the release needs its own.
+    sed -n '/^kio==/,/[^\\]$/p' requirements/run.lock >kio.lock
+    "$python" -m pip install --disable-pip-version-check --quiet --no-deps --require-hashes \
+      --target . -r kio.lock
   ) >&2
   touch "$folder/built"
 fi
