@@ -388,4 +388,4 @@ class UploadContext(NamedTuple):
     settled: Sequence[tuple[int, int, int, int]] = ()
     """Each is (topic id, partition, start, end). These offsets get no rows."""
     uses_xxh3: bool = False
-    """Hash the files with XXH3-128 instead of SHA-256. Requires feature level 12."""
+    """Hash the files with XXH3-128 instead of SHA-256."""

@@ -29,13 +29,10 @@ from sprawl.log.store.filesystem import sync_folder
 from sprawl.portable import fsync
 
 FORMAT: Final = 4
-"""Format 3 with a record of its feature level, which is above 11."""
+"""The format of 0.6.0 and later, which adds a record of the feature level."""
 
 INCREMENTAL_FORMAT: Final = 3
-"""The format of 0.5.0, and of later versions until their upgrade is finalized."""
-
-FULL_LOG_FORMAT: Final = 2
-"""The format of 0.3.0 and 0.4.0. Its log has no summaries, so no later backup can reuse it."""
+"""The format of 0.5.0, which adds the summaries that let a later backup reuse its log."""
 
 LMDB_FORMAT: Final = 1
 """The format of 0.2.0, whose log is the single file ``LMDB_FILE``."""

@@ -15,7 +15,6 @@ from sprawl.backup.protocol import (
     OFFERED_RANGES_MAX,
     BackupRequest,
     BatchPage,
-    Database,
     LedSlots,
     RangeSummary,
     Started,
@@ -43,15 +42,12 @@ _RETRY_BY_STEP: Final[dict[Step, Retry]] = {
 class BackupClient:
     """One session with a node or a slot leader. All methods block, and raise SprawlError on failure."""
 
-    def __init__(
-        self, url: str, node_id: str = "", *, relays_ranges: bool = False, holds_log: bool = False
-    ) -> None:
+    def __init__(self, url: str, node_id: str = "", *, holds_log: bool = False) -> None:
         self.node_id: Final = node_id
         """The slot leader to which the node at ``url`` relays the steps, if any."""
         self._url = url
         # Steps also run on other threads, which do not inherit the context's credentials.
         self._credentials = resolve_credentials()
-        self._accepts_ranges = relays_ranges
         self._holds_log = holds_log
         self._id = secrets.token_hex(16)
 
@@ -64,21 +60,18 @@ class BackupClient:
         """End the session early."""
         self.call(None, "abort")
 
-    def entries(self, database: Database) -> Iterator[list[tuple[bytes, bytes]]]:
-        """Yield the keys and values of ``database``, page by page."""
-        after, page_type = b"", list[tuple[bytes, bytes]]
-        while page := self.call(page_type, "entries", database=database, after=after):
+    def states(self) -> Iterator[list[tuple[bytes, bytes]]]:
+        """Yield the state records of a leader's slots, page by page."""
+        while page := self.call(list[tuple[bytes, bytes]], "entries", database="state"):
             yield page
-            after = page[-1][0]
 
     def pause_commits(self) -> None:
         """Start a leader's session, and pause its commits of uploads and transactions."""
         self.call(None, "pause")
 
     def begin_export(self) -> LedSlots:
-        """Capture a leader's consumer progress. This starts its session if there is none."""
+        """Capture a leader's consumer progress."""
         led: LedSlots = self.call(LedSlots, "begin", holds_log=self._holds_log)
-        self._accepts_ranges &= led.serves_ranges
         return led
 
     def seal_export(self) -> dict[int, int]:
@@ -104,7 +97,7 @@ class BackupClient:
 
     def batches(self) -> Iterator[BatchPage]:
         """Yield the client batches of a leader's slots, page by page."""
-        fields = {"database": "log", "accepts_ranges": self._accepts_ranges}
+        fields = {"database": "log", "accepts_ranges": True}
         while (page := self.call(BatchPage, "entries", **fields)) != BatchPage([], []):
             yield page
 

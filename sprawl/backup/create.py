@@ -6,25 +6,20 @@ downloaded. An incremental backup takes what is unchanged from its base instead.
 
 import shutil
 import time
-from collections.abc import Callable, Iterable
 from contextlib import suppress
 from datetime import datetime
 from pathlib import Path
 from tempfile import TemporaryDirectory
-from typing import Final, NamedTuple, Protocol
+from typing import Final, NamedTuple
 
-from msgspec import UNSET
-
-from sprawl._native import SegmentManifest
 from sprawl.backup import archive
 from sprawl.backup.archive import Manifest
 from sprawl.backup.base import BaseBackup
 from sprawl.backup.catalogue_files import split_catalogue
 from sprawl.backup.client import BackupClient
 from sprawl.backup.download import SlotDownload
-from sprawl.backup.feature_level import LEVEL_STATE
 from sprawl.backup.objects import ObjectCopy
-from sprawl.backup.protocol import OVERTAKEN, Started
+from sprawl.backup.protocol import OVERTAKEN, Started, old_cluster_error
 from sprawl.backup.segment_trim import SegmentTrimmer
 from sprawl.clock import SECOND_NS, Clock, rfc3339
 from sprawl.cloud.tools.progress import Progress
@@ -37,35 +32,13 @@ _BACKUP_ATTEMPTS_MAX: Final = 5
 _RETRY_DELAY_S: Final = 2
 
 
-class CopiedLog(NamedTuple):
+class _CopiedLog(NamedTuple):
     """The log of a backup, and the cloud segments and partly recorded builds that it refers to."""
 
-    format: int
     files: dict[str, archive.Digest]
     end_lsn: int
     segments: dict[str, archive.Digest]
     open_build: str
-
-
-class CopyRawLog(Protocol):
-    """Copies the log of a node that names no leaders."""
-
-    def __call__(
-        self,
-        client: BackupClient,
-        started: Started,
-        folder: Path,
-        *,
-        progress: Progress,
-        clock: Clock,
-        report_corruption: Callable[[str], None],
-    ) -> CopiedLog:
-        """Write the log's files below ``folder``. Raises Unavailable to start over."""
-
-
-def list_segments(parts: Iterable[SegmentManifest]) -> dict[str, archive.Digest]:
-    """Return the size and checksum of each cloud segment, by key."""
-    return {segment.key: archive.segment_digest(segment) for segment in parts}
 
 
 def create_backup(
@@ -75,7 +48,6 @@ def create_backup(
     clock: Clock,
     *,
     skip_damaged: bool,
-    copy_raw_log: CopyRawLog,
     base: BaseBackup | None = None,
 ) -> Manifest:
     """Back up the node at ``url`` into the empty or absent directory ``path``.
@@ -87,7 +59,7 @@ def create_backup(
 
     def attempt(staging: Path, *, holds_log: bool) -> Manifest:
         backup = _Backup(url, staging, progress, clock, skip_damaged=skip_damaged)
-        manifest = backup.run(copy_raw_log, base, holds_log=holds_log)
+        manifest = backup.run(base, holds_log=holds_log)
         archive.commit(staging, manifest)
         return manifest
 
@@ -111,7 +83,7 @@ def create_backup(
         manifest = attempt_repeatedly(staging)
     if not manifest.skipped:
         point_ns = int(datetime.fromisoformat(manifest.recovery_point).timestamp()) * SECOND_NS
-        # The backup is complete, even if the node is too old for this step or has stopped.
+        # The backup is complete, even if the node has stopped.
         with suppress(SprawlError):
             BackupClient(url).report_completion(point_ns)
     return manifest
@@ -131,45 +103,32 @@ class _Backup:
         self._skipped_descriptions: list[str] = []
         self._url = url
 
-    def run(
-        self, copy_raw_log: CopyRawLog, base: BaseBackup | None, *, holds_log: bool
-    ) -> Manifest:
+    def run(self, base: BaseBackup | None, *, holds_log: bool) -> Manifest:
         started = self._client.begin()
+        if not started.can_compare:
+            raise old_cluster_error()
         self._progress.start("Copying the log", started.estimated_bytes)
-        if started.leaders:
-            log = self._copy_slots(started, base, holds_log=holds_log and started.can_hold)
-        else:
-            log = copy_raw_log(
-                self._client,
-                started,
-                self._folder,
-                progress=self._progress,
-                clock=self._clock,
-                report_corruption=self._report_corruption,
-            )
+        log = self._copy_slots(started, base, holds_log=holds_log and started.can_hold)
         objects = self._copy_objects(started, log, base)
         files = log.files | objects.files
-        if log.segments and log.format >= archive.INCREMENTAL_FORMAT:
+        if log.segments:
             files |= split_catalogue(self._folder, base)
         return Manifest(
-            format=log.format,
+            format=archive.FORMAT,
             origin=started.origin,
             recovery_point=rfc3339(started.time_ns),
             is_replica=started.is_replica,
             end_lsn=log.end_lsn,
             files=files,
             skipped=self._skipped_descriptions,
-            trimmed=objects.trimmed if log.format >= archive.INCREMENTAL_FORMAT else UNSET,
+            trimmed=objects.trimmed,
         )
 
     def _copy_slots(
         self, started: Started, base: BaseBackup | None, *, holds_log: bool
-    ) -> CopiedLog:
+    ) -> _CopiedLog:
         leaders = [
-            BackupClient(
-                self._url, node_id, relays_ranges=started.serves_ranges, holds_log=holds_log
-            )
-            for node_id in started.leaders
+            BackupClient(self._url, node_id, holds_log=holds_log) for node_id in started.leaders
         ]
         with (
             TemporaryDirectory(dir=self._folder) as scratch,
@@ -179,27 +138,19 @@ class _Backup:
         ):
             files, end_lsn = SlotDownload(
                 leaders, self._folder, store, self._progress, self._report_corruption
-            ).run(
-                started.estimated_bytes,
-                can_pause=started.can_pause,
-                can_compare=started.can_compare,
-                base=base,
-            )
-            segments = list_segments(manifest_states(store.state))
+            ).run(started.estimated_bytes, base)
+            segments = {
+                part.key: archive.segment_digest(part) for part in manifest_states(store.state)
+            }
             open_build = Catalogue(store).open_build()
-            log_format = archive.FULL_LOG_FORMAT
-            if started.can_compare:
-                has_level = store.state.get(LEVEL_STATE) is not None
-                log_format = archive.FORMAT if has_level else archive.INCREMENTAL_FORMAT
-        return CopiedLog(log_format, files, end_lsn, segments, open_build)
+        return _CopiedLog(files, end_lsn, segments, open_build)
 
     def _copy_objects(
-        self, started: Started, log: CopiedLog, base: BaseBackup | None
+        self, started: Started, log: _CopiedLog, base: BaseBackup | None
     ) -> ObjectCopy:
         objects = ObjectCopy(log.segments, self._folder, self._progress, self._report_corruption)
-        # The release that wrote the data must be able to restore it, and older ones cannot pause.
-        trimmer = SegmentTrimmer(self._folder) if log.segments and started.can_pause else None
-        if log.segments and base is not None:
+        trimmer = SegmentTrimmer(self._folder) if log.segments else None
+        if trimmer is not None and base is not None:
             objects.reuse(base, trimmer)
         open_build = log.open_build if started.has_cloud else ""
         if log.segments or open_build:

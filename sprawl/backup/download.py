@@ -12,9 +12,10 @@ from sprawl._native import StartOffsets
 from sprawl.backup.archive import Digest
 from sprawl.backup.base import BaseBackup
 from sprawl.backup.client import BackupClient
+from sprawl.backup.feature_level import LEVEL_STATE
 from sprawl.backup.log_archive import CONSISTENT_CUT_STATE
 from sprawl.backup.merged_log import MergedLog
-from sprawl.backup.protocol import OVERTAKEN, LedSlots
+from sprawl.backup.protocol import OVERTAKEN, LedSlots, old_cluster_error
 from sprawl.cloud.tools.progress import Progress
 from sprawl.errors import SprawlError, Unavailable
 from sprawl.limits import SLOTS_COUNT, SNAPSHOT_HOLD_S
@@ -52,23 +53,13 @@ class SlotDownload:
         # The batches that no node can read, by topic id, partition and base offset.
         self._missing_batches: Final[dict[tuple[int, int, int], Batch]] = {}
 
-    def run(
-        self,
-        estimated_bytes: int,
-        *,
-        can_pause: bool = False,
-        can_compare: bool = False,
-        base: BaseBackup | None = None,
-    ) -> tuple[dict[str, Digest], int]:
+    def run(self, estimated_bytes: int, base: BaseBackup | None) -> tuple[dict[str, Digest], int]:
         """Return the files and the end of the log. Raises Unavailable to start over."""
         try:
-            parts, watermarks = self._take_cut(can_pause=can_pause)
-            log = MergedLog(
-                self._folder, self._store, watermarks, estimated_bytes, has_summaries=can_compare
-            )
-            if can_pause:
-                self._store.state.put({CONSISTENT_CUT_STATE: b"1"})
-            self._copy_cluster_data(parts, log, base if can_compare else None)
+            parts, watermarks = self._take_cut()
+            log = MergedLog(self._folder, self._store, watermarks, estimated_bytes)
+            self._store.state.put({CONSISTENT_CUT_STATE: b"1"})
+            self._copy_cluster_data(parts, log, base)
             return log.finish()
         except BaseException:
             for leader in self._leaders:
@@ -76,15 +67,14 @@ class SlotDownload:
                     leader.abort()
             raise
 
-    def _take_cut(self, *, can_pause: bool) -> tuple[list[LedSlots], dict[int, int]]:
+    def _take_cut(self) -> tuple[list[LedSlots], dict[int, int]]:
         """Fix what each leader exports. Return their slots, and the upload watermarks."""
         leaders, watermarks = self._leaders, dict[int, int]()
         # Commits wait meanwhile, so the leaders run each step concurrently.
         with ThreadPoolExecutor(len(leaders)) as pool:
-            if can_pause:
-                # The coordinator may first have to wait for a write to the bucket.
-                leaders[0].pause_commits()
-                list(pool.map(BackupClient.pause_commits, leaders[1:]))
+            # The coordinator may first have to wait for a write to the bucket.
+            leaders[0].pause_commits()
+            list(pool.map(BackupClient.pause_commits, leaders[1:]))
             # All progress is captured before any log ends, so it is never ahead of the messages.
             parts = list(pool.map(BackupClient.begin_export, leaders))
             if sorted(slot for part in parts for slot in part.slots) != list(range(SLOTS_COUNT)):
@@ -99,6 +89,8 @@ class SlotDownload:
     ) -> None:
         self._store.state.put(next(part.clock for part in parts if 0 in part.slots))
         self._copy_states(log)
+        if self._store.state.get(LEVEL_STATE) is None:
+            raise old_cluster_error()
         if base is not None:
             self._reuse_unchanged(parts, log, base)
         log.merge([self._read_batch_pages(leader, log) for leader in self._leaders])
@@ -130,7 +122,7 @@ class SlotDownload:
 
     def _copy_states(self, log: MergedLog) -> None:
         for leader in self._leaders:
-            for page in leader.entries("state"):
+            for page in leader.states():
                 log.put_states(leader.node_id, page)
                 self._report_progress_and_keep_alive(sum(len(value) for _, value in page))
 

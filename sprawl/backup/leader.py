@@ -9,7 +9,6 @@ from typing import Final, Protocol
 import msgspec
 
 from sprawl._native import Engine
-from sprawl.backup.feature_level import level_states
 from sprawl.backup.protocol import BackupRequest, BatchPage, LedSlots, RelayedRequest
 from sprawl.backup.slot_export import SlotExport
 from sprawl.decoding import prepared
@@ -25,16 +24,9 @@ from sprawl.log.tier import DiskTier
 # Longest time for which a backup blocks commits to the bucket.
 _PAUSE_S: Final = 30.0
 
-SplitEntries = Callable[[list[bytes]], list[bytes]]
-"""Converts a page for a caller that does not accept ranges."""
-
 
 class CommitGate(Protocol):
     """Pauses the commits of the transactions that this node coordinates."""
-
-    @property
-    def is_supported(self) -> bool:
-        """Whether every member of the cluster has a gate."""
 
     async def close(self) -> None:
         """Block new commits, and wait until the decided ones are complete. Raises Unavailable."""
@@ -50,22 +42,21 @@ class LeaderSession:
     """Runs one backup at a time.
 
     ``pause_commits`` blocks the commits of uploads to the bucket. ``has_peers`` returns whether the
-    cluster has other members. The broker sets ``commit_gate``, and the node ``created_level``.
+    cluster has other members. The broker sets ``commit_gate``, and the node sets ``feature_level``
+    to return the level of its data directory.
     """
 
     def __init__(
         self,
         disk: DiskTier,
         engine: Engine,
-        split_entries: SplitEntries,
         pause_commits: Callable[[], AbstractAsyncContextManager[None]] = nullcontext,
         has_peers: Callable[[], bool] = lambda: True,
     ) -> None:
         self.commit_gate: CommitGate | None = None
-        self.created_level: Callable[[], int] = lambda: SUPPORTED_FEATURE_LEVEL
+        self.feature_level: Callable[[], int] = lambda: SUPPORTED_FEATURE_LEVEL
         # The gate, if this session has closed it and not yet resumed commits.
         self._closed_gate: CommitGate | None = None
-        self._split_entries: Final = split_entries
         self._has_peers: Final = has_peers
         self._pause_commits: Final = pause_commits
         self._disk: Final = disk
@@ -105,7 +96,7 @@ class LeaderSession:
         """Run one step. Raises Unavailable or NotFound if the backup must start over."""
         async with self._lock:
             is_ours = self.is_active and request.session == self._session
-            if request.step not in ("pause", "begin") and not is_ours:
+            if request.step != "pause" and not is_ours:
                 raise NotFound("the backup session has expired or does not exist")
             if self.is_active and not is_ours:
                 raise Conflict(
@@ -127,10 +118,11 @@ class LeaderSession:
     async def _dispatch_step(self, request: BackupRequest) -> object:
         if request.step == "abort":
             self._close()
-        elif request.step == "pause" and self._export is None and self.commit_gate is not None:
+        elif request.step == "pause" and self._export is None:
             await self._pause_uploads()
-            self._closed_gate = self.commit_gate
-            await self.commit_gate.close()
+            if self.commit_gate is not None:
+                self._closed_gate = self.commit_gate
+                await self.commit_gate.close()
         elif request.step == "begin":
             self._holds_log = request.holds_log
             return await self._begin_export()
@@ -149,19 +141,10 @@ class LeaderSession:
         )
 
     async def _begin_export(self) -> LedSlots:
-        disk, slots, created_level = self._disk, self._engine.led_slots(), self.created_level()
-        if self._closed_gate is None:
-            if self.commit_gate is not None and level_states(self._engine, created_level):
-                # Only versions before 0.4.0 omit ``pause``, and they cannot copy the level.
-                raise Conflict(
-                    "this sprawlctl is too old to back up a cluster whose upgrade is finalized; "
-                    "upgrade it",
-                    code="older_version",
-                )
-            await self._pause_uploads()
+        disk, slots = self._disk, self._engine.led_slots()
         await disk.sealer.seal_until_now()
         self._export = await disk.pool.run(
-            partial(SlotExport, disk, self._engine, slots, created_level)
+            partial(SlotExport, disk, self._engine, slots, self.feature_level)
         )
         self._slots, self._unreported_losses = slots, self._known_losses()
         return LedSlots(
@@ -191,10 +174,7 @@ class LeaderSession:
                 async with disk.windows.rewriting:
                     return await run(export.next_states)
             case "entries":
-                page = await self._next_batches(export)
-                if not request.accepts_ranges:
-                    page.entries[:] = await run(partial(self._split_entries, page.entries))
-                return page
+                return await self._next_batches(export)
             case "offer":
                 export.comparison.offer(request.offered)
             case "compare":

@@ -33,15 +33,8 @@ class MergedLog:
     """
 
     def __init__(
-        self,
-        folder: Path,
-        store: LogStore,
-        watermarks: Mapping[int, int],
-        estimated_bytes: int,
-        *,
-        has_summaries: bool = False,
+        self, folder: Path, store: LogStore, watermarks: Mapping[int, int], estimated_bytes: int
     ) -> None:
-        self._has_summaries: Final = has_summaries
         self._window_bytes: Final = min(
             WINDOW_BYTES, max(MIB, estimated_bytes // _WINDOWS_COUNT_MIN)
         )
@@ -134,9 +127,8 @@ class MergedLog:
         if not entries:
             return
         self._files[name] = write_file(self._folder / name, [entries])
-        if self._has_summaries:
-            name, summary = summary_name(name), msgpack.encode(summarize_entries(entries))
-            self._files[name] = write_file(self._folder / name, [summary])
+        name, summary = summary_name(name), msgpack.encode(summarize_entries(entries))
+        self._files[name] = write_file(self._folder / name, [summary])
         self._window_lsn = self._end_lsn
 
 

@@ -49,7 +49,7 @@ class ObjectCopy:
         self._progress: Final = progress
         self._report_corruption: Final = report_corruption
 
-    def reuse(self, base: BaseBackup, trimmer: SegmentTrimmer | None) -> None:
+    def reuse(self, base: BaseBackup, trimmer: SegmentTrimmer) -> None:
         """Take the unchanged objects from an earlier backup."""
         self._progress.start("Reusing cloud objects", len(self._segments), "segments")
         builds = set()
@@ -62,12 +62,12 @@ class ObjectCopy:
             if key.startswith(TOPICS_PREFIX) and object_name(key) in builds:
                 self.files[name] = base.link(name, self._folder / name)
 
-    def _reuse_segment(self, key: str, base: BaseBackup, trimmer: SegmentTrimmer | None) -> bool:
+    def _reuse_segment(self, key: str, base: BaseBackup, trimmer: SegmentTrimmer) -> bool:
         names = data_name, manifest_name = OBJECTS_PREFIX + key, OBJECTS_PREFIX + manifest_key(key)
         if data_name not in base.files or manifest_name not in base.files:
             return False
         if base.files[data_name] != self._segments[key]:
-            if trimmer is None or key not in base.trimmed:
+            if key not in base.trimmed:
                 return False
             manifest = SegmentManifest(base.read(manifest_name))
             if base.trimmed[key] != trimmer.fingerprint(self._segments[key], manifest):

@@ -4,20 +4,19 @@
 these steps then goes to all leaders before the next: ``pause``, ``begin``, ``seal``, ``keep_alive``
 (repeated), ``entries`` of the states, of the log and of the states again, and ``end``. ``abort`` ends
 a session early. No upload or transaction commits between ``pause`` and the first ``keep_alive``.
-Versions up to 0.3.0 lack ``pause``; a session that starts with ``begin`` pauses only uploads.
 
 An incremental backup adds two steps before the log. ``offer`` sends pages of the offset ranges that
 its base has, and ``compare`` is repeated until the leader says which of them are unchanged.
 
 ``list_objects`` and ``read_object`` need no session because cloud objects are immutable. Nor does
-``complete``, which reports the recovery point of an intact backup in ``position``. Versions up to 0.5.0
-reject it.
+``complete``, which reports the recovery point of an intact backup in ``position``.
 """
 
 from typing import Annotated, Final, Literal, NamedTuple
 
 from msgspec import Meta, Struct
 
+from sprawl.errors import Conflict
 from sprawl.log.index.slot_entries import Batch
 
 BACKUP_PATH: Final = "/v1/node/backup"
@@ -25,7 +24,6 @@ MEDIA_TYPE: Final = "application/vnd.msgpack"
 OVERTAKEN: Final = "a full disk tier moved"
 """Starts the error of an attempt whose unread windows were uploaded and deleted."""
 
-Database = Literal["log", "index", "state"]
 Step = Literal[
     "begin",
     "entries",
@@ -70,17 +68,18 @@ class RangeSummary(NamedTuple):
 class BackupRequest(Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
     """One step of a backup. The caller chooses the session id.
 
-    ``after`` is the last database key received. ``key`` is the last object listed, or the object to
-    read. ``position`` is a byte offset in that object. ``node`` is the leader to relay the step to.
-    ``accepts_ranges`` lets the leader join entries. Send it only if that leader and the relaying node
-    both have ``serves_ranges``, because 0.2.0 rejects unknown fields. ``offered`` is a list of
-    ``RangeSummary`` as MessagePack. With ``holds_log`` in ``begin``, even a full disk tier keeps the
-    uploaded windows until they are read. Send it only to a node that has ``can_hold``.
+    ``key`` is the last object listed, or the object to read. ``position`` is a byte offset in that
+    object. ``node`` is the leader to relay the step to. ``offered`` is a list of ``RangeSummary`` as
+    MessagePack. With ``holds_log`` in ``begin``, even a full disk tier keeps the uploaded windows
+    until they are read. Send it only to a node that has ``can_hold``.
+
+    Only 0.6.0 sends ``after``, which has no effect. Only 0.6.0 reads ``accepts_ranges``, without
+    which it splits the entries of a page.
     """
 
     step: Step
     session: Annotated[str, Meta(max_length=64)] = ""
-    database: Database = "state"
+    database: Literal["log", "state"] = "state"
     after: Annotated[bytes, Meta(max_length=510)] = b""
     key: Annotated[str, Meta(max_length=256)] = ""
     position: Annotated[int, Meta(ge=0, le=2**62)] = 0
@@ -95,11 +94,7 @@ class RelayedRequest(BackupRequest, frozen=True, forbid_unknown_fields=False):
 
 
 class Origin(Struct, frozen=True, omit_defaults=True):
-    """The node that a backup is taken from.
-
-    ``broker_ids`` has each member's Kafka broker id. It is omitted while a member runs an earlier
-    release, which could not verify a manifest that has it.
-    """
+    """The node that a backup is taken from. ``broker_ids`` has each member's Kafka broker id."""
 
     cluster_id: str
     node_id: str
@@ -110,9 +105,8 @@ class Origin(Struct, frozen=True, omit_defaults=True):
 class Started(Struct, frozen=True):
     """The response to ``begin``. The backup includes all writes committed before ``time_ns``.
 
-    Only a 0.2.0 node without peers has no ``leaders`` and a nonzero ``subscriptions_lsn``.
-    ``can_pause`` means that all leaders support ``pause``, and that the coordinator is the first.
-    ``can_compare`` means that they support ``offer`` and ``compare``.
+    The coordinator is the first of the ``leaders``. The ``sprawlctl`` of 0.6.0 needs a
+    ``subscriptions_lsn``, and needs ``serves_ranges``, ``can_pause`` and ``can_compare`` to be set.
     """
 
     origin: Origin
@@ -129,7 +123,10 @@ class Started(Struct, frozen=True):
 
 
 class LedSlots(Struct, frozen=True):
-    """A leader's response to ``begin``: its slots, and its node time as a state record."""
+    """A leader's response to ``begin``: its slots, and its node time as a state record.
+
+    ``serves_ranges`` is as in ``Started``.
+    """
 
     slots: list[int]
     clock: dict[bytes, bytes]
@@ -139,7 +136,7 @@ class LedSlots(Struct, frozen=True):
 class BatchPage(Struct, frozen=True, omit_defaults=True):
     """A leader's next log entries, and the batches among them that no replica could read.
 
-    Each element of ``entries`` is one entry, or any number of whole ones with ``accepts_ranges``.
+    Each element of ``entries`` has any number of whole entries.
 
     A node without peers sets ``watermarks`` after it uploaded and deleted unread windows. The bucket
     then has the live entries of all earlier pages, and the last state records have the manifests.
@@ -151,3 +148,12 @@ class BatchPage(Struct, frozen=True, omit_defaults=True):
     missing: list[Batch]
     watermarks: dict[int, int] = {}
     has_more: bool = False
+
+
+def old_cluster_error() -> Conflict:
+    """Return the error for a backup of a cluster below feature level 12."""
+    return Conflict(
+        "the cluster runs a version before 0.6.0, or its upgrade to 0.6.0 is not finalized; "
+        "back it up with the sprawlctl of its own version",
+        code="older_version",
+    )

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Final
 import msgspec
 
 from sprawl._native import Engine
-from sprawl.backup.leader import LeaderSession, SplitEntries
+from sprawl.backup.leader import LeaderSession
 from sprawl.backup.protocol import BackupRequest, Origin, Started
 from sprawl.cloud.store.layout import TRASH_PREFIX, object_name, trash_key
 from sprawl.errors import (
@@ -37,14 +37,11 @@ _LAST_BACKUP_STATE: Final = b"last-backup"
 class BackupServer:
     """The node's side of a backup. The node sets ``relay`` once it has a cluster."""
 
-    def __init__(
-        self, engine: Engine, disk: DiskTier, cloud: CloudTier | None, split_entries: SplitEntries
-    ) -> None:
+    def __init__(self, engine: Engine, disk: DiskTier, cloud: CloudTier | None) -> None:
         self.relay: BackupRpc | None = None
         self.leader: Final = LeaderSession(
             disk,
             engine,
-            split_entries,
             nullcontext if cloud is None else cloud.pause_commits,
             lambda: self.relay is not None and self.relay.has_peers,
         )
@@ -57,7 +54,7 @@ class BackupServer:
             disk.pins.held_lsn = lambda: self.leader.held_lsn
             cloud.revisions.is_backup_running = disk.pins.is_backup_running
 
-    async def begin(self, session: str, origin: Origin, *, can_compare: bool = False) -> Started:
+    async def begin(self, session: str, origin: Origin) -> Started:
         """Name the slot leaders. ``session`` is an id chosen by the client.
 
         Raises Unavailable if a slot has no leader, or this replica has not joined its cluster yet.
@@ -78,8 +75,8 @@ class BackupServer:
             estimated_bytes=max(size_bytes, size_bytes * len(leaders) // REPLICAS_WANTED_COUNT),
             leaders=leaders or [origin.node_id],
             serves_ranges=True,
-            can_pause=self.leader.commit_gate is not None and self.leader.commit_gate.is_supported,
-            can_compare=can_compare,
+            can_pause=True,
+            can_compare=True,
             can_hold=self._cloud is not None,
         )
 

@@ -5,7 +5,7 @@ so call them on pool threads.
 """
 
 from bisect import bisect_right
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from itertools import chain, compress, takewhile
 from operator import attrgetter
 from typing import Final
@@ -73,7 +73,7 @@ class SlotExport:
     _batch_reader: BatchReader
 
     def __init__(
-        self, disk: DiskTier, engine: Engine, slots: Sequence[int], created_level: int
+        self, disk: DiskTier, engine: Engine, slots: Sequence[int], feature_level: Callable[[], int]
     ) -> None:
         self.comparison = RangeComparison(disk, ())
         self._starts = StartOffsets.from_dict({})
@@ -82,7 +82,7 @@ class SlotExport:
         self._windows: Final = disk.windows
         self._has_cloud: Final = disk.catalogue is not None
         self._engine: Final = engine
-        self._created_level: Final = created_level
+        self._feature_level: Final = feature_level
         self._snapshots: Final = SlotSnapshots(engine)
         self._locator: Final = PartitionLocator(engine, None)
         self._slots: Final = frozenset(slots)
@@ -277,14 +277,14 @@ class SlotExport:
         return subscription_states(records) | horizon_changes({}, horizons)[0]
 
     def _all_states(self) -> Iterator[_State]:
-        # The level is read after ``freeze``, so it covers a finalization during the backup.
-        yield from level_states(self._engine, self._created_level).items()
         yield from self._progress.items()
         yield from self._transactions
         yield from self._topic_states()
         for slot, watermark in self._watermarks.items():
             yield from self._cloud_index(slot, -1, watermark)
         yield from self._key_indexes()
+        # The level is read last, so it covers a finalization during the backup.
+        yield from level_states(self._feature_level()).items()
 
     def _states_after_deletion(self) -> Iterator[_State]:
         if not all(map(self._engine.is_known, self._topic_ids)):
@@ -295,6 +295,7 @@ class SlotExport:
             yield from self._cloud_index(slot, self._watermarks.get(slot, -1), watermark)
         yield from self._topic_states()
         yield from self._key_indexes()
+        yield from level_states(self._feature_level()).items()
 
     def _topic_states(self) -> Iterator[_State]:
         """Yield the topic records, the log start offsets, and the offsets skipped after crashes."""

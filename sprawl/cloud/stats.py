@@ -41,9 +41,9 @@ class TransactionWrites(Struct, frozen=True):
 
 
 class FlushProgress(Struct, frozen=True):
-    """The progress of a requested upload. ``detail`` says why it waits, or what is unconfirmed."""
+    """The progress of a requested upload. ``detail`` says why it waits."""
 
-    state: Literal["running", "completed", "unconfirmed"]
+    state: Literal["running", "completed"]
     detail: str = ""
 
 

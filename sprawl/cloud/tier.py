@@ -88,8 +88,8 @@ class CloudTier:
             builds_max=builds_max,
         )
         connection = Connection(log, remote, membership, planner, cluster_id)
-        self._unreadable: Final = UnreadableSegments(log, connection.prefix, membership.supports)
-        self._lost_batches: Final = LostBatches(log, membership.supports)
+        self._unreadable: Final = UnreadableSegments(log, connection.prefix)
+        self._lost_batches: Final = LostBatches(log)
         preparation = Preparation(
             log,
             planner,
@@ -174,10 +174,7 @@ class CloudTier:
         reason = "timed out during shutdown"
         try:
             async with asyncio.timeout(_METADATA_FLUSH_TIMEOUT_S):
-                while (
-                    self._membership.can_flush_metadata()
-                    and not self.recorder.ownership.fence_reason
-                ):
+                while self._membership.has_quorum() and not self.recorder.ownership.fence_reason:
                     try:
                         peers = self._membership.peers()
                         await (peers if peers and peers.is_remote(0) else self).flush_metadata()

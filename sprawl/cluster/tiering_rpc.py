@@ -18,7 +18,6 @@ from sprawl.cluster.control.commands import Epoch, SlotNumber
 from sprawl.cluster.links import Channel, Links
 from sprawl.decoding import prepared
 from sprawl.errors import LinkBroken, NotAvailable, SprawlError, Unavailable
-from sprawl.features import Feature
 from sprawl.limits import CLOUD_RPC_TIMEOUT_S, SLOTS_COUNT
 from sprawl.model import CLOUD_TIER_OFF, PEER_OFFLINE, short_id, slot_numbers
 
@@ -251,7 +250,6 @@ class TieringRpc:
 
     ``state()`` returns the latest Raft state, which may date from the previous run until
     ``has_booted()``. Only a node that ``has_disk`` can have a cloud tier.
-    ``downgrade_request`` converts a slot request for a leader that rejects unknown fields.
     """
 
     def __init__(
@@ -263,7 +261,6 @@ class TieringRpc:
         *,
         has_disk: bool = True,
         has_booted: Callable[[], bool] = lambda: True,
-        downgrade_request: Callable[[bytes], bytes] = bytes,
     ) -> None:
         self.node_id: Final = node_id
         self._links: Final = links
@@ -271,7 +268,6 @@ class TieringRpc:
         self._cloud: Final = cloud
         self._has_disk: Final = has_disk
         self._has_booted: Final = has_booted
-        self._downgrade_request: Final = downgrade_request
         self._last_seen_state: ClusterState | None = None
         self._uploads: dict[str, dict[int, int]] = {}
         links.on_request(Channel.CLOUD, self._handle)
@@ -374,9 +370,6 @@ class TieringRpc:
 
     async def call_leader(self, node_id: str, body: bytes) -> bytes:
         """As the coordinator, send a peer an encoded request about slots that it leads."""
-        member = self._state().members.get(node_id)
-        if member is not None and not member.supports(Feature.SLOT_REQUEST_FIELDS):
-            body = self._downgrade_request(body)
         return _decode_response(await self._call(node_id, _CallLeader(body)), bytes)
 
     async def revise(self, body: bytes) -> None:

@@ -15,7 +15,6 @@ from sprawl.clock import SystemClock
 from sprawl.cloud.store.layout import MANIFESTS_PREFIX
 from sprawl.cloud.tools.progress import Progress
 from sprawl.limits import CLOUD_GROWTH_PERIOD_S
-from sprawl.upgrade.raw_backup import copy_raw_log
 from tests.cluster.backup_workload import bucket_options
 from tests.support.api.backups import create_backup_with_hook, move_to, restore_and_start, sprawlctl
 from tests.support.api.calls import payloads, publish, store
@@ -103,9 +102,7 @@ def test_uploads_overtake_the_backup_of_a_single_node(
     monkeypatch.setattr(BackupClient, "batches", slow_batches)
     monkeypatch.setattr("sprawl.backup.create._BACKUP_ATTEMPTS_MAX", 1)
     clock = SystemClock()
-    create_backup(
-        node.url, backup, Progress(len, clock), clock, skip_damaged=False, copy_raw_log=copy_raw_log
-    )
+    create_backup(node.url, backup, Progress(len, clock), clock, skip_damaged=False)
     assert pages[0].entries
     assert pages[1].watermarks
     assert bool(pages[1].entries) != is_overtaken_entirely

@@ -57,7 +57,6 @@ def replace_backup(node, path):
     with patch.object(BackupClient, "call", count_bytes):
         options = {
             "skip_damaged": False,
-            "copy_raw_log": None,
             "base": BaseBackup(base, NO_PROGRESS),
         }
         manifest = create_in_process(node.url, path, NO_PROGRESS, SystemClock(), **options)

@@ -12,7 +12,6 @@ from typing import Final
 from sprawl.broker.transactions.served_slots import ServedSlots
 from sprawl.delivery.transactions.table import TransactionTable
 from sprawl.errors import Unavailable
-from sprawl.features import Feature
 from sprawl.limits import BACKUP_COMMIT_DELAY_S_MAX
 
 _POLL_S: Final = 0.005
@@ -28,11 +27,6 @@ class CommitGate:
         self._opened.set()
         # The leader and epoch of the slots that this node led when the gate was closed.
         self._leadership: dict[int, tuple[str | None, int]] = {}
-
-    @property
-    def is_supported(self) -> bool:
-        """Whether every member of the cluster has a gate."""
-        return self._slots.view.cluster.supports(Feature.CONSISTENT_BACKUPS)
 
     @property
     def is_closed(self) -> bool:

@@ -1,7 +1,7 @@
 """Track the segments that reads have found missing, corrupt or archived, for ``doctor``."""
 
 import asyncio
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from itertools import chain, islice
@@ -16,7 +16,6 @@ from sprawl.cloud.plan.window_queries import ALL_SLOTS
 from sprawl.cloud.store.prefix import Prefix
 from sprawl.decoding import prepared
 from sprawl.errors import LogDamaged, ObjectArchived, ObjectNotFound, SprawlError
-from sprawl.features import Feature
 from sprawl.log.read.pages import CloudReadRequest
 from sprawl.native_types import CloudSpan
 
@@ -41,10 +40,9 @@ class _Finding:
 class UnreadableSegments:
     """Keeps a segment until it can be read again, or until no retained message is in it."""
 
-    def __init__(self, log: LocalLog, prefix: Prefix, supports: Callable[[Feature], bool]) -> None:
+    def __init__(self, log: LocalLog, prefix: Prefix) -> None:
         self._local_log: Final = log
         self._prefix: Final = prefix
-        self._supports: Final = supports
         self._findings: Final[dict[str, _Finding]] = {}
         # The audit finds the segments of a corrupt record again.
         with suppress(LogDamaged, DecodeError):
@@ -85,7 +83,7 @@ class UnreadableSegments:
     async def save(self) -> None:
         """Store the findings if they have changed, so that they survive a restart."""
         encoded = self._encode()
-        if encoded != self._saved_findings and self._supports(Feature.STORED_AUDIT_FINDINGS):
+        if encoded != self._saved_findings:
             await self._local_log.disk.put_states({_FINDINGS_STATE: encoded})
             self._saved_findings = encoded
 

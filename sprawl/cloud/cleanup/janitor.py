@@ -35,7 +35,6 @@ from sprawl.cloud.store.objects import ObjectInfo
 from sprawl.cloud.store.prefix import Days
 from sprawl.concurrency import map_concurrently
 from sprawl.errors import LogDamaged, ObjectArchived, ObjectNotFound
-from sprawl.features import Feature
 from sprawl.limits import JANITOR_DELETES_MAX, JANITOR_INTERVAL_S
 from sprawl.log.catalogue.manifest_records import SequenceRange, original_key
 
@@ -59,11 +58,9 @@ class Janitor:
         *,
         on_stray_revisions: Callable[[set[str]], None],
         schedule_repairs: ScheduleRepairs,
-        supports: Callable[[Feature], bool],
     ) -> None:
         self.trash: Final = Trash(recorder, log)
         self._schedule_repairs: Final = schedule_repairs
-        self._supports: Final = supports
         self._recorder: Final = recorder
         self._ownership: Final = recorder.ownership
         self._prefix: Final = recorder.prefix
@@ -128,7 +125,7 @@ class Janitor:
             originals = await asyncio.to_thread(lambda: set(map(original_key, stored)))
             if days := {object_day(key) for key in missing if original_key(key) in originals}:
                 self._on_stray_revisions(days)
-        if self._ownership.is_owner and self._supports(Feature.SEGMENT_MERGES):
+        if self._ownership.is_owner:
             if records := await asyncio.to_thread(lambda: [*filter(is_merge_record_key, stored)]):
                 await self._recorder.begin_upload(records)
             elif missing:
@@ -194,8 +191,7 @@ class Janitor:
     async def _find_unreadable(self, epoch: int | None) -> list[str]:
         """Apply TTLs, and return the segments in which no slot has a readable record."""
         report = await self._recorder.leaders.require(Expire(keys=[]), epoch)
-        # Leaders below feature level 11 report all of their segments instead of candidates.
-        candidates = sorted({*report.candidates, *report.segments}.difference(report.readable))
+        candidates = sorted(report.candidates)
         unreadable: list[str] = []
         for at in range(0, len(candidates), _SEGMENTS_PER_REQUEST):
             keys = candidates[at : at + _SEGMENTS_PER_REQUEST]
@@ -224,10 +220,7 @@ class Janitor:
         self, due: Sequence[str], covers: list[SequenceRange], epoch: int | None
     ) -> set[str]:
         """Return the builds in ``covers`` that have other segments than ``due``, in any day."""
-        if self._supports(Feature.SEGMENT_MERGES):
-            others = (await list_covered(self._recorder.leaders, covers, epoch)).segments
-        else:
-            others = await self._recorder.inventory.referenced(None if covers else (), epoch)
+        others = (await list_covered(self._recorder.leaders, covers, epoch)).segments
         return set(map(build_name, set(others).difference(due)))
 
     async def _delete_released(self, day: str, due: list[str], epoch: int | None) -> None:

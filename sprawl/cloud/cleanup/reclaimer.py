@@ -26,7 +26,6 @@ from sprawl.cloud.plan.interfaces import Peers
 from sprawl.cloud.plan.permits import Epochs
 from sprawl.errors import SprawlError, Unavailable
 from sprawl.limits import CLOUD_RECLAIM_INTERVAL_S, JANITOR_INTERVAL_S
-from sprawl.log.catalogue.manifest_records import original_key
 from sprawl.model import COORDINATOR_SLOT
 
 _log: Final = logging.getLogger("sprawl.log")
@@ -56,7 +55,7 @@ class _Pass:
 
 
 class Reclaimer:
-    """Schedules passes. ``is_supported`` returns whether every member's release has them."""
+    """Schedules passes."""
 
     def __init__(
         self,
@@ -65,13 +64,11 @@ class Reclaimer:
         preparation: Preparation,
         *,
         peers: Callable[[], Peers | None],
-        is_supported: Callable[[], bool],
     ) -> None:
         self._recorder: Final = recorder
         self._revisions: Final = revisions
         self._preparation: Final = preparation
         self._peers: Final = peers
-        self._is_supported: Final = is_supported
         self.full_pass_lock: Final = asyncio.Lock()
         self._requested: Final = asyncio.Event()
         # Requests share the next pass, because a running one may have missed their removals.
@@ -89,9 +86,6 @@ class Reclaimer:
 
         Call it until the pass is done: a new coordinator then starts it again. Raises SprawlError.
         """
-        if not self._is_supported():
-            detail = "removed messages stay in the bucket until every node runs 0.4.0 or later"
-            raise Unavailable(detail, retry_after_s=1)
         peers = self._peers()
         coordinator = (
             peers.coordinator()[0] if peers and peers.is_remote(COORDINATOR_SLOT) else None
@@ -138,7 +132,7 @@ class Reclaimer:
             current, self._next_full_pass = self._next_full_pass, _Pass(is_full=True)
             async with self.full_pass_lock:
                 await self._run_full_pass(current)
-        elif self._revisions.is_writable and self._is_supported():
+        elif self._revisions.is_writable:
             await self.run_periodic_pass()
 
     def _report_error(self, error: SprawlError) -> None:
@@ -214,13 +208,11 @@ class Reclaimer:
         await self._revisions.recover(is_full=is_full)
         started_s = clock()
         report = await self._recorder.leaders.require(GetUsage([], is_full), epoch)
-        if is_full and (report.has_segments or report.usages):
+        if is_full and report.has_segments:
             # Otherwise the recovery above was skipped, and replaced revisions may be left.
             self._revisions.require_recovered()
         self._retry_at_s = {key: at_s for key, at_s in self._retry_at_s.items() if at_s > started_s}
-        # Leaders below feature level 11 report all of their segments instead of candidates.
-        candidates = {one.key: one.reclaimable_bytes for one in report.usages if one.removals}
-        candidates |= report.candidates
+        candidates = report.candidates
         if is_full:
             keys = None if report.has_more_candidates else [*candidates]
             selected = await self._check_candidates(keys, epoch, is_full=True)
@@ -240,9 +232,6 @@ class Reclaimer:
         if keys == []:
             return []
         usages = (await self._recorder.leaders.require(GetUsage(keys), epoch)).usages
-        if keys is not None:
-            originals = set(map(original_key, keys))
-            usages = [one for one in usages if original_key(one.key) in originals]
         return await asyncio.to_thread(
             lambda: select_segments(merge_usages(usages), is_full=is_full)
         )

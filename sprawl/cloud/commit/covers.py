@@ -20,6 +20,6 @@ def join_covers(covers: Iterable[SequenceRange]) -> list[SequenceRange]:
 async def list_covered(
     leaders: SlotLeaders, covers: Iterable[SequenceRange], epoch: int | None
 ) -> SlotReport:
-    """Report ``sequences`` and ``segments`` within one cover per slot. Needs feature level 11."""
+    """Report ``sequences`` and ``segments`` within one cover per slot."""
     ranges = {slot: (first, last) for slot, _, first, last in covers}
     return await leaders.require(ListSequences(ranges), epoch, ranges)

@@ -45,8 +45,7 @@ class Inventory:
         keys: list[str] = []
         for prefix in [""] if days is None else [f"{DATA_PREFIX}day={day}" for day in sorted(days)]:
             report = await self._leaders.require(ListSegments(prefix), epoch)
-            # The leaders of earlier releases ignore the prefix.
-            keys += sorted(key for key in report.segments if key.startswith(prefix))
+            keys += sorted(report.segments)
         return keys
 
     async def newest(self, day: str, epoch: int | None) -> Mapping[str, str]:

@@ -2,12 +2,11 @@
 
 import asyncio
 import logging
-from collections.abc import Callable, Container, Iterable, Iterator
+from collections.abc import Container, Iterable, Iterator
 from typing import Final
 
 from sprawl._native import topic_id_text
 from sprawl.cloud.plan.interfaces import LocalLog
-from sprawl.features import Feature
 from sprawl.log.catalogue.locator import PartitionLocator
 from sprawl.log.checkpoint.lost_batches import LostBatch, load_lost_batches
 
@@ -21,34 +20,24 @@ OmittedBatch = tuple[int, int, int, int, int]
 class LostBatches:
     """Writes the records of lost batches, and reports those of the slots that this node stores."""
 
-    def __init__(self, log: LocalLog, supports: Callable[[Feature], bool]) -> None:
+    def __init__(self, log: LocalLog) -> None:
         self._local_log: Final = log
-        self._supports: Final = supports
         self._locator: Final = PartitionLocator(log.engine, log.catalogue)
         self._lock: Final = asyncio.Lock()
         self._recorded = self._load()
-        # The losses whose records wait for the upgrade to be finalized.
-        self._unrecorded: Final[set[LostBatch]] = set()
 
     async def record(self, omitted: Iterable[OmittedBatch], slots: Container[int]) -> None:
         """Commit the losses of a build of ``slots``, before it is uploaded. Raises SprawlError."""
         found = await asyncio.to_thread(lambda: set(self._select_losses(omitted, slots)))
         async with self._lock:
-            found -= self._recorded | self._unrecorded
-            if found:
+            if found := found - self._recorded:
                 _log.error("an upload omits %s", _describe(found))
-            if self._supports(Feature.LOST_BATCHES):
                 await self._commit(found)
-            else:
-                self._unrecorded.update(found)
 
     async def refresh(self) -> None:
-        """Load what other leaders have recorded, and commit waiting records. Raises SprawlError."""
+        """Load what other leaders have recorded."""
         async with self._lock:
             self._recorded = await asyncio.to_thread(self._load)
-            if self._unrecorded and self._supports(Feature.LOST_BATCHES):
-                leads = self._local_log.engine.leads_slot
-                await self._commit({one for one in self._unrecorded if leads(one.slot)})
 
     def problems(self) -> Iterator[tuple[str, str]]:
         """Yield the problem codes and their details. Does not block."""
@@ -56,7 +45,7 @@ class LostBatches:
         is_needed = engine.is_needed
         # No retention ends the report for a compacted topic, so it must not block rolling restarts.
         critical = {one for one in self._recorded if not engine.may_have_compacted(one.topic_id)}
-        advisory = (self._recorded | self._unrecorded) - critical
+        advisory = self._recorded - critical
         by_code = {"data_lost": critical, "corrupt_batch_omitted": advisory}
         for code, batches in by_code.items():
             if retained := [it for it in batches if is_needed(it.topic_id, it.partition, it.end)]:
@@ -82,15 +71,12 @@ class LostBatches:
                 yield LostBatch(slot, topic_id, partition, first, end, append_ns)
 
     async def _commit(self, batches: set[LostBatch]) -> None:
-        if not batches:
-            return
         log = self._local_log
         for batch in sorted(batches):
             log.engine.record_subscriptions(batch.slot, [batch.encode()], log.now_ns())
         # Readers find only the records that a seal has checkpointed.
         await log.disk.seal_until_now()
         self._recorded |= batches
-        self._unrecorded.difference_update(batches)
 
 
 def _describe(batches: Iterable[LostBatch]) -> str:

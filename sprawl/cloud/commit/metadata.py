@@ -14,6 +14,7 @@ from sprawl.cloud.store.compatibility import require_known_fields, require_known
 from sprawl.cloud.store.layout import METADATA_KEY
 from sprawl.decoding import prepared
 from sprawl.errors import ObjectDamaged
+from sprawl.features import BASE_FEATURE_LEVEL
 from sprawl.limits import OBJECT_BYTES_MAX
 
 _VERSION: Final = 1
@@ -45,9 +46,9 @@ class BucketMetadata(msgspec.Struct, frozen=True):
     mirror_gaps: list[tuple[int, int, int, bytes]] = []
     """Slot, topic id, partition and hidden offsets of each partition that has any."""
     recovery_point_ns: int | msgspec.UnsetType = msgspec.UNSET
-    """Every message from before this time is uploaded. Needs feature level 12."""
-    created_level: int | msgspec.UnsetType = msgspec.UNSET
-    """The feature level at which the cluster was created. Absent for level 11 and earlier."""
+    """Every message from before this time is uploaded. Absent if unknown, or before level 12."""
+    created_level: int = BASE_FEATURE_LEVEL
+    """Makes a node of 0.6.0 that is restored from the bucket keep the strict defaults."""
 
 
 def encode_metadata(metadata: BucketMetadata) -> bytes:

@@ -17,7 +17,6 @@ from sprawl.cloud.commit.slot_requests import GetCovers, GetState, Seal
 from sprawl.cloud.commit.slot_scans import iter_topics
 from sprawl.cloud.plan.interfaces import LocalLog
 from sprawl.errors import SprawlError, Unavailable
-from sprawl.features import Feature
 from sprawl.log.checkpoint.offset_history import count_later
 from sprawl.log.checkpoint.records import load_subscriptions
 
@@ -53,7 +52,6 @@ class MetadataWriter:
         epoch: Callable[[], int | None],
         upload: Callable[[BucketMetadata, int], Awaitable[None]],
         broker_ids: Callable[[], dict[str, int]],
-        created_level: Callable[[], int],
     ) -> None:
         self._engine = log.engine
         self._log_store = log.store
@@ -62,7 +60,6 @@ class MetadataWriter:
         self._coordinator_epoch = epoch
         self._upload = upload
         self._broker_ids = broker_ids
-        self._created_level = created_level
         self._lock = asyncio.Lock()
         self._flush_lock = asyncio.Lock()
         self._flushes_count = 0
@@ -191,7 +188,6 @@ class MetadataWriter:
             with_offsets=True,
             point_ns=self._transaction_recovery_point_ns,
             upload_target_ns=uploaded.upload_target_ns,
-            with_all_pages=self._recorder.bucket_level.node_level() >= Feature.ALL_PAGES,
         )
         state = await self._recorder.leaders.require(request, epoch)
         topics = await asyncio.to_thread(self._read_topic_records)
@@ -203,7 +199,7 @@ class MetadataWriter:
         # The point itself changes all the time, and matters only when it passes a commit.
         late_count = await asyncio.to_thread(count_later, state.subscriptions, request.point_ns)
         broker_ids = self._broker_ids()
-        recovery_point_ns = self._select_recovery_point(uploaded.uploaded_until_ns, started_ns)
+        recovery_point_ns = min(uploaded.uploaded_until_ns, started_ns)
         # An idle cluster's point follows the clock, which is no reason for an upload.
         is_current = recovery_point_ns > started_ns - _CLOCK_SKEW_NS
         times = local_ns, None if is_current else recovery_point_ns
@@ -214,7 +210,6 @@ class MetadataWriter:
         if digest != self._uploaded_digest:
             # A request that fails may still have replaced the object.
             self._uploaded_digest = None
-            level = self._created_level()
             metadata = BucketMetadata(
                 *contents,
                 self._now_ns(),
@@ -224,16 +219,9 @@ class MetadataWriter:
                 broker_ids=broker_ids,
                 mirror_gaps=state.mirror_gaps,
                 recovery_point_ns=recovery_point_ns or msgspec.UNSET,
-                created_level=level if level >= Feature.STRICT_DEFAULTS else msgspec.UNSET,
             )
             await self._upload(metadata, epoch)
             self._uploaded_digest, self._has_uploaded = digest, True
-
-    def _select_recovery_point(self, uploaded_until_ns: int, started_ns: int) -> int:
-        """Return the recovery point to store, or 0 while the tools of 0.5.0 must read the object."""
-        if self._recorder.bucket_level.node_level() < Feature.RECOVERY_POINT:
-            return 0
-        return min(uploaded_until_ns, started_ns)
 
     def _log_upload_failure(self, reason: str) -> None:
         # An unavailable or fenced bucket is already reported by the tier.

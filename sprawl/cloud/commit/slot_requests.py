@@ -15,7 +15,7 @@ _Number = Annotated[int, Meta(ge=0)]
 Removal = Annotated[tuple[_Number, ...], Meta(min_length=4)]
 """Topic id, partition, start offset, and the time by which removed rows have expired.
 
-From feature level 12, the start and the end of each settled range follow.
+The start and the end of each settled range follow.
 """
 
 PartitionEnds = dict[tuple[_Number, Slot], tuple[_Number, int]]
@@ -39,7 +39,7 @@ class GetCovers(_Message, tag=2):
 
 
 class ListSegments(_Message, tag=3):
-    """Report ``segments`` and, if requested, ``sizes``. Before level 11, all are listed."""
+    """Report ``segments`` and, if requested, ``sizes``."""
 
     prefix: str = ""
     with_sizes: bool = False
@@ -52,9 +52,9 @@ class Expire(_Message, tag=4):
     """
 
     release: list[str] = []
-    keys: list[str] | None = None
-    """The segments to report, in any revision; None for all. If empty, ``candidates`` has those
-    that may be unreadable. Before level 11, all are reported."""
+    keys: list[str] = []
+    """The segments to report, in any revision. If empty, ``candidates`` has those
+    that may be unreadable."""
 
 
 class LocateUpload(_Message, tag=5):
@@ -78,8 +78,8 @@ class GetState(_Message, tag=7):
     """The transaction recovery point for which to select the offset history, or 0."""
     upload_target_ns: _Number = 0
     """The highest one that any leader has reported."""
-    with_all_pages: bool = False
-    """Whether to offer the progress pages that do not fit as a ``remainder``. Needs level 12."""
+    with_all_pages: bool = True
+    """Makes a leader of 0.6.0 offer the progress pages that do not fit as a ``remainder``."""
 
 
 class GetRemainder(_Message, tag=12):
@@ -93,28 +93,22 @@ class Seal(_Message, tag=8):
 
 
 class GetUsage(_Message, tag=9):
-    """Report ``usages`` and ``has_segments``. Needs feature level 10."""
+    """Report ``usages`` and ``has_segments``."""
 
     keys: list[str] | None = None
-    """As in ``Expire``. The ``candidates`` are the segments that may be worth rewriting."""
+    """As in ``Expire``, or None for all. The ``candidates`` may be worth rewriting."""
     is_full: bool = False
     """Whether each segment with a removed row is a candidate."""
 
 
 class ListSequences(_Message, tag=10):
-    """Report ``sequences`` and ``segments`` for a (first, last) sequence range of each slot.
-
-    Needs feature level 11.
-    """
+    """Report ``sequences`` and ``segments`` for a (first, last) sequence range of each slot."""
 
     ranges: dict[Slot, tuple[_Number, _Number]]
 
 
 class DescribeParts(_Message, tag=11):
-    """Report ``parts`` for the segments ``keys``, within ``ranges`` as in ``ListSequences``.
-
-    Needs feature level 11.
-    """
+    """Report ``parts`` for the segments ``keys``, within ``ranges`` as in ``ListSequences``."""
 
     keys: list[str]
     ranges: dict[Slot, tuple[_Number, _Number]]

@@ -169,7 +169,7 @@ class SlotService:
                 await self._disk.seal_until_now()
             case requests.GetRemainder(token):
                 report.subscriptions, report.remainder = self._remainders.take(token)
-            case requests.GetState(with_offsets, point_ns, upload_target_ns, with_all_pages):
+            case requests.GetState(with_offsets, point_ns, upload_target_ns):
                 if point_ns:
                     await self._recovery_point.advance(point_ns, upload_target_ns)
                 report, omitted = await asyncio.to_thread(
@@ -181,7 +181,7 @@ class SlotService:
                     point_ns=point_ns,
                 )
                 report.covers = await asyncio.to_thread(scans.read_covers, catalogue, report.slots)
-                report.remainder = self._remainders.put(omitted) if with_all_pages else b""
+                report.remainder = self._remainders.put(omitted)
         return report
 
     async def _append(self, recorded: Mapping[int, list[Record]]) -> None:

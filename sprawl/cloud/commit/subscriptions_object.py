@@ -13,7 +13,6 @@ from sprawl.cloud.fencing.history import BucketLevel
 from sprawl.cloud.store.layout import SUBSCRIPTIONS_KEY, pack_values, unpack_values
 from sprawl.cloud.store.prefix import Prefix
 from sprawl.errors import LogDamaged, ObjectDamaged
-from sprawl.features import Feature
 from sprawl.limits import SLOTS_COUNT
 
 
@@ -29,8 +28,7 @@ class SubscriptionsObject:
 
     async def update(self, epoch: int | None) -> None:
         """Upload the leaders' records if they changed. Unavailable slots keep their old ones."""
-        request = GetState(with_all_pages=self._bucket_level.node_level() >= Feature.ALL_PAGES)
-        report = await self._leaders.collect(request, epoch, waits=False)
+        report = await self._leaders.collect(GetState(), epoch, waits=False)
         records = report.subscriptions
         if len(current := set(report.slots)) < SLOTS_COUNT:
             previous = await self._prefix.get_or_empty(SUBSCRIPTIONS_KEY) or b""

@@ -361,7 +361,8 @@ class BucketSession:
                 return
             if not await self._ownership.is_vacant():
                 return
-            await replace_marker(store, path, predecessor, history=history)
+            level = self.recorder.bucket_level.node_level()
+            await replace_marker(store, path, predecessor, history=history, level=level)
         try:
             await require_history(store, self._prefix.path, history)
         except ForeignPrefix:

@@ -9,7 +9,6 @@ import orjson
 
 from sprawl.cloud.store.bucket_reader import History, marker_level
 from sprawl.cloud.store.client import RemoteStore
-from sprawl.cloud.store.compatibility import UNMARKED_LEVEL
 from sprawl.cloud.store.layout import HISTORY_KEY, cluster_id_of, cluster_prefix
 from sprawl.cloud.store.location import StoreLocation
 from sprawl.cloud.store.prefix import Prefix
@@ -111,14 +110,14 @@ async def put_history(
     cluster_id: str,
     history: str,
     *,
-    level: int = UNMARKED_LEVEL,
+    level: int,
     create_only: bool = True,
 ) -> bool:
     """Write the marker object that assigns a cluster's prefix to the log with id ``history``.
 
     Return False, without writing, if ``create_only`` is set and a marker exists.
     """
-    marker = History(1, cluster_id, history, max(level, UNMARKED_LEVEL))
+    marker = History(1, cluster_id, history, level)
     key = cluster_prefix(cluster_id) + HISTORY_KEY
     try:
         await remote.put(key, msgspec.json.encode(marker), create_only=create_only)
@@ -128,11 +127,11 @@ async def put_history(
 
 
 async def replace_marker(
-    remote: RemoteStore, prefix: str, owner: str, *, history: str, level: int = UNMARKED_LEVEL
+    remote: RemoteStore, prefix: str, owner: str, *, history: str, level: int
 ) -> None:
     """Make the marker name ``history`` and require at least ``level``, if it names ``owner``.
 
-    The write is conditional, so a takeover and a finalization cannot undo each other. Raises
+    The write is conditional, so a takeover and an upgrade cannot undo each other. Raises
     Unavailable if the marker names another log or changes meanwhile.
     """
     stored = bytes(await remote.get(prefix + HISTORY_KEY))
@@ -166,7 +165,7 @@ class BucketLevel:
     def is_outdated(self) -> bool:
         """Whether the marker may have a lower level than this node."""
         wanted = self._prefix.path, self._history_id(), self.node_level()
-        return self.node_level() > UNMARKED_LEVEL and wanted != self._recorded
+        return wanted != self._recorded
 
     async def record(self) -> None:
         """Make the marker require this node's level. Call this before uploading what was collected.

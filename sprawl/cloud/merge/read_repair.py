@@ -28,7 +28,6 @@ from sprawl.cloud.store.layout import (
     object_name,
 )
 from sprawl.errors import LogDamaged, Unavailable
-from sprawl.features import Feature
 from sprawl.limits import CLOUD_MANIFEST_APPLY_S
 from sprawl.log.catalogue.manifest_records import original_key
 
@@ -72,8 +71,6 @@ class ReadRepair:
 
         Raises Unavailable while the repair is in progress.
         """
-        if not self._membership.supports(Feature.SEGMENT_MERGES):
-            return False
         if not (await self._is_revised(part.key) or await self._is_merged(part)):
             return False
         if (peers := self._membership.peers()) is None or not peers.is_remote(0):

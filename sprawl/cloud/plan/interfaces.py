@@ -7,8 +7,7 @@ from typing import Protocol
 
 from sprawl._native import Engine
 from sprawl.cloud.plan.permits import Epochs, Sequences
-from sprawl.cloud.store.compatibility import UNMARKED_LEVEL
-from sprawl.features import Feature
+from sprawl.features import SUPPORTED_FEATURE_LEVEL
 from sprawl.log.catalogue.segments import Catalogue
 from sprawl.log.cleanup.deletion import FindLostSpans
 from sprawl.log.index.corruption import CorruptRange
@@ -194,13 +193,9 @@ class Membership:
     """Returns whether this node knows the current topics of all slots."""
     prepare_log: Callable[[], Awaitable[None]] | None = None
     """Must succeed before the first upload, if the tier was enabled on an existing cluster."""
-    supports: Callable[[Feature], bool] = lambda _: True
-    """Returns whether every member supports a feature."""
-    feature_level: Callable[[], int] = lambda: UNMARKED_LEVEL
+    feature_level: Callable[[], int] = lambda: SUPPORTED_FEATURE_LEVEL
     """Returns the feature level of this node's data directory."""
-    created_level: Callable[[], int] = lambda: UNMARKED_LEVEL
-    """Returns the feature level at which the cluster was created."""
-    can_flush_metadata: Callable[[], bool] = lambda: False
-    """Returns whether the cluster has a quorum, and all its members support ``flush_metadata``."""
+    has_quorum: Callable[[], bool] = lambda: False
+    """Returns whether the cluster has a quorum, which ``flush_metadata`` needs."""
     broker_ids: Callable[[], dict[str, int]] = dict
     """Returns the Kafka broker id of each member, for the metadata object."""

@@ -120,8 +120,8 @@ def restore_states(
 
     ``start`` is the node's start counter, recorded as a clean shutdown. ``fault`` gets the key and
     reason of each object that is skipped, and may raise to abort. Raises ObjectNotFound or
-    ObjectDamaged if the history marker is missing or invalid, and BucketTooNew. The log has the
-    level ``bucket.feature_level``.
+    ObjectDamaged if the history marker is missing or invalid, and BucketTooNew. The log needs
+    at least the level ``bucket.feature_level``.
     """
     level, history = bucket.feature_level, bucket.history()
     found = RestoreSummary(bucket.cluster_id, history.history)

@@ -27,7 +27,6 @@ from sprawl.cloud.upload.coordinator_client import HeldPermit
 from sprawl.cloud.upload.pacing import UploadPacing
 from sprawl.decoding import prepared
 from sprawl.errors import LogDamaged, NotFound, ObjectNotFound, Unavailable
-from sprawl.features import Feature
 from sprawl.limits import (
     CLOUD_BUILD_TIMEOUT_S,
     CLOUD_MERGE_RANGE_BYTES_MAX,
@@ -93,7 +92,6 @@ class SegmentBuilder:
         window_queries: WindowQueries,
         peers: Callable[[], Peers | None],
         transactions: TransactionScanner,
-        supports: Callable[[Feature], bool],
         pacing: UploadPacing,
         lost_batches: LostBatches,
     ) -> None:
@@ -107,7 +105,6 @@ class SegmentBuilder:
         self._window_queries: Final = window_queries
         self._peers: Final = peers
         self._transactions: Final = transactions
-        self._supports: Final = supports
         self._pacing: Final = pacing
         self._lost_batches: Final = lost_batches
         # More requests that carry a whole window could exceed `WORKER_REQUEST_BYTES_MAX`.
@@ -303,12 +300,12 @@ class SegmentBuilder:
         sections["aborted_bytes"] = await self._window_queries.query(
             self._encode_aborted, window, slots
         )
-        if (transactions := await self._transaction_entries(window, slots)) is not None:
-            sections["transactions_bytes"] = transactions
+        sections["transactions_bytes"] = await self._transactions.entries_with_markers(
+            self._require_windows(window), slots
+        )
         fields = {
             "window": window.first_lsn,
             "compresses_lightly": compresses_lightly,
-            "uses_xxh3": self._supports(Feature.XXH3_SEGMENTS),
             **self._pacing.request_fields(window.used_bytes),
             **{name: len(value) for name, value in sections.items()},
             **scope,
@@ -331,12 +328,6 @@ class SegmentBuilder:
         return await asyncio.to_thread(
             _decode_build, epoch, window, response.members, response.body
         )
-
-    async def _transaction_entries(self, window: LocalWindow, slots: Epochs) -> bytes | None:
-        """Return the input of the build's transaction index, or None to omit the index."""
-        if not self._supports(Feature.TRANSACTIONS):
-            return None
-        return await self._transactions.entries_with_markers(self._require_windows(window), slots)
 
     async def _build_from_files(
         self, window: LocalWindow, slots: Epochs, request: Callable[..., Awaitable[Response]]
@@ -393,7 +384,7 @@ class SegmentBuilder:
             number, offsets = self._engine.segment_retention(topic_id) or (0, [])
             starts += ((topic_id, at, offset) for at, offset in enumerate(offsets) if offset)
             classes.append((topic_id, number))
-        return starts if self._supports(Feature.HIDDEN_OFFSETS) else [], classes
+        return starts, classes
 
     def _settled_ranges(self, window: LocalWindow) -> list[tuple[int, int, int, int]]:
         """Return the settled ranges of a window's partitions, for ``build_segments``."""

@@ -11,7 +11,6 @@ from typing import Final
 from sprawl.cloud.plan.interfaces import LocalLog, Membership, Peers
 from sprawl.cloud.stats import FlushProgress
 from sprawl.errors import SprawlError
-from sprawl.features import Feature, describe_requirement
 from sprawl.limits import SLOTS_COUNT
 from sprawl.model import short_id
 
@@ -47,8 +46,7 @@ class Flushes:
         """Advance a flush on every leader. Once all have finished, upload the metadata object."""
         try:
             peers = self._membership.peers() if self._local_log.disk.is_replica else None
-            can_poll = peers is None or self._membership.supports(Feature.FLUSH_PROGRESS)
-            if peers is not None and can_poll:
+            if peers is not None:
                 reason = await self._poll_leaders(peers, flush_id)
             else:
                 reason = await self.poll_local(flush_id)
@@ -57,10 +55,7 @@ class Flushes:
             await self._flush_metadata()
         except SprawlError as error:
             return FlushProgress("running", error.detail)
-        if can_poll:
-            return FlushProgress("completed")
-        what = "waiting for the slots that this node does not store"
-        return FlushProgress("unconfirmed", describe_requirement(Feature.FLUSH_PROGRESS, what))
+        return FlushProgress("completed")
 
     async def poll_local(self, flush_id: str) -> str:
         """Start uploading this node's log for a new id. Return why it is not uploaded yet, or ""."""

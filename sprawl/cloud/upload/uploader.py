@@ -2,7 +2,7 @@
 
 import asyncio
 import logging
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from typing import Final
 
 from sprawl import jobs
@@ -27,7 +27,6 @@ from sprawl.cloud.upload.pacing import UploadPacing
 from sprawl.cloud.upload.steps import UploadSteps
 from sprawl.cloud.upload.window_tracker import WindowTracker
 from sprawl.errors import SprawlError
-from sprawl.features import Feature
 from sprawl.limits import CLOUD_UNCOMMITTED_WINDOWS_MAX
 
 _log: Final = logging.getLogger("sprawl.log")
@@ -62,7 +61,6 @@ class Uploader:
         handover: BacklogHandover,
         janitor: Janitor,
         disk: Disk,
-        supports: Callable[[Feature], bool],
     ) -> None:
         self._scheduler: Final = scheduler
         self._planner: Final = scheduler.planner
@@ -79,7 +77,6 @@ class Uploader:
         self._janitor: Final = janitor
         self._health: Final = session.health
         self._disk: Final = disk
-        self._supports: Final = supports
         self._tasks: Final[set[asyncio.Task[None]]] = set()
 
     async def run(self) -> None:
@@ -130,8 +127,7 @@ class Uploader:
         if self._coordinator.assignment is None:
             # Once the log is replicated, the uploads without a permit have to finish first.
             return 0 if self._disk.is_replica else None
-        # An older coordinator commits one build per permit.
-        return CLOUD_UNCOMMITTED_WINDOWS_MAX if self._supports(Feature.PIPELINED_UPLOADS) else 1
+        return CLOUD_UNCOMMITTED_WINDOWS_MAX
 
     def _refresh_assignment(self) -> None:
         """On a replica, report leader changes to the upload planner."""

@@ -70,7 +70,7 @@ class _BuildRequest(msgspec.Struct):
     states_bytes: int
     retention_bytes: int = 0
     aborted_bytes: int = 0
-    transactions_bytes: int | None = None
+    transactions_bytes: int = 0
     has_file_ranges: bool = False
     pacing_generation: int = 0
     cpu_percent: int = 100
@@ -78,7 +78,6 @@ class _BuildRequest(msgspec.Struct):
     epoch: int = 0
     slots: list[int] | None = None
     compresses_lightly: bool = False
-    uses_xxh3: bool = False
 
 
 class _TransferRequest(msgspec.Struct):
@@ -139,7 +138,7 @@ class SegmentBuildHandlers:
         states_end = request.topics_bytes + request.states_bytes
         topics = msgspec.json.decode(body[: request.topics_bytes], type=prepared(Topics))
         aborted_end = states_end + request.aborted_bytes
-        transactions_end = aborted_end + (request.transactions_bytes or 0)
+        transactions_end = aborted_end + request.transactions_bytes
         packed, rest = body[states_end:aborted_end], body[transactions_end:]
         aborted = msgspec.msgpack.decode(packed, type=prepared(_OffsetRanges)) if packed else []
         stored = (
@@ -156,7 +155,7 @@ class SegmentBuildHandlers:
             classes=classes,
             settled=settled,
             compresses_lightly=request.compresses_lightly,
-            uses_xxh3=request.uses_xxh3,
+            uses_xxh3=True,
         )
         with self._pacer.bulk_work(request.pacing_generation, request.cpu_percent):
             parts = [read_stored_ranges(stored) if stored else rest]
@@ -169,10 +168,7 @@ class SegmentBuildHandlers:
         if objects:
             # Uploaded last: its presence tells offline readers that the build is complete.
             states = bytes(body[request.topics_bytes : states_end])
-            if request.transactions_bytes is not None:
-                states += _pack_transaction_index(
-                    request, bytes(body[aborted_end:transactions_end])
-                )
+            states += _pack_transaction_index(request, bytes(body[aborted_end:transactions_end]))
             objects[topics_key(next(iter(objects)))] = _BuiltObject(states)
         members = {
             "covers": covers,

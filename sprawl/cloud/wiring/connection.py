@@ -33,7 +33,6 @@ from sprawl.cloud.store.layout import METADATA_KEY, cluster_prefix
 from sprawl.cloud.store.prefix import Prefix
 from sprawl.cloud.upload.coordinator_client import CoordinatorClient
 from sprawl.errors import SprawlError
-from sprawl.features import Feature
 from sprawl.limits import CLOUD_PROBE_INTERVAL_S
 from sprawl.model import COORDINATOR_SLOT
 
@@ -111,7 +110,6 @@ class Connection:
             epoch=self.epoch_if_may_write,
             upload=self._upload_metadata,
             broker_ids=self.membership.broker_ids,
-            created_level=self.membership.created_level,
         )
 
     def _create_session(self, cluster_id: str) -> None:
@@ -199,7 +197,7 @@ class Connection:
         peers = self.membership.peers() if self.log.disk.is_replica else None
         if peers is None or not peers.is_remote(COORDINATOR_SLOT):
             await self.metadata_writer.flush()
-        elif self.membership.supports(Feature.METADATA_FLUSH):
+        else:
             await peers.flush_metadata()
 
     async def _check_uploads(self) -> str:
@@ -247,7 +245,4 @@ class Connection:
         await self._ownership.acquire()
         self.recorder.require_leading(epoch)
         await self.prefix.put(METADATA_KEY, data)
-        # After a rollback, an earlier release would leave the object outdated.
-        if self._bucket_level.node_level() >= Feature.LIVE_TOPICS_OBJECT:
-            await self._bucket_level.record()
-            await self._live_topics.update(metadata, epoch)
+        await self._live_topics.update(metadata, epoch)

@@ -19,7 +19,6 @@ from sprawl.cloud.plan.scheduler import POLL_INTERVAL_S
 from sprawl.cloud.store.prefix import Prefix
 from sprawl.cloud.wiring.connection import Connection
 from sprawl.errors import Unavailable
-from sprawl.features import Feature
 from sprawl.log.store.read_pool import RunInPool
 
 
@@ -53,7 +52,6 @@ class Maintenance:
             self.revisions,
             preparation,
             peers=membership.peers,
-            is_supported=lambda: membership.supports(Feature.BUCKET_RECLAIM),
         )
         self._merge_committer: Final = MergeCommitter(
             recorder,
@@ -64,14 +62,14 @@ class Maintenance:
         )
         recorder.finish_merges = self._merge_committer.finish_interrupted
         self._merge_repair: Final = MergeRepair(
-            log, recorder, self._merge_committer, owner_epoch=self._epoch_if_may_merge
+            log, recorder, self._merge_committer, owner_epoch=connection.epoch_if_may_write
         )
         self.read_repair: Final = ReadRepair(
             recorder,
             membership,
             merges=self._merge_repair,
             recover_revisions=self.revisions.recover_day,
-            owner_epoch=self._epoch_if_may_merge,
+            owner_epoch=connection.epoch_if_may_write,
         )
         connection.fencing.prepare_fork = self._prepare_fork
         self.merger: Final = Merger(
@@ -79,7 +77,7 @@ class Maintenance:
             recorder,
             self._merge_committer,
             self._merge_repair,
-            owner_epoch=self._epoch_if_may_merge,
+            owner_epoch=connection.epoch_if_may_write,
             upload_age_s=upload_age_s,
         )
         self.janitor: Final = Janitor(
@@ -87,7 +85,6 @@ class Maintenance:
             recorder,
             on_stray_revisions=self.revisions.invalidate,
             schedule_repairs=self._merge_repair.schedule,
-            supports=membership.supports,
         )
         self.usage_meter: Final = UsageMeter(log)
 
@@ -101,10 +98,6 @@ class Maintenance:
             jobs.every("cloud.replacements", POLL_INTERVAL_S, self._finish_replacements),
         )
 
-    def _epoch_if_may_merge(self) -> int | None:
-        is_supported = self._connection.membership.supports(Feature.SEGMENT_MERGES)
-        return self._connection.epoch_if_may_write() if is_supported else None
-
     async def _prepare_fork(self, target: Prefix, epoch: int | None) -> None:
         membership = self._connection.membership
 
@@ -114,8 +107,7 @@ class Maintenance:
                 # A topic that is not known yet would be treated as purged.
                 raise Unavailable("the topic metadata is not current; try again", retry_after_s=1)
 
-        if membership.supports(Feature.SEGMENT_MERGES):
-            await self._merge_repair.prepare_fork(target, epoch, require_writable)
+        await self._merge_repair.prepare_fork(target, epoch, require_writable)
 
     async def _finish_replacements(self) -> None:
         epoch = self._connection.epoch_if_may_write()

@@ -50,7 +50,6 @@ class Uploads:
             window_queries=connection.window_queries,
             peers=membership.peers,
             transactions=connection.transaction_scanner,
-            supports=membership.supports,
             pacing=self._pacing,
             lost_batches=lost_batches,
         )
@@ -77,7 +76,6 @@ class Uploads:
             handover=self.handover,
             janitor=janitor,
             disk=log.disk,
-            supports=membership.supports,
         )
 
     async def run(self) -> None:

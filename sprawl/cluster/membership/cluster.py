@@ -375,7 +375,6 @@ class Cluster:
             data.cloud,
             has_disk=log is not None and not log.is_volatile,
             has_booted=self._is_registered,
-            downgrade_request=data.downgrade_slot_request,
         )
         self._copies = SlotCopies(
             node.node_id,

@@ -48,8 +48,6 @@ class LocalData(Struct, frozen=True, kw_only=True):
     log: Log | None
     """None on a memory-only node that started alone."""
     cloud: Cloud | None
-    downgrade_slot_request: Callable[[bytes], bytes]
-    """Converts a request of the cloud tier for a slot leader that runs 0.2.0."""
     describe: Callable[[], str]
     """Describes the user data on this node, or returns "" if there is none."""
     list_topics: Callable[[], tuple[int, list[str]]]

@@ -12,8 +12,8 @@ class FlushRequest(Struct, forbid_unknown_fields=True):
 
 
 class Flush(TypedDict):
-    """The progress of an upload. ``unconfirmed`` means that only this node's slots were checked."""
+    """The progress of an upload."""
 
     id: str
-    state: Literal["running", "completed", "unconfirmed"]
+    state: Literal["running", "completed"]
     detail: str

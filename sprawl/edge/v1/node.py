@@ -125,7 +125,6 @@ async def _backup_result(call: Call, request: BackupRequest) -> bytes:
         cluster = view.cluster
         broker_ids = cluster.broker_ids if cluster.supports(Feature.BROKER_IDS) else {}
         origin = Origin(cluster.cluster_id, view.node_id, view.version, broker_ids)
-        can_compare = cluster.supports(Feature.INCREMENTAL_BACKUPS)
-        started = await backups.begin(request.session, origin, can_compare=can_compare)
+        started = await backups.begin(request.session, origin)
         return msgspec.msgpack.encode(started)
     return await backups.advance(request)

@@ -72,7 +72,7 @@ _decode_replacement: Final = msgspec.msgpack.Decoder(Replacement).decode
 def replacement_records(
     slot: int, merged_ns: int, input_keys: Iterable[str], parts: Iterable[Record]
 ) -> list[Record]:
-    """Encode a replacement. Append its records together, once every member supports merges.
+    """Encode a replacement. Append its records together.
 
     ``merged_ns`` must differ between merges, and no key of ``parts`` may have been used before.
     """

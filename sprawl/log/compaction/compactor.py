@@ -11,7 +11,6 @@ from sprawl import jobs
 from sprawl._native import KeyIndex
 from sprawl.clock import SECOND_NS
 from sprawl.errors import Unavailable
-from sprawl.features import Feature
 from sprawl.limits import COMPACTION_FULL_PASS_S, COMPACTION_INTERVAL_S, COMPACTION_KEYS_MAX
 from sprawl.log.compaction.horizons import Horizon, horizon_changes, load_horizons
 from sprawl.log.compaction.max_lag import MaxLagEvictor, MaxLagUploader
@@ -235,8 +234,6 @@ class Compactor:
 
     def _pinned_until_ns(self, partition: CompactedPartition) -> int:
         """Return a time that leaves room for the current horizon and the next one to end."""
-        if not self._engine.supports(Feature.PINNED_TOMBSTONES):
-            return _END_OF_TIME_NS
         now_ns = self._now_ns()
         retention_ns = now_ns - partition.tombstone_cutoff_ns
         return min(now_ns + 2 * (retention_ns + _PIN_MARGIN_NS), _END_OF_TIME_NS)

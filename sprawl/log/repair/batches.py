@@ -64,7 +64,7 @@ class RepairResult:
     pending: set[int] = field(default_factory=set)
     why: str = ""
     needs_snapshot: bool = False
-    """Whether some batch cannot be repaired in place: peers are older, or compacted it differently."""
+    """Whether some batch cannot be repaired in place, because peers compacted it differently."""
 
 
 def _batch_id(entry: bytes) -> tuple[int, int, int]:
@@ -278,8 +278,7 @@ class BatchRepair:
                 _log.warning("Repaired topic id %x, partition %d, offsets %d to %d", *offsets)
             elif wanted and not copies.is_complete and batch.lsn not in self._losses:
                 result.pending.add(batch.lsn)
-                result.needs_snapshot |= bool(copies.older)
-                names = ", ".join(map(short_id, (*copies.unreachable, *copies.older)))
+                names = ", ".join(map(short_id, copies.unreachable))
                 result.why = f"an intact copy may be on {names or 'another node'}"
             elif await log.pool.run(
                 partial(log.locator.is_uploaded, topic_id, partition, batch.base)

@@ -48,19 +48,17 @@ class Entries(Struct, array_like=True):
 class PeerCopies:
     """The merged responses of the other storage nodes, and the nodes that did not respond.
 
-    ``older`` nodes run a version that cannot be asked, and ``repairing`` ones have a quarantined
-    log.
+    The ``repairing`` nodes have a quarantined log.
     """
 
     entries: Entries = field(default_factory=Entries)
     unreachable: list[str] = field(default_factory=list)
-    older: list[str] = field(default_factory=list)
     repairing: list[str] = field(default_factory=list)
 
     @property
     def is_complete(self) -> bool:
         """Whether an entry that is not among the results exists on no other node."""
-        return not (self.unreachable or self.older or self.entries.is_partial)
+        return not (self.unreachable or self.entries.is_partial)
 
     def add(self, node_id: str, response: Entries) -> None:
         """Merge a node's response."""

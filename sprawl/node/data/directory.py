@@ -276,7 +276,6 @@ def new_directory(
     *,
     cluster_id: str,
     feature_level: int,
-    created_level: int,
 ) -> Directory:
     """Lock an empty or new directory to restore data into, without writing ``node.json``.
 
@@ -292,7 +291,7 @@ def new_directory(
             fresh,
             cluster_id=cluster_id,
             feature_level=max(feature_level, BASE_FEATURE_LEVEL),
-            created_level=min(created_level, feature_level),
+            created_level=BASE_FEATURE_LEVEL,
         )
         return Directory(chosen, identity, True, (), _lock(chosen))
     except OSError as error:

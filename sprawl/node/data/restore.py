@@ -24,7 +24,6 @@ from sprawl.cloud.tools.restore import RestoreSummary, read_metadata, restore_st
 from sprawl.cluster.broker_ids import derived_broker_ids
 from sprawl.cluster.first_epoch import FIRST_EPOCH_NAME, write_first_epoch
 from sprawl.cluster.rehearsal import OBJECTS_NAME, REHEARSAL_NAME
-from sprawl.features import AUTOMATIC_LEVEL_MAX
 from sprawl.log.store.environment import FOLDER_NAME
 from sprawl.log.store.filesystem import sync_folder
 from sprawl.log.store.log_store import LogStore
@@ -64,12 +63,9 @@ def restore_directory(
     object and may raise to abort. Raises StartError if the path is unusable; errors from reading
     the bucket propagate.
     """
-    level = bucket.feature_level
     # ``restore_states`` reports a corrupt object.
     metadata = read_metadata(bucket, lambda *_: None)
     broker_ids = metadata.broker_ids or derived_broker_ids(node_id)
-    # Without a metadata object, the stricter defaults are the safe choice.
-    created_level = (metadata.created_level or AUTOMATIC_LEVEL_MAX) if metadata.taken_ns else level
     with (
         restoring(
             path,
@@ -79,8 +75,7 @@ def restore_directory(
             version,
             clock,
             broker_ids=broker_ids,
-            feature_level=level,
-            created_level=created_level,
+            feature_level=bucket.feature_level,
             mode=mode,
             warn=warn,
         ) as (
@@ -114,13 +109,12 @@ def restoring(
     *,
     broker_ids: Mapping[str, int],
     feature_level: int,
-    created_level: int,
     mode: RestoreMode,
     warn: Callable[[str], None],
 ) -> Iterator[tuple[Path, Identity]]:
     """Create a data directory, and yield a folder in which to write its log, and its identity.
 
-    An empty ``node_id`` generates a new id. ``broker_ids`` and the two levels are those of the
+    An empty ``node_id`` generates a new id. ``broker_ids`` and ``feature_level`` are those of the
     original cluster. Raises StartError if ``path`` is not empty.
     """
     is_made = not Path(path).exists()
@@ -132,7 +126,6 @@ def restoring(
         lambda: node_id_of(os.urandom(16)),
         cluster_id=cluster_id,
         feature_level=feature_level,
-        created_level=created_level,
     )
     with directory:
         staging = directory.path / _STAGING_NAME

@@ -129,7 +129,7 @@ def _wire_components(
             snapshot_bytes_per_second=settings.snapshot_rate,
             is_volatile=not settings.has_disk,
         )
-        replica_storage.backups.leader.created_level = lambda: view.created_level
+        replica_storage.backups.leader.feature_level = lambda: context.directory.feature_level
     predictor = build_predictor(context, storage, cloud)
     cluster: LazyCluster = LazyCluster(
         context,

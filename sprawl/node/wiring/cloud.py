@@ -72,13 +72,9 @@ def build_cloud_tier(
             has_metadata=Replicas(engine).has_all_metadata,
             # An empty node that may join a cluster must not claim a prefix; it adopts the cluster's.
             may_claim=lambda: not may_join or engine.head_lsn() > 0,
-            supports=lambda feature: view.cluster.supports(feature),  # noqa: PLW0108 - the view is replaced
             feature_level=lambda: directory.feature_level,
-            created_level=lambda: directory.created_level,
             broker_ids=lambda: view.cluster.broker_ids,
-            can_flush_metadata=lambda: (
-                has_quorum() and view.cluster.supports(Feature.METADATA_FLUSH)
-            ),
+            has_quorum=has_quorum,
         ),
         cluster_id=disk.catalogue.cluster_id() or directory.identity.cluster_id,
         age_s=settings.disk_to_cloud_age,

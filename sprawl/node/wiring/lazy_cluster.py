@@ -165,7 +165,6 @@ class LazyCluster:
         from sprawl.cluster.operation_rpc import OperationRpc
         from sprawl.cluster.reads.service import ReadService
         from sprawl.security import KeyRing
-        from sprawl.upgrade.slot_requests import downgrade_slot_request
 
         assert self._listener is not None, "the edge must start before the cluster"
         assert self._operations is not None
@@ -210,7 +209,6 @@ class LazyCluster:
                 engine=self._engine,
                 log=self._storage,
                 cloud=self._cloud,
-                downgrade_slot_request=downgrade_slot_request,
                 describe=self._describe_data,
                 list_topics=partial(listed_topics, self._engine),
                 restart_with_log=self._restart_with_log,

@@ -19,7 +19,6 @@ from sprawl.log.compaction.plan import CleanOffset
 from sprawl.log.snapshot.storage import DiskSnapshots
 from sprawl.log.tier import DiskTier
 from sprawl.model import Slots
-from sprawl.upgrade.backup_pages import split_into_entries
 from sprawl.upgrade.pruning.pruned_log import PrunedLog
 
 if TYPE_CHECKING:
@@ -70,7 +69,7 @@ class ReplicaStorage:
         self.snapshots: Final = DiskSnapshots(
             engine, disk, lambda: self.on_replicated([]), snapshot_bytes_per_second
         )
-        self.backups: Final = BackupServer(engine, disk, cloud, split_into_entries)
+        self.backups: Final = BackupServer(engine, disk, cloud)
         self.read_stream: Final = disk.lookups.read_stream
         assert isinstance(disk.pruning, PrunedLog)
         self._pruned: Final = disk.pruning

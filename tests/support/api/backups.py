@@ -37,9 +37,7 @@ def create_backup_with_hook(node, backup, before):
 
     with patch.object(BackupClient, "call", call_after_hook):
         progress = Progress(lines.append, clock)
-        create.create_backup(
-            node.url, backup, progress, clock, skip_damaged=False, copy_raw_log=None
-        )
+        create.create_backup(node.url, backup, progress, clock, skip_damaged=False)
     return [line for line in lines if line.startswith("Retrying")]
 
 

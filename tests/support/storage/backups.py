@@ -19,7 +19,6 @@ from sprawl.cloud.tools.progress import Progress
 from sprawl.log.store.boot_records import boot_state
 from sprawl.log.store.journal import JOURNAL_NAME, make_journal
 from sprawl.log.store.log_store import LogStore
-from sprawl.upgrade.backup_pages import split_into_entries
 from tests.support.storage.local import Storage
 
 Hook = Callable[[BackupRequest], Awaitable[None]]
@@ -33,7 +32,7 @@ class DirectClient(BackupClient):
     """Calls a server on another thread's event loop, and runs ``before`` ahead of each step."""
 
     def __init__(self, server: BackupServer, before: Hook) -> None:
-        super().__init__("", "n", relays_ranges=True)
+        super().__init__("", "n")
         self._server, self._before, self._loop = server, before, asyncio.get_running_loop()
 
     def call(self, response_type: Any, step: Step, **fields: Any) -> Any:
@@ -55,9 +54,7 @@ async def restored(
 ) -> Storage:
     """Back up ``source`` into ``directory``, and open the result. ``base`` is an earlier one."""
     clock = source.tier.clock
-    client = DirectClient(
-        BackupServer(source.engine, source.tier, None, split_into_entries), before
-    )
+    client = DirectClient(BackupServer(source.engine, source.tier, None), before)
     report = pytest.fail if skipped is None else skipped.append
 
     def download() -> None:
@@ -68,7 +65,7 @@ async def restored(
             LogStore(staging, disk_bytes_max=0, is_new=True, clock=clock, name="scratch") as store,
         ):
             slots = SlotDownload([client], staging, store, progress, report)
-            files, end_lsn = slots.run(0, can_compare=True, base=earlier)
+            files, end_lsn = slots.run(0, earlier)
             manifest = Manifest(FORMAT, Origin("", "", ""), "", False, end_lsn, files, [])
             commit(staging, manifest)
         with LogStore(directory, disk_bytes_max=0, is_new=True, clock=clock) as store:

@@ -5,11 +5,14 @@ from pathlib import Path
 from random import Random
 
 import pytest
+from msgspec import msgpack
 
 from sprawl.backup.download import SlotDownload
+from sprawl.backup.feature_level import CREATED_LEVEL_STATE, LEVEL_STATE
 from sprawl.backup.protocol import BackupRequest
 from sprawl.backup.server import BackupServer
-from sprawl.errors import NotFound, Unavailable
+from sprawl.errors import Conflict, NotFound, Unavailable
+from sprawl.features import BASE_FEATURE_LEVEL
 from sprawl.log.checkpoint.records import load_subscriptions
 from tests.support.storage.backups import Hook, no_hook, restored
 from tests.support.storage.copies import TOPICS, lived
@@ -103,7 +106,6 @@ async def test_window_deleted_ahead_of_the_export_raises_the_start_offset(source
 async def test_backup_fails_if_the_client_misses_the_newer_start_offsets(
     source, tmp_path, monkeypatch
 ) -> None:
-    """A 0.2.0 ``sprawlctl`` reads the state records only once."""
     copy_states, passes = SlotDownload._copy_states, [True, False]
     monkeypatch.setattr(
         SlotDownload, "_copy_states", lambda *args: passes.pop(0) and copy_states(*args)
@@ -145,11 +147,30 @@ async def test_topic_purged_with_a_deleted_window_is_not_restored(source, tmp_pa
         await restored(source, tmp_path / "backup", before_first_batch(purge))
 
 
-async def test_step_without_a_session_is_rejected(source) -> None:
-    server = BackupServer(source.engine, source.tier, None, list)
+async def test_a_backup_has_the_level_of_the_directory_after_its_last_record(source) -> None:
+    server, level = BackupServer(source.engine, source.tier, None), BASE_FEATURE_LEVEL
+    server.leader.feature_level = lambda: level
+    for step in ("pause", "begin", "seal", "keep_alive"):
+        await server.advance(BackupRequest(step, "session", node="n"))
+    level += 1
+    page = msgpack.decode(await server.advance(BackupRequest("entries", "session", node="n")))
+    assert dict(page[-2:]) == {LEVEL_STATE: b"%d" % level, CREATED_LEVEL_STATE: b"12"}
+    await server.advance(BackupRequest("abort", "session", node="n"))
+
+
+async def test_a_cluster_that_reports_no_level_is_not_backed_up(source, tmp_path, monkeypatch):
+    monkeypatch.setattr("sprawl.backup.slot_export.level_states", lambda _: {})
+    with pytest.raises(Conflict, match="the sprawlctl of its own version"):
+        await restored(source, tmp_path / "backup")
+    assert not (tmp_path / "backup/archive").exists()
+
+
+@pytest.mark.parametrize("step", ["begin", "entries"])
+async def test_step_without_a_session_is_rejected(source, step) -> None:
+    server = BackupServer(source.engine, source.tier, None)
     for node in ("", "n"):
         with pytest.raises(NotFound, match="backup session"):
-            await server.advance(BackupRequest("entries", "session", node=node))
+            await server.advance(BackupRequest(step, "session", node=node))
 
 
 @pytest.mark.long

@@ -150,8 +150,8 @@ async def test_segments_are_not_compacted_while_the_log_is_copied(
     async with running(source, worker, place) as cloud:
         await source.publish("a", EACH)
         await upload_until(source, cloud, lambda: cloud.stats().moved_windows > 0)
-        server = BackupServer(source.engine, source.tier, cloud, list)
-        for step in ("begin", "seal", "keep_alive"):
+        server = BackupServer(source.engine, source.tier, cloud)
+        for step in ("pause", "begin", "seal", "keep_alive"):
             await server.advance(BackupRequest(step, "session", node="n"))
         (key,) = (one.manifest.key for one in cloud.catalogue.segments())
         with pytest.raises(Unavailable, match="a backup is copying"):

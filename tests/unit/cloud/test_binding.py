@@ -74,7 +74,7 @@ async def remote(worker: Worker, place: StoreLocation) -> RemoteStore:
     """A bucket with the replica's history marker."""
     found = RemoteStore(worker, place, timeout_s=30)
     await found.prepare()
-    await put_history(found, CLUSTER, HISTORY)
+    await put_history(found, CLUSTER, HISTORY, level=11)
     return found
 
 
@@ -119,7 +119,7 @@ async def test_replica_without_segments_does_not_claim_another_bucket(
     await _start_without_its_bucket(replica, remote)
     assert "does not belong to this log" in await replica.cloud.check_store()
     assert not await remote.page("", limit=1)
-    await put_history(remote, CLUSTER, HISTORY)
+    await put_history(remote, CLUSTER, HISTORY, level=11)
     await replica.start()
     assert await replica.cloud.check_store() == ""
 

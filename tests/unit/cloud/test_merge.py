@@ -19,7 +19,6 @@ from sprawl.cloud.store.layout import cluster_prefix, object_day
 from sprawl.cloud.tools.verify import verify
 from sprawl.cloud.wiring.maintenance import Maintenance
 from sprawl.errors import StartError, Unavailable
-from sprawl.features import Feature
 from sprawl.log.catalogue.updates import overwriting_updates
 from tests.models.segment import rows_from
 from tests.support.nodes.variants.merging import STEPS, after_step
@@ -152,15 +151,12 @@ async def test_a_window_is_sealed_at_midnight(storage):
     await until(lambda: storage.tier.windows.all)
 
 
-async def test_merging_waits_for_the_feature_and_for_short_retention(storage, cloud, place):
+async def test_merging_waits_for_short_retention(storage, cloud, place):
     storage.engine.topic_put("b", {"retention": {"age_s": 7 * 86_400}})
     await upload_builds(storage, cloud)
     await merge(storage, cloud)
-    object.__setattr__(cloud._membership, "supports", lambda one: one < Feature.SEGMENT_MERGES)
-    await merge(storage, cloud, after_days=8)
     assert len(segments(place)) == 3
-    object.__setattr__(cloud._membership, "supports", lambda _: True)
-    await merge(storage, cloud, after_days=0)
+    await merge(storage, cloud, after_days=8)
     assert len(segments(place)) == 1
 
 

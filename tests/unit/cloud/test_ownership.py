@@ -104,7 +104,7 @@ async def test_a_higher_level_is_recorded_before_the_next_write(
     level, path = SUPPORTED_FEATURE_LEVEL, recorder.prefix.path
     remote, history = recorder.prefix.remote, recorder.ownership.record.history
     assert await read_marker(remote, path) == (history, level)
-    await put_history(remote, cluster_id_of(path), history, create_only=False)
+    await put_history(remote, cluster_id_of(path), history, level=11, create_only=False)
     monkeypatch.setattr(recorder.bucket_level, "_recorded", None)
     if is_subscriptions:
         await recorder.subscriptions_object.upload({b"s" * 9: b"config"}, recorder.epoch)
@@ -116,11 +116,11 @@ async def test_a_higher_level_is_recorded_before_the_next_write(
 @pytest.mark.medium
 async def test_raising_the_level_does_not_undo_a_simultaneous_takeover(recorder, monkeypatch):
     remote, path = recorder.prefix.remote, recorder.prefix.path
-    await put_history(remote, cluster_id_of(path), "d" * 32, create_only=False)
+    await put_history(remote, cluster_id_of(path), "d" * 32, level=11, create_only=False)
     replace_object = remote.replace
 
     async def replace_after_takeover(*arguments):
-        await put_history(remote, cluster_id_of(path), "e" * 32, create_only=False)
+        await put_history(remote, cluster_id_of(path), "e" * 32, level=11, create_only=False)
         await replace_object(*arguments)
 
     monkeypatch.setattr(remote, "replace", replace_after_takeover)
@@ -132,7 +132,7 @@ async def test_raising_the_level_does_not_undo_a_simultaneous_takeover(recorder,
 @pytest.mark.medium
 async def test_the_marker_of_another_log_is_not_overwritten(recorder):
     remote, path = recorder.prefix.remote, recorder.prefix.path
-    await put_history(remote, cluster_id_of(path), "e" * 32, create_only=False)
+    await put_history(remote, cluster_id_of(path), "e" * 32, level=11, create_only=False)
     with pytest.raises(Unavailable, match="belongs to another log"):
         await BucketLevel(recorder.prefix, lambda: "d" * 32, lambda: 12).record()
     assert await read_marker(remote, path) == ("e" * 32, 11)

@@ -15,7 +15,6 @@ from sprawl.log.catalogue.segments import CloudRange
 from sprawl.log.read.pages import CloudReadRequest
 from sprawl.model import Absence
 from sprawl.native_types import ReadRequest
-from sprawl.upgrade.backup_pages import split_into_entries
 from tests.support.storage.copies import feed
 from tests.support.storage.storage_nodes import (
     COUNT,
@@ -180,14 +179,15 @@ async def test_backup_has_the_pruned_batches_in_log_order(holders: StorageCluste
     expected = list(a.stored().values())
     holders.prune()
     await a.tier.replica.become_replica()
-    leader = LeaderSession(a.tier, a.engine, split_into_entries)
+    leader = LeaderSession(a.tier, a.engine)
 
     async def step(name: Step) -> bytes:
         return await leader.handle(msgpack.encode(BackupRequest(name, "session", "log")))
 
-    for name in ("begin", "seal", "keep_alive"):
+    for name in ("pause", "begin", "seal", "keep_alive"):
         await step(name)
-    assert msgpack.decode(await step("entries"), type=BatchPage) == BatchPage(expected, [])
+    page = msgpack.decode(await step("entries"), type=BatchPage)
+    assert (b"".join(page.entries), page.missing) == (b"".join(expected), [])
     await step("end")
 
 

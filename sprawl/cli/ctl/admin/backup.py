@@ -73,7 +73,6 @@ def create(
     """
     from sprawl.backup.base import BaseBackup
     from sprawl.backup.create import create_backup
-    from sprawl.upgrade.raw_backup import copy_raw_log
 
     if verify_base and base is None:
         raise click.UsageError("--verify-base needs --base")
@@ -87,7 +86,6 @@ def create(
             progress,
             SystemClock(),
             skip_damaged=skip_damaged,
-            copy_raw_log=copy_raw_log,
             base=earlier,
         )
         row: dict[str, object] = {"backup": str(directory)}
@@ -143,7 +141,7 @@ def restore(
     """
     from sprawl._native import __version__
     from sprawl.backup.archive import read_manifest
-    from sprawl.backup.feature_level import CREATED_LEVEL_STATE, read_level
+    from sprawl.backup.feature_level import read_level
     from sprawl.backup.restore import restore_log
     from sprawl.cli.ctl.admin.bucket_commands import Source
     from sprawl.cloud.store.location import parse_location
@@ -181,7 +179,6 @@ def restore(
             clock,
             broker_ids=broker_ids,
             feature_level=read_level(directory, manifest),
-            created_level=read_level(directory, manifest, CREATED_LEVEL_STATE),
             mode=target.mode,
             warn=_warn,
         ) as restored:

@@ -14,7 +14,7 @@ from sprawl.cli.ctl.common.options import Duration, nodes_option, output_option
 from sprawl.cli.ctl.common.responses import list_field, read
 from sprawl.cli.ctl.common.runner import run
 from sprawl.client import Client
-from sprawl.errors import ConnectionFailed, NotFound, SprawlError
+from sprawl.errors import ConnectionFailed
 from sprawl.limits import MIB
 
 _POLL_S: Final = 0.2
@@ -54,10 +54,6 @@ class _Compaction(msgspec.Struct):
     state: str
     nodes: list[_Node]
     bucket: _Bucket | None
-
-
-class _LegacyResult(msgspec.Struct):
-    status: str
 
 
 class _Row(msgspec.Struct):
@@ -124,18 +120,7 @@ class _Report:
             node_id = read(await client.get("/v1/node"), _Identity).node_id
             cluster_id = read(await client.get("/v1/cluster"), _Cluster).cluster_id
             if (cluster_id, node_id) not in self._member_rows:
-                try:
-                    started = read(await client.post("/v1/compactions"), _Compaction)
-                except SprawlError as error:
-                    if not (isinstance(error, NotFound) or error.code == "older_version"):
-                        raise
-                    result = read(await client.post("/store/compact", {}), _LegacyResult)
-                    self.rows.append(_Row(url, result.status, node_id))
-                    self.is_timed_out |= result.status == _STARTED
-                    self.warnings.append(
-                        "removed messages are not erased until all nodes are upgraded"
-                    )
-                    return
+                started = read(await client.post("/v1/compactions"), _Compaction)
                 self._add_result(
                     await self._wait(client, started), cluster_id, urlsplit(url).scheme
                 )

@@ -86,12 +86,7 @@ async def _wait_for_upload(client: Client, deadline_s: float) -> bool:
     """Poll the upload and print its progress. Return False if it still runs at the deadline."""
     flush, printed, print_at_s = _Flush("", "", ""), "", time.monotonic() + _PROGRESS_INTERVAL_S
     while True:
-        try:
-            flush = read(await client.post("/v1/tiers/cloud:flush", {"id": flush.id}), _Flush)
-        except NotFound:
-            flush = _Flush("", "unconfirmed", "the node is too old to report its progress")
-        if flush.state == "unconfirmed":
-            out.print_stderr(f"warning: the upload may be unfinished: {out.escaped(flush.detail)}")
+        flush = read(await client.post("/v1/tiers/cloud:flush", {"id": flush.id}), _Flush)
         if flush.state != "running":
             return True
         if time.monotonic() >= deadline_s:

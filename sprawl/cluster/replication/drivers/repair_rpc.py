@@ -61,7 +61,6 @@ class RepairRpc:
     async def fetch(self, wanted: Sequence[Wanted]) -> PeerCopies:
         """Ask all peers for entries. Raises Unavailable until the members are known."""
         copies, peers = PeerCopies(), self._peers()
-        copies.older = [name for name in peers if name in self.older]
         copies.entries.is_partial = len(wanted) > REMOTE_FETCH_BATCHES_MAX
         request = FetchEntries(list(wanted[:REMOTE_FETCH_BATCHES_MAX]))
 

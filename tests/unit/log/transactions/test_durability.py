@@ -8,15 +8,13 @@ from unittest.mock import Mock
 import pytest
 
 from sprawl._native import RemoteReads, SlotTable, TransactionIndex, build_window
-from sprawl.errors import NotAvailable, Unavailable
+from sprawl.errors import Unavailable
 from sprawl.log.checkpoint.transactions import TRANSACTION_STATE, hidden_offsets_by_slot
 from sprawl.log.index.windows import IndexCorrupted
 from sprawl.log.snapshot.messages import Request
 from sprawl.log.store.index_store import Section, section_key, section_values
 from sprawl.native_types import ReadRequest
-from sprawl.upgrade.backup_pages import split_into_entries
 from tests.golden.make import HERE as GOLDEN_FOLDER
-from tests.golden.make import transaction_log
 from tests.support.storage.backups import restored
 from tests.support.storage.copies import feed, said
 from tests.support.storage.local import SECOND, copy_after_each_transaction
@@ -444,11 +442,6 @@ async def test_backup_starts_over_if_an_open_transaction_moves_to_the_bucket(tmp
     with pytest.raises(Unavailable, match="moved transactions to the bucket"):
         await restored(node, tmp_path / "restored", commit_and_release)
     await node.tier.stop()
-
-
-def test_older_sprawlctl_cannot_back_up_transactions():
-    with pytest.raises(NotAvailable, match="has transactions"):
-        split_into_entries(transaction_log()[:1])
 
 
 def test_index_and_checkpoint_match_the_golden_vectors():
