@@ -1,31 +1,30 @@
 """A bucket records its cluster's feature level, which tools and nodes enforce and restores keep."""
 
 import json
-import os
 import shutil
-import subprocess
-import sys
 from contextlib import closing
 
 import pytest
 
-from sprawl.features import AUTOMATIC_LEVEL_MAX, SUPPORTED_FEATURE_LEVEL
+from sprawl.features import BASE_FEATURE_LEVEL, SUPPORTED_FEATURE_LEVEL
 from sprawl.node.data.identity import read_identity
 from tests.cluster.backup_workload import bucket_options
-from tests.compat.builds import with_release
+from tests.compat.cases import CASES, read
+from tests.compat.deployment import start, unpack
 from tests.compat.old_logs import file_contents
 from tests.support.api.backups import create_backup, move_to, sprawlctl
 from tests.support.api.calls import ask, store
-from tests.support.api.upgrades import finalize, until_level
 from tests.support.cloud.queries import settings_of
 from tests.support.nodes.cluster import Nodes
 from tests.support.nodes.process import StartFailed
-from tests.support.nodes.sharded import start_sharded
 from tests.support.polling import until
 
 pytestmark = pytest.mark.long
 
 FIELD = "required_feature_level"
+CASE_BY_ID = {case.id: case for case in CASES}
+# The first of these buckets has no fencing generations.
+with_old_bucket = pytest.mark.parametrize("case_id", ["0.1.0/1-cloud", "0.4.0/1-clean-cloud"])
 
 
 @pytest.fixture
@@ -48,9 +47,8 @@ def marker(objects):
     return json.loads(marker_path(objects).read_text())
 
 
-def start_and_upload(nodes, objects, program="sprawl"):
+def start_and_upload(nodes, objects):
     node = nodes.make("first", **settings_of(objects))
-    node.program = program
     node.start()
     store(node, "orders", "paid")
     move_to("cloud", node, "orders")
@@ -61,84 +59,68 @@ def target(node):
     return "--path", node.directory, "--bindPort", node.bind_port, "--node-id", node.name
 
 
-def run_release(release, *words):
-    command = [sys.executable, "-m", "sprawl.cli.ctl", *map(str, words)]
-    variables = os.environ | {"PYTHONPATH": str(release)}
-    return subprocess.run(
-        command, cwd=release, env=variables, check=False, capture_output=True, text=True
-    )
+def unpack_old(nodes, folder, case_id, name):
+    """Unpack a frozen deployment whose bucket has no level, and make a node with its settings."""
+    case = CASE_BY_ID[case_id]
+    unpack(case.archive, folder)
+    assert FIELD not in marker(folder / "objects")
+    node = nodes.make(name, **case.settings(folder))
+    node.program = "isolated"
+    return node
 
 
-@pytest.mark.timeout(1_800)
-@pytest.mark.needs("older-revision", "duckdb")
-@with_release("0.5.0")
-@pytest.mark.parametrize("count", [1, 4])
-def test_the_previous_release_restores_only_until_finalization(release, nodes, objects, count):
-    cluster = start_sharded(nodes, count, "unfinalized", **settings_of(objects))
-    store(cluster[0], "orders", "paid")
-    sprawlctl("tier", "move", "orders", "--to", "cloud", "-n", cluster[0].url)
-    until(lambda: any(objects.glob("*/sprawl/*/_sprawl/inventory/*")))
-    before, after = nodes.make("before"), nodes.make("after")
-    for words in (("verify",), ("restore", *target(before))):
-        done = run_release(release, "tier", *words, *bucket_options(objects))
-        assert done.returncode == 0, done.stderr
-
-    # An idle cluster marks its bucket too.
-    finalize(cluster[-1])
-    until(lambda: marker(objects).get(FIELD) == SUPPORTED_FEATURE_LEVEL)
-    for words in (("verify",), ("restore", "--skip-damaged", *target(after))):
-        done = run_release(release, "tier", *words, *bucket_options(objects))
-        assert (done.returncode, FIELD in done.stderr) == (1, True), done.stderr
-    assert not after.directory.exists()
-    query = "select count(*) from messages"
-    done = run_release(release, "tier", "query", query, *bucket_options(objects), "-o", "json")
-    assert [list(row.values()) for row in json.loads(done.stdout)] == [[1]]
+@with_old_bucket
+def test_the_first_start_marks_an_old_bucket(nodes, objects, tmp_path, case_id):
+    node = unpack_old(nodes, tmp_path, case_id, "n0")
+    original = marker(objects)
+    start([node])
+    until(lambda: marker(objects) == original | {FIELD: BASE_FEATURE_LEVEL})
 
 
-@pytest.mark.timeout(1_800)
-@pytest.mark.needs("older-revision")
-@with_release("0.5.0")
-@pytest.mark.parametrize(
-    ("program", "level"),
-    [("unfinalized", AUTOMATIC_LEVEL_MAX), ("sprawl", SUPPORTED_FEATURE_LEVEL)],
-)
-def test_a_backup_by_the_previous_release_keeps_the_created_level(
-    release, nodes, tmp_path, program, level
-):
-    first, restored = nodes.make("first"), nodes.make("restored")
-    first.program = program
-    first.start()
-    store(first, "orders", "paid")
-    finalize(first)
-    done = run_release(release, "backup", "create", tmp_path / "backup", "-n", first.url)
-    assert done.returncode == 0, done.stderr
-    sprawlctl("backup", "restore", tmp_path / "backup", *target(restored))
-    identity = read_identity(restored.directory)
-    assert (identity.feature_level, identity.created_level) == (SUPPORTED_FEATURE_LEVEL, level)
+@with_old_bucket
+def test_an_old_bucket_is_marked_by_the_takeover(nodes, objects, tmp_path, case_id):
+    node = unpack_old(nodes, tmp_path, case_id, "restored")
+    original = marker(objects)
+    sprawlctl("tier", "restore", *target(node), *bucket_options(objects))
+    assert read_identity(node.directory).feature_level == BASE_FEATURE_LEVEL
+    assert marker(objects) == original
+    node.start()
+    until(lambda: marker(objects)["history"] != original["history"], "the node takes over")
+    assert marker(objects)[FIELD] == BASE_FEATURE_LEVEL
 
 
-@pytest.mark.parametrize(
-    ("program", "level"),
-    [("unfinalized", AUTOMATIC_LEVEL_MAX), ("sprawl", SUPPORTED_FEATURE_LEVEL)],
-)
-def test_restores_keep_the_level(nodes, objects, tmp_path, program, level):
-    first = start_and_upload(nodes, objects, program)
+@with_old_bucket
+def test_a_rehearsal_leaves_an_old_bucket_unchanged(nodes, objects, tmp_path, case_id):
+    node = unpack_old(nodes, tmp_path, case_id, "restored")
+    before = file_contents(objects)
+    sprawlctl("tier", "restore", "--rehearse", *target(node), *bucket_options(objects))
+    node.start()
+    assert read(node, "orders", allow_gaps=True)[0]
+    store(node, "orders", "paid")
+    assert node.stop() == 0
+    assert file_contents(objects) == before
+
+
+@pytest.mark.parametrize("case_id", ["0.2.0/4-cloud", "0.4.0/4-clean-cloud"])
+def test_an_old_backup_is_restored_at_the_base_level(nodes, tmp_path, case_id):
+    node, other = unpack_old(nodes, tmp_path, case_id, "restored"), tmp_path / "other"
+    sprawlctl("backup", "restore", tmp_path / "backup", *target(node), *bucket_options(other))
+    level = read_identity(node.directory).feature_level
+    assert level == marker(other)[FIELD] == BASE_FEATURE_LEVEL
+
+
+def test_restores_keep_the_level(nodes, objects, tmp_path):
+    first = start_and_upload(nodes, objects)
     create_backup(first, tmp_path / "backup")
     assert first.stop() == 0
-    original = marker(objects)
-    assert original.get(FIELD) == (None if level == AUTOMATIC_LEVEL_MAX else level)
-
-    node = nodes.make("from-bucket", **settings_of(objects))
-    sprawlctl("tier", "restore", *target(node), *bucket_options(objects))
-    node.start()
-    until_level([node], level)
-    until(lambda: marker(objects)["history"] != original["history"], "the node takes over")
-    assert marker(objects).get(FIELD) == original.get(FIELD)
-
-    other = tmp_path / "other"
-    node = nodes.make("from-backup", **settings_of(other))
-    sprawlctl("backup", "restore", tmp_path / "backup", *target(node), *bucket_options(other))
-    assert marker(other).get(FIELD) == original.get(FIELD)
+    from_bucket, from_backup, other = nodes.make("a"), nodes.make("b"), tmp_path / "other"
+    sprawlctl("tier", "restore", *target(from_bucket), *bucket_options(objects))
+    sprawlctl(
+        "backup", "restore", tmp_path / "backup", *target(from_backup), *bucket_options(other)
+    )
+    for node, bucket in ((from_bucket, objects), (from_backup, other)):
+        level = read_identity(node.directory).feature_level
+        assert level == marker(bucket)[FIELD] == SUPPORTED_FEATURE_LEVEL
 
 
 @pytest.mark.needs("duckdb")
@@ -163,7 +145,7 @@ def test_a_bucket_of_a_later_level_stops_every_tool_and_node(nodes, objects, tmp
 
 
 def test_a_fenced_copy_marks_only_its_fork(nodes, objects):
-    first = start_and_upload(nodes, objects, "unfinalized")
+    first = start_and_upload(nodes, objects)
     assert first.stop() == 0
     stale = first.directory.with_name("stale")
     shutil.copytree(first.directory, stale, symlinks=True)
@@ -172,11 +154,12 @@ def test_a_fenced_copy_marks_only_its_fork(nodes, objects):
     move_to("cloud", first, "orders")
     assert first.stop() == 0
     original = marker_path(objects)
+    # The marker of a release before 0.6.0 has no level.
+    original.write_text(json.dumps({k: v for k, v in marker(objects).items() if k != FIELD}))
 
     shutil.rmtree(first.directory)
     stale.rename(first.directory)
     first.start()
-    finalize(first)
     until(lambda: "fenced" in json.dumps(ask(first, "/v1/tiers")))
     sprawlctl("tier", "fork", "-n", first.url)
 

@@ -22,7 +22,6 @@ from sprawl.upgrade.lmdb_log import relocation
 from sprawl.upgrade.lmdb_log.importer import adopted_file, import_log
 from sprawl.upgrade.lmdb_log.relocation import remaining_bytes, stage_step
 from sprawl.upgrade.lmdb_log.tree import DataFile
-from tests.compat.builds import with_release
 from tests.compat.cases import CASES, FROZEN, LARGE_LOG, large_log_payloads
 from tests.compat.deployment import spawn, unpack
 from tests.compat.old_logs import (
@@ -37,7 +36,6 @@ from tests.compat.old_logs import (
 )
 from tests.support.api.calls import payloads
 from tests.support.nodes.cluster import Nodes
-from tests.support.nodes.process import StartFailed
 from tests.support.polling import until
 from tests.support.storage.local import Storage
 
@@ -367,16 +365,3 @@ def test_node_serves_all_messages_and_deletes_the_old_file(node, folder, state):
     node.start()
     assert payloads(node, "large") == large_log_payloads()
     assert node.log.read_text().count("Importing") == 1
-
-
-@pytest.mark.long
-@pytest.mark.needs("older-revision")
-@with_release("0.2.0")
-def test_0_2_0_rejects_an_imported_log_unchanged(node, release):
-    spawn([node])
-    until(node.is_ready)
-    assert node.stop() == 0
-    before, node.root = file_contents(node.directory), release
-    with pytest.raises(StartFailed, match="log format 8"):
-        node.start()
-    assert file_contents(node.directory) == before

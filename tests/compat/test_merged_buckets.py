@@ -1,18 +1,15 @@
-"""On a merged bucket, the tools of each release return all messages or fail."""
+"""On a merged bucket, the tools of this release and the previous one return all messages."""
 
 import json
-import os
 import secrets
 import shutil
-import subprocess
-import sys
 from contextlib import closing
 
 import pytest
 
 from tests.cluster.backup_workload import bucket_options
 from tests.compat.builds import with_release
-from tests.compat.deployment import create_unfinalized
+from tests.compat.versions import PREVIOUS, run_ctl_of
 from tests.support.api.backups import create_backup, move_to, restore_and_start, sprawlctl
 from tests.support.api.calls import payloads, store
 from tests.support.cloud.merging import merge_segments
@@ -22,7 +19,7 @@ from tests.support.nodes.cluster import Nodes
 pytestmark = [
     pytest.mark.long,
     pytest.mark.timeout(1_800),
-    pytest.mark.needs("older-revision", "duckdb"),
+    pytest.mark.needs("duckdb"),
 ]
 
 # The points at which a merge is interrupted: before its commit, after it, and with part of its inputs.
@@ -37,7 +34,6 @@ class Source:
         self.objects = folder / "objects"
         self.node = nodes.make("source", **settings_of(self.objects))
         self.node.program = "compacting"
-        create_unfinalized(self.node)
         self.node.start()
         self.expected, self.copies = {topic: [] for topic in "abc"}, {}
         self._upload()
@@ -76,17 +72,12 @@ def target(tmp_path):
         yield nodes.make("restored", **settings_of(tmp_path / "objects"))
 
 
-def run_release(release, *words, status=0):
-    command = [sys.executable, "-m", "sprawl.cli.ctl", *map(str, words), "-o", "json"]
-    variables = os.environ | {"PYTHONPATH": str(release)}
-    done = subprocess.run(
-        command, cwd=release, env=variables, check=False, capture_output=True, text=True
-    )
-    assert done.returncode == status and "Traceback" not in done.stderr, done.stderr
-    return json.loads(done.stdout or "null")
+def run_release(release, *words):
+    return json.loads(run_ctl_of(release, *words, "-o", "json").stdout or "null")
 
 
-@with_release("0.1.0", "0.2.0", "0.3.0", "0.4.0", "0.5.0")
+@pytest.mark.needs("older-revision")
+@with_release(PREVIOUS)
 def test_released_tools_read_a_merged_bucket(release, source, target, tmp_path):
     copy, count = source.copies[""]
     options = bucket_options(shutil.copytree(copy, tmp_path / "objects"))
@@ -109,17 +100,8 @@ def test_released_tools_read_a_merged_bucket(release, source, target, tmp_path):
     source.assert_restored(target)
 
 
-@with_release("0.1.0", "0.2.0", "0.3.0", "0.4.0")
-def test_released_tools_omit_nothing_after_an_interrupted_merge(release, source, tmp_path):
-    for copy, count in map(source.copies.get, STEPS):
-        options = bucket_options(copy)
-        assert run_release(release, "tier", "verify", *options, status=1)["faults"]
-        run_release(release, "tier", "restore", "--path", tmp_path / "data", *options, status=1)
-        # Like other SQL engines, these releases can see a row twice.
-        assert run_release(release, "tier", "query", QUERY, *options)[0]["different"] == count
-
-
-@with_release("0.2.0", "0.3.0", "0.4.0", "0.5.0")
+@pytest.mark.needs("older-revision")
+@with_release(PREVIOUS)
 def test_a_released_backup_has_the_merged_history_and_serves_as_a_base(
     release, source, target, tmp_path
 ):

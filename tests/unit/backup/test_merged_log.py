@@ -3,6 +3,7 @@
 import pytest
 
 from sprawl._native import encode_batch, encode_envelope
+from sprawl.backup.archive import ENTRIES_PREFIX
 from sprawl.backup.merged_log import MergedLog
 from sprawl.errors import LogDamaged
 from sprawl.limits import MIB
@@ -19,8 +20,8 @@ def merged_windows(folder, watermarks, *leaders):
     with open_store(folder, name="scratch") as store:
         log = MergedLog(folder, store, watermarks, 0)
         log.merge([iter(pages) for pages in leaders])
-        (_, *names), _ = log.finish()
-    return [(folder / name).read_bytes() for name in names]
+        files, _ = log.finish()
+    return [(folder / name).read_bytes() for name in files if name.startswith(ENTRIES_PREFIX)]
 
 
 def test_entries_are_ordered_by_time_and_renumbered_above_the_watermark(tmp_path):

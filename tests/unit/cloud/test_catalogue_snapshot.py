@@ -1,7 +1,6 @@
 """A slot snapshot copies the cloud catalogue, also if one of the nodes restarts meanwhile."""
 
 import pytest
-from msgspec import msgpack
 
 from sprawl.log.snapshot.messages import PageContent, Request, decode
 from tests.support.storage.local import SECOND, Storage
@@ -34,15 +33,8 @@ async def tiered_nodes(nodes, worker, place, tmp_path, monkeypatch):
     return nodes
 
 
-def as_cursor_of_0_4(cursor, slot, key):
-    """Return the cursor that 0.4.0 would have sent. It has one position for all slots."""
-    *fields, _, trim_count, _ = msgpack.decode(cursor)
-    return msgpack.encode([*fields, (slot, b"\0" + key), trim_count])
-
-
 @pytest.mark.long
-@pytest.mark.parametrize("event", ["receiver restart", "source upgrade"])
-async def test_an_interrupted_transfer_copies_each_range_once(tiered_nodes, event):
+async def test_an_interrupted_transfer_copies_each_range_once(tiered_nodes):
     source, receiver = tiered_nodes
     receiver.expect_snapshot()
     cursor, pages_count = None, 0
@@ -51,13 +43,9 @@ async def test_an_interrupted_transfer_copies_each_range_once(tiered_nodes, even
         await receiver.snapshots.install(page)
         cursor, records = page.cursor, decode(page.content, PageContent).cloud
         pages_count += bool(records)
-        if event == "receiver restart":
-            await receiver.restart()
-            receiver.expect_snapshot()
-            await receiver.snapshots.install(page)
-        elif records and pages_count == 4:
-            slot, (key, _) = records[-1]
-            cursor = as_cursor_of_0_4(cursor, slot, key)
+        await receiver.restart()
+        receiver.expect_snapshot()
+        await receiver.snapshots.install(page)
     receiver.engine.snapshots.set_installing(SLOTS, False)
     assert pages_count > 4
     for _ in range(2):
