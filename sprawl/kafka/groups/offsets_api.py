@@ -113,7 +113,7 @@ async def txn_offset_commit(coordinator: GroupCoordinator, call: Call) -> Fields
         coordinator.require_serving(name)
         errors.update(_partition_errors(call, topics))
         if hasattr(request, "member_id"):
-            identity = identity_of(request, request.generation_id)
+            identity = identity_of(request, request.generation_id_or_member_epoch)
             if identity.generation >= 0 and not call.node.groups.exists(name):
                 raise Rejected(ErrorCode.illegal_generation)
             coordinator.check_transactional_commit(name, identity)

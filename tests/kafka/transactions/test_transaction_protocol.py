@@ -192,10 +192,16 @@ def test_offsets_of_a_stale_group_member_are_rejected(ports, topic):
     joined = producer.ask(11, 0, join | {"session_timeout": timedelta(seconds=60)})
     commit = partial(producer.commit_offset, group, topic, 2)
     generation = joined.generation_id
-    assert commit(member_id="other", generation_id=generation) == ErrorCode.unknown_member_id
+    assert (
+        commit(member_id="other", generation_id_or_member_epoch=generation)
+        == ErrorCode.unknown_member_id
+    )
     member_id = joined.member_id
-    assert commit(member_id=member_id, generation_id=generation + 1) == ErrorCode.illegal_generation
-    assert not commit(member_id=member_id, generation_id=generation)
+    assert (
+        commit(member_id=member_id, generation_id_or_member_epoch=generation + 1)
+        == ErrorCode.illegal_generation
+    )
+    assert not commit(member_id=member_id, generation_id_or_member_epoch=generation)
 
 
 def test_invalid_requests(ports, topic):
