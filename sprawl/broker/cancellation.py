@@ -31,7 +31,6 @@ from sprawl.delivery.subscriptions.consumer import not_leader_error
 from sprawl.delivery.subscriptions.live import LiveSubscription
 from sprawl.delivery.subscriptions.manager import Subscriptions
 from sprawl.errors import Conflict, Expired, NotFound
-from sprawl.features import Feature, require_feature
 
 _UNSETTLED_STATES: Final = frozenset({"waiting", "delayed", "blocked", "leased"})
 _CANCEL_RESULT_BY_STATE: Final[dict[str, CancelResult]] = {
@@ -54,9 +53,8 @@ class Cancellation(Struct, frozen=True):
     async def cancel(self, message_id: str, names: Sequence[str]) -> dict[str, CancelResult]:
         """Cancel the message with this broker id in the named subscriptions, if they still exist.
 
-        Raises NotAvailable during an upgrade, and Timeout if only some of them may have responded.
+        Raises Timeout if only some of them may have responded.
         """
-        require_feature(self.engine, Feature.CANCELLATION, "a cancellation")
         operations = {name: CancelDelivery(name, message_id) for name in names}
         return await run_in_subscriptions(self.router, operations, "cancelled")
 
@@ -103,7 +101,6 @@ class Cancellation(Struct, frozen=True):
 
     async def cancel_as_leader(self, live: LiveSubscription, request: Cancel) -> MessageState:
         """Durably cancel a message in a partition that ``live`` serves on this node."""
-        require_feature(self.engine, Feature.CANCELLATION, "a cancellation")
         found = await find_requested(self.engine, self.disk, request)
         if isinstance(found, MessageState):
             return found

@@ -12,7 +12,6 @@ from typing import Final
 from sprawl.broker.disk_waits import DiskWaits, leader_lost
 from sprawl.broker.engine import Engine
 from sprawl.delivery.rpc.messages import LeaderEnd
-from sprawl.features import Feature
 from sprawl.limits import PUBLISH_TIMEOUT_S
 from sprawl.model import Slots, slot_bits
 
@@ -28,10 +27,7 @@ class FollowerCommits:
 
     def can_confirm(self, slots: Slots) -> bool:
         """Return whether this node is an in-sync follower of all these slots."""
-        engine = self._engine
-        return engine.supports(Feature.FOLLOWER_COMMITS) and engine.can_confirm_commits(
-            slot_bits(slots)
-        )
+        return self._engine.can_confirm_commits(slot_bits(slots))
 
     async def sync_as_leader(self, slots: Slots) -> list[LeaderEnd]:
         """Sync the writes to these slots locally, and return the ends that a follower must confirm.

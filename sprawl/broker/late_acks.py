@@ -36,7 +36,7 @@ class LateAcks(Struct, frozen=True):
     def complete(self, name: str, ack_ids: Sequence[str], applied: Applied) -> Applied:
         """Extend an applied command, so that a last attempt is ``ok`` once its letter is withdrawn."""
         live, (results, written) = self.delivery.table.get(name), applied
-        if not (live.config.max_attempts and live.stores_job_state):
+        if not (live.config.max_attempts and live.config.consumers_settle):
             return applied
         keys = live.native.dead_letter_keys(ack_ids, live.config.max_attempts)
         if all(results[index] == "ok" for index, _ in keys):

@@ -24,7 +24,6 @@ from sprawl.delivery.subscriptions.live import LiveSubscription
 from sprawl.delivery.subscriptions.manager import Subscriptions
 from sprawl.delivery.subscriptions.remote_shards import remote_shards_of
 from sprawl.errors import Expired
-from sprawl.features import Feature, require_feature
 
 _RESULT_BY_STATE: Final[dict[str, PromoteResult]] = {
     "waiting": "waiting",
@@ -70,7 +69,6 @@ class Promotion(Struct, frozen=True):
 
     async def promote_as_leader(self, live: LiveSubscription, request: Promote) -> MessageState:
         """Durably promote a message in a partition that ``live`` serves on this node."""
-        require_feature(live.native, Feature.QUEUES, "promoting a message")
         found = await find_requested(self.engine, self.disk, request)
         if isinstance(found, MessageState):
             return found
@@ -90,7 +88,6 @@ class Promotion(Struct, frozen=True):
 
     async def promote_retries(self, live: LiveSubscription) -> int:
         """Promote all retries of a subscription that this node owns, and return their number."""
-        require_feature(live.native, Feature.BULK_RETRIES, "retrying all messages")
         if (shards := remote_shards_of(live)) is not None:
             return await shards.promote_retries()
         count, step = 0, PromotedRetries(0, (0, 0, 0))

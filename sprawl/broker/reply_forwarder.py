@@ -6,12 +6,10 @@ from typing import Final
 
 from sprawl import jobs
 from sprawl.broker.engine import Engine
-from sprawl.broker.node_view import NodeView
 from sprawl.broker.operations.requests.messages import PutReply
 from sprawl.broker.operations.router import OperationRouter
 from sprawl.broker.replies import ReplyStore
 from sprawl.errors import SprawlError
-from sprawl.features import Feature
 
 _INTERVAL_S: Final = 0.25
 # Limits how long abandoned replies delay a shutdown.
@@ -21,12 +19,9 @@ _FORWARD_S_MAX: Final = 2.0
 class ReplyForwarder:
     """Moves the replies of a ``ReplyStore`` to where their requesters now ask for them."""
 
-    def __init__(
-        self, store: ReplyStore, engine: Engine, view: NodeView, router: OperationRouter
-    ) -> None:
+    def __init__(self, store: ReplyStore, engine: Engine, router: OperationRouter) -> None:
         self._store: Final = store
         self._engine: Final = engine
-        self._view: Final = view
         self._router: Final = router
 
     async def run(self) -> None:
@@ -41,7 +36,7 @@ class ReplyForwarder:
     async def forward(self) -> None:
         """Forward the replies of the slots that this node does not lead. Keep those that fail."""
         slots = [slot for slot in self._store.unreceived_slots() if not self._leads(slot)]
-        if slots and self._view.cluster.supports(Feature.REPLY_FORWARDING):
+        if slots:
             with suppress(TimeoutError):
                 async with asyncio.timeout(_FORWARD_S_MAX):
                     await asyncio.gather(*map(self._forward_slot, slots))

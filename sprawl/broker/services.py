@@ -123,7 +123,7 @@ class BrokerServices(ABC):
             lambda: self.groups.is_routed_by_name,
         )
         self.operations: Final = router
-        self._reply_forwarder: Final = ReplyForwarder(self.replies, engine, view, router)
+        self._reply_forwarder: Final = ReplyForwarder(self.replies, engine, router)
         slots = ServedSlots(engine, view, self.delivery.table.slots, self.disk_waits, peers)
         self.follower_commits: Final = slots.follower_commits
         self.mirror_history: Final = MirrorHistory(self.delivery.mirrors, slots)
@@ -131,7 +131,7 @@ class BrokerServices(ABC):
         self.users: Final = (
             None
             if authenticator is None
-            else UserDirectory(authenticator, UserCache(authenticator, router, slots), router, view)
+            else UserDirectory(authenticator, UserCache(authenticator, router, slots), router)
         )
         self.topics: Final = TopicAdmin(
             engine, view, router, self.wait_propagated, partitions, tiers.disk, peers
@@ -227,7 +227,7 @@ class BrokerServices(ABC):
         self.dead_letter_protection: DeadLetterProtection | None = None
         if authenticator is not None:
             authenticator.topic_quotas.watch(self.topics.quotas.set_quota)
-            charges = partial(charged_topics, engine, authenticator, self.topics.quotas.by_user)
+            charges = partial(charged_topics, authenticator, self.topics.quotas.by_user)
             self.redrives.charged_topics = charges
             protection = DeadLetterProtection(engine, self.delivery, router, charges)
             self.dead_letter_protection = authenticator.policy.subscriptions = protection

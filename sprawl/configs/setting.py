@@ -6,8 +6,6 @@ from typing import Annotated, Any, Literal, NamedTuple, get_args, get_origin
 
 from msgspec import Meta
 
-from sprawl.features import Feature
-
 Interface = Literal["client", "cli", "console", "resource"]
 """A way to change settings besides the HTTP API. ``resource`` is the Kubernetes custom resource."""
 
@@ -31,9 +29,9 @@ class Setting:
         is_zero_unlimited: Whether 0 turns a limit off. Kafka uses -1 for that.
         is_nullable: Whether a request may use null to remove a limit.
         kafka: The name of the equivalent Kafka config.
-        tagged: Store it in the tagged section of the topic record, once the cluster supports this
-            feature. Every new topic setting needs one. It must be a boolean, an integer or a
-            string, at the top level or in ``retention``.
+        tagged: Whether it is stored in the tagged section of the topic record, as every new topic
+            setting must be. It must be a boolean, an integer or a string, at the top level or in
+            ``retention``.
         omitted_from: The interfaces that deliberately lack it.
         link: The section of the manual that explains it, relative to ``docs``.
     """
@@ -47,7 +45,7 @@ class Setting:
     is_zero_unlimited: bool = False
     is_nullable: bool = False
     kafka: str = ""
-    tagged: Feature | None = None
+    tagged: bool = False
     omitted_from: tuple[Interface, ...] = ()
     link: str = ""
 

@@ -8,7 +8,6 @@ from typing import Final, Literal
 
 from sprawl import limits
 from sprawl.configs.setting import Object, Setting, bounded, integer
-from sprawl.features import Feature
 
 # The largest integer that every JSON implementation represents exactly is 2**53 - 1.
 _AMOUNT: Final = integer(0, 2**53 - 1)
@@ -74,7 +73,7 @@ TOPIC_SETTINGS: Final = (
     Setting("mirror.promoted", bool, False, "Whether the topic accepts publishes"),
     Setting("promoted_at_s", integer(0, 2**33), 0,
             "Unix time of the promotion, which starts a grace period for expired records",
-            unit="seconds", tagged=Feature.TAGGED_SETTINGS, omitted_from=_HTTP_ONLY,
+            unit="seconds", tagged=True, omitted_from=_HTTP_ONLY,
             link="reference/mirror.md#expired-records"),
 
     Setting("kafka", Object("KafkaConfig"), None,

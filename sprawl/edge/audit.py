@@ -7,7 +7,7 @@ route with an unsafe method is audited unless its row says ``is_routine``.
 from collections.abc import Mapping
 from contextlib import suppress
 from functools import cache, partial
-from typing import Any, Final
+from typing import Any
 
 from msgspec import inspect
 from starlette.responses import Response
@@ -20,11 +20,6 @@ from sprawl.edge.request.previews import is_dry_run
 from sprawl.errors import InvalidRequest
 from sprawl.predictor.thresholds import ROWS
 from sprawl.security import audit
-
-# Version 0.5.0 already recorded the dry runs of these routes.
-_RECORDED_DRY_RUNS: Final = frozenset(
-    {"put_topic", "patch_subscription", "reset_offsets", "rebalance", "finish_upgrade"}
-)
 
 
 def is_audited(endpoint: Endpoint) -> bool:
@@ -68,7 +63,7 @@ def _has_routine_body(endpoint: Endpoint, body: Mapping[str, object]) -> bool:
 
 
 def _is_unrecorded_dry_run(endpoint: Endpoint, call: Call) -> bool:
-    if endpoint.has_preview and endpoint.name not in _RECORDED_DRY_RUNS:
+    if endpoint.has_preview:
         with suppress(InvalidRequest):
             return is_dry_run(call)
     return False

@@ -76,8 +76,6 @@ class Api:
 
     A connection runs one handler at a time, and cancels it when the client disconnects. Native code
     serves an API without a ``handler``. Only a public API is available before authentication.
-    While a member runs an older release, ``version_max_in_upgrade`` is advertised instead of
-    ``version_max``, and a value below ``version_min`` hides the API.
     """
 
     key: int
@@ -86,7 +84,6 @@ class Api:
     handler: Callable[[Call], Awaitable[Fields | bytes]] | None
     """Returns the fields of the response, or its encoded body without the response header."""
     is_public: bool = False
-    version_max_in_upgrade: int | None = None
     decode: Callable[[bytes], object] | None = None
     """Replaces the generic decoder. It gets the request with its header."""
     fast_path: Callable[[Call, Callable[[Fields], bytes]], Future[bytes] | None] | None = None

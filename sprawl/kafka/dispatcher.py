@@ -7,7 +7,6 @@ from functools import partial
 from typing import Final
 
 from sprawl.broker.local_broker import LocalBroker
-from sprawl.features import Feature
 from sprawl.kafka.api import Api, Call, Fields
 from sprawl.kafka.brokers import Brokers
 from sprawl.kafka.codec import Decoder, encode_response
@@ -111,18 +110,10 @@ class Dispatcher:
         return oversized_response(request)
 
     async def _api_versions(self, _: Call) -> Fields:
-        features = _FEATURES if self._node.view.cluster.supports(Feature.CONSUMER_PROTOCOL) else {}
-        return {"api_keys": self._versions(), **features}
+        return {"api_keys": self._versions(), **_FEATURES}
 
     def _versions(self) -> list[Fields]:
-        has_all_versions = self._node.view.cluster.supports(Feature.KAFKA_API_VERSIONS)
-        versions = []
-        for key, api in sorted(self._apis.items()):
-            last = api.version_max
-            if not has_all_versions and api.version_max_in_upgrade is not None:
-                last = api.version_max_in_upgrade
-            if last >= api.version_min:
-                versions.append(
-                    {"api_key": key, "min_version": api.version_min, "max_version": last}
-                )
-        return versions
+        return [
+            {"api_key": key, "min_version": api.version_min, "max_version": api.version_max}
+            for key, api in sorted(self._apis.items())
+        ]

@@ -21,9 +21,8 @@ def build_apis(node: LocalBroker, spawn: Spawn) -> list[Api]:
     """Return each API's key, version range and handler."""
     return [
         # Produce is served from version 3, but librdkafka compresses only if version 0 is listed.
-        # From version 13, Produce and Fetch need topic ids, which Metadata from 0.2.0 lacks.
-        Api(0, 0, 13, None, version_max_in_upgrade=12),
-        Api(1, 4, 18, None, version_max_in_upgrade=12),  # Fetch
+        Api(0, 0, 13, None),
+        Api(1, 4, 18, None),  # Fetch
         Api(2, 1, 10, list_offsets, decode=decode_list_offsets),
         Api(3, 0, 13, metadata),
         Api(17, 0, 1, sasl.handshake, is_public=True),
@@ -70,6 +69,6 @@ def _group_apis(node: LocalBroker, spawn: Spawn) -> list[Api]:
         Api(28, 0, 5, partial(offsets_api.txn_offset_commit, coordinator)),
         Api(42, 0, 2, partial(admin_api.delete_groups, coordinator)),
         Api(47, 0, 0, partial(offsets_api.offset_delete, coordinator)),
-        Api(68, 0, 1, heartbeat, version_max_in_upgrade=-1),
-        Api(69, 0, 1, describe, version_max_in_upgrade=-1),
+        Api(68, 0, 1, heartbeat),
+        Api(69, 0, 1, describe),
     ]

@@ -11,7 +11,6 @@ from typing import Final, NamedTuple
 
 from sprawl._native import KafkaMetadataResponse, KafkaPlacement, SlotTable
 from sprawl.broker.pacing import paced
-from sprawl.features import Feature
 from sprawl.kafka.api import Call, Fields
 from sprawl.kafka.authorized_operations import cluster_operations, topic_operations
 from sprawl.kafka.brokers import Broker
@@ -135,12 +134,6 @@ async def _snapshot(call: Call) -> _Cluster:
     table = view.table or _standalone_table(call.node.view.node_id, view.first_epoch)
     online = {broker.node_id: (broker.id, True) for broker in brokers}
     members = [online.get(name) or (call.brokers.id_of(name), False) for name in table.members]
-    # Version 0.2.0 reports -1, and librdkafka can skip records if that alternates with an epoch.
-    placement = KafkaPlacement(
-        call.node.engine,
-        table,
-        members,
-        omits_epochs=not view.supports(Feature.KAFKA_LEADER_EPOCHS),
-    )
+    placement = KafkaPlacement(call.node.engine, table, members)
     controller = call.brokers.leader_of_slot(0) or call.brokers.local
     return _Cluster(view.cluster_id, brokers, controller.id, placement)

@@ -6,7 +6,6 @@ Each pass reads both clusters, and changes nothing unless it has both lists.
 import time
 from collections.abc import Collection, Iterable
 from dataclasses import dataclass, field
-from typing import Final
 
 from sprawl.errors import NotAllowed, NotAvailable, SprawlError
 from sprawl.mirror.acls import ALL_USERS, Acl, create_acls, delete_acls, list_acls
@@ -15,9 +14,6 @@ from sprawl.mirror.kafka_cluster import KafkaCluster
 from sprawl.mirror.problems import Problems
 from sprawl.mirror.target import Target
 from sprawl.security.acls import PatternType, ResourceType
-
-# The target is older or not finalized, or the credential is not an admin.
-_NO_HISTORY_STATUSES: Final = (403, 404, 405, 501)
 
 
 @dataclass(kw_only=True)
@@ -85,12 +81,10 @@ class AclSync:
         self.comparison.succeed(started_s, f"ACLs: {', '.join(notes)}" if notes else None)
 
     async def _read_history(self) -> set[tuple[str, str]] | None:
-        """Return the bindings that copiers have recorded, or None if the target cannot store them."""
+        """Return the bindings that copiers have recorded, or None without the admin right."""
         try:
             return await self.target.list_copied_acls()
-        except SprawlError as error:
-            if error.status not in _NO_HISTORY_STATUSES:
-                raise
+        except NotAllowed as error:
             self.problems.warn(
                 "the target cannot remember the copied ACLs, so use --prune-acls to delete those that "
                 f"are removed between two runs: {error.detail}"

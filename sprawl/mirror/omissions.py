@@ -70,7 +70,7 @@ async def list_omissions(
 
 async def check_certificate_names(source: KafkaCluster) -> str:
     """Say what the target needs in order to give client certificates the source's principals."""
-    note = "a certificate subject, which needs -tlsClientCA and version 0.6.0 in the target"
+    note = "a certificate subject, which needs -tlsClientCA in the target"
     broker_id, address = min(source.client.brokers.items())
     resources = [{"resource_type": _BROKER_RESOURCE, "resource_name": str(broker_id)}]
     try:

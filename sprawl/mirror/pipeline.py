@@ -105,7 +105,7 @@ class Pipeline:
                     consumer = create_consumer(
                         self._source.config,
                         _FETCH_WAIT_MS,
-                        wants_times=not self._target.is_outdated,
+                        wants_times=True,
                     )
                     error = None
                     try:

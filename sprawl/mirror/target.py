@@ -16,7 +16,7 @@ from sprawl.client.http import Request
 from sprawl.client.retry import Retry
 from sprawl.client.topics import TopicDetails
 from sprawl.client.urls import path_segment
-from sprawl.errors import Expired, InvalidRequest, NotFound, SprawlError, Unavailable
+from sprawl.errors import Expired, InvalidRequest, NotFound, Unavailable
 from sprawl.limits import COLD_BODY_BYTES_MAX, TOPICS_PAGE_MAX
 from sprawl.mirror.last_record import LastRecord
 from sprawl.mirror.selection import Partition
@@ -39,8 +39,6 @@ class Target:
 
     def __init__(self, urls: tuple[str, ...]) -> None:
         self.replicas_count = 1
-        self.is_outdated = False
-        """Whether the node that responded to ``connect`` is older than 0.6.0."""
         self._promoted: dict[str, set[tuple[str, str]]] = defaultdict(set)
         self._caller = Caller(
             urls,
@@ -55,7 +53,7 @@ class Target:
         members = (await self._call("GET", "/v1/cluster"))["members"]
         self.replicas_count = min(3, len(members))
         self._caller.retry = _RETRY
-        self.is_outdated = not await self._load_promoted()
+        await self._load_promoted()
 
     async def aclose(self) -> None:
         """Close the connections."""
@@ -78,7 +76,7 @@ class Target:
     async def list_promoted(self, cluster_id: str) -> set[tuple[str, str]]:
         """Return the name and the source's id of each topic that was promoted from a cluster.
 
-        Deleted topics are included. An older target forgets them, so this process remembers them too.
+        Deleted topics are included.
         """
         await self._load_promoted()
         return self._promoted[cluster_id]
@@ -192,17 +190,9 @@ class Target:
             ) from None
         return list(response["ignored"])
 
-    async def _load_promoted(self) -> bool:
-        """Return False if the node is too old to list the promoted topics."""
-        try:
-            topics = await self._list("/v1/mirrors:promoted", "topics")
-        except SprawlError as error:
-            if error.status not in {404, 405}:
-                raise
-            return False
-        for one in topics:
+    async def _load_promoted(self) -> None:
+        for one in await self._list("/v1/mirrors:promoted", "topics"):
             self._add_promoted(one["topic"], one["source"])
-        return True
 
     def _add_promoted(self, name: str, source: Fields) -> None:
         self._promoted[source["cluster_id"]].add((name, source["topic_id"]))

@@ -106,12 +106,12 @@ def _plan_settings(plan: TopicPlan, configs: Configs, target: Target) -> None:
     if plan.existing is None or len(plan.topic.leaders) > len(plan.existing.partitions):
         changes["partitions"] = len(plan.topic.leaders)
     expires_by_timestamp = True
-    if configs.settings is not None and not target.is_outdated:
+    if configs.settings is not None:
         expires_by_timestamp = configs.settings.get("time_basis") == "record"
         _add_sprawl_settings(plan, configs.settings, changes)
     elif plan.topic.is_sprawl:
         plan.warnings.append(
-            "its partitioner, time basis, TTLs and due times are copied only between clusters of "
+            "its partitioner, time basis, TTLs and due times are copied only from a cluster of "
             "version 0.6.0 or later"
         )
     if expires_by_timestamp and "delete" in wanted.get("cleanup.policy", "delete"):

@@ -32,7 +32,7 @@ class PrincipalForwarding:
                 self._recent.appendleft(acls)
 
     def for_peer(self, principal: Principal) -> Principal:
-        """Replace the shared bindings with their digest. Needs ``Feature.SHARED_ACLS``."""
+        """Replace the shared bindings with their digest."""
         large = (one for one in principal.acls if len(one.bindings) > _INLINE_BINDINGS_MAX)
         if (shared := next((one for one in large if one in self._recent), None)) is None:
             return principal

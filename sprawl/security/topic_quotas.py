@@ -9,15 +9,11 @@ from sprawl.security.users import UserRecord
 
 
 class TopicQuota(NamedTuple):
-    """Limits on the total of the topics that match ``patterns``. Zero means unlimited.
-
-    ``is_for_publisher`` means that the user manages no topics, so these are its publish patterns.
-    """
+    """Limits on the total of the topics that match ``patterns``. Zero means unlimited."""
 
     patterns: tuple[str, ...]
     partitions: int
     stored_bytes: int
-    is_for_publisher: bool = False
 
 
 class TopicQuotaIndex:
@@ -64,10 +60,9 @@ def topic_quota(record: UserRecord) -> TopicQuota | None:
     """Return the quota on the topics that a user manages or, without any, may publish to."""
     if not _has_quota(record):
         return None
-    managed = _managed_patterns(record)
-    patterns = managed or set(filter(_is_measurable, _publish_patterns(record)))
+    patterns = _managed_patterns(record) or set(filter(_is_measurable, _publish_patterns(record)))
     limits = record.quotas.partitions, record.quotas.stored_bytes
-    return TopicQuota(tuple(sorted(patterns)), *limits, is_for_publisher=not managed)
+    return TopicQuota(tuple(sorted(patterns)), *limits)
 
 
 def is_unmeasurable(record: UserRecord) -> bool:

@@ -9,9 +9,6 @@ deleted, backups must fetch corrupt batches through ``sprawl.log.repair``, which
 | ``lmdb_log`` | Logs of formats 1 to 6, and backups of format 1 |
 | ``subscription_records`` | Subscription records without a slot prefix |
 | ``pruning`` | The directories of a 0.1.0 cluster that pruned old batches; corrupt batches in a backup |
-| ``http_operations`` | A cluster in which a member still runs 0.2.0 |
-| ``unshared_transactions`` | HTTP transactions in a cluster in which a member still runs 0.3.0 |
-| ``single_records`` | A cluster in which a member still runs 0.2.0 or 0.3.0 |
 | ``scaling_advice`` | Autoscaling of a cluster that still runs 0.3.0 |
 | ``caller_marker`` | A node of 0.5.0 or earlier that waits for the cluster that expects it |
 """

@@ -23,7 +23,7 @@ METRICS: Final[Mapping[ActivityScope, tuple[str, ...]]] = {
     "topics": ("published_per_s",),
     "subscriptions": ("acked_per_s", "in_flight", *_BACKLOG_METRICS),
 }
-"""The metrics of each scope, in the order of a sample's values. Older nodes omit the last ones."""
+"""The metrics of each scope, in the order of a sample's values."""
 
 # Dead letters are counted in one step, measured within a second, and sampled in the next step.
 _WARM_UP_S: Final = 2 * ACTIVITY_STEP_S + 1

@@ -17,7 +17,6 @@ from sprawl.broker.operations.requests.monitoring import (
 from sprawl.broker.operations.router import OperationRouter
 from sprawl.broker.pacing import paced
 from sprawl.errors import SprawlError
-from sprawl.features import Feature
 from sprawl.limits import ACTIVITY_WAIT_S
 
 # The metrics for which the cluster's value is the maximum of the nodes' values, not their sum.
@@ -45,8 +44,6 @@ async def cluster_activity(
     slot_by_leader.pop(view.node_id, None)
 
     async def fetch(slot: int) -> ActivityReport | None:
-        if not view.cluster.supports(Feature.ACTIVITY_HISTORY):
-            return None
         try:
             async with asyncio.timeout(ACTIVITY_WAIT_S):
                 return await router.run(
@@ -78,10 +75,7 @@ async def cluster_activity(
 def _add_series(total: ActivitySeries, part: ActivitySeries, metrics: tuple[str, ...]) -> None:
     """Add ``part`` to the end of ``total``, which is at least as long."""
     total.topics.extend(part.topics)
-    columns = dict(zip(metrics, part.columns, strict=False))
-    columns.setdefault("due", columns.get("backlog", []))  # Nodes before 0.6.0 do not record it.
-    for metric, sums in zip(metrics, total.columns, strict=True):
-        values = columns.get(metric, [])
+    for metric, sums, values in zip(metrics, total.columns, part.columns, strict=True):
         is_maximum = metric in _MAXIMUM_METRICS
         for index, value in enumerate(values, len(sums) - len(values)):
             sums[index] = max(sums[index], value) if is_maximum else sums[index] + value

@@ -72,7 +72,7 @@ class _Queue:
 
 
 class GroupCommit:
-    """Runs valid requests until each has a result. Every member must be at feature level 10."""
+    """Runs valid requests until each has a result."""
 
     def __init__(
         self, view: NodeView, router: OperationRouter, transactions: Transactions, spawn: Spawn

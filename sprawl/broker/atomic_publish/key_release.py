@@ -13,7 +13,6 @@ from sprawl.broker.operations.router import OperationRouter
 from sprawl.broker.transactions.receipts import RequestReceipts
 from sprawl.decoding import prepared
 from sprawl.errors import Timeout, Unavailable
-from sprawl.features import Feature
 
 
 async def is_key_released(
@@ -24,8 +23,6 @@ async def is_key_released(
     A resend may not, because it would revive the cancelled messages. Raises Timeout
     if the leader of one of their partitions does not respond.
     """
-    if not engine.supports(Feature.JOB_IDS):
-        return False
     stored = msgpack.decode(receipts, type=prepared(RequestReceipts))
     if request.is_resend_of(stored):
         return False

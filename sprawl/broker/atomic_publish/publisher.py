@@ -8,7 +8,7 @@ import asyncio
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
-from typing import Final, Protocol
+from typing import Final
 
 from sprawl.broker.atomic_publish.batches import (
     check_partitions,
@@ -39,16 +39,6 @@ from sprawl.security import rights
 _MessagesByTopic = Mapping[str, Sequence[tuple[int, bytes]]]
 
 
-class Unshared(Protocol):
-    """Runs each request as a transaction of its own, while a member runs version 0.3.0."""
-
-    async def run(self, request: TransactionRequest) -> None:
-        """Finish a request whose topics are set, or raise."""
-
-    async def find_receipts(self, request: TransactionRequest) -> bytes | None:
-        """Return the receipts of an earlier attempt that commits."""
-
-
 class AtomicPublisher:
     """Publishes messages to any topics and partitions, all or none."""
 
@@ -61,12 +51,10 @@ class AtomicPublisher:
         transactions: Transactions,
         spawn: Spawn,
     ) -> None:
-        self.unshared: Unshared | None = None
         self._engine: Final = engine
         self._node_view: Final = view
         self._peers: Final = peers
         self._router: Final = router
-        self._transactions: Final = transactions
         self._group_commit: Final = GroupCommit(view, router, transactions, spawn)
         self._spawn: Final = spawn
         self._bytes_in_flight = 0
@@ -81,7 +69,6 @@ class AtomicPublisher:
         If the call itself raises, it has had no effect. Cancelling the result does not interrupt
         the transaction, which would block readers.
         """
-        self._transactions.require_enabled()
         self._require_memory(len(body))
         messages = list(map(Message._make, self._engine.parse_transaction(body)))
         by_topic = group_by_topic(messages)
@@ -93,7 +80,7 @@ class AtomicPublisher:
         if prefer:
             request.apply_preferences(prefer, self._node_view.now_ns())
         self._require_memory(request.memory_bytes)
-        is_ready = self._transactions.can_share and self._try_prepare(request, by_topic)
+        is_ready = self._try_prepare(request, by_topic)
         if not is_ready:
             self._spawn("broker.transaction", self._prepare_and_run(request, by_topic))
         self._bytes_in_flight += request.memory_bytes
@@ -131,12 +118,8 @@ class AtomicPublisher:
         with failing_on_error(request):
             if (receipts := await self._prepare(request, by_topic)) is not None:
                 request.replay(receipts)
-            elif self._transactions.can_share or self.unshared is None:
-                self._group_commit.add(request)
             else:
-                if request.is_resend_only:
-                    request.window_s = 0
-                await self.unshared.run(request)
+                self._group_commit.add(request)
 
     async def _prepare(
         self, request: TransactionRequest, by_topic: _MessagesByTopic
@@ -170,14 +153,10 @@ class AtomicPublisher:
         """Return the receipts of an earlier attempt that commits. One that stays open is aborted."""
         if not request.key_id:
             return None
-        if self._transactions.can_share or self.unshared is None:
-            found = (await self._router.run(FindReceipts(request.key_id, request.owner))).receipts
-            if found is not None and await is_key_released(
-                self._engine, self._router, request, found
-            ):
-                return None
-            return found
-        return await self.unshared.find_receipts(request)
+        found = (await self._router.run(FindReceipts(request.key_id, request.owner))).receipts
+        if found is not None and await is_key_released(self._engine, self._router, request, found):
+            return None
+        return found
 
     def _check_local_topics(self, by_topic: _MessagesByTopic) -> dict[str, TopicDescription]:
         """Apply the rules of the topics that this node knows to their messages, and describe them."""

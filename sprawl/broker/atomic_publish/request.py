@@ -46,7 +46,7 @@ class Message(NamedTuple):
     content_hash: int
     text: bytes
     full_hash: int = 0
-    """The content hash with trace headers, which is stored below feature level 12."""
+    """The content hash with trace headers, which the receipts of releases before 0.6.0 have."""
 
 
 class TransactionRequest:

@@ -18,7 +18,6 @@ from sprawl.broker.claims.service import Claims
 from sprawl.broker.engine import Engine
 from sprawl.broker.pacing import paced
 from sprawl.delivery.state.records import Partition
-from sprawl.features import Feature
 
 _INTERVAL_S: Final = 1.0
 # Longer than the registry takes to apply a committed subscription.
@@ -106,10 +105,10 @@ class AcknowledgedRetention:
 
         Each has the offsets at which this round searches for settled ranges.
         """
-        has_ranges, candidates = self._engine.supports(Feature.SETTLED_RANGES), {}
+        candidates = {}
         async for partition in paced(partitions):
             one = self._claims.local(partition)
-            starts = self._advance_search(replace(one, has_all_groups=True)) if has_ranges else []
+            starts = self._advance_search(replace(one, has_all_groups=True))
             if starts or one.settled_end > one.start:
                 candidates[partition] = starts
             if starts or (partition in self._searches and self._searches[partition].first):

@@ -39,7 +39,6 @@ from sprawl.delivery.subscriptions.consumer import not_leader_error
 from sprawl.delivery.subscriptions.live import LiveSubscription
 from sprawl.delivery.subscriptions.manager import Subscriptions
 from sprawl.errors import SprawlError
-from sprawl.features import Feature
 from sprawl.limits import SHARD_LEADER_WAIT_S
 from sprawl.model import ALL_SLOTS, Slots, slots_of
 from sprawl.security.authenticator import RuleAuthenticator
@@ -151,10 +150,7 @@ class Claims:
     async def with_groups(
         self, found: Sequence[PartitionClaims], groups_max: int = 1
     ) -> list[PartitionClaims]:
-        """Add the claims of each coordinator's ``groups_max`` slowest groups to results of ``local``.
-
-        Until an upgrade is finalized, a cluster node knows only the groups that it coordinates.
-        """
+        """Add the claims of each coordinator's ``groups_max`` slowest groups to results of ``local``."""
         if not found:
             return []
         numbers: defaultdict[int, list[int]] = defaultdict(list)
@@ -226,8 +222,7 @@ class Claims:
     ) -> list[PartitionClaims]:
         """Return the claims on each partition of a topic, with their counts. Raises Unavailable.
 
-        ``below`` limits the counts to the messages below an offset, by partition. Until an upgrade
-        is finalized, a cluster node returns only what it knows itself, as incomplete.
+        ``below`` limits the counts to the messages below an offset, by partition.
         """
         if (known := self._engine.topic_id_and_partitions(name)) is None:
             return []
@@ -244,10 +239,7 @@ class Claims:
             list[PartitionClaims],
             SHARD_LEADER_WAIT_S,
         )
-        found = sorted((one for some in responses for one in some), key=lambda one: one.partition)
-        if self._delivery.positions.is_local or self._engine.supports(Feature.CLAIMS):
-            return found
-        return [replace(one, has_all_groups=False) for one in found]
+        return sorted((one for some in responses for one in some), key=lambda one: one.partition)
 
     async def serve(self, query: FindClaims | FindGroupOffsets) -> object:
         """Handle a peer's query. Raises Unavailable or Timeout."""
@@ -265,9 +257,9 @@ class Claims:
     ) -> list[T]:
         """Return the response of each leader of ``slots``. Raises Unavailable or Timeout."""
         router, responses = self._delivery.positions.router, []
-        if router is None or not self._engine.supports(Feature.CLAIMS):
+        if router is None:
             # A cluster node that has just started has no links yet.
-            if router is None and self._delivery.table.served != ALL_SLOTS:
+            if self._delivery.table.served != ALL_SLOTS:
                 raise not_leader_error()
             return [await serve_locally(query(slots))]
 

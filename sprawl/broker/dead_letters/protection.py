@@ -24,7 +24,6 @@ from sprawl.delivery.state.config import DEAD_LETTER_SUFFIX, SubscriptionConfig
 from sprawl.delivery.subscriptions.live import LiveSubscription
 from sprawl.delivery.subscriptions.manager import Subscriptions
 from sprawl.errors import InvalidRequest, NotFound, SprawlError
-from sprawl.features import Feature
 from sprawl.limits import TOPICS_PAGE_MAX
 from sprawl.model import COORDINATOR_SLOT
 from sprawl.security.policy import KnownSubscription
@@ -70,9 +69,7 @@ class DeadLetterProtection:
     async def store_sources(self, live: LiveSubscription) -> None:
         """Add a subscription's topics and payers to its dead-letter topic, creating it if needed."""
         topic = live.config.dead_letter
-        if topic != live.name + DEAD_LETTER_SUFFIX or not self._engine.supports(
-            Feature.DATA_RIGHTS
-        ):
+        if topic != live.name + DEAD_LETTER_SUFFIX:
             return
         await self._store_missing(topic, live.config.topics, "any")
         charged = self._charged_topics(live)
@@ -82,13 +79,12 @@ class DeadLetterProtection:
     async def run(self) -> None:
         """Protect the letters that no subscription has stored under these rules.
 
-        They predate the upgrade or authentication, or a mirror is about to import them.
+        They predate version 0.6.0 or authentication, or a mirror is about to import them.
         """
 
         async def read_new_letters() -> None:
             errors = await self._store_sources_of_imports()
-            is_coordinator = self._engine.leads_all or self._engine.leads_slot(COORDINATOR_SLOT)
-            if is_coordinator and self._engine.supports(Feature.DATA_RIGHTS):
+            if self._engine.leads_all or self._engine.leads_slot(COORDINATOR_SLOT):
                 errors += await self._backfill()
             if errors:
                 raise errors[0]

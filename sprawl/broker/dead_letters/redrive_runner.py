@@ -18,7 +18,6 @@ from sprawl.broker.dead_letters.redrive_ledger import (
     JobSpec,
     Ledger,
     ScanRange,
-    Selection,
     State,
     TopicScan,
 )
@@ -31,7 +30,7 @@ from sprawl.broker.topics.stats import leader_offsets
 from sprawl.client.message import Message
 from sprawl.clock import SECOND_NS
 from sprawl.delivery.subscriptions.live import LiveSubscription
-from sprawl.errors import Conflict, NotFound, SprawlError, TooLarge
+from sprawl.errors import Conflict, NotFound, SprawlError
 from sprawl.limits import REDRIVE_RANGES_MAX
 
 _CHECKPOINT_INTERVAL_NS: Final = 5 * SECOND_NS
@@ -209,9 +208,7 @@ class JobRunner:
             self._ledger = None
             await self._store.sync()
             self._ledger = ledger
-        if not self._store.supports_large_ledgers:
-            _check_ranges_count(ledger, job)
-        elif ledger.ranges_count > _UNPACKED_RANGES_MAX:
+        if ledger.ranges_count > _UNPACKED_RANGES_MAX:
             marks.pack(position, span.next)
         if began_ns - self._last_checkpoint_ns >= _CHECKPOINT_INTERVAL_NS:
             await self._save_checkpoint(ledger)
@@ -287,19 +284,6 @@ def _is_from_removed_topic(letter: Message, live: LiveSubscription) -> bool:
     topic = letter.headers.get("dead-letter-topic", "").encode(errors="replace").decode()
     pairs = product(live.config.topics, subscribed_names(topic))
     return bool(topic) and not any(starmap(pattern_covers, pairs))
-
-
-def _check_ranges_count(ledger: Ledger, job: Job) -> None:
-    """Raise TooLarge if a job has outgrown the checkpoint format of version 0.5.0."""
-    if ledger.ranges_count <= REDRIVE_RANGES_MAX:
-        return
-    if job.skipped_count:
-        raise TooLarge(f"stopped at {REDRIVE_RANGES_MAX} ranges: {_describe_skipped(job)}")
-    if job.spec.filter != Selection():
-        raise TooLarge(
-            f"filters have split the dead letters into more than {REDRIVE_RANGES_MAX} ranges; "
-            "finalize the upgrade, or redrive or purge the rest without a filter"
-        )
 
 
 def _describe_skipped(job: Job) -> str:

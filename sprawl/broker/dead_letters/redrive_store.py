@@ -25,7 +25,6 @@ from sprawl.delivery.subscriptions.consumer import not_leader_error
 from sprawl.delivery.subscriptions.live import LiveSubscription
 from sprawl.delivery.subscriptions.manager import Subscriptions
 from sprawl.errors import InternalError, error_for
-from sprawl.features import Feature
 from sprawl.limits import KIB
 
 _UNFINISHED: Final = frozenset({"cancelled", "skipped", "dropped"})
@@ -62,11 +61,6 @@ class RedriveStore:
         self._has_parts = False
 
     @property
-    def supports_large_ledgers(self) -> bool:
-        """Whether every member can read a checkpoint that has bitmaps or is split."""
-        return self._engine.supports(Feature.JOB_STATE)
-
-    @property
     def backlog(self) -> int:
         """The number of copies from the oldest unsettled one on."""
         cursor = self._live.native.cursor(self._redrive_topics.copies, 0)
@@ -95,8 +89,7 @@ class RedriveStore:
         self._engine.topic_put(self._redrive_topics.copies, {**_COPIES_CONFIG, **tagged})
         ledger.copies_end = self._offset_range(self._redrive_topics.copies).stop
         topic, value = self._redrive_topics.checkpoints, msgspec.msgpack.encode(ledger)
-        part_bytes = _PART_BYTES_MAX if self.supports_large_ledgers else len(value)
-        parts = [value[at : at + part_bytes] for at in range(0, len(value), part_bytes)]
+        parts = [value[at : at + _PART_BYTES_MAX] for at in range(0, len(value), _PART_BYTES_MAX)]
         is_split = len(parts) > 1
         self._has_parts |= is_split
         config = _SPLIT_CHECKPOINTS_CONFIG if self._has_parts else _CHECKPOINTS_CONFIG
@@ -131,7 +124,7 @@ class RedriveStore:
         """Add the settled copies that no consumer finished to the ledger. Return True if any."""
         topic, live = self._redrive_topics.copies, self._live
         known = self._engine.topic_id_and_partitions(topic)
-        if known is None or not self._engine.supports(Feature.JOB_STATE):
+        if known is None:
             return False
         has_recorded = False
         # Only a read tells the copies from the offsets that a crash has skipped.

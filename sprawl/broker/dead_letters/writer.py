@@ -31,12 +31,8 @@ from sprawl.delivery.rpc.messages import RejectedLetter
 from sprawl.delivery.subscriptions.live import LiveSubscription
 from sprawl.delivery.subscriptions.progress_writer import ProgressWriter
 from sprawl.errors import NotFound, SprawlError, Timeout, Unavailable
-from sprawl.features import Feature
 from sprawl.limits import DEAD_LETTERS_AT_ONCE, PAGE_KEPT_S, SUBSCRIPTION_LEASES_MAX
 from sprawl.native_types import ReadRequest
-
-PublishBatch = Callable[[OperationRouter, PublishRecords, int], Awaitable[list[RecordFailure]]]
-"""Publishes the records of a request at a time in ns, and returns the failures."""
 
 _log: Final = logging.getLogger("sprawl.delivery")
 _LOG_INTERVAL_NS: Final = 60 * SECOND_NS
@@ -83,15 +79,12 @@ class DeadLetterWriter:
         self._engine: Final = engine
         self._disk_waits: Final = disk
         self._router: Final = router
-        self._view: Final = view
         self._progress: Final = progress
         self._spawn: Final = spawn
         self._now_ns: Final = view.now_ns
         self._workers: Final[dict[LiveSubscription, _Worker]] = {}
         self._tasks: Final[set[asyncio.Task[None]]] = set()
         self._is_stopped = False
-        self.upgrade_fallback: PublishBatch | None = None
-        """Replaces ``PublishRecords`` while a member runs a release that does not have it."""
         self.prepare_topic: Callable[[LiveSubscription], Awaitable[None]] | None = None
         """Runs before each batch is published, and raises to fail it."""
 
@@ -179,10 +172,7 @@ class DeadLetterWriter:
         outcome, is_progress_durable = _Outcome(), False
         copier.list_dead(live.native, count_max)
         while copier.queued_count and not live.is_closed:
-            step = copier.step(
-                live.native,
-                uses_legacy_keys=not self._view.cluster.supports(Feature.DEAD_LETTER_KEYS),
-            )
+            step = copier.step(live.native, uses_legacy_keys=False)
             self._record_step(live, step, outcome)
             if step.batches and not is_progress_durable:
                 # Otherwise a failover could redeliver a message that already has a dead letter.
@@ -269,16 +259,11 @@ class DeadLetterWriter:
 
     async def _publish_creating_topic(self, request: PublishRecords) -> list[RecordFailure]:
         try:
-            return await self._publish(request)
+            return await self._router.run(request)
         except NotFound:
             # Automatic creation is off. That setting is for publishers; this topic is configured.
             await ensure_topic(self._engine, self._router, request.topic)
-            return await self._publish(request)
-
-    def _publish(self, request: PublishRecords) -> Awaitable[list[RecordFailure]]:
-        if self.upgrade_fallback is not None and not self._view.cluster.supports(Feature.QUEUES):
-            return self.upgrade_fallback(self._router, request, self._now_ns())
-        return self._router.run(request)
+            return await self._router.run(request)
 
     def _record_settled(self, live: LiveSubscription, count: int, outcome: _Outcome) -> None:
         if count:

@@ -32,7 +32,6 @@ from sprawl.delivery.rpc.stats import SubscriptionStats
 from sprawl.delivery.subscriptions.live import LiveSubscription
 from sprawl.delivery.subscriptions.manager import Subscriptions
 from sprawl.errors import SprawlError, Unavailable
-from sprawl.features import Feature
 from sprawl.limits import (
     DIAGNOSIS_PAGE_S,
     DIAGNOSIS_RECENT_S,
@@ -215,8 +214,7 @@ class Diagnoses:
         states = stats.states
         if live.config.hold_retention or not states.last_due:
             return None
-        has_holds = self._engine.supports(Feature.CLAIMS)
-        if has_holds and not states.retrying:
+        if not states.retrying:
             # The log keeps a message that was published with a delay.
             return None
         # If nothing else is unsettled, the oldest message waits at least until this time.
@@ -229,7 +227,7 @@ class Diagnoses:
             if one.topic not in ages_ns:
                 topic = self._engine.topic_get(one.topic)
                 age_s = Retention.of(topic["config"]).age_s if topic else 0
-                is_held = has_holds and live.config.max_attempts and self._is_held(live, one.topic)
+                is_held = live.config.max_attempts and self._is_held(live, one.topic)
                 ages_ns[one.topic] = 0 if is_held else age_s * SECOND_NS
             if (
                 0

@@ -9,7 +9,7 @@ from typing import Final
 from msgspec import Struct
 
 from sprawl._native import topic_id_parse
-from sprawl.broker.claims.model import Claim, PartitionClaims
+from sprawl.broker.claims.model import PartitionClaims
 from sprawl.broker.effects.model import Count, Effects, Subject
 from sprawl.broker.engine import TopicInfo
 from sprawl.broker.operations.requests.base import Caller
@@ -22,7 +22,6 @@ from sprawl.delivery.rpc.states import LastDue
 from sprawl.delivery.rpc.stats import SubscriptionStats
 from sprawl.delivery.state.config import SubscriptionConfig
 from sprawl.errors import SprawlError, Unavailable
-from sprawl.features import Feature
 from sprawl.security import rights
 from sprawl.security.principal import Principal
 
@@ -75,7 +74,7 @@ class TopicBacklogs:
         self.subscriptions = {one.name: one.config for one in found}
         if not any(one["records"] for one in self.topic["partitions"]):
             return
-        self.claims = await self._find_claims(None)
+        self.claims = await self._broker.claims.of_topic(self.topic["name"])
         self._backlogs = self._sum_counts(self.claims)
         if not all(one.has_all_groups for one in self.claims):
             self._effects.add_unknown("consumer_group", "consumer groups")
@@ -105,19 +104,19 @@ class TopicBacklogs:
             if all(below.get(one["partition"], 0) <= one["low_offset"] for one in partitions):
                 return []
             limits = {one["partition"]: below.get(one["partition"], 0) for one in partitions}
-            counts = self._sum_counts(claims := await self._find_claims(limits))
+            claims = await self._broker.claims.of_topic(self.topic["name"], limits)
+            counts = self._sum_counts(claims)
         bounded = {claim.name for one in claims for claim in one.claims if claim.is_bound}
         # A claim counts offsets, including those of transaction markers and compacted messages.
         has_gaps = any(
             one["high_offset"] - one["low_offset"] != one["records"] for one in partitions
         )
-        is_bound = has_gaps or (below is not None and not self._can_ask_leaders())
         found = []
         for (kind, name), count in sorted(counts.items(), key=lambda item: (-item[1], item[0])):
             config = self.subscriptions[name] if kind == "subscription" else None
             subject = await self._group_subject(name) if config is None else self.subject_of(name)
             may_need_fewer = config is not None and bool(config.headers or name in bounded)
-            qualifier = "about" if is_estimate else "up to" if is_bound or may_need_fewer else ""
+            qualifier = "about" if is_estimate else "up to" if has_gaps or may_need_fewer else ""
             found.append(
                 Unread(subject, Count(count, qualifier), self._backlogs[kind, name], config)
             )
@@ -153,26 +152,6 @@ class TopicBacklogs:
                 )
             self._described = dict(zip(names, found, strict=True))
         return self._described
-
-    def _can_ask_leaders(self) -> bool:
-        broker = self._broker
-        return broker.delivery.positions.is_local or broker.engine.supports(Feature.CLAIMS)
-
-    async def _find_claims(self, below: Mapping[int, int] | None) -> list[PartitionClaims]:
-        if self._can_ask_leaders():
-            return await self._broker.claims.of_topic(self.topic["name"], below)
-        # Until an upgrade is finalized, only the owners of subscriptions can be asked.
-        described, found = await self.describe_subscriptions(), []
-        for one in self.topic["partitions"]:
-            number, start, end = one["partition"], one["low_offset"], one["high_offset"]
-            limit, claims = end if below is None else min(below[number], end), []
-            for name, backlog in described.items():
-                offset = max(end - backlog.spans.get(number, 0), start)
-                count = min(max(limit - offset, 0), backlog.messages)
-                holds = self.subscriptions[name].hold_retention
-                claims.append(Claim("subscription", name, offset, count, holds_retention=holds))
-            found.append(PartitionClaims((self._topic_id, number), start, end, claims))
-        return found
 
     def _sum_counts(self, found: Sequence[PartitionClaims]) -> Counter[tuple[str, str]]:
         records = {one["partition"]: one["records"] for one in self.topic["partitions"]}

@@ -17,8 +17,7 @@ _SPLIT_BRAIN_WARNING: Final = (
 )
 _LAST_COPY_WARNING: Final = (
     "messages stored only on {0} and other lost nodes are lost permanently; transactions that "
-    "were open can lose messages too; offsets may be reused and aborted records can become "
-    "readable until an upgrade is finalized; a removal without force checks for such messages"
+    "were open can lose messages too; a removal without force checks for such messages"
 )
 
 
@@ -75,7 +74,7 @@ def preview_data_loss(slots_count: int) -> Effects:
     text = (
         f"{slots_count} slots have no leader: those that wait for corrupt logs continue without "
         "the messages that only these logs had and can lose those of the transactions that were "
-        "open; aborted records can become readable until an upgrade is finalized"
+        "open"
     )
     return Effects([Effect("delete", "cluster", text)] if slots_count else [])
 

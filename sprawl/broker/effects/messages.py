@@ -13,7 +13,6 @@ from sprawl.broker.services import BrokerServices
 from sprawl.broker.topics.stats import current_topic
 from sprawl.delivery.subscriptions.live import LiveSubscription
 from sprawl.errors import Unavailable
-from sprawl.features import Feature, require_feature
 
 _PAGES_READ_MAX: Final = 40
 _CANCEL_RESULT_BY_STATE: Final[Mapping[str, CancelResult]] = {
@@ -27,7 +26,6 @@ async def predict_cancel(
     broker: BrokerServices, message_id: str, names: Sequence[str]
 ) -> dict[str, CancelResult]:
     """Return the results that ``Cancellation.cancel`` would have now. Raises as it does."""
-    require_feature(broker.engine, Feature.CANCELLATION, "a cancellation")
     results: dict[str, CancelResult] = {}
     for name in sorted(names):
         found = await broker.operations.run(ExplainDelivery(name, message_id))

@@ -12,7 +12,6 @@ from sprawl.broker.services import BrokerServices
 from sprawl.broker.topics.retention import Retention
 from sprawl.broker.topics.stats import current_topic, refresh_summaries, refresh_topic
 from sprawl.errors import Unavailable
-from sprawl.features import Feature
 from sprawl.limits import TOPICS_PAGE_MAX
 from sprawl.security import rights
 from sprawl.security.principal import Principal
@@ -36,7 +35,7 @@ async def preview_topic_edit(
             backlogs = TopicBacklogs(broker, principal, topic, effects)
             await backlogs.load()
             if limits.is_acknowledged:
-                await _add_acknowledged_retention_effects(broker, backlogs, effects)
+                _add_acknowledged_retention_effects(backlogs, effects)
             await add_retention_effects(broker, backlogs, limits, effects)
     return effects
 
@@ -103,8 +102,7 @@ async def preview_topic_promote(broker: BrokerServices, name: str) -> Effects:
     effects = Effects([Subject("topic", name).effect("stop", text)])
     config = topic["config"]
     if config.get("time_basis") == "record" and (age_s := Retention.of(config).age_s):
-        has_grace = broker.engine.supports(Feature.TAGGED_SETTINGS)
-        when = "after a grace period of up to seven days" if has_grace else "at once"
+        when = "after a grace period of up to seven days"
         text = f"topic {name} deletes the records with timestamps older than {age_s:,} s {when}"
         effects.add(Subject("topic", name).effect("delete", text))
     return effects
@@ -145,9 +143,7 @@ async def _add_removal_effects(
     return None
 
 
-async def _add_acknowledged_retention_effects(
-    broker: BrokerServices, backlogs: TopicBacklogs, effects: Effects
-) -> None:
+def _add_acknowledged_retention_effects(backlogs: TopicBacklogs, effects: Effects) -> None:
     if not backlogs.subscriptions:
         return
     if all(one.start != "earliest" or one.headers for one in backlogs.subscriptions.values()):
@@ -156,11 +152,3 @@ async def _add_acknowledged_retention_effects(
             "because of its start position or its filter"
         )
         effects.add(Subject("topic", backlogs.topic["name"]).effect("delete", text))
-    for one in () if broker.engine.supports(Feature.CLAIMS) else await backlogs.count():
-        if one.config is None:
-            count = Count(one.count.value, "up to")
-            text = (
-                f"acknowledged retention can delete {count.of('unread message')} of {one.subject} "
-                "until the upgrade is finalized"
-            )
-            effects.add(one.subject.effect("delete", text, count))

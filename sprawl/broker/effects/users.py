@@ -13,7 +13,6 @@ from sprawl.clock import SECOND_NS, rfc3339
 from sprawl.delivery.registry import SubscriptionInfo
 from sprawl.delivery.subscriptions.manager import Subscriptions
 from sprawl.errors import Unavailable
-from sprawl.features import Feature
 from sprawl.security import rights
 from sprawl.security.acls import AclSet
 from sprawl.security.principal import Principal, with_acls
@@ -157,7 +156,7 @@ async def _own_subscriptions(
 async def _add_transaction_effects(
     broker: BrokerServices, change: _Restriction, effects: Effects
 ) -> None:
-    if not (may_use_transactions(change.before) and broker.engine.supports(Feature.TRANSACTIONS)):
+    if not may_use_transactions(change.before):
         return
     async with effects.computing("transaction", "open transactions"):
         found, unreachable = await broker.transactions.list_open()

@@ -33,7 +33,6 @@ from sprawl.delivery.state.records import LastSeek
 from sprawl.delivery.state.redrive_topics import redrive_topics
 from sprawl.delivery.subscriptions.live import NEVER_NS, LiveSubscription
 from sprawl.errors import Expired, NotFound
-from sprawl.features import Feature
 from sprawl.limits import CLOCK_STEP_S_MAX, EXPLAIN_SEARCH_S
 from sprawl.text import without_traceback
 
@@ -154,7 +153,7 @@ class DeliveryExplainer(Struct, frozen=True):
         state = MessageState(
             "cancelled" if outcome == "cancelled" else "settled",
             append_ns=letters[0].timestamp_ms * _MS_NS,
-            # Below feature level 12, the ledger records no outcomes.
+            # A ledger from before version 0.6.0 has no outcomes.
             cause="" if outcome == "acknowledged" else outcome,
         )
         return self._describe_copy(state, letters[0].id)
@@ -235,8 +234,7 @@ def describe_state(live: LiveSubscription, state: MessageState) -> DeliveryStatu
         reason = f"the subscription is at its max_rate of {live.config.max_rate:g}/s"
     elif name == "acknowledged" and may_be_skipped:
         reason += ", or skipped by the start position or a seek"
-        stores_causes = live.positioned is not None and live.native.supports(Feature.JOB_STATE)
-        if state.cause == "unknown" and stores_causes:
+        if state.cause == "unknown" and live.positioned is not None:
             return DeliveryStatus("unknown", reason)
     elif name == "acknowledged" and live.config.on_full == "drop_oldest":
         reason += ", or dropped by on_full"

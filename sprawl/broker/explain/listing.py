@@ -14,7 +14,6 @@ from sprawl.delivery.rpc.messages import ListMessages, MessagePage
 from sprawl.delivery.subscriptions.consumer import not_leader_error
 from sprawl.delivery.subscriptions.live import LiveSubscription
 from sprawl.delivery.subscriptions.remote_shards import remote_shards_of
-from sprawl.features import Feature, require_feature
 from sprawl.limits import MESSAGE_LIST_SCAN_S
 from sprawl.native_types import ListedRecord
 
@@ -22,8 +21,7 @@ from sprawl.native_types import ListedRecord
 async def list_messages(
     disk: DiskWaits, live: LiveSubscription, request: ListMessages
 ) -> MessagePage:
-    """Return a page of the owned subscription ``live``. Raises NotAvailable or Unavailable."""
-    require_feature(live.native, Feature.QUEUES, "listing messages")
+    """Return a page of the owned subscription ``live``. Raises Unavailable."""
     if (shards := remote_shards_of(live)) is None:
         return await list_local_messages(disk, live, request)
     return _merge_pages(await shards.list_messages(request), request.limit)

@@ -15,7 +15,6 @@ from sprawl.broker.transactions.served_slots import ServedSlots
 from sprawl.delivery.state.mirrors import CopiedAcl, MirrorRecords, Promotion
 from sprawl.delivery.state.name_map import NameMap
 from sprawl.errors import Conflict
-from sprawl.features import Feature, require_feature
 from sprawl.model import COORDINATOR_SLOT
 from sprawl.security.fair_share import Owner, owner_of
 
@@ -30,8 +29,7 @@ class MirrorHistory:
 
     async def require_current(self) -> None:
         """Raise Unavailable unless this node has all entries. Call this before reading them."""
-        if self._engine.supports(Feature.MIRROR_RECORDS):
-            await self._slots.confirm(COORDINATOR_SLOT, time.monotonic())
+        await self._slots.confirm(COORDINATOR_SLOT, time.monotonic())
 
     def promotions(self, after: str) -> Iterator[list[Promotion]]:
         """Yield the promotions of each topic name above ``after``, in name order."""
@@ -75,7 +73,6 @@ class MirrorHistory:
 
     async def copied_acls(self, after: str) -> Iterator[CopiedAcl]:
         """Return the copied ACLs whose ``sort_key`` is above ``after``, in that order."""
-        require_feature(self._engine, Feature.MIRROR_RECORDS, "remembering copied ACLs")
         await self.require_current()
         return _values_after(self._table.acls, after)
 
@@ -83,7 +80,6 @@ class MirrorHistory:
         self, cluster_id: str, added: Sequence[str], removed: Sequence[str], credential: str
     ) -> None:
         """Durably add and remove the digests of a source's ACLs. Raises RateLimited."""
-        require_feature(self._engine, Feature.MIRROR_RECORDS, "remembering copied ACLs")
         self._slots.require(COORDINATOR_SLOT)
         author = Owner("credential", credential)
         self._table.add((CopiedAcl(cluster_id, one) for one in added), author)

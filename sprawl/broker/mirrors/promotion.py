@@ -11,7 +11,6 @@ from sprawl.broker.topics.admin import TopicAdmin
 from sprawl.broker.topics.lookup import find_topic
 from sprawl.clock import SECOND_NS
 from sprawl.errors import Conflict, Unavailable
-from sprawl.features import Feature
 
 _WAIT_S: Final = 5
 _POLL_S: Final = 0.05
@@ -35,7 +34,7 @@ async def promote_topic(
     """
     promoted = find_mirror(engine, name) | {"promoted": True}
     changes: dict[str, object] = {"mirror": promoted}
-    if engine.mirror_topic(name) is not None and engine.supports(Feature.TAGGED_SETTINGS):
+    if engine.mirror_topic(name) is not None:
         changes["promoted_at_s"] = now_ns // SECOND_NS
     await topics.put(name, changes, "update")
     partitions = (await router.run(DescribeTopic(name))).partitions

@@ -12,7 +12,6 @@ from sprawl.delivery.groups.configs import GroupConfig
 from sprawl.delivery.groups.offsets import group_subscription_name, slot_of_group
 from sprawl.delivery.state.records import slot_of_subscription
 from sprawl.errors import NotAvailable
-from sprawl.features import Feature
 from sprawl.predictor.capacity.report import NodeReport
 from sprawl.security import rights
 from sprawl.security.audit import body_fields
@@ -65,7 +64,7 @@ _schedule: Final = partial(
     permission="authenticated",
 )
 _schedule_change: Final = partial(_schedule, is_write=True, permission="publish")
-_users: Final = partial(Row[Any], route=COORDINATOR, feature=Feature.USERS)
+_users: Final = partial(Row[Any], route=COORDINATOR)
 
 ROWS: Final[tuple[Row[Any], ...]] = (
     Row(
@@ -124,16 +123,14 @@ ROWS: Final[tuple[Row[Any], ...]] = (
         monitoring.ListDiagnoses,
         BY_SLOT,
         lambda it, op: it.broker.diagnoses.local_page(it.principal, op.after),
-        feature=Feature.QUEUES,
         permission="authenticated",
     ),
     Row(monitoring.ReportActivity, BY_SLOT, lambda it, op: it.broker.activity.report(op)),
-    Row(monitoring.ReportCapacity, None, _report_capacity, feature=Feature.CAPACITY_REPORTS),
+    Row(monitoring.ReportCapacity, None, _report_capacity),
     Row(
         monitoring.ReportMetrics,
         None,
         _report_metrics,
-        feature=Feature.PROCESS_METRICS,
         permission="monitor",
     ),
 )

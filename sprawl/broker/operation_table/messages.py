@@ -23,7 +23,6 @@ from sprawl.broker.subscriptions import access
 from sprawl.broker.subscriptions.pull import pull_bytes_max
 from sprawl.broker.subscriptions.pull_ids import pull_key
 from sprawl.delivery.rpc.messages import EXTENDING_VERBS
-from sprawl.features import Feature
 from sprawl.security import rights
 
 _BY_FIRST_QUERY: Final = Route(lambda op, _: op.queries[0][0].slot)
@@ -125,9 +124,7 @@ _find: Final = partial(
     Row[Any],
     route=_BY_FIRST_QUERY,
     handler=lambda it, op: it.broker.time_lookup.serve(op),
-    feature=Feature.GROUP_DIAGNOSES,
 )
-_job_ids: Final = partial(Row[Any], feature=Feature.JOB_IDS)
 
 ROWS: Final[tuple[Row[Any], ...]] = (
     _publish(
@@ -148,7 +145,6 @@ ROWS: Final[tuple[Row[Any], ...]] = (
         messages.PutReply,
         BY_TOPIC,
         lambda it, op: it.broker.replies.put(op.topic, op.reply_id, op.reply, op.author),
-        feature=Feature.REPLY_FORWARDING,
         is_write=True,
     ),
     _find(messages.FindAppendTimes),
@@ -157,7 +153,6 @@ ROWS: Final[tuple[Row[Any], ...]] = (
         groups.FindOffsetLookups,
         Route(lambda op, _: op.target.slot),
         lambda it, op: it.broker.offset_lookups.find(op.clients, op.target.topic_id),
-        feature=Feature.OFFSET_LOOKUPS,
     ),
     subscription_row(
         subscriptions.PullMessages,
@@ -179,7 +174,6 @@ ROWS: Final[tuple[Row[Any], ...]] = (
         handler=lambda it, op: it.broker.promotion.promote_retries(
             it.broker.delivery.table.get(op.subscription)
         ),
-        feature=Feature.SUBSCRIPTION_OPERATIONS,
         audit=Audit("retry_messages", "POST", f"{PATH}:retry"),
         audit_fields=lambda _: {},
     ),
@@ -198,14 +192,14 @@ ROWS: Final[tuple[Row[Any], ...]] = (
         permission="consume",
         audit=Audit("explain_delivery", "GET", f"{PATH}/messages/{{id}}"),
     ),
-    _job_ids(
+    Row(
         keys.CheckKeys, Route(lambda op, _: op.slot), lambda it, op: it.broker.key_checks.serve(op)
     ),
-    _job_ids(
+    Row(
         keys.CheckCancelled,
         Route(lambda op, _: op.slot),
         lambda it, op: it.broker.key_checks.check_cancelled(op),
     ),
-    _job_ids(keys.FindSettledOffsets, BY_SLOT, lambda it, op: it.broker.settled_offsets.serve(op)),
-    _job_ids(keys.InspectJobs, BY_SUBSCRIPTION, _inspect_jobs),
+    Row(keys.FindSettledOffsets, BY_SLOT, lambda it, op: it.broker.settled_offsets.serve(op)),
+    Row(keys.InspectJobs, BY_SUBSCRIPTION, _inspect_jobs),
 )

@@ -24,16 +24,13 @@ from sprawl.broker.subscriptions.cursor_check import reject_diverged_cursor
 from sprawl.broker.subscriptions.default_in_flight import with_default_in_flight
 from sprawl.broker.subscriptions.default_start import default_start_of_put, mixed_start_positions
 from sprawl.broker.topics.names import check_topic_name
-from sprawl.cluster.view import ClusterView
 from sprawl.delivery.rpc.messages import PartitionTotals
 from sprawl.delivery.state.config import SubscriptionConfig, check_name, read_config
 from sprawl.delivery.state.redrive_topics import reject_redrive_topic
 from sprawl.delivery.subscriptions.delegations import wait_until_in_effect
 from sprawl.delivery.subscriptions.live import LiveSubscription
 from sprawl.delivery.subscriptions.positions import Positions
-from sprawl.errors import Conflict, NotAvailable, SprawlError, Timeout, Unavailable
-from sprawl.features import Feature, describe_requirement, require_feature
-from sprawl.limits import PUSH_CONCURRENCY_DEFAULT, SUBSCRIPTION_IN_FLIGHT_MAX
+from sprawl.errors import Conflict, SprawlError, Timeout, Unavailable
 from sprawl.security import rights
 from sprawl.security.audit import body_fields
 
@@ -76,15 +73,13 @@ async def _validated_config(it: Execution, op: _Put) -> SubscriptionConfig:
     live = broker.delivery.table.by_name.get(name)
     stored = None if live is None else live.config
     if "max_in_flight" not in fields:
-        config = with_default_in_flight(broker.view.cluster, config, None if replaces else stored)
+        config = with_default_in_flight(config, None if replaces else stored)
     if "from" not in fields:
         start = await default_start_of_put(
             broker.engine, it.principal, config, stored, replaces=replaces
         )
-        is_default = start == "earliest" and broker.view.cluster.supports(Feature.JOB_STATE)
-        config = replace(config, start=start, is_default_start=is_default)
+        config = replace(config, start=start, is_default_start=start == "earliest")
     _require_put(it, op, config)
-    _require_supported_options(broker.view.cluster, config)
     if config.push is not None:
         await broker.push.check(name, config.push)
     if broker.delivery.adds_topics_at_start(name, config, replaces=replaces):
@@ -93,27 +88,6 @@ async def _validated_config(it: Execution, op: _Put) -> SubscriptionConfig:
         reason = "it applies only to added topics; use seek to move the subscription"
         it.warnings.append(f"field from was ignored: {reason}")
     return config
-
-
-def _require_supported_options(cluster: ClusterView, config: SubscriptionConfig) -> None:
-    """Raise NotAvailable if a member that became the owner would not keep one of the options."""
-    if config.max_in_flight > SUBSCRIPTION_IN_FLIGHT_MAX:
-        what = f"a max_in_flight above {SUBSCRIPTION_IN_FLIGHT_MAX}"
-        require_feature(cluster, Feature.JOB_STATE, what)
-    if config.max_rate_per_key:
-        require_feature(cluster, Feature.JOB_STATE, "max_rate_per_key")
-    concurrency = PUSH_CONCURRENCY_DEFAULT if config.push is None else config.push.concurrency
-    is_set = {
-        "fair": config.fair,
-        "max_in_flight_per_key": config.max_in_flight_per_key > 0,
-        "push.concurrency": concurrency != PUSH_CONCURRENCY_DEFAULT,
-    }
-    options = [name for name in is_set if is_set[name]]
-    if options and (older := cluster.members_without(Feature.QUEUES)):
-        raise NotAvailable(
-            f"{describe_requirement(Feature.QUEUES, ', '.join(options))}. "
-            f"Nodes to upgrade: {', '.join(sorted(older))}"
-        )
 
 
 async def _mixed_start(it: Execution, op: _Put, config: SubscriptionConfig) -> Positions | None:
@@ -249,9 +223,7 @@ async def _pause(it: Execution, op: Any, *, is_paused: bool) -> None:
     await _wait_until_in_effect(it, delivery.table.get(op.subscription) if is_paused else None)
 
 
-subscription_row: Final = partial(
-    Row[Any], route=BY_SUBSCRIPTION, feature=Feature.SUBSCRIPTION_OPERATIONS, is_write=True
-)
+subscription_row: Final = partial(Row[Any], route=BY_SUBSCRIPTION, is_write=True)
 _change: Final = partial(subscription_row, permission="manage", audit_fields=lambda _: {})
 
 ROWS: Final[tuple[Row[Any], ...]] = (
@@ -312,6 +284,5 @@ ROWS: Final[tuple[Row[Any], ...]] = (
         requests.DescribeBacklog,
         BY_SUBSCRIPTION,
         lambda it, op: describe_backlog(it.broker, op),
-        feature=Feature.TOPIC_BACKLOGS,
     ),
 )

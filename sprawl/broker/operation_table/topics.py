@@ -22,7 +22,6 @@ from sprawl.broker.operations.routing import BY_TOPIC, COORDINATOR, Route
 from sprawl.broker.topics.admin import PurgePlan
 from sprawl.broker.topics.lookup import describe_topic, find_topic, list_topics
 from sprawl.broker.topics.quota_charges import charge_growth
-from sprawl.features import Feature
 from sprawl.security import rights
 from sprawl.security.acls import Operation
 from sprawl.security.audit import body_fields
@@ -126,7 +125,7 @@ _removal: Final = partial(
     is_host_only=True,
     audit_fields=lambda _: {},
 )
-_quota: Final = partial(Row[Any], route=COORDINATOR, feature=Feature.TOPIC_QUOTAS)
+_quota: Final = partial(Row[Any], route=COORDINATOR)
 
 ROWS: Final[tuple[Row[Any], ...]] = (
     Row(
@@ -178,7 +177,6 @@ ROWS: Final[tuple[Row[Any], ...]] = (
         RememberPromotion,
         COORDINATOR,
         lambda it, op: it.broker.mirror_history.remember_promotion(op),
-        feature=Feature.MIRROR_RECORDS,
     ),
     _quota(
         requests.ExchangeStoredBytes,

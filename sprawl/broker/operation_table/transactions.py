@@ -9,13 +9,11 @@ from sprawl.broker.operations.requests import transactions as requests
 from sprawl.broker.operations.routing import BY_SLOT, Route
 from sprawl.broker.transactions.service import Transactions
 from sprawl.delivery.transactions.records import slot_of_producer, slot_of_transaction
-from sprawl.features import Feature
 
 _BY_ID: Final = Route(lambda op, _: slot_of_transaction(op.transactional_id))
 _BY_PRODUCER: Final = Route(lambda op, _: slot_of_producer(op.producer.producer_id))
 _BY_PRODUCER_ID: Final = Route(lambda op, _: slot_of_producer(op.producer_id))
 _write: Final = partial(Row[Any], is_write=True)
-_shared: Final = partial(_write, feature=Feature.SHARED_TRANSACTIONS)
 
 
 def _serve(method: Callable[[Transactions, Any], object]) -> Callable[[Execution, Any], object]:
@@ -38,7 +36,6 @@ ROWS: Final[tuple[Row[Any], ...]] = (
         Route(lambda op, _: next(iter(op.leader_epochs))),
         lambda it, op: it.broker.transactions.participant.write_markers(op),
     ),
-    _write(requests.BeginTransaction, _BY_ID, _serve(Transactions.serve_begin)),
     _write(requests.EndTransaction, _BY_ID, _serve(Transactions.serve_end)),
     _write(requests.VerifyParticipants, _BY_PRODUCER, _serve(Transactions.serve_verify)),
     _write(requests.FindOrphans, _BY_PRODUCER_ID, _serve(Transactions.serve_find_orphans)),
@@ -52,18 +49,18 @@ ROWS: Final[tuple[Row[Any], ...]] = (
     ),
     Row(requests.DescribeTransaction, _BY_ID, _serve(Transactions.serve_describe)),
     Row(requests.ListOpenTransactions, BY_SLOT, _serve(Transactions.serve_list)),
-    _shared(requests.BeginSharedTransaction, _BY_ID, _serve(Transactions.serve_begin_shared)),
-    _shared(
+    _write(requests.BeginSharedTransaction, _BY_ID, _serve(Transactions.serve_begin_shared)),
+    _write(
         requests.ClaimKeys,
         Route(lambda op, _: slot_of_transaction(op.claims[0].key_id)),
         lambda it, op: it.broker.transactions.keys.claim(op),
     ),
-    _shared(
+    _write(
         requests.FindReceipts,
         Route(lambda op, _: slot_of_transaction(op.key_id)),
         lambda it, op: it.broker.transactions.keys.find_receipts(op),
     ),
-    _shared(
+    _write(
         requests.ReadReceipts,
         _BY_PRODUCER_ID,
         lambda it, op: it.broker.transactions.keys.read_receipts(op),

@@ -27,7 +27,6 @@ from sprawl.errors import (
     Timeout,
     Unavailable,
 )
-from sprawl.features import Feature
 from sprawl.limits import FORWARD_HOPS_MAX, FORWARD_SLACK_S, LEADER_WAIT_NS, PUBLISH_TIMEOUT_S
 from sprawl.model import COORDINATOR_SLOT, short_id
 from sprawl.security.forwarding import PrincipalForwarding
@@ -99,8 +98,6 @@ class OperationRouter:
         """The links to peers, or None until this node has a cluster."""
         self.forwarding: PrincipalForwarding | None = None
         """Set if this node has authentication on."""
-        self.upgrade_fallback: Execute | None = None
-        """Replaces the RPC while a member runs a release that does not have it."""
         self.report_metrics: Callable[[ReportMetrics, Principal | None], MetricsReport] | None = (
             None
         )
@@ -131,8 +128,6 @@ class OperationRouter:
         request = _Envelope(operation, caller, hops=0)
         if node_id == self._node_view.node_id:
             return cast("Result", await self._route(request))
-        if not self._node_view.cluster.supports(self._table[type(operation)].feature):
-            raise Unavailable("a member of the cluster is being upgraded", retry_after_s=1)
         if self.rpc is None or not self.rpc.is_linked(node_id):
             raise Unavailable(f"there is no link to node {short_id(node_id)}", retry_after_s=1)
         return cast("Result", await self._forward(node_id, request))
@@ -149,7 +144,7 @@ class OperationRouter:
 
     def principal_for_peer(self, principal: Principal) -> Principal:
         """Return the form in which a principal is sent to another node."""
-        if self.forwarding is None or not self._node_view.cluster.supports(Feature.SHARED_ACLS):
+        if self.forwarding is None:
             return principal
         return self.forwarding.for_peer(principal)
 
@@ -168,11 +163,6 @@ class OperationRouter:
                 if depends_on_replicated_state(error) and not row.allows_stale_errors:
                     await confirm_slot_table(self._node_view, self._peers, cluster.table_epoch)
                 raise
-        # The caller may have chosen the operation before this node knew all members.
-        if not cluster.supports(row.feature):
-            raise Unavailable("a member of the cluster is being upgraded", retry_after_s=1)
-        if not cluster.supports(Feature.OPERATION_REQUESTS) and self.upgrade_fallback is not None:
-            return await self.upgrade_fallback(operation, request.caller)
         node_id = self._next_hop(slot, request.hops)
         if node_id is None or request.hops >= FORWARD_HOPS_MAX:
             self._require_quorum()

@@ -8,7 +8,6 @@ from sprawl._native import slot_of
 from sprawl.broker.engine import Engine
 from sprawl.broker.operations.requests.base import Operation
 from sprawl.delivery.state.records import slot_of_subscription
-from sprawl.features import Feature
 from sprawl.model import COORDINATOR_SLOT
 
 
@@ -32,8 +31,6 @@ class Routing[Request: Operation[Any]]:
     request: type[Request]
     route: Route | None
     _: KW_ONLY
-    feature: Feature = Feature.BASE
-    """The feature that every member must support before the operation is sent to a peer."""
     is_write: bool = False
     """A write needs a quorum, and is not retried once it may have reached the leader."""
     allows_stale_errors: bool = False

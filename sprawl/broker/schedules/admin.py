@@ -33,13 +33,12 @@ from sprawl.broker.schedules.quotas import check_schedule_quotas
 from sprawl.broker.topics.names import check_topic_name
 from sprawl.client.codec import headers_of
 from sprawl.delivery.schedules.config import ScheduleConfig
-from sprawl.delivery.schedules.recurrence import check_cron, has_wrapping_range
+from sprawl.delivery.schedules.recurrence import check_cron
 from sprawl.delivery.schedules.table import Schedule
 from sprawl.delivery.state.redrive_topics import reject_redrive_topic
 from sprawl.delivery.subscriptions.consumer import not_leader_error
 from sprawl.delivery.subscriptions.manager import Subscriptions
 from sprawl.errors import Conflict, InvalidRequest, NotAllowed, NotFound, TooLarge, Unavailable
-from sprawl.features import Feature, require_feature
 from sprawl.limits import (
     KEY_BYTES_MAX,
     SCHEDULE_DEDUP_WINDOW_S_MIN,
@@ -80,12 +79,7 @@ class ScheduleAdmin:
         _check_message(name, config)
         if not config.every_s:
             check_cron(config, int(schedule_clock_s(self._node_view)))
-            if has_wrapping_range(config.cron):
-                require_feature(
-                    self._engine, Feature.CRON_WRAPAROUND, "a cron range that wraps around"
-                )
         self._check_topic(config)
-        require_feature(self._engine, Feature.SCHEDULES, "a schedule")
         return await self._router.run(PutSchedule(name, config), caller)
 
     async def page(
@@ -101,12 +95,8 @@ class ScheduleAdmin:
     async def find(
         self, *, topic: str = "", author: str = "", prefix: str = ""
     ) -> list[ScheduleStatus]:
-        """Return all schedules that match, in name order. Raises NotAvailable or Unavailable."""
-        cluster = self._node_view.cluster
-        by_leader = cluster.slots_by_leader()
-        if by_leader.keys() - {self._node_view.node_id}:
-            # An older node would ignore the filters.
-            require_feature(cluster, Feature.PREVIEWS, "previewing a change of schedules")
+        """Return all schedules that match, in name order. Raises Unavailable."""
+        by_leader = self._node_view.cluster.slots_by_leader()
         requests = (
             ListSchedules(slots, prefix, "", SCHEDULES_MAX, topic, author)
             for slots in by_leader.values()
@@ -145,7 +135,6 @@ class ScheduleAdmin:
         _require_lasting_credential(principal, config.topic)
         if (known := self._table.by_name.get(name)) is not None:
             _require_author(principal, known)
-        require_feature(self._engine, Feature.SCHEDULES, "a schedule")
         if principal is not None:
             check_schedule_quotas(self._table, principal, name, config)
         author, now_s = principal or rights.ANONYMOUS, int(schedule_clock_s(self._node_view))

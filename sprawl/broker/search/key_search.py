@@ -122,11 +122,7 @@ class MessageSearch(Struct, frozen=True):
 
         async def ask(node_id: str) -> None:
             request = Search(key, frozenset(), patterns, lists_matches=True)
-            # A peer below feature level 10 responds with its newest match.
-            while isinstance(response := await self._send(node_id, request), FoundMessage):
-                found.append(_as_match(response))
-                request = _excluding(request, response)
-            found.extend(response or ())
+            found.extend(cast("list[KeyMatch]", await self._send(node_id, request)))
 
         if self.partitions is None or self.engine.leads_all:
             found = await self._list_local(key, is_wanted)

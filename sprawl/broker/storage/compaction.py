@@ -21,8 +21,7 @@ from sprawl.broker.tiers import Tiers
 from sprawl.cluster.view import MemberView
 from sprawl.decoding import prepared
 from sprawl.delivery.push.endpoint import Spawn
-from sprawl.errors import Conflict, InvalidRequest, NotAvailable, NotFound, SprawlError, Unavailable
-from sprawl.features import Feature
+from sprawl.errors import InvalidRequest, NotAvailable, NotFound, SprawlError, Unavailable
 
 _COMPACTIONS_MAX: Final = 8
 _POLL_S: Final = 0.2
@@ -81,15 +80,12 @@ class Compactions:
         self._failing_since_s: Final[dict[str, float]] = {}
 
     def start(self) -> Compaction:
-        """Start a full compaction. Raises NotAvailable, Unavailable or Conflict."""
+        """Start a full compaction. Raises NotAvailable or Unavailable."""
         cluster = self._view.cluster
         if self._tiers.new_compaction is None:
             raise NotAvailable("storage compaction needs the disk tier, which is off")
         if cluster.table is None and cluster.leader_id is None:
             raise Unavailable("this node has not joined its cluster yet", retry_after_s=1)
-        if older := cluster.members_without(Feature.FULL_COMPACTION):
-            detail = f"node {older[0]} cannot erase removed messages: upgrade it first"
-            raise Conflict(detail, code="older_version")
         if len(self._started) >= _COMPACTIONS_MAX:
             evicted = min(self._started, key=lambda key: self._started[key][0].state == "running")
             self._started.pop(evicted)[1].cancel()
@@ -102,7 +98,6 @@ class Compactions:
         """Return the progress of a compaction that any member drives. Raises NotFound."""
         request = _StatusRequest(compaction_id)
         others = set(self._view.cluster.node_ids) - {self._view.node_id}
-        others.difference_update(self._view.cluster.members_without(Feature.FULL_COMPACTION))
         for node_id in (self._view.node_id, *others):
             with suppress(SprawlError, ValueError):
                 response = await self._send(node_id, request)

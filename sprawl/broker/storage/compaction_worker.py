@@ -33,7 +33,7 @@ class PhaseRequest(msgspec.Struct, tag=1, array_like=True, frozen=True):
     compaction_id: str
     phase: Phase
     awaits_followers: bool = False
-    """Whether the first phase waits for all followers. Releases before 0.6.0 ignore this."""
+    """Whether the first phase waits for all followers."""
 
 
 class PhaseProgress(msgspec.Struct, array_like=True, frozen=True):

@@ -3,12 +3,11 @@
 from dataclasses import replace
 
 from sprawl.delivery.state.config import SubscriptionConfig
-from sprawl.features import Feature, FeatureSupport
 from sprawl.limits import SUBSCRIPTION_LEASES_DEFAULT
 
 
 def with_default_in_flight(
-    cluster: FeatureSupport, config: SubscriptionConfig, existing: SubscriptionConfig | None
+    config: SubscriptionConfig, existing: SubscriptionConfig | None
 ) -> SubscriptionConfig:
     """Raise the default of ``config`` where the limit only caps the number of workers.
 
@@ -16,6 +15,6 @@ def with_default_in_flight(
     must match an ``existing`` subscription also matches the default of earlier releases.
     """
     has_earlier_default = existing is not None and existing.max_in_flight == config.max_in_flight
-    if has_earlier_default or config.on_full != "block" or not cluster.supports(Feature.JOB_STATE):
+    if has_earlier_default or config.on_full != "block":
         return config
     return replace(config, max_in_flight=SUBSCRIPTION_LEASES_DEFAULT)

@@ -14,7 +14,6 @@ from sprawl.delivery.subscriptions.live import LiveSubscription
 from sprawl.delivery.subscriptions.manager import Subscriptions
 from sprawl.delivery.subscriptions.remote_shards import RemoteShards
 from sprawl.errors import SprawlError
-from sprawl.features import Feature
 from sprawl.security.principal import Principal
 
 Consumer = tuple[LiveSubscription, PullOptions]
@@ -124,10 +123,7 @@ class Pulls:
     def commit_leases(
         self, live: LiveSubscription, batch: PulledBatch, done: Callable[[SprawlError | None], None]
     ) -> None:
-        """Call ``done`` once the leases of a batch are durable, or with an error.
-
-        Below ``Feature.JOB_STATE``, this covers only the partitions that this node leads.
-        """
+        """Call ``done`` once the leases of a batch are durable, or with an error."""
 
         def on_synced(is_durable: bool) -> None:
             done(None if is_durable else leader_lost())
@@ -142,7 +138,7 @@ class Pulls:
             done(None)
             return
         written = self._subscriptions.writer.write_soon(live, with_leases=True)
-        if batch.shards and live.native.supports(Feature.JOB_STATE):
+        if batch.shards:
             cast("RemoteShards", live.shards).commit_leases(batch, written, done)
         else:
             written.add_done_callback(on_written)

@@ -9,7 +9,6 @@ from sprawl.broker.disk_waits import DiskWaits
 from sprawl.broker.engine import Engine
 from sprawl.delivery.state.records import Records
 from sprawl.errors import Unavailable
-from sprawl.features import Feature
 from sprawl.log.read.lookups import LogLookups
 from sprawl.native_types import IndexedPartition
 
@@ -55,12 +54,8 @@ class PageStore:
             self._cache.popitem(last=False)
 
     def can_write(self, slot: int) -> bool:
-        """Return whether this node leads a slot, and all members accept the records."""
-        return (
-            slot in self._served_slots
-            and self._engine.leads_slot(slot)
-            and self._engine.supports(Feature.TIME_INDEX)
-        )
+        """Return whether this node leads and serves a slot."""
+        return slot in self._served_slots and self._engine.leads_slot(slot)
 
     def write(self, slot: int, pages: Mapping[bytes, bytes | None]) -> None:
         """Append pages to a slot's log if that is possible. None deletes a page."""

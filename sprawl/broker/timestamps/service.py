@@ -116,7 +116,6 @@ class Timestamps:
 
     async def _store_closed_spans(self, index: TimeIndex) -> None:
         partition = index.partition
-        # During an upgrade, the spans stay in the engine.
         if not self._pages.can_write(partition.slot) or _is_cheap_to_scan(index):
             return
         if spans := [span for span in index.recent[:-1] if span.end <= partition.end]:

@@ -36,7 +36,6 @@ from sprawl.errors import (
     SprawlError,
     Unavailable,
 )
-from sprawl.features import Feature
 from sprawl.limits import PARTITIONS_MAX, PUBLISH_TIMEOUT_S
 
 _DELETED_BY_ADMIN: Final = "$deleted_by_admin"
@@ -148,7 +147,7 @@ class TopicAdmin:
         current_id = self.check_delete(name, topic_id)
         await self._remember_promotion(name, credential)
         self.check_delete(name, current_id)
-        if needs_admin_to_restore and self._engine.supports(Feature.DATA_RIGHTS):
+        if needs_admin_to_restore:
             self._engine.topic_put(name, {"tagged": {_DELETED_BY_ADMIN: True}})
         if not self._engine.topic_delete(name, self._node_view.now_ns()):
             raise NotFound(f"topic {name!r} does not exist", code="topic_not_found")
@@ -160,9 +159,8 @@ class TopicAdmin:
         mirror = find_topic(self._engine, name)["config"].get("mirror")
         if not isinstance(mirror, dict) or not mirror["promoted"]:
             return
-        if self._engine.supports(Feature.MIRROR_RECORDS):
-            source = mirror["cluster_id"], mirror["topic_id"]
-            await self._router.run(RememberPromotion(name, *source, credential))
+        source = mirror["cluster_id"], mirror["topic_id"]
+        await self._router.run(RememberPromotion(name, *source, credential))
 
     def needs_admin_to_restore(self, name: str, topic_id: str | None) -> bool:
         """Return True if an admin deleted ``topic_id`` or, without one, any topic called ``name``."""

@@ -16,7 +16,6 @@ from sprawl.cluster.reads.partitions import Partitions
 from sprawl.configs.topic import TOPIC_SETTINGS
 from sprawl.delivery.state.redrive_topics import reject_redrive_topic
 from sprawl.errors import Conflict, InvalidRequest, Unavailable
-from sprawl.features import require_feature
 
 DEAD_LETTER_SOURCES: Final = "$dead_letter_sources"
 """A member that only the broker sets. Its list is added to the topic's stored sources."""
@@ -39,9 +38,8 @@ def put_topic(
     """
     check_topic_config(engine, name, config)
     if config.get("durability") == "quorum" and not engine.ask_quorum():
-        # Older versions could not read the topic.
         raise Unavailable(
-            "durability level quorum is being enabled; retry once every node supports it",
+            "durability level quorum is being enabled; retry the request",
             location="/durability",
             retry_after_s=1,
         )
@@ -96,7 +94,7 @@ def _check_ttl_change(current: Mapping[str, object], changes: Mapping[str, objec
 
 
 def _engine_config(engine: Engine, name: str, config: Mapping[str, object]) -> dict[str, object]:
-    """Convert a request to the argument of ``Engine.topic_put``. Raises NotAvailable.
+    """Convert a request to the argument of ``Engine.topic_put``.
 
     The engine takes the tagged settings in a separate member, where None restores the default.
     """
@@ -106,10 +104,8 @@ def _engine_config(engine: Engine, name: str, config: Mapping[str, object]) -> d
         tagged[DEAD_LETTER_SOURCES] = _join_sources([*stored, *added])
     tagged |= {one: config[one] for one in (COUNTS_BY_NAME, CHARGED_TOPICS) if one in config}
     for setting in TOPIC_SETTINGS:
-        if setting.tagged is not None and setting.is_in(config):
+        if setting.tagged and setting.is_in(config):
             value = setting.read(config, setting.default)
-            if value != setting.default:
-                require_feature(engine, setting.tagged, f"the topic setting {setting.name}")
             tagged[setting.name] = None if value == setting.default else value
     converted = {**config, "tagged": tagged} if tagged else dict(config)
     if isinstance(retention := config.get("retention"), Mapping):

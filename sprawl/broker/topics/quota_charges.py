@@ -9,7 +9,6 @@ from sprawl.broker.topics.config import COUNTS_BY_NAME
 from sprawl.delivery.state.config import DEAD_LETTER_SUFFIX
 from sprawl.delivery.subscriptions.live import LiveSubscription
 from sprawl.errors import Unavailable
-from sprawl.features import Feature
 from sprawl.security import rights
 from sprawl.security.acls import Operation
 from sprawl.security.authenticator import RuleAuthenticator
@@ -21,7 +20,6 @@ _CHARGED_CHARS_MAX: Final = 1_000
 
 
 def charged_topics(
-    engine: Engine,
     rules: RuleAuthenticator,
     quotas: Mapping[str, TopicQuota],
     live: LiveSubscription,
@@ -30,7 +28,7 @@ def charged_topics(
 
     It is empty if no quota pays, or if the creator's rights are not known now.
     """
-    if not (rules.policy.is_strict and live.creator and engine.supports(Feature.DATA_RIGHTS)):
+    if not (rules.policy.is_strict and live.creator):
         return ""
     try:
         creator = rules.current_rights(live.creator)
@@ -60,7 +58,7 @@ def charge_growth(
     if principal is None or principal.admin or not has_dead_letter_suffix(name):
         return config
     _, current = engine.topic_id_and_partitions(name) or (0, 1)
-    if config.get("partitions", 1) <= current or not engine.supports(Feature.DATA_RIGHTS):
+    if config.get("partitions", 1) <= current:
         return config
     # A right that names dead-letter topics does not cover a topic with another suffix.
     sibling = name.rpartition(DEAD_LETTER_SUFFIX)[0] + ".live"

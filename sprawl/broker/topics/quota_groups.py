@@ -9,7 +9,6 @@ from typing import Final
 
 from sprawl.security.topic_quotas import TopicQuota
 
-_GroupKey = tuple[tuple[str, ...], bool]
 _Limits = list[tuple[int, str]]
 
 
@@ -19,15 +18,15 @@ class QuotaGroups:
     def __init__(self) -> None:
         self.by_user: Final[dict[str, TopicQuota]] = {}
         # The partition limits and the storage limits of each group, sorted, with their users.
-        self._limits: Final[dict[_GroupKey, tuple[_Limits, _Limits]]] = {}
+        self._limits: Final[dict[tuple[str, ...], tuple[_Limits, _Limits]]] = {}
 
     def put(self, user: str, quota: TopicQuota | None) -> None:
         """Set or remove a user's quota."""
         if (old := self.by_user.pop(user, None)) is not None:
             for limits, limit in self._limits_of(old):
                 del limits[bisect_left(limits, (limit, user))]
-            if not any(self._limits[_group_key(old)]):
-                del self._limits[_group_key(old)]
+            if not any(self._limits[old.patterns]):
+                del self._limits[old.patterns]
         if quota is not None:
             self.by_user[user] = quota
             for limits, limit in self._limits_of(quota):
@@ -35,15 +34,11 @@ class QuotaGroups:
 
     def strictest_users(self, *quotas: TopicQuota | None) -> list[str]:
         """Return the users with the lowest limits in the groups of ``quotas``."""
-        groups = (self._limits.get(_group_key(one), ()) for one in quotas if one is not None)
+        groups = (self._limits.get(one.patterns, ()) for one in quotas if one is not None)
         return sorted({limits[0][1] for group in groups for limits in group if limits})
 
     def _limits_of(self, quota: TopicQuota) -> list[tuple[_Limits, int]]:
         """Return each limit that a quota sets, after its group's list of that kind."""
-        group = self._limits.setdefault(_group_key(quota), ([], []))
+        group = self._limits.setdefault(quota.patterns, ([], []))
         pairs = zip(group, (quota.partitions, quota.stored_bytes), strict=True)
         return [(limits, limit) for limits, limit in pairs if limit]
-
-
-def _group_key(quota: TopicQuota) -> _GroupKey:
-    return quota.patterns, quota.is_for_publisher

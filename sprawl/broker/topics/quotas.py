@@ -17,7 +17,6 @@ from sprawl.broker.operations.router import OperationRouter
 from sprawl.broker.topics.quota_groups import QuotaGroups
 from sprawl.broker.topics.stored_bytes import StoredBytesTotals
 from sprawl.errors import SprawlError
-from sprawl.features import Feature
 from sprawl.limits import PARTITIONS_MAX, QUOTA_SERIES_MAX
 from sprawl.security.topic_quotas import TopicQuota
 
@@ -42,7 +41,6 @@ class TopicQuotas:
         self._router: Final = router
         self._groups: Final = QuotaGroups()
         self.by_user: Final[Mapping[str, TopicQuota]] = self._groups.by_user
-        self._enforces_publisher_quotas = False
         self._sequence = 0
         self._needs_full_exchange = True
         # On the coordinator: the partition counts by topic with their expiry, and the stored bytes.
@@ -53,8 +51,6 @@ class TopicQuotas:
         """Set or remove a user's quota."""
         if quota == (old := self.by_user.get(user)):
             return
-        if quota is not None and quota.is_for_publisher:
-            self._enforce_publisher_quotas()
         before = self._groups.strictest_users(old, quota)
         self._groups.put(user, quota)
         after = self._groups.strictest_users(old, quota)
@@ -63,7 +59,7 @@ class TopicQuotas:
                 self._engine.quota_remove(name)
         for name in after:
             if name == user or name not in before:
-                self._put_in_engine(name)
+                self._engine.quota_put(name, *self.by_user[name])
         if not self.by_user:
             # The exchanges stop, so the totals of the other nodes become outdated.
             self._engine.quota_set_remote_bytes({}, True)
@@ -131,38 +127,17 @@ class TopicQuotas:
         """Store a node's report on the coordinator, and return the total of the other nodes."""
         return self._totals.exchange(request, time.monotonic())
 
-    def _put_in_engine(self, user: str) -> None:
-        patterns, partitions, stored_bytes, is_for_publisher = self.by_user[user]
-        is_enforced = self._enforces_publisher_quotas or not is_for_publisher
-        self._engine.quota_put(user, patterns, partitions, stored_bytes, is_enforced=is_enforced)
-
-    def _enforce_publisher_quotas(self) -> None:
-        """Start to enforce the quotas that 0.5.0 ignored, if the upgrade has been finalized.
-
-        Until then they are only measured, so that ``doctor`` can name those that are exceeded.
-        """
-        cluster = self._node_view.cluster
-        if not self._enforces_publisher_quotas and cluster.supports(Feature.PUBLISHER_QUOTAS):
-            self._enforces_publisher_quotas = True
-            for user in self._groups.strictest_users(*self.by_user.values()):
-                self._put_in_engine(user)
-
     def _needs_reservation(self, topic: str, count: int) -> bool:
         if not (self.by_user and self._engine.quota_limits_partitions(topic)):
             return False
         _, current = self._engine.topic_id_and_partitions(topic) or (0, 0)
-        is_supported = self._node_view.cluster.supports(Feature.TOPIC_QUOTAS)
-        return is_supported and current < count <= PARTITIONS_MAX
+        return current < count <= PARTITIONS_MAX
 
     async def _refresh_stored_bytes(self) -> None:
         if not self.by_user:
             return
-        self._enforce_publisher_quotas()
         is_full = self._needs_full_exchange
         by_user = self._engine.quota_measure_bytes(is_full)
-        if not self._node_view.cluster.supports(Feature.TOPIC_QUOTAS):
-            self._needs_full_exchange = True
-            return
         self._sequence += 1
         self._needs_full_exchange, remote = False, None
         report = ExchangeStoredBytes(self._node_view.node_id, by_user, self._sequence, is_full)

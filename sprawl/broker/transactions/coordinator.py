@@ -28,7 +28,6 @@ from sprawl.broker.transactions.served_slots import ServedSlots, not_leader_erro
 from sprawl.clock import SECOND_NS
 from sprawl.delivery.push.endpoint import Spawn
 from sprawl.delivery.transactions import state_machine
-from sprawl.delivery.transactions.key_index import hash_key
 from sprawl.delivery.transactions.records import (
     Producer,
     TopicPartition,
@@ -157,20 +156,14 @@ class Coordinator:
         self, name: str, producer: Producer, wanted: Participants, principal: Principal | None
     ) -> None:
         """Durably add partitions and groups to a transaction."""
-        writer, cluster = None, self._slots.view.cluster
-        if principal is not None and cluster.supports(Feature.TRANSACTION_WRITERS):
+        writer = None
+        if principal is not None:
             writer = Writer(principal.name, principal.jwt_conditions, principal.jwt_claims)
 
         def add(record: TransactionRecord | None) -> TransactionRecord:
             self._authorize(name, record, principal)
             return state_machine.add_participants(
-                record,
-                producer,
-                wanted.partitions,
-                wanted.groups,
-                self._now_ns(),
-                writer,
-                notes_later_topics=cluster.supports(Feature.TRANSACTION_TTLS),
+                record, producer, wanted.partitions, wanted.groups, self._now_ns(), writer
             )
 
         await self._apply(name, add, may_be_stale=True)
@@ -245,7 +238,6 @@ class Coordinator:
             (record.state, record.producer) != ("Ongoing", producer)
             # No TTL is shorter.
             or now_ns - record.started_ns < SECOND_NS
-            or not self._slots.view.cluster.supports(Feature.TRANSACTION_TTLS)
         ):
             return ""
         topics = self._slots.engine.topics_for_segment(
@@ -280,39 +272,6 @@ class Coordinator:
             state_machine.add_participants(fresh, fresh.producer, partitions, (), fresh.updated_ns)
         )
         return fresh.producer
-
-    async def begin_one_request(
-        self,
-        name: str,
-        partitions: Collection[TopicPartition],
-        owner: str,
-        timeout_ms: int,
-        retention_ms: int,
-    ) -> TransactionRecord:
-        """Begin an unshared transaction, or return the record of the one that committed.
-
-        Only a node that knows of a 0.3.0 member requests this.
-        """
-
-        def begin(record: TransactionRecord | None) -> TransactionRecord:
-            if record is not None and record.is_committed and not self.is_expired(record):
-                return record
-            if self.table.keys.find_claims(slot_of_transaction(name), owner, hash_key(name)):
-                detail = "a shared transaction has claimed the idempotency key"
-                raise TransactionRejected("invalid_txn_state", detail)
-            fresh = self._new_record(name, timeout_ms, retention_ms, owner)
-            record = state_machine.init_producer(record, fresh, None, _id_generator(name))
-            if record.is_ending:
-                return record
-            return state_machine.add_participants(
-                record, record.producer, partitions, (), fresh.updated_ns
-            )
-
-        # An earlier attempt that is still running may be about to commit.
-        await self.wait_until_closed(name, _COMPLETION_WAIT_S)
-        while (record := await self._apply(name, begin)).state == "PrepareAbort":
-            pass
-        return record
 
     async def abort(
         self, name: str, producer: Producer | None, reason: str

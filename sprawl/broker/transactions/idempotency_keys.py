@@ -5,8 +5,8 @@ Invariants:
 - A shared transaction commits a key only after its claim is durable.
 - A key is claimed again only if its earlier claims cannot commit it, if they have expired, if
   they were for topics without a deduplication window, or if all their messages are cancelled.
-- A key is never in use by both a shared transaction and an unshared one of version 0.3.0. The
-  latter has the key's id as its transactional id, so this node coordinates it.
+- A key is not claimed while a stored, unshared transaction of an earlier release uses it. That
+  transaction has the key's id as its transactional id, so this node coordinates it.
 """
 
 import logging

@@ -15,7 +15,6 @@ from sprawl.delivery.groups.offsets import slot_of_group
 from sprawl.delivery.transactions.records import TransactionRecord, slot_of_producer
 from sprawl.delivery.transactions.state_machine import marker_of
 from sprawl.errors import SprawlError
-from sprawl.features import Feature
 
 _log: Final = logging.getLogger("sprawl.transactions")
 
@@ -62,10 +61,8 @@ class MarkerSender:
     def _has_follower_among(self, own_slot: int, slots: set[int]) -> bool:
         """Return whether a leader of ``slots`` can confirm a commit in ``own_slot``."""
         followers = self._slots.followers_of(own_slot)
-        return (
-            bool(followers)
-            and any(self._slots.leader_of(slot)[0] in followers for slot in slots)
-            and self._slots.engine.supports(Feature.FOLLOWER_COMMITS)
+        return bool(followers) and any(
+            self._slots.leader_of(slot)[0] in followers for slot in slots
         )
 
     async def _send_early(

@@ -16,7 +16,6 @@ from sprawl.delivery.groups.offsets import Commit, Groups, slot_of_group
 from sprawl.delivery.transactions.records import Marker, Producer, TopicPartition
 from sprawl.delivery.transactions.state_machine import TransactionRejected
 from sprawl.errors import Conflict, SprawlError
-from sprawl.features import Feature
 from sprawl.log.recovery.discarded_transactions import log_discarded
 from sprawl.model import slots_of
 
@@ -160,14 +159,12 @@ class Participant:
     def end_offsets(self, group: str, marker: Marker) -> bool:
         """Apply a marker to a consumer group. Return False if the transaction has no offsets."""
         self._verifying_commits.pop((group, marker.producer.producer_id), None)
-        cluster = self._slots.view.cluster
-        keeps_history = self.keeps_offset_history and cluster.supports(Feature.OFFSET_HISTORY)
         return self._groups.end_transaction(
             group,
             marker.producer,
             is_commit=marker.is_commit,
             bumps_epoch=marker.bumps_epoch,
-            keeps_history=keeps_history,
+            keeps_history=self.keeps_offset_history,
         )
 
     def _current_slots(self, request: WriteMarkers) -> set[int]:

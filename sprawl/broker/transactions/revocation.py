@@ -46,7 +46,7 @@ class RevocationMonitor:
         if self._coordinator.age_ms(record) < _AGE_MS_MIN:
             return False
         if (writer := record.writer) is None:
-            # The transaction began during an upgrade, or without authentication.
+            # The transaction began before version 0.4.0, or without authentication.
             owner = self._rules.current_rights(record.owner) if record.owner else None
             return not may_use_transactions(owner)
         current = self._rules.current_rights(writer.name, writer.jwt_conditions, writer.jwt_claims)

@@ -11,9 +11,7 @@ from sprawl.broker.disk_waits import leader_lost
 from sprawl.broker.operations.requests.transactions import (
     AbortProducer,
     AbortTransaction,
-    BeginResult,
     BeginSharedTransaction,
-    BeginTransaction,
     DescribeTransaction,
     EndTransaction,
     FindOrphans,
@@ -36,8 +34,7 @@ from sprawl.delivery.push.endpoint import Spawn
 from sprawl.delivery.transactions.records import Producer, TransactionRecord, slot_of_producer
 from sprawl.delivery.transactions.state_machine import HttpSummary, Reason, TransactionRejected
 from sprawl.delivery.transactions.table import TransactionTable
-from sprawl.errors import Conflict, NotAvailable, NotFound, SprawlError, TooLarge, Unavailable
-from sprawl.features import Feature, require_feature
+from sprawl.errors import Conflict, NotFound, SprawlError, TooLarge, Unavailable
 from sprawl.limits import (
     TRANSACTION_RECEIPT_BYTES_MAX,
     TRANSACTIONS_LISTED_MAX,
@@ -99,15 +96,6 @@ class Transactions:
             offsets=self._groups.history_count,
         )
 
-    def require_enabled(self) -> None:
-        """Raise NotAvailable while a member runs a release without transactions."""
-        require_feature(self.slots.engine, Feature.TRANSACTIONS, "a transaction")
-
-    @property
-    def can_share(self) -> bool:
-        """Whether every member supports shared transactions."""
-        return self.slots.view.cluster.supports(Feature.SHARED_TRANSACTIONS)
-
     async def commit(self, request: EndTransaction) -> None:
         """Commit an HTTP transaction, and wait briefly until its messages are readable.
 
@@ -137,7 +125,6 @@ class Transactions:
 
     async def describe(self, transactional_id: str) -> TransactionDescription:
         """Describe a transactional id. Raises NotFound."""
-        self.require_enabled()
         return await self._router.run(DescribeTransaction(transactional_id))
 
     async def force_abort(self, transactional_id: str) -> TransactionDescription:
@@ -145,7 +132,6 @@ class Transactions:
 
         Raises NotFound, or Conflict if the id has no ongoing transaction.
         """
-        self.require_enabled()
         return await self._router.run(AbortTransaction(transactional_id))
 
     async def abort_producer(self, producer: Producer, reason: str) -> bool:
@@ -154,7 +140,6 @@ class Transactions:
 
     async def list_open(self) -> tuple[list[TransactionDescription], list[str]]:
         """Return the cluster's open transactions, oldest first, and the nodes that did not respond."""
-        self.require_enabled()
         for _ in range(2):
             cluster = self.slots.view.cluster
             slots_by_leader = cluster.slots_by_leader()
@@ -179,10 +164,7 @@ class Transactions:
         return sorted(name for name, _ in remaining)
 
     async def _list_with_partitions(self) -> set[tuple[str, int]]:
-        try:
-            found, _ = await self.list_open()
-        except NotAvailable:
-            return set()
+        found, _ = await self.list_open()
         return {(one.transactional_id, one.started_ns) for one in found if one.partitions}
 
     async def _list_at(self, slots: list[int]) -> list[TransactionDescription] | None:
@@ -273,9 +255,6 @@ class Transactions:
 
     def serve_begin_shared(self, request: BeginSharedTransaction) -> Producer:
         """Begin a shared transaction."""
-        # The sender may have started so recently that it did not know all members.
-        if not self.can_share:
-            raise Unavailable("a member of the cluster is being upgraded", retry_after_s=1)
         try:
             return self.coordinator.begin_shared(
                 request.transactional_id,
@@ -286,20 +265,6 @@ class Transactions:
             )
         except TransactionRejected as error:
             raise Unavailable(error.detail, retry_after_s=1) from error
-
-    async def serve_begin(self, request: BeginTransaction) -> BeginResult:
-        """Begin an unshared transaction, unless its id has committed."""
-        name = request.transactional_id
-        try:
-            record = await self.coordinator.begin_one_request(
-                name, request.partitions, request.owner, request.timeout_ms, request.retention_ms
-            )
-        except TransactionRejected as error:
-            raise Unavailable(error.detail, retry_after_s=1) from error
-        if not record.is_committed:
-            return BeginResult(record.producer, None)
-        await self.coordinator.wait_until_closed(name, _MARKERS_WAIT_S)
-        return BeginResult(record.producer, record.receipt)
 
     async def serve_end(self, request: EndTransaction) -> None:
         """Commit or abort an HTTP transaction."""

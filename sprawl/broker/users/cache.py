@@ -17,7 +17,6 @@ from sprawl.clock import until_next_tick
 from sprawl.delivery.state.decoding import decode_or_log
 from sprawl.delivery.state.users import RANGES_COUNT, HashRanges, UsersVersion
 from sprawl.errors import Unavailable
-from sprawl.features import Feature
 from sprawl.model import COORDINATOR_SLOT
 from sprawl.security.authenticator import RuleAuthenticator
 from sprawl.security.users import decode_user
@@ -58,8 +57,6 @@ class UserCache:
 
     async def refresh(self) -> None:
         """Wait until the copy has every completed change. Raises Unavailable."""
-        if not self._view.cluster.supports(Feature.USERS):
-            return
         version = await self._router.run(GetUsersVersion())
         try:
             async with asyncio.timeout(_REFRESH_TIMEOUT_S):
@@ -71,13 +68,6 @@ class UserCache:
 
     async def _synchronize(self) -> None:
         started_s = asyncio.get_running_loop().time()
-        if not self._view.cluster.supports(Feature.USERS) and not self._names_by_key:
-            # No user can be created before the upgrade is complete. A node that is still starting
-            # may not know yet that it is.
-            if self._view.state != "starting":
-                self._renew_lease(started_s)
-            await asyncio.sleep(until_next_tick(_LEADER_CHECK_S))
-            return
         try:
             changes = await self._watch()
         except Unavailable:

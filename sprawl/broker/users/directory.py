@@ -5,14 +5,12 @@ import time
 from collections.abc import Collection, Mapping
 from typing import Final, NamedTuple
 
-from sprawl.broker.node_view import NodeView
 from sprawl.broker.operations.requests.users import UserWrite, WriteUsers
 from sprawl.broker.operations.router import OperationRouter
 from sprawl.broker.pacing import paced
 from sprawl.broker.users.cache import UserCache
 from sprawl.delivery.state.users import digest_of, user_key
 from sprawl.errors import Conflict, TooLarge, Unavailable
-from sprawl.features import Feature, require_feature
 from sprawl.limits import PUBLISH_TIMEOUT_S, USER_BYTES_MAX, USER_CHANGE_BYTES_MAX
 from sprawl.security.authenticator import RuleAuthenticator
 from sprawl.security.users import Edit, UserRecord, check_user_name, encode_user
@@ -34,12 +32,10 @@ class UserDirectory:
         authenticator: RuleAuthenticator,
         cache: UserCache,
         router: OperationRouter,
-        view: NodeView,
     ) -> None:
         self.authenticator: Final = authenticator
         self.cache: Final = cache
         self._router: Final = router
-        self._view: Final = view
         # Concurrent edits of one user would keep failing each other's comparison.
         self._lock: Final = asyncio.Lock()
 
@@ -73,7 +69,6 @@ class UserDirectory:
 
     async def plan(self, name: str, edit: Edit) -> UserUpdate:
         """Return what ``write`` would do to one user, and change nothing."""
-        require_feature(self._view.cluster, Feature.USERS, "storing users in the cluster")
         await self.refresh()
         old = self.records.get(name) or UserRecord(name)
         return UserUpdate({name: old}, {name: edit(old)}, [])
@@ -83,7 +78,6 @@ class UserDirectory:
 
         ``edit`` runs again after a concurrent change, and may raise to change nothing.
         """
-        require_feature(self._view.cluster, Feature.USERS, "storing users in the cluster")
         async with self._lock:
             deadline_s = time.monotonic() + PUBLISH_TIMEOUT_S
             while time.monotonic() < deadline_s:

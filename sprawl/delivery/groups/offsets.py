@@ -38,7 +38,6 @@ from sprawl.delivery.state.name_map import NameMap
 from sprawl.delivery.state.records import Records, key_in_slot, slot_of_subscription
 from sprawl.delivery.transactions.records import Producer
 from sprawl.errors import Conflict, InvalidRequest, NotFound, RateLimited
-from sprawl.features import Feature, FeatureSupport
 from sprawl.limits import (
     GROUP_COMMIT_METADATA_BYTES_MAX,
     GROUP_EXPIRY_TOPIC_PERCENT,
@@ -162,7 +161,7 @@ class Committed(Struct, frozen=True, gc=False):
     """The Kafka leader epoch of the last consumed record, or -1."""
 
 
-class TopicLookup(FeatureSupport, Protocol):
+class TopicLookup(Protocol):
     """The topic lookups that groups need from the engine."""
 
     has_all_metadata: bool
@@ -487,7 +486,7 @@ class Groups:
         if place in self._offsets:
             name, digest = place[0], _offset_digest(place)
             is_last = name in self._jumps and self.offsets_count(name) == 1
-            records = self._jump_records(name, None) if is_last else []
+            records = [jump_record(name, None)] if is_last else []
             records += ((kind + digest, None) for kind in COMMITTED_OFFSET_KINDS)
             self._write(name, records)
             self._uncache_offset(place)
@@ -747,7 +746,7 @@ class Groups:
         history: Sequence[tuple[bytes, bytes]] = (),
     ) -> None:
         jump = self._find_jump(commits)
-        jumps = () if jump is None else self._jump_records(name, jump)
+        jumps = () if jump is None else [jump_record(name, jump)]
         self._write(name, [*jumps, *history, *offset_records(commits, self._offsets)])
         for place, committed in commits.items():
             self._cache_offset(place, committed)
@@ -760,10 +759,6 @@ class Groups:
             if old is not None and is_jump(old.offset, new.offset) and old.topic_id == new.topic_id:
                 return OffsetJump(place[1], new.topic_id, place[2], old.offset, new.at_ns)
         return None
-
-    def _jump_records(self, name: str, jump: OffsetJump | None) -> list[tuple[bytes, bytes | None]]:
-        is_supported = self._topic_lookup.supports(Feature.OFFSET_JUMPS)
-        return [jump_record(name, jump)] if is_supported else []
 
     def check_new_topics(self, name: str, topics: Collection[str]) -> None:
         """Raise RateLimited if offsets in ``topics`` would make too many groups or group topics."""

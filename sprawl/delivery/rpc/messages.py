@@ -27,7 +27,7 @@ from sprawl.native_types import ListedRecord
 
 Verb = Literal["ack", "nack", "defer", "extend", "start", "term"]
 """Ack actions. ``defer`` is a nack that does not count as a delivery attempt, and ``start`` is an
-extension that makes a prefetched lease count as one. It needs ``Feature.JOB_STATE``.
+extension that makes a prefetched lease count as one.
 """
 
 EXTENDING_VERBS: Final = frozenset({"extend", "start"})
@@ -109,7 +109,7 @@ class Address(Struct, frozen=True, array_like=True):
 
 
 class _Request(Struct, array_like=True):
-    """Version 0.2.0 rejects extra fields, so a request that it knows cannot gain one."""
+    """A request to a shard. Tags and field order are wire format."""
 
 
 class Pull(_Request, tag=1):
@@ -262,24 +262,18 @@ class Prefetch(Pull, tag=23):
 
 
 class ListTotals(_Request, tag=24):
-    """Return the ``PartitionTotals`` of the receiver's partitions. It needs ``Feature.JOB_STATE``."""
+    """Return the ``PartitionTotals`` of the receiver's partitions."""
 
 
 class FindClaims(_Request, tag=40):
-    """Return the claims on a topic's partitions, and count their messages below an offset, if any.
-
-    It needs ``Feature.CLAIMS``.
-    """
+    """Return the claims on a topic's partitions, and count their messages below an offset, if any."""
 
     topic_id: _U64
     count_below: dict[_U16, _U64 | None]
 
 
 class FindGroupOffsets(_Request, tag=41):
-    """Return the lowest offsets of the receiver's consumer groups, in partitions by topic id.
-
-    It needs ``Feature.CLAIMS``.
-    """
+    """Return the lowest offsets of the receiver's consumer groups, in partitions by topic id."""
 
     partitions: dict[_U64, list[_U16]]
     groups_max: _U16
@@ -293,8 +287,6 @@ class ReportPulls(_Request, tag=50):
     - ``is_withholding``: whether its shard has messages that need a ``Directive``.
     - ``updated_slots``: the slots, on any node, in which its acks may have unblocked messages.
     - ``workers``: the names and addresses of the workers that have pulled from its shard.
-
-    This request and the next two need ``Feature.DIRECT_PULLS``.
     """
 
     number: _U64
@@ -410,10 +402,10 @@ class MessagePage(Struct, frozen=True, array_like=True):
     next_position: tuple[_U64, _U16, _I63] | None
     is_complete: bool
     previews: Sequence[tuple[bytes, int] | None] = ()
-    """The start and the size of each record's value. Version 0.4.0 sends none."""
+    """The start and the size of each record's value."""
 
     def encode(self) -> bytes:
-        """Encode the page without ``RecordState.cause``, which earlier versions cannot decode."""
+        """Encode the page without ``RecordState.cause``, which the wire format does not have."""
         records = [(state[:-1], *rest) for state, *rest in self.records]
         return encode((records, self.next_position, self.is_complete, self.previews))
 

@@ -4,7 +4,7 @@ Collection yields to the event loop between batches, so the result is not an ato
 """
 
 import asyncio
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from operator import attrgetter
 from typing import Final, NamedTuple, Protocol
 
@@ -153,20 +153,6 @@ class SubscriptionStats:
         self.partitions = sorted(one for one in both if is_few or one.backlog)[
             :PARTITION_STATS_LISTED_MAX
         ]
-
-    def estimate_states(self) -> None:
-        """Derive the counts by state from the other fields, which every version reports."""
-        others = self.delayed + self.held + self.in_flight + self.dead
-        self.states = replace(
-            self.states,
-            waiting=max(0, self.backlog - others),
-            delayed=self.delayed,
-            retrying=0,
-            blocked=self.held,
-            leased=self.in_flight,
-            dead_lettered=self.dead,
-            is_exact=False,
-        )
 
     def _merge_times(self, one: PartitionStats | SubscriptionStats) -> None:
         self.oldest_ns = _earlier(self.oldest_ns, one.oldest_ns)

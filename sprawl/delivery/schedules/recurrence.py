@@ -83,12 +83,6 @@ def check_cron(config: ScheduleConfig, now_s: int) -> None:
     raise InvalidRequest(detail, code="invalid_member", location="/cron")
 
 
-def has_wrapping_range(cron: str) -> bool:
-    """Return True if a valid expression has a range such as ``FRI-MON``."""
-    cron = _expand_alias(cron)
-    return _unwrap_ranges(cron).split() != cron.split()
-
-
 def occurrence_after(config: ScheduleConfig, time_s: int) -> int | None:
     """Return the first occurrence after ``time_s``, or None. An interval counts from that time."""
     if config.every_s:

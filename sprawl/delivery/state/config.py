@@ -37,7 +37,7 @@ class PushConfig:
             "url": self.url,
             "secret_ref": self.secret_ref,
             "headers": dict(self.headers),
-            # Up to version 0.3.0, nodes reject this field and the operator sees it as a change.
+            # The API omits the default.
             **({} if is_default else {"concurrency": self.concurrency}),
         }
 
@@ -91,8 +91,8 @@ class SubscriptionConfig:
 
     def document(self) -> dict[str, object]:
         """Return the JSON representation used by the API and the log."""
-        # Earlier versions cannot load a record with these fields, so their defaults are omitted.
-        later_fields = {
+        # The API and the stored record omit the defaults of these fields.
+        optional_fields = {
             "max_rate": self.max_rate,
             "fair": self.fair,
             "max_in_flight_per_key": self.max_in_flight_per_key,
@@ -113,7 +113,7 @@ class SubscriptionConfig:
             **({} if self.push is None else {"push": self.push.document()}),
             "on_full": self.on_full,
             "hold_retention": self.hold_retention,
-            **{name: value for name, value in later_fields.items() if value},
+            **{name: value for name, value in optional_fields.items() if value},
         }
 
 

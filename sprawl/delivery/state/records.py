@@ -281,7 +281,7 @@ def config_record(
         "config": document,
     }
     if concurrency := document.get("push", {}).pop("concurrency", None):
-        # Versions up to 0.3.0 ignore an unknown field here, but fail on one inside "config".
+        # The record format has this field outside "config".
         members["push_concurrency"] = concurrency
     if revision:
         members |= {"version": _VERSION_SHARDED, "revision": revision}

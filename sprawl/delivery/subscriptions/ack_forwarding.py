@@ -16,7 +16,6 @@ from sprawl.delivery.rpc.messages import (
 from sprawl.delivery.rpc.router import ShardRouter, at_all_leaders, unknown_outcome_error
 from sprawl.delivery.subscriptions.live import LiveSubscription
 from sprawl.errors import SprawlError, Unavailable
-from sprawl.features import Feature
 from sprawl.limits import OFFSET_WAIT_S, SHARD_LEADER_WAIT_S, SHARD_RETRY_S
 from sprawl.model import Slots, slot_bits
 
@@ -65,7 +64,7 @@ class AckForwarder:
             fields = verb, acks.ids_in(bits), seconds, reason
             if node_id != self._router.node_id and commits.can_confirm(led):
                 request: Acknowledge = AcknowledgeAsFollower(*fields, accepts_late)
-            elif accepts_late and self._live.native.supports(Feature.QUEUES):
+            elif accepts_late:
                 request = AcknowledgeLate(*fields)
             else:
                 request = Acknowledge(*fields)

@@ -14,8 +14,7 @@ from sprawl.delivery.subscriptions.progress_writer import ProgressWriter
 from sprawl.delivery.subscriptions.remote_shards import RemoteShards, remote_shards_of
 from sprawl.delivery.subscriptions.scheduler import Scheduler
 from sprawl.delivery.subscriptions.table import SubscriptionTable
-from sprawl.features import Feature, require_feature
-from sprawl.limits import LEASE_S_MAX, REASON_LENGTH_MAX
+from sprawl.limits import REASON_LENGTH_MAX
 
 
 class AckDelegate(Protocol):
@@ -82,11 +81,9 @@ class AckHandler:
         ``accepts_late`` also accepts an expired lease whose message was not delivered again.
         """
         live = self._table.get(name)
-        if verb == "start" and not live.stores_job_state:
-            # Every lease counts as started, and older shards do not know the verb.
+        if verb == "start" and not live.config.consumers_settle:
+            # Every lease counts as started.
             verb = "extend"
-        if verb not in EXTENDING_VERBS and seconds is not None and seconds > LEASE_S_MAX:
-            require_feature(live.native, Feature.QUEUES, f"a delay_s above {LEASE_S_MAX}")
         reason = reason[:REASON_LENGTH_MAX]
         outcome, written = self.apply_local(
             live, verb, ack_ids, seconds, reason, accepts_late=accepts_late

@@ -34,7 +34,6 @@ from sprawl.delivery.subscriptions.consumer import (
 from sprawl.delivery.subscriptions.rate_limiter import RateLimiter
 from sprawl.delivery.subscriptions.watcher import TopicWatch, Watcher
 from sprawl.errors import NotFound, SprawlError, Unavailable
-from sprawl.features import Feature
 from sprawl.limits import DISK_READ_S_MAX, SHARD_SLOW_PULL_S
 from sprawl.model import Slots
 from sprawl.native_types import DeliveryGap
@@ -208,11 +207,6 @@ class LiveSubscription:
         return self._close_error is None and not self.is_paused
 
     @property
-    def stores_job_state(self) -> bool:
-        """Whether consumers ack explicitly, and the feature level allows prefetched leases."""
-        return self.config.consumers_settle and self.native.supports(Feature.JOB_STATE)
-
-    @property
     def is_throttled(self) -> bool:
         """Whether ``max_rate`` allows no delivery now. A waiter is woken when that ends."""
         return self.rate_limiter is not None and self.rate_limiter.is_throttled
@@ -269,7 +263,7 @@ class LiveSubscription:
     def mark_recovered(self, since_ns: int) -> None:
         """Note that the leases granted just before a failure at ``since_ns`` may have been lost."""
         now_ns, until_ns = self._now_ns(), since_ns + int(self.config.lease_s * SECOND_NS)
-        if now_ns < until_ns and self.stores_job_state:
+        if now_ns < until_ns and self.config.consumers_settle:
             self.native.mark_recovered(now_ns, until_ns)
 
     def mark_busy(self) -> None:

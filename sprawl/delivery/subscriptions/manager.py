@@ -78,7 +78,6 @@ from sprawl.delivery.subscriptions.table import SubscriptionTable
 from sprawl.delivery.subscriptions.workers import WORKER_ID_BIT, WorkerTable
 from sprawl.delivery.transactions.table import TransactionTable
 from sprawl.errors import Conflict, SprawlError
-from sprawl.features import Feature, require_feature
 from sprawl.limits import (
     FORMER_DEAD_LETTER_TOPICS_MAX,
     IDLE_CHECKS_MAX,
@@ -252,7 +251,7 @@ class Subscriptions:
         Raises Unavailable or Timeout.
         """
         known = self.table.by_name.get(name)
-        if known is None or not self._keeps_removed_totals(known, config):
+        if known is None or not self._may_remove_partitions(known, config):
             return []
         shards = remote_shards_of(known)
         return [] if shards is None else await shards.list_totals()
@@ -358,8 +357,6 @@ class Subscriptions:
                 code="subscription_conflict",
             )
         self.require_capacity(name, config, creator)
-        if config.max_rate:
-            require_feature(self._engine, Feature.RATE_LIMITS, "max_rate")
         live = self.factory.create(
             secrets.randbits(64) if known is None else known.number, name, config
         )
@@ -373,7 +370,7 @@ class Subscriptions:
                 live.native.seek_to([position for _, position in positions])
             # The offsets of a consumer group follow messages that it has consumed.
             may_skip = config.start != "earliest" or is_mixed_start
-            if may_skip and not offsets and self._engine.supports(Feature.CLAIMS):
+            if may_skip and not offsets:
                 live.native.mark_start_positions()
             if known is not None:
                 # An added topic may have been read before, so its seek count must not restart.
@@ -406,19 +403,18 @@ class Subscriptions:
         self.table.register_as_owner(live)
         return "created" if known is None else "replaced"
 
-    def _keeps_removed_totals(self, known: LiveSubscription, config: SubscriptionConfig) -> bool:
-        """Return True if an edit may remove partitions, and the record can store their counts."""
+    def _may_remove_partitions(self, known: LiveSubscription, config: SubscriptionConfig) -> bool:
+        """Return True if an edit may remove partitions."""
         # Patterns do not match the dead-letter topic.
-        may_remove = config.dead_letter != known.config.dead_letter or bool(
+        return config.dead_letter != known.config.dead_letter or bool(
             set(known.config.topics) - set(config.topics)
         )
-        return may_remove and self._engine.supports(Feature.JOB_STATE)
 
     def _removed_totals(
         self, known: LiveSubscription, replacement: LiveSubscription, remote: PartitionTotals
     ) -> Totals:
         """Add the counts of the partitions that the unsharded ``replacement`` does not read."""
-        if not self._keeps_removed_totals(known, replacement.config):
+        if not self._may_remove_partitions(known, replacement.config):
             return known.removed_totals
         # A concurrent edit may have counted some of the remote partitions already.
         before = self._native_without_progress(known)
@@ -447,7 +443,7 @@ class Subscriptions:
 
         After a crash or failover, a cancellation then allows for leases that were lost.
         """
-        if live.has_volatile_leases or live.is_closed or not live.stores_job_state:
+        if live.has_volatile_leases or live.is_closed or not live.config.consumers_settle:
             return
         live.has_volatile_leases = True
         # The pull must also work while the log rejects writes.
@@ -462,9 +458,7 @@ class Subscriptions:
         live = self.table.by_name.get(sender.name)
         if live is None or live.number != sender.number or live.push_backoff == backoff:
             return
-        if live.config.has_same_webhook(sender.config) and self._engine.supports(
-            Feature.PUSH_BACKOFF
-        ):
+        if live.config.has_same_webhook(sender.config):
             live.push_backoff = backoff
             # The circuit breaker still applies it while the log rejects writes.
             with suppress(SprawlError):
@@ -564,7 +558,7 @@ class Subscriptions:
             bytes_max=bytes_max,
             lease_ns=lease_ns,
             is_stream=is_stream,
-            is_prefetch=is_prefetch and live.stores_job_state,
+            is_prefetch=is_prefetch and live.config.consumers_settle,
         )
 
     def new_consumer(self) -> int:

@@ -62,7 +62,6 @@ from sprawl.delivery.subscriptions.consumer import PulledBatch, PullOptions, not
 from sprawl.delivery.subscriptions.delegations import Delegations
 from sprawl.delivery.subscriptions.live import NEVER_NS, LiveSubscription
 from sprawl.errors import SprawlError, Timeout, Unavailable
-from sprawl.features import Feature
 from sprawl.limits import (
     DISK_READ_S_MAX,
     OFFSET_WAIT_S,
@@ -507,8 +506,7 @@ class RemoteShards:
         found = SubscriptionStats(partitions_count=0, health=DeliveryHealth(filter_rejections=0))
         # A response covers all of a node's slots, so a retry must replace the earlier one.
         by_node: dict[str | None, SubscriptionStats] = {}
-        has_states = self._live.native.supports(Feature.QUEUES)
-        request = GetStatsWithLeases(leases_max) if has_states and leases_max != 1 else GetStats()
+        request = GetStatsWithLeases(leases_max) if leases_max != 1 else GetStats()
 
         async def stats_at(node_id: str | None, led: Slots) -> None:
             if (stats := (await self._request(node_id, led, request)).stats) is not None:
@@ -521,8 +519,6 @@ class RemoteShards:
             found.is_whole = found.states.is_exact = False
         for stats in by_node.values():
             found.join(stats, leases_max)
-        if not has_states:
-            found.estimate_states()
         return found
 
     def check_leases(self, done: Callable[[int], None]) -> None:

@@ -98,8 +98,6 @@ def add_participants(
     groups: Iterable[str],
     now_ns: int,
     writer: Writer | None = None,
-    *,
-    notes_later_topics: bool = False,
 ) -> TransactionRecord:
     """Add partitions and consumer groups to the producer's transaction, and begin it if needed."""
     record = _require_producer(record, producer)
@@ -115,7 +113,7 @@ def add_participants(
             f"{TRANSACTION_GROUPS_MAX} consumer groups",
         )
     later_topics = record.later_topics
-    if notes_later_topics and record.state == "Ongoing":
+    if record.state == "Ongoing":
         added = {one.topic_id for one in all_partitions[len(record.partitions) :]}
         added.difference_update(one.topic_id for one in record.partitions)
         later_topics += tuple((topic_id, now_ns) for topic_id in sorted(added))

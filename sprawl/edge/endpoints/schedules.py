@@ -19,7 +19,7 @@ def endpoints() -> Iterator[Endpoint]:
         handler=schedules.page,
         parameters=(Parameter("prefix", str, "Return only names with this prefix."), *PAGE),
         responses={200: SchedulePage},
-        errors=("invalid_parameter", "older_version"),
+        errors=("invalid_parameter",),
         since="0.3.0",
     )
     yield operation_endpoint(
@@ -47,7 +47,7 @@ def endpoints() -> Iterator[Endpoint]:
         summary="Show a schedule, its next occurrence and its last error.",
         handler=schedules.get,
         responses={200: Schedule},
-        errors=("invalid_parameter", "older_version", "schedule_not_found"),
+        errors=("invalid_parameter", "schedule_not_found"),
         since="0.3.0",
     )
     yield operation_endpoint(
@@ -55,7 +55,7 @@ def endpoints() -> Iterator[Endpoint]:
         summary="Delete a schedule.",
         handler=schedules.delete,
         responses={204: None},
-        errors=("invalid_parameter", "older_version", "schedule_not_found"),
+        errors=("invalid_parameter", "schedule_not_found"),
         since="0.3.0",
         has_preview=True,
     )

@@ -21,11 +21,7 @@ from sprawl.security.principal import Principal
 
 
 def identify_worker(headers: Iterable[tuple[bytes, bytes]], address: str) -> WorkerIdentity:
-    """Return the worker that sent a request, from its ``Worker-Name`` and ``Prefetch`` headers.
-
-    The headers of consumers have no ``Sprawl-`` prefix, for which earlier releases would warn and
-    leave their fast path.
-    """
+    """Return the worker that sent a request, from its ``Worker-Name`` and ``Prefetch`` headers."""
     by_name = dict(headers)
     prefetches = by_name.get(b"prefetch", b"").lower() == b"true"
     return WorkerIdentity(by_name.get(b"worker-name", b""), address, prefetches)

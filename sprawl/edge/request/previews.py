@@ -1,8 +1,7 @@
 """Build the responses of the endpoints that have a preview.
 
 The handler of such an endpoint authorizes and validates the request, computes its ``Effects``, and
-applies the change unless ``is_dry_run``. Every release rejects an unknown parameter of a ``/v1``
-route, so an older node never applies a dry run.
+applies the change unless ``is_dry_run``.
 """
 
 from collections.abc import Mapping, Sequence

@@ -14,7 +14,7 @@ class TopicDiagnosis(Diagnosis):
 class TopicDiagnosisPage(TypedDict):
     """Warnings by topic. A page can be empty although another follows.
 
-    `complete` is false if a node did not respond, or the cluster's upgrade is not finalized.
+    `complete` is false if a node did not respond.
     """
 
     diagnoses: list[TopicDiagnosis]

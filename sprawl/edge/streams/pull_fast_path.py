@@ -130,7 +130,7 @@ class PullFastPath:
             return False
         worker = self._subscriptions.workers.touch(live, sender.name, sender.address)
         options = worker.batch_options(
-            limits, is_prefetch=sender.prefetches and live.stores_job_state
+            limits, is_prefetch=sender.prefetches and live.config.consumers_settle
         )
         pull = _HttpPull(self, connection, request, self._scheduler, live, options, wait_s, key)
         if key is None:

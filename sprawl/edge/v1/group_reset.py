@@ -37,7 +37,6 @@ from sprawl.edge.request.json_body import decode
 from sprawl.edge.request.previews import effects_response, is_dry_run
 from sprawl.edge.schemas.groups import OffsetChange, OffsetReset
 from sprawl.errors import InvalidRequest, Unavailable
-from sprawl.features import Feature, require_feature
 from sprawl.limits import GROUP_NAME_LENGTH_MAX, OFFSET_MAX
 from sprawl.security import rights
 from sprawl.text import canonical_position
@@ -155,8 +154,6 @@ async def _plan_changes(
         for (topic, number), one in positions.items()
         if one.is_time
     }
-    if queries:
-        require_feature(call.view.cluster, Feature.GROUP_DIAGNOSES, "a reset to a time")
     found = await call.broker.time_lookup.find_offsets(queries.values())
     committed = call.broker.groups.committed_in(call.path["group"], bounds)
     previous = {(topic, number): offset for topic, number, offset in committed}

@@ -27,7 +27,6 @@ from sprawl.edge.schemas.groups import (
     GroupPartition,
     GroupSummary,
 )
-from sprawl.features import Feature, require_feature
 from sprawl.limits import SLOTS_COUNT, TOPICS_PAGE_DEFAULT, TOPICS_PAGE_MAX
 
 
@@ -55,7 +54,6 @@ async def page(call: Call) -> Response:
 async def diagnoses(call: Call) -> Response:
     """Return one page of the warnings about the groups that the caller may see."""
     limit = integer(call.query, "limit", TOPICS_PAGE_DEFAULT, 1, TOPICS_PAGE_MAX)
-    require_feature(call.view.cluster, Feature.GROUP_DIAGNOSES, "diagnosing consumer groups")
     caller, token = call.caller, call.query.get("page_token", "")
     found = await call.broker.group_listing.cluster_page(caller, "", token, limit, only_stuck=True)
     listed = [

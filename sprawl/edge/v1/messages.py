@@ -42,7 +42,6 @@ from sprawl.edge.v1.message_ids import (
     subscription_not_found,
 )
 from sprawl.errors import SprawlError
-from sprawl.features import Feature, require_feature
 from sprawl.limits import EXPLAIN_SUBSCRIPTIONS_MAX
 from sprawl.security import rights
 
@@ -188,7 +187,6 @@ async def cancel(call: Call) -> Response:
 async def promote(call: Call) -> Response:
     """Make a delayed or retrying message due now, in all of its subscriptions or in one."""
     request = decode(call.body, PromoteRequest)
-    require_feature(call.view.cluster, Feature.QUEUES, "promoting a message")
     message_id, names = await _authorize_change(call, request, "promote")
     results = await call.broker.promotion.promote(message_id, names)
     document: Promotion = {

@@ -17,7 +17,6 @@ from sprawl.edge.request.formats import json_response, rfc3339
 from sprawl.edge.request.previews import effects_response, is_dry_run
 from sprawl.edge.request.query import choice, integer
 from sprawl.errors import InvalidRequest, NotAvailable, Unavailable
-from sprawl.features import Feature
 from sprawl.metrics.registry import gauge
 from sprawl.predictor.resources import RESOURCES
 from sprawl.predictor.samples import MINUTE, QUARTER, SECOND
@@ -123,8 +122,7 @@ async def _backup_result(call: Call, request: BackupRequest) -> bytes:
         if view.state != "ready":
             raise Unavailable(f"cannot back up a node that is {view.state}", retry_after_s=1)
         cluster = view.cluster
-        broker_ids = cluster.broker_ids if cluster.supports(Feature.BROKER_IDS) else {}
-        origin = Origin(cluster.cluster_id, view.node_id, view.version, broker_ids)
+        origin = Origin(cluster.cluster_id, view.node_id, view.version, cluster.broker_ids)
         started = await backups.begin(request.session, origin)
         return msgspec.msgpack.encode(started)
     return await backups.advance(request)

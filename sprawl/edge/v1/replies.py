@@ -13,7 +13,6 @@ from sprawl.edge.request.call import Call
 from sprawl.edge.request.json_body import decode
 from sprawl.edge.schemas.replies import ReceiveReply, Reply
 from sprawl.errors import InvalidRequest
-from sprawl.features import Feature
 from sprawl.security import rights
 
 _REPLY_ID: Final = re.compile(r"[0-9a-f]{64}")
@@ -48,10 +47,9 @@ async def put(call: Call) -> Response:
 
 
 def _may_write_replies(call: Call) -> bool:
-    """Return False until the upgrade is finalized, and while the disk tier rejects publishes."""
+    """Return False while the disk tier rejects publishes."""
     disk = call.broker.disk_tier
-    is_full = disk is not None and disk.state in {"refusing", "full"}
-    return not is_full and call.broker.engine.supports(Feature.DURABLE_REPLIES)
+    return disk is None or disk.state not in {"refusing", "full"}
 
 
 def _check_worker(call: Call, topic: str) -> bool:

@@ -10,7 +10,6 @@ from kio.index import load_response_schema
 from msgspec.structs import replace
 
 from sprawl.broker.pacing import paced
-from sprawl.features import Feature
 from sprawl.kafka.admin.acl_filters import ALL_HOSTS, USER_PREFIX, AclFilter, parse_creation
 from sprawl.kafka.admin.cluster_access import cluster_denial
 from sprawl.kafka.admin.retries import retried_outcome, retry_deadline_s
@@ -20,7 +19,6 @@ from sprawl.kafka.codec import encode_struct, fields_of, fill_last_array
 from sprawl.kafka.errors import ErrorCode
 from sprawl.kafka.rejection import Rejected, error_fields
 from sprawl.limits import ACL_CHANGES_MAX, ACL_NAME_BYTES_PER_USER_MAX, ACLS_PER_USER_MAX
-from sprawl.security import rights
 from sprawl.security.acls import AclBinding, Operation
 from sprawl.security.users import UserRecord
 
@@ -31,7 +29,6 @@ _SUCCESS: Final = error_fields(ErrorCode.none)
 _AUTHENTICATION_OFF: Final = error_fields(
     ErrorCode.security_disabled, "ACLs need authentication; start the nodes with -authFile"
 )
-_NO_ACLS: Final = error_fields(ErrorCode.security_disabled, "the cluster stores no users or ACLs")
 _TOO_MANY_CHANGES: Final = error_fields(
     ErrorCode.invalid_request, f"one request can change at most {ACL_CHANGES_MAX} ACLs"
 )
@@ -43,11 +40,6 @@ async def describe_acls(call: Call) -> Fields | bytes:
     """List the bindings that match a filter, by resource."""
     if (users := call.node.users) is None:
         return _AUTHENTICATION_OFF
-    # MirrorMaker 2 tolerates this error, which version 0.4.0 gives to every caller.
-    if not users.records and not (
-        rights.may_monitor(call.principal) and call.node.view.cluster.supports(Feature.USERS)
-    ):
-        return _NO_ACLS
     if denial := cluster_denial(call, "describe ACLs", Operation.DESCRIBE):
         return denial
     wanted = AclFilter(call.request)

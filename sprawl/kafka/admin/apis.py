@@ -14,10 +14,10 @@ from sprawl.kafka.api import Api
 
 
 def admin_apis() -> list[Api]:
-    """Return the administrative APIs. Topic ids are offered once no member runs 0.2.0."""
+    """Return the administrative APIs."""
     return [
-        Api(19, 2, 7, topics_api.create_topics, version_max_in_upgrade=6),
-        Api(20, 1, 6, topics_api.delete_topics, version_max_in_upgrade=5),
+        Api(19, 2, 7, topics_api.create_topics),
+        Api(20, 1, 6, topics_api.delete_topics),
         Api(21, 0, 2, topics_api.delete_records),
         Api(29, 1, 3, acls_api.describe_acls),
         Api(30, 1, 3, acls_api.create_acls),
@@ -36,5 +36,5 @@ def admin_apis() -> list[Api]:
         Api(50, 0, 0, scram_api.describe_scram_credentials),
         Api(51, 0, 0, scram_api.alter_scram_credentials),
         Api(74, 0, 1, configs_api.list_config_resources),
-        Api(75, 0, 0, partitions_api.describe_topic_partitions, version_max_in_upgrade=-1),
+        Api(75, 0, 0, partitions_api.describe_topic_partitions),
     ]

@@ -29,7 +29,6 @@ from sprawl.kafka.admin.group_configs import (
 )
 from sprawl.kafka.admin.hint_warnings import warn_about_hints
 from sprawl.kafka.admin.retries import retried_outcome, retry_deadline_s
-from sprawl.kafka.admin.topic_configs import supported_settings
 from sprawl.kafka.admin.topic_defaults import settings_with_defaults, split_configs
 from sprawl.kafka.api import Call, Fields
 from sprawl.kafka.errors import ErrorCode
@@ -177,7 +176,7 @@ async def _alter_topic(call: Call, resource: Any, *, is_incremental: bool) -> No
     async for change in paced(resource.configs):
         changes[change.name] = _new_value(change, overrides)
     settings = settings_with_defaults(call, overrides, changes)
-    await topic.put("update", supported_settings(call, settings))
+    await topic.put("update", settings)
     warn_about_hints(call, resource.resource_name, changes)
 
 

@@ -12,7 +12,6 @@ from sprawl.broker.operations.requests.groups import ConfigureGroup, DescribeGro
 from sprawl.delivery.groups.configs import GroupConfig
 from sprawl.delivery.groups.offsets import is_name_too_long
 from sprawl.errors import NotAllowed
-from sprawl.features import Feature
 from sprawl.kafka.api import Call
 from sprawl.kafka.errors import ErrorCode
 from sprawl.kafka.rejection import Rejected
@@ -54,9 +53,6 @@ async def _run(call: Call, operation: DescribeGroupConfig | ConfigureGroup) -> G
     if is_name_too_long(operation.group):
         detail = f"a group id has at most {GROUP_NAME_LENGTH_MAX} bytes"
         raise Rejected(ErrorCode.invalid_group_id, detail)
-    if not call.node.view.cluster.supports(Feature.KAFKA_CONFIGS):
-        detail = "group configs are available once all nodes are upgraded"
-        raise Rejected(ErrorCode.invalid_request, detail)
     # A dry run is authorized already, and does not show the configs that it reads.
     caller = (
         None if call.principal and getattr(call.request, "validate_only", False) else call.caller

@@ -37,8 +37,7 @@ async def describe_client_quotas(call: Call) -> Fields:
     """List the byte rates of the cluster's users that match a filter."""
     users, principal = call.node.users, call.principal
     records = {} if users is None else users.records
-    # Version 0.4.0 gives any caller the empty list, and an upgrade must not remove that access.
-    needs_right = bool(records) and not (principal and principal.monitor)
+    needs_right = not (principal and principal.monitor)
     if denial := cluster_denial(
         call, "describe quotas", Operation.DESCRIBE_CONFIGS, needs_right=needs_right
     ):

@@ -11,7 +11,6 @@ from msgspec.structs import replace
 
 from sprawl.broker.pacing import paced
 from sprawl.clock import SECOND_NS
-from sprawl.features import Feature
 from sprawl.kafka.admin.cluster_access import cluster_denial
 from sprawl.kafka.admin.retries import retried_outcome, retry_deadline_s
 from sprawl.kafka.admin.user_changes import change_users
@@ -41,9 +40,7 @@ async def describe_scram_credentials(call: Call) -> Fields:
         if refreshed["error_code"]:
             return refreshed
     known = {} if node.authenticator is None else node.authenticator.scram_users
-    # Version 0.3.0 gives any caller the empty list, and an upgrade must not remove that access.
-    action = "describe SCRAM credentials"
-    if denial := cluster_denial(call, action, Operation.DESCRIBE, needs_right=bool(known)):
+    if denial := cluster_denial(call, "describe SCRAM credentials", Operation.DESCRIBE):
         return denial
     counts = Counter([one.name for one in call.request.users or ()] or sorted(known))
 
@@ -127,11 +124,10 @@ def _apply_changes(call: Call, record: UserRecord, changes: _Changes) -> UserRec
     now_s = call.node.view.now_ns() // SECOND_NS
     changed = [mechanism for mechanism, new in changes.items() if new is not None]
     older = tuple(one for one in older_secrets(record, changed, now_s) if one not in changes)
-    is_tracked = bool(verifiers) and call.node.view.cluster.supports(Feature.DATA_RIGHTS)
     return replace(
         record,
         verifiers=verifiers,
         previous=None,
-        older_secrets=older if is_tracked else (),
-        password_set_at_s=now_s if is_tracked else 0,
+        older_secrets=older if verifiers else (),
+        password_set_at_s=now_s if verifiers else 0,
     )

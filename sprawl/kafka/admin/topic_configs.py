@@ -11,10 +11,8 @@ from typing import Any, Final
 
 from sprawl.configs.setting import Setting
 from sprawl.configs.topic import TOPIC_SETTINGS
-from sprawl.features import Feature
 from sprawl.kafka.admin.config_definitions import DEFINITIONS, LONG_MAX, list_items, parse_config
-from sprawl.kafka.admin.placement import replicas_count
-from sprawl.kafka.api import Call, Fields
+from sprawl.kafka.api import Fields
 from sprawl.kafka.errors import ErrorCode
 from sprawl.kafka.rejection import Rejected
 
@@ -25,12 +23,6 @@ _MAX_LAG: Final = "max.compaction.lag.ms"
 
 _SETTINGS: Final = {one.kafka: one for one in TOPIC_SETTINGS if one.kafka}
 _DEFAULTS: Final = {name: str(DEFINITIONS[name].default) for name in _SETTINGS}
-
-# The hints that 0.2.0 accepts with any value, without storing them.
-_HINTS_OF_0_2: Final = (
-    *("segment.", "flush.", "index.interval.bytes", "file.delete.delay.ms", "preallocate"),
-    "min.cleanable.dirty.ratio",
-)
 
 
 def overrides_of(settings: Fields) -> dict[str, str]:
@@ -74,28 +66,6 @@ def to_settings(overrides: Mapping[str, str], changes: Mapping[str, str | None])
         size = merged.get("max.message.bytes")
         body["kafka"]["max_batch_bytes"] = None if size is None else int(size)
     return body
-
-
-def supported_settings(call: Call, body: Fields) -> Fields:
-    """Return the part of a PUT body that every member can store. Raises Rejected."""
-    if not call.node.view.cluster.supports(Feature.KAFKA_CONFIGS):
-        return settings_during_upgrade(body, replicas_count(call))
-    return body
-
-
-def settings_during_upgrade(body: Fields, replicas: int) -> Fields:
-    """Reduce a PUT body to what 0.2.0 stores. Raises Rejected for a config that 0.2.0 rejects."""
-    for name, text in body["kafka"]["hints"].items():
-        is_satisfied = text in (None, DEFINITIONS[name].default) or (
-            name == "min.insync.replicas" and int(text) <= replicas // 2 + 1
-        )
-        is_stored = name in _SETTINGS and _SETTINGS[name].parent != "kafka"
-        if not (is_satisfied or is_stored or name.startswith(_HINTS_OF_0_2)):
-            detail = (
-                f"{name}={text[:64]} is not available while a node runs 0.2.0; upgrade it first"
-            )
-            raise Rejected(ErrorCode.invalid_config, detail)
-    return {field: value for field, value in body.items() if field != "kafka"}
 
 
 def _configs_to_settings(overrides: Mapping[str, str]) -> dict[str, object]:

@@ -16,7 +16,6 @@ from sprawl.kafka.admin.config_entries import topic_entries
 from sprawl.kafka.admin.hint_warnings import warn_about_factor, warn_about_hints
 from sprawl.kafka.admin.placement import check_assignment, replicas_count
 from sprawl.kafka.admin.retries import retried_outcome, retry_deadline_s
-from sprawl.kafka.admin.topic_configs import supported_settings
 from sprawl.kafka.admin.topic_defaults import (
     configured_defaults,
     inherited_defaults,
@@ -167,7 +166,7 @@ async def _create(call: Call, topic: TopicClient, request: Any) -> Fields:
     texts |= {one.name: None for one in request.configs if one.value is None}
     configs = {name: parse_config(name, text) for name, text in texts.items()}
     changes = dict.fromkeys(configured_defaults(call)) | configs
-    settings = supported_settings(call, settings_with_defaults(call, {}, changes))
+    settings = settings_with_defaults(call, {}, changes)
     replicas, factor = replicas_count(call), request.replication_factor
     if request.assignments and (factor, request.num_partitions) != (_USE_DEFAULT, _USE_DEFAULT):
         detail = "with an assignment, the partition count and replication factor must be -1"
@@ -182,8 +181,7 @@ async def _create(call: Call, topic: TopicClient, request: Any) -> Fields:
         assignment = {one.partition_index: one.broker_ids for one in request.assignments}
         check_assignment(call, request.name, range(partitions), assignment)
         factor = len(assignment[0])
-    # Hints cannot be stored while a member runs 0.2.0.
-    if factor != _USE_DEFAULT and "kafka" in settings:
+    if factor != _USE_DEFAULT:
         settings["kafka"]["hints"] |= factor_hints(factor)
         replicas = factor
     topic_id = await topic.put(

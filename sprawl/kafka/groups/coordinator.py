@@ -28,7 +28,6 @@ from sprawl.broker.pacing import paced
 from sprawl.delivery.groups.memberships import Member, Membership
 from sprawl.delivery.groups.offsets import group_subscription_name
 from sprawl.errors import RateLimited, SprawlError
-from sprawl.features import Feature, describe_requirement
 from sprawl.kafka.errors import ErrorCode
 from sprawl.kafka.groups.classic_group import ClassicGroup, Join, Reply
 from sprawl.kafka.groups.consumer_group import JOIN_EPOCH, Heartbeat, HeartbeatReply
@@ -173,7 +172,6 @@ class GroupCoordinator:
         with self._mutate_group(self._group_for_classic_member(name)) as group:
             now_s, spare_bytes = self._loop.time(), self._spare_bytes_of(owner)
             if isinstance(group, MixedGroup):
-                self._require_migration(name, ErrorCode.inconsistent_group_protocol)
                 waiter.set_result(group.join(request, now_s, spare_bytes))
             else:
                 group.join(request, waiter, now_s, spare_bytes)
@@ -337,17 +335,10 @@ class GroupCoordinator:
         if not group.members_count:
             converted = replace(group.snapshot().without_members(), group_type="consumer")
         elif may_upgrade:
-            # librdkafka 2.12 would silently retry Kafka's code for this case, GROUP_ID_NOT_FOUND.
-            self._require_migration(name, ErrorCode.invalid_request)
             converted = upgrade(group.snapshot(), self._look_up)
         else:
             raise Rejected(ErrorCode.unknown_member_id, "the member is not in the group; rejoin")
         return MixedGroup(converted, self._loop.time(), _random_id, self._look_up)
-
-    def _require_migration(self, name: str, code: ErrorCode) -> None:
-        if not self._node.view.cluster.supports(Feature.GROUP_MIGRATION):
-            what = f"changing the group.protocol of the running group {name[:64]!r}"
-            raise Rejected(code, describe_requirement(Feature.GROUP_MIGRATION, what))
 
     @contextmanager
     def _mutate_group[G: _Group](self, group: G) -> Iterator[G]:

@@ -14,7 +14,6 @@ from sprawl.kafka.brokers import Broker
 from sprawl.kafka.errors import ErrorCode
 from sprawl.kafka.groups.access import group_outcome
 from sprawl.kafka.rejection import Rejected
-from sprawl.kafka.transactions.errors import require_enabled
 from sprawl.kafka.transactions.stalled_producer import expect_interrupted_commit
 from sprawl.security import rights
 
@@ -51,11 +50,6 @@ async def _find_coordinator(call: Call, name: str) -> Fields:
 
 
 async def _transaction_coordinator(call: Call, name: str) -> Broker | None:
-    if call.version > _LIBRDKAFKA_VERSION_MAX:
-        require_enabled(call.node)
-    else:
-        # librdkafka retries every other code until it times out, without showing the message.
-        require_enabled(call.node, ErrorCode.transactional_id_authorization_failed)
     if not may_find_coordinator(call.principal, name):
         detail = rights.forbidden(call.principal, f"use transactional id {name[:256]!r}").detail
         call.deny(detail)

@@ -13,7 +13,6 @@ from typing import Any, Final
 from sprawl.broker.topics.names import check_topic_name
 from sprawl.delivery.groups.memberships import Member, Partition, Subscription
 from sprawl.errors import InvalidRequest
-from sprawl.features import Feature
 from sprawl.kafka.api import Call, Fields
 from sprawl.kafka.errors import ErrorCode
 from sprawl.kafka.groups.access import (
@@ -52,12 +51,6 @@ async def heartbeat(coordinator: GroupCoordinator, resolver: RegexResolver, call
         require_usable(coordinator, call, name)
         if request.member_epoch < JOIN_EPOCH:
             return await _leave(coordinator, call)
-        if request.member_epoch == JOIN_EPOCH:
-            # An older node could not take over the group.
-            if not call.node.view.cluster.supports(Feature.CONSUMER_PROTOCOL):
-                reason = "group.protocol=consumer is available once all nodes are upgraded"
-                raise Rejected(ErrorCode.unsupported_version, reason)
-            require_usable(coordinator, call, name)
         since_s = time.monotonic() - KAFKA_HEARTBEAT_LEASE_S
         try:
             return await _handle_heartbeat(coordinator, resolver, call)

@@ -36,7 +36,6 @@ from sprawl.kafka.rejection import Rejected
 from sprawl.kafka.topic_ids import topic_name_of, topic_uuid
 from sprawl.kafka.transactions.errors import (
     apply_id_acls,
-    require_enabled,
     require_valid_id,
     verification_error,
 )
@@ -128,7 +127,6 @@ async def txn_offset_commit(coordinator: GroupCoordinator, call: Call) -> Fields
 
     async def commit() -> None:
         apply_id_acls(call, request.transactional_id)
-        require_enabled(call.node)
         require_valid_id(request.transactional_id)
         require_usable(coordinator, call, name)
         # As in Kafka, a topic that ACLs forbid is reported even if the verification fails.

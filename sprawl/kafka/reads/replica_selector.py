@@ -5,7 +5,6 @@ from typing import Final
 
 from sprawl.broker.local_broker import LocalBroker
 from sprawl.edge.transport.interfaces import Spawn
-from sprawl.features import Feature
 from sprawl.kafka.brokers import Brokers
 
 
@@ -27,7 +26,6 @@ class ReplicaSelector:
             member.node_id
             for member in view.cluster.members
             if (member.zone, member.state, member.liveness) == (rack, "active", "alive")
-            and member.supports(Feature.FOLLOWER_FETCH)
         }
         if not eligible:
             return []

@@ -19,7 +19,7 @@ from sprawl.kafka.api import Call, Fields
 from sprawl.kafka.errors import ErrorCode, error_code
 from sprawl.kafka.rejection import Rejected, error_fields, outcome
 from sprawl.kafka.topic_regex import InvalidRegex, TopicRegex
-from sprawl.kafka.transactions.errors import apply_id_acls, coordinator_outcome, require_enabled
+from sprawl.kafka.transactions.errors import apply_id_acls, coordinator_outcome
 from sprawl.security import audit, rights
 from sprawl.security.acls import Operation
 
@@ -172,7 +172,6 @@ async def write_txn_markers(call: Call) -> Fields:
 
 async def _abort(call: Call, marker: Any, topic: str, partition: TopicPartition | None) -> None:
     """Abort a whole transaction through its coordinator, or else only in this partition."""
-    require_enabled(call.node)
     if marker.transaction_result:
         raise Rejected(ErrorCode.invalid_request)
     partition, transactions = _require_leader(call, partition), call.node.transactions

@@ -3,11 +3,10 @@
 from collections.abc import Awaitable
 from typing import Final
 
-from sprawl.broker.local_broker import LocalBroker
 from sprawl.broker.transactions.access import check_id_acls
 from sprawl.delivery.transactions.records import HTTP_ID_PREFIX
 from sprawl.delivery.transactions.state_machine import TransactionRejected
-from sprawl.errors import NotAvailable, SprawlError
+from sprawl.errors import SprawlError
 from sprawl.kafka.api import Call, Fields
 from sprawl.kafka.errors import ErrorCode
 from sprawl.kafka.rejection import Rejected, error_fields, outcome
@@ -19,15 +18,6 @@ _CODES: Final = {
     "no_quorum": ErrorCode.not_coordinator,
     "too_many_requests": ErrorCode.policy_violation,
 }
-
-
-def require_enabled(node: LocalBroker, code: ErrorCode = ErrorCode.unsupported_version) -> None:
-    """Raise Rejected with ``code`` while a member runs a release without transactions."""
-    try:
-        node.transactions.require_enabled()
-    except NotAvailable:
-        reason = "transactions are available once every node of the cluster is upgraded"
-        raise Rejected(code, reason) from None
 
 
 def apply_id_acls(

@@ -20,7 +20,6 @@ from sprawl.kafka.rejection import Rejected
 from sprawl.kafka.transactions.errors import (
     apply_id_acls,
     coordinator_outcome,
-    require_enabled,
     require_valid_id,
     verification_error,
 )
@@ -173,7 +172,6 @@ def _idempotence_denial(call: Call) -> Fields | None:
 
 def _require_usable(call: Call, transactional_id: str) -> None:
     apply_id_acls(call, transactional_id)
-    require_enabled(call.node)
     require_valid_id(transactional_id)
 
 

@@ -83,9 +83,6 @@ def _wire_components(
     from sprawl.log.blocking_transactions import blocking_memory_tier
     from sprawl.node.wiring.clock import ClusterClocks
     from sprawl.node.wiring.limit_usage import register_limits, register_read_limits
-    from sprawl.upgrade.http_operations import HttpOperations
-    from sprawl.upgrade.single_records import publish_singly
-    from sprawl.upgrade.unshared_transactions import UnsharedTransactions
 
     settings, view, tasks = context.settings, context.view, context.tasks
     caps = ConnectionCaps(
@@ -213,10 +210,6 @@ def _wire_components(
             trusts_gateway=settings.trust_gateway,
         ),
     )
-    over_http = HttpOperations(engine, edge.connect, is_authentication_on=authenticator is not None)
-    broker.operations.upgrade_fallback = over_http.run
-    broker.atomic_publisher.unshared = UnsharedTransactions(broker.operations, broker.transactions)
-    broker.dead_letter_writer.upgrade_fallback = publish_singly
     return Components(
         engine,
         edge,

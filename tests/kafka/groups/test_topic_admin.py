@@ -15,8 +15,6 @@ from confluent_kafka.admin import (
 )
 
 from sprawl.kafka.admin.config_definitions import DEFINITIONS
-from sprawl.kafka.admin.topic_configs import settings_during_upgrade, to_settings
-from sprawl.kafka.rejection import Rejected
 from tests.kafka.groups.client import CREATE_TOPICS, DELETE_TOPICS, DESCRIBE_CONFIGS, Client
 from tests.support.kafka.deployment import deploy, error_name, eventually, result, unique
 
@@ -112,14 +110,6 @@ def test_synonyms_name_the_broker_default(sprawl):
     found = {name: (one.value, one.source) for name, one in entries["segment.ms"].synonyms.items()}
     assert found == {"segment.ms": ("5", 1), "log.roll.ms": ("604800000", 5)}
     assert list(entries["retention.bytes"].synonyms) == ["log.retention.bytes"]
-
-
-def test_an_upgrading_cluster_takes_only_the_configs_of_the_older_release():
-    body = to_settings({}, {"retention.bytes": "9", "segment.ms": "1", "min.insync.replicas": "2"})
-    assert settings_during_upgrade(body, 3) == {"retention": {"bytes": 9}}
-    for changes in ({"compression.type": "lz4"}, {"message.timestamp.type": "LogAppendTime"}):
-        with pytest.raises(Rejected, match="upgrade it first"):
-            settings_during_upgrade(to_settings({}, changes), 3)
 
 
 def test_grow_truncate_and_delete(sprawl):

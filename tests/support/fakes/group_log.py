@@ -9,7 +9,6 @@ class Log:
     """An engine with one partition per topic, which keeps the latest record of each key."""
 
     has_all_metadata = False
-    is_finalized = True
 
     def __init__(self):
         self.records = {}
@@ -33,9 +32,6 @@ class Log:
 
     def topic_id_and_partitions(self, _name):
         return 0, 1
-
-    def supports(self, _feature):
-        return self.is_finalized
 
     def leads_topic(self, _name):
         return True

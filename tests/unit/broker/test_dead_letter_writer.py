@@ -8,27 +8,24 @@ import pytest
 
 from sprawl._native import decode_batches
 from sprawl.broker.dead_letters.writer import DeadLetterWriter
-from sprawl.broker.messages.publish import publish_local, publish_records_local
-from sprawl.broker.operations.requests.messages import PublishRecord
+from sprawl.broker.messages.publish import publish_records_local
 from sprawl.clock import SECOND_NS
 from sprawl.errors import Timeout
-from sprawl.upgrade.single_records import publish_singly
 from tests.support.fakes.delivery import DeliveryHarness
 from tests.support.polling import async_until
 
 
 class Broker(DeliveryHarness):
-    """Stands in for the writer's router, disk and cluster view."""
+    """Stands in for the writer's router and disk."""
 
     def __init__(self):
         super().__init__()
-        self.feature_level = 10
         self.requests = []
         self.stalled_topics = {}
         self.lost_responses_count = 0
         self.disk_is_synced = asyncio.Event()
         self.disk_is_synced.set()
-        view = SimpleNamespace(now_ns=lambda: self.now_ns, cluster=self)
+        view = SimpleNamespace(now_ns=lambda: self.now_ns)
         self.writer = DeadLetterWriter(
             self.engine,
             self,
@@ -37,11 +34,7 @@ class Broker(DeliveryHarness):
             self.all.writer,
             lambda _, work: asyncio.create_task(work),
         )
-        self.writer.upgrade_fallback = publish_singly
         self.all.scheduler.dead_letters = self.writer
-
-    def supports(self, feature):
-        return self.feature_level >= feature
 
     def schedule_tick(self):
         self.engine.end_tick(self.now_ns)
@@ -53,8 +46,7 @@ class Broker(DeliveryHarness):
         self.requests.append(request)
         if request.topic in self.stalled_topics:
             await self.stalled_topics[request.topic].wait()
-        publish = publish_local if isinstance(request, PublishRecord) else publish_records_local
-        result = await publish(self.engine, self, request, self.now_ns)
+        result = await publish_records_local(self.engine, self, request, self.now_ns)
         if self.lost_responses_count:
             self.lost_responses_count -= 1
             raise Timeout("the outcome is unknown", code="leader_lost")
@@ -127,19 +119,16 @@ async def test_new_dead_letters_are_sent_without_the_rejected_ones(broker):
     assert (rejected.topic, rejected.code) == ("jobs", "too_large")
 
 
-@pytest.mark.parametrize("retry_level", [9, 10])
-async def test_a_retry_in_other_batches_stores_no_duplicate(broker, retry_level):
+async def test_a_retry_in_other_batches_stores_no_duplicate(broker):
     broker.lost_responses_count = 1
     broker.publish("jobs", *jobs(10))
     await broker.terminate("work")
     await async_until(lambda: not broker.lost_responses_count)
-    broker.feature_level = retry_level
     broker.publish("jobs", *jobs(5))
     broker.now_ns += 2 * SECOND_NS
     await broker.terminate("work")
     await broker.until_stored("work", 15)
     assert broker.engine.topic_get("dead")["partitions"][0]["records"] == 15
-    assert (max(broker.sent_counts()[1:]) == 1) == (retry_level == 9)
 
 
 async def test_a_seek_during_the_publish_settles_nothing(broker):
@@ -155,22 +144,10 @@ async def test_a_seek_during_the_publish_settles_nothing(broker):
     assert broker.engine.topic_get("dead")["partitions"][0]["records"] == 2
 
 
-async def test_the_key_is_that_of_0_3_0(broker):
-    broker.feature_level = 9
+async def test_the_key_is_that_of_earlier_releases(broker):
     broker.publish("jobs", *jobs(1))
     (message,) = await broker.terminate("work")
     await broker.until_stored("work", 1)
     secret = broker.all.table.get("work").number.to_bytes(8)
     key = blake2b(f"0/{message['id']}".encode(), key=secret, digest_size=16).hexdigest()
     assert [request.idempotency_key for request in broker.requests] == [key]
-
-
-async def test_a_third_hop_has_the_key_of_0_2_0_unless_it_was_redriven(broker):
-    broker.feature_level = 8
-    path = {"dead-letter-path": "a,b", "dead-letter-root": "id-0-7"}
-    broker.publish("jobs", *jobs(1, headers=path), *jobs(1, headers=path | {"redrive-count": "1"}))
-    await broker.terminate("work")
-    await broker.until_stored("work", 2)
-    subscription_id = broker.all.table.get("work").number
-    keys = [request.idempotency_key for request in broker.requests]
-    assert keys == [f"{subscription_id:x}/root/id-0-7", f"{subscription_id:x}/root/id-0-7/1"]

@@ -293,14 +293,6 @@ async def test_a_gap_is_reported_for_a_day_after_the_group_has_crossed_it(node, 
     assert not node.records
 
 
-async def test_a_crossed_gap_is_not_stored_before_the_upgrade_is_finalized(node):
-    node.partitions, node.is_finalized = [{"high_offset": (end := 1000 + 2**24)}], False
-    node.commit(999)
-    keys = set(node.records)
-    node.commit(end)
-    assert (await node.after(0), set(node.records)) == ("info offset_gap", keys)
-
-
 async def test_a_pass_measures_a_bounded_number_of_groups_and_those_in_use(node, monkeypatch):
     monkeypatch.setattr(lag, "_PASS_OFFSETS_MAX", 55)
     monkeypatch.setattr(lag, "SUBSCRIPTION_SERIES_MAX", 2)

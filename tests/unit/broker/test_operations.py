@@ -3,7 +3,6 @@
 import asyncio
 import logging
 from collections.abc import AsyncIterator, Awaitable
-from dataclasses import replace
 from types import SimpleNamespace
 
 import pytest
@@ -22,10 +21,8 @@ from sprawl.broker.operations.requests.topics import (
     PurgeTopic,
     PutTopic,
 )
-from sprawl.broker.operations.requests.transactions import FindReceipts
 from sprawl.broker.operations.router import OperationRouter
 from sprawl.cluster.view import ClusterView, MemberView
-from sprawl.delivery.transactions.records import slot_of_transaction
 from sprawl.errors import (
     ConnectionFailed,
     InvalidRequest,
@@ -37,7 +34,6 @@ from sprawl.errors import (
 )
 from sprawl.limits import SLOTS_COUNT
 from sprawl.security.principal import Principal
-from sprawl.upgrade.http_operations import HttpOperations
 from tests.support.fakes.two_nodes import A, B, Node, Pair, joined, make_table, topic_of
 
 REMOTE = topic_of(B)
@@ -67,12 +63,9 @@ class DirectRpc:
         return response
 
 
-def use_table(node: Node, table: SlotTable, *, is_upgrading: bool = False) -> None:
+def use_table(node: Node, table: SlotTable) -> None:
     members = tuple(
-        MemberView(
-            node_id=name, host="", port=1, http_port=2, feature_level=8 if is_upgrading else 10
-        )
-        for name in table.members
+        MemberView(node_id=name, host="", port=1, http_port=2) for name in table.members
     )
     node.engine.set_slots(table)
     node.view.sight = ClusterView(members=members, leader_id=A, table=table)
@@ -89,17 +82,12 @@ async def pair() -> AsyncIterator[Pair]:
             use_table(node, make_table())
             router = node.broker.operations
             router.rpc = DirectRpc(peer)
-            fallback = HttpOperations(node.engine, node.edge.connect, is_authentication_on=False)
-            router.upgrade_fallback = fallback.run
         yield nodes
 
 
-@pytest.fixture(params=["local", "rpc", "upgrading"])
+@pytest.fixture(params=["local", "rpc"])
 def router(request: pytest.FixtureRequest, pair: Pair) -> OperationRouter:
-    """A router that reaches node B in one of the three ways."""
-    if request.param == "upgrading":
-        use_table(pair.a, make_table(), is_upgrading=True)
-        pair.a.broker.operations.rpc = None
+    """A router that reaches node B in one of the two ways."""
     return (pair.b if request.param == "local" else pair.a).broker.operations
 
 
@@ -116,30 +104,9 @@ async def test_a_topic_is_created_described_and_deleted(pair: Pair, router: Oper
         await router.run(DescribeTopic(REMOTE))
 
 
-async def test_an_operation_is_not_sent_while_a_member_lacks_its_feature_level(pair: Pair):
-    cluster, router = pair.a.view.cluster, pair.a.broker.operations
-    pair.a.view.sight = replace(
-        cluster, members=tuple(replace(one, feature_level=9) for one in cluster.members)
-    )
-    assert cluster.table.leader_id(slot_of_transaction(REMOTE)) == B
-    with pytest.raises(Unavailable, match="being upgraded"):
-        await router.run(FindReceipts(REMOTE, ""))
-    assert router.rpc.calls == 0
-
-
-def use_level(node: Node, level: int) -> None:
-    members = tuple(replace(one, feature_level=level) for one in node.view.cluster.members)
-    node.view.sight = replace(node.view.cluster, members=members)
-
-
-async def test_subscription_operations_are_forwarded_only_after_the_upgrade(pair: Pair, caplog):
+async def test_subscription_operations_are_forwarded(pair: Pair, caplog):
     router, topic = pair.b.broker.operations, topic_of(A)
     put = subscriptions.PutSubscription("jobs", {"topics": [topic], "ack": "auto"})
-    use_level(pair.b, 11)
-    with pytest.raises(Unavailable, match="being upgraded"):
-        await router.run(put, ADMIN)
-    assert router.rpc.calls == 0
-    use_level(pair.b, 12)
     with caplog.at_level(logging.INFO, "sprawl.audit"):
         await router.run(put, ADMIN)
     (record,) = (vars(one) for one in caplog.records if one.name == "sprawl.audit")
@@ -198,17 +165,15 @@ async def test_a_record_goes_to_the_leader_of_its_partition(pair: Pair, is_keyed
     assert pair.a.broker.operations.rpc.calls == pair.b.records()
 
 
-@pytest.mark.parametrize("is_upgrading", [False, True])
-async def test_lists_come_from_the_coordinator(pair: Pair, is_upgrading: bool):
+async def test_lists_come_from_the_coordinator(pair: Pair):
     created = await pair.a.broker.operations.run(PutTopic(topic_of(A), {}))
-    use_table(pair.b, make_table(), is_upgrading=is_upgrading)
     topics = await pair.b.broker.operations.run(ListTopics(""))
     assert [(one.topic_id, one.partitions_count) for one in topics.topics] == [
         (created.topic_id, 1)
     ]
     groups = await pair.b.broker.operations.run(ListGroups(0, "", "", 10), READER)
     assert (groups.groups, groups.has_more, groups.node_id) == ([], False, A)
-    assert pair.b.broker.operations.rpc.calls == (0 if is_upgrading else 2)
+    assert pair.b.broker.operations.rpc.calls == 2
 
 
 @pytest.mark.medium

@@ -1,4 +1,4 @@
-"""A redrive's checkpoint is split only from feature level 12, and loads only if it is complete."""
+"""A redrive's checkpoint is split if it is large, and loads only if it is complete."""
 
 from types import SimpleNamespace
 from unittest.mock import AsyncMock, MagicMock
@@ -12,8 +12,8 @@ from sprawl.broker.dead_letters.redrive_ledger import Ledger
 class Store(redrive_store.RedriveStore):
     """Keeps the checkpoints in a list, whose removed entries are None."""
 
-    def __init__(self, records, *, is_finalized=True):
-        engine = MagicMock(supports=lambda _: is_finalized, topic_purge=self._purge)
+    def __init__(self, records):
+        engine = MagicMock(topic_purge=self._purge)
         live = SimpleNamespace(slot=1, number=1)
         super().__init__(live, MagicMock(), engine, AsyncMock(), None, charged_topics=lambda _: "")
         self.records = records
@@ -58,8 +58,9 @@ async def test_a_crash_within_a_split_checkpoint_leaves_the_previous_one():
         assert await Store(torn + second).load() == ledger_up_to(2)
 
 
-async def test_a_checkpoint_stays_whole_until_the_upgrade_is_finalized():
-    store = Store([], is_finalized=False)
+async def test_a_small_checkpoint_stays_whole(monkeypatch):
+    monkeypatch.setattr(redrive_store, "_PART_BYTES_MAX", 1024)
+    store = Store([])
     await store.save(ledger_up_to(1))
     assert [one.headers for one in store.records] == [{}]
     assert await store.load() == ledger_up_to(1)

@@ -10,7 +10,6 @@ from sprawl._native import Engine, encode_batch
 from sprawl.broker.operations.requests.topics import ExchangeStoredBytes, ReservePartitions
 from sprawl.broker.topics import quotas
 from sprawl.errors import RateLimited, Timeout
-from sprawl.features import Feature
 from sprawl.limits import QUOTA_SERIES_MAX
 from sprawl.security.topic_quotas import TopicQuota
 from tests.unit.native.many_topics import engine_with, publish
@@ -61,7 +60,7 @@ async def test_nodes_exchange_only_changes_and_recover_from_a_lost_response(coor
 
     engines, nodes = [engine_with(f"u{user}.x" for user in range(50)) for _ in "ab"], []
     for name, engine in zip("ab", engines, strict=True):
-        view = SimpleNamespace(node_id=name, cluster=SimpleNamespace(supports=lambda _: True))
+        view = SimpleNamespace(node_id=name)
         nodes.append(quotas.TopicQuotas(engine, view, SimpleNamespace(run=run)))
         for user in range(50):
             nodes[-1].set_quota(f"u{user}", TopicQuota((f"u{user}.>",), 0, 1 << 20))
@@ -136,19 +135,3 @@ def test_a_topic_under_many_quotas_is_limited_by_the_one_that_is_used_up():
     batch = encode_batch([(None, b"x", None, 1)])
     assert b"storage_full" in engine.publish_record("shared", batch, time.time_ns())[0]
     assert b"code" not in engine.publish_record("free", batch, time.time_ns())[0]
-
-
-async def test_a_publishers_quota_is_only_measured_until_the_upgrade_is_finalized():
-    async def run(_):
-        return {}
-
-    cluster = SimpleNamespace(supports=lambda feature: feature < Feature.PUBLISHER_QUOTAS)
-    view = SimpleNamespace(node_id="n", cluster=cluster)
-    node = quotas.TopicQuotas(engine_with(["a.x"]), view, SimpleNamespace(run=run))
-    node.set_quota("a", TopicQuota(("a.>",), 1, 0, is_for_publisher=True))
-    node.check_partitions("a.y", 1)
-    assert node.highest_percent("partitions") == (100, "credential a")
-    cluster.supports = lambda _: True
-    await node._refresh_stored_bytes()
-    with pytest.raises(RateLimited):
-        node.check_partitions("a.y", 1)

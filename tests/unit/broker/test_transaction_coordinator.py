@@ -14,7 +14,6 @@ from sprawl.broker.operation_table.row import Execution
 from sprawl.broker.operations.requests.transactions import (
     BatchReceipt,
     BeginSharedTransaction,
-    BeginTransaction,
     ClaimKeys,
     EndTransaction,
     FindReceipts,
@@ -54,6 +53,13 @@ OFFSETS = {"t": {0: Commit(5)}}
 KEY, WINDOW_S = "$http/k", 600
 BATCHES = [BatchReceipt(1, 0, 5, "", {})]
 RECEIPTS = msgpack.encode(RequestReceipts(b"fingerprint", BATCHES, [0]))
+# The records of an HTTP transaction with ``KEY`` as its id, which 0.6.0 writes for a 0.3.0 peer.
+UNSHARED_OPEN = {
+    b"y\xce\x9f\xcf\xf9=N\xecv\xe7\x08\xd8\x07jI\x9d\x00": b"\xdc\x00\x10\xa7$http/k\x92\xcf\x0b\x1c\x81sW\x87\xe7\xf8\x00\xcd\xea`\xcd\x03\xe8\xa0\x01\xa7Ongoing\x01\x91\x93\x01\x00\x00\x90\xc0\xc0\xc4\x00\x01\xc0\x90"
+}
+UNSHARED_COMMITTED = {
+    b"y\xce\x9f\xcf\xf9=N\xecv\xe7\x08\xd8\x07jI\x9d\x00": b"\xdc\x00\x10\xa7$http/k\x92\xcf\x0b\x1c\x81sW\x87\xe7\xf8\x01\xcd\xea`\xcd\x03\xe8\xa0\x01\xaeCompleteCommit\x01\x90\x90\xc0\x92\xcf\x0b\x1c\x81sW\x87\xe7\xf8\x00\xc4\x08of 0.3.0\x01\xc0\x90"
+}
 
 
 class Node(Log):
@@ -126,9 +132,6 @@ class Node(Log):
     def schedule_tick(self):
         pass
 
-    def supports(self, _feature):
-        return True
-
     def reload(self, records):
         """Lose the slots, and regain them with the given committed records."""
         self.table.give_up(ALL_SLOTS)
@@ -153,9 +156,6 @@ class Node(Log):
     def commit_offsets(self, producer):
         request = VerifyParticipants(producer, Participants(groups=("g",)))
         return self.service.participant.commit_offsets(request, lambda: OFFSETS)
-
-    def begin_unshared(self):
-        return self.run(BeginTransaction(KEY, (PARTITION,), "", 60_000, 1000))
 
     def begin_shared(self, name):
         name = SHARED_ID_PREFIX + name
@@ -330,31 +330,22 @@ async def test_a_loaded_transaction_times_out_and_its_idle_id_expires(node):
     assert not node.records
 
 
-async def test_an_unshared_transaction_commits_once_until_it_expires(node):
-    aborted = (await node.begin_unshared()).producer
-    assert await node.service.abort_producer(aborted, "the disk is nearly full")
-    with pytest.raises(Conflict):
-        await node.service.commit(EndTransaction(KEY, aborted, b"first"))
-    producer = (await node.begin_unshared()).producer
-    await node.service.commit(EndTransaction(KEY, producer, b"second"))
-    assert [is_commit for _, is_commit in node.markers] == [False, True]
-    node.reload(node.records)
-    assert (await node.begin_unshared()).receipt == b"second"
-    node.time_ns += 2 * SECOND_NS
-    assert (await node.begin_unshared()).receipt is None
-
-
-async def test_a_key_is_never_used_by_both_a_shared_and_an_unshared_transaction(node):
-    producer = (await node.begin_unshared()).producer
+async def test_a_stored_unshared_transaction_keeps_its_key_until_it_expires(node):
+    node.reload(UNSHARED_COMMITTED)
     shared = await node.begin_shared("a")
-    assert not await node.claim(shared)
-    await node.service.commit(EndTransaction(KEY, producer, b"of 0.3.0"))
     assert not await node.claim(shared)
     assert (await node.find_receipts()).receipts == b"of 0.3.0"
     node.time_ns += 2 * SECOND_NS
     assert await node.claim(shared)
-    with pytest.raises(Unavailable, match="claimed"):
-        await node.begin_unshared()
+
+
+async def test_an_unshared_transaction_that_was_left_open_frees_its_key_by_timeout(node):
+    node.reload(UNSHARED_OPEN)
+    assert not await node.claim(await node.begin_shared("a"))
+    node.time_ns += 61 * SECOND_NS
+    node.reload(UNSHARED_OPEN)
+    await async_until(lambda: node.table.by_id[KEY].state == "CompleteAbort")
+    assert await node.claim(await node.begin_shared("b"))
 
 
 async def test_a_claim_is_replaced_only_after_its_transaction_cannot_commit(node, monkeypatch):

@@ -12,15 +12,13 @@ def make_cache(*responses):
     authenticator, slots = Mock(), Mock()
     slots.view.settings.user_cache_ttl_s = 60
     router = Mock(run=AsyncMock(side_effect=responses))
-    return module.UserCache(authenticator, router, slots), authenticator, slots.view
+    return module.UserCache(authenticator, router, slots), authenticator
 
 
 async def test_users_that_arrive_after_an_empty_copy_expired_need_a_new_lease():
     key, value = user_key("shop"), encode_user(UserRecord("shop", sha256="a" * 64))
     complete = UserChanges({}, UsersVersion(1))
-    cache, authenticator, _ = make_cache(
-        complete, UserChanges({key[1]: {key: value}}, None), complete
-    )
+    cache, authenticator = make_cache(complete, UserChanges({key[1]: {key: value}}, None), complete)
     await cache._synchronize()
     cache._expire_lease()
     assert authenticator.has_current_users
@@ -28,13 +26,3 @@ async def test_users_that_arrive_after_an_empty_copy_expired_need_a_new_lease():
     assert not authenticator.has_current_users
     await cache._synchronize()
     assert authenticator.has_current_users
-
-
-async def test_a_starting_node_does_not_trust_the_feature_levels_that_it_stored(monkeypatch):
-    monkeypatch.setattr(module, "until_next_tick", lambda _: 0)
-    cache, authenticator, view = make_cache()
-    view.cluster.supports.return_value = False
-    for state in ("starting", "ready"):
-        view.state = state
-        await cache._synchronize()
-        assert authenticator.has_current_users == (state == "ready")

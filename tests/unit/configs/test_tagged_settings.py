@@ -4,19 +4,17 @@ from typing import Literal
 
 import pytest
 
-from sprawl._native import Replicas, topic_id_parse
+from sprawl._native import topic_id_parse
 from sprawl.broker.topics import config as topic_config
 from sprawl.broker.topics.config import put_topic
 from sprawl.configs.setting import Setting, integer
-from sprawl.errors import InvalidRequest, NotAvailable
-from sprawl.features import Feature
+from sprawl.errors import InvalidRequest
 from tests.support.storage.local import new_engine
 
-TAGGED = Feature.TAGGED_SETTINGS
 SETTINGS = (
-    Setting("is_audited", bool, False, "", tagged=TAGGED),
-    Setting("tier", Literal["hot", "cold"], "hot", "", tagged=TAGGED),
-    Setting("retention.floor_s", integer(0, 99), 0, "", is_nullable=True, tagged=TAGGED),
+    Setting("is_audited", bool, False, "", tagged=True),
+    Setting("tier", Literal["hot", "cold"], "hot", "", tagged=True),
+    Setting("retention.floor_s", integer(0, 99), 0, "", is_nullable=True, tagged=True),
 )
 CHANGED = {"is_audited": True, "tier": "cold", "retention": {"floor_s": 7}}
 DEFAULTS = {"is_audited": False, "tier": "hot", "retention": {"floor_s": None}}
@@ -64,19 +62,6 @@ def test_defaults_restore_the_earlier_record(engine):
     assert b"is_audited" in _record(engine)
     put_topic(engine, "t", DEFAULTS)
     assert _record(engine) == before
-
-
-def test_nothing_is_stored_until_the_upgrade_is_finalized(engine):
-    before, replicas = _record(engine), Replicas(engine)
-    replicas.common_feature_level = TAGGED - 1
-    with pytest.raises(NotAvailable, match="the topic setting tier requires version"):
-        put_topic(engine, "t", {"tier": "cold"})
-    with pytest.raises(NotAvailable):
-        engine.topic_put("t", {"tagged": {"tier": "cold"}})
-    assert put_topic(engine, "t", DEFAULTS) == "same"
-    assert _record(engine) == before
-    replicas.common_feature_level = TAGGED
-    assert put_topic(engine, "t", {"tier": "cold"}) == "updated"
 
 
 def test_the_section_has_a_size_limit(engine):

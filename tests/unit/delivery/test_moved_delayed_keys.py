@@ -7,7 +7,6 @@ import random
 import pytest
 
 from sprawl._native import partition_of_key, slot_of
-from sprawl.features import Feature
 from tests.unit.delivery.sharded_log import ShardedLog, messages_of, texts
 
 KEYS = [f"k{number}" for number in range(40)]
@@ -32,11 +31,6 @@ async def log(request, monkeypatch):
 
 def leader(log, partition):
     return log.nodes[log.leads[slot_of("jobs", partition)]]
-
-
-def set_feature_level(log, level):
-    for node in log.nodes.values():
-        node.replicas.common_feature_level = level
 
 
 async def resize(log, partitions):
@@ -97,9 +91,7 @@ async def test_a_job_that_was_delayed_after_the_growth_waits_for_an_earlier_leas
     await ack_and_expect(log, running, "delayed")
 
 
-@pytest.mark.parametrize("level", [Feature.JOB_STATE - 1, Feature.JOB_STATE])
-async def test_withheld_jobs_do_not_stop_the_replay_that_they_wait_for(log, level):
-    set_feature_level(log, level)
+async def test_withheld_jobs_do_not_stop_the_replay_that_they_wait_for(log):
     await resize(log, 2)
     keys = [key for key in KEYS if partition_of_key(key.encode(), 2) == 0][:2]
     # With fair delivery, a restore reopens the first job without reading the log.
@@ -116,20 +108,6 @@ async def test_withheld_jobs_do_not_stop_the_replay_that_they_wait_for(log, leve
         (message,) = await log.pull()
         assert message["payload"] == key
         await log.ack(message)
-
-
-async def test_a_job_that_runs_while_the_upgrade_is_finalized_keeps_its_key(log):
-    set_feature_level(log, Feature.JOB_STATE - 1)
-    await publish(log, "delayed", delay_s=PAST_CUTOFF_S + 40)
-    await resize(log, 2)
-    await log.settle(PAST_CUTOFF_S)
-    await publish(log, "earlier")
-    await log.ack(*await log.pull())
-    await log.settle(60)
-    (delayed,) = await log.pull()
-    set_feature_level(log, Feature.JOB_STATE)
-    await publish(log, "next")
-    await ack_and_expect(log, delayed, "next")
 
 
 @pytest.mark.parametrize("log", ["acaa"], indirect=True)

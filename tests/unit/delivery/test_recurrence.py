@@ -8,7 +8,6 @@ from unittest.mock import Mock
 
 import pytest
 
-from sprawl.broker.schedules.admin import ScheduleAdmin
 from sprawl.delivery.schedules import recurrence
 from sprawl.delivery.schedules.config import ScheduleConfig, ScheduleProgress
 from sprawl.delivery.schedules.recurrence import occurrence_after, skip_missed
@@ -53,7 +52,6 @@ def test_cron_occurs_once_across_daylight_saving_changes(cron, start, expected):
     ],
 )
 def test_cron_range_wraps_around(cron, equivalent):
-    assert recurrence.has_wrapping_range(cron) and not recurrence.has_wrapping_range(equivalent)
     time_s = seconds("01-01T00:00Z")
     for _ in range(20):
         expected_s = occurrence_after(ScheduleConfig("t", cron=equivalent), time_s)
@@ -67,13 +65,6 @@ def test_cron_range_wraps_around(cron, equivalent):
 def test_invalid_cron_range_is_rejected(cron):
     with pytest.raises(InvalidRequest, match="is invalid: bad"):
         recurrence.check_cron(ScheduleConfig("t", cron=cron), 0)
-
-
-async def test_wrapping_range_is_rejected_during_an_upgrade(monkeypatch):
-    monkeypatch.setattr("sprawl.broker.schedules.admin.schedule_clock_s", lambda _: 0)
-    admin = ScheduleAdmin(Mock(supports=lambda level: level <= 10), None, None, Mock(), None)
-    with pytest.raises(NotAvailable, match="wraps around requires version"):
-        await admin.put(Mock(principal=None), "s", ScheduleConfig("t", cron="0 22-2 * * *"))
 
 
 @pytest.mark.parametrize("times", [{"every_s": 600}, {"cron": "*/10 * * * *"}])

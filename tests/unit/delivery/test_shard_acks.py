@@ -5,7 +5,6 @@ import json
 from types import SimpleNamespace
 
 import msgspec
-import pytest
 
 from sprawl.delivery.rpc.messages import Acknowledge, AwaitDeadLetters, GetStats
 from tests.unit.delivery.shard_calls import filled
@@ -44,12 +43,8 @@ async def test_stored_dead_letters_wake_a_consumer_without_a_poll(log: ShardedLo
     assert texts(messages_of(await asyncio.wait_for(waiting, 60))) == ["b2"]
 
 
-@pytest.mark.parametrize("is_upgrading", [False, True])
-async def test_requests_keep_their_released_layout_during_an_upgrade(
-    log: ShardedLog, is_upgrading: bool
-) -> None:
+async def test_requests_keep_their_released_layout(log: ShardedLog) -> None:
     await filled(log, "b1", "b2", lease_s=1)
-    log.owner.replicas.common_feature_level = 9 if is_upgrading else 10
     delivery, ack_id = log.owner.all, (await log.pull())[0]["ack_id"]
     log.requests.clear()
     stats = await log.done(delivery.stats(delivery.table.get("work"), 10))
@@ -57,7 +52,7 @@ async def test_requests_keep_their_released_layout_during_an_upgrade(
     await log.settle(2)
     results, written = delivery.acks.apply_nowait("work", "ack", [ack_id], accepts_late=True)
     await log.done(written)
-    assert (len(leases.oldest), results) == ((1, ["stale"]) if is_upgrading else (2, ["ok"]))
+    assert (len(leases.oldest), results) == (2, ["ok"])
     sent = [one for _, one in log.requests if isinstance(one, Acknowledge | GetStats)]
     lengths_by_tag = {fields[0]: len(fields) for fields in msgspec.to_builtins(sent)}
-    assert lengths_by_tag == ({2: 5, 5: 1} if is_upgrading else {19: 5, 20: 2})
+    assert lengths_by_tag == {19: 5, 20: 2}

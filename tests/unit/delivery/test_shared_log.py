@@ -148,9 +148,7 @@ async def test_dead_records_of_a_deleted_topic_do_not_block() -> None:
     assert len(dead) == 1
     assert leader.engine.topic_delete("jobs", log.now_ns)
     log.replicate()
-    view = SimpleNamespace(
-        now_ns=lambda: log.now_ns, cluster=SimpleNamespace(supports=lambda _: True)
-    )
+    view = SimpleNamespace(now_ns=lambda: log.now_ns)
     writer = DeadLetterWriter(coordinator.engine, DiskWaits(), None, view, None, None)
     assert await writer.flush(live) == []
     assert live.native.dead(9) == dead, "an undelete can still make it readable"

@@ -245,9 +245,7 @@ def test_a_ttl_counts_from_when_its_topic_was_added(history, is_expired):
     record = TransactionRecord("id", Producer(1, 0), 60_000, 0, "", 0)
     for topic_id, at_s in ((1, 2), (2, 20), (2, 29)):
         partitions = [TopicPartition(topic_id, at_s, 0)]
-        record = machine.add_participants(
-            record, record.producer, partitions, (), at_s * SECOND_NS, notes_later_topics=True
-        )
+        record = machine.add_participants(record, record.producer, partitions, (), at_s * SECOND_NS)
     histories = {2: [(since_s * SECOND_NS, ttl_s) for since_s, ttl_s in history]}
     found = machine.find_expired_topic(record, histories, 30 * SECOND_NS)
     assert found == (2 if is_expired else None)

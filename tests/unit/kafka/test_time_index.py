@@ -42,9 +42,8 @@ class StoredPages:
         self.reads_count += 1
         return self.versions.get(key, [None])[-1]
 
-    def open(self, *, is_upgraded=True):
-        engine = Mock(supports=lambda _: is_upgraded)
-        pages = PageStore(engine, self, {PARTITION.slot}, Mock(), self)
+    def open(self):
+        pages = PageStore(Mock(), self, {PARTITION.slot}, Mock(), self)
         return TimeIndex(pages, asyncio.Lock(), PARTITION)
 
 
@@ -82,13 +81,6 @@ async def test_a_lookup_reads_three_pages_and_a_span_takes_a_few_bytes():
     stored = StoredPages(pages)
     leaves = stored.open().by_offset(0, spans[-1].end, spans[31_234].bound_ms)
     assert (await anext(leaves), stored.reads_count) == (spans[31_234], 3)
-
-
-async def test_nothing_is_written_during_an_upgrade():
-    stored = StoredPages()
-    index = stored.open(is_upgraded=False)
-    await index.update([Span(0, 2, 7)])
-    assert (await bounds(index, 3), stored.versions) == ([7, 7, UNKNOWN], {})
 
 
 async def test_pages_below_the_start_offset_are_obsolete(tmp_path):

@@ -5,7 +5,7 @@ from unittest.mock import AsyncMock
 
 import pytest
 
-from sprawl.errors import NotAvailable, SprawlError
+from sprawl.errors import NotAllowed, SprawlError
 from sprawl.kafka.errors import ErrorCode
 from sprawl.mirror.acl_sync import AclSync, compare_acls
 from sprawl.mirror.acls import Acl
@@ -98,7 +98,7 @@ async def test_a_new_copier_deletes_what_the_source_has_lost_in_the_meantime(sid
 
 async def test_a_target_without_a_history_still_follows_a_running_copier(sides, capsys):
     source, target, sync = sides
-    sync.target.list_copied_acls.side_effect = NotAvailable("not finalized")
+    sync.target.list_copied_acls.side_effect = NotAllowed("it needs the admin right")
     source.acls -= HR
     await sync.sync()
     assert target.acls == SHOP and "cannot remember the copied ACLs" in capsys.readouterr().out

@@ -38,10 +38,7 @@ class DeleteSchedule(Operation[None], tag=15, frozen=True):
 
 
 class ListSchedules(Operation[list[ScheduleStatus]], tag=16, frozen=True, omit_defaults=True):
-    """List the schedules in ``slots``, which one node must serve, without their messages.
-
-    A ``topic`` or an ``author`` needs ``Feature.PREVIEWS``.
-    """
+    """List the schedules in ``slots``, which one node must serve, without their messages."""
 
     slots: Annotated[list[Annotated[int, Meta(ge=0, lt=SLOTS_COUNT)]], Meta(min_length=1)]
     prefix: str

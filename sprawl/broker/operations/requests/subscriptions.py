@@ -26,7 +26,7 @@ DeliveryState = Literal[
 
 CancelResult = Literal["cancelled", "uncertain", "leased", "settled"]
 """A cancellation comes too late for a message that is ``leased`` or ``settled``. An ``uncertain`` one
-is cancelled, but a consumer may have it. That result needs ``Feature.JOB_STATE``.
+is cancelled, but a consumer may have it.
 """
 
 PromoteResult = Literal["promoted", "waiting", "blocked", "leased", "settled"]

@@ -23,7 +23,7 @@ class PartitionDescription(Struct, array_like=True, frozen=True):
     end_offset: int
     is_empty: bool
     last_stable_offset: Annotated[int, Meta(ge=0)] | None = None
-    """Set only while a transaction is open, and never by a node before 0.6.0."""
+    """Set only while a transaction is open."""
 
     @property
     def stable_end(self) -> int:
@@ -89,7 +89,7 @@ class DeleteTopic(Operation[str], tag=4, frozen=True):
 class PurgeTopic(Operation[None], tag=5, frozen=True):
     """Remove the messages below one offset per partition, if the topic's id is ``topic_id``.
 
-    None means any id, or all messages. Nodes before 0.6.0 reject it, so it is never forwarded.
+    None means any id, or all messages.
     """
 
     topic: str

@@ -17,13 +17,6 @@ from sprawl.delivery.transactions.state_machine import Reason
 from sprawl.security.principal import Principal
 
 
-class BeginResult(Struct, array_like=True, frozen=True):
-    """The producer of a one-request transaction. With a ``receipt``, it has already committed."""
-
-    producer: Producer
-    receipt: bytes | None
-
-
 class KeyClaim(Struct, array_like=True, frozen=True, gc=False):
     """An idempotency key, and the producer ids of earlier claims that cannot have committed it."""
 
@@ -63,7 +56,7 @@ class Participants(Struct, array_like=True, frozen=True):
 class TransactionBatch(Struct, array_like=True, frozen=True):
     """The messages of an HTTP transaction for one partition, as (index in the request, JSON).
 
-    The JSON is ``bytes``, or ``str`` below feature level 10. The engine checks its type.
+    The JSON is ``bytes``. The engine checks its type.
     """
 
     topic: str
@@ -86,7 +79,7 @@ class BatchReceipt(Struct, array_like=True, frozen=True):
 
 
 class AppendResult(Struct, array_like=True, frozen=True):
-    """A receipt per batch, and the time for which a 0.3.0 leader throttles the publisher.
+    """A receipt per batch. ``pause_s`` is always 0, and only keeps its position in the encoding.
 
     ``blocked`` has the base offsets of the batches that may follow another open transaction. The
     batches are durable once the sender has confirmed the ``unconfirmed`` ends.
@@ -125,20 +118,10 @@ class AwaitStableOffsets(Operation[None], tag=18, frozen=True):
     offsets: Annotated[list[tuple[TopicPartition, int]], Meta(min_length=1)]
 
 
-class BeginTransaction(Operation[BeginResult], tag=20, frozen=True):
-    """Begin an unshared HTTP transaction as version 0.3.0 does, unless its id has committed."""
-
-    transactional_id: str
-    partitions: tuple[TopicPartition, ...]
-    owner: str
-    timeout_ms: int
-    retention_ms: int
-
-
 class EndTransaction(Operation[None], tag=21, frozen=True):
     """Commit an HTTP transaction with a receipt, or abort it if that is None.
 
-    A shared one gives the number of its requests, and the ``partitions`` that it has sent batches to.
+    ``partitions`` are those that it has sent batches to.
     """
 
     transactional_id: str
