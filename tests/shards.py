@@ -20,8 +20,6 @@ SHARDS: Final = {
     "upgrades": [
         "compat/*",
         "faults/test_versions.py",
-        "cluster/test_operations.py",
-        "kafka/listener/test_kafka_upgrade.py",
     ],
     "storage": _prefixed(
         "cluster",

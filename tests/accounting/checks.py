@@ -96,7 +96,7 @@ def check_dead_letters(model: Model, snapshot: Snapshot) -> Iterator[Violation]:
         if listed != expected:
             yield Violation(f"{name} lists the dead letters {listed}, expected {expected}", "G1")
         stats = snapshot.stats[name]
-        total = len(subscription.dead_letters) - subscription.uncounted_dead_letters
+        total = len(subscription.dead_letters)
         if (stats["dead_letters"], stats["dead"]) != (total, 0):
             counts = f"dead_letters={stats['dead_letters']} and dead={stats['dead']}"
             yield Violation(f"{name} has {counts}, expected {total} and 0", "counts")
@@ -179,8 +179,7 @@ def check_counters(model: Model, snapshot: Snapshot) -> Iterator[Violation]:
                 f"{subscription.name} has {parts}, which exceeds backlog={stats['backlog']}",
                 "counts",
             )
-        # Version 0.5.0 does not report it.
-        if "due" in stats and is_exact and stats["states"]["exact"]:
+        if is_exact and stats["states"]["exact"]:
             due = stats["backlog"] - sum(one.is_postponed for one in subscription.active)
             if stats["due"] != due:
                 yield Violation(
@@ -237,14 +236,13 @@ def _expected_states(
         return states | {"dead_lettered"}
     if copies:
         return states
-    if delivery.may_lack_cause or message.predates_job_state or not delivery.has_cause:
+    if delivery.may_lack_cause or not delivery.has_cause:
         states |= {"unknown"}
     if delivery.has_cause and not letters:
         return states | {delivery.state}
     if delivery.has_cause and delivery.state == "dead_lettered" and letters == {"purged"}:
         return states | {"dead_lettered"}
-    # Below feature level 12, the broker does not store why a message is settled. After a redrive,
-    # it reports the copy, which the model does not relate to a later seek.
+    # After a redrive, the broker reports the copy, which the model does not relate to a later seek.
     return states | {"acknowledged", "skipped"} | ({"dead_lettered"} if letters else set())
 
 

@@ -78,10 +78,6 @@ class Context:
         """A name that no other step uses."""
         return self.user.qualify(f"step-{self.step}", "-")
 
-    @property
-    def has_job_state(self) -> bool:
-        return self.deployment.has_job_state
-
     def manager_of(self, subscription: Subscription) -> Client:
         """Return a client that may change a subscription."""
         return self.admin if subscription.config.get("hold_retention") else self.client
@@ -279,7 +275,6 @@ class Context:
 
     def observe(self) -> None:
         """Find out what the broker has decided where the model allows several results."""
-        self.observe_cancellations()
         self.observe_removals()
         self.settle_removed()
         self.observe_elections()
@@ -298,16 +293,6 @@ class Context:
                     assert message.removable_by is not None
                     self.model.remove(message, message.removable_by)
                     self.log(f"{message.payload} is removed by {message.removed_by}")
-
-    def observe_cancellations(self) -> None:
-        """Find out which cancellations have outlasted a seek below feature level 12."""
-        for subscription in self.model.subscriptions:
-            for one in subscription.deliveries.values():
-                if one.may_stay_cancelled and not one.message.topic.is_deleted:
-                    one.may_stay_cancelled = False
-                    path = f"{subscription.path}/messages/{one.message.id}"
-                    if self.client.request("GET", path).json().get("state") == "cancelled":
-                        one.state = "cancelled"
 
     def settle_removed(self) -> None:
         """End the leases of removed messages, as a slow consumer would."""
@@ -335,12 +320,12 @@ class Context:
             response = self.client.call("POST", path, {"max": count}, headers=headers)
         subscription.has_unknown_leases |= self.client.was_retried
         is_unstarted = response.get("prefetched", False)
-        if is_unstarted != (prefetches and self.has_job_state):
+        if is_unstarted != prefetches:
             raise Violation(f"a pull with {headers} has prefetched={is_unstarted}")
         reasons = {gap["reason"] for gap in response.get("gaps", [])}
         if reasons - {"retention"} and not self.client.allows_gaps:
             raise Violation(f"{subscription.name} reports gaps: {response['gaps']}", "G3")
-        is_durable = bool(pull_id) and self.has_job_state
+        is_durable = bool(pull_id)
         leased = [
             self.record_lease(subscription, found, is_durable=is_durable, is_unstarted=is_unstarted)
             for found in response["messages"]
@@ -384,13 +369,12 @@ class Context:
             raise Violation(
                 f"{subscription.name} got attempt {found['attempt']} of {delivery}", "Q1"
             )
-        if self.has_job_state:
-            self._check_job(subscription, delivery, found)
+        self._check_job(subscription, delivery, found)
         delivery.next_attempt = None
         if delivery.lease is not None:
             # That lease has expired, which is an error too.
             delivery.last_error = None
-        delivery.holds_key = self.has_job_state and subscription.config["order"] == "key"
+        delivery.holds_key = subscription.config["order"] == "key"
         until_s = datetime.fromisoformat(found["lease_until"]).timestamp()
         delivery.lease = Lease(
             found["ack_id"],
@@ -412,7 +396,6 @@ class Context:
             raise Violation(f"{subscription.name} got {message} before {earlier.message}", "G5")
         if (
             message.has_idempotency_key
-            and self.has_job_state
             and not delivery.is_copy
             and found.get("original_idempotency_key") != message.payload
         ):
@@ -444,10 +427,10 @@ class Context:
         self.log(f"{subscription.name}: {verb} {delivery.message.payload} is {result}")
         if result == "ok" or (was_retried and not self._is_pending(subscription, lease)):
             subscription.settle(delivery, verb)
-            delivery.has_cause = self.has_job_state and not subscription.may_repeat(delivery)
+            delivery.has_cause = not subscription.may_repeat(delivery)
             if verb == "nack" and result == "ok":
                 delivery.next_attempt = lease.attempt + 1
-                delivery.last_error = reason if self.has_job_state else None
+                delivery.last_error = reason
             return
         delivery.last_error = None
         self.observe_elections()
@@ -486,8 +469,7 @@ class Context:
         if self.extend(subscription, delivery, lease_s=0.1):
             self.sleep(0.1)
             subscription.release(delivery)
-            if self.has_job_state:
-                delivery.next_attempt = lease.attempt + (not lease.is_unstarted)
+            delivery.next_attempt = lease.attempt + (not lease.is_unstarted)
             if not lease.is_unstarted:
                 delivery.last_error = None
 

@@ -34,8 +34,6 @@ class Checker:
     def check(self, context: Context) -> None:
         messages = context.model.messages
         sample = context.random.sample(messages, min(_SAMPLE_COUNT, len(messages)))
-        for message in () if context.has_job_state else messages:
-            message.predates_job_state = True
         try:
             converge(lambda: self._find_violations(context, sample))
         except Violation:

@@ -77,8 +77,6 @@ class Deployment:
         self.isolated: list[NodeProcess] = []
         self._doomed: list[NodeProcess] = []
         self._added_count = 0
-        self.has_job_state = True
-        """Whether all nodes have feature level 12. If not, they behave like version 0.5.0."""
         self.was_retried = False
         """Whether an earlier attempt of the last request may have taken effect."""
         # Polling uses a varying number of requests, which must not disturb the choice of steps.

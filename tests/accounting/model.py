@@ -116,8 +116,6 @@ class Message:
     """The header that makes it a request."""
     reply_secret: str | None = field(default=None, repr=False)
     """The requester's secret, until a consumer has replied."""
-    predates_job_state: bool = False
-    """Whether it was published below feature level 12, so that an ack may not be told from a seek."""
     batch_gaps: int = 0
     """The offsets without a record in its imported batch. Counts inside the batch are estimates."""
     published_s: float = field(default_factory=time.time, repr=False)
@@ -204,11 +202,8 @@ class Delivery:
     """Whether the broker has stored why it is settled."""
     may_lack_cause: bool = False
     """Whether a seek has passed it while a backlog or a delayed message may not have been in memory."""
-    may_stay_cancelled: bool = False
-    """Whether a seek below feature level 12 has moved it. Version 0.5.0 forgets its cancellation."""
     holds_key: bool = False
     """Whether its lease was granted under key order, which has applied ever since."""
-    had_stale_lease: bool = False
     may_be_rewound: bool = False
     """Whether a seek has moved back over it although it is released, so that it may be pending."""
     precedes_start: bool = False
@@ -235,8 +230,6 @@ class DeadLetter:
     message: Message
     id: str | None = None
     state: Literal["listed", "redriven", "purged"] = "listed"
-    counted_in: Topic | None = None
-    """The topic whose progress counts it, or None for the redrive topic."""
 
 
 @dataclass
@@ -293,8 +286,6 @@ class Subscription:
     """The delayed messages that may not have been read since a restore, even after a drain."""
     has_unknown_leases: bool = False
     """Whether the response to a pull may have been lost."""
-    uncounted_dead_letters: int = 0
-    """The dead letters of topics that an edit has removed below feature level 12."""
 
     @property
     def path(self) -> str:
@@ -327,14 +318,10 @@ class Subscription:
             delivery.precedes_start = self.config.get("from") != "earliest"
             self.seek(delivery, is_skipped=delivery.precedes_start)
 
-    def forget(self, topic: Topic, *, keeps_counts: bool) -> None:
-        """Stop reading a topic. Below feature level 12, its part of the counters goes too."""
+    def forget(self, topic: Topic) -> None:
+        """Stop reading a topic."""
         self.lost.least = 0
         self.lost.excuse_uncounted()
-        for letter in self.dead_letters:
-            if letter.counted_in is topic:
-                letter.counted_in = None
-                self.uncounted_dead_letters += not keeps_counts
         for message in topic.messages:
             del self.deliveries[message.payload]
 
@@ -390,12 +377,11 @@ class Subscription:
         elif verb == "term" or self.is_last_attempt(lease):
             delivery.state = "dead_lettered"
             delivery.message.was_dead_lettered = True
-            topic = None if delivery.is_copy else delivery.message.topic
-            self.dead_letters.append(DeadLetter(delivery.message, counted_in=topic))
+            self.dead_letters.append(DeadLetter(delivery.message))
 
     def release(self, delivery: Delivery) -> None:
         """Forget a lease that has ended without effect."""
-        delivery.lease, delivery.had_stale_lease = None, True
+        delivery.lease = None
         if not delivery.is_copy and delivery.message.removed_by is not None:
             self.lose(delivery)
 
@@ -407,9 +393,7 @@ class Subscription:
             message.key is not None and self.was_reloaded
         )
         # A purge invalidates the count of a backlog.
-        is_counted = not message.predates_job_state and all(
-            one.removed_by != "purge" for one in message.topic.messages
-        )
+        is_counted = all(one.removed_by != "purge" for one in message.topic.messages)
         if may_be_in_backlog and message.removed_by == "retention" and not message.is_released:
             self.lost.add_from_backlog(is_certain=is_counted)
         else:
@@ -417,7 +401,7 @@ class Subscription:
             self.lost.add(message.removed_by, is_certain=is_certain)
         delivery.state = "removed"
 
-    def seek(self, delivery: Delivery, *, is_skipped: bool, has_job_state: bool = True) -> None:
+    def seek(self, delivery: Delivery, *, is_skipped: bool) -> None:
         """Move the position after a message, or to or before it."""
         delivery.next_attempt = delivery.last_error = None
         delivery.precedes_start &= is_skipped
@@ -425,7 +409,6 @@ class Subscription:
         delivery.may_be_rewound = False
         delivery.lease, delivery.follows_removed, delivery.is_promoted = None, False, False
         self.lost.excuse_uncounted()
-        delivery.has_cause &= has_job_state
         may_be_in_range = (
             self.config.get("fair", False)
             or self.was_reloaded
@@ -435,13 +418,12 @@ class Subscription:
             )
         )
         delivery.may_lack_cause = is_skipped and (delivery.may_lack_cause or may_be_in_range)
-        delivery.may_stay_cancelled |= not has_job_state and delivery.state == "cancelled"
-        if has_job_state and delivery.state == "cancelled":
+        if delivery.state == "cancelled":
             # A seek back counts it again if it has expired.
             self.lost.most += delivery.message.removed_by == "ttl"
         elif is_skipped:
-            if not has_job_state or delivery.state in {"pending", "removed"}:
-                delivery.state, delivery.has_cause = "skipped", has_job_state
+            if delivery.state in {"pending", "removed"}:
+                delivery.state, delivery.has_cause = "skipped", True
         elif delivery.message.removed_by is None and delivery.message.is_released:
             delivery.state, delivery.has_cause = "acknowledged", False
             delivery.may_be_rewound, delivery.is_ordered = True, False

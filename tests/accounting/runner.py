@@ -190,8 +190,7 @@ class Runner:
 
     def _read_visible_state(self, user: int) -> VisibleState:
         context = self._contexts[user]
-        # Below feature level 12, a restart loses part of a job's state.
-        return read_visible_state(context.client, context.model) if context.has_job_state else {}
+        return read_visible_state(context.client, context.model)
 
     def _compare_visible_state(
         self, user: int, before: VisibleState, invariant: str

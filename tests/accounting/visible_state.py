@@ -65,8 +65,6 @@ def _subscription_state(
     for one in subscription.active:
         lease, row = one.lease, rows.get(one.message.id)
         is_stable = lease is None or (lease.epoch is None and lease.until_s > time.time() + 10)
-        # An error from before the upgrade was finalized is only in memory.
-        is_stable &= not one.message.predates_job_state
         if row and is_stable and not (one.is_copy or one.message.removable_by):
             yield f"{name} job {one.message}", {field: row[field] for field in _JOB_FIELDS}
             if row["until"] and _seconds_until(row["until"]) > _STABLE_S:

@@ -7,16 +7,18 @@ import httpx
 import pytest
 
 from sprawl.client.sync import Client
+from tests.compat.builds import release, upgraded_from_level_11, with_release
 from tests.support.api.backups import create_backup, restore_and_start
 from tests.support.api.calls import ask, call, payloads, retry_unavailable
 from tests.support.api.jobs import assert_consecutive, cancel, occurrences
 from tests.support.api.keyed_publishes import FORMATS, as_duplicates, json_batch
 from tests.support.api.queues import Queue
 from tests.support.api.tiers import metric, to_disk
-from tests.support.api.upgrades import finalize
 from tests.support.nodes.cluster import Nodes
 from tests.support.nodes.sharded import slot_rows, start_sharded
 from tests.support.polling import until
+
+__all__ = ["release"]  # fixture
 
 KEYS = [f"key-{number}" for number in range(40)]
 # The keys that released clients generate: blocking Python, JavaScript and asynchronous Python.
@@ -233,17 +235,15 @@ def test_a_job_that_will_never_run_frees_its_id(cluster, end):
     assert send(node, topic, "job", **ttl).status_code == 201
 
 
-@pytest.mark.medium
-def test_keys_from_before_an_upgrade_still_match_after_it(nodes):
-    node = nodes.make("n0")
-    node.program = "unfinalized"
-    node.start()
-    Queue(node, "old")
-    first = send(node, "old", "k", traceparent=TRACES[0]).json()["id"]
-    assert send(node, "old", "k", traceparent=TRACES[1]).status_code == 409
-    to_disk(node, "old")
-    assert metric(node, "sprawl_dedup_job_ids") == 0
-    finalize(node)
+@pytest.mark.long
+@pytest.mark.needs("older-revision")
+@with_release("0.6.0")
+def test_keys_from_before_an_upgrade_still_match_after_it(release, nodes):
+    with upgraded_from_level_11(nodes, release) as node:
+        Queue(node, "old")
+        first = send(node, "old", "k", traceparent=TRACES[0]).json()["id"]
+        assert send(node, "old", "k", traceparent=TRACES[1]).status_code == 409
+        to_disk(node, "old")
     assert send(node, "old", "k", traceparent=TRACES[0]).json()["id"] == first
     assert [send(node, "old", "new", traceparent=one).status_code for one in TRACES] == [201, 200]
 

@@ -6,11 +6,9 @@ from contextlib import closing
 import httpx
 import pytest
 
-from sprawl.features import Feature
 from tests.support.api.calls import ask, call
 from tests.support.api.job_states import listed
 from tests.support.api.queues import KEYS, Queue, fail, payloads
-from tests.support.api.upgrades import finalize, until_level
 from tests.support.nodes.cluster import Nodes
 from tests.support.nodes.sharded import start_sharded, until_settled
 from tests.support.polling import until
@@ -129,15 +127,10 @@ def test_crash_keeps_the_state_of_jobs(nodes, count):
 
 
 @pytest.mark.long
-def test_partition_serves_20_000_leases_after_the_upgrade(nodes):
-    (node,) = start_sharded(nodes, 1, "unfinalized", SPRAWL_ENABLE_AI="false")
-    earlier = Queue(node, "earlier")
-    response = httpx.patch(node.url + earlier.path, json={"max_in_flight": 20_000})
-    assert response.json()["code"] == "not_available"
-    assert "sprawlctl cluster upgrade" in response.json()["detail"]
-    finalize(node)
-    until_level([node], Feature.JOB_STATE)
-    # Repeating the request that created it is no conflict.
+def test_partition_serves_20_000_leases(nodes):
+    (node,) = start_sharded(nodes, 1, SPRAWL_ENABLE_AI="false")
+    Queue(node, "earlier", max_in_flight=1_000)
+    # A request without the field also matches the default of earlier releases.
     assert Queue(node, "earlier").stat("config")["max_in_flight"] == 1_000
     assert Queue(node, "short", on_full="drop_oldest").stat("config")["max_in_flight"] == 1_000
 

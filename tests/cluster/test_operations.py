@@ -10,14 +10,11 @@ from sprawl._native import slot_of
 from sprawl.client.sync import Client
 from sprawl.kafka.errors import ErrorCode
 from sprawl.kafka.topic_ids import topic_uuid
-from tests.compat.builds import release, with_release
 from tests.support.api.calls import ask, payloads, store
 from tests.support.api.subscriptions import pull, respond, subscribe, texts
 from tests.support.kafka.nodes import KafkaNodes, connect, http
-from tests.support.nodes.sharded import slot_rows, start_sharded, until_settled
+from tests.support.nodes.sharded import slot_rows, start_sharded
 from tests.support.polling import until
-
-__all__ = ["release"]
 
 pytestmark = pytest.mark.long
 
@@ -100,19 +97,4 @@ def test_four_nodes(tmp_path):
         cluster = start_sharded(nodes, 4, SPRAWL_AUTO_CREATE_TOPICS="false")
         for node in cluster:
             administer(node, cluster[1])
-        exercise(cluster)
-
-
-@pytest.mark.timeout(1_800)
-@pytest.mark.needs("older-revision")
-@with_release("0.2.0")
-def test_the_leader_runs_0_2_0(release, tmp_path):
-    with closing(KafkaNodes(tmp_path)) as nodes:
-        old = nodes.make("old")
-        cluster = [old, nodes.make("new", old), nodes.make("upgraded", old)]
-        old.root = release
-        for node in cluster:
-            node.start()
-        until_settled(cluster)
-        administer(cluster[1], old)
         exercise(cluster)

@@ -6,11 +6,9 @@ from contextlib import closing
 import httpx
 import pytest
 
-from sprawl.features import Feature
 from tests.support.api.calls import call, store
 from tests.support.api.job_states import listed
 from tests.support.api.queues import KEYS, Queue
-from tests.support.api.upgrades import finalize, until_level
 from tests.support.nodes.cluster import Nodes
 from tests.support.nodes.sharded import start_sharded
 from tests.support.polling import until
@@ -36,13 +34,13 @@ def make_queue(node, name, **config):
     return queue
 
 
-def prefetch(queue, *, is_honoured=True, **headers):
+def prefetch(queue, **headers):
     messages = []
     while len(messages) < len(KEYS):
         url = f"{queue.node.url}{queue.path}:pull"
         response = httpx.post(url, json={"wait_s": 20}, headers=PREFETCH | headers, timeout=60)
         assert "sprawl-warning" not in response.headers
-        assert response.json().get("prefetched", False) == is_honoured
+        assert response.json()["prefetched"]
         assert response.json()["messages"]
         messages += response.json()["messages"]
     return messages
@@ -120,31 +118,10 @@ def test_due_excludes_delays_and_retries(cluster):
     until(lambda: gauge() == len(KEYS), "the gauge omits the unread delays")
 
 
-def test_a_pull_returns_idempotency_keys_once_the_upgrade_is_finalized(nodes):
-    """A node of 0.5.0 would reject the field if a consumer published the message again."""
-    cluster = (node,) = start_sharded(nodes, 1, "unfinalized", SPRAWL_ENABLE_AI="false")
+def test_a_pull_returns_idempotency_keys(nodes):
+    node = nodes.start("n0")
     call(node, "PUT", "topics/jobs", partitions=1)
     call(node, "PUT", "subscriptions/jobs", topics=["jobs"], lease_s=600)
-
-    def pulled_key(key):
-        store(node, "jobs", "job", headers={"Idempotency-Key": key})
-        (message,) = call(node, "POST", "subscriptions/jobs:pull", wait_s=30).json()["messages"]
-        return message.get("original_idempotency_key")
-
-    assert pulled_key("before") is None
-    finalize(node)
-    until_level(cluster, Feature.JOB_STATE)
-    assert pulled_key("after") == "after"
-
-
-@pytest.mark.parametrize("count", [1, pytest.param(4, marks=pytest.mark.long)])
-def test_header_takes_effect_once_the_upgrade_is_finalized(nodes, count):
-    cluster = start_sharded(nodes, count, "unfinalized", SPRAWL_ENABLE_AI="false")
-    node = cluster[-1]
-    queue = make_queue(node, "upgraded")
-    expire(queue, prefetch(queue, is_honoured=False), started=True)
-    expire(queue, prefetch(queue, is_honoured=False))
-    finalize(node)
-    until_level(cluster, Feature.JOB_STATE)
-    expire(queue, prefetch(queue))
-    assert summary(prefetch(queue)) == {(3, True)}
+    store(node, "jobs", "job", headers={"Idempotency-Key": "k"})
+    (message,) = call(node, "POST", "subscriptions/jobs:pull", wait_s=30).json()["messages"]
+    assert message["original_idempotency_key"] == "k"

@@ -13,6 +13,7 @@ from websockets.sync.client import connect
 
 from sprawl._native import cursor_decode, cursor_encode
 from sprawl.client.timestamps import milliseconds
+from tests.compat.builds import release, upgraded_from_level_11, with_release
 from tests.support.api.calls import ask, call, payloads, store
 from tests.support.api.queues import Queue, fail
 from tests.support.api.tiers import publish_lines
@@ -21,6 +22,8 @@ from tests.support.nodes.sharded import start_sharded
 from tests.support.nodes.sprawlctl import ctl, ctl_at
 from tests.support.polling import until
 from tests.support.programs.terminal import sprawlctl_on_terminal
+
+__all__ = ["release"]  # fixture
 
 DAY_S = 86_400
 TENANT = {"headers": {"tenant": "7"}}
@@ -40,13 +43,6 @@ def cluster(request, tmp_path_factory):
 @pytest.fixture
 def node(cluster):
     return cluster[-1]
-
-
-@pytest.fixture(scope="module", params=[1, pytest.param(4, marks=pytest.mark.long)])
-def unfinalized(request, tmp_path_factory):
-    """A node before its upgrade is finalized, when retention does not wait for delays yet."""
-    with closing(Nodes(tmp_path_factory.mktemp("unfinalized"), no_failover=True)) as nodes:
-        yield start_sharded(nodes, request.param, "unfinalized", SPRAWL_ENABLE_AI="false")[-1]
 
 
 def make_queue(node, name, topic=None, **config):
@@ -132,17 +128,13 @@ def test_filter_results_survive_a_crash_and_count_once(nodes):
         assert (queue.stat("filtered"), diagnosis_of(queue)) == (30, code)
 
 
-@pytest.mark.parametrize("is_pulled", [False, True])
-def test_retention_below_a_pending_delay_warns(unfinalized, is_pulled):
-    node, topic = unfinalized, f"later-{is_pulled}"
-    queue = make_queue(node, topic)
-    is_alone = len(ask(node, "/v1/cluster")["members"]) == 1
-    no_loss = "" if is_alone else "the effect on consumer groups is unknown"
-    add(node, topic, 10, delay_s=3_600)
-    add(node, topic, 1, delay_s=14 * DAY_S)
-    if is_pulled:
-        assert queue.pull(wait_s=0.2) == []
-    assert preview(node, topic, retention={"age_s": 15 * DAY_S}) == no_loss
+def test_retention_below_an_unlimited_retry_warns(node):
+    topic = "later"
+    queue = make_queue(node, topic, max_attempts=0)
+    add(node, topic, 11)
+    queue.respond("nack", queue.take(10), delay_s=3_600)
+    queue.respond("nack", queue.take(1), delay_s=14 * DAY_S)
+    assert not preview(node, topic, retention={"age_s": 15 * DAY_S})
     assert not preview(node, topic, ttl_s=60)
     assert f"{queue.name} (backlog 11) before" in preview(node, topic, retention={"age_s": DAY_S})
     assert "as newer ones arrive" in preview(node, topic, retention={"count": 100})
@@ -152,18 +144,17 @@ def test_retention_below_a_pending_delay_warns(unfinalized, is_pulled):
     assert diagnosis_of(queue) == "delay_exceeds_retention"
     queue.edit(hold_retention=True)
     assert diagnosis_of(queue) is None
-    assert preview(node, topic, retention={"age_s": 60}) == no_loss
+    assert not preview(node, topic, retention={"age_s": 60})
 
 
-def test_sprawlctl_asks_on_a_terminal_even_without_a_subscription(unfinalized):
-    node = unfinalized
-    call(node, "PUT", "topics/unread", partitions=8)
-    for partition in range(8):
-        call(node, "POST", "topics/unread:purge")
-        store(
-            node, "unread", "job", params={"partition": partition}, headers={"Sprawl-Delay": "2d"}
-        )
-        assert "before they are due" in preview(node, "unread", retention={"age_s": DAY_S})
+@pytest.mark.long
+@pytest.mark.needs("older-revision")
+@with_release("0.6.0")
+def test_sprawlctl_asks_before_a_limit_deletes_a_delay_from_level_11(release, nodes):
+    with upgraded_from_level_11(nodes, release) as node:
+        call(node, "PUT", "topics/unread", partitions=8)
+        store(node, "unread", "job", params={"partition": 7}, headers={"Sprawl-Delay": "2d"})
+    assert "before they are due" in preview(node, "unread", retention={"age_s": DAY_S})
     command = "topic", "edit", "unread", "--retention-age", "1d"
     assert "before they are due" in ctl(node, *command, "--dry-run", "-o", "json").stdout
     for answer, age_s in (("n", 0), ("y", DAY_S)):

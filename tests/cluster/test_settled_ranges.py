@@ -4,6 +4,7 @@ import httpx
 import pytest
 from confluent_kafka import Consumer, TopicPartition
 
+from tests.compat.builds import release, upgraded_from_level_11, with_release
 from tests.support.api.backups import create_backup, restore_and_start, sprawlctl
 from tests.support.api.calls import ask, call
 from tests.support.api.jobs import publish
@@ -17,13 +18,12 @@ from tests.support.api.settled import (
 )
 from tests.support.api.subscriptions import pull, respond, subscribe
 from tests.support.api.tiers import metric, partition, put, tiers
-from tests.support.api.upgrades import finalize
 from tests.support.cloud.tier import cloud, minio_place, to_cloud
 from tests.support.nodes.sharded import leader_first, partition_row, start_sharded, until_settled
 from tests.support.polling import until
 from tests.support.ports import free_port
 
-__all__ = ["cloud", "minio_place"]  # fixtures
+__all__ = ["cloud", "minio_place", "release"]  # fixtures
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(900)]
 
@@ -240,21 +240,14 @@ def test_a_topic_that_discards_old_messages_shares_its_windows_with_others(nodes
     assert 60 <= message_count(node, "events") == 400 - start_offset < 130
 
 
-def test_an_upgraded_node_records_no_ranges_until_it_is_finalized(nodes):
-    node = nodes.make("a", **limits(DISK_MIB))
-    node.program = "unfinalized"
-    node.start()
-    jobs = ScatteredJobs(node)
-    jobs.run(12 * MIB, pending_count=2)
-    # The removal of a later prefix shows that acknowledged retention has had its turn.
-    put(node, "probe", retention={"acknowledged": True})
-    subscribe(node, "probe", name="probe")
-    publish(node, "probe", "x")
-    respond(node, "ack", *pull(node, 1, "probe"), name="probe")
-    until(lambda: not message_count(node, "probe"))
-    sprawlctl("tier", "compact", "-n", node.url)
-    assert len(jobs.read()) == jobs.published_bytes // JOB_BYTES
-    finalize(node)
+@pytest.mark.long
+@pytest.mark.needs("older-revision")
+@with_release("0.6.0")
+def test_jobs_that_were_settled_at_level_11_are_removed_after_the_upgrade(release, nodes):
+    with upgraded_from_level_11(nodes, release, **limits(DISK_MIB)) as node:
+        jobs = ScatteredJobs(node)
+        jobs.run(12 * MIB, pending_count=2)
+        assert len(jobs.read()) == jobs.published_bytes // JOB_BYTES
     until_small(node, jobs)
     jobs.finish_pending()
 

@@ -1,4 +1,4 @@
-"""A pending delay under a retention limit, and the settings and levels that change retention."""
+"""A pending delay under a retention limit, and the settings that change retention."""
 
 import pytest
 
@@ -6,7 +6,6 @@ from tests.support.api import jobs
 from tests.support.api.calls import ask, call, payloads
 from tests.support.api.queues import Queue
 from tests.support.api.tiers import publish_lines
-from tests.support.api.upgrades import finalize
 from tests.support.nodes.process import NodeProcess
 from tests.support.nodes.sprawlctl import ctl
 from tests.support.polling import until
@@ -78,19 +77,6 @@ def test_a_hold_survives_the_checkpoint_of_its_window(broker):
     jobs.publish(broker, "probe", "probe")
     until(lambda: start_offset(broker, "probe") == 1)
     assert payloads(broker, "jobs") == ["far", "new", "new", "new"]
-
-
-def test_delays_are_held_only_once_the_upgrade_is_finalized(tmp_path):
-    with NodeProcess(tmp_path / "data", tmp_path / "log", program="unfinalized") as node:
-        node.start()
-        call(node, "PUT", "topics/jobs", retention={"count": 1})
-        jobs.publish(node, "jobs", "before", delay_s=86_400)
-        jobs.publish(node, "jobs", "first")
-        until(lambda: payloads(node, "jobs") == ["first"])
-        finalize(node)
-        jobs.publish(node, "jobs", "after", delay_s=86_400)
-        jobs.publish(node, "jobs", "second")
-        assert payloads(node, "jobs") == ["after", "second"]
 
 
 def test_a_setting_lets_a_pattern_cause_removals(tmp_path):

@@ -64,6 +64,16 @@ def test_a_dry_run_changes_and_records_nothing(node, method, path, body):
     assert httpx.get(f"{node.url}/v1/subscriptions/new").status_code == 404
 
 
+@pytest.mark.parametrize(
+    ("method", "path", "body"),
+    [("PUT", "topics/t", {"ttl_s": 60}), ("PATCH", "subscriptions/q", {"lease_s": 60})],
+)
+def test_a_dry_run_of_an_edit_is_not_recorded(node, method, path, body):
+    records_count = node.log.read_text().count("action=")
+    assert httpx.request(method, f"{node.url}/v1/{path}?dry_run", json=body).json()["dry_run"]
+    assert node.log.read_text().count("action=") == records_count
+
+
 def test_the_legacy_api_rejects_a_dry_run(node):
     response = httpx.post(f"{node.url}/subscribe?dry_run=true", json={"topic": "t", "id": "new"})
     assert response.status_code == 400

@@ -155,7 +155,7 @@ class World(httpx.Client):
         # The creation of a topic by an earlier publish is recorded up to a second later.
         records = (one for one in map(json.loads, lines) if one["action"] != "auto_create_topic")
         # The node updates the dead-letter topics of earlier tests in the background.
-        return [one for one in records if "query.dry_run" not in one and one["user"] != "$node"]
+        return [one for one in records if one["user"] != "$node"]
 
 
 def bearer(token):

@@ -26,7 +26,7 @@ def purge_dead_letters(context: Context) -> None:
 
 def _run_dead_letter_job(context: Context, action: str) -> tuple[Subscription, list[DeadLetter]]:
     subscription = context.choose([one for one in context.model.subscriptions if one.listed])
-    if context.has_job_state and context.random.random() < 0.5:
+    if context.random.random() < 0.5:
         # An operator often corrects a subscription before handling its dead letters.
         with suppress(NotApplicable):
             context.choose([edit, change_topics])(context, subscription)

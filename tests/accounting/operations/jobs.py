@@ -4,7 +4,7 @@ import time
 from dataclasses import replace
 
 from sprawl.client.replies import ReplyAddress
-from tests.accounting.context import VERBS, Context, NotApplicable
+from tests.accounting.context import VERBS, Context
 from tests.accounting.model import Delivery, Message, Reply, Subscription, Violation
 from tests.accounting.operations.nodes import restart_nodes
 from tests.accounting.operations.registry import Uses, operation
@@ -29,8 +29,6 @@ def lease_some(context: Context, subscription: Subscription | None = None) -> No
 @operation(2, Uses.CONSUMER)
 def repeat_pull(context: Context) -> None:
     """Send a pull twice with one id. The repeat must lease nothing else."""
-    if not context.has_job_state:
-        raise NotApplicable
     client, pull_id = context.client, context.step_id
     subscription = context.choose([one for one in context.model.subscriptions if one.active])
     context.observe_elections()
@@ -66,10 +64,10 @@ def abandon_prefetched(context: Context) -> None:
     leased = context.pull(
         subscription, context.random.randint(1, 8), pull_id=pull_id, prefetches=True
     )
-    started = [one for one in leased if context.has_job_state and context.random.random() < 0.4]
+    started = [one for one in leased if context.random.random() < 0.4]
     for one in started:
         context.extend(subscription, one, started=True)
-    if context.has_job_state and context.random.random() < 0.3:
+    if context.random.random() < 0.3:
         restart_nodes(context, is_graceful=False)
     for one in leased:
         if (lease := one.lease) is None:
@@ -156,8 +154,6 @@ def _cancel_results(context: Context, subscription: Subscription, delivery: Deli
     if context.model.is_valid(delivery.lease, time.time()):
         return {"leased"}
     may_be_leased = delivery.lease is not None or subscription.has_unknown_leases
-    # Version 0.5.0 assumes that a consumer still works under a lease that a crash has ended.
-    may_be_leased |= delivery.had_stale_lease and not context.has_job_state
     return {"cancelled", "leased"} if may_be_leased else {"cancelled"}
 
 

@@ -56,8 +56,6 @@ def lower_retention(context: Context) -> None:
     if topic.imported_ends is None:
         publish_burst(context, topic)
     _use_subscriptions(context, topic, lease_some, edit)
-    if not context.has_job_state:
-        _await_dead_letters(context)
     # Both limits are 1, so a count keeps the newest message of each partition.
     excess = [
         one
@@ -68,12 +66,8 @@ def lower_retention(context: Context) -> None:
         if not _is_held(context, message) and not _is_kept_for_delay(context, message):
             message.removable_by = "retention"
             # Behind a delayed or failed message, a limit puts settled ones into a settled range.
-            message.is_released |= (
-                context.has_job_state
-                and not _is_pending(context, message)
-                and any(
-                    message.follows(one) for one in topic.messages if one.delay_s or one.has_failed
-                )
+            message.is_released |= not _is_pending(context, message) and any(
+                message.follows(one) for one in topic.messages if one.delay_s or one.has_failed
             )
     topic.has_had_limit = True
     context.configure_topic(topic, retention={name: 1})
@@ -85,9 +79,9 @@ def lower_retention(context: Context) -> None:
         _reclaim(context)
     else:
         # A delay also keeps the pending messages behind it once its own message is gone.
-        delayed = [one for one in topic.messages if one.delay_s and context.has_job_state]
+        delayed = [one for one in topic.messages if one.delay_s]
         # A failure keeps the messages from the first pending one that may have been delivered.
-        failed = [one for one in topic.messages if one.has_failed and context.has_job_state]
+        failed = [one for one in topic.messages if one.has_failed]
         delayed += [
             one
             for one in topic.readable
@@ -101,23 +95,6 @@ def lower_retention(context: Context) -> None:
     context.configure_topic(topic, retention={name: None})
     # Only a drain makes `lost` exact, and a later seek or purge would excuse a wrong count.
     _use_subscriptions(context, topic, _read_statistics, edit, Context.drain)
-
-
-def _await_dead_letters(context: Context) -> None:
-    """Wait for the pending dead letters, which a limit can overtake below feature level 12."""
-    counts = {
-        one.path: len(one.dead_letters) - one.uncounted_dead_letters
-        for one in context.model.subscriptions
-        if one.dead_letters
-    }
-    context.wait_until(
-        "the dead letters are stored and counted",
-        lambda: all(
-            context.client.call("GET", path)["dead_letters"] >= count
-            for path, count in counts.items()
-        ),
-        invariant="G1",
-    )
 
 
 def _read_statistics(context: Context, subscription: Subscription) -> None:
@@ -146,7 +123,7 @@ def remove_acknowledged(context: Context) -> None:
             context.drain(subscription)
     released = [one for one in topic.readable if _is_released(context, one)]
     for message in released:
-        message.removable_by, message.is_released = "retention", context.has_job_state
+        message.removable_by, message.is_released = "retention", True
     topic.has_had_limit = True
     context.configure_topic(topic, retention={"acknowledged": True})
     # Restored progress keeps messages until a pull has passed them, or until a delay ends.
@@ -245,8 +222,6 @@ def _is_released(context: Context, message: Message) -> bool:
     topic, deliveries = message.topic, list(context.model.deliveries_of(message))
     if any(one.state == "pending" for _, one in deliveries):
         return False
-    if not context.has_job_state:
-        return True
     is_unread = message.offset >= topic.group_offsets.get(message.partition, message.offset + 1)
     # A pattern can delay a removal, but not cause it.
     return not is_unread and any(
@@ -257,20 +232,16 @@ def _is_released(context: Context, message: Message) -> bool:
 
 def _is_kept_for_delay(context: Context, message: Message) -> bool:
     """Return True if limits must keep a pending message, which is delayed or follows one that is."""
-    return (
-        context.has_job_state
-        and _is_pending(context, message)
+    return _is_pending(context, message) and any(
+        (one is message or message.follows(one))
+        and one.delay_s
+        and time.time() < one.published_s + one.delay_s + _DELAY_GRACE_S
         and any(
-            (one is message or message.follows(one))
-            and one.delay_s
-            and time.time() < one.published_s + one.delay_s + _DELAY_GRACE_S
-            and any(
-                delivery.state == "pending" and delivery.holds_delay
-                for _, delivery in context.model.deliveries_of(one)
-            )
-            and not one.removable_by
-            for one in message.topic.readable
+            delivery.state == "pending" and delivery.holds_delay
+            for _, delivery in context.model.deliveries_of(one)
         )
+        and not one.removable_by
+        for one in message.topic.readable
     )
 
 

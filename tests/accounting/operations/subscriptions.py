@@ -16,9 +16,7 @@ def seek(context: Context, subscription: Subscription | None = None) -> None:
     context.log(f"{subscription.name} to {start}")
     for one in subscription.deliveries.values():
         if start == "latest" or not one.is_copy:
-            subscription.seek(
-                one, is_skipped=start == "latest", has_job_state=context.has_job_state
-            )
+            subscription.seek(one, is_skipped=start == "latest")
 
 
 @operation(1, Uses.CONSUMER)
@@ -36,9 +34,7 @@ def seek_partition(context: Context) -> None:
         # It does not recall the messages that other partitions have released.
         delivery.is_ordered &= not topic.has_grown
         if message.partition == target.partition:
-            subscription.seek(
-                delivery, is_skipped=target.follows(message), has_job_state=context.has_job_state
-            )
+            subscription.seek(delivery, is_skipped=target.follows(message))
 
 
 @operation(2, Uses.CONSUMER)
@@ -51,7 +47,7 @@ def edit(context: Context, subscription: Subscription | None = None) -> None:
             ("max_rate", [0, 1_000]),
             ("fair", [False, True]),
             ("max_in_flight_per_key", [0, 1, 2]),
-            *([("max_rate_per_key", [0, 20, 1_000])] if context.has_job_state else []),
+            ("max_rate_per_key", [0, 20, 1_000]),
             ("retry", [[0], [0.3]]),
             ("hold_retention", [False, True]),
             ("dead_letter", [f"{subscription.name}.dead", context.user.qualify("shared.dead")]),
@@ -103,7 +99,7 @@ def change_topics(context: Context, subscription: Subscription | None = None) ->
     )
     for topic in model.topics:
         if topic in before and not subscription.reads(topic):
-            subscription.forget(topic, keeps_counts=context.has_job_state)
+            subscription.forget(topic)
         elif topic not in before and subscription.reads(topic):
             subscription.start(topic)
 
@@ -115,7 +111,7 @@ def create_subscription(context: Context) -> None:
         raise NotApplicable
     config = draw_subscription(context.user, context.random)
     config |= {"retry": [0], "from": context.choose(["earliest", "earliest", "latest"])}
-    if config["fair"] and context.has_job_state:
+    if config["fair"]:
         config["max_rate_per_key"] = context.choose([0, 20, 1_000])
     subscription = Subscription(context.step_id, config)
     context.client.call("PUT", subscription.path, config)

@@ -3,19 +3,19 @@
 import pytest
 
 from sprawl.cluster.broker_ids import derived_broker_id
-from tests.compat.builds import release, with_release
+from tests.compat.cases import FROZEN
+from tests.compat.deployment import start, unpack
 from tests.support.api.backups import create_backup, restore_and_start
 from tests.support.api.calls import ask, store
 from tests.support.cloud.compacted_topic import cloud, upload
 from tests.support.cloud.tier import minio_place
 from tests.support.kafka.nodes import KafkaNodes, connect, kafka_port
-from tests.support.nodes.cluster import close_and_report, until_both_replicate
+from tests.support.nodes.cluster import close_and_report
 from tests.support.nodes.sharded import start_sharded
 from tests.support.nodes.sprawlctl import ctl_tier
 from tests.support.polling import until
-from tests.support.programs.child_process import ROOT
 
-__all__ = ["cloud", "minio_place", "release"]  # fixtures
+__all__ = ["cloud", "minio_place"]  # fixtures
 
 pytestmark = pytest.mark.long
 
@@ -84,39 +84,12 @@ def test_a_restore_from_the_bucket_keeps_the_ids(nodes, cloud):
     assert broker_ids(restored, rejoined) == (1002, 1001)
 
 
-@pytest.mark.timeout(1_800)
-@pytest.mark.needs("older-revision")
-@with_release("0.3.0")
-def test_a_single_node_keeps_its_id_through_an_upgrade_and_restores(release, nodes, tmp_path):
-    node = nodes.make("old")
-    node.root = release
-    node.start()
-    ids = broker_ids(node)
-    create_backup(node, tmp_path / "before")
-    node.stop()
-    node.root = ROOT
-    node.start()
+def test_a_node_of_0_3_0_keeps_its_id_through_an_upgrade_and_a_restore(nodes, tmp_path):
+    unpack(FROZEN / "0.3.0/1-killed.tar.xz", tmp_path)
+    node, ids = nodes.make("n0"), (derived_broker_id("n0"),)
+    start([node])
     assert broker_ids(node) == ids
     create_backup(node, tmp_path / "after")
     assert broker_ids(node, nodes.start("new", node)) == (*ids, 1001)
-    for backup in ("before", "after"):
-        restored = nodes.make(f"restored-{backup}", SPRAWL_NODE_ID="old")
-        assert broker_ids(restore_and_start(restored, tmp_path / backup)) == ids
-
-
-@pytest.mark.timeout(1_800)
-@pytest.mark.needs("older-revision")
-@with_release("0.3.0")
-def test_all_versions_report_the_same_ids_during_a_rolling_upgrade(release, nodes):
-    old = nodes.make("old")
-    old.root = release
-    old.start()
-    during = nodes.start("during", old)
-    until_both_replicate((old, during))
-    ids = derived_broker_id("old"), derived_broker_id("during")
-    assert broker_ids(old, during) == ids
-    old.stop()
-    old.root = ROOT
-    old.start()
-    until_both_replicate((old, during))
-    assert broker_ids(old, during, nodes.start("after", old)) == (*ids, 1001)
+    restored = nodes.make("restored", SPRAWL_NODE_ID="n0")
+    assert broker_ids(restore_and_start(restored, tmp_path / "after")) == ids

@@ -49,12 +49,15 @@ def test_a_user_gets_the_rights_of_its_rule(secured, version):
         assert wire.call(50, 0, {}).error_code == ErrorCode.cluster_authorization_failed
 
 
-def test_any_caller_may_describe_an_empty_list_of_users(tmp_path):
-    token = create_token(tmp_path / "auth", Principal("app"))
+@pytest.mark.parametrize("is_monitor", [False, True])
+def test_empty_lists_of_acls_quotas_and_users_need_the_monitor_right(tmp_path, is_monitor):
+    token = create_token(tmp_path / "auth", Principal("app", monitor=is_monitor))
+    any_acl = {"resource_type_filter": 1, "pattern_type_filter": 1, "operation": 1}
+    requests = (29, 3, any_acl | {"permission_type": 1}), (48, 1, {}), (50, 0, {})
     with kafka_node(tmp_path, authFile=tmp_path / "auth") as node, connect(node) as wire:
         assert not wire.login(token).error_code
-        response = wire.call(50, 0, {})
-        assert not response.error_code and not response.results
+        codes = {wire.call(*request).error_code for request in requests}
+    assert codes == {ErrorCode.none if is_monitor else ErrorCode.cluster_authorization_failed}
 
 
 def test_failures_do_not_reveal_which_users_exist(secured):

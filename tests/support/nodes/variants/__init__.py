@@ -114,10 +114,6 @@ PROGRAMS: Final = {
         "from sprawl.cluster.links.hello import Hello; "
         "Hello.__init__.__defaults__ = (False, (5, 5), 8)"
     ),
-    # Advertises the feature level of version 0.3.0.
-    "level-9": _patched(
-        "from sprawl.node.data.directory import Directory; Directory.feature_level = 9"
-    ),
     # A new directory starts at the level of 0.5.0, as after an upgrade that is not finalized.
     "unfinalized": _patched(f"from {__name__} import upgrading; upgrading.start_unfinalized()"),
     # Crashes at the step of a finalization that CRASH_STEP names.
