@@ -77,7 +77,7 @@ DELAY_S_MAX: Final = 366 * 86_400
 # Leased messages per subscription and partition, and the default of `max_in_flight`.
 SUBSCRIPTION_LEASES_MAX: Final = 50_000
 SUBSCRIPTION_LEASES_DEFAULT: Final = 20_000
-# Leased messages per subscription and partition below feature level 12.
+# Highest `max_in_flight_per_key`, and the leases that fit in a short progress record.
 SUBSCRIPTION_IN_FLIGHT_MAX: Final = 2_000
 # Messages that one progress record lists. Retries reach this only while a node runs 0.3.0.
 SUBSCRIPTION_OPEN_MAX: Final = 64_000
@@ -505,7 +505,6 @@ DEAD_LETTERS_AT_ONCE: Final = 16_384
 # Message ids in the filter of one redrive or dead-letter purge.
 REDRIVE_IDS_MAX: Final = 10_000
 # Separate offset ranges of redriven or purged dead letters that late acks may leave in a subscription.
-# It also applies to filters until the upgrade to 0.6.0 is finalized.
 REDRIVE_RANGES_MAX: Final = 100_000
 # Earlier dead-letter topics that a subscription still lists and redrives from.
 FORMER_DEAD_LETTER_TOPICS_MAX: Final = 32

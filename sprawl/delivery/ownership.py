@@ -296,6 +296,5 @@ class Ownership:
         self._retry_waiting_requests()
 
     def _update_routing(self) -> None:
-        # Without the markers, requests go to the coordinator. One that runs version 0.2.0 appends
-        # the markers only when it gets a request.
+        # Without the markers, requests go to the coordinator.
         self._engine.set_delivering(list(self._delivery.table.slots), self._records.has_markers)

@@ -53,7 +53,7 @@ from sprawl.security.fair_share import FairShare, Owner
 
 _GROUP_KEY_PREFIX: Final = kind_code("GROUP")
 _OFFSET_KEY_PREFIX: Final = kind_code("OFFSET")
-# The following are separate records, which older versions ignore.
+# The following are separate records, which an offset from an older version may lack.
 _COUNTS_KEY_PREFIX: Final = kind_code("GROUP_PARTITION_COUNTS")
 _NEGATIVE_OFFSET_KEY_PREFIX: Final = kind_code("NEGATIVE_OFFSET")
 _LEADER_EPOCH_KEY_PREFIX: Final = kind_code("OFFSET_LEADER_EPOCH")
@@ -273,7 +273,7 @@ class Groups:
     def is_routed_by_name(self) -> bool:
         """Whether this node knows that groups are served by their own slots' leaders.
 
-        A coordinator that runs version 0.2.0 serves all of them until the first one is created.
+        Requests go to the coordinator until the layout markers are committed.
         """
         return self._records.has_markers
 
@@ -894,7 +894,7 @@ def _read_offset(found: Mapping[bytes, bytes], digest: bytes) -> tuple[Place, Co
     leader_epoch, epoch_ns = _read_optional(
         found, _LEADER_EPOCH_KEY_PREFIX + digest, _EPOCH_VALUE_FORMAT.unpack, _NO_EPOCH_VALUE
     )
-    # Older versions rewrite only some of the records, so the others may be stale.
+    # Older versions rewrote only some of the records, so the others may be stale.
     return (name, topic, partition), Committed(
         offset,
         at_ns,

@@ -69,8 +69,8 @@ class RecordAppender(Protocol):
 class Records:
     """Appends to ``$sys.subscriptions``. Writes are discarded without a disk tier.
 
-    The layout markers precede all other records, because version 0.2.0 assumes an older layout
-    without them. A standalone node appends them with its first record, because only a node with an
+    The layout markers precede all other records, because a log without them has an older
+    layout. A standalone node appends them with its first record, because only a node with an
     empty log can join a cluster. In a replicated log, ``Ownership`` appends them.
     """
 

@@ -314,7 +314,7 @@ def endpoints() -> Iterator[Endpoint]:
         permission="admin",
         handler=v1_tiers.start_compaction,
         responses={202: Compaction},
-        errors=("older_version", "not_available", "unavailable"),
+        errors=("not_available", "unavailable"),
         since="0.4.0",
     )
     yield Endpoint(

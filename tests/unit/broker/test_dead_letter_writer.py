@@ -150,4 +150,5 @@ async def test_the_key_is_that_of_earlier_releases(broker):
     await broker.until_stored("work", 1)
     secret = broker.all.table.get("work").number.to_bytes(8)
     key = blake2b(f"0/{message['id']}".encode(), key=secret, digest_size=16).hexdigest()
-    assert [request.idempotency_key for request in broker.requests] == [key]
+    ((*_, sent_key, _content_type),) = decode_batches(broker.requests[0].batch)
+    assert sent_key == key

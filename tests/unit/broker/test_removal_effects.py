@@ -6,7 +6,6 @@ from sprawl.broker.effects.cluster import preview_member_removal
 
 
 @pytest.mark.parametrize("is_forced", [False, True])
-def test_a_forced_removal_warns_that_offsets_may_be_reused(is_forced):
+def test_a_forced_removal_warns_that_messages_can_be_lost(is_forced):
     effects = preview_member_removal("n2", [], is_forced=is_forced)
-    assert any("offsets may be reused" in text for text in effects.texts) == is_forced
-    assert any("aborted records can become readable" in text for text in effects.texts) == is_forced
+    assert any("are lost permanently" in text for text in effects.texts) == is_forced

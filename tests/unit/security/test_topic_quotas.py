@@ -39,9 +39,9 @@ def test_the_auth_file_takes_precedence():
     index.put_user("a", UserRecord("a", Rights(manage=("a",)), quotas=QUOTAS))
     index.use_file([UserRecord("a"), UserRecord("b", Rights(manage=("b",)), quotas=QUOTAS)])
     index.watch(seen.__setitem__)
-    assert seen == {"a": None, "b": (("b",), 5, 0, False)}
+    assert seen == {"a": None, "b": (("b",), 5, 0)}
     index.use_file([])
-    assert seen == {"a": (("a",), 5, 0, False), "b": None}
+    assert seen == {"a": (("a",), 5, 0), "b": None}
 
 
 @pytest.mark.parametrize(
