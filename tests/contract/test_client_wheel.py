@@ -15,7 +15,6 @@ import uuid
 import venv
 import zipfile
 from importlib import metadata
-from pathlib import Path
 
 import pytest
 
@@ -128,8 +127,8 @@ def test_client_works_alone_in_under_10_mb(node, client_wheel, client_only):
     assert client_wheel.name == f"sprawl_client-{sprawl.__version__}-py3-none-any.whl"
     run(sys.executable, "scripts/wheel_contents.py", client_wheel, cwd=ROOT)
     assert client_only.round_trip(node) == "pure"
-    tree = os.walk(client_only.site, followlinks=True)
-    assert sum(Path(top, n).stat().st_size for top, _, names in tree for n in names) < 10_000_000
+    tree = client_only.site.walk(follow_symlinks=True)
+    assert sum((top / n).stat().st_size for top, _, names in tree for n in names) < 10_000_000
 
     # It reads every codec, although cramjam is not installed.
     topic = f"wheel-{uuid.uuid4().hex}"
@@ -142,7 +141,7 @@ from sprawl.client.sync import Client, SprawlError
 with Client({node.url!r}) as client:
     print(*(m.text.split()[-1] for m in client.read({topic!r}, follow=False)))
     try:
-        client.producer(compression="zstd")
+        client.producer(compression="lz4")
     except SprawlError as error:
         print(error)
 """

@@ -1,4 +1,4 @@
-"""Record batch compression. gzip is built in; snappy, lz4 and zstd need the cramjam package."""
+"""Record batch compression. gzip and zstd are built in; snappy and lz4 need the cramjam package."""
 
 import gzip
 import io
@@ -19,15 +19,27 @@ _XERIAL_BLOCK_BYTES: Final = 32 * 1024
 
 
 class MissingCodec(InvalidRequest):
-    """The codec needs a package that is not installed."""
+    """The codec needs a module that is not installed."""
 
 
 def check_codec(codec: int) -> None:
     """Raise ``SprawlError`` unless Kafka's codec number ``codec`` is usable."""
     if not 0 <= codec <= _ZSTD:
         raise error_for("unsupported_media_type", f"codec {codec} is not one of 0 to 4")
-    if codec > _GZIP:
+    if codec == _ZSTD:
+        _zstd()
+    elif codec > _GZIP:
         _cramjam()
+
+
+def _zstd() -> ModuleType:
+    try:
+        return import_module("compression.zstd")
+    except ModuleNotFoundError:  # It is an optional part of CPython.
+        raise MissingCodec(
+            "this Python was built without the compression.zstd module; use gzip",
+            code="invalid_parameter",
+        ) from None
 
 
 def _cramjam() -> ModuleType:
@@ -35,8 +47,8 @@ def _cramjam() -> ModuleType:
         return import_module("cramjam")
     except ModuleNotFoundError:
         raise MissingCodec(
-            "snappy, lz4 and zstd compression need the cramjam package; "
-            'run "pip install cramjam" or use gzip',
+            "snappy and lz4 compression need the cramjam package; "
+            'run "pip install cramjam" or use zstd',
             code="invalid_parameter",
         ) from None
 
@@ -46,9 +58,9 @@ def compress(codec: int, data: bytes) -> bytes:
     check_codec(codec)
     if codec == _GZIP:
         return gzip.compress(data, compresslevel=6, mtime=0)
-    cramjam = _cramjam()
     if codec == _ZSTD:
-        return bytes(cramjam.zstd.compress(data, level=3))
+        return bytes(_zstd().compress(data, level=3))
+    cramjam = _cramjam()
     if codec == _LZ4:
         compressor = cramjam.lz4.Compressor(block_linked=False)
         compressor.compress(data)
@@ -65,13 +77,10 @@ def decompress(codec: int, data: bytes) -> bytes:
     check_codec(codec)
     limit = INFLATED_BYTES_MAX
     if codec == _GZIP:
-        try:
-            with gzip.GzipFile(fileobj=io.BytesIO(data)) as stream:
-                output = stream.read(limit + 1)
-        except (OSError, EOFError, zlib.error) as error:
-            raise ValueError(f"corrupt gzip data: {error}") from error
-        _check_size(len(output), limit)
-        return output
+        return _read_bounded("gzip", gzip.GzipFile(fileobj=io.BytesIO(data)), zlib.error)
+    if codec == _ZSTD:
+        zstd = _zstd()
+        return _read_bounded("zstd", zstd.ZstdFile(io.BytesIO(data)), zstd.ZstdError)
     cramjam = _cramjam()
     try:
         if codec == _SNAPPY:
@@ -80,10 +89,20 @@ def decompress(codec: int, data: bytes) -> bytes:
             return b"".join(map(cramjam.snappy.decompress_raw, blocks))
         # An anonymous mapping uses memory only for the pages that are written.
         buffer = mmap.mmap(-1, limit)
-        length = (cramjam.lz4 if codec == _LZ4 else cramjam.zstd).decompress_into(data, buffer)
+        length = cramjam.lz4.decompress_into(data, buffer)
     except cramjam.DecompressionError as error:
         raise ValueError(f"records are corrupt or exceed {limit} bytes: {error}") from error
     return buffer[:length]
+
+
+def _read_bounded(name: str, stream: io.BufferedIOBase, corruption: type[Exception]) -> bytes:
+    try:
+        with stream:
+            output = stream.read(INFLATED_BYTES_MAX + 1)
+    except (OSError, EOFError, corruption) as error:
+        raise ValueError(f"corrupt {name} data: {error}") from error
+    _check_size(len(output), INFLATED_BYTES_MAX)
+    return output
 
 
 def _check_size(size: int, limit: int) -> None:

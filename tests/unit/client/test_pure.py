@@ -114,8 +114,25 @@ def test_decompression_is_bounded(name):
 def test_missing_codec_names_the_package(monkeypatch):
     monkeypatch.setitem(sys.modules, "cramjam", None)
     compression.check_codec(CODECS["gzip"])
+    zstd = CODECS["zstd"]
+    assert compression.decompress(zstd, compression.compress(zstd, b"data")) == b"data"
     with pytest.raises(InvalidRequest, match="pip install cramjam"):
+        compression.check_codec(CODECS["lz4"])
+
+
+def test_python_without_zstd_is_reported(monkeypatch):
+    monkeypatch.setitem(sys.modules, "compression.zstd", None)
+    with pytest.raises(compression.MissingCodec, match="built without"):
         compression.check_codec(CODECS["zstd"])
+
+
+def test_zstd_frames_are_concatenated_and_corrupt_ones_rejected():
+    zstd = CODECS["zstd"]
+    frame = compression.compress(zstd, b"data" * 100)
+    assert compression.decompress(zstd, frame * 2) == b"data" * 200
+    for corrupt in (frame[:-1], frame[1:], frame + b"trailing bytes"):
+        with pytest.raises(ValueError, match="corrupt zstd data"):
+            compression.decompress(zstd, corrupt)
 
 
 @given(U64)
