@@ -4,7 +4,6 @@ Build output is excluded, so the hash changes only when a build input changes.
 """
 
 import hashlib
-import os
 import sys
 from pathlib import Path
 
@@ -17,9 +16,9 @@ def files(path: Path) -> list[Path]:
     if path.is_file():
         return [path]
     found = []
-    for folder, folders, names in os.walk(path):
+    for folder, folders, names in path.walk():
         folders[:] = [name for name in folders if name not in OUTPUT_FOLDERS]
-        found += [Path(folder) / name for name in names if not name.endswith(OUTPUT_SUFFIXES)]
+        found += [folder / name for name in names if not name.endswith(OUTPUT_SUFFIXES)]
     return sorted(found)
 
 

@@ -1,9 +1,8 @@
 """Build every TLS context of the node, the client and the operator.
 
-Verification does not depend on the Python version. The chain, dates, purpose and host name are
-checked as curl and Go check them:
+The chain, dates, purpose and host name are checked as curl and Go check them:
 
-- Python 3.13 enables ``VERIFY_X509_STRICT``, which rejects a CA without a key usage extension and
+- Python enables ``VERIFY_X509_STRICT``, which rejects a CA without a key usage extension and
   a certificate without key identifiers. openssl generates both by default, so the flag is off.
 - Any certificate in a CA file is a trust anchor, including an intermediate CA.
 

@@ -1,6 +1,5 @@
 """Create a network namespace whose loopback addresses have a round-trip delay."""
 
-import ctypes
 import fcntl
 import os
 import struct
@@ -16,8 +15,7 @@ from bench.peers.process import TICK_S, stat_fields
 RELAY = Path(__file__).with_name("relay.py")
 DEVICE = "delay0"
 ROUND_TRIP_MS_MAX = 10_000
-# From <sched.h> and <linux/if_tun.h>.
-CLONE_NEWNET = 0x4000_0000
+# From <linux/if_tun.h>.
 TUNSETIFF, TUNSETOFFLOAD = 0x4004_54CA, 0x4004_54D0
 IFF_TUN, IFF_NO_PI, IFF_VNET_HDR = 0x1, 0x1000, 0x4000
 TUN_F_CSUM, TUN_F_TSO4 = 0x1, 0x2
@@ -65,18 +63,12 @@ def _run_ip(commands: str) -> None:
     subprocess.run(["ip", "-batch", "-"], input=commands.encode(), check=True)
 
 
-def _call_libc(name: str, *arguments: int) -> None:
-    # The os module has unshare and setns only from Python 3.12.
-    if getattr(ctypes.CDLL(None, use_errno=True), name)(*arguments):
-        raise OSError(f"{name}: {os.strerror(ctypes.get_errno())}")
-
-
 def _enter_namespace(stack: ExitStack) -> int:
     """Move this thread to a new namespace until ``stack`` closes, and return the TUN device."""
     original = os.open("/proc/thread-self/ns/net", os.O_RDONLY)
     stack.callback(os.close, original)
-    _call_libc("unshare", CLONE_NEWNET)
-    stack.callback(_call_libc, "setns", original, CLONE_NEWNET)
+    os.unshare(os.CLONE_NEWNET)
+    stack.callback(os.setns, original, os.CLONE_NEWNET)
     device = os.open("/dev/net/tun", os.O_RDWR)
     stack.callback(os.close, device)
     flags = IFF_TUN | IFF_NO_PI | IFF_VNET_HDR

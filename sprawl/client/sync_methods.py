@@ -40,8 +40,8 @@ def blocking_iterator[**P, T](
 def _describe(derived: Any, original: Callable[..., object], return_type: object) -> None:
     """Give a derived method the name, docstring and parameters of the original.
 
-    ``functools.wraps`` would also set ``__wrapped__``. Tools that follow it, such as ``Mock(spec=...)``
-    in newer versions of Python, would then treat the method as a coroutine function.
+    ``functools.wraps`` would also set ``__wrapped__``. Tools that follow it, such as ``Mock(spec=...)``,
+    would then treat the method as a coroutine function.
     """
     derived.__name__, derived.__qualname__ = original.__name__, original.__qualname__
     derived.__doc__ = original.__doc__

@@ -38,7 +38,7 @@ class Program:
     def run(self, source):
         """Run the script and return its standard error."""
         self.write(source)
-        # Python 3.12 and later warn about any fork in a process with threads.
+        # Python warns about any fork in a process with threads.
         command = [sys.executable, "-Wignore:This process:DeprecationWarning", self.path]
         done = subprocess.run(command, capture_output=True, text=True, timeout=120, check=False)
         assert done.returncode == 0, done.stderr

@@ -267,7 +267,7 @@ def run(
     Each worker runs at least one seed if any is left. Coverage data is written to the directory
     ``lines``, and ``nodes`` fixes the cluster size.
     """
-    processes = min(count, processes or os.cpu_count() or 1)
+    processes = min(count, processes or os.process_cpu_count() or 1)
     end_s = time.monotonic() + seconds
     before = os.environ.get("PYTHONHASHSEED")
     os.environ["PYTHONHASHSEED"] = "0"

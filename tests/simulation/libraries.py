@@ -40,17 +40,14 @@ def redirect(network: Network, folder: Path) -> None:
     def new_loop() -> Loop:
         return Loop(network, Process("client", is_node=False))
 
-    class Policy(asyncio.DefaultEventLoopPolicy):
-        new_event_loop = staticmethod(new_loop)
-
     random.seed(scheduler.random.random())
     time.sleep = scheduler.run
     socket.create_connection = create_connection
     socket.socket.connect = socket.socket.connect_ex = socket.socket.bind = _reject_real_socket
     socket.gethostname = lambda: "simulation"
     os.statvfs = os.fstatvfs = lambda _: _FILE_SYSTEM
-    asyncio.set_event_loop_policy(Policy())
-    uvloop.new_event_loop = new_loop
+    # asyncio.run() looks the function up in asyncio.events.
+    asyncio.new_event_loop = asyncio.events.new_event_loop = uvloop.new_event_loop = new_loop
     threading.Thread.start = _reject_real_thread
     _redirect_pools(scheduler)
     _number_directories(folder)

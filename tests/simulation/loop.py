@@ -153,4 +153,4 @@ class _Server:
         self.close: Final = listener.close
 
     async def wait_closed(self) -> None:
-        """Return at once, as Python 3.11 does after ``close``."""
+        """Return at once, without waiting for the accepted connections."""

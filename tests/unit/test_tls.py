@@ -1,4 +1,4 @@
-"""Every TLS link accepts the certificates of common tools, with the defaults of Python 3.13."""
+"""Every TLS link accepts the certificates of common tools."""
 
 import ast
 import random
@@ -10,7 +10,6 @@ from pathlib import Path
 
 import aiohttp
 import pytest
-import urllib3
 
 import sprawl
 from sprawl.client.credentials import resolve_credentials
@@ -36,24 +35,6 @@ from tests.support.security.issuer import Issuer
 pytestmark = pytest.mark.needs("openssl")
 PACKAGE = Path(sprawl.__file__).parent
 CLIENT_SHAPES = [shape for shape in pki.SHAPES if shape != "public"]
-
-
-@pytest.fixture(autouse=True)
-def _strict_defaults(monkeypatch):
-    def strict(create):
-        def create_strict(*args, **kwargs):
-            context = create(*args, **kwargs)
-            context.verify_flags |= ssl.VERIFY_X509_STRICT
-            return context
-
-        return create_strict
-
-    for module, name in (
-        (ssl, "create_default_context"),
-        (ssl, "_create_default_https_context"),
-        (urllib3.connection, "create_urllib3_context"),
-    ):
-        monkeypatch.setattr(module, name, strict(getattr(module, name)))
 
 
 @pytest.fixture(scope="module")

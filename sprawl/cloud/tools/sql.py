@@ -118,7 +118,7 @@ def _configure_connection(connection: Any, folder: str, files: _Files) -> None:
     connection.register_filesystem(_file_system(files))
     connection.execute(
         f"set temp_directory = '{folder}'; set timezone = 'UTC';"
-        f"set threads = {max(_THREADS_COUNT_MIN, os.cpu_count() or 0)};"
+        f"set threads = {max(_THREADS_COUNT_MIN, os.process_cpu_count() or 0)};"
         "set autoinstall_known_extensions = false; set autoload_known_extensions = false;"
     )
 

@@ -104,7 +104,7 @@ class SegmentBuildHandlers:
         self._clock = SystemClock()
         self._pacer: Final = Pacer()
         # Revisions delay the commits of uploads, so they are limited in number instead of paced.
-        self._rewrite_limit: Final = threading.Semaphore(max(1, (os.cpu_count() or 1) // 2))
+        self._rewrite_limit: Final = threading.Semaphore(max(1, (os.process_cpu_count() or 1) // 2))
         self._builds: Final[dict[int, dict[str, _BuiltObject]]] = {}
 
     def handlers(self) -> Mapping[str, Handler]:

@@ -10,7 +10,7 @@ from contextlib import closing
 
 def main(directory, brokers, topic, mechanism, user, password):
     sys.path.insert(0, directory)
-    # The copy of six in kafka-python 2.0.2 does not import on Python 3.12 and later.
+    # The copy of six in kafka-python 2.0.2 uses an import hook that Python has removed.
     sys.modules["kafka.vendor.six.moves"] = importlib.import_module("six.moves")
     kafka = importlib.import_module("kafka")
     config = {

@@ -29,9 +29,7 @@ class Authority:
         return cert, key
 
     def context(self):
-        context = ssl.create_default_context(cafile=self.file)
-        context.verify_flags |= ssl.VERIFY_X509_STRICT
-        return context
+        return ssl.create_default_context(cafile=self.file)
 
 
 class TlsNode(NodeProcess):
@@ -60,8 +58,6 @@ class TlsNode(NodeProcess):
 
     def connect(self, context=None):
         context = context or self.ca.context()
-        # Early releases of Python 3.11 set this option, which hides a missing close_notify.
-        context.options &= ~ssl.OP_IGNORE_UNEXPECTED_EOF
         return context.wrap_socket(
             self.connect_tcp(), server_hostname="127.0.0.1", suppress_ragged_eofs=False
         )

@@ -8,7 +8,6 @@ address. Rejected packets go to the sender's loopback device, where the kernel r
 """
 
 import contextlib
-import ctypes
 import os
 from dataclasses import dataclass
 from pathlib import Path
@@ -28,7 +27,6 @@ LIMIT_RATE: Final = ("root", "tbf", "rate", "8mbit", "burst", "16k", "latency", 
 
 _NOBODY: Final = "02:00:00:00:00:00"
 _BRIDGES_COUNT: Final = 250
-_CLONE_NEWNET: Final = 0x4000_0000
 # Reply to ARP only on the device that owns the address: rejected addresses are on loopback.
 _OWN_ADDRESSES_ONLY: Final = "echo 1 >/proc/sys/net/ipv4/conf/all/arp_ignore"
 
@@ -48,8 +46,7 @@ class Space:
     def enter(self) -> None:
         """Move the calling thread into this namespace permanently."""
         with Path("/run/netns", self.name).open("rb") as file:
-            if ctypes.CDLL(None, use_errno=True).setns(file.fileno(), _CLONE_NEWNET):
-                raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()), self.name)
+            os.setns(file, os.CLONE_NEWNET)
 
     def lose(self, to: Space) -> None:
         """Silently drop packets to the other namespace."""

@@ -1,4 +1,4 @@
-"""Certificate verification against a mock API server, with the defaults of Python 3.13."""
+"""Certificate verification against a mock API server."""
 
 import asyncio
 import json
@@ -19,19 +19,13 @@ from sprawl.security.authority import create_authority, issue
 
 
 @pytest.fixture(autouse=True)
-def _strict_defaults_and_no_key_identifiers(monkeypatch):
-    create, add = ssl.create_default_context, x509.CertificateBuilder.add_extension
-
-    def create_strict(*args, **kwargs):
-        context = create(*args, **kwargs)
-        context.verify_flags |= ssl.VERIFY_X509_STRICT
-        return context
+def _no_key_identifiers(monkeypatch):
+    add = x509.CertificateBuilder.add_extension
 
     def add_other(builder, extension, critical):
         is_identifier = isinstance(extension, x509.AuthorityKeyIdentifier)
         return builder if is_identifier else add(builder, extension, critical)
 
-    monkeypatch.setattr(ssl, "create_default_context", create_strict)
     monkeypatch.setattr(x509.CertificateBuilder, "add_extension", add_other)
 
 
