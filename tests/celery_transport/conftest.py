@@ -12,7 +12,6 @@ from kombu import Connection
 from sprawl.client.sync import Client
 from tests.celery_transport.deployment import broker_url
 from tests.support.nodes.cluster import Nodes, close_and_report, nodes
-from tests.support.nodes.sharded import start_sharded
 
 __all__ = ["nodes"]  # fixtures
 
@@ -24,7 +23,13 @@ __all__ = ["nodes"]  # fixtures
 def cluster(request, tmp_path_factory):
     folder = tmp_path_factory.mktemp("nodes")
     for made in close_and_report(Nodes(folder, no_failover=True), folder):
-        yield [made.start("n0")] if request.param == 1 else start_sharded(made, request.param)
+        if request.param == 1:
+            yield [made.start("n0")]
+        else:
+            # This needs the extensions, which the run on Python 3.15 lacks.
+            from tests.support.nodes.sharded import start_sharded
+
+            yield start_sharded(made, request.param)
 
 
 @pytest.fixture(scope="session")

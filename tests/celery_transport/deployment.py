@@ -13,6 +13,8 @@ import sprawl.celery  # noqa: F401 - registers the URL schemes
 from tests.support.polling import TIMEOUT_S, until
 from tests.support.programs.shell import ROOT
 
+PYTHON = os.environ.get("TESTS_CELERY_PYTHON", sys.executable)
+
 
 def broker_url(cluster, namespace="celery"):
     return ";".join(f"{node.url.replace('http', 'sprawl')}/{namespace}" for node in cluster)
@@ -58,7 +60,7 @@ class Deployment(ExitStack):
         """Start Python with these arguments."""
         with (self.folder / f"{name}.log").open("w") as log:
             process = subprocess.Popen(
-                [sys.executable, *arguments],
+                [PYTHON, *arguments],
                 cwd=self.folder,
                 env=self.environment,
                 stdout=log,

@@ -2,10 +2,10 @@
 
 import re
 import socket
+import sysconfig
 import tomllib
 from contextlib import ExitStack
 
-from tests.support import needs
 from tests.support.programs.child_process import Program
 from tests.support.programs.shell import ROOT, blocks_of
 
@@ -50,7 +50,7 @@ class Project(ExitStack):
         self._directory = directory
         text = section_of("docs/reference/celery.md", heading)
         (pin,) = re.findall(r"`(\S+==\S+)`", text)
-        assert f"\n{pin} " in (ROOT / "requirements/django.lock").read_text()
+        assert f"\n{pin} " in (ROOT / "requirements/dev.lock").read_text()
         text = text.replace("localhost:8080", node.url.removeprefix("http://"))
         text = text.replace("localhost:5432", f"127.0.0.1:{database.port}")
         self.commands = "".join(blocks_of(text, "sh")).replace(" &\n", "\n").splitlines()
@@ -77,7 +77,7 @@ class Project(ExitStack):
 
     def start(self, command) -> Program:
         script = f'cd "$PROJECT" && PATH="$PROGRAMS:$PATH" exec {command}'
-        paths = {"PROJECT": str(self._directory), "PROGRAMS": needs.django_recipes()}
+        paths = {"PROJECT": str(self._directory), "PROGRAMS": sysconfig.get_path("scripts")}
         python_path = f"{self._directory}:{ROOT}"
         return self.enter_context(Program("bash", "-c", script, PYTHONPATH=python_path, **paths))
 

@@ -8,7 +8,7 @@ from tests.support.programs.child_process import wait_for
 
 pytestmark = [
     pytest.mark.long,
-    pytest.mark.needs("postgresql", "django-recipes"),
+    pytest.mark.needs("postgresql"),
     pytest.mark.timeout(600),
 ]
 

@@ -14,7 +14,7 @@ OUTAGE_S = 60
 
 @pytest.fixture(
     params=[
-        pytest.param(CeleryOutbox, id="celery", marks=pytest.mark.needs("django-recipes")),
+        pytest.param(CeleryOutbox, id="celery"),
         pytest.param(DebeziumOutbox, id="debezium", marks=pytest.mark.needs("debezium", "curl")),
     ]
 )

@@ -230,6 +230,11 @@ def python27() -> str | None:
     return _working(named, *kept)
 
 
+def python315() -> str | None:
+    """Path of Python 3.15, which the client supports although the node does not."""
+    return _working("python3.15")
+
+
 def go() -> str | None:
     """Path of the Go command."""
     path = shutil.which("go")
@@ -260,11 +265,6 @@ def kubernetes() -> str | None:
 def opentofu() -> str | None:
     """Directory of OpenTofu and its Kafka provider."""
     return _installed_by("opentofu.sh")
-
-
-def django_recipes() -> str | None:
-    """Directory of the programs of the environment that has Django 6 and the recipes' packages."""
-    return _installed_by("django.sh")
 
 
 def s3s_fs() -> str | None:
@@ -418,22 +418,21 @@ def own_cgroup() -> str | None:
 
 
 def systemd_containers() -> str | None:
-    """Path of systemd, if it can run in a container whose Python can load the built extensions."""
+    """Path of systemd, if it can run this Python as a service in a container."""
     path = _working("/usr/lib/systemd/systemd")
     if not (path and own_cgroup() and namespaces()):
         return None
-    # The container's users are unprivileged, and read the repository as "others".
-    if not all(folder.stat().st_mode & 0o005 == 0o005 for folder in (_ROOT, _ROOT / "sprawl")):
+    # The container's users are unprivileged, and read the repository and Python as "others".
+    python = Path(sys.base_prefix)
+    shared = (_ROOT, _ROOT / "sprawl", python)
+    if not all(folder.stat().st_mode & 0o005 == 0o005 for folder in shared):
         return None
-    program = f"import ensurepip, sys; assert sys.version_info[:2] == {sys.version_info[:2]}"
-    command = ["unshare", "--user", "--keep-caps", "/usr/bin/python3", "-c", program]
+    # The node's unit sets ProtectHome.
+    if python.is_relative_to("/root") or python.is_relative_to("/home"):
+        return None
+    command = ["unshare", "--user", "--keep-caps", "true"]
     asked = subprocess.run(command, capture_output=True, timeout=120, check=False)
     return path if asked.returncode == 0 else None
-
-
-def micromamba() -> str | None:
-    """Path of micromamba, which installs other versions of Python and Rust."""
-    return _working("micromamba")
 
 
 def packet_filter() -> str | None:
@@ -552,7 +551,7 @@ FINDERS: dict[str, tuple[Callable[[], str | None], str]] = {
     "redis": (redis_server, "no redis-server on PATH (Debian: apt install redis-server)"),
     "prometheus": (prometheus, "no prometheus on PATH (Debian: apt install prometheus)"),
     "promtool": (promtool, "no promtool on PATH (Debian: apt install prometheus)"),
-    "java": (java, "no JDK on PATH (Debian: apt install default-jdk-headless)"),
+    "java": (java, "no JDK on PATH (Java 25: https://adoptium.net)"),
     "apache-kafka": (apache_kafka, "no Apache Kafka (scripts/jars.sh install kafka)"),
     "kafka-streams": (kafka_streams, "no Kafka Streams (scripts/jars.sh install kafka-streams)"),
     "mirror-maker": (mirror_maker, "no MirrorMaker 2 (scripts/jars.sh install mirror-maker)"),
@@ -563,7 +562,6 @@ FINDERS: dict[str, tuple[Callable[[], str | None], str]] = {
     "flink": (flink, "no Flink (scripts/jars.sh install flink)"),
     "debezium": (debezium, "no Debezium (scripts/jars.sh install debezium)"),
     "postgresql": (postgresql, "no PostgreSQL server (Debian: apt install postgresql)"),
-    "django-recipes": (django_recipes, "no environment with Django 6 (scripts/django.sh install)"),
     "quixstreams": (quixstreams, "no Quix Streams (pip install -e '.[streams]')"),
     "kafka-java": (kafka_java, "no driver for Kafka's Java client (scripts/kafka-clients.sh)"),
     "franz-go": (franz_go, "no franz-go driver (scripts/kafka-clients.sh)"),
@@ -576,7 +574,7 @@ FINDERS: dict[str, tuple[Callable[[], str | None], str]] = {
     "kcat": (kcat, "no kcat on PATH (Debian: apt install kcat)"),
     "kubernetes": (kubernetes, "no Kubernetes control plane (scripts/kubernetes.sh install)"),
     "opentofu": (opentofu, "no OpenTofu with the Kafka provider (scripts/opentofu.sh install)"),
-    "nodejs": (nodejs, "no node on PATH (Debian: apt install nodejs)"),
+    "nodejs": (nodejs, "no node on PATH (Node.js 26: https://nodejs.org)"),
     "chromedriver": (chromedriver, "no chromedriver on PATH (Debian: apt install chromium-driver)"),
     "openapi-python-client": (
         openapi_python_client,
@@ -590,21 +588,22 @@ FINDERS: dict[str, tuple[Callable[[], str | None], str]] = {
     "polars": (polars, "no polars (pip install polars)"),
     "spark": (
         spark,
-        "no pyspark with Java (pip install -e '.[scale]', apt install default-jre-headless)",
+        "no pyspark with Java (pip install -e '.[scale]'; Java 25: https://adoptium.net)",
     ),
     "pyarrow": (pyarrow, "no pyarrow (pip install pyarrow)"),
     "python2.7": (
         python27,
         "no Python 2.7 for Autobahn (pyenv install 2.7.18, or SPRAWL_PYTHON27=path)",
     ),
-    "go": (go, "no go on PATH (https://go.dev/dl, Debian: apt install golang)"),
+    "python3.15": (python315, "no python3.15 on PATH (uv python install 3.15)"),
+    "go": (go, "no go on PATH (Go 1.27: https://go.dev/dl)"),
     "minio": (
         minio,
         "no MinIO server (scripts/minio.sh build, which needs micromamba or Go; or MINIO_BIN=path); untested fault scenarios: M1, M2, M4, M5",
     ),
     "s3s-fs": (
         s3s_fs,
-        "no second S3 server (cargo install s3s-fs --version 0.14.1 --locked --features binary)",
+        "no second S3 server (cargo install s3s-fs --version 0.17.0 --locked --features binary)",
     ),
     "make-setup": (
         make_setup,
@@ -642,9 +641,8 @@ FINDERS: dict[str, tuple[Callable[[], str | None], str]] = {
     ),
     "systemd-containers": (
         systemd_containers,
-        "no systemd in a container (root, cgroup v2, a world-readable checkout, apt install systemd python3-venv, PYTHON=/usr/bin/python3)",
+        "no systemd in a container (root, cgroup v2, a world-readable checkout, a Python outside /root and /home, apt install systemd)",
     ),
-    "micromamba": (micromamba, "no micromamba on PATH (https://mamba.readthedocs.io)"),
     "packet-filter": (
         packet_filter,
         "cannot filter packets (root, apt install iptables iproute2); untested fault scenarios: N8",

@@ -10,8 +10,6 @@ from typing import Any
 import httpx
 import lmdb
 
-from sprawl.log.store.log_store import FORMAT_STATE
-from sprawl.log.store.state_store import decode_counter, first_states
 from tests.support.nodes.process import NodeProcess
 from tests.support.storage.payloads import flip_text
 
@@ -137,5 +135,9 @@ def flip_in_log(node: NodeProcess, text: bytes) -> None:
 
 
 def log_format(node):
+    # These need the extensions, which the client's tests on Python 3.15 lack.
+    from sprawl.log.store.log_store import FORMAT_STATE
+    from sprawl.log.store.state_store import decode_counter, first_states
+
     (state,) = first_states(node.directory, [FORMAT_STATE])
     return state and decode_counter(*state)

@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 from typing import Any
 from urllib.parse import parse_qs, unquote, urlsplit
 
-from sprawl._native import cursor_decode, cursor_encode, decode_batches, encode_batch
+from sprawl.client.backend import cursor_decode, cursor_encode, decode_batches, encode_batch
 from tests.support.fakes.flaky_queue import FlakyQueue
 
 TOPIC_ID = 7

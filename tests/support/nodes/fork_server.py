@@ -26,6 +26,8 @@ from importlib import import_module
 from pathlib import Path
 from typing import BinaryIO, Final
 
+# The interpreter of nodes and ``sprawlctl``. The client's tests also run on one that the node rejects.
+NODE_PYTHON: Final = os.environ.get("TESTS_NODE_PYTHON", sys.executable)
 _ROOT: Final = Path(__file__).resolve().parents[3]
 _PARENTS_COUNT: Final = 2
 _NUMBER: Final = struct.Struct("i")
@@ -149,7 +151,7 @@ def _begin_parent() -> tuple[subprocess.Popen[bytes], socket.socket]:
     orders, its_orders = socket.socketpair()
     with its_orders:
         process = subprocess.Popen(
-            [sys.executable, "-c", _PARENT],
+            [NODE_PYTHON, "-c", _PARENT],
             cwd=_ROOT,
             env=_PARENT_ENV,
             stdin=its_orders,

@@ -10,7 +10,6 @@ import re
 import signal
 import socket
 import subprocess
-import sys
 import time
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
@@ -140,7 +139,7 @@ class NodeProcess:
         host_percent = psutil.disk_usage(str(self.log.parent)).percent
         if self.root == _ROOT and host_percent >= VOLUME_WARN_PERCENT - 5:
             program = ignoring_volume_usage(program)
-        command = [*self.run_by, sys.executable, *program]
+        command = [*self.run_by, fork_server.NODE_PYTHON, *program]
         # In a private namespace, listen on all addresses: some endpoints accept only local clients.
         http_address = "127.0.0.1" if self.address == "127.0.0.1" else "0.0.0.0"
         command += [f"-httpAddr={http_address}", f"-httpPort={self.port}"]

@@ -2,7 +2,6 @@
 
 import os
 import subprocess
-import sys
 from collections.abc import Mapping
 from pathlib import Path
 from tempfile import TemporaryFile
@@ -21,7 +20,7 @@ def run_ctl(
     cwd: Path | None = None,
 ) -> Completed:
     """Run ``sprawlctl`` to its end, and return its exit status and output."""
-    command = [sys.executable, "-m", "sprawl.cli.ctl", *map(str, arguments)]
+    command = [fork_server.NODE_PYTHON, "-m", "sprawl.cli.ctl", *map(str, arguments)]
     start = fork_server.start if fork_server.supports(env) else subprocess.Popen
     with TemporaryFile() as source, TemporaryFile() as out, TemporaryFile() as err:
         source.write(stdin)
