@@ -1,8 +1,15 @@
-# The first stage compiles the extensions; the second contains only the runtime environment.
-# `make image` builds and tests it.
-FROM python:3.13-slim-trixie AS build
+# The build stage compiles the extensions; the last stage contains only the runtime environment.
+# `make image` builds and tests it, and passes the version in .python-version.
+ARG PYTHON_VERSION=3.14
+
+FROM rust:1.100-slim-trixie AS rust
+
+FROM python:${PYTHON_VERSION}-slim-trixie AS build
+COPY --from=rust /usr/local/rustup /usr/local/rustup
+COPY --from=rust /usr/local/cargo /usr/local/cargo
+ENV RUSTUP_HOME=/usr/local/rustup CARGO_HOME=/usr/local/cargo PATH=/usr/local/cargo/bin:$PATH
 RUN apt-get update \
- && apt-get install -y --no-install-recommends gcc libc6-dev rustc cargo \
+ && apt-get install -y --no-install-recommends gcc libc6-dev \
  && rm -rf /var/lib/apt/lists/*
 WORKDIR /src
 COPY requirements requirements
@@ -10,7 +17,7 @@ RUN python3 -m venv /build \
  && /build/bin/pip install --no-cache-dir --require-hashes -r requirements/build.lock \
  && python3 -m venv --without-pip /app/venv \
  && /build/bin/pip --python /app/venv/bin/python install --no-cache-dir --no-deps --require-hashes -r requirements/image.lock
-COPY setup.py pyproject.toml MANIFEST.in README.md CHANGELOG.md LICENSE ./
+COPY .python-version setup.py pyproject.toml MANIFEST.in README.md CHANGELOG.md LICENSE ./
 COPY native native
 COPY sprawl sprawl
 ARG SPRAWL_BUILD_PROFILE=release
@@ -18,7 +25,7 @@ RUN /build/bin/pip wheel --no-cache-dir --no-deps --no-build-isolation --wheel-d
  && /build/bin/pip --python /app/venv/bin/python install --no-cache-dir --no-deps /wheel/*.whl \
  && ln -s venv/bin/sprawl venv/bin/sprawlctl venv/bin/sprawl-operator /app/
 
-FROM python:3.13-slim-trixie
+FROM python:${PYTHON_VERSION}-slim-trixie
 RUN useradd --system --uid 10001 --user-group --home-dir /data --shell /usr/sbin/nologin sprawl \
  && install --directory --owner=sprawl --group=sprawl /data
 COPY --from=build /app /app

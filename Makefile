@@ -1,5 +1,5 @@
 # Each target calls one script in scripts/. `make help` lists the targets.
-.PHONY: help run demo stream-demo test test-long test-kafka test-k8s lint build bench perf sim simulate faults fuzz dist wheel image docs
+.PHONY: help run demo stream-demo test test-long test-kafka test-k8s lint build bench perf sim simulate faults fuzz dist image docs
 help:        ; @sed -n 's/^\([a-z0-9-]*\):\( *\); .* \{2,\}# /  make \1\2 /p' Makefile
 run:         ; @exec scripts/run.sh          # set up, then start a node with default settings
 demo:        ; @exec scripts/demo.sh         # start three nodes with traffic and print the URL of the console
@@ -16,8 +16,6 @@ sim:         ; @scripts/sim.sh               # simulate replication in SEEDS clu
 simulate:    ; @scripts/simulate.sh         # simulate whole nodes for SIMULATE_S seconds (600)
 faults:      ; @scripts/faults.sh            # run the fault matrix against real nodes (takes hours)
 fuzz:        ; @scripts/fuzz.sh              # run each fuzz target for FUZZ_S seconds (60)
-dist:        ; @scripts/dist.sh              # build and test the manylinux wheels, the client wheel and the sdists
+dist:        ; @scripts/dist.sh              # build and test the manylinux wheel, the client wheel and the sdists
 image:       ; @scripts/image.sh             # build the container image, then test it and the Compose file
 docs:        ; @scripts/docs.sh              # generate docs/reference from the tables in the source
-# The name of `dist` before 0.3.0.
-wheel: dist

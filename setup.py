@@ -14,6 +14,7 @@ import shlex
 import shutil
 import subprocess
 import sys
+import sysconfig
 import tempfile
 import tomllib
 import zipfile
@@ -28,17 +29,8 @@ ROOT = Path(__file__).resolve().parent
 SBOMS = ROOT / "build" / "sboms"
 CARGO_MANIFEST = tomllib.loads((ROOT / "native" / "Cargo.toml").read_text("utf-8"))
 PROFILE = os.environ.get("SPRAWL_BUILD_PROFILE", "release")
-RUST_FLOOR = (1, 85)
-NO_RUST = """\
-sprawl-node needs Rust >= 1.85 to build its native part ({found}). Install it:
-  Debian 12:       sudo apt install rustc-web cargo-web
-  Debian 13, Ubuntu 25.04 and up:  sudo apt install rustc cargo
-  Fedora:          sudo dnf install rust cargo
-  Arch:            sudo pacman -S rust
-  Alpine:          sudo apk add rust cargo
-  macOS:           brew install rust
-  any other:       https://rustup.rs
-or install a prebuilt wheel, which needs no compiler (docs/install.md)."""
+PYTHON_VERSION = (ROOT / ".python-version").read_text("utf-8").strip()
+RUST_VERSION = CARGO_MANIFEST["workspace"]["package"]["rust-version"]
 
 
 class MaturinExtension(Extension):
@@ -49,16 +41,28 @@ class MaturinExtension(Extension):
         self.project = ROOT / project
 
 
+def require_python() -> None:
+    """Exit on another Python version. pip checks ``requires-python`` only after Cython has run."""
+    running = sysconfig.get_python_version()
+    if running != PYTHON_VERSION:
+        raise SystemExit(
+            f"sprawl-node needs Python {PYTHON_VERSION}, not {running}. Install it in an "
+            f"environment created with: python{PYTHON_VERSION} -m venv .venv"
+        )
+
+
 def require_rust() -> None:
     """Exit with install instructions if Rust is missing or too old."""
-    rustc = shutil.which("rustc")
-    if rustc is None or shutil.which("cargo") is None:
-        raise SystemExit(NO_RUST.format(found="no rustc and cargo on PATH"))
-    answer = subprocess.run([rustc, "--version"], check=False, capture_output=True, text=True)
-    found = re.match(r"rustc (\d+)\.(\d+)", answer.stdout)
-    if found is None or (int(found[1]), int(found[2])) < RUST_FLOOR:
-        text = answer.stdout.strip() or answer.stderr.strip()
-        raise SystemExit(NO_RUST.format(found=f"found: {text}"))
+    found = "no rustc and cargo on PATH"
+    if shutil.which("rustc") and shutil.which("cargo"):
+        result = subprocess.run(["rustc", "--version"], check=False, capture_output=True, text=True)
+        found = result.stdout.strip() or result.stderr.strip()
+    minor = re.match(r"rustc 1\.(\d+)", found)
+    if minor is None or int(minor[1]) < int(RUST_VERSION.split(".")[1]):
+        raise SystemExit(
+            f"sprawl-node needs Rust {RUST_VERSION} or later ({found}). Install it from "
+            "https://rustup.rs, or install a wheel, which needs no compiler (docs/install.md)."
+        )
 
 
 class BuildExt(build_ext):
@@ -137,11 +141,12 @@ HOT = [
     Extension(
         f"sprawl._hot.{path.stem}",
         [str(path.relative_to(ROOT))],
-        extra_compile_args=OPTIMIZE + DEBUG_INFO,
+        extra_compile_args=["-std=gnu23", *OPTIMIZE, *DEBUG_INFO],
     )
     for path in sorted((ROOT / "sprawl" / "_hot").glob("*.pyx"))
 ]
 
+require_python()
 setup(
     version=CARGO_MANIFEST["workspace"]["package"]["version"],
     ext_modules=[

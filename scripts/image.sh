@@ -15,7 +15,8 @@ else
 fi
 version=$("$(find_python)" scripts/version.py)
 say "building sprawl:$version with ${build[0]}"
-"${build[@]}" --build-arg "SPRAWL_BUILD_PROFILE=${SPRAWL_BUILD_PROFILE:-release}" \
+"${build[@]}" --build-arg "PYTHON_VERSION=$PYTHON_VERSION" \
+  --build-arg "SPRAWL_BUILD_PROFILE=${SPRAWL_BUILD_PROFILE:-release}" \
   --tag "sprawl:$version" --tag sprawl:latest .
 
 scripts/setup.sh dev

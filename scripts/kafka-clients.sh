@@ -6,8 +6,7 @@ set -euo pipefail
 
 for program in javac go npm kcat; do
   command -v "$program" >/dev/null || die "The Kafka client tests need $program, which is not on PATH." \
-    "  Debian, Ubuntu:  sudo apt install default-jdk-headless maven npm kcat" \
-    "  Go:              https://go.dev/dl"
+    "Install Java 25, Maven 3.10, Go 1.27, Node.js 26 and kcat."
 done
 
 source=tests/kafka/clients

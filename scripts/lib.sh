@@ -2,8 +2,7 @@
 # failed check prints install commands.
 cd "$(dirname "${BASH_SOURCE[0]}")/.." || exit 1
 
-PYTHON_FLOOR=11 # of Python 3
-RUST_FLOOR=85   # of Rust 1
+PYTHON_VERSION=$(<.python-version)
 VENV=.venv
 # One cache for builds, checks, wheels and isolated builds alike.
 export CARGO_TARGET_DIR=${CARGO_TARGET_DIR:-$PWD/build/cargo}
@@ -33,37 +32,40 @@ build_test_programs() {
   if command -v npm >/dev/null; then scripts/javascript.sh build || true; fi
 }
 
-# Prints the newest usable Python, or exits with install instructions. Runs each candidate because
-# version managers leave broken shims on PATH.
+# Succeeds if PYTHON runs and has the version in .python-version.
+is_project_python() { # PYTHON
+  "$1" -c "import sys; sys.exit('%d.%d' % sys.version_info[:2] != '$PYTHON_VERSION')" 2>/dev/null
+}
+
+# Prints the path of the project's Python, or exits with install instructions. Runs each candidate
+# because version managers leave broken shims on PATH.
 find_python() {
   local candidate
-  for candidate in ${PYTHON:-python3.14 python3.13 python3.12 python3.11 python3}; do
-    if "$candidate" -c "import sys; sys.exit(not (sys.version_info[:2] >= (3, $PYTHON_FLOOR)))" 2>/dev/null; then
-      echo "$candidate"
+  for candidate in ${PYTHON:-python$PYTHON_VERSION python3}; do
+    if is_project_python "$candidate"; then
+      "$candidate" -c 'import sys; print(sys.executable)'
       return
     fi
   done
-  die "Sprawl needs Python >= 3.$PYTHON_FLOOR, and none of ${PYTHON:-python3.14 … python3} is one. Install it:" \
-    "  Debian, Ubuntu:  sudo apt install python3 python3-venv python3-dev" \
-    "  Fedora:          sudo dnf install python3 python3-devel" \
-    "  Arch:            sudo pacman -S python" \
-    "  macOS:           brew install python"
+  die "Sprawl needs Python $PYTHON_VERSION, but $candidate is $("$candidate" --version 2>/dev/null || echo "not installed"). Install it (for example, uv python install $PYTHON_VERSION), or set PYTHON to its path."
 }
 
-# Exits with install instructions if PYTHON lacks venv support or headers.
-require_python_parts() { # PYTHON
-  "$1" -c 'import venv, ensurepip' 2>/dev/null || die \
-    "$1 cannot make virtual environments (its venv or ensurepip module is a package of its own). Install it:" \
-    "  Debian, Ubuntu:  sudo apt install python3-venv"
-  require_python_headers "$1"
+# Creates a virtual environment of the project's Python in DIRECTORY, replacing its contents.
+create_venv() { # DIRECTORY
+  local python
+  python=$(find_python)
+  "$python" -c 'import venv, ensurepip' 2>/dev/null || die \
+    "$python cannot make virtual environments (its venv or ensurepip module is a package of its own). Install it:" \
+    "  Debian, Ubuntu:  sudo apt install python$PYTHON_VERSION-venv"
+  "$python" -m venv --clear "$1"
 }
 
 require_python_headers() { # PYTHON
   "$1" -c 'import pathlib, sysconfig as s
 raise SystemExit(not pathlib.Path(s.get_path("include"), "Python.h").exists())' || die \
     "$1 has no header files (Python.h), which the compiled parts need. Install them:" \
-    "  Debian, Ubuntu:  sudo apt install python3-dev" \
-    "  Fedora:          sudo dnf install python3-devel"
+    "  Debian, Ubuntu:  sudo apt install python$PYTHON_VERSION-dev" \
+    "  Fedora:          sudo dnf install python$PYTHON_VERSION-devel"
 }
 
 require_compiler() {
@@ -73,20 +75,16 @@ require_compiler() {
     "  Fedora:          sudo dnf install gcc" \
     "  Arch:            sudo pacman -S gcc" \
     "  macOS:           xcode-select --install"
+  "${CC:-cc}" -std=gnu23 -E -x c /dev/null >/dev/null 2>&1 ||
+    die "Sprawl needs a C23 compiler, and ${CC:-cc} rejects -std=gnu23. Set CC to GCC 14 or later, or to Clang 18 or later."
 }
 
 require_rust() {
-  local found minor
+  local found minor floor
   [ -z "${SPRAWL_NATIVE_PREBUILT:-}" ] || return 0
   found=$(cargo --version >/dev/null 2>&1 && rustc --version 2>/dev/null) || found="no working rustc and cargo on PATH"
   minor=$(printf '%s' "$found" | sed -n 's/^rustc 1\.\([0-9]*\)\..*/\1/p')
-  [ "${minor:-0}" -ge "$RUST_FLOOR" ] || die \
-    "Sprawl needs Rust >= 1.$RUST_FLOOR to build its native part ($found). Install it:" \
-    "  Debian 12:       sudo apt install rustc-web cargo-web" \
-    "  Debian 13, Ubuntu 25.04 and up:  sudo apt install rustc cargo" \
-    "  Fedora:          sudo dnf install rust cargo" \
-    "  Arch:            sudo pacman -S rust" \
-    "  Alpine:          sudo apk add rust cargo" \
-    "  macOS:           brew install rust" \
-    "  any other:       https://rustup.rs"
+  floor=$(sed -n 's/^rust-version = "1\.\([0-9]*\)".*/\1/p' native/Cargo.toml)
+  [ "${minor:-0}" -ge "$floor" ] ||
+    die "Sprawl needs Rust 1.$floor or later ($found). Install it from https://rustup.rs, or run: rustup update"
 }

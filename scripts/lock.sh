@@ -4,13 +4,13 @@
 set -euo pipefail
 . "$(dirname "$0")/lib.sh"
 
-python=$(find_python)
-[ -x build/lock/bin/uv ] || { "$python" -m venv build/lock && build/lock/bin/pip install --quiet 'uv>=0.14'; }
+is_project_python build/lock/bin/python || create_venv build/lock
+build/lock/bin/pip install --quiet --disable-pip-version-check 'uv>=0.14'
 compile() { # OUTPUT ARGUMENT...
   local output=$1
   shift
   say "resolving $output"
-  build/lock/bin/uv pip compile --quiet --universal --python-version "$(cat .python-version)" --generate-hashes --no-annotate \
+  build/lock/bin/uv pip compile --quiet --universal --python-version "$PYTHON_VERSION" --generate-hashes --no-annotate \
     --custom-compile-command scripts/lock.sh --output-file "$output" "$@"
 }
 # Quix Streams is installed beside the development set, so the two are first resolved together. Its

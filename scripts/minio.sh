@@ -49,7 +49,7 @@ install_program() { # prints nothing; fails if micromamba cannot install MinIO
 build_program() { # prints nothing; afterwards CACHE is the program
   local folder log
   command -v go >/dev/null ||
-    lacking "set MINIO_BIN, put minio on PATH, or install micromamba, or install Go (https://go.dev/dl, Debian: apt install golang)"
+    lacking "set MINIO_BIN, put minio on PATH, or install micromamba, or install Go (https://go.dev/dl)"
   mkdir -p "${CACHE%/*}"
   if command -v flock >/dev/null; then # one build at a time; waiting callers reuse it
     exec 9>"$CACHE.lock"

@@ -13,15 +13,15 @@ build_log=build/extensions.log
 
 step() { say "$(printf '%d:%02d' $((SECONDS / 60)) $((SECONDS % 60))) $1"; }
 
-if ! "$VENV/bin/python" -c "import sys; sys.exit(sys.version_info[:2] < (3, $PYTHON_FLOOR))" 2>/dev/null; then
+if ! is_project_python "$VENV/bin/python"; then
   python=$(find_python)
-  require_python_parts "$python"
+  require_python_headers "$python"
   require_compiler
   require_rust
   step "creating $VENV with $("$python" --version)"
   # The build repeats a failed download, and reports its error.
   { cargo fetch --locked --manifest-path native/Cargo.toml --target "$(rustc --print host-tuple)" || true; } >/dev/null 2>&1 |
-    "$python" -m venv --clear "$VENV"
+    create_venv "$VENV"
 fi
 
 # The dev set includes the run set, so `make run` after `make test` installs nothing.

@@ -20,8 +20,7 @@ run_shard() { # NAME
   if [ "$1" = recipes ]; then
     # The shard is so small that a part of it can be empty, which pytest reports as a failure.
     local -x SPRAWL_TESTS_PART=1/1
-    # If one cannot be installed, pytest lists the skipped tests, or fails them under SPRAWL_REQUIRE.
-    scripts/django.sh install >/dev/null || true
+    # If it cannot be installed, pytest lists the skipped tests, or fails them under SPRAWL_REQUIRE.
     scripts/jars.sh install debezium >/dev/null || true
   fi
   # shellcheck disable=SC2046,SC2086 # several files and options

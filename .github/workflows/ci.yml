@@ -24,7 +24,7 @@ jobs:
     timeout-minutes: 90
     # As root on Debian, .ci/run installs the programs that the tests use.
     container:
-      image: rust:1.95-bookworm
+      image: buildpack-deps:bookworm
       # The fault tests create namespaces and mount file systems. --init reaps orphaned processes.
       options: --privileged --init --shm-size 2g
     steps:
@@ -32,28 +32,13 @@ jobs:
         with:
           fetch-depth: 0 # The upgrade test builds the previous release.
           persist-credentials: false
-      - uses: actions/setup-go@v6 # Builds MinIO.
-        with:
-          go-version: stable
-          cache: false
+      - uses: ./.github/actions/toolchains
       - uses: opentofu/setup-opentofu@v1
         if: inputs.target == 'test-kafka'
         with:
           tofu_version: 1.11.5
           tofu_wrapper: false
-      - uses: mamba-org/setup-micromamba@v2 # Installs Python 3.12 for the Django recipes.
-        with:
-          micromamba-binary-path: /usr/local/bin/micromamba
-          init-shell: none
-      - uses: actions/setup-node@v6
-        with:
-          node-version: 20
-      - name: Install the toolchains
-        run: |
-          apt-get update -qq
-          apt-get install -y -qq --no-install-recommends python3-dev python3-venv maven
-          rustup component add clippy rustfmt
-          git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - run: echo "$TARGET" | xargs .ci/run
         env:
           TARGET: ${{ inputs.target }}

@@ -33,16 +33,15 @@ jobs:
       target: ${{ matrix.target }}
 
   platforms:
-    name: make ${{ matrix.target }} on ${{ matrix.runner }} with Python ${{ matrix.python }}
+    name: make ${{ matrix.target }} on ${{ matrix.runner }}
     strategy:
       fail-fast: false
       matrix:
         include:
-          - { target: image, runner: ubuntu-24.04, python: "3.13" }
-          - { target: image, runner: ubuntu-24.04-arm, python: "3.13" }
-          - { target: test, runner: macos-15, python: "3.13" }
-          - { target: test, runner: ubuntu-24.04-arm, python: "3.12" }
-          - { target: test, runner: ubuntu-24.04, python: "3.14" }
+          - { target: image, runner: ubuntu-24.04 }
+          - { target: image, runner: ubuntu-24.04-arm }
+          - { target: test, runner: macos-26 }
+          - { target: test, runner: ubuntu-24.04-arm }
     runs-on: ${{ matrix.runner }}
     timeout-minutes: 90
     steps:
@@ -50,13 +49,7 @@ jobs:
         with:
           fetch-depth: 0
           persist-credentials: false
-      - uses: actions/setup-python@v6
-        with:
-          python-version: ${{ matrix.python }}
+      - uses: ./.github/actions/toolchains
       - if: runner.os == 'Linux'
         run: sudo apt-get update -qq && sudo apt-get install -y -qq kcat
-      - run: rustup toolchain install 1.95 --profile minimal
       - run: make ${{ matrix.target }}
-        env:
-          PYTHON: python${{ matrix.python }}
-          RUSTUP_TOOLCHAIN: "1.95"

@@ -18,13 +18,7 @@ jobs:
       - uses: actions/checkout@v6
         with:
           persist-credentials: false
-      - uses: actions/setup-python@v6
-        with:
-          python-version: |
-            3.11
-            3.12
-            3.13
-            3.14
+      - uses: ./.github/actions/toolchains
       - name: Check that the tag matches the version
         run: |
           version=$(python3 scripts/version.py)
@@ -32,11 +26,7 @@ jobs:
             echo "::error::The tag is $GITHUB_REF_NAME, but the version is $version"
             exit 1
           fi
-      - run: rustup toolchain install 1.95 --profile minimal
       - run: make dist
-        env:
-          RUSTUP_TOOLCHAIN: "1.95"
-          PYTHONS: python3.11 python3.12 python3.13 python3.14
       - name: Pack the JavaScript client
         if: runner.arch == 'X64'
         working-directory: clients/js

@@ -1,6 +1,6 @@
 # MinIO for the compose example. Its makers no longer publish images, so this builds the last
 # upstream commit from source. The Go checksum database verifies the download.
-FROM golang:1.26-trixie AS build
+FROM golang:1.27-trixie AS build
 RUN CGO_ENABLED=0 go install -trimpath -ldflags='-s -w' \
     github.com/minio/minio@v0.0.0-20260212201848-7aac2a2c5b7c
 

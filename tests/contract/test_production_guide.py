@@ -6,6 +6,8 @@ container, ``apt-get`` uses this machine's programs, and the wheel refers to the
 
 import shlex
 import shutil
+import sys
+import sysconfig
 from contextlib import ExitStack, closing
 
 import httpx
@@ -24,11 +26,12 @@ pytestmark = [
     pytest.mark.timeout(900),
 ]
 
+PYTHON = f"python{sysconfig.get_python_version()}"
 HOST_FILES = {
     "etc/pip.conf": "[global]\nno-index = true\n",
     # Installing pip into each virtual environment would double the test's CPU time.
-    "opt/bin/python3": """#!/bin/sh -e
-/usr/bin/python3 "$@" --without-pip
+    f"opt/bin/{PYTHON}": f"""#!/bin/sh -e
+{sys.base_prefix}/bin/{PYTHON} "$@" --without-pip
 echo "exec $3/bin/python /mnt/packages/pip/__pip-runner__.py" '"$@"' >"$3/bin/pip"
 chmod +x "$3/bin/pip"
 """,

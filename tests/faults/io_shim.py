@@ -32,5 +32,7 @@ class IoFault(NamedTuple):
         """Compile the library into ``folder``, and return the variables that activate the fault."""
         library = folder / "io_shim.so"
         if not library.exists():
-            subprocess.run(["cc", "-shared", "-fPIC", "-o", library, _SOURCE], check=True)
+            subprocess.run(
+                ["cc", "-std=gnu23", "-shared", "-fPIC", "-o", library, _SOURCE], check=True
+            )
         return {"LD_PRELOAD": str(library), "IO_SHIM_FAULT": self.action, "IO_SHIM_PATH": self.path}

@@ -45,6 +45,8 @@ def _build() -> Path:
     if not library.exists():
         library.parent.mkdir(parents=True, exist_ok=True)
         partial = library.with_suffix(f".{os.getpid()}")
-        subprocess.run(["cc", "-O2", "-shared", "-fPIC", "-o", partial, _SOURCE], check=True)
+        subprocess.run(
+            ["cc", "-std=gnu23", "-O2", "-shared", "-fPIC", "-o", partial, _SOURCE], check=True
+        )
         partial.replace(library)
     return library

@@ -15,9 +15,13 @@ from pathlib import Path
 import psutil
 import pytest
 
+from tests.support import needs
 from tests.support.polling import until
 
 ROOT = Path(__file__).resolve().parents[2]
+PYTHON_VERSION = (ROOT / ".python-version").read_text().strip()
+PROJECT_PYTHON = f'exec {sys.executable} "$@"'
+RUSTC = "echo 'rustc 1.100.0 (4d91de4e4 2026)'"
 
 
 def _tools(folder: Path, **programs: str) -> str:
@@ -42,8 +46,8 @@ def _lib(path: str, function: str) -> subprocess.CompletedProcess[str]:
     ("programs", "expected"),
     [
         ({}, "no working rustc and cargo on PATH"),
-        ({"cargo": "exit 0", "rustc": "echo 'rustc 1.63.0 (4b91a6ea7 2022-08-08)'"}, "1.63.0"),
-        ({"cargo": "exit 1", "rustc": "echo 'rustc 1.95.0 (f 2026-03-21)'"}, "no working rustc"),
+        ({"cargo": "exit 0", "rustc": "echo 'rustc 1.99.0 (4b91a6ea7 2026)'"}, "1.99.0"),
+        ({"cargo": "exit 1", "rustc": RUSTC}, "no working rustc"),
     ],
 )
 def test_missing_or_old_rust_prints_install_instructions(
@@ -51,29 +55,75 @@ def test_missing_or_old_rust_prints_install_instructions(
 ) -> None:
     result = _lib(_tools(tmp_path / "bin", **programs), "require_rust")
     assert result.returncode == 1
-    first, *others = result.stderr.splitlines()
-    assert expected in first
-    assert [line.split(":")[0].strip() for line in others][:2] == [
-        "Debian 12",
-        "Debian 13, Ubuntu 25.04 and up",
-    ]
+    (line,) = result.stderr.splitlines()
+    assert expected in line and "Rust 1.100 or later" in line and "https://rustup.rs" in line
 
 
 def test_minimum_rust_version_is_accepted(tmp_path: Path) -> None:
-    path = _tools(tmp_path / "bin", cargo="exit 0", rustc="echo 'rustc 1.85.0 (4d91de4e4 2025)'")
+    path = _tools(tmp_path / "bin", cargo="exit 0", rustc=RUSTC)
     assert _lib(path, "require_rust").returncode == 0
 
 
+def test_compiler_without_c23_is_rejected(tmp_path: Path) -> None:
+    path = _tools(tmp_path / "bin", cc='[ "$1" != -std=gnu23 ]')
+    result = _lib(path, "require_compiler")
+    assert result.returncode == 1
+    assert "needs a C23 compiler" in result.stderr
+
+
 def test_broken_python_on_path_is_skipped(tmp_path: Path) -> None:
-    path = _tools(tmp_path / "bin", python3_13="exit 127", python3=f'exec {sys.executable} "$@"')
-    result = _lib(path, "find_python")
-    assert (result.returncode, result.stdout) == (0, "python3\n")
+    programs = {f"python{PYTHON_VERSION}": "exit 127", "python3": PROJECT_PYTHON}
+    result = _lib(_tools(tmp_path / "bin", **programs), "find_python")
+    assert (result.returncode, result.stdout) == (0, f"{sys.executable}\n")
 
 
 def test_missing_python_prints_install_instructions(tmp_path: Path) -> None:
     result = _lib(_tools(tmp_path / "bin", python3="exit 127"), "find_python")
     assert result.returncode == 1
-    assert "Debian, Ubuntu:  sudo apt install python3 python3-venv" in result.stderr
+    assert f"uv python install {PYTHON_VERSION}" in result.stderr
+
+
+@pytest.fixture
+def newer_python() -> str:
+    """Return the path of Python 3.15 itself, because a version manager's shim needs its PATH."""
+    command = [needs.python315(), "-c", "import sys; print(sys.executable)"]
+    return subprocess.check_output(command, text=True).strip()
+
+
+@pytest.mark.needs("python3.15")
+def test_newer_default_python_is_passed_over(tmp_path: Path, newer_python: str) -> None:
+    programs = {"python3": f'exec {newer_python} "$@"'}
+    result = _lib(_tools(tmp_path / "alone", **programs), "find_python")
+    assert result.returncode == 1
+    (line,) = result.stderr.splitlines()
+    assert line.startswith(f"Sprawl needs Python {PYTHON_VERSION}, but python3 is Python 3.15")
+
+    programs[f"python{PYTHON_VERSION}"] = PROJECT_PYTHON
+    result = _lib(_tools(tmp_path / "both", **programs), "find_python")
+    assert (result.returncode, result.stdout) == (0, f"{sys.executable}\n")
+
+
+@pytest.mark.medium
+@pytest.mark.needs("python3.15")
+def test_environment_of_another_python_is_recreated(tmp_path: Path, newer_python: str) -> None:
+    _copy_scripts(tmp_path, "setup.sh")
+    environment = tmp_path / ".venv"
+    subprocess.run([newer_python, "-m", "venv", "--without-pip", environment], check=True)
+    (environment / "installed.stamp").touch()
+    path = _tools(tmp_path / "bin", cc="exit 0", cargo="exit 0", rustc=RUSTC)
+    env = {"PATH": f"{path}:{os.environ['PATH']}", "PYTHON": sys.executable}
+    # The script fails at its next step, because the copy has nothing to install.
+    subprocess.run([tmp_path / "scripts/setup.sh"], check=False, env=env)
+    version = subprocess.check_output([environment / "bin/python", "--version"], text=True)
+    assert version.startswith(f"Python {PYTHON_VERSION}.")
+    assert not (environment / "installed.stamp").exists()
+
+
+def _copy_scripts(checkout: Path, script: str) -> None:
+    """Copy a script and the files that ``lib.sh`` reads."""
+    for name in (f"scripts/{script}", "scripts/lib.sh", ".python-version", "native/Cargo.toml"):
+        (checkout / name).parent.mkdir(exist_ok=True)
+        shutil.copy(ROOT / name, checkout / name)
 
 
 @pytest.mark.parametrize(("ending", "status"), [("exit 3", 3), ("kill $PPID", -15)])
@@ -83,13 +133,11 @@ def test_rust_tests_are_stopped_when_setup_fails_or_is_killed(
     path = _tools(
         tmp_path / "bin",
         cc="exit 0",
-        rustc="echo 'rustc 1.85.0 (4d91de4e4 2025)'",
+        rustc=RUSTC,
         cargo='[ "$1" = test ] || exit 0; sleep 600 & echo $$ $! >../begun; wait',
     )
     _tools(tmp_path / "scripts", setup_sh=f"cat begun >pids; {ending}")
-    for name in ("test.sh", "lib.sh"):
-        shutil.copy(ROOT / "scripts" / name, tmp_path / "scripts")
-    (tmp_path / "native").mkdir()
+    _copy_scripts(tmp_path, "test.sh")
     os.mkfifo(tmp_path / "begun")
     env = {"PATH": f"{path}:{os.environ['PATH']}"}
     result = subprocess.run([tmp_path / "scripts/test.sh"], check=False, env=env)
@@ -164,7 +212,7 @@ def test_dockerfile_copy_sources_are_in_the_build_context() -> None:
 
 
 def test_build_output_is_not_in_the_image_context() -> None:
-    for path in ("native/target/debug/x", "sprawl/_native.cpython-311-x86_64-linux-gnu.so", ".git"):
+    for path in ("native/target/debug/x", "sprawl/_native.cpython-314-x86_64-linux-gnu.so", ".git"):
         assert _is_ignored(path), path
 
 

@@ -4,6 +4,7 @@ import ast
 import re
 import subprocess
 import sys
+import sysconfig
 import tomllib
 from pathlib import Path
 
@@ -77,13 +78,26 @@ def test_native_module_carries_the_version_of_the_package() -> None:
     assert _native.__version__ == sprawl.__version__
 
 
-def test_minimum_toolchain_versions_are_consistent() -> None:
-    rust = _toml("native/Cargo.toml")["workspace"]["package"]["rust-version"]  # type: ignore[index]
-    minor = str(rust).split(".")[1]
-    assert f"RUST_FLOOR={minor}" in (ROOT / "scripts/lib.sh").read_text()
-    assert f"RUST_FLOOR = (1, {minor})" in (ROOT / "setup.py").read_text()
-    python = str(_toml("pyproject.toml")["project"]["requires-python"]).removeprefix(">=3.")
-    assert f"PYTHON_FLOOR={python} " in (ROOT / "scripts/lib.sh").read_text()
+def test_every_copy_of_the_python_version_matches_the_version_file() -> None:
+    version = (ROOT / ".python-version").read_text().strip()
+    assert version == sysconfig.get_python_version()
+    following = f"3.{sys.version_info.minor + 1}"
+    assert _toml("pyproject.toml")["project"]["requires-python"] == f">={version},<{following}"
+    for folder in ("clients/python", "native"):
+        assert _toml(f"{folder}/pyproject.toml")["project"]["requires-python"] == f">={version}"
+    assert f"\nARG PYTHON_VERSION={version}\n" in (ROOT / "Dockerfile").read_text()
+    for page in ("README.md", "CONTRIBUTING.md", "docs/install.md", "docs/production.md"):
+        text = (ROOT / page).read_text()
+        assert f"Python {version}" in text, page
+        assert set(re.findall(r"python(3\S*) -m venv", text)) <= {version}, page
+
+
+def test_every_copy_of_the_rust_version_matches_the_manifest() -> None:
+    version = _toml("native/Cargo.toml")["workspace"]["package"]["rust-version"]  # type: ignore[index]
+    assert f"FROM rust:{version}-" in (ROOT / "Dockerfile").read_text()
+    assert f'toolchain: "{version}"' in (ROOT / ".github/actions/toolchains/action.yml").read_text()
+    for page in ("README.md", "CONTRIBUTING.md", "docs/install.md"):
+        assert f"Rust {version} " in (ROOT / page).read_text(), page
 
 
 @pytest.mark.medium

@@ -1,6 +1,6 @@
 #!/bin/sh
 # Boots systemd for containers.py, as PID 1 of new PID and mount namespaces.
-#   container_init.sh ROOT CGROUP UID SOURCE PACKAGES
+#   container_init.sh ROOT CGROUP UID SOURCE PACKAGES PYTHON_PREFIX
 set -eu
 [ $$ = 1 ]
 echo 0 >"$2/cgroup.procs"
@@ -9,6 +9,7 @@ cd "$1"
 mount --bind -o ro /usr usr
 mount --bind -o ro "$4" mnt/source
 mount --bind -o ro "$5" mnt/packages
+mount --bind -o ro "$6" ".$6"
 mount -t proc proc proc
 for directory in dev sys; do mount -t tmpfs -o "mode=755,uid=$3,gid=$3" tmpfs $directory; done
 mkdir -p sys/fs/cgroup dev/pts

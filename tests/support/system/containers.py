@@ -1,12 +1,14 @@
 """Containers that run systemd, as stand-ins for empty hosts.
 
 A container has its own root directory, cgroup and namespaces. Its root user is an unprivileged user
-of this machine, and it loads none of this machine's units. It shares three read-only directories:
-``/usr``, the repository as ``/mnt/source``, and the tests' Python packages as ``/mnt/packages``.
+of this machine, and it loads none of this machine's units. It shares four read-only directories:
+``/usr``, the installation of the tests' Python, their packages as ``/mnt/packages``, and the
+repository as ``/mnt/source``.
 """
 
 import os
 import subprocess
+import sys
 import sysconfig
 from collections.abc import Iterator, Mapping
 from contextlib import ExitStack, contextmanager
@@ -70,7 +72,8 @@ def boot(root: Path, space: Space, files: Mapping[str, str]) -> Iterator[Contain
         command = [*_CLEAN_ENVIRONMENT, *space.command, "setpriv", "--pdeathsig=KILL"]
         command += ["unshare", "--mount", "--pid", "--kill-child"]
         command += ["sh", Path(__file__).with_name("container_init.sh")]
-        command += [root, cgroup, str(_FIRST_ID), ROOT, sysconfig.get_path("purelib")]
+        command += [root, cgroup, str(_FIRST_ID), ROOT]
+        command += [sysconfig.get_path("purelib"), sys.base_prefix]
         process = subprocess.Popen(
             command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, bufsize=0
         )
@@ -91,6 +94,7 @@ def boot(root: Path, space: Space, files: Mapping[str, str]) -> Iterator[Contain
 def _create_root(root: Path, files: Mapping[str, str]) -> None:
     for name in _DIRECTORIES.split():
         (root / name).mkdir(parents=True)
+    (root / sys.base_prefix.lstrip("/")).mkdir(parents=True, exist_ok=True)
     for name in ("bin", "sbin", "lib", "lib64"):
         (root / name).symlink_to(f"usr/{name}")
     for name, text in files.items():
@@ -101,5 +105,5 @@ def _create_root(root: Path, files: Mapping[str, str]) -> None:
 
 def _remove_cgroup(cgroup: Path) -> None:
     until(lambda: "populated 0" in (cgroup / "cgroup.events").read_text())
-    for directory, _, _ in os.walk(cgroup, topdown=False):
-        Path(directory).rmdir()
+    for directory, _, _ in cgroup.walk(top_down=False):
+        directory.rmdir()
