@@ -221,11 +221,18 @@ class S3Store:
     def replace(self, key: str, expected: bytes, data: bytes, deadline: Deadline) -> None:
         """Overwrite an object with ``If-Match``, if it has the ``expected`` content."""
         # The ETag is read first, so that a later change fails the comparison or the put.
-        condition = "If-Match", f'"{self.head(key, deadline).etag}"'
+        etag = self.head(key, deadline).etag
         if self.get(key, deadline) == expected:
-            # A retry fails if the first attempt has succeeded, so the content decides.
-            with contextlib.suppress(ObjectExists):
-                self._call(f"put {key}", deadline, partial(self._put_object, key, data, condition))
+            # Ceph and DigitalOcean Spaces match only an ETag without quotes. A server that rejects
+            # both forms for an unchanged object does not implement the condition.
+            for condition in ("If-Match", f'"{etag}"'), ("If-Match", etag), None:
+                put = partial(self._put_object, key, data, condition)
+                with contextlib.suppress(ObjectExists):
+                    self._call(f"put {key}", deadline, put)
+                    break
+                if self.head(key, deadline).etag != etag:
+                    break
+        # A retry fails if the first attempt has succeeded, so the content decides.
         if self.get(key, deadline) != data:
             raise ObjectExists(f"object {key} at {self._display_name} has changed")
 
@@ -256,7 +263,10 @@ class S3Store:
         return None
 
     def _test_crc32c(self, key: str, data: Bytes, deadline: Deadline) -> bool:
-        """Return whether the server rejects ``data`` with a wrong CRC-32C, but not with its own."""
+        """Return whether the server rejects ``data`` with a wrong CRC-32C, but not with its own.
+
+        Nothing is retried, because some servers report a mismatch as an internal error.
+        """
 
         def is_accepted(crc32c: int) -> bool:
             try:
@@ -270,9 +280,12 @@ class S3Store:
         crc32c = _crc32c(data)
         try:
             return self._call(
-                f"put {key}", deadline, lambda: not is_accepted(crc32c ^ 1) and is_accepted(crc32c)
+                f"put {key}",
+                deadline,
+                lambda: not is_accepted(crc32c ^ 1) and is_accepted(crc32c),
+                retries=False,
             )
-        except StoreRefused:
+        except SprawlError:
             return False
 
     def has_content(
@@ -508,11 +521,12 @@ class S3Store:
         attempt: Callable[[], T],
         *,
         needs_listener: bool = False,
+        retries: bool = True,
     ) -> T:
         """Retry ``attempt`` until it succeeds, fails permanently or reaches the deadline.
 
         With ``needs_listener``, a refused connection, a DNS failure, a non-TLS response and an
-        invalid certificate also count as permanent.
+        invalid certificate also count as permanent. Without ``retries``, every failure does.
 
         ``what`` names the operation in error messages.
         """
@@ -546,6 +560,8 @@ class S3Store:
                 raise why or StoreUnreachable(
                     f"the object store {self._display_name} took too long to {what}"
                 ) from None
+            if not retries:
+                raise why
             _log.debug("retrying: %s", why.detail)
             self._sleep(min(deadline.left_s, pause_s * self._rng.uniform(0.5, 1)))
             pause_s = min(2 * pause_s, STORE_RETRY_S_MAX)

@@ -18,6 +18,7 @@ from dataclasses import dataclass, field
 from typing import Self
 
 _HEAD_BYTES_MAX = 64 * 1024
+_IF_MATCH = re.compile(rb"(?im)^(if-match: *)([^\r]*)")
 _CONDITION = re.compile(rb"(?im)^if-none-match:[^\r]*\r\n")
 
 
@@ -100,6 +101,23 @@ async def condition_not_implemented(exchange: Exchange) -> None:
     """Return 501 for a request with ``If-None-Match``, and forward any other."""
     if _CONDITION.search(exchange.head):
         await status(501, "NotImplemented")(exchange)
+    else:
+        exchange.writer.write(b"".join(await exchange.forward()))
+
+
+async def only_bare_etags_match(exchange: Exchange) -> None:
+    """Return 412 for a quoted ``If-Match``, and enforce a bare one, as Ceph and Spaces do."""
+    if (found := _IF_MATCH.search(exchange.head)) and found[2].startswith(b'"'):
+        await status(412, "PreconditionFailed")(exchange)
+    else:
+        exchange.head = _IF_MATCH.sub(rb'\1"\2"', exchange.head)
+        exchange.writer.write(b"".join(await exchange.forward()))
+
+
+async def no_etag_matches(exchange: Exchange) -> None:
+    """Return 412 for a request with ``If-Match``, and forward any other."""
+    if _IF_MATCH.search(exchange.head):
+        await status(412, "PreconditionFailed")(exchange)
     else:
         exchange.writer.write(b"".join(await exchange.forward()))
 

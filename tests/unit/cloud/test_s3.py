@@ -35,6 +35,8 @@ from tests.support.cloud.s3_proxy import (
     flipped_byte,
     half_body,
     hang_after_head,
+    no_etag_matches,
+    only_bare_etags_match,
     page,
     reset_at,
     stall,
@@ -188,6 +190,42 @@ def test_support_for_conditional_puts_is_detected(
     store.put("new", b"first", soon(), create_only=True)
     with pytest.raises(ObjectExists):
         store.put("new", b"second", soon(), create_only=True)
+
+
+@pytest.mark.parametrize(
+    ("fault", "puts_count"),
+    [(condition_ignored, 1), (only_bare_etags_match, 2), (no_etag_matches, 3)],
+)
+def test_an_unchanged_object_is_replaced(
+    store: S3Store, proxy: S3Proxy, fault: Fault, puts_count: int
+) -> None:
+    rule = proxy.add(Rule(fault, method="PUT", count=None))
+    store.replace(KEY, DATA, b"ours", soon())
+    assert (store.get(KEY, soon()), rule.hits) == (b"ours", puts_count)
+
+
+@pytest.mark.parametrize(
+    ("fault", "changed_at"),
+    [
+        (condition_ignored, 1),
+        (only_bare_etags_match, 1),
+        (only_bare_etags_match, 2),
+        (no_etag_matches, 2),
+    ],
+)
+def test_a_simultaneous_change_is_not_replaced(
+    store: S3Store, proxy: S3Proxy, minio_place: StoreLocation, fault: Fault, changed_at: int
+) -> None:
+    async def after_a_change(exchange) -> None:
+        if rule.hits == changed_at:
+            with closing(_store(replace(minio_place, bucket=store._bucket))) as competitor:
+                competitor.put(KEY, b"theirs", soon())
+        await fault(exchange)
+
+    rule = proxy.add(Rule(after_a_change, method="PUT", count=None))
+    with pytest.raises(ObjectExists, match="has changed"):
+        store.replace(KEY, DATA, b"ours", soon(20))
+    assert store.get(KEY, soon()) == b"theirs"
 
 
 def test_slow_body_fails_at_the_deadline(store: S3Store, proxy: S3Proxy) -> None:

@@ -13,7 +13,7 @@ from sprawl.cloud.store.location import StoreLocation
 from sprawl.cloud.store.objects import Store, put_and_verify
 from sprawl.errors import ObjectDamaged, ObjectNotFound, StoreRefused
 from sprawl.limits import MIB
-from tests.support.cloud.s3_proxy import Exchange, Rule, S3Proxy, forgotten, status
+from tests.support.cloud.s3_proxy import Exchange, Rule, S3Proxy, forgotten, reset_at, status
 from tests.support.cloud.servers import new_bucket, through
 from tests.unit.cloud.stores import KINDS, new_store, soon
 
@@ -100,8 +100,17 @@ def test_a_lost_upload_is_detected(proxied: Store, proxy: S3Proxy) -> None:
         status(400, "BadDigest"),
         status(501, "NotImplemented"),
         status(403, "AccessDenied"),
+        status(500, "InternalError"),
+        reset_at(0),
     ],
-    ids=["accepts-any", "rejects-any", "not-implemented", "denies-unsigned-payloads"],
+    ids=[
+        "accepts-any",
+        "rejects-any",
+        "not-implemented",
+        "denies-unsigned-payloads",
+        "internal-error",
+        "resets",
+    ],
 )
 def test_other_servers_are_read_back(proxied: Store, proxy: S3Proxy, fault) -> None:
     async def without_crc32c_support(exchange: Exchange) -> None:
