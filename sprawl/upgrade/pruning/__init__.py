@@ -6,8 +6,8 @@ pruned windows, ``remote_fetch`` exchanges batches with peers, and ``refill`` st
 A slot snapshot cannot replace this code. It needs one replica with the slot's whole history, but
 after a change of members or zones every replica may have pruned a different part, and only their
 union is complete. Installing a snapshot also drops the local copy first, which may be the last one
-of some batches. Finally, a 0.2.0 peer may still be refilling from this node.
+of some batches. Finally, a 0.6.0 peer may still be refilling from this node.
 
-A backup also fetches corrupt batches through ``remote_fetch``, in clusters that never pruned, because
-0.2.0 peers do not serve the requests of ``sprawl.log.repair``.
+A backup also fetches corrupt batches through ``remote_fetch``, even in a cluster that never pruned,
+and so do the backups of 0.6.0 peers.
 """
