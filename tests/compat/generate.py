@@ -2,7 +2,7 @@
 
     .venv/bin/python -m tests.compat.generate "$(scripts/older.sh 65fdc33f)" TARGET...
 
-A target is the name of a case, ``names``, ``contexts``, ``keys``, ``scram`` or ``large-log``.
+A target is the name of a case, ``contexts``, ``keys``, ``scram`` or ``large-log``.
 
 Each archive holds the data directories, the bucket and backup if any, and ``expected.json``, which records
 what the release served. Run this to add a case, never to make a failing test pass.
@@ -43,9 +43,6 @@ from tests.compat.cases import (
     read,
 )
 from tests.compat.features import write_features
-from tests.compat.http_names import http_names, kafka_names, start_sampled_node
-from tests.compat.javascript_names import javascript_names
-from tests.compat.resource_names import resource_names
 from tests.support.api.compaction import compact, crash_during_compaction
 from tests.support.cloud.merging import merge_segments
 from tests.support.nodes.cluster import Nodes
@@ -406,22 +403,6 @@ def freeze_contexts(folder, release, version):
     _pack(folder, expected, FROZEN / version / "contexts.tar.xz")
 
 
-def freeze_names(nodes, release, version):
-    def write(file, lines):
-        (FROZEN / version / file).write_text("\n".join(sorted(set(lines))) + "\n")
-
-    write(
-        "python-names.txt", _run(release, Path(__file__).with_name("python_names.py")).splitlines()
-    )
-    node = start_sampled_node(nodes, version, release)
-    write("http-names.txt", http_names(node, version))
-    if version != "0.1.0":
-        write("kafka-names.txt", kafka_names(node))
-        write("resource-names.txt", resource_names(release))
-    if (release / "clients/js").exists():
-        write("javascript-names.txt", javascript_names(release, implied=False))
-
-
 def main(release, *names):
     os.environ["ORT_DISABLE_TELEMETRY"] = "1"
     # httpx would load the CA bundle for every request, which costs more than the request.
@@ -433,9 +414,7 @@ def main(release, *names):
     (FROZEN / version).mkdir(exist_ok=True)
     for name in names:
         with tempfile.TemporaryDirectory() as folder, closing(Nodes(Path(folder))) as nodes:
-            if name == "names":
-                freeze_names(nodes, release, version)
-            elif name == "large-log":
+            if name == "large-log":
                 freeze_large_log(nodes, Path(folder), release)
             elif name == "contexts":
                 freeze_contexts(Path(folder), release, version)

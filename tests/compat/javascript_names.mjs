@@ -1,6 +1,6 @@
 // Usage: node javascript_names.mjs PACKAGE_DIRECTORY [--implied]
-// Lists the exports of the JavaScript client with their members, arguments and options, one fact per
-// line. A compatible change only adds lines. `--implied` adds those of stricter signatures.
+// Lists the exports of the JavaScript client with their members, arguments and options, as
+// public_names.py describes. `--implied` adds the lines of stricter signatures.
 import { readFileSync } from "node:fs";
 import { createRequire } from "node:module";
 import { resolve } from "node:path";
@@ -15,6 +15,8 @@ const config = ts.parseJsonConfigFileContent(readJson("tsconfig.json"), ts.sys, 
 // The exports use no Node.js types, which are slow to load.
 const program = ts.createProgram(config.fileNames, { ...config.options, types: [] });
 const checker = program.getTypeChecker();
+
+const typed = (word) => `\`${word}\``;
 
 function isPublic(declaration) {
   return (
@@ -41,20 +43,18 @@ function* signatureLines(signature, path, named) {
   if (!(result.flags & ts.TypeFlags.Void)) yield* typeLines(result, `${path}()`, named);
 }
 
-/** Refers to a type in `named` by its name, and describes any other by its structure. */
+/** Describes a type unless it is in `named`, whose types are described by themselves. */
 function* typeLines(type, path, named) {
-  if (named.has(type)) yield `${path}: ${named.get(type)}`;
-  else yield* structureLines(type, path, new Map(named).set(type, "recursive"));
+  if (!named.has(type)) yield* structureLines(type, path, new Set(named).add(type));
 }
 
 function* structureLines(type, path, named) {
   if (type.isUnionOrIntersection()) {
     for (const member of type.types) yield* typeLines(member, path, named);
   } else if (!(type.flags & ts.TypeFlags.Object)) {
-    if (!(type.flags & ts.TypeFlags.Undefined)) yield `${path}: ${checker.typeToString(type)}`;
+    if (type.isStringLiteral()) yield `${path} = ${typed(type.value)}`;
   } else if (type.symbol?.flags & ts.SymbolFlags.Interface && !isPublic(type.symbol.declarations[0])) {
     // A library type, such as Promise, Array or Date.
-    yield `${path}: ${type.symbol.name}`;
     const [element] = type.typeArguments ?? [];
     if (element && type.symbol.name !== "Uint8Array") yield* typeLines(element, `${path}<>`, named);
   } else {
@@ -68,36 +68,34 @@ function* memberLines(type, path, named) {
   for (const index of checker.getIndexInfosOfType(type)) yield* typeLines(index.type, `${path}[]`, named);
   for (const member of type.getProperties()) {
     if (!isPublic(member.declarations?.[0])) continue;
-    const child = `${path}.${checker.symbolToString(member)}`;
-    if (member.flags & ts.SymbolFlags.Optional) yield `${child} optional`;
+    const child = `${path}.${typed(checker.symbolToString(member))}`;
+    yield child;
     yield* typeLines(checker.getTypeOfSymbol(member), child, named);
   }
 }
 
-function* exportLines(file) {
+function* exportLines(file, entryPoint) {
   const exports = checker.getExportsOfModule(checker.getSymbolAtLocation(file));
-  const named = new Map(exports.map((one) => [checker.getDeclaredTypeOfSymbol(one), one.name]));
+  const named = new Set(exports.map((one) => checker.getDeclaredTypeOfSymbol(one)));
   for (const symbol of exports) {
     const target = symbol.flags & ts.SymbolFlags.Alias ? checker.getAliasedSymbol(symbol) : symbol;
+    yield `${entryPoint} exports ${typed(symbol.name)}`;
     if (target.flags & ts.SymbolFlags.Type) {
-      yield `type ${symbol.name}`;
       yield* structureLines(checker.getDeclaredTypeOfSymbol(target), symbol.name, named);
     }
     const isTypeOnly = symbol.declarations.some(ts.isTypeOnlyImportOrExportDeclaration);
     if (target.flags & ts.SymbolFlags.Value && !isTypeOnly) {
-      yield `value ${symbol.name}`;
-      yield* structureLines(checker.getTypeOfSymbol(target), `value ${symbol.name}`, named);
+      yield* structureLines(checker.getTypeOfSymbol(target), `${entryPoint} exports ${typed(symbol.name)}`, named);
     }
   }
 }
 
 const manifest = readJson("package.json");
-const lines = [`package ${manifest.name}`];
+const lines = [`package ${typed(manifest.name)}`];
 const { ".": main, "./encryption": encryption } = manifest.exports;
-const entryPoints = { node: main.node, default: main.default, encryption: encryption?.default };
+const entryPoints = { node: main.node, default: main.default, encryption: encryption.default };
 for (const [condition, output] of Object.entries(entryPoints)) {
-  if (!output) continue;
   const source = resolve(directory, output.replace(/dist\/(.*)\.js$/, "src/$1.ts"));
-  for (const line of exportLines(program.getSourceFile(source))) lines.push(`${condition} ${line}`);
+  lines.push(...exportLines(program.getSourceFile(source), condition));
 }
 console.log(lines.join("\n"));

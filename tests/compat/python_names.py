@@ -1,156 +1,176 @@
-"""List error codes, settings, sprawlctl commands and client signatures, one fact per line.
+"""List error codes, settings, sprawlctl commands and the Python API. See ``public_names``.
 
-A compatible change only adds lines. The generator also runs this file against the release.
+The generator runs this file with the modules of the release.
 """
 
 import inspect
-import pkgutil
 import re
 import sys
+from annotationlib import Format, get_annotations
 from importlib import import_module
-from importlib.util import find_spec
-from pathlib import Path
 from typing import is_typeddict
 
 import click
 
-from sprawl import client, errors
+from sprawl import errors
 from sprawl.cli.ctl.app import root
-from sprawl.settings.table import IGNORED, TABLE
+from sprawl.settings import table
 
-# A client module that is newer than 0.2.0 is private, except for these classes, which the documented
-# methods accept or return.
-_PUBLIC_CLASSES = {
-    "sprawl.client._jobs": (
-        "Diagnosis",
-        "MessageSummary",
-        "Promotion",
-        "StateCounts",
-        "SubscriptionPromotion",
-        "WorkerLease",
-        "WorkerList",
-        "WorkerSummary",
-    ),
-    "sprawl.client.cancellation": ("Cancellation", "SubscriptionCancellation"),
-    "sprawl.client.schedules": (
-        "ScheduleDetails",
-        "ScheduleOptions",
-        "ScheduleSummary",
-        "Schedules",
-    ),
-    "sprawl.client.sync_schedules": ("Schedules",),
-    "sprawl.client.transaction": ("BlockingTransaction", "Transaction"),
-}
+_MODULES = (
+    "sprawl.client",
+    "sprawl.client.backend",
+    "sprawl.client.encryption",
+    "sprawl.client.final_failure",
+    "sprawl.client.sync",
+    "sprawl.errors",
+    "sprawl.streams",
+    "sprawl.testing",
+)
+# Public classes refer to these, but no page describes them.
+_INTERNAL_CLASSES = (
+    "Address",
+    "Batch",
+    "Collector",
+    "Lease",
+    "LoopCaller",
+    "Part",
+    "Retry",
+    "Ticket",
+    "TokenSource",
+)
+# These come with `--nodes` or `--output`, so they are pinned once instead of for each command.
+_SHARED_OPTIONS = (
+    "-n",
+    "-o",
+    "--token",
+    "--token-file",
+    "--ca-file",
+    "--cert-file",
+    "--key-file",
+    "--proxy",
+    "--context",
+)
+_PROTOCOLS = ("__aenter__", "__aiter__", "__await__", "__bool__", "__enter__", "__iter__")
 
 
-def _commands(command, path):
+def _commands(command, words=()):
+    """A subcommand is named with its parents, as in `topic create`."""
+    path = f"sprawlctl `{' '.join(words)}`" if words else "sprawlctl"
     yield path
     arguments = [one for one in command.params if isinstance(one, click.Argument)]
     yield from (f"{path} argument {index}" for index in range(len(arguments)))
     for option in command.params:
         if isinstance(option, click.Option):
-            yield from (f"{path} {name}" for name in (*option.opts, *option.secondary_opts))
-            for choice in getattr(option.type, "choices", ()):
-                yield f"{path} {option.opts[0]}={choice}"
+            for name in (*option.opts, *option.secondary_opts):
+                line = f"{'sprawlctl option' if name in _SHARED_OPTIONS else path} `{name}`"
+                yield line
+                if name == option.opts[0]:
+                    yield from (f"{line} `{one}`" for one in getattr(option.type, "choices", ()))
             if option.envvar:
-                yield f"variable {option.envvar}"
+                yield f"variable `{option.envvar}`"
     for name, child in getattr(command, "commands", {}).items():
-        yield from _commands(child, f"{path} {name}")
+        yield from _commands(child, (*words, name))
 
 
 def _signature(function, path, implied):
-    try:
-        parameters = inspect.signature(function).parameters.values()
-    except ValueError:
-        # Some extension types have no signature.
-        return
-    required = 0
+    parameters = [
+        one
+        for one in inspect.signature(function, annotation_format=Format.STRING).parameters.values()
+        if one.name != "self" and one.kind not in (one.VAR_POSITIONAL, one.VAR_KEYWORD)
+    ]
     for index, one in enumerate(parameters):
-        if one.kind in (one.VAR_POSITIONAL, one.VAR_KEYWORD):
-            yield f"{path}({one.kind.description})"
+        position = "" if one.kind is one.KEYWORD_ONLY else f"{index}: "
+        yield f"{path}({position}`{one.name}`)"
+    required = sum(one.default is one.empty for one in parameters)
+    kind = "coroutine" if inspect.iscoroutinefunction(function) else "call"
+    for count in range(required, required + (10 if implied else 1)):
+        yield f"{path} {kind} with at most {count} required"
+
+
+def _members(owner):
+    """Return a class's public attributes, including those that only its instances have."""
+    names = {*get_annotations(owner, format=Format.STRING)}
+    if not is_typeddict(owner):
+        for base in owner.__mro__:
+            if base.__module__.startswith("sprawl."):
+                names |= {*vars(base), *vars(base).get("__static_attributes__", ())}
+    return {
+        name: inspect.getattr_static(owner, name, None)
+        for name in names
+        if not name.startswith("_") or name in _PROTOCOLS
+    }
+
+
+def _annotated_classes(value):
+    """Yield the client's classes that the annotations of a class or function name."""
+    scope = vars(sys.modules[value.__module__])
+    for text in get_annotations(value, format=Format.STRING).values():
+        for name in re.findall(r"[\w.]+", text):
+            module, _, attribute = name.rpartition(".")
+            found = getattr(sys.modules.get(module), attribute, None) or scope.get(name)
+            if inspect.isclass(found) and found.__module__.startswith("sprawl.client"):
+                yield found
+
+
+def _classes(exported, implied):
+    """Describe these classes and those that they accept or return, wherever they are defined."""
+    pending, seen = list(exported), set()
+    while pending:
+        if (owner := pending.pop()) in seen or owner.__name__ in _INTERNAL_CLASSES:
             continue
-        line = f"{path}({'keyword' if one.kind is one.KEYWORD_ONLY else index}: {one.name})"
-        is_required = one.default is one.empty
-        required += is_required
-        if is_required or implied:
-            yield line
-        if not is_required:
-            yield f"{line} optional"
-    suffix = " async" if inspect.iscoroutinefunction(function) else ""
-    for count in range(required, (len(parameters) if implied else required) + 1):
-        yield f"{path} requires at most {count}{suffix}"
+        seen.add(owner)
+        pending += _annotated_classes(owner)
+        label = f"python {'sync ' * ('.sync' in owner.__module__)}{owner.__name__}"
+        for name, member in _members(owner).items():
+            path = f"{label}.{name}" if name in _PROTOCOLS else f"{label}.`{name}`"
+            yield path
+            function = getattr(member, "fget", None) or getattr(member, "__func__", member)
+            if inspect.isfunction(function):
+                pending += _annotated_classes(function)
+                if not isinstance(member, property) and name not in _PROTOCOLS:
+                    yield from _signature(getattr(owner, name), path, implied)
 
 
-def _definition(value, path, implied):
-    yield path
-    is_error = inspect.isclass(value) and issubclass(value, Exception)
-    if implied or not is_error or "__init__" in vars(value):
-        yield from _signature(value, path, implied)
-    if is_error:
-        yield from (f"{path} extends {base.__name__}" for base in value.__mro__[1:-3])
-    if inspect.isclass(value):
-        for name in dir(value) if implied else vars(value):
-            if not name.startswith("_") or name in ("__aenter__", "__aiter__", "__await__"):
-                # Data attributes are public only on errors and on the exported classes.
-                if is_error or value.__name__ in client.__all__ or "testing" in path:
-                    yield f"{path}.{name}"
-                if inspect.isroutine(member := getattr(value, name, None)):
-                    yield from _signature(member, f"{path}.{name}", implied)
-
-
-def _members(value, path, implied):
-    """Describe a class that only the client instantiates, including its inherited members."""
-    yield path
-    for name in value.__annotations__ if is_typeddict(value) else dir(value):
-        if not name.startswith("_") or name in ("__aenter__", "__enter__", "__bool__"):
-            yield f"{path}.{name}"
-            if inspect.isfunction(member := getattr(value, name, None)):
-                yield from _signature(member, f"{path}.{name}", implied)
-
-
-def _fully_pinned_modules():
-    """Return the client modules of 0.2.0, in which every definition is pinned."""
-    names = (Path(__file__).with_name("frozen") / "0.2.0/python-names.txt").read_text()
-    return set(re.findall(r"^sprawl\.client\.[a-z_]+", names, re.MULTILINE))
+def _modules(implied):
+    classes = []
+    for module in map(import_module, _MODULES):
+        defined = (
+            name
+            for name, value in vars(module).items()
+            if not name.startswith("_")
+            and getattr(value, "__module__", module.__name__) == module.__name__
+            and not inspect.ismodule(value)
+        )
+        for name in getattr(module, "__all__", defined):
+            value, path = getattr(module, name), f"python {module.__name__}.`{name}`"
+            yield path
+            if inspect.isclass(value) and issubclass(value, Exception):
+                yield from (f"{path} extends {base.__name__}" for base in value.__mro__[1:-3])
+            elif inspect.isfunction(value) or inspect.isfunction(getattr(value, "__init__", None)):
+                yield from _signature(value, path, implied)
+            if inspect.isclass(value) and (module is not errors or value is errors.SprawlError):
+                classes.append(value)
+    yield from _classes(classes, implied)
 
 
 def python_names(*, implied):
-    """Yield the lines. ``implied`` adds re-exports, base class members and stricter signatures."""
+    """Yield the lines. ``implied`` adds those of stricter signatures."""
     for error in errors.REGISTRY.values():
-        yield f"error {error.code} {error.status}"
-    for row in TABLE.values():
+        yield f"error `{error.code}` {error.status}"
+    for row in table.TABLE.values():
         if row.flag:
-            yield f"flag -{row.flag}"
-        yield from (f"variable {name}" for name in row.variables)
-    yield from (f"variable {name}" for name in IGNORED)
-    yield from _commands(root, "sprawlctl")
-    submodules = pkgutil.iter_modules(client.__path__, "sprawl.client.")
-    pinned = {errors.__name__, client.__name__, *_fully_pinned_modules()}
-    for module in (errors, client, *(import_module(one.name) for one in submodules)):
-        if module.__name__ in ("sprawl.client", "sprawl.client.sync"):
-            yield from (
-                f"{module.__name__} exports {name}" for name in getattr(module, "__all__", ())
-            )
-        for name in _PUBLIC_CLASSES.get(module.__name__, ()):
-            yield from _members(getattr(module, name), f"{module.__name__}.{name}", implied)
-        if not implied and module.__name__ not in pinned:
-            continue
-        for name, value in vars(module).items():
-            if name.startswith("_") or not (inspect.isclass(value) or inspect.isfunction(value)):
-                continue
-            if implied or module is client or value.__module__ == module.__name__:
-                yield from _definition(value, f"{module.__name__}.{name}", implied)
-    # Version 0.1.0 has none of these modules.
-    if find_spec("sprawl.streams"):
-        for module in map(import_module, ("sprawl.streams", "sprawl.testing")):
-            for name in module.__all__:
-                yield from _definition(getattr(module, name), f"{module.__name__}.{name}", implied)
-        plugin = vars(import_module("sprawl.testing.plugin"))
-        yield from (f"fixture {name}" for name in plugin if name.startswith("sprawl_"))
-    if find_spec("sprawl.celery"):
-        aliases = import_module("sprawl.celery").TRANSPORT_ALIASES
-        yield from (f"celery scheme {name}" for name in aliases if name.startswith("sprawl"))
+            yield f"flag `-{row.flag}`"
+        yield from (f"variable `{name}`" for name in row.variables)
+    # Version 0.6.0 documents some variables that it ignores.
+    others = (*table.FOREIGN, *getattr(table, "IGNORED", ()))
+    yield from (f"variable `{name}`" for name in others)
+    yield from _commands(root)
+    yield from _modules(implied)
+    plugin = vars(import_module("sprawl.testing.plugin"))
+    yield from (f"fixture `{name}`" for name in plugin if name.startswith("sprawl_"))
+    aliases = import_module("sprawl.celery").TRANSPORT_ALIASES
+    yield from (f"celery scheme `{name}`" for name in aliases if name.startswith("sprawl"))
 
 
 if __name__ == "__main__":
-    sys.stdout.write("\n".join(sorted(set(python_names(implied=False)))) + "\n")
+    sys.stdout.write("\n".join(python_names(implied=False)))
