@@ -22,7 +22,6 @@ x-node: &node
 x-environment: &environment
   SPRAWL_HTTP_PORT: "8080"
   SPRAWL_BIND_PORT: "7946"
-  SPRAWL_RAFT_PORT: "8300"
   # One Kafka listener for clients on this host, and one for other containers.
   SPRAWL_KAFKA_PORT: "9192"
   SPRAWL_KAFKA_LISTENERS: DOCKER://:9092

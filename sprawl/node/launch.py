@@ -191,10 +191,8 @@ def _open_directory(settings: Settings) -> Directory:
 
 
 def _log_settings(loaded: Loaded, warnings: tuple[str, ...]) -> None:
-    """Log warnings, notices, and the non-default settings with their sources."""
+    """Log warnings, and the non-default settings with their sources."""
     for warning in (*loaded.warnings, *warnings):
         _log.warning(warning)
-    for notice in loaded.notices:
-        _log.info(notice)
     for line in effective_lines(loaded.settings):
         _log.info(f"setting {line}")

@@ -54,8 +54,7 @@ class Setting:
     """The definition of one setting.
 
     ``flag`` is in camel case (``bindPort``), or empty if the setting has no flag. ``variables`` are
-    in order of precedence. ``low`` and ``high`` are inclusive bounds in ``unit``. If the setting
-    has no effect, ``inert`` gives the reason.
+    in order of precedence. ``low`` and ``high`` are inclusive bounds in ``unit``.
     """
 
     name: str
@@ -70,7 +69,6 @@ class Setting:
     choices: tuple[str, ...] = ()
     reloadable: bool = False
     secret: bool = False
-    inert: str = ""
 
     @property
     def key(self) -> str:

@@ -159,8 +159,6 @@ def _help_of(row: Setting) -> list[str]:
     lines = [f"  {head:<28} {row.help}"]
     if facts:
         lines.append(" " * 31 + "; ".join(facts))
-    if row.inert:
-        lines.append(" " * 31 + f"no effect: {row.inert}")
     if row.flag:
         lines.append(" " * 31 + ", ".join(row.variables))
     elif len(row.variables) > 1:

@@ -15,7 +15,7 @@ from typing import Any, Final
 from sprawl.errors import SettingsError
 from sprawl.limits import SETTINGS_FILE_BYTES_MAX
 from sprawl.settings.kinds import NOT_A_BOOLEAN, Setting, Value, invalid_setting
-from sprawl.settings.table import FOREIGN, IGNORED, TABLE, Origin, Settings
+from sprawl.settings.table import FOREIGN, TABLE, Origin, Settings
 from sprawl.text import BOOLEANS, BYTE_ORDER_MARK, decode_file, is_quoted
 
 _COMMANDS: Final[Mapping[str, str]] = {
@@ -63,11 +63,10 @@ class Invocation:
 
 @dataclass(frozen=True, slots=True)
 class Loaded:
-    """Validated settings, with the warnings and notices to log at startup."""
+    """Validated settings, with the warnings to log at startup."""
 
     settings: Settings
     warnings: tuple[str, ...] = ()
-    notices: tuple[str, ...] = ()
 
 
 def parse_flags(argv: Iterable[str]) -> Invocation:
@@ -168,7 +167,7 @@ def load(
     settings = Settings(**_arguments(values), origins=MappingProxyType(origins))
     _check_threshold_order(settings)
     warnings += _unknown_variables(environment)
-    return Loaded(settings, tuple(warnings), tuple(_notices(settings, environment)))
+    return Loaded(settings, tuple(warnings))
 
 
 def _settings_paths(invocation: Invocation, environment: Mapping[str, str]) -> list[str]:
@@ -309,26 +308,13 @@ def _is_injected(row: Setting, text: str) -> bool:
 
 
 def _unknown_variables(environment: Mapping[str, str]) -> list[str]:
-    known = _SETTING_BY_VARIABLE.keys() | IGNORED.keys() | FOREIGN
+    known = _SETTING_BY_VARIABLE.keys() | FOREIGN
     return [
         f"unknown variable {variable} has no effect{_hint(variable, known, '')}"
         for variable in sorted(environment)
         if variable.startswith("SPRAWL_")
         and variable not in known
         and not _KUBERNETES_SERVICE_VARIABLE_PATTERN.search(variable)
-    ]
-
-
-def _notices(settings: Settings, environment: Mapping[str, str]) -> list[str]:
-    notices = [
-        f"{variable} has no effect: {reason}"
-        for variable, reason in IGNORED.items()
-        if environment.get(variable)
-    ]
-    return notices + [
-        f"{settings.origin(name).where} has no effect: {row.inert}"
-        for name, row in TABLE.items()
-        if row.inert and settings.is_given(name) and getattr(settings, name) != row.default
     ]
 
 

@@ -15,10 +15,8 @@ from sprawl.settings.kinds import Kind, Setting, Value, camel
 
 Source = Literal["flag", "environment", "file", "default"]
 
-_NO_PUBLISH_QUEUE: Final = "in-flight publishes are limited by bytes, not by count"
 # With "allow" a node still connects without the protection, and with "prefer" it uses it.
 _PEER_MODES: Final = ("allow", "prefer", "require")
-_NO_REFRESH: Final = "slot table changes are pushed immediately"
 
 _PORT_MAX: Final = 65_535
 _AGE_S_MAX: Final = limits.TTL_S_MAX
@@ -389,15 +387,6 @@ class Settings:
         "directory of webhook signing secrets",
         "SPRAWL_PUSH_SECRETS_DIR",
     )
-    max_concurrent_requests: int = _option(
-        0,
-        "integer",
-        "maximum concurrent publishes",
-        "SPRAWL_MAX_CONCURRENT_REQUESTS",
-        low=0,
-        high=1_000_000,
-        inert=_NO_PUBLISH_QUEUE,
-    )
     topics_max: int = _option(
         limits.TOPICS_MAX,
         "integer",
@@ -600,16 +589,6 @@ class Settings:
         "SPRAWL_CLUSTER_TLS_MODE",
         choices=_PEER_MODES,
     )
-    cluster_refresh_interval: float = _option(
-        30,
-        "duration",
-        "slot table refresh interval",
-        "CLUSTER_REFRESH_INTERVAL",
-        unit="seconds",
-        low=1,
-        high=86_400,
-        inert=_NO_REFRESH,
-    )
 
     # Predictor.
     enable_ai: bool = _option(True, "boolean", "enable the load predictor", "SPRAWL_ENABLE_AI")
@@ -761,17 +740,6 @@ TABLE: Final[Mapping[str, Setting]] = MappingProxyType(
     {item.name: _row(item) for item in dataclasses.fields(Settings) if item.metadata}
 )
 """All settings by name, in help order."""
-
-IGNORED: Final[Mapping[str, str]] = MappingProxyType(
-    {
-        "SPRAWL_RAFT_PORT": "Raft shares the cluster port",
-        "SPRAWL_HTTP_PORT_VALIDATE": "ports are always validated",
-        "POD_NAME": "the node id is SPRAWL_NODE_ID or generated on first start",
-        "POD_NAMESPACE": "namespaces are not used",
-        "SPRAWL_TEST_MODE": "there is no test mode",
-    }
-)
-"""Legacy variables that are accepted but ignored, with the reason."""
 
 FOREIGN: Final = frozenset(
     {

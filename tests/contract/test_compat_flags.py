@@ -92,18 +92,11 @@ ROWS = [
     ("", "eu-west-1", 's3Region = "eu-west-1"', "MINIO_REGION SPRAWL_S3_REGION"),
     ("", "t.json", 'aiConfigFile = "t.json"', "SPRAWL_AI_CONFIG_FILE SPRAWL_CONFIG_FILE"),
     ("", "1m30s", "configReloadInterval = 90", "SPRAWL_CONFIG_RELOAD_INTERVAL"),
-    (
-        "maxConcurrentRequests",
-        "1000",
-        "maxConcurrentRequests = 1000",
-        "SPRAWL_MAX_CONCURRENT_REQUESTS",
-    ),
     ("", "f", "enableAi = false", "SPRAWL_ENABLE_AI"),
     ("insecure", "1", "insecure = true", "SPRAWL_INSECURE"),
     ("", "s", '# clusterSecret = "***"', "SPRAWL_CLUSTER_SECRET"),
     ("", "s.txt", 'clusterSecretFile = "s.txt"', "SPRAWL_CLUSTER_SECRET_FILE"),
     ("", "T", "aiDebug = true", "AI_DEBUG"),
-    ("", "60", "clusterRefreshInterval = 60", "CLUSTER_REFRESH_INTERVAL"),
     ("", "true", "logPayloads = true", "SPRAWL_LOG_PAYLOADS"),
 ]
 
@@ -357,21 +350,16 @@ def test_configured_node_id_is_returned_verbatim(
     assert "[Node node1] Became leader for term " in running.log
 
 
-def test_ignored_and_unknown_settings_are_logged_once(
+def test_unknown_settings_are_logged_once(
     node: Callable[..., RunningNode],
 ) -> None:
     running = node(
-        SPRAWL_RAFT_PORT="8300",
-        POD_NAME="sprawl-0",
-        SPRAWL_TEST_MODE="1",
         SPRAWL_NODE_DI="x",
         SPRAWL_SERVICE_HOST="10.0.0.1",
         SPRAWL_PORT_8080_TCP="tcp://10.0.0.1:8080",
         SPRAWL_CLUSTER_SEEDS="",
     )
     log = running.log
-    for name in ("SPRAWL_RAFT_PORT", "POD_NAME", "SPRAWL_TEST_MODE"):
-        assert log.count(name) == 1
     assert log.count("unknown variable SPRAWL_NODE_DI has no effect") == 1
     assert "SPRAWL_SERVICE_HOST" not in log
     assert "SPRAWL_PORT_8080_TCP" not in log

@@ -6,7 +6,7 @@ import re
 import pytest
 
 from sprawl.settings import TABLE
-from sprawl.settings.table import FOREIGN, IGNORED
+from sprawl.settings.table import FOREIGN
 from tests.support.programs.shell import ROOT
 
 pytestmark = pytest.mark.medium
@@ -74,6 +74,6 @@ def test_every_mentioned_flag_exists(texts):
 
 @pytest.mark.long
 def test_every_mentioned_variable_exists(texts):
-    variables = {one for row in TABLE.values() for one in row.variables} | FOREIGN | set(IGNORED)
+    variables = {one for row in TABLE.values() for one in row.variables} | FOREIGN
     found = _find(texts, r"\bSPRAWL_\w*[A-Z0-9]\b")
     assert [(name, word) for name, word in found if word not in variables] == []

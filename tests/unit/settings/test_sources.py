@@ -4,7 +4,6 @@ import pytest
 
 from sprawl.errors import SettingsError
 from sprawl.settings import TABLE, Loaded, load, parse_flags
-from sprawl.settings.table import IGNORED
 
 
 def loaded(*argv: str, file: bytes = b"", **environment: str) -> Loaded:
@@ -214,20 +213,6 @@ def test_a_service_named_like_a_setting_does_not_set_it() -> None:
     read = loaded(SPRAWL_HTTP_PORT="tcp://10.0.0.1:80")
     assert read.settings.http_port == 8080
     assert "Kubernetes Service" in read.warnings[0]
-
-
-@pytest.mark.parametrize("variable", IGNORED)
-def test_a_variable_without_effect_gets_one_notice(variable: str) -> None:
-    read = loaded(**{variable: "1"})
-    assert [n.split(" ")[0] for n in read.notices] == [variable]
-    assert read.warnings == ()
-
-
-def test_changing_unimplemented_setting_gives_notice() -> None:
-    assert loaded("-clusterRefreshInterval=30").notices == ()
-    assert loaded("-clusterRefreshInterval=60").notices == (
-        "-clusterRefreshInterval has no effect: slot table changes are pushed immediately",
-    )
 
 
 @pytest.mark.parametrize(("flag", "path"), [("flag", "flag"), ("", "variable")])

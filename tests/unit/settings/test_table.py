@@ -6,12 +6,11 @@ import pytest
 
 from sprawl.settings import TABLE, Settings, load, parse_flags
 from sprawl.settings.show import changes, config_lines, effective_lines, full_help_lines, help_lines
-from sprawl.settings.table import IGNORED
 
 LEGACY_FLAGS = """
 bindAddr bindPort advertiseAddr httpAddr httpPort seeds storageType
 diskStoragePath memoryMaxSize memoryToDiskAge diskToCloudAge s3Endpoint s3AccessKey s3SecretKey
-s3Bucket maxConcurrentRequests settings insecure
+s3Bucket settings insecure
 """
 
 LEGACY_VARIABLES = """
@@ -23,9 +22,8 @@ SPRAWL_STORAGE_MEMORY_TO_DISK_AGE SPRAWL_STORAGE_DISK_TO_CLOUD_AGE SPRAWL_STORAG
 SPRAWL_STORAGE_CLOUD_ENABLED MINIO_ENDPOINT SPRAWL_S3_ENDPOINT MINIO_ACCESS_KEY MINIO_SECRET_KEY
 SPRAWL_S3_ACCESS_KEY SPRAWL_S3_SECRET_KEY SPRAWL_STORAGE_CLOUD_BUCKET SPRAWL_S3_BUCKET MINIO_REGION
 SPRAWL_S3_REGION SPRAWL_AI_CONFIG_FILE SPRAWL_CONFIG_FILE SPRAWL_CONFIG_RELOAD_INTERVAL
-SPRAWL_SETTINGS_FILE SPRAWL_MAX_CONCURRENT_REQUESTS SPRAWL_ENABLE_AI SPRAWL_INSECURE
-SPRAWL_CLUSTER_SECRET SPRAWL_CLUSTER_SECRET_FILE AI_DEBUG CLUSTER_REFRESH_INTERVAL
-SPRAWL_RAFT_PORT SPRAWL_HTTP_PORT_VALIDATE POD_NAME POD_NAMESPACE SPRAWL_TEST_MODE
+SPRAWL_SETTINGS_FILE SPRAWL_ENABLE_AI SPRAWL_INSECURE
+SPRAWL_CLUSTER_SECRET SPRAWL_CLUSTER_SECRET_FILE AI_DEBUG
 SPRAWL_LOG_PAYLOADS SPRAWL_CPU_SCALE_UP_THRESHOLD SPRAWL_CPU_SCALE_DOWN_THRESHOLD
 SPRAWL_MEM_SCALE_UP_THRESHOLD SPRAWL_MEM_SCALE_DOWN_THRESHOLD SPRAWL_MSG_RATE_SCALE_UP_THRESHOLD
 SPRAWL_MSG_RATE_SCALE_DOWN_THRESHOLD SPRAWL_MIN_CONFIDENCE_THRESHOLD
@@ -47,7 +45,7 @@ def test_every_public_flag_exists(flag: str) -> None:
 @pytest.mark.parametrize("variable", LEGACY_VARIABLES.split())
 def test_every_public_variable_exists(variable: str) -> None:
     known = {name for row in TABLE.values() for name in row.variables}
-    assert (variable in known) != (variable in IGNORED)
+    assert variable in known
 
 
 def test_flag_spellings_and_variables_are_unique() -> None:
