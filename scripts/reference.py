@@ -29,7 +29,7 @@ from sprawl.metrics.labeled import (
     quota_families,
 )
 from sprawl.metrics.registry import COUNTERS, GAUGES, STAGES, SystemSample, families
-from sprawl.settings.table import IGNORED, TABLE
+from sprawl.settings.table import TABLE
 
 ROOT = Path(__file__).resolve().parent.parent
 
@@ -55,8 +55,7 @@ def settings() -> str:
         low = "" if row.low is None else f"≥ {row.low:.16g}"
         high = "" if row.high is None else f"≤ {row.high:.16g}"
         span = f"{row.low:.16g} to {row.high:.16g}" if low and high else low or high
-        inert = f"ignored, because {row.inert}" if row.inert else ""
-        notes = [row.help, "reloaded on SIGHUP" if row.reloadable else "", inert]
+        notes = [row.help, "reloaded on SIGHUP" if row.reloadable else ""]
         rows.append(
             (
                 code(f"-{row.flag}" if row.flag else ""),
@@ -66,15 +65,11 @@ def settings() -> str:
                 "; ".join(note for note in notes if note),
             ),
         )
-    ignored = table(
-        ("Variable", "Why it has no effect"), ((code(n), why) for n, why in IGNORED.items())
-    )
     heads = ("Flag", "Variables, first wins", "Default", "Values", "Meaning")
     return (
         "# Settings\n\nSee [Write a settings file](../production.md#write-a-settings-file) for"
         " precedence, and [configuration.md](configuration.md) for value formats."
-        f" A setting's key in the TOML file is its flag without the dash.\n\n{table(heads, rows)}\n\n"
-        f"These legacy variables are accepted but ignored:\n\n{ignored}\n"
+        f" A setting's key in the TOML file is its flag without the dash.\n\n{table(heads, rows)}\n"
     )
 
 
@@ -185,7 +180,6 @@ def endpoints() -> str:
             e.permission or "",
             ", ".join(code(p.name) for p in e.parameters),
             ", ".join(code(name) for name in e.errors if name not in general),
-            e.since,
         )
         routes.setdefault(description, []).append(code(f"{e.method} {e.path}"))
     rows = ((", ".join(aliases), *description) for description, aliases in routes.items())
@@ -195,7 +189,6 @@ def endpoints() -> str:
         "[Permission](access-control.md#permissions)",
         "Parameters",
         "Specific errors",
-        "Since",
     )
     return (
         "# Endpoints\n\n`GET /openapi.json` returns these endpoints with their schemas and"

@@ -68,7 +68,6 @@ def endpoints() -> Iterator[Endpoint]:
         request=CancelRequest,
         responses={200: Cancellation},
         errors=(*_CHANGE_ERRORS, "subscription_conflict"),
-        since="0.3.0",
     )
     yield Endpoint(
         method="POST",
@@ -80,7 +79,6 @@ def endpoints() -> Iterator[Endpoint]:
         request=PromoteRequest,
         responses={200: Promotion},
         errors=_CHANGE_ERRORS,
-        since="0.4.0",
     )
     yield operation_endpoint(
         "retry_messages",
@@ -89,7 +87,6 @@ def endpoints() -> Iterator[Endpoint]:
         request=Nothing,
         responses={200: Retried},
         errors=("bad_json", "invalid_member", "subscription_not_found", "not_available"),
-        since="0.5.0",
     )
     yield Endpoint(
         method="GET",
@@ -105,7 +102,6 @@ def endpoints() -> Iterator[Endpoint]:
         ),
         responses={200: UnsettledMessagePage},
         errors=("subscription_not_found", "invalid_parameter", "not_available"),
-        since="0.4.0",
     )
     yield operation_endpoint(
         "explain_delivery",
@@ -113,7 +109,6 @@ def endpoints() -> Iterator[Endpoint]:
         handler=messages.explain_delivery,
         responses={200: DeliveryExplanation},
         errors=_LOOKUP_ERRORS,
-        since="0.2.0",
     )
     yield Endpoint(
         method="GET",
@@ -134,7 +129,6 @@ def endpoints() -> Iterator[Endpoint]:
             "offset_expired",
             "offset_out_of_range",
         ),
-        since="0.2.0",
     )
     yield Endpoint(
         method="POST",
@@ -158,7 +152,6 @@ def endpoints() -> Iterator[Endpoint]:
         responses={200: DeadLetterJob | Preview},
         errors=(*_JOB_ERRORS, "forbidden"),
         guard="local",
-        since="0.2.0",
         has_preview=True,
     )
     yield Endpoint(
@@ -170,7 +163,6 @@ def endpoints() -> Iterator[Endpoint]:
         handler=dead_letters.status,
         responses={200: DeadLetterJob},
         errors=("subscription_not_found", "not_found"),
-        since="0.2.0",
     )
     yield Endpoint(
         method="DELETE",
@@ -181,5 +173,4 @@ def endpoints() -> Iterator[Endpoint]:
         handler=dead_letters.cancel,
         responses={200: DeadLetterJob},
         errors=("subscription_not_found", "not_found"),
-        since="0.2.0",
     )

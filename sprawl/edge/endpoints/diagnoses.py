@@ -19,5 +19,4 @@ def endpoints() -> Iterator[Endpoint]:
         parameters=PAGE,
         responses={200: TopicDiagnosisPage},
         errors=("invalid_parameter",),
-        since="0.6.0",
     )

@@ -39,7 +39,6 @@ class Endpoint:
         body_bytes_max: Limit of a ``python`` endpoint. The engine must allow as much on its path.
         responses: Type of the response body by status code. None means no body.
         errors: Codes from ``errors.REGISTRY``, besides those that any endpoint can return.
-        since: The first release with this method and path. Set it on every new endpoint.
         permission: What the caller needs if authentication is on. None denies everyone.
         permission_parts: The ACL operations that may replace ``permission``.
         is_routine: The audit log omits it, because it is message or mirror traffic, or only reads.
@@ -62,7 +61,6 @@ class Endpoint:
     responses: dict[int, Any] = field(default_factory=dict)
     response_types: tuple[str, ...] = ("application/json",)
     errors: tuple[str, ...] = ()
-    since: str = "0.1.0"
     error_format: ErrorFormat = "problem"
     permission: Permission | None = None
     permission_parts: tuple[Operation, ...] = ()

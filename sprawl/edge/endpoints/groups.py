@@ -36,7 +36,6 @@ def endpoints() -> Iterator[Endpoint]:
         ),
         responses={200: GroupPage},
         errors=("invalid_parameter",),
-        since="0.2.0",
     )
     yield Endpoint(
         method="GET",
@@ -47,7 +46,6 @@ def endpoints() -> Iterator[Endpoint]:
         handler=groups.get,
         responses={200: ConsumerGroup},
         errors=("group_not_found",),
-        since="0.2.0",
     )
     yield Endpoint(
         method="DELETE",
@@ -60,7 +58,6 @@ def endpoints() -> Iterator[Endpoint]:
         parameters=(Parameter("force", bool, "Delete it even if it has Kafka consumers."),),
         responses={204: None},
         errors=("group_not_found", "group_not_empty", "invalid_parameter"),
-        since="0.2.0",
         has_preview=True,
     )
     yield Endpoint(
@@ -84,7 +81,6 @@ def endpoints() -> Iterator[Endpoint]:
             "too_many_requests",
             "not_available",
         ),
-        since="0.5.0",
         has_preview=True,
     )
     yield Endpoint(
@@ -97,5 +93,4 @@ def endpoints() -> Iterator[Endpoint]:
         parameters=PAGE,
         responses={200: GroupDiagnosisPage},
         errors=("invalid_parameter", "not_available"),
-        since="0.5.0",
     )

@@ -20,7 +20,6 @@ def endpoints() -> Iterator[Endpoint]:
         parameters=(*PAGE, Parameter("prefix", str, "List only names that start with this text.")),
         responses={200: schemas.MirrorPage},
         errors=("invalid_parameter",),
-        since="0.5.0",
     )
     yield Endpoint(
         method="GET",
@@ -32,7 +31,6 @@ def endpoints() -> Iterator[Endpoint]:
         parameters=PAGE,
         responses={200: schemas.PromotedPage},
         errors=("invalid_parameter",),
-        since="0.6.0",
     )
     yield Endpoint(
         method="POST",
@@ -44,7 +42,6 @@ def endpoints() -> Iterator[Endpoint]:
         request=schemas.ForgetPromotion,
         responses={200: schemas.ForgottenPromotions},
         errors=("bad_json", "invalid_member", "missing_member", "invalid_topic", "topic_conflict"),
-        since="0.6.0",
     )
     yield Endpoint(
         method="GET",
@@ -56,7 +53,6 @@ def endpoints() -> Iterator[Endpoint]:
         parameters=PAGE,
         responses={200: schemas.CopiedAclPage},
         errors=("invalid_parameter", "not_available"),
-        since="0.6.0",
     )
     yield Endpoint(
         method="POST",
@@ -68,7 +64,6 @@ def endpoints() -> Iterator[Endpoint]:
         request=schemas.CopiedAclChanges,
         responses={204: None},
         errors=("bad_json", "invalid_member", "missing_member", "not_available"),
-        since="0.6.0",
     )
     yield Endpoint(
         method="POST",
@@ -81,7 +76,6 @@ def endpoints() -> Iterator[Endpoint]:
         request=schemas.MirrorReport,
         responses={200: schemas.MirrorReportResult},
         errors=("bad_json", "invalid_member", "missing_member"),
-        since="0.5.0",
     )
     yield Endpoint(
         method="POST",
@@ -93,7 +87,6 @@ def endpoints() -> Iterator[Endpoint]:
         has_preview=True,
         responses={200: responses.Topic},
         errors=("invalid_topic", "topic_not_found", "not_mirror", "unavailable"),
-        since="0.5.0",
     )
     yield Endpoint(
         method="PUT",
@@ -112,5 +105,4 @@ def endpoints() -> Iterator[Endpoint]:
             "invalid_parameter",
             "group_not_empty",
         ),
-        since="0.5.0",
     )

@@ -58,7 +58,6 @@ def endpoints() -> Iterator[Endpoint]:
         ),
         responses={200: responses.LoadHistory},
         errors=("invalid_parameter", "not_available"),
-        since="0.2.0",
     )
     yield Endpoint(
         method="GET",
@@ -78,7 +77,6 @@ def endpoints() -> Iterator[Endpoint]:
         ),
         responses={200: Activity},
         errors=("invalid_parameter", "forbidden"),
-        since="0.3.0",
     )
     yield Endpoint(
         method="GET",
@@ -96,7 +94,6 @@ def endpoints() -> Iterator[Endpoint]:
         ),
         responses={200: Capacity},
         errors=("invalid_parameter", "not_available"),
-        since="0.4.0",
     )
     yield Endpoint(
         method="POST",
@@ -150,7 +147,6 @@ def endpoints() -> Iterator[Endpoint]:
         permission="monitor",
         handler=cluster.moves,
         responses={200: responses.LeaderMoves},
-        since="0.4.0",
     )
     yield Endpoint(
         method="POST",
@@ -231,7 +227,6 @@ def endpoints() -> Iterator[Endpoint]:
         responses={200: responses.DataLossAccepted},
         errors=("last_replica", "older_version", "unavailable", "not_available"),
         guard="local",
-        since="0.3.0",
         has_preview=True,
     )
     yield Endpoint(
@@ -251,7 +246,6 @@ def endpoints() -> Iterator[Endpoint]:
             "publish_timeout",
         ),
         guard="local",
-        since="0.2.0",
     )
     yield Endpoint(
         method="POST",
@@ -271,7 +265,6 @@ def endpoints() -> Iterator[Endpoint]:
             "unavailable",
         ),
         guard="local",
-        since="0.2.0",
     )
     yield Endpoint(
         method="GET",
@@ -292,7 +285,6 @@ def endpoints() -> Iterator[Endpoint]:
         responses={200: responses.ForkStarted},
         errors=("invalid_parameter", "not_available", "unavailable"),
         guard="local",
-        since="0.2.0",
     )
     yield Endpoint(
         method="POST",
@@ -304,7 +296,6 @@ def endpoints() -> Iterator[Endpoint]:
         request=FlushRequest,
         responses={200: Flush},
         errors=("bad_json", "invalid_member", "not_available"),
-        since="0.6.0",
     )
     yield Endpoint(
         method="POST",
@@ -315,7 +306,6 @@ def endpoints() -> Iterator[Endpoint]:
         handler=v1_tiers.start_compaction,
         responses={202: Compaction},
         errors=("not_available", "unavailable"),
-        since="0.4.0",
     )
     yield Endpoint(
         method="GET",
@@ -326,7 +316,6 @@ def endpoints() -> Iterator[Endpoint]:
         handler=v1_tiers.get_compaction,
         responses={200: Compaction},
         errors=("not_found",),
-        since="0.4.0",
     )
     yield Endpoint(
         method="GET",
@@ -345,7 +334,6 @@ def endpoints() -> Iterator[Endpoint]:
         permission="authenticated",
         handler=credentials.whoami,
         responses={200: Caller},
-        since="0.2.0",
     )
     yield Endpoint(
         method="POST",
@@ -368,5 +356,4 @@ def endpoints() -> Iterator[Endpoint]:
             "not_available",
             "starting",
         ),
-        since="0.2.0",
     )

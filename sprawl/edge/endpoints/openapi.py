@@ -107,7 +107,6 @@ def _operation(endpoint: Endpoint, schemas: _Schemas) -> JsonObject:
         "parameters": _parameters(endpoint, schemas),
         "responses": _responses(endpoint, schemas),
         "x-permission": endpoint.permission,
-        "x-since": endpoint.since,
     }
     if endpoint.request is not None:
         operation["requestBody"] = {

@@ -21,7 +21,6 @@ def endpoints() -> Iterator[Endpoint]:
         request=Reply,
         responses={204: None},
         errors=(*errors, "invalid_parameter", "too_many_requests"),
-        since="0.3.0",
     )
     yield Endpoint(
         method="POST",
@@ -34,5 +33,4 @@ def endpoints() -> Iterator[Endpoint]:
         request=ReceiveReply,
         responses={200: ReceivedReply},
         errors=(*errors, "missing_member"),
-        since="0.3.0",
     )

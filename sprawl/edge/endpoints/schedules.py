@@ -20,7 +20,6 @@ def endpoints() -> Iterator[Endpoint]:
         parameters=(Parameter("prefix", str, "Return only names with this prefix."), *PAGE),
         responses={200: SchedulePage},
         errors=("invalid_parameter",),
-        since="0.3.0",
     )
     yield operation_endpoint(
         "put_schedule",
@@ -40,7 +39,6 @@ def endpoints() -> Iterator[Endpoint]:
             "topic_conflict",
             "topic_not_found",
         ),
-        since="0.3.0",
     )
     yield operation_endpoint(
         "get_schedule",
@@ -48,7 +46,6 @@ def endpoints() -> Iterator[Endpoint]:
         handler=schedules.get,
         responses={200: Schedule},
         errors=("invalid_parameter", "schedule_not_found"),
-        since="0.3.0",
     )
     yield operation_endpoint(
         "delete_schedule",
@@ -56,6 +53,5 @@ def endpoints() -> Iterator[Endpoint]:
         handler=schedules.delete,
         responses={204: None},
         errors=("invalid_parameter", "schedule_not_found"),
-        since="0.3.0",
         has_preview=True,
     )

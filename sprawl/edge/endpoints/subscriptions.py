@@ -74,7 +74,6 @@ def endpoints() -> Iterator[Endpoint]:
         request=requests.SubscriptionPatch,
         responses={200: responses.PatchedSubscription},
         errors=(*_SETTINGS_ERRORS, "subscription_not_found"),
-        since="0.5.0",
     )
     yield operation_endpoint(
         "get_subscription",
@@ -200,7 +199,6 @@ def endpoints() -> Iterator[Endpoint]:
         handler=v1_diagnosis.workers,
         responses={200: Workers},
         errors=("subscription_not_found",),
-        since="0.4.0",
     )
     yield Endpoint(
         method="GET",
@@ -211,5 +209,4 @@ def endpoints() -> Iterator[Endpoint]:
         handler=v1_diagnosis.page,
         parameters=(Parameter("page_token", str, "The `next_page_token` of the previous page."),),
         responses={200: DiagnosisPage},
-        since="0.4.0",
     )

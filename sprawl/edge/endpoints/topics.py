@@ -183,7 +183,6 @@ def endpoints() -> Iterator[Endpoint]:
             "offset_out_of_range",
             "forbidden",
         ),
-        since="0.2.0",
     )
     yield operation_endpoint(
         "put_topic",

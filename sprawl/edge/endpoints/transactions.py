@@ -57,7 +57,6 @@ def endpoints() -> Iterator[Endpoint]:
             "topic_not_found",
             "unsupported_media_type",
         ),
-        since="0.3.0",
     )
     yield Endpoint(
         method="GET",
@@ -68,7 +67,6 @@ def endpoints() -> Iterator[Endpoint]:
         handler=transactions.list_open,
         responses={200: TransactionList},
         errors=("not_available",),
-        since="0.3.0",
     )
     yield Endpoint(
         method="GET",
@@ -79,7 +77,6 @@ def endpoints() -> Iterator[Endpoint]:
         handler=transactions.get,
         responses={200: Transaction},
         errors=("not_available", "transaction_not_found"),
-        since="0.3.0",
     )
     yield operation_endpoint(
         "abort_transaction",
@@ -89,5 +86,4 @@ def endpoints() -> Iterator[Endpoint]:
         request=Nothing,
         responses={200: Transaction},
         errors=("not_available", "transaction_not_found", "transaction_not_open"),
-        since="0.3.0",
     )

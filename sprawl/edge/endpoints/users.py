@@ -11,7 +11,7 @@ from sprawl.edge.v1 import users
 def endpoints() -> Iterator[Endpoint]:
     """Yield this module's rows of the endpoint table."""
     one = "/v1/users/{user}"
-    endpoint = partial(Endpoint, permission="admin", since="0.5.0")
+    endpoint = partial(Endpoint, permission="admin")
     errors = ("invalid_parameter", "not_available")
     change_errors = ("bad_json", "invalid_member", *errors, "too_large", "user_conflict")
     yield endpoint(
