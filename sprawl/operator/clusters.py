@@ -37,7 +37,9 @@ async def reconcile(kube: Kube, http: aiohttp.ClientSession, resource: Json) -> 
     pods = await by_ordinal(kube, cluster, "Pod")
     for pod in pods.values():
         await _annotate_zone(kube, pod)
-    stateful_set = await _apply_resources(kube, cluster)
+    image, live = cluster.spec["image"], await kube.get("StatefulSet", cluster.name)
+    cluster = upgrades.hold_image(resource, live, pods.values())
+    stateful_set = await _apply_resources(kube, cluster, live)
     nodes = await NodeApi.load(kube, http, cluster)
     state = await observe(kube, nodes, resource, stateful_set, pods)
     await kube.apply(manifests.disruption_budget(cluster, max_unavailable(state)))
@@ -45,9 +47,13 @@ async def reconcile(kube: Kube, http: aiohttp.ClientSession, resource: Json) -> 
     is_done = step.action is Action.NONE
     ready = Condition("Ready", is_done, step.action.value, step.message)
     try:
-        await _execute(kube, nodes, resource, state, step)
+        await _execute(kube, nodes, resource, cluster, state, step)
     except (ReconcileError, ApiError) as error:
         ready = ready._replace(message=f"{step.message}: {error}", is_warning=True)
+    if cluster.spec["image"] != image:
+        refusal = upgrades.describe_refusal(image)
+        message = refusal if is_done else f"{ready.message}; {refusal}"
+        ready = Condition("Ready", False, "UpgradeRefused", message, is_warning=True)
     await report(kube, resource, ready, *_health(state), **_status_fields(resource, state, step))
     return is_done
 
@@ -68,9 +74,10 @@ async def _annotate(kube: Kube, pod_name: str, uid: str, annotations: Json) -> N
     await kube.patch("Pod", pod_name, {"metadata": {"uid": uid, "annotations": annotations}})
 
 
-async def _apply_resources(kube: Kube, cluster: Cluster, size: int | None = None) -> Json:
+async def _apply_resources(
+    kube: Kube, cluster: Cluster, live: Json | None, size: int | None = None
+) -> Json:
     """Apply the StatefulSet and its dependencies, and return it. Its size is kept by default."""
-    live = await kube.get("StatefulSet", cluster.name)
     if live:
         await _retain_volumes(kube, cluster, live)
     if size is None:
@@ -115,12 +122,14 @@ async def _initial_size(kube: Kube, cluster: Cluster) -> int:
     return max(bounded_replicas(cluster.spec), max(claims, default=-1) + 1)
 
 
-async def _execute(kube: Kube, nodes: NodeApi, resource: Json, state: State, step: Step) -> None:
-    cluster = Cluster.from_resource(resource)
+async def _execute(
+    kube: Kube, nodes: NodeApi, resource: Json, cluster: Cluster, state: State, step: Step
+) -> None:
     pod_name, claim_name = cluster.pod_name(step.ordinal), cluster.claim_name(step.ordinal)
     match step.action:
         case Action.RESIZE:
-            await _apply_resources(kube, cluster, step.size)
+            live = await kube.get("StatefulSet", cluster.name)
+            await _apply_resources(kube, cluster, live, step.size)
         case Action.RESTART:
             uid = state.pods[step.ordinal].uid
             # Only a restart ends a drain, so it must follow even if the spec is reverted now.

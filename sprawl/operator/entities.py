@@ -25,9 +25,8 @@ _OPERATOR_FIELDS: Final = ("cluster", "name", "deletionPolicy")
 # A node omits these settings of a subscription while they have their defaults.
 _OPTIONAL_FIELDS: Final = ("push", "max_rate", "fair", "max_in_flight_per_key", "max_rate_per_key")
 _NOT_FOUND: Final = ("topic_not_found", "subscription_not_found", "user_not_found")
-# The user cannot have been created: authentication is off, the name is in the auth file, or the
-# nodes are older than 0.5.0.
-_USER_NOT_STORED: Final = ("not_available", "user_conflict", "not_found")
+# The user cannot have been created: authentication is off, or the name is in the auth file.
+_USER_NOT_STORED: Final = ("not_available", "user_conflict")
 
 
 async def reconcile(kube: Kube, http: aiohttp.ClientSession, resource: Json) -> bool:
@@ -89,13 +88,8 @@ async def _apply(
 ) -> None:
     path = _path(resource)
     if exists and not _is_topic(resource):
-        try:
-            await _request(kube, http, cluster, "PATCH", path, subscription_patch(resource))
-        except NodeError as error:
-            if error.code != "method_not_allowed":  # A node before 0.5.0 needs a PUT.
-                raise
-        else:
-            return
+        await _request(kube, http, cluster, "PATCH", path, subscription_patch(resource))
+        return
     query = "" if _is_topic(resource) else "?replace=true"
     await _request(kube, http, cluster, "PUT", path + query, api_config(resource["spec"]))
 

@@ -11,7 +11,6 @@ from sprawl.operator.kube import Kube
 from sprawl.operator.model import RESTART_ANNOTATION, Cluster, Json, is_deleted
 from sprawl.operator.node_api import NodeApi, NodeError
 from sprawl.operator.state import Claim, Member, Pod, Removal, State, View
-from sprawl.upgrade import scaling_advice
 
 
 async def by_ordinal(kube: Kube, cluster: Cluster, kind: str) -> dict[int, Json]:
@@ -66,19 +65,9 @@ async def query_recommended_nodes(nodes: NodeApi, pods: Sequence[Pod]) -> int | 
     try:
         # Any node reports on all.
         capacity = await nodes.request(pods[0].address, "GET", "/v1/capacity")
-    except NodeError as error:
-        if error.code != "not_found":
-            return None
-        responses = await asyncio.gather(*(_query_recommendations(nodes, pod) for pod in pods))
-        return scaling_advice.recommended_nodes(responses)
-    return int(capacity["recommended_nodes"])
-
-
-async def _query_recommendations(nodes: NodeApi, pod: Pod) -> Json:
-    try:
-        return await nodes.request(pod.address, "GET", "/ai/recommendations")
     except NodeError:
-        return {}
+        return None
+    return int(capacity["recommended_nodes"])
 
 
 def _age_s(time: str | None) -> float:

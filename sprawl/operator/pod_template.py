@@ -200,7 +200,6 @@ def _environment_variables(cluster: Cluster) -> list[Json]:
         "SPRAWL_HOST_LABEL": _field_ref("spec.nodeName"),
         "SPRAWL_ZONE": _field_ref(f"metadata.annotations['{ZONE_ANNOTATION}']"),
         "SPRAWL_CLUSTER_SEEDS": {"configMapKeyRef": {"name": cluster.config_map, "key": "seeds"}},
-        # Images before 0.5.0 ignore this variable.
         "SPRAWL_BOOTSTRAP_EXPECT": {
             "configMapKeyRef": {"name": cluster.config_map, "key": "bootstrap-expect"}
         },

@@ -1,11 +1,41 @@
-"""Describe a cluster's versions and feature levels, and decide whether to finalize an upgrade.
+"""Describe a cluster's versions and feature levels, and decide whether to start or finalize an upgrade.
 
 ``spec.finalizeVersion`` names a version instead of being a flag. If it stays set, it therefore cannot
 finalize a later upgrade.
 """
 
+from collections.abc import Iterable
+from dataclasses import replace
+
+from sprawl.features import BASE_FEATURE_LEVEL
 from sprawl.operator.model import Cluster, Json
 from sprawl.operator.state import Pod, State
+
+
+def hold_image(resource: Json, stateful_set: Json | None, pods: Iterable[Json]) -> Cluster:
+    """Return the cluster to apply, which keeps its image if a rolling upgrade is impossible.
+
+    The pod template must not change, because any pod that is recreated would start the new image.
+    A cluster whose pods are all stopped can take any image, and so can one that has never run.
+    """
+    cluster, status = Cluster.from_resource(resource), resource.get("status", {})
+    # A node before 0.6.0 reports no level.
+    is_too_old = status.get("nodeIds") and status.get("featureLevel", 0) < BASE_FEATURE_LEVEL
+    if stateful_set and is_too_old and any(pod["status"].get("phase") == "Running" for pod in pods):
+        image = stateful_set["spec"]["template"]["spec"]["containers"][0]["image"]
+        return replace(cluster, spec=cluster.spec | {"image": image})
+    return cluster
+
+
+def describe_refusal(image: str) -> str:
+    """Explain why ``hold_image`` has not applied ``image``, and what to do."""
+    return (
+        f"image {image} is not applied, because the cluster is below feature level "
+        f"{BASE_FEATURE_LEVEL} and cannot be upgraded one pod at a time. If every node runs 0.6.0, "
+        "set spec.finalizeVersion to 0.6.0. Otherwise, upgrade to 0.6.0 with the operator of that "
+        "version, or stop this operator, scale the StatefulSet to 0, and start the operator again "
+        "when all pods are gone"
+    )
 
 
 def is_finalization_requested(cluster: Cluster, state: State) -> bool:

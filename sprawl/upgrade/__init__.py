@@ -9,6 +9,5 @@ deleted, backups must fetch corrupt batches through ``sprawl.log.repair``, which
 | ``lmdb_log`` | Logs of formats 1 to 6, and backups of format 1 |
 | ``subscription_records`` | Subscription records without a slot prefix |
 | ``pruning`` | The directories of a 0.1.0 cluster that pruned old batches; corrupt batches in a backup |
-| ``scaling_advice`` | Autoscaling of a cluster that still runs 0.3.0 |
 | ``caller_marker`` | A node of 0.5.0 or earlier that waits for the cluster that expects it |
 """
