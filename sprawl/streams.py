@@ -113,10 +113,8 @@ def kafka_config(
         InvalidRequest: The Kafka listener is off.
         SprawlError: No node is reachable, or the credentials were rejected.
     """
-    # Unlike ``Client.from_env``, accept both token variables, as 0.3.0 did.
-    default_token = clean_value(os.getenv("SPRAWL_TOKEN", "")) or options_from_env().get("token")
     credentials = resolve_credentials(
-        default_token if token is None else token,
+        options_from_env().get("token") if token is None else token,
         os.getenv("SPRAWL_CA_FILE") if ca_file is None else ca_file,
         os.getenv("SPRAWL_CERT_FILE") if cert_file is None else cert_file,
         os.getenv("SPRAWL_KEY_FILE") if key_file is None else key_file,

@@ -8,7 +8,6 @@ from sprawl.celery._bindings import Binding
 from sprawl.client import Client
 from sprawl.client.subscriptions import SubscriptionDetails, SubscriptionOptions
 from sprawl.errors import Conflict, NotFound
-from sprawl.limits import SUBSCRIPTION_IN_FLIGHT_MAX
 
 # Ends a task that keeps killing its worker. A retry is a new message, which Celery counts itself.
 DEFAULT_MAX_ATTEMPTS: Final = 20
@@ -63,13 +62,9 @@ class Source:
         for topic, retention in self.retention.items():
             await ensure_topic(client, topic, retention, self.templates.get(topic))
         try:
-            details = await subscriptions.put(self.name, topics=self.topics, **self.options)
+            return await subscriptions.put(self.name, topics=self.topics, **self.options)
         except Conflict:  # Another process has just created it.
             return await subscriptions.get(self.name)
-        # Below feature level 12, the default is lower than the most that a node allows.
-        if details.config.max_in_flight < SUBSCRIPTION_IN_FLIGHT_MAX and not self.is_temporary:
-            return await subscriptions.edit(self.name, max_in_flight=SUBSCRIPTION_IN_FLIGHT_MAX)
-        return details
 
     def accepts(self, routing_key: str) -> bool:
         """Apply the topic patterns, which the subscription's header filter only approximates."""

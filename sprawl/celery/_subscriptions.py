@@ -41,7 +41,7 @@ _DELETE_RETRY: Final = Retry(tries_max=1, timeout_s=2.0)
 _CONFIRM_WAIT_S: Final = 10.0
 _CONFIG_CACHE_S: Final = 2.0
 _CONFIG_WAIT_S: Final = 1.0
-# The age at which a node before 0.6.0 has stored a lease.
+# A node has stored a lease by the time that it is this old.
 _LEASE_STORED_S: Final = 2.0
 # A pull that overlaps a successful ack can still return the message.
 _ACK_OVERLAP_S: Final = 2.0

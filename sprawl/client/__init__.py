@@ -32,7 +32,6 @@ A ``worker`` leases messages through ``worker_puller`` and handles each in ``job
 | Tracing | ``tracing``, ``spans`` |
 | Blocking client | ``sync``, ``sync_*``, ``background``, ``blocking_http``, ``_threads``, ``_gevent`` |
 | Event loops and processes | ``loop_state``, ``forking``, ``exit_flush``, ``_logging`` |
-| Compatibility aliases | ``lane``, ``pem``, ``verdicts`` |
 """
 
 from sprawl.client.backend import Delivery

@@ -16,7 +16,6 @@ _HORIZON_S_MAX: Final = 0.5
 _HOLD_S_MIN: Final = 0.25
 _PULL_SAMPLES: Final = 8
 _JOB_SAMPLES: Final = 16
-_PAUSE_PULLS: Final = 8
 _DEFAULT_MAX_IN_FLIGHT: Final = 1_000
 
 
@@ -24,19 +23,15 @@ class PrefetchWindow:
     """Estimates the jobs of one subscription that a worker finishes in three round trips.
 
     Attributes:
-        refunds_attempts: Whether the node refunds the attempts of jobs that have not started.
-            Below feature level 12 it does not, so jobs with few attempts left are not prefetched.
         share: The fraction of the worker's capacity that the subscription can expect. It is less
             than 1 while the subscription takes turns with a higher priority.
     """
 
     def __init__(self, config: SubscriptionConfig, concurrency: int, size_max: int) -> None:
-        self.refunds_attempts = False
         self.share = 1.0
         self._size_max = size_max
         self._concurrency = concurrency
         self._lease_s = config.lease_s
-        self._paused_pulls = 0
         self._pulls_s: deque[float] = deque(maxlen=_PULL_SAMPLES)
         self._horizon_s = 0.0
         self._job_s = 0.0
@@ -46,7 +41,6 @@ class PrefetchWindow:
 
     def apply_config(self, config: SubscriptionConfig) -> None:
         """Apply the subscription's current limits. Prefetching stays off once they forbid it."""
-        self._max_attempts = config.max_attempts
         if not _allows_prefetch(config):
             self._size_max = 0
             self.reset()
@@ -54,8 +48,6 @@ class PrefetchWindow:
     @property
     def size(self) -> int:
         """The number of messages to keep buffered or requested."""
-        if not self.refunds_attempts and (self._paused_pulls or self._max_attempts == 1):
-            return 0
         wanted = int(self._concurrency * self._horizon_s / max(self._job_s, 1e-6))
         # The slow-start limit grows only with this subscription's jobs, so the share does not apply.
         return max(min(math.ceil(min(wanted, self._size_max) * self.share), self._limit), 0)
@@ -77,18 +69,6 @@ class PrefetchWindow:
         self._horizon_s = min(_ROUND_TRIPS * min(self._pulls_s), _HORIZON_S_MAX)
         if received_count < requested_count:
             self._limit = min(self._limit, received_count // 2)
-
-    def check_attempts(self, attempts: Iterable[int]) -> bool:
-        """Return whether a pull's messages may be prefetched, and pause prefetching if not.
-
-        Without refunds, a message may not after half of its attempts, because each crash of a
-        worker uses another.
-        """
-        if self.refunds_attempts:
-            return True
-        is_allowed = not 0 < self._max_attempts < 2 * max(attempts, default=0)
-        self._paused_pulls = max(self._paused_pulls - 1, 0) if is_allowed else _PAUSE_PULLS
-        return is_allowed
 
     def reset(self) -> None:
         """Stop prefetching until enough jobs have finished for a new estimate."""

@@ -26,7 +26,7 @@ def check_worker_name(name: str | None) -> str | None:
 
 
 def consumer_headers(name: str | None) -> tuple[tuple[str, str], ...]:
-    """Return the headers of a pull or a lease operation. Older nodes ignore the name."""
+    """Return the headers of a pull or a lease operation."""
     return ("Content-Type", "application/json"), ("Worker-Name", name or _default(os.getpid()))
 
 

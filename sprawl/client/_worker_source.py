@@ -108,13 +108,9 @@ class Source:
             self._ack_late(expired, {message.id for message in messages})
             self.release_buffered()  # A seek may have revoked their leases too.
         self.buffer(messages, self.window.hold_s(pull_s) if hold_s is None else hold_s)
-        self.window.refunds_attempts = subscription.refunds_attempts
-        may_prefetch = self.window.check_attempts([message.attempt for message in messages])
         if hold_s is None:
             self._prefetch_revocations, self.can_refill = revocations, len(messages) == count
             self._prefetched.set()
-            if not may_prefetch:
-                self.release_buffered()
         return len(messages)
 
     async def watch_config(self, admin: Subscriptions) -> None:

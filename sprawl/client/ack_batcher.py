@@ -113,7 +113,7 @@ class AckBatcher:
             return [error] * len(ack_ids)
         if self.is_for_worker and "stale" in results:
             stale = [index for index, result in enumerate(results) if result == "stale"]
-            with suppress(SprawlError):  # Older nodes reject the field.
+            with suppress(SprawlError):  # If this fails too, the results remain "stale".
                 late, _ = await self._post(
                     verb, [ack_ids[i] for i in stale], dict(members, late=True)
                 )

@@ -214,8 +214,6 @@ class Client:
 
         if (spans := self._tracing.spans) is None:
             return await send(headers)
-        if idempotency_key is not None:
-            await spans.keyed.check()
         with spans.send(topic, headers, idempotency_key) as (span, traced_headers):
             return spans.record_receipt(span, await send(traced_headers))
 
@@ -305,8 +303,6 @@ class Client:
         prepared = prepare_batch(messages)
         if (spans := self._tracing.spans) is None:
             return await self._publish_batch(topic, prepared, durability)
-        if any(message.idempotency_key is not None for message in prepared):
-            await spans.keyed.check()
         prepared = [
             msgspec.structs.replace(m, headers=spans.create(topic, m.headers, m.idempotency_key))
             for m in prepared
@@ -605,7 +601,7 @@ class Client:
             message_id: The id from its receipt, or its idempotency key, which can then be reused.
             subscription: Withdraw it only from this subscription.
             topic: Match the id only in this topic.
-            dry_run: Change nothing, and only report the effects. Requires version 0.6.0.
+            dry_run: Change nothing, and only report the effects.
 
         Returns:
             The result in each subscription. It is false if it was too late for any of them.

@@ -121,7 +121,7 @@ class DeadLetters:
         """Discard dead letters permanently. The other arguments are as for ``redrive``.
 
         With ``dry_run``, no job starts: the result has an empty ``id``, and only its ``effects`` and
-        the sum of their ``messages`` are meaningful. This requires version 0.6.0.
+        the sum of their ``messages`` are meaningful.
         """
         if not dry_run:
             return await self._start_job("purge-dead-letters", options, wait=wait)

@@ -1,9 +1,7 @@
 """Encode ``delay_s`` and ``at`` as the record header that delays delivery."""
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping
 from datetime import UTC, datetime
-from itertools import chain
-from operator import itemgetter
 from typing import Final
 
 from sprawl.client._values import TextLike
@@ -15,8 +13,6 @@ from sprawl.text import bare_time
 # The delay header has an empty name, which no user header can have.
 DELAY_HEADER: Final = ""
 DELAY_PREFIXES: Final = (b"sprawl-delay=", b"sprawl-at=")
-
-_Record = tuple[object, object, Iterable[tuple[bytes, bytes]] | None, int]
 
 
 def with_delay(
@@ -39,14 +35,6 @@ def with_delay(
     else:
         return headers
     return {**dict(headers or {}), **added}
-
-
-def batch_marker(records: Iterable[_Record]) -> tuple[tuple[str, str], ...]:
-    """Return the request header that makes an older node report delays as unsupported."""
-    headers = chain.from_iterable(filter(None, map(itemgetter(2), records)))
-    if all(map(itemgetter(0), headers)):
-        return ()
-    return (("Sprawl-Delay", "per-record"),)
 
 
 def _delay_header(delay_s: object) -> dict[str, str]:

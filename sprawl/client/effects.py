@@ -28,7 +28,7 @@ class Result(JsonRecord, frozen=True, kw_only=True):
 
     Attributes:
         dry_run: Whether this is the result of a dry run, which has changed nothing.
-        effects: What the request did or would do. A node before 0.6.0 reports none.
+        effects: What the request did or would do.
     """
 
     dry_run: bool = False

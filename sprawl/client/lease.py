@@ -89,10 +89,6 @@ class Lease:
         """Whether processing must wait for ``Subscription.confirm_start``."""
         return self.requires_start_confirmation and self.is_prefetched
 
-    def is_kept(self, now_s: float) -> bool:  # noqa: ARG002 - kept for compatibility
-        """Return whether the lease should still be extended. It has no time limit."""
-        return not self.is_settled
-
     def reason_for(self, error: BaseException) -> str:
         """Format a nack reason. Exception text can quote the payload, so omit it if confidential."""
         return type(error).__name__ if self.is_confidential else reason_of(error)
@@ -145,7 +141,7 @@ class Lease:
             return _no_effect()
         self._acks.check_owner()
         until_s = asyncio.get_running_loop().time() + lease_s
-        fields = {"started": True} if starts else {}  # Older nodes reject the field.
+        fields = {"started": True} if starts else {}
         extended = batcher.say("extend", self.ack_id, lease_s=lease_s, **fields)
         extended.add_done_callback(partial(self._on_extended, self.ack_id, until_s, starts=starts))
         return extended
@@ -163,9 +159,9 @@ class Lease:
 
 
 def rejection_of(result: asyncio.Future[Effect]) -> SprawlError | None:
-    """Return the error of a completed operation that a node found invalid or unsupported."""
+    """Return the error of a completed operation that a node found invalid."""
     error = None if result.cancelled() else result.exception()
-    return error if isinstance(error, SprawlError) and error.status in {400, 501} else None
+    return error if isinstance(error, SprawlError) and error.status == 400 else None
 
 
 def reason_of(error: BaseException) -> str:

@@ -33,7 +33,6 @@ from sprawl.client.address import Address
 from sprawl.client.batch import Part, Placed
 from sprawl.client.caller import Caller
 from sprawl.client.codec import IDEMPOTENCY_KEY, encode_batch
-from sprawl.client.delay import batch_marker
 from sprawl.client.http import Connection, Request, Response
 from sprawl.client.message import milliseconds
 from sprawl.client.pool import Pool, is_hop_error
@@ -308,8 +307,7 @@ class PartitionSender:
             identity = (self._producer_id, self._producer_epoch, self._sequence)
             sent.body = encode_batch(sent.part.records, self._codec, identity)
             self._sequence = (self._sequence + len(sent.part.records)) % _SEQUENCE_MODULUS
-        headers = self._headers + batch_marker(sent.part.records)
-        return Request("POST", self._request_target, headers, sent.body)
+        return Request("POST", self._request_target, self._headers, sent.body)
 
     async def _back_off(self, error: SprawlError) -> None:
         """Fail batches that cannot be retried, then back off unless another node is untried."""

@@ -464,24 +464,11 @@ class TracedProducer(Producer):
 
     spans: Spans
 
-    async def __aenter__(self) -> Self:
-        await self.spans.keyed.check()  # ``publish_nowait`` cannot wait for it.
-        return self
-
-    async def publish(
-        self, topic: str, data: bytes | str | None = None, **options: Any
-    ) -> Delivery:
-        """Buffer a message like ``Producer.publish``, once it is known whether to trace it."""
-        await self.spans.keyed.check()  # Also without a key, which keeps concurrent calls in order.
-        return await super().publish(topic, data, **options)
-
     def publish_nowait(
         self, topic: str, data: bytes | str | None = None, **options: Any
     ) -> Delivery:
         """Add the trace context to a message, and buffer it like ``Producer.publish_nowait``."""
         headers = options.pop("headers", None)
         key = options.get("idempotency_key")
-        if key is not None and self.spans.keyed.needs_check and running_loop() is not None:
-            self.spans.keyed.start_check()
         headers = self.spans.create(topic, headers, key)
         return super().publish_nowait(topic, data, headers=headers, **options)

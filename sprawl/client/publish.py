@@ -16,7 +16,7 @@ import msgspec
 from sprawl.client._values import TextLike, plain_text
 from sprawl.client.backend import Delivery
 from sprawl.client.codec import RepeatedHeaders, encode_batch, headers_of
-from sprawl.client.delay import DELAY_HEADER, batch_marker, with_delay
+from sprawl.client.delay import DELAY_HEADER, with_delay
 from sprawl.client.http import Request, Response
 from sprawl.client.message import Outgoing, Receipt, milliseconds
 from sprawl.client.partition_sender import placed_of
@@ -63,7 +63,6 @@ def publish_request(
         headers.append(("Content-Type", "application/x-sprawl-batch"))
         now_ms = time.time_ns() // 1_000_000
         record = (key, None if message.data is None else data, record_headers, now_ms)
-        headers += batch_marker([record])
         return Request("POST", target, tuple(headers), encode_batch([record]), is_publish=True)
     if message.data is None:
         target += "?tombstone=true"

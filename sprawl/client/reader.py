@@ -41,7 +41,7 @@ OnGap = Literal["raise", "skip"]
 WAIT_HINT: Final = "; pass wait_for_topic=True to wait until it is created"
 _log: Final = get_logger(__name__)
 
-# Longer cursors are sent in a header, because older nodes limit the request line to 8 KiB.
+# Longer cursors are sent in a header, because proxies often limit the request line to 8 KiB.
 _QUERY_CURSOR_LENGTH_MAX: Final = 4_000
 _BATCH_MEDIA_TYPE: Final = "application/x-sprawl-batch"
 _CURSOR_IN_DETAIL: Final = re.compile(r"cursor:([A-Za-z0-9_-]+)")

@@ -150,10 +150,10 @@ class Schedules:
 
         Args:
             name: Schedule name.
-            dry_run: Change nothing, and only report the effects. Requires version 0.6.0.
+            dry_run: Change nothing, and only report the effects.
 
         Returns:
-            The effects, or None if the node is older than 0.6.0 or its first response was lost.
+            The effects, or None if the first response was lost.
 
         Raises:
             NotFound: The schedule does not exist.

@@ -12,7 +12,6 @@ from opentelemetry import context, propagate, trace
 from opentelemetry.trace import Link, Span, SpanKind, StatusCode
 
 from sprawl import __version__, limits
-from sprawl.client._keyed_tracing import IGNORED_HEADERS, KeyedTracing
 from sprawl.client._values import TextLike, plain_text
 from sprawl.client.address import Address
 from sprawl.client.codec import RepeatedHeaders
@@ -21,13 +20,14 @@ from sprawl.client.message import Receipt
 from sprawl.errors import SprawlError
 
 _Headers = Mapping[str, TextLike | bytes] | None
+# Deduplication ignores these headers when it compares messages with the same key.
+_IGNORED_HEADERS: Final = frozenset({"traceparent", "tracestate", "baggage"})
 
 
 class Spans:
-    """Creates the spans of one client. Await ``keyed.check`` before passing an idempotency key."""
+    """Creates the spans of one client."""
 
-    def __init__(self, provider: Any, address: Address, keyed: KeyedTracing) -> None:
-        self.keyed: Final = keyed
+    def __init__(self, provider: Any, address: Address) -> None:
         self.is_enabled: Final = not isinstance(provider, trace.NoOpTracerProvider)
         self._tracer = trace.get_tracer("sprawl.client", __version__, provider)
         self._attributes: dict[str, str | int] = {
@@ -41,7 +41,7 @@ class Spans:
         self, topic: str, headers: _Headers, idempotency_key: TextLike | None
     ) -> Iterator[tuple[Span, _Headers]]:
         """Trace the publish of one message. Yield the span and the headers to publish."""
-        injects = self._may_inject(headers, idempotency_key)
+        injects = not _has_context(headers)
         kind = SpanKind.PRODUCER if injects else SpanKind.CLIENT
         with self._span("send", topic, kind, links=_links([headers])) as span:
             yield span, _inject(headers, idempotency_key) if injects else headers
@@ -53,7 +53,7 @@ class Spans:
 
     def create(self, topic: str, headers: _Headers, idempotency_key: TextLike | None) -> _Headers:
         """Trace the creation of a batched message, and return the headers to publish."""
-        if not self._may_inject(headers, idempotency_key):
+        if _has_context(headers):
             return headers
         with self._span("create", topic, SpanKind.PRODUCER):
             return _inject(headers, idempotency_key)
@@ -101,11 +101,6 @@ class Spans:
         finally:
             context.detach(token)
 
-    def _may_inject(self, headers: _Headers, idempotency_key: TextLike | None) -> bool:
-        return (idempotency_key is None or self.keyed.is_supported) and all(
-            str(name).lower() != "traceparent" for name in headers or ()
-        )
-
     @contextmanager
     def _span(
         self,
@@ -139,12 +134,16 @@ class Spans:
                 raise
 
 
+def _has_context(headers: _Headers) -> bool:
+    return any(str(name).lower() == "traceparent" for name in headers or ())
+
+
 def _inject(headers: _Headers, idempotency_key: TextLike | None) -> _Headers:
     """Return ``headers`` with the current context, or unchanged if that would exceed a limit."""
     carrier: dict[str, str] = {}
     propagate.inject(carrier)
     if idempotency_key is not None:  # Other formats, such as B3, would make a retry a conflict.
-        carrier = {name: text for name, text in carrier.items() if name in IGNORED_HEADERS}
+        carrier = {name: text for name, text in carrier.items() if name in _IGNORED_HEADERS}
     own = headers.pairs if isinstance(headers, RepeatedHeaders) else list((headers or {}).items())
     added = [(name, text.encode()) for name, text in carrier.items() if name not in (headers or ())]
     pairs: list[tuple[str, Any]] = [*own, *added]

@@ -52,7 +52,8 @@ class _PulledMessage(Wire, frozen=True, kw_only=True):
 class _Page(msgspec.Struct, frozen=True):
     messages: list[_PulledMessage]
     gaps: list[msgspec.Raw] = []
-    topic: str | None = None
+    # Set if the subscription has only one topic, which its messages then omit.
+    topic: str = ""
     results: list[str] = []
     prefetched: bool = False
     # Set by the client if the response took so long that its leases may have expired.
@@ -76,8 +77,6 @@ class Subscription:
             returned, because they could not be decrypted.
         outage_retry: How pulls and acknowledgements are retried while no node is reachable.
         max_rate: The rate limit when the subscription was opened, or 0.
-        refunds_attempts: Whether the node refunds the attempts of prefetched messages that have
-            not started. This needs feature level 12, and is known after the first delivery.
     """
 
     def __init__(
@@ -118,15 +117,12 @@ class Subscription:
         self._acks = AckBatcher(caller, self._path, self.outage_retry)
         # Starts do not wait behind acks, and are not repeated for expired leases.
         self._starts = AckBatcher(caller, self._path, self.outage_retry)
-        self.refunds_attempts = False
-        self._max_attempts = 0
         self._seek_counter = caller.seeks.counter(name)
         # The values of ``revocation_count`` when the pulls of the page and of ``_pull_task`` started.
         self._page_revocations = self._pull_revocations = 0
         self._leases: WeakValueDictionary[str, Lease] = WeakValueDictionary()
         self._lease_s = 0.0
         self.max_rate = 0.0
-        self._topic = ""
         self._is_explicit = True
         self._page: deque[LeasedMessage] = deque()
         self._pull_task: asyncio.Task[list[LeasedMessage]] | None = None
@@ -154,9 +150,6 @@ class Subscription:
         if self._encryption is not None:
             self._encryption.check_consumer(config.ack)
         self._lease_s, self.max_rate = config.lease_s, config.max_rate
-        self._max_attempts = config.max_attempts
-        # Nodes before 0.3.0 do not name the topic in a response when there is only one.
-        self._topic = config.topics[0]
         self._is_explicit = config.ack == "explicit"
         if not self._is_explicit:
             self._prefetch = 0  # Pulling settles a message, so pull only on demand.
@@ -365,7 +358,7 @@ class Subscription:
         self._pull_task = None
         self._page.extend(pulling.result())
         self._page_revocations = self._pull_revocations
-        if self._prefetch_count and self._page and self._page_revocations == self.revocation_count:
+        if self._prefetch and self._page and self._page_revocations == self.revocation_count:
             self._pull_ahead()
 
     async def _release_page(self) -> None:
@@ -373,15 +366,10 @@ class Subscription:
         left, self._page = self._page, deque()
         await self._release([message.lease for message in left], untried=True)
 
-    @property
-    def _prefetch_count(self) -> int:
-        # Without refunds, a crash would dead-letter the prefetched messages that have one attempt.
-        return self._prefetch if self.refunds_attempts or self._max_attempts != 1 else 0
-
     def _pull_ahead(self) -> None:
         self._pull_revocations = self.revocation_count
         self._pull_task = asyncio.get_running_loop().create_task(
-            self._pull(max(self._prefetch_count, 1), bounds.FOLLOW_WAIT_S, prefetch=True),
+            self._pull(max(self._prefetch, 1), bounds.FOLLOW_WAIT_S, prefetch=True),
             name=f"pull of {self.name}",
         )
 
@@ -425,8 +413,6 @@ class Subscription:
             page = _PAGE_DECODER.decode(response.body)
         except msgspec.DecodeError as error:
             raise BadAnswer(f"invalid pull response for {self.name}: {error}") from error
-        if prefetch and page.messages:
-            self.refunds_attempts = page.prefetched
         return msgspec.structs.replace(
             page,
             # After a lost response, a stale ack id may have been settled by the first attempt.
@@ -437,9 +423,8 @@ class Subscription:
     def _lease_messages(self, page: _Page) -> list[LeasedMessage]:
         try:
             self.gaps_count += len(page.gaps)
-            topic = page.topic or self._topic
             messages = [
-                LeasedMessage(**members_of(wire, topic), attempt=wire.attempt, lease=lease)
+                LeasedMessage(**members_of(wire, page.topic), attempt=wire.attempt, lease=lease)
                 for wire in page.messages
                 if (lease := self._track_lease(wire, page)) is not None
             ]

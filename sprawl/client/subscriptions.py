@@ -18,7 +18,6 @@ from sprawl.client.http import Request, Response
 from sprawl.client.retry import Retry
 from sprawl.client.urls import path_segment
 from sprawl.client.validation import encode_json
-from sprawl.errors import NotAllowed, SprawlError
 
 PUSH_RESET: Final = dict.fromkeys(("url", "secret_ref", "headers", "concurrency"))
 """The patch that resets every field of a webhook."""
@@ -126,11 +125,10 @@ class SubscriptionDetails(Result, frozen=True):
         dead_letter_depth: Dead letters that were neither redriven nor purged, if known.
         estimated: Names of the fields whose values are estimates.
         partitions: Progress per partition. A large subscription lists only some with a backlog.
-        states: Unsettled messages by state, or None from an older node.
+        states: Unsettled messages by state.
         diagnosis: Why it makes no progress or loses messages, or None.
         filtered: Messages that the subscription's filter rejected.
-        due: The backlog without the messages that wait for a delay or a retry, or None from an
-            older node.
+        due: The backlog without the messages that wait for a delay or a retry.
     """
 
     name: str
@@ -141,6 +139,8 @@ class SubscriptionDetails(Result, frozen=True):
     consumers: int
     lost: int
     partitions: list[SubscriptionPartition]
+    states: StateCounts
+    due: int
     endpoint: dict[str, object] | None = None
     backlog_bytes: int = 0
     backlog_s: float = 0
@@ -157,10 +157,8 @@ class SubscriptionDetails(Result, frozen=True):
     partitions_count: int = 0
     delayed: int = 0
     dead_letter_depth: int | None = None
-    states: StateCounts | None = None
     diagnosis: Diagnosis | None = None
     filtered: int = 0
-    due: int | None = None
 
 
 class SubscriptionSummary(SubscriptionConfig, frozen=True, kw_only=True):
@@ -200,7 +198,7 @@ class Subscriptions:
             name: Subscription name.
             topics: Topic names or patterns.
             replace: Overwrite the settings of an existing subscription.
-            dry_run: Change nothing, and only report the effects. Requires version 0.6.0.
+            dry_run: Change nothing, and only report the effects.
                 If the subscription does not exist, the other fields of the result are empty.
             **options: See ``SubscriptionOptions``.
 
@@ -210,9 +208,18 @@ class Subscriptions:
         Raises:
             Conflict: It exists with different settings and ``replace`` is false.
         """
-        return await self._put(
-            name, {"topics": topics, **encode_options(options)}, replace, dry_run
-        )
+        headers = (("Content-Type", "application/json"),)
+        body = encode_json({"topics": topics, **encode_options(options)})
+        target = f"{path_of(name)}?replace=true" if replace else path_of(name)
+        response = await self._call(Request("PUT", with_dry_run(target, dry_run), headers, body))
+        if dry_run and "config" not in decode_result(response, dict, "subscription"):
+            effects = decode_result(response, Result, "subscription").effects
+            config = SubscriptionConfig([], "", "", 0, 0, [], 0, "", "")
+            states = StateCounts(0, 0, 0, 0, 0, 0, exact=True)
+            return SubscriptionDetails(
+                name, False, config, 0, 0, 0, 0, [], states, 0, dry_run=True, effects=effects
+            )
+        return _decode_details(response)
 
     async def edit(
         self,
@@ -229,7 +236,7 @@ class Subscriptions:
         Args:
             name: Subscription name.
             topics: Replaces the list of topics and patterns.
-            dry_run: Change nothing, and only report the effects. Requires version 0.6.0.
+            dry_run: Change nothing, and only report the effects.
             **options: See ``SubscriptionOptions``. ``from_`` applies only to added topics.
 
         Returns:
@@ -254,7 +261,7 @@ class Subscriptions:
         Args:
             name: Subscription name.
             fields: The new values. None restores a default, and ``push`` keeps its omitted fields.
-            dry_run: Change nothing, and only report the effects. Requires version 0.6.0.
+            dry_run: Change nothing, and only report the effects.
 
         Returns:
             The subscription's configuration and progress.
@@ -271,12 +278,7 @@ class Subscriptions:
             encode_json(dict(fields)),
             is_idempotent=True,
         )
-        try:
-            return _decode_details(await self._call(request))
-        except SprawlError as error:
-            if dry_run or error.code != "method_not_allowed":
-                raise
-        return await self._read_and_replace(name, fields)
+        return _decode_details(await self._call(request))
 
     async def check_patch(self, name: str, fields: Mapping[str, Any]) -> Sequence[str]:
         """Return how a ``patch`` could discard unacknowledged messages, without applying it.
@@ -286,50 +288,11 @@ class Subscriptions:
             fields: As for ``patch``.
 
         Returns:
-            The warnings. A node before 0.5.0 has none.
+            The warnings.
         """
         target = f"{path_of(name)}?dry_run=true"
-        try:
-            response = await self._caller.call_json("PATCH", target, dict(fields), dict[str, Any])
-        except SprawlError as error:
-            if error.code != "method_not_allowed":
-                raise
-            return ()
+        response = await self._caller.call_json("PATCH", target, dict(fields), dict[str, Any])
         return tuple(response["warnings"])
-
-    async def _read_and_replace(self, name: str, fields: Mapping[str, Any]) -> SubscriptionDetails:
-        """Emulate a patch for a node before 0.5.0, where the last of two concurrent edits wins."""
-        current = msgspec.to_builtins((await self.get(name)).config)
-        if current["from"] == "latest":
-            del current["from"]  # The node chooses the default for the added topics.
-        members = _without_none({**current, **fields})
-        if isinstance(push := fields.get("push"), Mapping):
-            members["push"] = _without_none({**(current.get("push") or {}), **push})
-        # A node blanks the name of a topic that the caller may not see.
-        if members.get("dead_letter") == "":
-            raise NotAllowed(
-                f"editing subscription {name} needs the right to publish to its dead-letter topic"
-            )
-        return await self._put(name, members, replace=True)
-
-    async def _put(
-        self, name: str, members: dict[str, Any], replace: bool, dry_run: bool = False
-    ) -> SubscriptionDetails:
-        # Earlier versions of the node reject these fields, so their defaults are omitted.
-        for field in ("max_rate", "fair", "max_in_flight_per_key", "max_rate_per_key"):
-            if members.get(field) == 0:
-                del members[field]
-        headers = (("Content-Type", "application/json"),)
-        body = encode_json(members)
-        target = f"{path_of(name)}?replace=true" if replace else path_of(name)
-        response = await self._call(Request("PUT", with_dry_run(target, dry_run), headers, body))
-        if dry_run and "config" not in decode_result(response, dict, "subscription"):
-            effects = decode_result(response, Result, "subscription").effects
-            config = SubscriptionConfig([], "", "", 0, 0, [], 0, "", "")
-            return SubscriptionDetails(
-                name, False, config, 0, 0, 0, 0, [], dry_run=True, effects=effects
-            )
-        return _decode_details(response)
 
     async def get(self, name: str) -> SubscriptionDetails:
         """Describe a subscription.
@@ -398,10 +361,10 @@ class Subscriptions:
 
         Args:
             name: Subscription name.
-            dry_run: Change nothing, and only report the effects. Requires version 0.6.0.
+            dry_run: Change nothing, and only report the effects.
 
         Returns:
-            The effects, or None if the node is older than 0.6.0 or its first response was lost.
+            The effects, or None if the first response was lost.
 
         Raises:
             NotFound: The subscription does not exist.
@@ -420,7 +383,7 @@ class Subscriptions:
             name: Subscription name.
             from_: A position as in ``Client.read``, or offsets by (topic, partition). Offsets and
                 cursors move only the partitions that they name.
-            dry_run: Change nothing, and only report the effects. Requires version 0.6.0.
+            dry_run: Change nothing, and only report the effects.
 
         Returns:
             The subscription's configuration and progress.
@@ -491,10 +454,6 @@ def encode_options(options: SubscriptionOptions) -> dict[str, Any]:
     if "headers" in members:
         members["filter"] = {"headers": members.pop("headers")}
     return members
-
-
-def _without_none(fields: Mapping[str, Any]) -> dict[str, Any]:
-    return {name: value for name, value in fields.items() if value is not None}
 
 
 def path_of(name: str) -> str:

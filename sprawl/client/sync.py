@@ -207,8 +207,6 @@ class Client:
 
         if spans is None:
             return send(headers)
-        if idempotency_key is not None and spans.keyed.needs_check:
-            self._loop.call(spans.keyed.check())
         with spans.send(topic, headers, idempotency_key) as (span, traced_headers):
             return spans.record_receipt(span, send(traced_headers))
 

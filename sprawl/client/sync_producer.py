@@ -190,8 +190,6 @@ class Producer:
             extra["key"] = to_bytes(key, "key")
             metadata_size(extra["key"], None)
         if self._spans is not None:  # Only the calling thread knows the current span.
-            if idempotency_key is not None and self._spans.keyed.needs_check:
-                self._loop.call(self._spans.keyed.check())
             headers = self._spans.create(topic, headers, idempotency_key)
         if delay_s is not None or at is not None:
             headers = with_delay(headers, delay_s, at)

@@ -28,9 +28,4 @@ def format_timestamp(timestamp_ms: int) -> str:
 
 def milliseconds(timestamp: str) -> int:
     """Convert an RFC 3339 timestamp to milliseconds since the Unix epoch."""
-    try:
-        return round(datetime.fromisoformat(timestamp).timestamp() * 1000)
-    except ValueError:
-        if timestamp.startswith("0000-"):  # Nodes before 0.3.0 clamp to the year 0.
-            return _MS_MIN
-        raise
+    return round(datetime.fromisoformat(timestamp).timestamp() * 1000)

@@ -189,10 +189,10 @@ class Topics:
 
         Args:
             name: Topic name.
-            dry_run: Change nothing, and only report the effects. Requires version 0.6.0.
+            dry_run: Change nothing, and only report the effects.
 
         Returns:
-            The effects, or None if the node is older than 0.6.0 or its first response was lost.
+            The effects, or None if the first response was lost.
 
         Raises:
             NotFound: The topic does not exist.
@@ -216,7 +216,7 @@ class Topics:
             name: Topic name.
             deleted: Purge the deleted topics of this name, even if a topic has the name again.
             topic_id: Purge only the topic with this id.
-            dry_run: Change nothing, and only report the effects. Requires version 0.6.0.
+            dry_run: Change nothing, and only report the effects.
 
         Returns:
             The topic after the purge. A large topic may take longer to become empty.

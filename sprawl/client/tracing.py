@@ -6,7 +6,6 @@ An application that traces has already imported it. ``spans`` creates the spans.
 import sys
 from typing import TYPE_CHECKING
 
-from sprawl.client._keyed_tracing import KeyedTracing
 from sprawl.client.caller import Caller
 
 if TYPE_CHECKING:
@@ -18,7 +17,6 @@ class Tracing:
 
     def __init__(self, provider: object, caller: Caller) -> None:
         self._address = caller.addresses[0]
-        self._keyed = KeyedTracing(caller)
         self._spans = None if provider is None else self._create_spans(provider)
 
     @property
@@ -34,4 +32,4 @@ class Tracing:
     def _create_spans(self, provider: object) -> Spans:
         from sprawl.client.spans import Spans
 
-        return Spans(provider, self._address, self._keyed)
+        return Spans(provider, self._address)

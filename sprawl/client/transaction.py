@@ -120,8 +120,6 @@ class Transaction(_TransactionBuffer):
 
     async def __aenter__(self) -> Self:
         self._require_open()
-        if self._spans is not None and self._idempotency_key is not None:
-            await self._spans.keyed.check()
         return self
 
     async def __aexit__(
@@ -150,9 +148,6 @@ class BlockingTransaction(_TransactionBuffer):
 
     def __enter__(self) -> Self:
         self._require_open()
-        spans = self._spans
-        if spans is not None and self._idempotency_key is not None and spans.keyed.needs_check:
-            self._loop.call(spans.keyed.check())
         return self
 
     def __exit__(

@@ -72,7 +72,7 @@ async def _describe_remaining(worker: Worker, *, wait_for_delayed: bool) -> str:
     found = []
     for subscription in worker._subscriptions:
         details = await worker._admin.get(subscription.name)
-        count = details.backlog if wait_for_delayed or details.due is None else details.due
+        count = details.backlog if wait_for_delayed else details.due
         if count:
             found.append(f"{details.name} has {count} unsettled message(s)")
     if worker._running:

@@ -79,14 +79,13 @@ class Relay(ThreadingTCPServer):
         delay_s: Time for which data is held in each direction.
         pull_sizes: The ``max`` of each pull.
         starts_count: Number of requests that report started jobs.
-        hides_prefetch: Rename the ``Prefetch`` header, so that the node acts like one before 0.6.0.
         response_delays_s: Times for which the next responses that deliver messages are held.
         release_delay_s: Additional time for which a request that releases jobs is held.
     """
 
     request_queue_size = 128
     daemon_threads = True
-    is_frozen = is_down = hides_prefetch = False
+    is_frozen = is_down = False
     rejected_count = starts_count = generation = delay_s = release_delay_s = 0
 
     def __init__(self, target):
@@ -112,8 +111,6 @@ class _RelayHandler(BaseRequestHandler):
                     elif data := source.recv(65_536):
                         relay.pull_sizes.extend(map(int, re.findall(rb'{"max":(\d+)', data)))
                         relay.starts_count += data.count(b'"started":true')
-                        if relay.hides_prefetch:
-                            data = data.replace(b"\r\nPrefetch:", b"\r\nIgnored:")
                         if relay.response_delays_s and b'"ack_id":' in data:
                             time.sleep(relay.response_delays_s.pop(0))
                         if b'"untried":true' in data:

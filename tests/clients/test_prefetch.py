@@ -1,7 +1,6 @@
 """Prefetching by the Python and JavaScript workers over a slow network."""
 
 import asyncio
-import signal
 import subprocess
 import sys
 import uuid
@@ -112,7 +111,6 @@ def test_a_stopping_worker_returns_its_prefetched_jobs_untried(client, admin, re
 @pytest.mark.parametrize(
     ("settings", "options"),
     [
-        ({"max_attempts": 1}, {}),
         ({"max_in_flight": 100}, {}),
         ({"max_rate": 10_000}, {}),
         ({"fair": True, "order": "none", "max_in_flight_per_key": 2}, {}),
@@ -121,7 +119,6 @@ def test_a_stopping_worker_returns_its_prefetched_jobs_untried(client, admin, re
     ],
 )
 def test_limits_turn_prefetching_off(client, admin, relay, settings, options):
-    relay.hides_prefetch = "max_attempts" in settings
     name = create_queue(admin, ["quick"] * 1_000, **settings)
     client.start_worker(name, {"concurrency": 8} | options)
     wait_for(lambda: len(started(client)) >= 64, "64 jobs")
@@ -135,81 +132,6 @@ def test_an_edit_stops_a_running_worker_from_prefetching(client, admin, relay):
     wait_for(lambda: max(relay.pull_sizes, default=0) > 1, "a prefetch")
     admin.subscriptions().edit(name, max_in_flight=100)
     wait_for(lambda: relay.pull_sizes[-100:] == [1] * 100, "100 pulls without a prefetch")
-
-
-PYTHON_CRASHING_WORKER = """
-import os, signal, sys
-from sprawl.client.sync import Client
-
-async def handle(job):
-    os.write(1, b"%d " % job.offset)
-    if job.offset == 60:
-        os.kill(os.getpid(), signal.SIGKILL)
-
-Client(sys.argv[1]).worker(sys.argv[2], handle).run()
-"""
-NODE_CRASHING_WORKER = """
-import { writeSync } from "node:fs";
-import { Client } from "./dist/node.js";
-
-await new Client(process.argv[1]).worker(process.argv[2], (job) => {
-  writeSync(1, `${job.offset} `);
-  if (job.offset === 60) process.kill(process.pid, "SIGKILL");
-}).run();
-"""
-
-
-@pytest.mark.long
-@pytest.mark.parametrize("max_attempts", [1, 2, 4])
-@pytest.mark.parametrize("language", ["python", pytest.param("node", marks=JAVASCRIPT)])
-def test_only_the_job_that_kills_its_workers_is_dead_lettered(
-    request, admin, relay, language, max_attempts
-):
-    relay.hides_prefetch = True
-    name = create_queue(admin, ["job"] * 120, lease_s=1, max_attempts=max_attempts)
-    command, folder = [sys.executable, "-c", PYTHON_CRASHING_WORKER], None
-    if language == "node":
-        command = ["node", "--input-type=module", "-e", NODE_CRASHING_WORKER]
-        folder = request.getfixturevalue("compiled_client")
-    offsets = []
-
-    def backlog():
-        return admin.subscriptions().get(name).backlog
-
-    def run_worker():
-        arguments = [*command, relay.url, name]
-        with subprocess.Popen(arguments, cwd=folder, stdout=subprocess.PIPE) as worker:
-            try:
-                wait_for(lambda: worker.poll() or not backlog(), "a crash or an empty backlog")
-            finally:
-                worker.kill()
-            offsets.extend(map(int, worker.stdout.read().split()))
-        assert worker.returncode == -signal.SIGKILL
-
-    while backlog():
-        run_worker()
-        assert offsets.count(60) <= max_attempts + 1
-    assert set(offsets) == set(range(120)) and offsets.count(60) >= max_attempts
-    assert len(admin.get(f"/v1/topics/{name}.dead/messages?from=earliest")["messages"]) == 1
-    assert (max(relay.pull_sizes) > 1) == (max_attempts > 1)
-
-
-def test_without_refunds_jobs_past_half_of_their_attempts_are_not_prefetched(client, admin, relay):
-    relay.hides_prefetch = True
-    name = create_queue(admin, ["retried"] * 60, max_attempts=3)
-    path = f"/v1/subscriptions/{name}"
-    leased = admin.post(f"{path}:pull", {"max": 60})["messages"]
-    admin.publish_batch(name, ["sleep 0.005"] * 5_000)
-    client.start_worker(name, {"concurrency": 4})
-    wait_for(lambda: max(relay.pull_sizes, default=0) > 4, "a prefetch")
-    admin.post(f"{path}:nack", {"ack_ids": [one["ack_id"] for one in leased], "delay_s": 0})
-    wait_for(lambda: started(client).count("retried") == 60, "the retries")
-
-    def has_resumed():
-        kinds = "".join("P" if size > 4 else "-" for size in relay.pull_sizes)
-        return "-" * (60 // 4) + "P" in kinds.lstrip("-")
-
-    wait_for(has_resumed, "a pull for every four retries, and then a prefetch")
 
 
 def test_prefetched_jobs_keep_their_key_order_through_retries(client, admin, relay):

@@ -6,16 +6,6 @@ from sprawl.client.sync import Client
 
 pytestmark = [pytest.mark.long, pytest.mark.needs("chromium", "chromedriver", "selenium")]
 
-OLDER_NODE = """
-const original = Response.prototype.text;
-Response.prototype.text = async function () {
-  return (await original.call(this)).replaceAll('"due":', '"omitted":');
-};
-Response.prototype.json = async function () {
-  return JSON.parse(await this.text());
-};
-"""
-
 
 def test_queues_are_ranked_by_their_due_jobs(page, node):
     with Client(node.url) as client:
@@ -35,11 +25,6 @@ def test_queues_are_ranked_by_their_due_jobs(page, node):
     page.click("trials", "td.name a")
     page.expect("Due\n2", ".stats div")
     page.expect("9 messages")
-
-    page.script(OLDER_NODE)
-    page.expect("Due\n9", ".stats div")
-    page.click("Overview")
-    page.expect("Due\n18", ".stats div")
 
 
 def test_a_job_that_a_seek_passed_is_shown_as_skipped(page, node):

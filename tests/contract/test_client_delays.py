@@ -3,7 +3,6 @@
 import pytest
 
 from sprawl.client import Outgoing
-from sprawl.client.delay import batch_marker
 from sprawl.client.sync import Client
 from sprawl.errors import InvalidRequest
 from tests.support.api.delays import DELAY_S, HOUR_S, after, labeled, receive
@@ -47,13 +46,6 @@ def test_a_rejected_delay_does_not_fail_its_batch(node):
 def test_invalid_arguments_are_named(node, when, error, text):
     with Client(node.url) as client, pytest.raises(error, match=text):
         client.publish("client-invalid-delay", "x", **when)
-
-
-def test_only_batches_with_delays_are_marked_for_older_nodes():
-    plain = [(None, b"", None, 0), (None, b"", [(b"sprawl-delay", b"1")], 0)]
-    assert batch_marker(plain) == ()
-    delayed = (None, b"", [(b"", b"sprawl-delay=1")], 0)
-    assert batch_marker([*plain, delayed]) == (("Sprawl-Delay", "per-record"),)
 
 
 def test_sprawlctl_pub_delays(node):

@@ -2,23 +2,13 @@
 
 import asyncio
 import uuid
-from contextlib import closing
 
 import pytest
 from opentelemetry import propagate
 from opentelemetry.propagators.textmap import default_setter
 from opentelemetry.sdk.trace import TracerProvider
 
-from sprawl.client import Client, Outgoing, _keyed_tracing, sync
-from tests.support.api.upgrades import finalize
-from tests.support.nodes.cluster import Nodes
-from tests.support.polling import until
-
-
-@pytest.fixture
-def nodes(tmp_path):
-    with closing(Nodes(tmp_path)) as opened:
-        yield opened
+from sprawl.client import Client, Outgoing, sync
 
 
 def publish(client, topic):
@@ -96,22 +86,3 @@ def test_a_message_is_traced_and_its_retry_is_a_duplicate(node, monkeypatch):
 
     monkeypatch.setattr(propagate, "inject", inject_another_format)
     check_every_call(node, ["traceparent"])
-
-
-@pytest.mark.medium
-def test_tracing_starts_when_the_upgrade_is_finalized(nodes, monkeypatch):
-    monkeypatch.setattr(_keyed_tracing, "_CHECK_INTERVAL_S", 0)
-    node = nodes.make("old")
-    node.program = "unfinalized"
-    node.start()
-    check_every_call(node, [])
-    with traced(sync.Client, node) as client:
-        publish(client, "before")
-        finalize(node)
-
-        def is_traced():
-            publish(client, topic := uuid.uuid4().hex)
-            return stored_headers(node, topic) == [["traceparent"]]
-
-        until(is_traced)
-        assert publish(client, "before").is_duplicate

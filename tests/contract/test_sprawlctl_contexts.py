@@ -185,9 +185,12 @@ def test_a_missing_or_conflicting_token_file_is_a_usage_error(sprawlctl, node, m
     assert sprawlctl(*command, "--token", TOKEN).status == 0
 
 
-def test_the_token_variable_overrides_the_token_file_variable(sprawlctl, node, path, monkeypatch):
+def test_both_token_variables_are_a_usage_error(sprawlctl, node, path, monkeypatch):
     monkeypatch.setenv("SPRAWL_TOKEN", TOKEN)
     monkeypatch.setenv("SPRAWL_TOKEN_FILE", "absent.token")
-    assert sprawlctl("topic", "ls", "-n", node.url).status == 0
-    assert sprawlctl("context", "save", "both", "-n", SAVED).status == 0
-    assert json.loads(path.with_stem("both").read_text()) == {"nodes": [SAVED], "token": TOKEN}
+    for command in ("topic", "ls"), ("context", "save", "both"):
+        done = sprawlctl(*command, "-n", node.url)
+        assert done.status == 2 and "(SPRAWL_TOKEN_FILE), not both" in done.err
+        assert TOKEN not in done.err
+    assert not path.with_stem("both").exists()
+    assert sprawlctl("topic", "ls", "-n", node.url, "--token", TOKEN).status == 0

@@ -46,9 +46,12 @@ def secure(tmp_path_factory):
         yield node
 
 
-def test_kafka_config_prefers_the_token_variable(secure, monkeypatch):
+def test_kafka_config_rejects_both_token_variables(secure, monkeypatch):
     monkeypatch.setenv("SPRAWL_TOKEN", secure.tokens["job"])
     monkeypatch.setenv("SPRAWL_TOKEN_FILE", "absent.token")
+    with pytest.raises(InvalidRequest, match="either SPRAWL_TOKEN or SPRAWL_TOKEN_FILE"):
+        streams.kafka_config(secure.url, ca_file=secure.ca.file)
+    monkeypatch.delenv("SPRAWL_TOKEN_FILE")
     config = streams.kafka_config(secure.url, ca_file=secure.ca.file)
     assert config["sasl.password"] == secure.tokens["job"].strip()
 

@@ -13,6 +13,10 @@ CONFIG = {
     "topics": ["jobs"], "from": "latest", "ack": "explicit", "lease_s": 30, "max_in_flight": 1000,
     "retry": [1], "max_attempts": 10, "dead_letter": "q.dead", "order": "key", "filter": {"headers": {}},
 }  # fmt: skip
+STATES = {
+    "waiting": 0, "delayed": 0, "blocked": 0, "leased": 0, "dead_lettered": 0, "retrying": 0,
+    "exact": True,
+}  # fmt: skip
 
 
 class FlakyQueue:
@@ -61,13 +65,16 @@ class FlakyQueue:
             self.config = None
             return {}
         if verb == "pull":
-            return {"messages": await self._pull(members["max"], members["wait_s"], is_gone)}
+            messages = await self._pull(members["max"], members["wait_s"], is_gone)
+            return {"messages": messages, "topic": "jobs"}
         if verb:
             return {"results": await self._settle(verb, **members)}
         standing = {
             "paused": False,
             "backlog": 0,
             "in_flight": 0,
+            "due": 0,
+            "states": STATES,
             "consumers": 0,
             "lost": 0,
             "partitions": [],

@@ -40,12 +40,3 @@ def test_a_short_pull_or_a_slow_job_shrinks_the_window():
     assert window.size == 5
     window.record_job(1)
     assert window.size == 0
-
-
-def test_a_job_past_half_of_its_attempts_pauses_prefetching():
-    window = window_after(1_000, 0, 0.002)
-    assert window.check_attempts([1, 5]) and window.size == 256
-    assert not window.check_attempts([1, 6])
-    for _ in range(8):
-        assert window.size == 0 and window.check_attempts([1])
-    assert window.size == 256

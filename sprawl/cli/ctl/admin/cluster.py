@@ -8,7 +8,6 @@ from typing import Any
 import click
 import msgspec
 
-from sprawl.cli.ctl.admin.cluster_previews import preview_loss, preview_removal
 from sprawl.cli.ctl.admin.cluster_upgrade import upgrade
 from sprawl.cli.ctl.common import exits
 from sprawl.cli.ctl.common import output as out
@@ -16,6 +15,7 @@ from sprawl.cli.ctl.common.options import nodes_option, output_option, yes_optio
 from sprawl.cli.ctl.common.previews import (
     confirm_effects,
     drop_preview_fields,
+    preview,
     print_preview,
 )
 from sprawl.cli.ctl.common.responses import (
@@ -112,7 +112,7 @@ def remove(
     async def work() -> int:
         async with Client(nodes) as client:
             path = f"/v1/cluster/members/{node_id}:remove{'?force=true' if is_forced else ''}"
-            find_effects = partial(preview_removal, client, path, node_id, is_forced=is_forced)
+            find_effects = partial(preview, client, "POST", path)
             if dry_run:
                 _print_request_preview({"node_id": node_id}, await find_effects(), output)
                 return exits.OK
@@ -167,7 +167,7 @@ def accept_data_loss(yes: bool, dry_run: bool, nodes: tuple[str, ...], output: s
     async def work() -> int:
         async with Client(nodes) as client:
             path = "/v1/cluster:accept-data-loss"
-            find_effects = partial(preview_loss, client, path)
+            find_effects = partial(preview, client, "POST", path)
             if dry_run:
                 _print_request_preview({}, await find_effects(), output)
                 return exits.OK

@@ -1,21 +1,16 @@
 """``sprawlctl cluster upgrade``: finalize an upgrade."""
 
-import re
 import sys
-from collections.abc import Sequence
-from contextlib import suppress
 from typing import Final
 
 import click
-from msgspec import Struct
 
 from sprawl.cli.ctl.common import exits
 from sprawl.cli.ctl.common import output as out
 from sprawl.cli.ctl.common.options import confirm, nodes_option, output_option, yes_options
-from sprawl.cli.ctl.common.responses import read
+from sprawl.cli.ctl.common.responses import read, unsupported_node_error
 from sprawl.cli.ctl.common.runner import run
 from sprawl.client import Client
-from sprawl.errors import Conflict, InvalidRequest, SprawlError
 
 _PATH: Final = "/v1/cluster:upgrade"
 _EFFECT: Final = (
@@ -27,12 +22,6 @@ _DRY_RUN_NOTES: Final = {
     "back. To finalize it, repeat the command without --dry-run",
     "finished": "Dry run: there is no upgrade to finalize",
 }
-_VERSION_WITHOUT_FINALIZATION: Final = re.compile(r"0\.[0-5]\.")
-
-
-class _Node(Struct):
-    node_id: str
-    version: str
 
 
 @click.command("upgrade")
@@ -50,7 +39,7 @@ def upgrade(finish: bool, yes: bool, dry_run: bool, nodes: tuple[str, ...], outp
     async def work() -> int:
         async with Client(nodes) as client:
             if dry_run or (sys.stdin.isatty() and not (yes or finish)):
-                row = await _request(client, f"{_PATH}?dry_run=true", nodes)
+                row = await _request(client, f"{_PATH}?dry_run=true")
                 if dry_run or row["status"] != "pending":
                     out.record(row, output)
                     note = _DRY_RUN_NOTES.get(str(row["status"]))
@@ -60,36 +49,15 @@ def upgrade(finish: bool, yes: bool, dry_run: bool, nodes: tuple[str, ...], outp
                 out.print_stderr(_EFFECT)
                 if not confirm("Finalize the upgrade?"):
                     raise click.Abort
-            out.record(await _request(client, _PATH, nodes), output)
+            out.record(await _request(client, _PATH), output)
         return exits.OK
 
     run(work())
 
 
-async def _request(client: Client, path: str, urls: Sequence[str]) -> dict[str, object]:
-    """Send the request. An earlier node rejects a dry run, and otherwise reports a false success."""
-    try:
-        row = read(await client.post(path), dict[str, object])
-    except InvalidRequest as error:
-        if error.code != "invalid_parameter":
-            raise
-        row = {}
+async def _request(client: Client, path: str) -> dict[str, object]:
+    row = read(await client.post(path), dict[str, object])
     if "feature_level" not in row:
-        raise Conflict(
-            f"{await _describe_old_nodes(urls)}: upgrade every node first. "
-            "To list all versions, run sprawlctl cluster against an upgraded node",
-            code="older_version",
-        )
+        # Such a node reports success although it has finalized nothing.
+        raise unsupported_node_error()
     return row
-
-
-async def _describe_old_nodes(urls: Sequence[str]) -> str:
-    """Name the old nodes among ``urls``. Such a node does not report its peers' versions."""
-    found = []
-    for url in urls:
-        with suppress(SprawlError):
-            async with Client(url, tries_max=1, timeout_s=5) as client:
-                node = read(await client.get("/v1/node"), _Node)
-            if _VERSION_WITHOUT_FINALIZATION.match(node.version):
-                found.append(f"node {node.node_id} runs version {node.version}")
-    return ", ".join(found) or "a node runs version 0.5.0 or earlier"

@@ -228,9 +228,6 @@ def take_connection_options(options: dict[str, Any]) -> tuple[ConnectionOptions,
         if value := options.pop(name):
             is_variable = context.get_parameter_source(name) is ParameterSource.ENVIRONMENT
             (environment if is_variable else flags)[name] = value
-    # Scripts written for 0.3.0, which ignored SPRAWL_TOKEN_FILE, may set both variables.
-    if clean_value(environment.get("token", "")):
-        environment.pop("token_file", None)
     return (
         ConnectionOptions(flags.pop("nodes", ()), flags),
         ConnectionOptions(environment.pop("nodes", ()), environment),

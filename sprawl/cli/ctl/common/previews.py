@@ -16,10 +16,10 @@ import msgspec
 from sprawl.cli.ctl.common import output as out
 from sprawl.cli.ctl.common.escapes import escape_line
 from sprawl.cli.ctl.common.options import confirm
-from sprawl.cli.ctl.common.responses import read
+from sprawl.cli.ctl.common.responses import read, unsupported_node_error
 from sprawl.client import Client
 from sprawl.client.effects import Effect
-from sprawl.errors import NotAvailable, SprawlError
+from sprawl.errors import SprawlError
 
 _WARNING_PREFIX: Final = "Sprawl warning: "
 
@@ -27,15 +27,11 @@ _WARNING_PREFIX: Final = "Sprawl warning: "
 class _Preview(msgspec.Struct):
     dry_run: bool = False
     effects: list[Effect] = []
-    warnings: list[str] = []
 
 
 def unknown_effects(reason: str) -> list[Effect]:
     """Return the effects of a change that could not be previewed."""
     return [Effect("unknown", "cluster", f"the effects are unknown: {reason}")]
-
-
-OLDER_NODE_EFFECTS: Final = unknown_effects("a preview needs nodes of version 0.6.0 or later")
 
 
 async def preview(client: Client, method: str, path: str, body: object = None) -> list[Effect]:
@@ -46,22 +42,13 @@ async def preview(client: Client, method: str, path: str, body: object = None) -
 
 
 async def effects_of(dry_run: Awaitable[object]) -> list[Effect]:
-    """Await a dry run and return its effects. An older node rejects it, and changes nothing."""
+    """Await a dry run and return its effects."""
     with _captured_warnings() as warnings:
-        try:
-            response = read(msgspec.to_builtins(await dry_run), _Preview)
-        except SprawlError as error:
-            is_unknown = error.code == "invalid_parameter" and "unknown parameter" in error.detail
-            if is_unknown or error.code == "method_not_allowed":
-                return OLDER_NODE_EFFECTS
-            raise
-    effects = response.effects
+        response = read(msgspec.to_builtins(await dry_run), _Preview)
     if not response.dry_run:
-        # Version 0.5.0 has a few dry runs, which check less.
-        effects = [
-            *(Effect("delete", "topic", one) for one in response.warnings),
-            *OLDER_NODE_EFFECTS,
-        ]
+        # Such a node reports no effects, so the change would look harmless.
+        raise unsupported_node_error()
+    effects = response.effects
     texts = {one.text for one in effects}
     for warning in warnings:
         if warning not in texts and not warning.endswith(" more effects"):
@@ -103,7 +90,7 @@ async def confirm_effects(
     try:
         effects = await find_effects()
     except SprawlError as error:
-        if not (error.retryable or isinstance(error, NotAvailable)):
+        if not error.retryable:
             raise
         effects = unknown_effects(error.detail)
     print_warnings(effects)

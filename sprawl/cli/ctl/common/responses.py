@@ -1,6 +1,6 @@
 """Fetch and validate node responses, including the member list. Malformed ones raise BadAnswer."""
 
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Callable, Sequence
 from typing import Final
 
 import msgspec
@@ -24,15 +24,12 @@ def read[Response](response: object, kind: type[Response]) -> Response:
         raise BadAnswer(f"unexpected response from the node: {error}") from error
 
 
-async def require_endpoint[Response](request: Awaitable[Response], *, since: str) -> Response:
-    """Await a request. Raise NotAvailable if the node is too old to have its endpoint."""
-    try:
-        return await request
-    except SprawlError as error:
-        if error.code not in {"not_found", "method_not_allowed"}:
-            raise
-        detail = f"this command needs nodes of version {since} or later ({error.detail})"
-        raise NotAvailable(detail) from error
+def unsupported_node_error() -> NotAvailable:
+    """Return the error for a response that shows that the node is older than 0.6.0."""
+    return NotAvailable(
+        "the node runs a version before 0.6.0, which this sprawlctl does not support; "
+        "upgrade the node, or use the sprawlctl of its version"
+    )
 
 
 def list_field(response: object, name: str, node: str = "the node") -> list[dict[str, object]]:

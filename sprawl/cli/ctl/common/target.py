@@ -90,7 +90,9 @@ def check_credentials(fields: Mapping[str, str], nodes: tuple[str, ...]) -> Cred
     options: dict[str, Any] = {k: v for k, v in fields.items() if k != "token_file"}
     if token_file := clean_path(fields.get("token_file", "")):
         if clean_value(fields.get("token", "")):
-            raise click.UsageError("use either --token or --token-file, not both")
+            raise click.UsageError(
+                "use either --token (SPRAWL_TOKEN) or --token-file (SPRAWL_TOKEN_FILE), not both"
+            )
         options["token"] = Path(token_file)
     try:
         credentials = resolve_credentials(**options)

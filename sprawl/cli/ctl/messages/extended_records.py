@@ -55,7 +55,7 @@ def encode_extended(message: Outgoing) -> bytes:
 
 
 def is_record_error(error: SprawlError) -> bool:
-    """Return whether a node has rejected only this record, as one before 0.6.0 does with any."""
+    """Return whether a node has rejected only this record."""
     return isinstance(error, TooLarge) or error.code == "invalid_batch"
 
 

@@ -17,7 +17,6 @@ from sprawl.cli.ctl.common.previews import (
     preview,
     print_preview,
 )
-from sprawl.cli.ctl.common.responses import require_endpoint
 from sprawl.cli.ctl.common.runner import run, run_with
 from sprawl.cli.ctl.messages.message_json import message_row
 from sprawl.cli.ctl.messages.sub import show
@@ -148,8 +147,7 @@ def promote(
 
     async def work() -> int:
         async with Client(nodes) as client:
-            request = client.promote(name, subscription=subscription, topic=topic)
-            response = await require_endpoint(request, since="0.4.0")
+            response = await client.promote(name, subscription=subscription, topic=topic)
         results = response.subscriptions
         out.rows([{"subscription": one.name, "result": one.result} for one in results], output)
         if response.promoted:

@@ -24,7 +24,7 @@ from sprawl.cli.ctl.monitoring.consumer_warnings import (
 from sprawl.cli.ctl.monitoring.mirror_warnings import fetch_mirror_warnings
 from sprawl.cli.ctl.monitoring.schedule_warnings import describe_failing_schedules
 from sprawl.client import Client
-from sprawl.errors import Conflict, NotFound, SprawlError
+from sprawl.errors import Conflict, SprawlError
 from sprawl.model import TENANT_PROBLEMS
 from sprawl.units import approximate_duration
 
@@ -76,7 +76,7 @@ class _Problem(Struct, frozen=True):
 
 
 class _Cluster(Struct):
-    problems: list[_Problem] | None = None
+    problems: list[_Problem]
     upgrade: str = "none"
     rehearsal: bool = False
 
@@ -198,11 +198,7 @@ class _Report:
         # The procedure waits for this command after each restart, so an upgrade must not fail it.
         if note := _UPGRADE_NOTES.get(cluster.upgrade):
             self._add_check_result(url, "upgrade", "warning", note)
-        if (problems := cluster.problems) is None:
-            self._add_check_result(
-                url, "cluster", "unknown", "the node is too old to report problems"
-            )
-        elif problems:
+        if problems := cluster.problems:
             has_failed = any(one.code not in self._tolerated for one in problems)
             status = "failed" if has_failed else "warning"
             self._add_check_result(url, "cluster", status, _join_problem_codes(problems))
@@ -231,16 +227,13 @@ class _Report:
         check = "retention" if kind == "topic" else f"{kind}s"
         try:
             self._consumers[kind] = await fetch_warnings(client, kind)
-        except NotFound:
-            detail = f"the node is too old to diagnose {kind}s"
-            self._add_check_result(url, check, "unknown", detail)
         except SprawlError as error:
             self._add_check_result(url, check, "unknown", error.detail)
         else:
             self._add_check_result(url, check, *self._consumers[kind].summarize())
 
     async def check_mirrors(self, url: str, client: Client) -> None:
-        # A stopped copier is no broker fault either. Other checks report an old or failed node.
+        # A stopped copier is no broker fault either. Other checks report a failed node.
         with suppress(SprawlError):
             summary, warnings = await fetch_mirror_warnings(client)
             if summary:

@@ -18,7 +18,7 @@ from sprawl.client import Client, Message
 from sprawl.client.codec import RepeatedHeaders
 from sprawl.client.timestamps import format_timestamp
 from sprawl.decoding import prepared
-from sprawl.errors import InvalidRequest, NotFound
+from sprawl.errors import InvalidRequest
 from sprawl.text import without_traceback
 
 _DEAD_LETTER_HEADER_PREFIX = "dead-letter-"
@@ -131,38 +131,11 @@ async def letters(
 ) -> AsyncIterator[Message]:
     """Yield a subscription's dead letters. Raise NotFound if the subscription does not exist."""
     count = 0
-    async for letter in _all_letters(client, subscription, from_):
+    async for letter in client.dead_letters(subscription).list(from_):
         yield letter
         count += 1
         if count == limit:
             return
-
-
-async def _all_letters(client: Client, subscription: str, from_: str) -> AsyncIterator[Message]:
-    """Yield the node's list of dead letters, or read their topic if the node is too old for it."""
-    has_listed = False
-    try:
-        async for letter in client.dead_letters(subscription).list(from_):
-            has_listed = True
-            yield letter
-    except NotFound as error:
-        if has_listed or error.code != "not_found":
-            raise
-        async for letter in _read_letters(client, subscription, from_):
-            yield letter
-
-
-async def _read_letters(client: Client, subscription: str, from_: str) -> AsyncIterator[Message]:
-    topic = (await client.subscriptions().get(subscription)).config.dead_letter
-    reader = client.read(topic, from_=from_, follow=False)
-    try:
-        await reader.start()
-    except NotFound:
-        return  # The topic is created with the first dead letter.
-    async for letter in reader:
-        # Several subscriptions may share a dead-letter topic.
-        if letter.headers.get(f"{_DEAD_LETTER_HEADER_PREFIX}subscription") == subscription:
-            yield letter
 
 
 def row_of(letter: Message) -> dict[str, object]:

@@ -21,7 +21,7 @@ from sprawl.cli.ctl.common.previews import (
     preview,
     print_previews,
 )
-from sprawl.cli.ctl.common.responses import list_field, read, require_endpoint
+from sprawl.cli.ctl.common.responses import list_field, read
 from sprawl.cli.ctl.common.runner import run_with
 from sprawl.client import Client
 from sprawl.client.urls import path_segment
@@ -114,8 +114,8 @@ def reset(
 
     async def work(client: Client) -> None:
         async def send(body: object, query: str = "") -> list[dict[str, object]]:
-            request = client.post(f"{_path(name)}/offsets:reset{query}", body)
-            return list_field(await require_endpoint(request, since="0.5.0"), "offsets")
+            response = await client.post(f"{_path(name)}/offsets:reset{query}", body)
+            return list_field(response, "offsets")
 
         given = {"to": to, "shift_by": shift_by, "topic": topic, "partitions": partitions or None}
         body = {key: value for key, value in given.items() if value is not None}

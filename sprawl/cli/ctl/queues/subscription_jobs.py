@@ -8,7 +8,7 @@ from msgspec import Struct
 
 from sprawl.cli.ctl.common import output as out
 from sprawl.cli.ctl.common.options import nodes_option, output_option
-from sprawl.cli.ctl.common.responses import read, require_endpoint
+from sprawl.cli.ctl.common.responses import read
 from sprawl.cli.ctl.common.runner import run_with
 from sprawl.cli.ctl.queues.subscription_table import STATES
 from sprawl.client import Client
@@ -69,8 +69,7 @@ def messages(name: str, state: str | None, limit: int, nodes: tuple[str, ...], o
                 "page_token": token,
             }
             given = urlencode({key: value for key, value in query.items() if value})
-            request = client.get(f"{path_of(name)}/messages?{given}")
-            page = read(await require_endpoint(request, since="0.4.0"), _MessagePage)
+            page = read(await client.get(f"{path_of(name)}/messages?{given}"), _MessagePage)
             found += page.messages
             token, is_complete = page.next_page_token, is_complete and page.complete
         if output == "table":
@@ -97,8 +96,7 @@ def retry(name: str, nodes: tuple[str, ...], output: str) -> None:
     """
 
     async def work(client: Client) -> None:
-        request = client.post(f"{path_of(name)}:retry", {})
-        out.record(read(await require_endpoint(request, since="0.5.0"), dict[str, Any]), output)
+        out.record(read(await client.post(f"{path_of(name)}:retry", {}), dict[str, Any]), output)
 
     run_with(nodes, work)
 
@@ -111,8 +109,7 @@ def workers(name: str, nodes: tuple[str, ...], output: str) -> None:
     """List a subscription's workers and the oldest messages that each one holds."""
 
     async def work(client: Client) -> None:
-        request = client.get(f"{path_of(name)}/workers")
-        found = read(await require_endpoint(request, since="0.4.0"), _Workers)
+        found = read(await client.get(f"{path_of(name)}/workers"), _Workers)
         if not found.complete:
             out.print_stderr("warning: a partition leader did not report its leases")
         if output != "table":

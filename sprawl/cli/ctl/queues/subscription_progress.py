@@ -57,6 +57,5 @@ def _row(
         "dead_letters": details and details.dead_letter_depth,
         "consumers": details and details.consumers,
         "oldest_s": details and round(details.backlog_s),
-        # Nodes before 0.6.0 do not count due messages.
-        "due": details and (details.backlog if details.due is None else details.due),
+        "due": details and details.due,
     }

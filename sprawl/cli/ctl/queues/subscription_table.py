@@ -22,10 +22,7 @@ def print_subscription(details: SubscriptionDetails, output: str) -> None:
         out.record(row, output)
         return
     del row["diagnosis"]
-    if details.due is None:  # Nodes before 0.6.0 do not count due messages.
-        row["due"] = details.backlog
-    # Earlier releases do not count by state.
-    out.record(_with_state_names(row) if details.states else row, output)
+    out.record(_with_state_names(row), output)
     if (found := details.diagnosis) is not None:
         detail, action = escape_line(found.detail), escape_line(found.action)
         out.line(f"\n{found.severity.upper()} {found.code}: {detail}\n  {action}")

@@ -28,7 +28,6 @@ from sprawl.cli.ctl.common.previews import (
     print_warnings,
     unknown_effects,
 )
-from sprawl.cli.ctl.common.responses import require_endpoint
 from sprawl.cli.ctl.common.runner import run_with
 from sprawl.cli.ctl.security.token_options import (
     expires_option,
@@ -322,7 +321,7 @@ def _print_dry_run(
     nodes: tuple[str, ...], name: str, method: str, path: str, body: object, output: str
 ) -> None:
     async def work(client: Client) -> None:
-        effects = await require_endpoint(preview(client, method, path, body), since="0.5.0")
+        effects = await preview(client, method, path, body)
         print_preview({"user": _label(name)}, effects, output)
 
     run_with(nodes, work)
@@ -339,13 +338,10 @@ def _call(
 
     async def work(client: Client) -> None:
         if question is not None:
-            confirmation = confirm_effects(
-                question, partial(preview, client, method, path, body), yes=False
-            )
-            await require_endpoint(confirmation, since="0.5.0")
+            await confirm_effects(question, partial(preview, client, method, path, body), yes=False)
         # The public API has no PATCH, and discards the response to a DELETE.
         request = client._caller.call_json(method, path, body, dict[str, Any])  # noqa: SLF001
-        response.update(await require_endpoint(request, since="0.5.0"))
+        response.update(await request)
 
     run_with(nodes, work)
     if unconfirmed := response.get("unconfirmed_nodes"):

@@ -176,13 +176,13 @@ def file_or_nodes_option(
 
 
 def explicit_file_or_nodes_option(command: Callable[..., None]) -> Callable[..., None]:
-    """Like ``file_or_nodes_option``, for a command that earlier versions always sent to a node."""
+    """Like ``file_or_nodes_option``, but ignore ``SPRAWL_AUTH_FILE``."""
     return file_or_nodes_option(command, None)
 
 
 def user_path(name: str) -> str:
     """Return the URL path of a user, given its name or its token."""
-    # Proxies and earlier versions log the path, so it must not contain a token.
+    # Proxies log the path, so it must not contain a token.
     if TOKEN.fullmatch(name):
         return f"/v1/users/{TOKEN_HASH_PREFIX}{hash_token(name)}"
     return f"/v1/users/{path_segment(name, 'user name')}"

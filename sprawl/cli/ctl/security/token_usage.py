@@ -7,7 +7,7 @@ import click
 
 from sprawl.cli.ctl.common import output as out
 from sprawl.cli.ctl.common.options import nodes_option, output_option
-from sprawl.cli.ctl.common.responses import read, require_endpoint
+from sprawl.cli.ctl.common.responses import read
 from sprawl.cli.ctl.common.runner import run_with
 from sprawl.cli.ctl.security.token_options import user_path
 from sprawl.client import Client
@@ -46,7 +46,7 @@ def format_usage(user: Mapping[str, Any]) -> str:
 
 def _print_user(nodes: tuple[str, ...], path: str, output: str) -> None:
     async def work(client: Client) -> None:
-        user = read(await require_endpoint(client.get(path), since="0.5.0"), dict[str, Any])
+        user = read(await client.get(path), dict[str, Any])
         out.record(_table_fields(user) if output == "table" else user, output)
 
     run_with(nodes, work)

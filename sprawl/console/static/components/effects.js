@@ -15,22 +15,12 @@ const DEBOUNCE_MS = 200;
 const EDIT_EVENTS = ["input", "change"];
 
 /**
- * Return the effects of a change without applying it. An older node rejects the request.
+ * Return the effects of a change without applying it.
  * @param {Change} change
  * @returns {Promise<Effect[]>}
  */
 export async function dryRun({ method, path, body }) {
-  try {
-    return effectsOf(await request(method, path, { query: { dry_run: true }, body }));
-  } catch (error) {
-    if (/** @type {Error} */ (error).message.startsWith("unknown parameter")) return effectsOf({});
-    throw error;
-  }
-}
-
-/** @param {{effects?: Effect[]}} response */
-export function effectsOf({ effects }) {
-  return effects ?? [{ text: "the effects are unknown: a preview needs nodes of version 0.6.0 or later" }];
+  return (await request(method, path, { query: { dry_run: true }, body })).effects;
 }
 
 /** @param {{effects: Effect[] | null}} props Null while they are loading. */

@@ -26,8 +26,7 @@ export class Activity {
     this.times = Array.from({ length: count }, (_, index) => lastTime - (count - 1 - index) * step_s);
     this.isComplete = complete;
     this.names = series.map(({ name }) => name);
-    // Nodes before 0.6.0 do not record `due`.
-    this.#series = new Map(series.map(({ name, values }) => [name, values.backlog ? { due: values.backlog, ...values } : values]));
+    this.#series = new Map(series.map(({ name, values }) => [name, values]));
     this.#isTruncated = truncated;
   }
 

@@ -2,10 +2,9 @@
 import { get, subscriptionPath } from "./api.js";
 import { record } from "./samples.js";
 
-/** Return a subscription's statistics. Nodes before 0.6.0 have no `due`, so the backlog stands in. */
+/** Return a subscription's statistics. */
 export async function loadStatistics(name, signal) {
-  const details = await get(subscriptionPath(name), {}, signal);
-  return { ...details, due: details.due ?? details.backlog };
+  return get(subscriptionPath(name), {}, signal);
 }
 
 /** Return a subscription with a `history` of its due count, backlog, in-flight count and backlog age. */

@@ -1,7 +1,7 @@
 // @ts-check
 // The dialog that previews a reset of a consumer group's offsets, and then applies that preview.
 import { Dialog, closeDialog } from "../components/dialog.js";
-import { Effects, effectsOf } from "../components/effects.js";
+import { Effects } from "../components/effects.js";
 import { Failure } from "../components/feedback.js";
 import { Field, submit } from "../components/form.js";
 import { Position, positionOf } from "../components/position.js";
@@ -68,7 +68,7 @@ function ResetForm({ path, topics, onDone }) {
       </div>
       ${preview && html`
         <div class="card preview"><${Table} columns=${COLUMNS} rows=${preview.offsets} /></div>
-        <${Effects} effects=${effectsOf(preview)} />`}
+        <${Effects} effects=${preview.effects} />`}
       <${Failure} error=${error} />
       <div class="actions">
         <button type="button" onClick=${closeDialog}>Cancel</button>

@@ -1,6 +1,5 @@
 // @ts-check
 // Shows, creates and edits the settings of a subscription.
-import { effectsOf } from "../components/effects.js";
 import { Card } from "../components/page.js";
 import { SettingsButton, SettingsList } from "../components/settings-form.js";
 import { get, request, subscriptionPath } from "../lib/api.js";
@@ -127,9 +126,9 @@ async function checkCreation(fields) {
   const response = await put(name, { from: START.fallback }, changes, { dry_run: true })
     .catch((/** @type {RequestError & {isTransient?: boolean}} */ error) => {
       if (error.isTransient) throw error;
-      return error.message.startsWith("unknown parameter") ? {} : { effects: [] };
+      return { effects: [] };
     });
-  return effectsOf(response).map(({ text }) => text);
+  return response.effects.map((/** @type {{text: string}} */ { text }) => text);
 }
 
 /** @param {{topic?: string}} props The topic that the form starts with. */
