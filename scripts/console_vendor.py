@@ -56,6 +56,11 @@ def adapt(name: str, content: bytes) -> bytes:
     if name == "uplot.js":
         # uPlot has no minified module build.
         return content + b"export default uPlot;\n"
+    if name == "htm.js":
+        # tsc does not infer a rest parameter from the use of `arguments`.
+        signature = b"(strings: TemplateStringsArray, ...values: unknown[]) => unknown"
+        export = b"\n/** @type {%s} */\nexport default" % signature
+        content = content.replace(b"export default", export)
     content = content.replace(b'from"preact"', b'from"./preact.js"')
     return re.sub(rb"//# sourceMappingURL=.*\n?", b"", content)
 

@@ -4,7 +4,8 @@
 # `lint` also runs eslint on the client and on the tests, example and benchmark that use it, and
 # checks the console's files, except those that sprawl/console/tsconfig.json excludes.
 set -euo pipefail
-cd "$(dirname "$0")/.."
+. "$(dirname "$0")/lib.sh"
+require_node
 client=clients/js
 
 if ! cmp -s $client/package-lock.json $client/node_modules/.installed-lock.json; then

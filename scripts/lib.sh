@@ -15,6 +15,20 @@ die() {
   exit 1
 }
 
+require_node() {
+  local found
+  found=$(node --version 2>/dev/null) || found=none
+  [[ $found =~ ^v([0-9]+) ]] && ((BASH_REMATCH[1] >= 26)) ||
+    die "Sprawl's JavaScript code needs Node.js 26 or later (found: $found). Install it from https://nodejs.org."
+}
+
+require_jdk() {
+  local found
+  found=$(javac -version 2>/dev/null) || found=none
+  [[ $found =~ ^javac\ ([0-9]+) ]] && ((BASH_REMATCH[1] >= 25)) ||
+    die "The Java tests and examples need JDK 25 or later (found: $found). Install it from https://adoptium.net."
+}
+
 # Runs pytest on WORKERS processes. Tests often wait for nodes, so the default is two per CPU, at most 16.
 parallel_pytest() { # OPTION...
   local workers=$((2 * $(getconf _NPROCESSORS_ONLN)))

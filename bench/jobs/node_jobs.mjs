@@ -13,8 +13,8 @@ const SLOW_JOBS_COUNT = 900;
 /** Returns a handler, and a promise of the rate of `count` jobs after the warm-up. */
 function meter(count) {
   let handled = 0;
-  let began, beganCpu, finish;
-  const result = new Promise((resolve) => (finish = resolve));
+  let began, beganCpu;
+  const { promise: result, resolve: finish } = Promise.withResolvers();
   async function handler() {
     if (HANDLER_MS) await sleep(HANDLER_MS);
     if (++handled === WARM_UP) [began, beganCpu] = [performance.now(), process.cpuUsage()];

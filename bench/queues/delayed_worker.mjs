@@ -9,8 +9,7 @@ const dueMs = new Float64Array(plan.count);
 const hasArrived = new Uint8Array(plan.count);
 const startedMs = Date.now();
 let [arrived, firstMs, lastMs, latenessMs, publishMs] = [0, 0, startedMs, 0, 0];
-let finish;
-const finished = new Promise((resolve) => (finish = resolve));
+const { promise: finished, resolve: finish } = Promise.withResolvers();
 
 function fail(reason) {
   console.error(`${reason}; ${arrived} of ${plan.count} jobs arrived`);

@@ -2,19 +2,17 @@
 // PythonDriver in drivers.py has the methods of the shared scenarios, and documents the handler.
 
 const sleep = (ms) => new Promise((resolve) => setTimeout(resolve, ms));
-const fromHex = (hex) => Uint8Array.from(hex.match(/../g) ?? [], (pair) => parseInt(pair, 16));
-const toHex = (data) => Array.from(data, (byte) => byte.toString(16).padStart(2, "0")).join("");
 
 function outgoing({ hex, delay_s, idempotency_key, ...rest }) {
   const message = { ...rest, idempotencyKey: idempotency_key };
-  if (hex !== undefined) message.data = fromHex(hex);
+  if (hex !== undefined) message.data = Uint8Array.fromHex(hex);
   if (delay_s !== undefined) message.delayMs = delay_s * 1000;
   return message;
 }
 
 function describe(message) {
   const { id, key = null, headers, contentType = null } = message;
-  return { id, key, headers, content_type: contentType, hex: toHex(message.data) };
+  return { id, key, headers, content_type: contentType, hex: message.data.toHex() };
 }
 
 function describeResult(result) {

@@ -290,8 +290,8 @@ test("one slow job does not split all later pulls", async (context) => {
 });
 
 test("a job that arrives while the worker is full is released without using an attempt", async (context) => {
-  let onStart, isReleased;
-  const started = new Promise((resolve) => (onStart = resolve));
+  let isReleased;
+  const { promise: started, resolve: onStart } = Promise.withResolvers();
   const client = connect(context, async ({ url, body }) => {
     isReleased ||= url.endsWith("first:nack");
     if (url.endsWith("first:pull") && JSON.parse(body).wait_s === 1) {

@@ -105,8 +105,11 @@ def test_typescript_resolves_its_types(app, main, resolution, module):
         (app / file).write_text(_IMPORTS + main)
     options = {"moduleResolution": resolution, "module": module, "target": "es2020"}
     options |= {"strict": True, "noEmit": True, "skipDefaultLibCheck": True}
+    compiler = "tsc"
+    if resolution == "node10":  # TypeScript 6 is the last release that has it.
+        compiler, options["ignoreDeprecations"] = "tsc6", "6.0"
     (app / "tsconfig.json").write_text(json.dumps({"compilerOptions": options}))
-    run(app, TOOLS / "tsc")
+    run(app, TOOLS / compiler)
 
 
 @pytest.mark.needs("chromium", "chromedriver", "selenium")

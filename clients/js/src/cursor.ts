@@ -1,5 +1,4 @@
 /** Edits cursors. `native/core/src/cursor.rs` defines the format. */
-import { fromBase64, toBase64 } from "./message.js";
 import type { WireMessage } from "./message.js";
 import { xxh3 } from "./xxh3.js";
 
@@ -53,11 +52,11 @@ export function moveCursor(cursor: string, offsets: Map<string, number>): string
   bytes.set(body);
   const view = new DataView(bytes.buffer);
   view.setUint32(body.length, Number(BigInt.asUintN(32, xxh3(view, body.length))), true);
-  return toBase64(bytes).replaceAll("+", "-").replaceAll("/", "_").replaceAll("=", "");
+  return bytes.toBase64({ alphabet: "base64url", omitPadding: true });
 }
 
 function decode(cursor: string): Decoded {
-  const bytes = fromBase64Url(cursor).slice(0, -CHECKSUM_BYTES);
+  const bytes = Uint8Array.fromBase64(cursor, { alphabet: "base64url" }).slice(0, -CHECKSUM_BYTES);
   return bytes[0] === PLAIN_FORMAT ? decodePlain(bytes) : decodePacked(bytes);
 }
 
@@ -130,10 +129,6 @@ function packColumn(values: number[]): number[] {
 
 function encodeVarint(value: number): number[] {
   return value < 0x80 ? [value] : [(value % 0x80) + 0x80, ...encodeVarint(Math.floor(value / 0x80))];
-}
-
-function fromBase64Url(text: string): Uint8Array {
-  return fromBase64(text.replaceAll("-", "+").replaceAll("_", "/"));
 }
 
 /** Formats a topic id as in a message id: 64 bits and one bit of padding, in base32. */

@@ -2,7 +2,7 @@
 import type { Encryption } from "./encryption.js";
 import { invalid } from "./errors.js";
 import type { SprawlError } from "./errors.js";
-import { fromBase64, Message, toBase64 } from "./message.js";
+import { Message } from "./message.js";
 import type { WireMessage } from "./message.js";
 import type { MessageFields } from "./publisher.js";
 import type { Reply } from "./replies.js";
@@ -33,15 +33,15 @@ export async function encryptSchedule(encryption: Encryption, body: unknown): Pr
   if ([payload, json, base64].filter((value) => value !== undefined).length !== 1) {
     throw invalid("an encrypted schedule needs exactly one of payload, json and base64");
   }
-  const data = typeof base64 === "string" ? fromBase64(base64) : (payload ?? JSON.stringify(json));
-  return { ...schedule, base64: toBase64(await encryption.encrypt(data, schedule.key)) };
+  const data = typeof base64 === "string" ? Uint8Array.fromBase64(base64) : (payload ?? JSON.stringify(json));
+  return { ...schedule, base64: (await encryption.encrypt(data, schedule.key)).toBase64() };
 }
 
 /** Returns a copy of a message with its original payload. */
 export async function decryptWire<T extends WireMessage>(encryption: Encryption, wire: T): Promise<T> {
-  const key = wire.key ?? fromBase64(wire.key_base64 ?? "");
+  const key = wire.key ?? Uint8Array.fromBase64(wire.key_base64 ?? "");
   const data = await encryption.decryptMessage(new Message(wire, "").data, key, wire.id, wire.tombstone);
-  return { ...wire, payload: undefined, base64: toBase64(data) };
+  return { ...wire, payload: undefined, base64: data.toBase64() };
 }
 
 /** Returns the messages that can be decrypted, in order, and passes the others to `onFailure`. */
@@ -59,12 +59,13 @@ export async function decryptAll<T extends WireMessage>(
 /** Encrypts a reply, unless it is encrypted already or the client has no encryption. */
 export async function encryptReply(encryption: Encryption | undefined, reply: Reply): Promise<Reply> {
   if (!encryption || reply.encrypted !== undefined) return reply;
-  return { encrypted: toBase64(await encryption.encrypt(JSON.stringify(reply))) };
+  return { encrypted: (await encryption.encrypt(JSON.stringify(reply))).toBase64() };
 }
 
 /** Decrypts a reply. A plaintext one is rejected, unless `allowPlaintext` is set. */
 export async function decryptReply(encryption: Encryption, reply: Reply): Promise<Reply> {
   const { encrypted } = reply;
-  const stored = encrypted === undefined ? new TextEncoder().encode(JSON.stringify(reply)) : fromBase64(encrypted);
+  const stored =
+    encrypted === undefined ? new TextEncoder().encode(JSON.stringify(reply)) : Uint8Array.fromBase64(encrypted);
   return JSON.parse(new TextDecoder().decode(await encryption.decrypt(stored))) as Reply;
 }

@@ -1,6 +1,5 @@
 /** Reads X25519 keys from PEM text. Errors never quote key material. */
 import { invalid } from "./errors.js";
-import { fromBase64, toHex } from "./message.js";
 
 /** The contents of a PEM file, which may hold several keys. */
 export type KeySource = string | Uint8Array;
@@ -17,7 +16,7 @@ export function parseKeys(sources: KeySource | readonly KeySource[], kind: "publ
     if (found.length) return found.map(({ raw }) => raw);
     throw invalid(`the key text has no ${kind} key; use the ${kind === "public" ? ".pub" : ".key"} file`);
   });
-  return [...new Map(keys.map((key) => [toHex(key), key])).values()];
+  return [...new Map(keys.map((key) => [key.toHex(), key])).values()];
 }
 
 function toText(source: KeySource): string {
@@ -40,8 +39,8 @@ function parseBlocks(text: string): { kind: string; raw: Uint8Array }[] {
     const kind = label.includes("PRIVATE") ? "private" : "public";
     try {
       // Environment files often spell line breaks as a backslash and an "n".
-      const der = fromBase64(body.replace(/\s|\\[nr]/g, ""));
-      if (toHex(der.subarray(0, -KEY_BYTES)) === DER_PREFIXES[kind]) return { kind, raw: der.slice(-KEY_BYTES) };
+      const der = Uint8Array.fromBase64(body.replace(/\s|\\[nr]/g, ""));
+      if (der.subarray(0, -KEY_BYTES).toHex() === DER_PREFIXES[kind]) return { kind, raw: der.slice(-KEY_BYTES) };
     } catch {
       // Reported below.
     }

@@ -5,7 +5,6 @@
 import { Aes256Gcm, CipherSuite, DhkemX25519HkdfSha256, HkdfSha256 } from "@hpke/core";
 
 import { invalid } from "./errors.js";
-import { fromBase64, toBase64, toHex } from "./message.js";
 
 const RECIPIENTS_MAX = 255;
 // Far below the 2**32 messages that AES-GCM allows per key with random nonces.
@@ -75,7 +74,7 @@ export class Encryptor {
         const { enc, ct } = await suite.seal({ recipientPublicKey, info: HPKE_INFO }, raw);
         entries.push(concat(id, new Uint8Array(enc), new Uint8Array(ct)));
       } catch (error) {
-        throw invalid(`cannot encrypt to public key ${toHex(id)}: ${error}`);
+        throw invalid(`cannot encrypt to public key ${id.toHex()}: ${error}`);
       }
     }
     return {
@@ -117,7 +116,7 @@ export class Decryptor {
   #findDataKey(header: Uint8Array, keys: Map<string, CryptoKey>): Promise<CryptoKey> {
     const ids: string[] = [];
     for (let at = ENTRIES_START; at < header.length; at += ENTRY_BYTES) {
-      const id = toHex(header.subarray(at, at + KEY_ID_BYTES));
+      const id = header.subarray(at, at + KEY_ID_BYTES).toHex();
       const privateKey = keys.get(id);
       if (privateKey) return this.#cachedDataKey(header.subarray(at, at + ENTRY_BYTES), privateKey);
       ids.push(id);
@@ -128,7 +127,7 @@ export class Decryptor {
   }
 
   #cachedDataKey(entry: Uint8Array, privateKey: CryptoKey): Promise<CryptoKey> {
-    const name = toBase64(entry);
+    const name = entry.toBase64();
     const dataKey = this.#dataKeys.get(name) ?? unwrapDataKey(entry, privateKey);
     this.#dataKeys.delete(name);
     this.#dataKeys.set(name, dataKey);
@@ -148,7 +147,8 @@ async function importPrivateKeys(rawKeys: Uint8Array[]): Promise<Map<string, Cry
   for (const raw of rawKeys) {
     const key = await suite.kem.deserializePrivateKey(raw.slice());
     const { x: publicKey = "" } = await crypto.subtle.exportKey("jwk", key);
-    keys.set(toHex(await keyId(fromBase64(publicKey.replaceAll("-", "+").replaceAll("_", "/")))), key);
+    const id = await keyId(Uint8Array.fromBase64(publicKey, { alphabet: "base64url" }));
+    keys.set(id.toHex(), key);
   }
   return keys;
 }

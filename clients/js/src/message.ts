@@ -44,7 +44,7 @@ export class Message {
   /** The partitioning key. Bytes that are not UTF-8 become U+FFFD. */
   get key(): string | undefined {
     const { key, key_base64 } = this.#wire;
-    return key ?? (key_base64 === undefined ? undefined : decoder.decode(fromBase64(key_base64)));
+    return key ?? (key_base64 === undefined ? undefined : decoder.decode(Uint8Array.fromBase64(key_base64)));
   }
 
   /** The first value of each header. Bytes that are not UTF-8 become U+FFFD. */
@@ -52,7 +52,7 @@ export class Message {
     return Object.fromEntries(
       Object.entries(this.#wire.headers ?? {}).map(([name, value]) => [
         name,
-        typeof value === "string" ? value : decoder.decode(fromBase64(value?.base64 ?? "")),
+        typeof value === "string" ? value : decoder.decode(Uint8Array.fromBase64(value?.base64 ?? "")),
       ]),
     );
   }
@@ -74,7 +74,7 @@ export class Message {
   /** The payload, exactly as published. */
   get data(): Uint8Array {
     const { payload, base64 } = this.#wire;
-    return base64 === undefined ? encoder.encode(payload ?? "") : fromBase64(base64);
+    return base64 === undefined ? encoder.encode(payload ?? "") : Uint8Array.fromBase64(base64);
   }
 
   /** The payload as text. Bytes that are not UTF-8 become U+FFFD. */
@@ -88,22 +88,6 @@ export class Message {
   }
 }
 
-export function fromBase64(text: string): Uint8Array {
-  return Uint8Array.from(atob(text), (character) => character.charCodeAt(0));
-}
-
-export function toBase64(data: Uint8Array): string {
-  let text = "";
-  for (let at = 0; at < data.length; at += 8192) {
-    text += String.fromCharCode(...data.subarray(at, at + 8192));
-  }
-  return btoa(text);
-}
-
-export function toHex(data: Uint8Array): string {
-  return Array.from(data, (byte) => byte.toString(16).padStart(2, "0")).join("");
-}
-
 export function randomHex(bytes: number): string {
-  return toHex(crypto.getRandomValues(new Uint8Array(bytes)));
+  return crypto.getRandomValues(new Uint8Array(bytes)).toHex();
 }

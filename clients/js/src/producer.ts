@@ -180,8 +180,7 @@ export class Producer {
 
   #openBatch(topic: string): Batch {
     let settledCount = 0;
-    let complete: () => void;
-    const done = new Promise<void>((resolve) => (complete = resolve));
+    const { promise: done, resolve: complete } = Promise.withResolvers<void>();
     const batch: Batch = {
       messages: [],
       send: () => {

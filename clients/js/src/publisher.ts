@@ -2,7 +2,7 @@ import { asResend, segment } from "./caller.js";
 import type { Caller } from "./caller.js";
 import { badAnswer, SprawlError } from "./errors.js";
 import type { Problem } from "./errors.js";
-import { Message, randomHex, toBase64 } from "./message.js";
+import { Message, randomHex } from "./message.js";
 import { headersToObject, isObject } from "./options.js";
 import { warnOnce } from "./reporting.js";
 
@@ -134,7 +134,7 @@ export function encodeMessage(
   const text = JSON.stringify({
     topic,
     payload: typeof data === "string" ? data : undefined,
-    base64: data instanceof Uint8Array ? toBase64(data) : undefined,
+    base64: data instanceof Uint8Array ? data.toBase64() : undefined,
     content_type: encrypted === "json" ? "application/json" : undefined,
     key,
     headers,

@@ -6,7 +6,7 @@ import { OUTAGE_MS_MAX, segment } from "./caller.js";
 import type { Caller } from "./caller.js";
 import { decryptReply, encryptReply } from "./encrypted-messages.js";
 import { SprawlError } from "./errors.js";
-import { fromBase64, randomHex, toBase64, toHex } from "./message.js";
+import { randomHex } from "./message.js";
 import type { WireMessage } from "./message.js";
 import { typeName } from "./options.js";
 import { warnOnce } from "./reporting.js";
@@ -31,7 +31,7 @@ export interface Reply {
 export function newReplyAddress(topic: string): { secret: string; header: string } {
   const secret = randomHex(32);
   const hash = sha256(new TextEncoder().encode(secret));
-  return { secret, header: `${topic}/${toHex(hash)}` };
+  return { secret, header: `${topic}/${hash.toHex()}` };
 }
 
 /** Returns the id under which to reply to a message, or undefined if it is not a request. */
@@ -43,7 +43,7 @@ export function replyIdOf(wire: WireMessage, topic: string): string | undefined 
 
 /** Encodes what a handler returned. Throws if that is not JSON or is too large. */
 export async function resultReply(caller: Caller, result: unknown, isStrict: boolean): Promise<Reply> {
-  const plain = result instanceof Uint8Array ? { base64: toBase64(result) } : { json: toJson(result, isStrict) };
+  const plain = result instanceof Uint8Array ? { base64: result.toBase64() } : { json: toJson(result, isStrict) };
   const reply = await encryptReply(caller.encryption, plain);
   const { length } = new TextEncoder().encode(JSON.stringify(reply));
   if (length > REPLY_BYTES_MAX) {
@@ -83,7 +83,7 @@ export async function receiveReply(
       const detail = "the reply is encrypted, but this client has no encryption keys";
       throw new SprawlError({ code: "decryption_failed", detail, outcome: "unknown" });
     }
-    return reply.base64 === undefined ? reply.json : fromBase64(reply.base64);
+    return reply.base64 === undefined ? reply.json : Uint8Array.fromBase64(reply.base64);
   }
 }
 

@@ -71,6 +71,7 @@ def test_typescript(http, node_urls, topic, tmp_path):
     (tmp_path / "node_modules").symlink_to(needs.openapi_typescript())
     url, tools = node_urls[-1], tmp_path / "node_modules/.bin"
     run(tmp_path, tools / "openapi-typescript", f"{url}/openapi.json", "-o", "sprawl.ts")
-    run(tmp_path, tools / "tsc", "--strict", "--skipLibCheck", "--module", "nodenext", "queue.ts")
+    tsc = tmp_path / "node_modules/@typescript/native/bin/tsc"
+    run(tmp_path, tsc, "--strict", "--skipLibCheck", "--module", "nodenext", "queue.ts")
     assert json.loads(run(tmp_path, "node", "queue.js", url, topic)) == ["hello", "7", ["ok"]]
     assert http.get(f"/v1/subscriptions/{topic}").json()["backlog"] == 0

@@ -83,7 +83,8 @@ export function parseHeaders(text) {
     try {
       return JSON.parse(text);
     } catch (error) {
-      throw new Error(`The headers are not valid JSON: ${/** @type {Error} */ (error).message}`);
+      const { message } = /** @type {Error} */ (error);
+      throw new Error(`The headers are not valid JSON: ${message}`, { cause: error });
     }
   }
   const headers = new Map();
