@@ -20,14 +20,15 @@ directory=${XDG_CACHE_HOME:-$HOME/.cache}/sprawl/$name-$(cksum <"$pom" | cut -d 
 
 if [ ! -d "$directory/lib" ]; then
   [ "$verb" = install ] || unavailable "run scripts/jars.sh install $name"
-  command -v mvn >/dev/null || unavailable "Maven and Java 17 or later are required (Debian: apt install maven default-jdk-headless)"
+  command -v mvn >/dev/null || unavailable "install Maven 3.10 or later (https://maven.apache.org)"
+  reason=$(require_jdk 2>&1) || unavailable "$reason"
   say "downloading $name with Maven"
   mkdir -p "$directory"
   staging=$(mktemp -d "$directory/staging.XXXXXX")
   trap 'rm -rf "$staging"' EXIT
   cp "$pom" "$staging/pom.xml"
   MAVEN_OPTS="-XX:TieredStopAtLevel=1 -XX:+UseSerialGC ${MAVEN_OPTS:-}" mvn --batch-mode --strict-checksums --file "$staging/pom.xml" \
-    org.apache.maven.plugins:maven-dependency-plugin:3.8.1:copy-dependencies \
+    org.apache.maven.plugins:maven-dependency-plugin:3.11.0:copy-dependencies \
     -DincludeScope=runtime -DoutputDirectory="$staging/lib" >"$directory/maven.log" 2>&1 ||
     unavailable "Maven failed, see $directory/maven.log"
   # The rename is atomic. It fails if a concurrent run finished first.

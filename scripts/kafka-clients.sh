@@ -4,9 +4,16 @@
 set -euo pipefail
 . "$(dirname "$0")/lib.sh"
 
-for program in javac go npm kcat; do
+require_jdk
+require_node
+for program in go npm kcat; do
   command -v "$program" >/dev/null || die "The Kafka client tests need $program, which is not on PATH." \
+<<<<<<< HEAD
     "Install Java 25, Maven 3.10, Go 1.27, Node.js 26 and kcat."
+=======
+    "  Debian, Ubuntu:  sudo apt install kcat" \
+    "  Go 1.27:         https://go.dev/dl"
+>>>>>>> 4432c6eb3 (Move the Go and Java test clients to Go 1.27, Java 25 and current libraries)
 done
 
 source=tests/kafka/clients
@@ -14,7 +21,7 @@ target=$PWD/build/kafka-clients
 jars=$(scripts/jars.sh install kafka)
 say "building the Kafka client drivers"
 mkdir -p "$target"
-javac -proc:none -cp "$jars/*" -d "$target/java" "$source/Driver.java"
+javac --release 25 -proc:none -cp "$jars/*" -d "$target/java" "$source/Driver.java"
 go build -C "$source/go" -buildvcs=false -o "$target/franz-go"
 cp "$source"/js/{package.json,package-lock.json} "$target"
 (cd "$target" && npm ci --ignore-scripts --no-audit --no-fund)

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Runs the stream processing demo of examples/streams on nodes of its own.
 #   scripts/stream-demo.sh         Quix Streams against one node
-#   scripts/stream-demo.sh flink   Flink SQL against three nodes; needs a JDK and Maven
+#   scripts/stream-demo.sh flink   Flink SQL against three nodes; needs JDK 25 and Maven 3.10
 set -euo pipefail
 . "$(dirname "$0")/lib.sh"
 

@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Installs Apache Kafka, seven Kafka clients and four stream engines, then runs all tests that use
-# them. Needs a JDK, Maven, Go, npm, kcat, and tofu or micromamba.
+# them. Needs JDK 25, Maven 3.10, Go 1.27, Node.js 26, kcat, and tofu or micromamba.
 # T='-k franz' passes options to pytest.
 set -euo pipefail
 . "$(dirname "$0")/lib.sh"
