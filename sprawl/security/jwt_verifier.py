@@ -77,8 +77,7 @@ class JwtVerifier:
             try:
                 claims = jwt.decode(
                     token,
-                    key.key,
-                    algorithms=list(key.algorithms),
+                    jwt.Key.load(key.key, header["alg"]),
                     issuer=[self.issuer],
                     audience=self.audience,
                     leeway=CLOCK_SKEW_S,

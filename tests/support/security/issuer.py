@@ -35,7 +35,7 @@ class Issuer:
         """Return a valid JWT, modified by ``claims``. None removes a claim."""
         claims = {"iss": self.url, "aud": "sprawl", "sub": "ada", "exp": time.time() + 600} | claims
         claims = {name: value for name, value in claims.items() if value is not None}
-        return jwt.encode(claims, *self.keys[key_id], headers={"kid": key_id})
+        return jwt.encode(claims, jwt.Key.load(*self.keys[key_id]), headers={"kid": key_id})
 
     def respond(self, path):
         if path == "/.well-known/openid-configuration":

@@ -92,8 +92,9 @@ def test_only_signatures_by_the_issuer_are_accepted(env):
         env.load_keys()
         assert env.login(key_id=algorithm).name == "jwt:ada"
     claims = jwt.decode(env.issuer.sign(), options={"verify_signature": False})
-    assert env.auth.authenticate_token(jwt.encode(claims, key, "EdDSA"))
-    for token in (Issuer().sign(), jwt.encode(claims, None, "none"), jwt.encode(claims, "k" * 32)):
+    assert env.auth.authenticate_token(jwt.encode(claims, jwt.Key.load(key, "EdDSA")))
+    symmetric = jwt.encode(claims, jwt.Key.load("k" * 32, "HS256"))
+    for token in (Issuer().sign(), jwt.encode(claims, None, "none"), symmetric):
         assert env.auth.authenticate_token(token) is None
 
 
