@@ -5,6 +5,7 @@ import random
 import secrets
 import threading
 from collections.abc import Callable, Iterator, Sequence
+from itertools import batched
 from typing import Any, Final
 
 import msgspec
@@ -88,8 +89,7 @@ class BackupClient:
     ) -> list[RangeSummary]:
         """Return the ranges in which a leader has the same batches. ``batches`` then omits them."""
         ranges = ranges[:COMPARED_RANGES_MAX]
-        for at in range(0, len(ranges), OFFERED_RANGES_MAX):
-            page = ranges[at : at + OFFERED_RANGES_MAX]
+        for page in batched(ranges, OFFERED_RANGES_MAX, strict=False):
             self.call(None, "offer", offered=msgspec.msgpack.encode(page))
         while (matches := self.call(list[bool] | None, "compare")) is None:
             keep_alive()

@@ -4,7 +4,7 @@ The files hold state records and log entries, but no index and nothing of how a 
 payloads. Each file of entries becomes one window. See docs/design/formats.md.
 """
 
-from itertools import islice
+from itertools import batched
 from pathlib import Path
 from typing import Final
 
@@ -39,7 +39,7 @@ def load_log(backup: Path, manifest: Manifest, store: LogStore, progress: Progre
     Return False if the backup may contain only a part of a committed transaction.
     """
     states = (record for name in manifest.state_files for record in read_states(backup / name))
-    while page := dict(islice(states, STATES_PUT_MAX)):
+    for page in map(dict, batched(states, STATES_PUT_MAX, strict=False)):
         store.environment.grow_map_if_needed()
         store.state.put(page)
     store.state.put({}, [LEVEL_STATE, CREATED_LEVEL_STATE])

@@ -17,6 +17,7 @@ import time
 from collections import OrderedDict
 from collections.abc import Mapping
 from contextlib import suppress
+from itertools import batched
 from typing import Any, Final, NamedTuple
 
 import msgspec
@@ -138,8 +139,7 @@ class Revocations:
         try:
             with suppress(NotAllowed):  # Publishing may still be allowed.
                 await ensure_topic(self._client, self._topic, _RETENTION)
-            for start in range(0, len(entries), _RECORD_IDS_MAX):
-                record = entries[start : start + _RECORD_IDS_MAX]
+            for record in batched(entries, _RECORD_IDS_MAX, strict=False):
                 await self._client.publish(self._topic, json=record, use_reserve=True)
         except NotAllowed as error:
             if error.code != "forbidden":

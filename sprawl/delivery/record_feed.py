@@ -6,6 +6,7 @@ Every node of a cluster does this for all the records that it has, whichever slo
 import asyncio
 import time
 from collections.abc import Callable, Iterable
+from itertools import batched
 from typing import Final, Protocol
 
 from sprawl._native import Replicas
@@ -135,8 +136,8 @@ class RecordFeed:
             # Apply configurations before their progress.
             committed = sorted((known | self._commits_during_scan).items(), key=_is_not_config)
             known, self._commits_during_scan = {}, {}
-            for first in range(0, len(committed), _RECORDS_PER_STEP):
-                self._apply(committed[first : first + _RECORDS_PER_STEP])
+            for batch in batched(committed, _RECORDS_PER_STEP, strict=False):
+                self._apply(batch)
                 await time_slice.yield_if_due()
         self._commits_during_scan = None
 

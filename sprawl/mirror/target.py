@@ -4,7 +4,7 @@ import asyncio
 import random
 from collections import defaultdict
 from collections.abc import Collection, Iterator, Mapping
-from itertools import groupby
+from itertools import batched, groupby
 from typing import Any, Final, Literal
 from urllib.parse import urlencode
 
@@ -94,8 +94,8 @@ class Target:
     ) -> None:
         """Record that a source has gained or lost ACLs."""
         ordered = sorted(digests)
-        for start in range(0, len(ordered), TOPICS_PAGE_MAX):
-            body = {"cluster_id": cluster_id, change: ordered[start : start + TOPICS_PAGE_MAX]}
+        for page in batched(ordered, TOPICS_PAGE_MAX, strict=False):
+            body = {"cluster_id": cluster_id, change: page}
             encoded = msgspec.json.encode(body)
             await self._caller.call(
                 Request("POST", _ACLS_PATH, _JSON_HEADERS, encoded, is_idempotent=True)

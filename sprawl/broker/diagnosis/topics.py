@@ -5,6 +5,7 @@ Nothing runs in the background. A topic's totals show whether its claims are wor
 
 import asyncio
 from collections.abc import Sequence
+from itertools import batched
 from typing import Final
 
 from msgspec import Struct
@@ -57,8 +58,8 @@ class TopicDiagnoses(Struct, frozen=True):
             elif seen is not None and (found := diagnose_topic(seen)) is not None:
                 warnings[topic["name"]] = found
 
-        for first in range(0, len(topics), _CONCURRENT_TOPICS):
-            await asyncio.gather(*map(check_one, topics[first : first + _CONCURRENT_TOPICS]))
+        for batch in batched(topics, _CONCURRENT_TOPICS, strict=False):
+            await asyncio.gather(*map(check_one, batch))
         return dict(sorted(warnings.items())), not unchecked
 
     async def _observe(self, topic: TopicSummary) -> TopicObservation | None:

@@ -4,6 +4,7 @@ import asyncio
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
+from itertools import batched
 from typing import Final
 
 from msgspec import Struct
@@ -145,8 +146,7 @@ class TopicBacklogs:
         if self._described is None:
             names, run = list(self.subscriptions), self._broker.operations.run
             found: list[TopicBacklog] = []
-            for first in range(0, len(names), _REQUESTS_AT_ONCE):
-                some = names[first : first + _REQUESTS_AT_ONCE]
+            for some in batched(names, _REQUESTS_AT_ONCE, strict=False):
                 found += await asyncio.gather(
                     *(run(DescribeBacklog(one, self._topic_id)) for one in some)
                 )

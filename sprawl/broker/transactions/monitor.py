@@ -4,6 +4,7 @@ import asyncio
 import logging
 from collections.abc import Iterable
 from contextlib import suppress
+from itertools import batched
 from typing import Final, NamedTuple
 
 from sprawl._native import slot_of
@@ -75,8 +76,8 @@ class OrphanMonitor:
             if abs(now_ns - one.started_ns) >= _ORPHAN_AGE_NS_MIN:
                 by_producer.setdefault(one.producer.producer_id, []).append(one)
         checks = list(by_producer.values())
-        for first in range(0, len(checks), _CHECKS_AT_ONCE):
-            await asyncio.gather(*map(self._try_abort, checks[first : first + _CHECKS_AT_ONCE]))
+        for batch in batched(checks, _CHECKS_AT_ONCE, strict=False):
+            await asyncio.gather(*map(self._try_abort, batch))
 
     async def _try_abort(self, suspects: list[OpenTransaction]) -> None:
         with suppress(SprawlError):

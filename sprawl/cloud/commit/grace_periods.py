@@ -8,6 +8,7 @@ counts downtime, so a clock jump deletes nothing.
 import asyncio
 from collections.abc import Collection, Iterable
 from contextlib import suppress
+from itertools import batched
 from typing import Final
 
 from sprawl.clock import SECOND_NS
@@ -42,8 +43,7 @@ async def segments_due_for_deletion(log: LocalLog, released: Collection[str]) ->
     since_ns = await asyncio.to_thread(load)
     keys = {_RELEASED_STATE + key.encode(): key for key in released}
     changed = sorted(keys.keys() ^ since_ns.keys())
-    for at in range(0, len(changed), STATES_PUT_MAX):
-        names = changed[at : at + STATES_PUT_MAX]
+    for names in batched(changed, STATES_PUT_MAX, strict=False):
         await disk.put_states(
             {name: encode_counter(now_ns) for name in names if name in keys},
             [name for name in names if name not in keys],

@@ -3,7 +3,7 @@
 import asyncio
 from collections.abc import Sequence
 from functools import partial
-from itertools import takewhile
+from itertools import batched, takewhile
 
 from sprawl._native import SegmentManifest
 from sprawl.cloud.commit.manifest_log import ManifestLog
@@ -36,8 +36,8 @@ async def expire_segments(
         await log.disk.save_start_offsets()
     released = unreadable.intersection(request.release)
     removed = [key for key, part in parts.items() if part.key in released]
-    for at in range(0, len(removed), PARTS_PER_TRANSACTION):
-        await _remove_parts(log, manifests, removed[at : at + PARTS_PER_TRANSACTION])
+    for batch in batched(removed, PARTS_PER_TRANSACTION, strict=False):
+        await _remove_parts(log, manifests, batch)
     oldest_ns = log.catalogue.time_range[0] or log.now_ns()
     if names := await asyncio.to_thread(expired_publisher_id_keys, log.store.state, oldest_ns):
         await log.disk.put_states({}, names)

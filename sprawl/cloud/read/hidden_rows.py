@@ -8,7 +8,7 @@ import struct
 import zlib
 from bisect import bisect_right
 from collections.abc import Sequence
-from itertools import accumulate, chain, pairwise
+from itertools import accumulate, batched, chain, pairwise
 from operator import itemgetter
 from typing import Final
 
@@ -37,8 +37,8 @@ _TRANSACTIONAL_AND_CONTROL_FLAGS: Final = 6
 def hidden_states(slot: int, topic_id: int, partition: int, ranges: Ranges) -> dict[bytes, bytes]:
     """Return the state records that hide ranges of a partition."""
     prefix, states = _state_prefix(slot, topic_id, partition), {}
-    for at in range(0, len(ranges), _RANGES_PER_RECORD):
-        bounds = [0, *chain.from_iterable(ranges[at : at + _RANGES_PER_RECORD])]
+    for batch in batched(ranges, _RANGES_PER_RECORD, strict=False):
+        bounds = [0, *chain.from_iterable(batch)]
         deltas = [later - earlier for earlier, later in pairwise(bounds)]
         states[prefix + bounds[-1].to_bytes(8)] = zlib.compress(msgpack.encode(deltas))
     return states

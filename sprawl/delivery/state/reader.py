@@ -1,6 +1,7 @@
 """Read committed subscription records from sealed windows and from the unsealed end of the log."""
 
 from collections.abc import Awaitable, Callable, Iterable, Sequence
+from itertools import batched
 from typing import Final
 
 from sprawl._native import Replicas
@@ -30,8 +31,7 @@ class RecordReader:
         unsealed: dict[int | None, dict[bytes, bytes | None]] = {}
         for key, value in self._unsealed_records().items():
             unsealed.setdefault(split_key(key)[0], {})[key] = value
-        for first in range(0, len(slots), _SLOTS_PER_READ):
-            batch = slots[first : first + _SLOTS_PER_READ]
+        for batch in batched(slots, _SLOTS_PER_READ, strict=False):
             found: dict[bytes, bytes | None] = {
                 **await self.read_sealed(list(map(key_in_slot, batch)))
             }

@@ -4,6 +4,7 @@ import asyncio
 from collections import Counter
 from collections.abc import Awaitable, Callable
 from functools import partial
+from itertools import batched
 from typing import Any, Final
 from uuid import UUID
 
@@ -153,8 +154,7 @@ async def _for_each_topic(
     requests = list({topic.name: topic for topic in call.request.topics}.values())
     deadline_s = retry_deadline_s(call)
     results: list[Fields] = []
-    for start in range(0, len(requests), _CONCURRENT_TOPICS_MAX):
-        batch = requests[start : start + _CONCURRENT_TOPICS_MAX]
+    for batch in batched(requests, _CONCURRENT_TOPICS_MAX, strict=False):
         results += await asyncio.gather(*map(result_of, batch))
     return results
 

@@ -1,7 +1,8 @@
 """Change the cluster's user records for a Kafka request, with a separate result for each user."""
 
-from collections.abc import Callable, Collection, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from functools import partial
+from itertools import batched
 from typing import Final
 
 from sprawl.broker.pacing import paced
@@ -42,7 +43,7 @@ async def change_users(
             results[record.name] = error_fields(error.code, error.message)
             return record
 
-    async def write(batch: list[str]) -> None:
+    async def write(batch: Sequence[str]) -> None:
         await users.update(batch, try_edit)
 
     async for name in paced(names):
@@ -51,8 +52,7 @@ async def change_users(
         except SprawlError as error:
             results[name] = error_fields(ErrorCode.invalid_request, error.detail)
     valid, deadline_s = [name for name in names if name not in results], retry_deadline_s(call)
-    for start in range(0, len(valid), _BATCH_USERS):
-        batch = valid[start : start + _BATCH_USERS]
+    for batch in batched(valid, _BATCH_USERS, strict=False):
         # The outcome stays unknown if the client disconnects.
         result = error_fields(ErrorCode.request_timed_out)
         try:

@@ -3,6 +3,7 @@
 import asyncio
 import time
 from contextlib import suppress
+from itertools import batched
 from typing import Any, Final
 
 from sprawl.broker.topics.names import check_topic_name
@@ -120,8 +121,7 @@ async def leave_group(coordinator: GroupCoordinator, call: Call) -> Fields:
             await leave(identity_of(request))
             return None
         members: list[Fields] = []
-        for start in range(0, len(request.members), _LEAVE_BATCH_MEMBERS):
-            batch = request.members[start : start + _LEAVE_BATCH_MEMBERS]
+        for batch in batched(request.members, _LEAVE_BATCH_MEMBERS, strict=False):
             members += await asyncio.gather(*map(leave_member, batch))
         return {"members": members}
 

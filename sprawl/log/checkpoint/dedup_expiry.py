@@ -6,8 +6,9 @@ needed. Without trimming, one such topic or job would keep the keys of all other
 
 import asyncio
 import logging
+from collections.abc import Sequence
 from functools import partial
-from itertools import groupby
+from itertools import batched, groupby
 from typing import Final
 
 from sprawl._native import Engine
@@ -65,9 +66,9 @@ class DedupExpiry:
                     ages[one] *= 2
                 names = checkpoints[one]
                 values_count += len(names)
-                for at in range(0, len(names), DEDUP_VALUES_PUT_MAX):
+                for batch in batched(names, DEDUP_VALUES_PUT_MAX, strict=False):
                     try:
-                        await self._trim(names[at : at + DEDUP_VALUES_PUT_MAX], now_ns)
+                        await self._trim(batch, now_ns)
                     except LogDamaged as error:
                         # Keep the records, so that their keys are not taken for new ones.
                         _log.warning("cannot trim a deduplication checkpoint: %s", error.detail)
@@ -80,7 +81,7 @@ class DedupExpiry:
         newest_ns = checkpoint.newest_ns
         return self._engine.kept_until(newest_ns, newest_ns + age_ns) <= now_ns
 
-    async def _trim(self, names: list[bytes], now_ns: int) -> None:
+    async def _trim(self, names: Sequence[bytes], now_ns: int) -> None:
         states, deletes = {}, []
         for name, value in await self._run_in_pool(partial(self._read, names)):
             if (kept := self._engine.without_expired_keys(value, now_ns)) is None:
@@ -91,5 +92,5 @@ class DedupExpiry:
         if states or deletes:
             await self._committer.put_states(states, deletes)
 
-    def _read(self, names: list[bytes]) -> list[tuple[bytes, bytes]]:
+    def _read(self, names: Sequence[bytes]) -> list[tuple[bytes, bytes]]:
         return [(name, value) for name in names if (value := self._store.get(name))]

@@ -6,7 +6,7 @@
 """
 
 from collections.abc import Iterator, Sequence
-from itertools import islice
+from itertools import batched
 from typing import Final, NamedTuple
 
 from sprawl._native import Engine, hide_offsets, skip_offsets, slot_of
@@ -72,7 +72,7 @@ def apply_pending_skip(engine: Engine, log_store: LogStore) -> None:
     if (value := store.get(_PENDING_SKIP_STATE)) is None:
         return
     partitions = _writable_partitions(engine, decode_counter(_PENDING_SKIP_STATE, value))
-    while page := list(islice(partitions, STATES_PUT_MAX // 2)):
+    for page in batched(partitions, STATES_PUT_MAX // 2, strict=False):
         skips = {one: skip_states(store, one, reports_gap=False) for one in page}
         log_store.environment.grow_map_if_needed()
         store.put({name: state for states, _ in skips.values() for name, state in states.items()})

@@ -12,7 +12,7 @@ pool threads.
 
 import struct
 from collections.abc import Iterable, Iterator
-from itertools import islice
+from itertools import batched
 from typing import Final
 
 from sprawl._native import find_key_entries, key_hash
@@ -37,7 +37,7 @@ def publisher_id_states(store: IndexStore, window: Window) -> Iterator[dict[byte
     prefix = PUBLISHER_ID_STATE + _WINDOW_KEY.pack(window.first_lsn, window.newest_ns)
     section = section_key(window.first_lsn, Section.KEYS)
     values = store.items(section)
-    while some := list(islice(values, DEDUP_VALUES_PUT_MAX)):
+    for some in batched(values, DEDUP_VALUES_PUT_MAX, strict=False):
         yield {prefix + key[len(section) :]: value for key, value in some}
 
 

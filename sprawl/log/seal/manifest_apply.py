@@ -8,6 +8,7 @@ skipped. See docs/design/cloud.md.
 import asyncio
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from functools import partial
+from itertools import batched
 from typing import Final, NamedTuple
 
 from sprawl.log.catalogue.manifest_records import (
@@ -83,8 +84,8 @@ class ManifestApplier:
         """Store the catalogue changes."""
         for batch in split_into_transactions(update.slots):
             await self._log.committer.execute(partial(self._catalogue.apply, batch))
-        for at in range(0, len(update.removed_keys), PARTS_PER_TRANSACTION):
-            await self._remove_parts(update.removed_keys[at : at + PARTS_PER_TRANSACTION])
+        for keys in batched(update.removed_keys, PARTS_PER_TRANSACTION, strict=False):
+            await self._remove_parts(keys)
 
     async def _remove_parts(self, keys: Sequence[bytes]) -> None:
         if not (parts := await self._run_in_pool(partial(self._catalogue.stored_manifests, keys))):

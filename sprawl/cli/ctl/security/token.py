@@ -5,6 +5,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import asdict
 from functools import partial
+from itertools import batched
 from pathlib import Path
 from typing import Any, Final
 from urllib.parse import quote
@@ -305,8 +306,8 @@ def import_(file: str, nodes: tuple[str, ...], output: str) -> None:
     """Copy the users of an auth file into the cluster. Their secrets stay the same."""
     lines = [rule.line() for rule in read_rules(Path(file))]
     results: list[dict[str, Any]] = []
-    for first in range(0, len(lines), _RULES_PER_REQUEST):
-        body = {"rules": "\n".join(lines[first : first + _RULES_PER_REQUEST])}
+    for rules in batched(lines, _RULES_PER_REQUEST, strict=False):
+        body = {"rules": "\n".join(rules)}
         results += _call(nodes, "POST", f"{_PATH}:import", body)["users"]
     out.rows(results, output, if_empty="the file has no rules")
     if any(one["result"] == "imported" for one in results):
