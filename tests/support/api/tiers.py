@@ -1,4 +1,7 @@
-"""Helpers for tests that follow messages through a node's storage tiers."""
+"""Helpers for tests that follow messages through a node's storage tiers.
+
+The client's tests also use this module on Python 3.15, so it imports the extensions only on demand.
+"""
 
 import json
 import threading
@@ -11,7 +14,6 @@ import httpx
 import lmdb
 
 from tests.support.nodes.process import NodeProcess
-from tests.support.storage.payloads import flip_text
 
 START = {"SPRAWL_STORAGE_MEMORY_MAX_SIZE": "16777216", "SPRAWL_STORAGE_MEMORY_TO_DISK_AGE": "3600"}
 WAIT_S = 60
@@ -131,11 +133,12 @@ def flip_in_indexes(node: NodeProcess, section: int) -> None:
 
 def flip_in_log(node: NodeProcess, text: bytes) -> None:
     """Flip one bit of the given text in the log. The node may be running or stopped."""
+    from tests.support.storage.payloads import flip_text
+
     flip_text(node.directory, text)
 
 
 def log_format(node):
-    # These need the extensions, which the client's tests on Python 3.15 lack.
     from sprawl.log.store.log_store import FORMAT_STATE
     from sprawl.log.store.state_store import decode_counter, first_states
 
