@@ -12,7 +12,7 @@ from prometheus_client.parser import text_string_to_metric_families
 from tests.support.api.calls import ask, payloads, publish, store
 from tests.support.nodes.sharded import SETTLE_S, slot_rows
 from tests.support.polling import until
-from tests.support.ports import free_port, free_ports
+from tests.support.ports import free_port
 
 RECEIVED = "sprawl_messages_received"
 TOPICS = [f"t{at}" for at in range(12)]
@@ -23,10 +23,10 @@ class Host:
 
     def __init__(self, folder, name):
         self.directory, self.log = folder / name, folder / f"{name}.log"
-        ports = until(lambda: (found := free_ports(3))[2] == found[0] + 2 and found)
-        self.seed, port = f"127.0.0.1:{ports[0]}", free_port()
+        bind_port, port = free_port(3), free_port()
+        self.seed = f"127.0.0.1:{bind_port}"
         self.url = f"http://127.0.0.1:{port}"
-        self._flags = [f"-nodeId={name}", f"-httpPort={port}", f"-bindPort={ports[0]}"]
+        self._flags = [f"-nodeId={name}", f"-httpPort={port}", f"-bindPort={bind_port}"]
         self._flags += ["-httpAddr=127.0.0.1", "-bindAddr=127.0.0.1", "-healthPort=0"]
         self.process = None
 

@@ -17,6 +17,7 @@ RELEASES = {
     "0.3.0": "b15e5b0a",
     "0.4.0": "35acd953",
     "0.5.0": "65fdc33f",
+    "0.6.0": "9502dcbf",
 }
 """The git revision of each release."""
 DEADLINE_S = 3_600
@@ -36,6 +37,7 @@ class Case:
     diskless: bool = False
     hook: str = ""
     backup: bool = False
+    processes: int = 1
     release: str = "0.1.0"
 
     @property
@@ -49,7 +51,8 @@ class Case:
     @property
     def has_deadlines(self):
         """Whether the case has the state of ``jobs.py`` and ``transactions.py``."""
-        return self.release not in ("0.1.0", "0.2.0")
+        is_small = self.processes > 1 or self.hook == "finalization"
+        return self.release not in ("0.1.0", "0.2.0") and not is_small
 
     @property
     def has_queues(self):
@@ -69,7 +72,9 @@ class Case:
         # A diskless node discards its log after a reboot, so all runs report the same boot id.
         settings["COMPAT_BOOT_ID"] = "frozen"
         if self.release != "0.1.0":
-            settings["SPRAWL_KAFKA_PORT"] = str(free_port())
+            settings["SPRAWL_KAFKA_PORT"] = str(free_port(self.processes))
+        if self.processes > 1:
+            settings["SPRAWL_PROCESSES"] = str(self.processes)
         if self.has_users:
             settings["SPRAWL_CLUSTER_SECRET"] = "s" * 32
         if self.diskless:
@@ -117,9 +122,18 @@ CASES = (
     Case("1-killed", 1, 8, killed=True, release="0.5.0"),
     Case("4-clean-cloud", 4, 8, cloud=True, backup=True, release="0.5.0"),
     Case("4-killed", 4, 8, killed=True, release="0.5.0"),
+    Case("1-clean-cloud", 1, 8, cloud=True, backup=True, release="0.6.0"),
+    Case("1-killed", 1, 8, killed=True, release="0.6.0"),
+    Case("1-two-processes", 1, 8, processes=2, release="0.6.0"),
+    Case("3-unfinalized", 3, 8, cloud=True, backup=True, hook="unfinalized", release="0.6.0"),
+    Case("3-mid-finalization", 3, 8, killed=True, hook="finalization", release="0.6.0"),
+    Case("4-clean-cloud", 4, 8, cloud=True, backup=True, release="0.6.0"),
+    Case("4-killed", 4, 8, killed=True, release="0.6.0"),
 )
 
 
+JOURNAL_DIGESTS = FROZEN / "0.6.0/journals.json"
+"""What 0.6.0 computes from the Raft journals of each case, by case and directory."""
 LARGE_LOG = FROZEN / "0.2.0/large-log.tar.xz"
 """A killed node with several windows, entries that span fragments, and commits in its journal."""
 
@@ -139,12 +153,13 @@ def call(node, method, path, body=None, **options):
     return response.json() if response.content else None
 
 
-def is_formed(node, count):
-    """Return whether a cluster of ``count`` members has its voters, and every slot has all its replicas."""
+def is_formed(node, hosts):
+    """Return whether a cluster has its members and voters, and every slot has all its replicas."""
+    count = hosts * int(node.settings.get("SPRAWL_PROCESSES", "1"))
     # A joining node restarts itself after it has copied the log.
     with suppress(httpx.TransportError):
         members = call(node, "GET", "/v1/cluster")["members"]
-        is_complete = sum(member["replicas"] for member in members) == 4096 * min(count, 3)
+        is_complete = sum(member["replicas"] for member in members) == 4096 * min(hosts, 3)
         voters = sum(member["voter"] for member in members)
         return is_complete and len(members) == count and voters == (3 if count == 4 else count)
     return False

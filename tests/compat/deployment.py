@@ -10,23 +10,27 @@ from tests.support.polling import until
 def unpack(archive, folder):
     """Extract an archive and return its ``expected.json``."""
     with tarfile.open(archive) as files:
-        # Debian 12's Python predates extraction filters.
-        files.extraction_filter = getattr(tarfile, "data_filter", None)
         files.extractall(folder)
     return json.loads((folder / "expected.json").read_text())
 
 
 def spawn(nodes):
     """Start the nodes on their unpacked directories, without waiting."""
-    seeds = ",".join(f"127.0.0.1:{node.bind_port}" for node in nodes)
+    ports = [node.bind_port + at for node in nodes for at in range(len(_directories(node)))]
     for node in nodes:
         # A node adopts data written under another port only from a subdirectory named for its own.
-        data = node.directory.rename(node.directory.with_suffix(".frozen"))
-        node.directory.mkdir()
-        data.rename(node.directory / str(node.bind_port))
-        if len(nodes) > 1:
-            node.settings["SPRAWL_CLUSTER_SEEDS"] = seeds
+        for at, directory in reversed(list(enumerate(_directories(node)))):
+            data = directory.rename(directory.with_suffix(".frozen"))
+            directory.mkdir()
+            data.rename(directory / str(node.bind_port + at))
+        if len(ports) > 1:
+            node.settings["SPRAWL_CLUSTER_SEEDS"] = ",".join(f"127.0.0.1:{port}" for port in ports)
         node.spawn()
+
+
+def _directories(node):
+    """Return the unpacked directory of each process."""
+    return [node.directory, *sorted(node.directory.glob("process-*"))]
 
 
 def start(nodes):
@@ -34,14 +38,6 @@ def start(nodes):
     for node in nodes:
         until(node.is_ready)
         until(lambda node=node: is_formed(node, len(nodes)))
-
-
-def create_unfinalized(node):
-    """Create a node's directory at the level of 0.5.0, so that earlier tools can read its data."""
-    program, node.program = node.program, "unfinalized"
-    node.start()
-    assert node.stop() == 0
-    node.program = program
 
 
 def assert_matches(actual, expected, path):

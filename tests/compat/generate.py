@@ -1,8 +1,9 @@
 """Write ``frozen/VERSION`` by running a release.
 
-    .venv/bin/python -m tests.compat.generate "$(scripts/older.sh 65fdc33f)" TARGET...
+    .venv/bin/python -m tests.compat.generate "$(scripts/older.sh 9502dcbf)" TARGET...
 
-A target is the name of a case, ``contexts``, ``keys``, ``scram`` or ``large-log``.
+A target is the name of a case, ``contexts``, ``keys``, ``scram``, ``journals`` or
+``large-log``.
 
 Each archive holds the data directories, the bucket and backup if any, and ``expected.json``, which records
 what the release served. Run this to add a case, never to make a failing test pass.
@@ -34,6 +35,7 @@ from tests.compat.cases import (
     CASES,
     DEADLINE_S,
     FROZEN,
+    JOURNAL_DIGESTS,
     LARGE_LOG,
     RELEASES,
     call,
@@ -42,6 +44,7 @@ from tests.compat.cases import (
     pull,
     read,
 )
+from tests.compat.deployment import unpack
 from tests.compat.features import write_features
 from tests.support.api.compaction import compact, crash_during_compaction
 from tests.support.cloud.merging import merge_segments
@@ -72,10 +75,18 @@ def _grow(case, nodes, folder, release, count, headers=None, **settings):
         node = nodes.make(f"n{number}", *nodes.all[:1], **case.settings(folder), **settings)
         # The release's own test program compacts recent messages, and can crash while it does.
         node.root, node.program = release, "release-compacting"
-        if case.has_deadlines:
+        if case.release != "0.2.0":
             node.program = "release"
             node.settings["SPRAWL_TRANSACTION_MAX_TIMEOUT_S"] = str(DEADLINE_S)
-        node.spawn()
+            node.settings["COMPAT_HOOK"] = case.hook
+            node.settings["CRASH_STEP"] = "after-write" if number == 1 else ""
+        if case.hook == "finalization":
+            # Members are finalized in the order in which they joined.
+            node.start()
+        else:
+            node.spawn()
+    if case.processes > 1:
+        until(lambda: is_formed(nodes.all[0], count), timeout_s=SETTLE_S)
     return _until_ready(nodes.all, headers)
 
 
@@ -236,6 +247,8 @@ def _write_users(case, nodes, folder, release):
     _stop(replace(case, killed=False), nodes.all)
     for node in nodes.all:
         del node.settings["SPRAWL_AUTH_FILE"]
+        if case.release == "0.6.0":
+            node.settings["SPRAWL_STRICT_ACCESS"] = "false"
         node.spawn()
     _until_ready(nodes.all)
     return expected
@@ -252,6 +265,16 @@ def _has_time_index(node, release):
 def _merge(nodes, folder):
     merge_segments(nodes)
     return any(folder.glob(f"objects/*/sprawl/*/data/*/{MERGED_BUILD_PREFIX}*"))
+
+
+def _interrupt_finalization(nodes):
+    """Leave one node finalized, one that has not announced its stored level, and one unchanged."""
+    assert httpx.post(f"{nodes[0].url}/v1/cluster:upgrade", timeout=60).status_code == 503
+    nodes[1].wait(60)
+    stored = [json.loads((node.directory / "node.json").read_text()) for node in nodes]
+    assert [one.get("feature_level") for one in stored] == [12, 12, None]
+    members = call(nodes[0], "GET", "/v1/cluster")["members"]
+    assert [member["feature_level"] for member in members] == [12, 11, 11]
 
 
 def _run_later_release(case, nodes, folder, release):
@@ -286,6 +309,8 @@ def _run_later_release(case, nodes, folder, release):
             lambda: all(first_states(node.directory, [b"floor:"])[0] for node in old),
             timeout_s=SETTLE_S,
         )
+    if case.hook == "finalization":
+        _interrupt_finalization(nodes.all)
     if case.has_users and case.cloud:
         until(lambda: _merge(nodes.all, folder))
     base = folder / "base"
@@ -336,6 +361,16 @@ def freeze_large_log(nodes, folder, release):
             until(lambda: not _tier(node, 0)["messages"])
     node.kill()
     _pack(folder, {}, LARGE_LOG)
+
+
+def freeze_journals(folder, release):
+    """Record what the release computes from the Raft journals of every cluster."""
+    digests, script = {}, Path(__file__).with_name("raft_replay.py")
+    for case in CASES:
+        if case.nodes * case.processes > 1:
+            unpack(case.archive, folder / case.id)
+            digests[case.id] = json.loads(_run(release, "-P", script, folder / case.id))
+    JOURNAL_DIGESTS.write_text(json.dumps(digests, indent=1) + "\n")
 
 
 def freeze_keys(folder, release, version):
@@ -420,6 +455,8 @@ def main(release, *names):
                 freeze_contexts(Path(folder), release, version)
             elif name == "scram":
                 freeze_scram(Path(folder), release, version)
+            elif name == "journals":
+                freeze_journals(Path(folder), release)
             elif name == "keys":
                 freeze_keys(Path(folder), release, version)
             else:

@@ -106,4 +106,6 @@ if __name__ == "__main__":
     else:
         drop = _drop_http_commits if Path.cwd().name == "b15e5b0a" else _drop_shared_commits
         drop("http-aborted", "http-open")
+        if os.environ["COMPAT_HOOK"] in ("unfinalized", "finalization"):
+            import_module("tests.support.nodes.variants.upgrading").crash_at_step()
         runpy.run_module("tests.support.nodes.variants.compacting", run_name="__main__")

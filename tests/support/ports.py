@@ -17,9 +17,11 @@ _FIRST: Final = 12_000 + _WORKER % _WORKERS_COUNT * _COUNT
 _numbers = itertools.count(os.getpid() * 997)
 
 
-def free_port() -> int:
-    """A port that was free a moment ago."""
-    return free_ports(1)[0]
+def free_port(count: int = 1) -> int:
+    """The first of ``count`` consecutive ports that were free a moment ago."""
+    while (ports := free_ports(count))[-1] != ports[0] + count - 1:
+        pass
+    return ports[0]
 
 
 def free_ports(count: int) -> list[int]:

@@ -78,8 +78,9 @@ class NodeProcess:
         # With True, failure detection is slow enough that a busy machine causes no election.
         self.tolerates_stalls = False
         self._planted = planted
-        self.bind_port: Final = bind_port or free_port()
-        self._health_port = free_port()
+        processes = int(self.settings.get("SPRAWL_PROCESSES", "1"))
+        self.bind_port: Final = bind_port or free_port(processes)
+        self._health_port = free_port(processes)
         self._process: subprocess.Popen[bytes] | Forked | None = None
         self.ready_s: float = 0
         # Shared memory from earlier runs. A killed node leaves it for the next start to remove.
