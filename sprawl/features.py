@@ -14,6 +14,8 @@ SUPPORTED_FEATURE_LEVEL: Final = max(_RELEASE_BY_LEVEL)
 """The highest level of this version. A new cluster starts with it."""
 BASE_FEATURE_LEVEL: Final = 12
 """The level that the code assumes. An older directory is raised to it when it is opened."""
+BASE_RELEASE: Final = "0.6.0"
+"""The release that introduced the base level, and the only one that can share a cluster with this."""
 AUTOMATIC_LEVEL_MAX: Final = 11
 """The highest level that a node announces before an admin finalizes its upgrade."""
 

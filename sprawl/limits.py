@@ -1334,7 +1334,7 @@ BALANCE_FORCED_S: Final = 300.0
 BALANCE_SLOTS_MAX: Final = 256
 # Longest time for which new partitions wait for the leadership transfers that spread them.
 LEADER_SPREAD_TIMEOUT_S: Final = 2.0
-# Busiest slots in a load report. With the forecast slots they fill one datagram.
+# Busiest slots in a load report. With the forecast slots they fill gossip_report_bytes_max.
 LOAD_SLOTS_MAX: Final = 256
 # Ticks between an idle follower's position reports: soon after a change, which the leader may learn
 # of later, then once a second.
@@ -1423,10 +1423,8 @@ FORWARD_LINK_WAIT_S: Final = 1.0
 GOSSIP_DATAGRAM_BYTES_MAX: Final = 1_400
 # Bytes of a member's metadata: one record fits beside any message.
 GOSSIP_META_BYTES_MAX: Final = 512
-# Bytes of a load report, which must fit in a datagram with any origin and relay id.
+# Bytes of the message rates in a load report.
 GOSSIP_REPORT_BYTES_MAX: Final = 1_000
-# Validity of a load report: long enough to lose one.
-GOSSIP_REPORT_S: Final = 12.0
 # Datagrams of one sender by which one may be late; older ones count as replays.
 GOSSIP_REPLAY_WINDOW: Final = 1_024
 # Incarnations: the highest, and by how much one may be above the known one (136 years with one a second).

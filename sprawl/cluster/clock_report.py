@@ -37,8 +37,8 @@ _TEXTS: Final[dict[str, tuple[str, str]]] = {
         f"Correct the system clock or, if it is right, let consumers catch up and run: {_ACCEPT}",
     ),
     ClockFault.MEMBERS: (
-        "is {offset}; timestamps do not follow it while a node is down or runs an older version",
-        f"Start or upgrade all nodes, or run: {_ACCEPT}",
+        "is {offset}; timestamps do not follow it while a node is down",
+        f"Start all nodes, or run: {_ACCEPT}",
     ),
 }
 

@@ -12,7 +12,6 @@ from sprawl.cluster.addresses import format_address
 from sprawl.cluster.load import Load, Reports
 from sprawl.cluster.placement import replication_factor
 from sprawl.cluster.view import ClusterView, MemberView
-from sprawl.features import Feature
 from sprawl.jobs.table import JOBS
 from sprawl.limits import (
     REPLICAS_WANTED_COUNT,
@@ -113,8 +112,7 @@ PROBLEMS: Final[Mapping[str, tuple[Severity, str]]] = {
         "warning",
         (
             "Readers can see older values of its keys. Publish the values again or restore a backup. "
-            "A purge of those offsets clears this. Until an upgrade is finalized, so does a restart, "
-            "and readers may get no gap."
+            "A purge of those offsets clears this."
         ),
     ),
     "transaction_discarded": (
@@ -253,8 +251,7 @@ def diagnose(
         *outages.values(),
         *_link_problems(unlinked),
         *_mtu_problems(cluster, loads),
-        # Older nodes do not gossip a changed digest.
-        *(_auth_file_problems(loads) if cluster.supports(Feature.USERS) else ()),
+        *_auth_file_problems(loads),
         *_settings_problems(loads),
         *(problem for name, load in loads.items() for problem in node_problems(name, load)),
         *(_problem("replica_lagging", "the node is far behind a leader", name) for name in lagging),

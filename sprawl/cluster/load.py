@@ -77,21 +77,20 @@ class Load(Struct, frozen=True, array_like=True):
         snapshot_bytes: Received so far, of about ``snapshot_total_bytes``, in running transfers.
         blocked_slots: The number of slots whose election waits for the node's corrupt log.
         lost_ranges: (topic id, partition, first offset, end offset) that no node has intact.
-        process_cpu_percent: The node's own CPU use, where 100 is one core. None from version 0.2.0.
+        process_cpu_percent: The node's own CPU use, where 100 is one core.
         oldest_transaction_s: The age of the oldest open transaction in a partition that it leads.
         limit_warnings: The limits that the node has nearly reached.
         kafka_listeners: The advertised address of each named listener. ``kafka_address`` is that
             of ``-kafkaPort``.
-        utilization_percent: As in ``SystemSample``. None from version 0.3.0 and earlier.
+        utilization_percent: As in ``SystemSample``.
         disk_full_in_s: The time until the disk rejects publishes, if that deserves a warning.
         certificate_expires_at_s: The Unix time at which the first of its TLS certificates expires.
         failing_jobs: The background jobs that have an internal or a persistent error.
-        shared_settings: See ``sprawl.settings.shared``. None from version 0.4.0 and earlier.
+        shared_settings: See ``sprawl.settings.shared``.
         mtu_failures: The peers that the node has no link to because only small packets pass.
         has_stalled_commits: The node gave up its slots because it committed nothing.
-        clock: None from version 0.4.0 and earlier.
-        version: The node's software. Empty from version 0.5.0 and earlier.
-        supported_feature_level: The highest level of that software. 0 without a ``version``.
+        version: The node's software.
+        supported_feature_level: The highest level of that software.
         problems: The details of the problems that no other field describes, by problem code.
         invalid_subscription: The name of one subscription whose record cannot be decoded.
     """

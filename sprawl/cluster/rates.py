@@ -1,6 +1,6 @@
 """Encode the per-second load that each node gossips for leader balancing.
 
-A report fits in one datagram. Each slot's work is accurate to 0.3% and 0.05 per second. The layout,
+Each slot's work is accurate to 0.3% and 0.05 per second. The layout,
 with byte offsets, is little-endian::
 
     0 u8 version = 1 · 1 f32 CPU · 5 f32 appended messages · 9 f32 appended bytes
@@ -31,7 +31,7 @@ _VALUE_MAX: Final = 1e15
 class Rates(NamedTuple):
     """A node's message and byte rates, the load of its busiest slots, and its CPU use.
 
-    ``cpu_percent`` is the machine's. ``utilization_percent`` is None from version 0.3.0 and earlier.
+    ``cpu_percent`` is the machine's.
     """
 
     cpu_percent: float = 0.0

@@ -20,7 +20,6 @@ from sprawl.cluster.placement import placement_of
 from sprawl.cluster.slot_index import SlotEntry
 from sprawl.decoding import prepared
 from sprawl.errors import LinkBroken, SprawlError, Unavailable
-from sprawl.features import Feature
 from sprawl.limits import (
     OFFSET_MAX,
     REMOTE_FETCH_BATCHES_MAX,
@@ -269,11 +268,9 @@ class SlotCopies:
 
         async def ask(name: str, asked: list[int]) -> None:
             found: list[int] = []
-            member = state.members.get(name)
-            if member is not None and member.supports(Feature.CLEAN_OFFSETS):
-                with suppress(SprawlError):
-                    request = _GetCleanOffsets([wanted[at] for at in asked])
-                    found = await self._call(name, request, list[int])
+            with suppress(SprawlError):
+                request = _GetCleanOffsets([wanted[at] for at in asked])
+                found = await self._call(name, request, list[int])
             for at, offset in zip(asked, chain(found, repeat(0)), strict=False):
                 offsets[at] = min(offsets[at], offset)
 

@@ -13,7 +13,7 @@ from sprawl.limits import CLOCK_DIFFERENCE_S_MAX, CLOCK_FOLLOWED_STEP_S_MAX
 
 
 class PeerClock(NamedTuple):
-    """How far a peer's node time is ahead of this node's. Older versions send no ``report``."""
+    """How far a peer's node time is ahead of this node's."""
 
     node_ahead_s: float
     report: ClockReport | None

@@ -1,8 +1,8 @@
 """Acquire a node's resources and run it.
 
-The order is: validate settings, configure logging, bind ports, inspect the data directory, check
-the object store, lock the directory, build the components. Warnings are deferred so that a failed
-start prints only its SettingsError or StartError.
+The order is: validate settings, configure logging, bind ports, look for old peers, inspect the data
+directory, check the object store, lock the directory and raise its level, build the components.
+Warnings are deferred so that a failed start prints only its SettingsError or StartError.
 """
 
 import asyncio
@@ -16,7 +16,9 @@ from typing import Final
 
 from sprawl._native import __version__
 from sprawl.clock import Clock, SystemClock
+from sprawl.cluster.alone import is_alone
 from sprawl.cluster.expected_member import expected_member_error, read_expectation
+from sprawl.features import BASE_FEATURE_LEVEL
 from sprawl.log.store.filesystem import file_system_warning
 from sprawl.log.store.threads import current_threads
 from sprawl.model import node_id_of
@@ -24,6 +26,7 @@ from sprawl.node import logs
 from sprawl.node.audit_file import open_audit_file
 from sprawl.node.authentication import check_authentication, track_authentication
 from sprawl.node.data.directory import Directory, inspect_directory, open_directory
+from sprawl.node.data.identity import read_identity
 from sprawl.node.data.restored import (
     require_authentication,
     restrict_settings,
@@ -35,7 +38,7 @@ from sprawl.node.network.peer_settings import (
     check_peer_authentication,
     secret_warnings,
 )
-from sprawl.node.network.ports import bind_ports
+from sprawl.node.network.ports import Ports, bind_ports
 from sprawl.node.network.tls import load_certificate
 from sprawl.node.object_store import object_store
 from sprawl.node.platform import HOST, Platform
@@ -124,6 +127,7 @@ async def run_node(
     async with contextlib.AsyncExitStack() as stack:
         ports = platform.bind_ports(settings)
         stack.callback(ports.close)
+        await _check_peers(settings, ports)
         if settings.has_disk:
             from sprawl.log.catalogue.bucket_identity import require_usable
             from sprawl.log.store.environment import FOLDER_NAME
@@ -147,6 +151,7 @@ async def run_node(
         directory = stack.enter_context(_open_directory(settings))
         require_all_processes(directory.path, directory.identity.node_id, settings.processes)
         track_authentication(settings, directory)
+        directory.raise_to_base_level()
         has_seeds = bool(directory.seeds(settings.seeds))
         convert_caller_marker(directory.path, has_seeds=has_seeds)
         if not has_seeds and (expected := read_expectation(directory.path)):
@@ -177,6 +182,18 @@ async def run_node(
             platform=platform,
         )
         return await node.run()
+
+
+async def _check_peers(settings: Settings, ports: Ports) -> None:
+    """Raise StartError if this is the first start of this version, and an old peer is running."""
+    with inspect_directory(settings.directory, settings.bind_port) as (path, _):
+        stored = read_identity(path)
+        if stored is None or (is_alone(path) and not settings.seeds):
+            return
+        if stored.version != __version__ or stored.feature_level < BASE_FEATURE_LEVEL:
+            from sprawl.node.network.old_peer_check import reject_old_peers
+
+            await reject_old_peers(settings, ports, path, stored)
 
 
 def _open_directory(settings: Settings) -> Directory:

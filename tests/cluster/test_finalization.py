@@ -1,4 +1,7 @@
-"""``sprawlctl cluster upgrade`` raises the feature level of every node, or says why it cannot."""
+"""``sprawlctl cluster upgrade`` raises the feature level of every node, or says why it cannot.
+
+The nodes support one more level than this version, so that there is always one to finalize.
+"""
 
 import json
 import shutil
@@ -6,27 +9,24 @@ from contextlib import suppress
 
 import httpx
 import pytest
-from msgspec import structs
 
-from sprawl.backup.archive import MANIFEST_NAME, STATES_FILE, commit, read_manifest
-from sprawl.backup.feature_level import LEVEL_STATE
-from sprawl.backup.state_files import read_states, write_states
-from sprawl.features import AUTOMATIC_LEVEL_MAX as OLD
-from sprawl.features import SUPPORTED_FEATURE_LEVEL as NEW
-from sprawl.node.data.identity import read_identity
+from sprawl.features import BASE_FEATURE_LEVEL as OLD
+from tests.compat.old_logs import file_contents
 from tests.support.api.backups import create_backup, restore_and_start, sprawlctl
 from tests.support.api.calls import ask, payloads, store
 from tests.support.api.upgrades import finalize, until_level
 from tests.support.nodes.cluster import DISKLESS, until_both_replicate
+from tests.support.nodes.process import StartFailed
 from tests.support.nodes.sharded import start_sharded, until_settled
 from tests.support.nodes.sprawlctl import ctl
+from tests.support.nodes.variants.upgrading import NEXT_LEVEL as NEW
 from tests.support.nodes.variants.upgrading import STEPS
 from tests.support.polling import until
 
 
-def _start(nodes, name, *seeds, **settings):
+def _start(nodes, name, *seeds, program="unfinalized", **settings):
     node = nodes.make(name, *seeds, **settings)
-    node.program = "unfinalized"
+    node.program = program
     node.start()
     return node
 
@@ -36,7 +36,7 @@ def _identity_folder(node):
 
 
 def _stored_level(node):
-    return read_identity(_identity_folder(node)).feature_level
+    return json.loads((_identity_folder(node) / "node.json").read_text())["feature_level"]
 
 
 def _request(node):
@@ -44,7 +44,7 @@ def _request(node):
 
 
 def test_a_new_node_has_nothing_to_finalize(nodes):
-    node = nodes.start("new")
+    node = _start(nodes, "new", program="next-level")
     cluster = ask(node, "/v1/cluster")
     assert (cluster["upgrade"], cluster["feature_level"]) == ("none", NEW)
     assert cluster["members"][0]["version"] == cluster["version"]
@@ -78,31 +78,30 @@ def test_a_standalone_node_keeps_its_level_until_an_admin_finalizes(nodes, setti
     assert ask(node, "/v1/cluster")["feature_level"] == NEW
 
 
-def test_a_restored_directory_keeps_the_level_of_its_backup(nodes, tmp_path):
+def test_this_version_reads_a_directory_and_its_backups_only_until_finalization(nodes, tmp_path):
     node = _start(nodes, "source")
     store(node, "t", "kept")
     create_backup(node, before := tmp_path / "before")
+    restored = restore_and_start(nodes.make("restored"), before)
+    assert ask(restored, "/v1/cluster")["feature_level"] == OLD
+    assert payloads(restored, "t") == ["kept"]
+    assert node.stop() == 0
+    node.program = "sprawl"
+    node.start()
+    assert node.stop() == 0
+
+    node.program = "next-level"
+    node.start()
     finalize(node)
-    create_backup(node, after := tmp_path / "after", "--base", before)
-    for backup, number, level in (before, 3, OLD), (after, 4, NEW):
-        assert json.loads((backup / "backup.json").read_text())["format"] == number
-        restored = restore_and_start(nodes.make(f"from-{backup.name}"), backup)
-        assert ask(restored, "/v1/cluster")["feature_level"] == level
-        assert payloads(restored, "t") == ["kept"]
-
-
-def test_a_backup_of_a_later_level_is_neither_verified_nor_restored(nodes, tmp_path):
-    create_backup(nodes.start("source"), backup := tmp_path / "backup")
-    manifest = read_manifest(backup)
-    states = dict(read_states(backup / STATES_FILE)) | {LEVEL_STATE: b"%d" % (NEW + 1)}
-    (backup / STATES_FILE).unlink()
-    files = manifest.files | {STATES_FILE: write_states(backup, states.items())}
-    (later := tmp_path / "later").mkdir()
-    (backup / MANIFEST_NAME).unlink()
-    commit(backup.rename(later / "staging"), structs.replace(manifest, files=files))
-    for words in ("verify", later), ("restore", later, "--path", tmp_path / "data"):
+    create_backup(node, after := tmp_path / "after")
+    for words in ("verify", after), ("restore", after, "--path", tmp_path / "data"):
         assert "too new for this sprawlctl" in sprawlctl("backup", *words, status=1).stderr
     assert not (tmp_path / "data").exists()
+    node.kill()
+    before, node.program = file_contents(node.directory), "sprawl"
+    with pytest.raises(StartFailed, match="a finalized upgrade cannot be rolled back"):
+        node.start()
+    assert file_contents(node.directory) == before
 
 
 @pytest.mark.long
@@ -123,7 +122,7 @@ def test_a_sole_member_that_finalized_without_raft_passes_its_level_on(nodes):
 @pytest.mark.no_failover
 def test_a_node_that_joins_takes_the_level_of_the_cluster(nodes):
     first = _start(nodes, "first")
-    second = nodes.start("second", first)
+    second = _start(nodes, "second", first, program="next-level")
     assert _stored_level(second) == OLD
     finalize(second)
     third = _start(nodes, "third", first)
@@ -136,6 +135,7 @@ def test_a_node_that_joins_takes_the_level_of_the_cluster(nodes):
 def test_a_node_with_seeds_can_roll_back_until_it_creates_a_cluster(nodes):
     first, second = nodes.make("first"), nodes.make("second")
     for node in nodes.all:
+        node.program = "next-level"
         node.settings["SPRAWL_CLUSTER_SEEDS"] = ",".join(
             f"127.0.0.1:{one.bind_port}" for one in nodes.all
         )

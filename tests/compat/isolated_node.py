@@ -20,7 +20,15 @@ from sprawl.errors import ConnectionFailed
 from tests.support.nodes.variants import merging
 
 _open, _write = Links._open, Gossip._write
-_KILL_POINTS = {
+START_STEPS = {
+    "peers_checked": "sprawl.node.data.directory.Directory.raise_to_base_level",
+    "level_stored": "sprawl.node.launch.convert_caller_marker",
+    "log_opened": "sprawl.node.data.directory.Directory.record_start",
+    "raft_opened": "sprawl.cluster.membership.joining.registration.Registration._register",
+    "level_announced": "sprawl.cluster.membership.cluster.Cluster._on_registered",
+}
+"""The call that follows each step of a start. A standalone node has only the first three."""
+_KILL_POINTS = START_STEPS | {
     "checkpoint_changes": "sprawl.log.slot_drop.checkpoint_changes",
     "filter_index": "sprawl.log.slot_drop.filter_index",
     "reclaim_step": "sprawl.log.cleanup.reclaim.commit_rewrite",

@@ -1,6 +1,5 @@
 """Directories and buckets written by the releases open with nothing lost."""
 
-import json
 import signal
 import time
 from contextlib import closing
@@ -8,11 +7,11 @@ from contextlib import closing
 import pytest
 
 from sprawl.clock import SECOND_NS, SystemClock
-from sprawl.features import AUTOMATIC_LEVEL_MAX, SUPPORTED_FEATURE_LEVEL
+from sprawl.features import BASE_FEATURE_LEVEL
 from sprawl.log.store.files.layout import ADOPTED_FILE_NUMBER, file_name
 from sprawl.node.data.restored import RESTORED_USERS_NAME
 from tests.compat import jobs, mirrors, queues, time_index, transactions, users
-from tests.compat.cases import CASES, DEADLINE_S, call, local_messages, pull, read
+from tests.compat.cases import CASES, DEADLINE_S, call, is_formed, local_messages, pull, read
 from tests.compat.deployment import (
     assert_matches,
     assert_readable,
@@ -22,15 +21,15 @@ from tests.compat.deployment import (
     unpack,
 )
 from tests.compat.features import check_features, check_messages
+from tests.compat.isolated_node import START_STEPS
 from tests.compat.old_logs import file_contents
 from tests.support.api.backups import create_backup
 from tests.support.api.compaction import compact
-from tests.support.api.upgrades import finalize, until_level
+from tests.support.api.upgrades import until_level
 from tests.support.cloud.merging import merge_segments
 from tests.support.cloud.queries import settings_of
 from tests.support.nodes.cluster import Nodes
 from tests.support.nodes.sharded import SETTLE_S, until_settled
-from tests.support.nodes.sprawlctl import ctl_offline
 from tests.support.polling import until
 
 
@@ -43,6 +42,10 @@ def _parameters(cases):
         pytest.param(case, id=case.id, marks=[] if _is_short(case) else [pytest.mark.long])
         for case in cases
     ]
+
+
+def _named(*ids):
+    return [pytest.param(next(case for case in CASES if case.id == one), id=one) for one in ids]
 
 
 @pytest.fixture
@@ -138,6 +141,11 @@ def test_directories_keep_messages_cursors_and_progress(case, expected, nodes, t
     start(nodes)
     for node in nodes:
         assert_readable(node, expected)
+        until(
+            lambda node=node: (
+                call(node, "GET", "/v1/cluster")["feature_level"] == BASE_FEATURE_LEVEL
+            )
+        )
 
     if case.nodes > 3 and case.release == "0.1.0":
         _until_three_copies(nodes, expected)
@@ -166,16 +174,6 @@ def test_directories_keep_messages_cursors_and_progress(case, expected, nodes, t
         merge_segments(nodes)
         assert any("segments into" in one.log.read_text() for one in nodes)
         assert_readable(node, expected)
-
-    # The checks above have run before the upgrade is finalized, and those below run after it.
-    until_level(nodes, AUTOMATIC_LEVEL_MAX)
-    if case.log_format < 5 and case.nodes > 1:
-        # Scripts that were written for earlier releases use this flag.
-        result = ctl_offline({}, "cluster", "upgrade", "--finish", "-n", node.url, "-o", "json")
-        assert json.loads(result.stdout)["status"] == "finished"
-        assert not call(node, "POST", "/v1/cluster:upgrade")["changed"]
-    finalize(node)
-    until_level(nodes, SUPPORTED_FEATURE_LEVEL)
 
     pending = pending_ids(expected)
     assert sorted(message["id"] for message in pull(node, len(pending))) == pending
@@ -210,26 +208,89 @@ def test_jobs_become_due_and_open_transactions_time_out(expected, nodes, monkeyp
     assert not [node.name for node in nodes if "Traceback" in node.log.read_text()]
 
 
+def _start_with_kills(nodes, points):
+    """Start the nodes, and restart each until it has killed itself at all of its ``points``."""
+    for node, (first, *_) in points.items():
+        node.settings["COMPAT_KILL_AT"] = first
+    spawn(nodes)
+
+    def have_all_died():
+        for node, remaining in points.items():
+            if not node.is_running():
+                assert node.wait(0) == -signal.SIGKILL, node.log.read_text()
+                del remaining[0]
+                node.settings["COMPAT_KILL_AT"] = next(iter(remaining), "")
+                node.spawn()
+        return not any(points.values())
+
+    until(have_all_died, timeout_s=SETTLE_S)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    "case",
+    _named(
+        "0.1.0/3-killed-quorum",
+        "0.2.0/1-clean",
+        "0.5.0/1-killed",
+        "0.5.0/4-killed",
+        "0.6.0/3-mid-finalization",
+    ),
+)
+def test_the_first_start_survives_a_kill_after_each_step(case, expected, nodes):
+    steps = list(START_STEPS)[: None if case.nodes > 1 else 3]
+    _start_with_kills(nodes, {node: list(steps) for node in nodes})
+    until(lambda: all(node.is_ready() and is_formed(node, case.nodes) for node in nodes))
+    until_level(nodes, BASE_FEATURE_LEVEL)
+    for node in nodes:
+        assert_readable(node, expected)
+    pending = pending_ids(expected)
+    assert sorted(message["id"] for message in pull(nodes[0], len(pending))) == pending
+    assert not [node.name for node in nodes if "Traceback" in node.log.read_text()]
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("case", _named("0.1.0/1-killed"))
+def test_a_seed_with_another_link_version_stops_the_first_start(expected, nodes, tmp_path):
+    """Version 0.1.0 cannot be asked about its cluster."""
+    (node,) = nodes
+    with closing(Nodes(tmp_path)) as others:
+        seed = others.make("seed")
+        seed.program = "later"
+        seed.start()
+        node.settings["SPRAWL_CLUSTER_SEEDS"] = f"127.0.0.1:{seed.bind_port}"
+        before = sorted(file_contents(node.directory).values())
+        spawn(nodes)
+        assert node.wait(60) == 1
+    assert "stop all nodes and start them all with this version" in node.log.read_text()
+    assert sorted(file_contents(node.directory).values()) == before
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("case", _named("0.2.0/3-killed", "0.6.0/3-unfinalized"))
+def test_the_only_survivor_of_an_old_cluster_reuses_no_offset(expected, nodes, sprawlctl):
+    survivor, *lost = nodes
+    spawn([survivor])
+    until(lambda: "The cluster has no leader" in survivor.log.read_text())
+    results = [
+        sprawlctl("cluster", "remove", node.name, "--force", "--yes", "-n", survivor.url)
+        for node in lost
+    ]
+    assert results[-1].status == 0, results[-1].err
+    until(survivor.is_ready)
+    until_level([survivor], BASE_FEATURE_LEVEL)
+    receipt = call(survivor, "POST", "/v1/topics/audit.eu/messages", content="new")
+    assert receipt["offset"] > len(expected["messages"]["audit.eu"]) + (1 << 24)
+
+
 @pytest.mark.parametrize("case", _parameters(one for one in CASES if one.level == 7))
 def test_migration_to_another_placement_survives_kills(expected, nodes):
     """Zones assign slots to nodes that pruned them. Each node dies at another step of a drop."""
     steps = ("checkpoint_changes", "filter_index", "reclaim_step")
     for node, zone in zip(nodes, "aabbc", strict=True):
         node.settings["SPRAWL_ZONE"] = zone
-    for node, step in zip(nodes, steps, strict=False):
-        node.settings["COMPAT_KILL_AT"] = step
-    nodes[-1].settings["COMPAT_KILL_AT"] = "refill_step"
-    spawn(nodes)
-
-    def have_all_died():
-        for node in nodes:
-            if not node.is_running():
-                assert node._process.poll() == -signal.SIGKILL, node.log.read_text()
-                del node.settings["COMPAT_KILL_AT"]
-                node.spawn()
-        return not any("COMPAT_KILL_AT" in node.settings for node in nodes)
-
-    until(have_all_died, timeout_s=SETTLE_S)
+    points = {node: [step] for node, step in zip(nodes, steps, strict=False)}
+    _start_with_kills(nodes, points | {nodes[-1]: ["refill_step"]})
     _until_three_copies(nodes, expected)
     for node in nodes:
         assert_readable(node, expected)
@@ -248,7 +309,7 @@ def test_bucket_alone_restores_the_uploaded_messages(case, expected, nodes, tmp_
     result = run_offline(settings_of(tmp_path / "objects"), "tier", "restore", *target)
     assert ("may be partially restored" in result.err) != case.has_queues
     _start_restored(node, case)
-    until_level([node], AUTOMATIC_LEVEL_MAX)
+    until_level([node], BASE_FEATURE_LEVEL)
     for topic, messages in expected["messages"].items():
         uploaded = [one for one in messages if one["id"] in expected["before_cursors"]]
         # A restore skips the offsets that the lost disk may have used.

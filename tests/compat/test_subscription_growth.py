@@ -4,10 +4,8 @@ from contextlib import closing
 
 import pytest
 
-from sprawl.features import SUPPORTED_FEATURE_LEVEL
 from tests.compat.cases import CASES, call, pull
 from tests.compat.deployment import pending_ids, spawn, unpack
-from tests.support.api.upgrades import finalize, until_level
 from tests.support.nodes.cluster import Nodes
 from tests.support.nodes.sharded import until_settled
 from tests.support.polling import until
@@ -28,7 +26,3 @@ def test_unprefixed_progress_reaches_the_partition_leaders(tmp_path):
         last = nodes.all[-1]
         assert sorted(message["id"] for message in pull(last, len(pending))) == pending
         assert not call(last, "POST", "/v1/subscriptions/work:pull", {"wait_s": 0})["messages"]
-        # The nodes that joined have taken the level of the frozen directory.
-        until_level(nodes.all, 11)
-        finalize(last)
-        until_level(nodes.all, SUPPORTED_FEATURE_LEVEL)

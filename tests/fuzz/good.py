@@ -44,7 +44,6 @@ from sprawl.cluster.gossip.messages import (
     Page,
     PageRequest,
     Ping,
-    Report,
     Update,
     encoded,
     encoded_state,
@@ -91,7 +90,7 @@ _MESSAGES: Final[tuple[Message, ...]] = (
     Ack(2),
     Nack(3),
     IndirectPing(4, "node-c", 2, ("10.0.0.3", 7946)),
-    Broadcast(Report("node-b", 3, 9, b"report")),
+    Broadcast(),
     PageRequest("node-a"),
     Page("node-d"),
 )

@@ -9,6 +9,7 @@ from functools import partial
 from itertools import permutations, product
 from typing import TYPE_CHECKING, Final
 
+from sprawl.cluster.control import levels
 from sprawl.cluster.control.commands import (
     BeginFailover,
     Boot,
@@ -26,7 +27,6 @@ from sprawl.cluster.control.commands import (
     change_slots,
 )
 from sprawl.cluster.control.state_machine import Outcome
-from sprawl.features import Feature
 from tests.support.fakes.gossip_network import MS
 
 if TYPE_CHECKING:
@@ -330,7 +330,7 @@ def _requests(world: World) -> list[tuple[Command, tuple[str, ...]]]:
         # Not "draining", because such a node gets no assignments until it restarts.
         (Mark(name, "active"), ("ok", gone)),
         (SetFeatureLevel(1), ("ok", "conflict")),
-        (SetFeatureLevel(Feature.SHARDING + 1), ("unsupported",)),
+        (SetFeatureLevel(levels.SHARDING + 1), ("unsupported",)),
         (CreateCluster("d", world.member(name, 1), key), ("already_founded",)),
         (Boot(world.member(name, 0)), ("stale_boot", gone)),
         (Leave("z"), (gone,)),

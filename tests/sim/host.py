@@ -13,6 +13,7 @@ import orjson
 
 from sprawl.clock import SECOND_NS
 from sprawl.cluster.balance import Balancer
+from sprawl.cluster.control import levels
 from sprawl.cluster.control.commands import KEY_BYTES, Boot, Command, Mark, encode_request
 from sprawl.cluster.control.consensus import FOLDER_NAME, Consensus
 from sprawl.cluster.control.state import ClusterState
@@ -26,7 +27,6 @@ from sprawl.cluster.replication.leadership.connectivity import (
     encode_link_report,
 )
 from sprawl.cluster.replication.snapshot_state import Step
-from sprawl.features import Feature
 from sprawl.limits import REPLICA_MESSAGE_BYTES
 from tests.sim.disk import Disk
 from tests.sim.net import Link
@@ -262,7 +262,7 @@ class Host(ReplicaNode):
     def learn(self) -> None:
         """Pass the current metadata and gossip state to the replicator."""
         self.consensus.set_live_peers(frozenset(self.links) - self._stuck, self._monotone_ns())
-        self.log.takes_quorum = self.state.feature_level >= Feature.QUORUM
+        self.log.takes_quorum = self.state.feature_level >= levels.QUORUM
         if self.state.table is not None:
             members = self.world.nodes[self.name].swim.members()
             dead = {member.node_id for member in members if member.state in ("dead", "left")}

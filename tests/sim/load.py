@@ -1,10 +1,10 @@
 """Feeds random load reports to the balancer, because simulated traffic is too light for it."""
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Final
 
 from sprawl.cluster.load import SlotLoad
-from sprawl.cluster.rates import Rates, decode_rates, encode_rates
+from sprawl.cluster.rates import Rates
 from tests.support.fakes.gossip_network import MS
 
 if TYPE_CHECKING:
@@ -15,7 +15,7 @@ _WORK_MAX: Final = 40_000
 
 
 def balance(coordinator: Host, slots: Sequence[int]) -> None:
-    """Gossip random load for these slots, and run the coordinator's balancer shortly afterwards."""
+    """Report random load for these slots, and run the coordinator's balancer shortly afterwards."""
     world, table = coordinator.world, coordinator.state.table
     assert table is not None, "the coordinator has a slot table"
     rng = world.rng
@@ -25,6 +25,7 @@ def balance(coordinator: Host, slots: Sequence[int]) -> None:
         leader = table.leader_id(slot) if rng.random() < 0.9 else rng.choice(table.members)
         if leader is not None:
             reported[leader].append(SlotLoad(slot, rng.uniform(0, _WORK_MAX)))
+    loads: dict[str, Rates] = {}
     for name, host in world.hosts.items():
         appended = sum(slot.work for slot in reported[name])
         rates = Rates(
@@ -33,19 +34,17 @@ def balance(coordinator: Host, slots: Sequence[int]) -> None:
             slots=tuple(reported[name]),
             utilization_percent=min(round(100 * appended / _WORK_MAX), 100),
         )
-        world.report(name, world.now_ns, encode_rates(rates), host.disk.boot_count)
-        if host is coordinator:
-            world.at(coordinator, 20 * MS, _move, coordinator, rates)
+        # A report can be missing.
+        if host is coordinator or rng.random() < 0.9:
+            loads[name] = rates
+    world.at(coordinator, 20 * MS, _move, coordinator, loads)
 
 
-def _move(coordinator: Host, own: Rates) -> None:
+def _move(coordinator: Host, loads: Mapping[str, Rates]) -> None:
     """Run one automatic or manual rebalancing step."""
     world, table = coordinator.world, coordinator.state.table
     if table is None or not coordinator.replicator.leadership.may_balance:
         return
-    reports = world.nodes[coordinator.name].swim.reports(world.now_ns)
-    loads = {name: rates for name, body in reports.items() if (rates := decode_rates(body))}
-    loads[coordinator.name] = own
     if world.rng.random() < 0.3:
         plan = coordinator.balancer.next_step(loads, table, world.now_ns)
     elif (plan := coordinator.balancer.plan_manual(loads, table)).moves:

@@ -13,13 +13,12 @@ from functools import cache, partial
 from itertools import count
 from pathlib import Path
 from random import Random
-from types import SimpleNamespace
 from typing import Final, NamedTuple
 
 from sprawl import limits
 from sprawl._native import slot_of, topic_id_parse
 from sprawl.clock import SECOND_NS
-from sprawl.cluster.control import consensus
+from sprawl.cluster.control import consensus, levels
 from sprawl.cluster.control.commands import (
     SECRET_BYTES,
     CreateCluster,
@@ -33,7 +32,6 @@ from sprawl.cluster.control.state_machine import Outcome
 from sprawl.cluster.gossip import GossipTiming
 from sprawl.cluster.placement import placement_of, replication_factor
 from sprawl.cluster.replication.leadership import transfers
-from sprawl.features import Feature
 from tests.sim import load, slots
 from tests.sim.disk import Disk
 from tests.sim.host import Host, Waiting
@@ -170,8 +168,6 @@ class World(Net):
         # In an eighth of the runs, the log does not fit in memory.
         self.memory_bytes = self.rng.choice((*7 * (16 << 20,), 16 << 10))
         # In a fifth of the runs, Raft compacts its log and sends snapshots to lagging nodes.
-        # Members advertise an older level, so lower the requirement in half of the runs.
-        consensus.Feature = SimpleNamespace(QUIESCENCE=Feature.SHARDING + seed % 2)  # type: ignore[attr-defined,assignment,misc]
         consensus.CONTROL_JOURNAL_BYTES_COMPACT = self.rng.choice((*4 * (8 << 20,), 1_500))  # type: ignore[attr-defined]
         # In half of the runs, a replica is replaced after a few seconds offline.
         limits.REPLICA_REPLACE_TICKS = self.rng.choice((5, 360))  # type: ignore[misc]
@@ -241,9 +237,7 @@ class World(Net):
     def member(self, name: str, boot_count: int) -> Member:
         """Return the membership record that a node proposes at startup."""
         address = "127.0.0.1", 7000 + self.names.index(name), 8000
-        return Member(
-            name, *address, boot_count, Feature.SHARDING, "active", *self.labels[name][1:]
-        )
+        return Member(name, *address, boot_count, levels.SHARDING, "active", *self.labels[name][1:])
 
     def copies(self, without: Iterable[str] = ()) -> int:
         """Return the replication factor that the nodes can provide."""
@@ -348,7 +342,7 @@ class World(Net):
             CreateCluster("c", self.member(first, 1), SigningKey(1, bytes(SECRET_BYTES))),
         )
         if len(self.names) > 3 or self.rng.random() < 0.8:
-            self._agree(first_host, SetFeatureLevel(Feature.QUORUM))
+            self._agree(first_host, SetFeatureLevel(levels.QUORUM))
         self.burst(3)
         present = sorted(set(others) - self.awaited)
         self._agree(first_host, *(Join(self.member(name, 1)) for name in present))

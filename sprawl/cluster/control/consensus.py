@@ -7,7 +7,7 @@ on a virtual clock. Opening raises StartError, and any step may raise DiskFailed
 
 import dataclasses
 import logging
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 from pathlib import Path
 from random import Random
 from types import MappingProxyType
@@ -25,7 +25,6 @@ from sprawl.cluster.control.state import ClusterState, lists_predecessor
 from sprawl.cluster.control.state_machine import Machine, Outcome, decode_state
 from sprawl.cluster.control.wire import Propose, Stalled, decode_frame, encode_frame
 from sprawl.errors import DiskFull, StartError
-from sprawl.features import Feature
 from sprawl.limits import (
     CONTROL_JOURNAL_BYTES_COMPACT,
     CONTROL_JOURNAL_BYTES_MAX,
@@ -63,11 +62,6 @@ class _Proposal(Struct):
     body: bytes
     sent_term: int = -1
     sent_ns: int = 0
-
-
-def supports_quiescence(members: Iterable[Member]) -> bool:
-    """Return whether all members accept the frames ``Quiesced`` and ``Stalled``."""
-    return min((member.supports(Feature.QUIESCENCE) for member in members), default=False)
 
 
 class Consensus:
@@ -161,9 +155,7 @@ class Consensus:
         The caller must report a failure promptly, because Raft takes seconds to notice it.
         """
         self._now_ns, self._live_peers = now_ns, node_ids
-        is_supported = supports_quiescence(self._machine.state.members.values())
-        live = node_ids - self._stalled_peers if is_supported else frozenset()
-        self._engine.set_live_peers(live, now_ns)
+        self._engine.set_live_peers(node_ids - self._stalled_peers, now_ns)
 
     def receive(self, node_id: str, body: bytes, now_ns: int) -> None:
         """Handle a peer's frame. Malformed frames are counted and dropped."""
@@ -266,9 +258,6 @@ class Consensus:
         if self._full_until_ns is None:
             self._send_pending()
             self._engine.tick(now_ns)
-            if self._revision != self._machine.revision:
-                # The feature levels of the members may have changed.
-                self.set_live_peers(self._live_peers, now_ns)
             self._engine.match_voters(*self._desired_voters_and_members())
             if self._journal.file_bytes > CONTROL_JOURNAL_BYTES_COMPACT:
                 self._engine.compact()

@@ -24,7 +24,7 @@ from sprawl.cluster.control.commands import (
     Member,
     encode_request,
 )
-from sprawl.cluster.control.consensus import FOLDER_NAME, Consensus, Output, supports_quiescence
+from sprawl.cluster.control.consensus import FOLDER_NAME, Consensus, Output
 from sprawl.cluster.control.state import ClusterState, lists_predecessor
 from sprawl.cluster.control.state_machine import Outcome
 from sprawl.cluster.control.watchdog import Watchdog
@@ -155,9 +155,8 @@ class Control:
 
     def report_stall(self) -> None:
         """Tell the voters that Raft cannot run on this node, although its links respond."""
-        if supports_quiescence(self.state.members.values()):
-            for node_id in sorted(self.state.voters - {self._node_id}):
-                self._send(node_id, encode_frame(Stalled()))
+        for node_id in sorted(self.state.voters - {self._node_id}):
+            self._send(node_id, encode_frame(Stalled()))
 
     async def propose(self, command: Command, timeout_s: float = CONTROL_TIMEOUT_S) -> Outcome:
         """Commit a command through the Raft leader. ``state`` includes its effect on return.

@@ -69,7 +69,7 @@ class Journal:
     """The durable Raft log, term and vote, behind PySyncObj's journal interface.
 
     A missing file is created with ``voters`` as the initial configuration. With ``must_exist``, it
-    raises StartError instead.
+    raises StartError instead. With ``is_read_only``, an existing file is loaded and not repaired.
     """
 
     def __init__(
@@ -78,6 +78,7 @@ class Journal:
         voters: Sequence[str] = (),
         *,
         must_exist: bool = False,
+        is_read_only: bool = False,
         sync_file: Callable[[int], None] = portable.fdatasync,
     ) -> None:
         self.voters: tuple[str, ...] = tuple(voters)
@@ -99,7 +100,7 @@ class Journal:
                     raise _corruption_error(folder / JOURNAL_NAME, "the file is missing")
                 self._rewrite()
             else:
-                self._open()
+                self._open(is_read_only=is_read_only)
         except BaseException:
             self.close()
             raise
@@ -299,7 +300,7 @@ class Journal:
             if error.errno not in _DISK_FULL_ERRNOS:
                 raise _disk_error(error) from error
 
-    def _open(self) -> None:
+    def _open(self, *, is_read_only: bool) -> None:
         name = self._folder / JOURNAL_NAME
         self._handle = _open_file(name, os.O_RDWR)
         data = name.read_bytes()
@@ -318,6 +319,8 @@ class Journal:
                 name,
                 f"{synced} bytes were synced, but only the first {self._end_position} are intact",
             )
+        if is_read_only:
+            return
         if self._end_position < len(data):
             os.ftruncate(self._handle, self._end_position)
             self._sync_file(self._handle)

@@ -81,6 +81,10 @@ class ClusterState:
         """The ids of all members except this node."""
         return frozenset(self.members.keys() - {self.node_id})
 
+    def members_below(self, level: int) -> list[str]:
+        """Return the sorted ids of the members that last announced a lower feature level."""
+        return sorted(name for name, one in self.members.items() if one.feature_level < level)
+
     @property
     def table_epoch(self) -> int:
         """The version of the slot table, or 0 if there is none yet."""

@@ -15,6 +15,7 @@ import msgspec
 from msgspec import Struct, structs
 
 from sprawl.cluster.broker_ids import assign_broker_id
+from sprawl.cluster.control import levels
 from sprawl.cluster.control.commands import (
     Barrier,
     BeginFailover,
@@ -40,7 +41,6 @@ from sprawl.cluster.control.commands import (
     decode_request,
 )
 from sprawl.cluster.placement import PlacedNode, placement_of, replication_factor
-from sprawl.features import Feature
 from sprawl.limits import (
     CONTROL_OUTCOMES_MAX,
     CONTROL_VOTERS_MAX,
@@ -284,7 +284,7 @@ class Machine:
                 f"{member.feature_level}",
             )
         common = min((other.feature_level for other in state.members.values()), default=0)
-        if common >= Feature.ENVELOPE_FLAGS and member.feature_level < common:
+        if common >= levels.NO_DOWNGRADES and member.feature_level < common:
             return Outcome(
                 "unsupported",
                 f"every member supports feature level {common}, but the node supports "
@@ -294,7 +294,7 @@ class Machine:
         if known is None or (is_new and not has_replicas):
             # The node has no replicas, so it cannot have lost data.
             pass
-        elif is_new and state.feature_level >= Feature.STORAGE_NODES:
+        elif is_new and state.feature_level >= levels.STORAGE_NODES:
             # Reject regardless of the boot counter. At lower levels the admitting node checks this.
             return Outcome("stale_boot", lost_disk(member.node_id))
         elif member.boot_count < known.boot_count:
@@ -323,7 +323,7 @@ class Machine:
     def _record_broker_id(self, node_id: str) -> None:
         """Store the id of a node that joins or leaves, unless a member can only derive ids."""
         state = self.state
-        if all(member.feature_level >= Feature.BROKER_IDS for member in state.members.values()):
+        if all(member.feature_level >= levels.BROKER_IDS for member in state.members.values()):
             state.broker_ids = assign_broker_id(state.broker_ids, node_id, state.members)
 
     def _placed_ids(self) -> set[str]:
@@ -344,7 +344,7 @@ class Machine:
         if copies < (before := replication_factor(self._placed_nodes(self._placed_ids()))):
             return Outcome("last_replica", f"the other nodes cannot store {before} copies")
         if len(placed) > copies:
-            raised = self._set_feature_level(max(state.feature_level, Feature.SHARDING))
+            raised = self._set_feature_level(max(state.feature_level, levels.SHARDING))
             if not raised.is_ok:
                 return raised
         return Outcome("ok", count=self._set_placement(placed))
@@ -376,7 +376,7 @@ class Machine:
     def _override_leaders(self, leaders: dict[int, str]) -> Outcome:
         state = self.state
         for name, member in state.members.items():
-            if member.feature_level < Feature.LEADER_OVERRIDES:
+            if member.feature_level < levels.LEADER_OVERRIDES:
                 return Outcome("unsupported", f"{name} supports only level {member.feature_level}")
         for name in leaders.values():
             if name not in state.members:
@@ -388,10 +388,10 @@ class Machine:
         """Start a new epoch in all slots when a node that replicates none joins; return the count.
 
         The node may have lost its log, so this invalidates its earlier acks and any pending changes
-        based on them. Below feature level ``Feature.STORAGE_NODES`` such a node follows no slots, and
+        based on them. Below feature level ``levels.STORAGE_NODES`` such a node follows no slots, and
         nothing is fenced.
         """
-        if self.state.feature_level < Feature.STORAGE_NODES or self._slots_of(node_id):
+        if self.state.feature_level < levels.STORAGE_NODES or self._slots_of(node_id):
             return 0
         return self._advance_epochs()
 
@@ -447,7 +447,7 @@ class Machine:
         state = self.state
         lost = state.members.keys() & node_ids
         for name, member in state.members.items():
-            if name not in lost and member.feature_level < Feature.FORCED_REMOVAL:
+            if name not in lost and member.feature_level < levels.FORCED_REMOVAL:
                 return Outcome("unsupported", f"{name} supports only level {member.feature_level}")
         survivors = self._placed_ids() - lost or set(self._assigned_nodes()) - lost
         if not survivors:
@@ -462,7 +462,7 @@ class Machine:
             leader, epoch, replicas, _ = slots[slot]
             if len(replicas) <= 1:
                 slots[slot] = leader, epoch, replicas or [state.nodes.index(targets[slot][0])], 1
-        state.feature_level = max(state.feature_level, Feature.FORCED_REMOVAL)
+        state.feature_level = max(state.feature_level, levels.FORCED_REMOVAL)
         state.force_removed = (*state.force_removed, *sorted(lost))[-MEMBERS_COUNT_MAX:]
         self._drop_members(lost, slots)
         if at_ns:
@@ -472,7 +472,7 @@ class Machine:
     def _record_loss(self, slots: Sequence[int], at_ns: int) -> Outcome:
         state = self.state
         for name, member in state.members.items():
-            if member.feature_level < Feature.OFFSET_SKIPS:
+            if member.feature_level < levels.OFFSET_SKIPS:
                 return Outcome("unsupported", f"{name} supports only level {member.feature_level}")
         state.lost_slots = tuple(sorted({*state.lost_slots, *slots}))
         state.lost_at_ns = max(state.lost_at_ns, at_ns)

@@ -22,7 +22,6 @@ class Forwarding:
         accept: Creates the protocol for an incoming connection, as for a listening socket.
         hurry: Flushes a peer's link before the current event loop iteration ends.
         table_epoch: Returns the epoch of the slot table in use.
-        accepts_overdraft: Returns whether a peer accepts data beyond a stream's credit.
         link_wait_s: How long requests for a disconnected node wait for a link.
     """
 
@@ -34,7 +33,6 @@ class Forwarding:
         *,
         hurry: Callable[[str], None] = lambda _: None,
         table_epoch: Callable[[], int] = lambda: 0,
-        accepts_overdraft: Callable[[str], bool] = lambda _: False,
         link_wait_s: float = FORWARD_LINK_WAIT_S,
     ) -> None:
         self._node_id = node_id
@@ -42,7 +40,6 @@ class Forwarding:
         self._new_protocol = accept
         self._hurry = hurry
         self._table_epoch = table_epoch
-        self._accepts_overdraft = accepts_overdraft
         self._loop = asyncio.get_running_loop()
         self._link_wait_s = link_wait_s
         self._streams_by_peer = {node_id: self._new_streams(node_id)}
@@ -118,7 +115,7 @@ class Forwarding:
             wake=wake,
             hurry=hurry,
             failed=self._report_connection_error,
-            may_overdraw=lambda: self._accepts_overdraft(node_id),
+            may_overdraw=lambda: True,
         )
         return streams
 

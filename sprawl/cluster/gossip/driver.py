@@ -5,7 +5,6 @@ from this host are accepted. Nothing here blocks the event loop or runs after ``
 """
 
 import asyncio
-import itertools
 import socket
 from collections import Counter
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Sequence
@@ -15,7 +14,7 @@ from typing import Any, Final, Protocol
 from sprawl.clock import SECOND_NS, Clock, until_next_tick
 from sprawl.cluster.addresses import parse_address
 from sprawl.cluster.gossip.member import Address, Member
-from sprawl.cluster.gossip.messages import Report, Update, decoded_state, encoded_state, is_host
+from sprawl.cluster.gossip.messages import Update, decoded_state, encoded_state, is_host
 from sprawl.cluster.gossip.rejection_log import REJECTED, REJECTED_BY, RejectionLog
 from sprawl.cluster.gossip.seal import (
     Boot,
@@ -36,7 +35,6 @@ from sprawl.limits import (
     GOSSIP_META_BYTES_MAX,
     GOSSIP_READS_MAX,
     GOSSIP_REJECTIONS_PER_S_MAX,
-    GOSSIP_REPORT_BYTES_MAX,
     GOSSIP_SEEDS_MAX,
     LINK_HEARTBEAT_S,
 )
@@ -117,7 +115,6 @@ class Gossip:
             has_heartbeats=links is not None,
         )
         self._has_fixed_timing: Final = timing is not None
-        self._report_numbers: Final = itertools.count()
         self._rejection_window = (0, 0)
         self._timer_deadline_ns: int | None = None
         self._timer: asyncio.TimerHandle | None = None
@@ -189,23 +186,6 @@ class Gossip:
         _check_meta(meta)
         self._swim.set_meta(meta)
         self._schedule_tick()
-
-    def report(self, body: bytes) -> None:
-        """Gossip an opaque status report, such as this node's load, without retransmission.
-
-        Raises ValueError if ``body`` exceeds ``gossip_report_bytes_max``.
-        """
-        if len(body) > GOSSIP_REPORT_BYTES_MAX:
-            raise ValueError(
-                f"a report of {len(body)} bytes exceeds gossip_report_bytes_max {GOSSIP_REPORT_BYTES_MAX}"
-            )
-        boot_counter, number = self._sealer.boot.counter, next(self._report_numbers)
-        self._swim.report(Report(self.me.node_id, boot_counter, number, body))
-        self._execute_effects()
-
-    def reports(self) -> dict[str, bytes]:
-        """Return the body of each peer's latest unexpired status report, by node id."""
-        return self._swim.reports(self._clock.monotonic_ns())
 
     def set_keys(self, keys: KeyRing) -> None:
         """Switch to a new key ring without interrupting gossip."""

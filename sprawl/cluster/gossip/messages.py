@@ -11,7 +11,7 @@ import msgspec
 from msgspec import Meta, Struct
 
 from sprawl.cluster.gossip.member import Address, Incarnation, Member, NodeId
-from sprawl.limits import GOSSIP_ACCUSERS_MAX, GOSSIP_DATAGRAM_BYTES_MAX, GOSSIP_REPORT_BYTES_MAX
+from sprawl.limits import GOSSIP_ACCUSERS_MAX, GOSSIP_DATAGRAM_BYTES_MAX
 
 SEAL_BYTES: Final = 47
 """The header and encryption overhead of a datagram, excluding the sender's id."""
@@ -54,24 +54,8 @@ class IndirectPing(Struct, frozen=True, array_like=True, tag=3):
     address: Address
 
 
-class Report(Struct, frozen=True, array_like=True):
-    """A member's short-lived status. ``number`` is a sequence number within one boot."""
-
-    node_id: NodeId
-    boot_counter: Annotated[int, Meta(ge=0)]
-    number: Number
-    body: Annotated[bytes, Meta(max_length=GOSSIP_REPORT_BYTES_MAX)]
-
-    @property
-    def rank(self) -> tuple[int, int]:
-        """The ordering key: the report with the higher rank is newer."""
-        return self.boot_counter, self.number
-
-
 class Broadcast(Struct, frozen=True, array_like=True, tag=4):
-    """Carries updates and optionally a report, and needs no response."""
-
-    report: Report | None = None
+    """Carries updates, and needs no response."""
 
 
 class PageRequest(Struct, frozen=True, array_like=True, tag=5):

@@ -7,7 +7,7 @@ of members is never larger than its request. See Das, Gupta, Motivala, "SWIM", 2
 
 import itertools
 from collections import Counter
-from collections.abc import Container, Iterable, Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 from random import Random
 from typing import Final
@@ -23,13 +23,11 @@ from sprawl.cluster.gossip.messages import (
     Page,
     PageRequest,
     Ping,
-    Report,
     Update,
     size_of,
     update_capacity,
 )
 from sprawl.cluster.gossip.probes import Probe, Pull, Relay
-from sprawl.cluster.gossip.reports import Reports, fanout_count
 from sprawl.cluster.gossip.roster import Roster
 from sprawl.cluster.gossip.suspicion import Health
 from sprawl.cluster.gossip.timing import GossipTiming
@@ -92,7 +90,6 @@ class Swim:
         self._rng: Final = rng
         self._health: Final = Health()
         self._roster: Final = Roster(me, timing, self._health, self.counts)
-        self._reports: Final = Reports()
         self._effects = Effects()
         self._sequence_numbers: Final = itertools.count(rng.getrandbits(32))
         self._probes: dict[int, Probe] = {}
@@ -170,14 +167,6 @@ class Swim:
     def set_meta(self, meta: bytes) -> None:
         """Change this node's metadata and broadcast it."""
         self._roster.set_meta(meta)
-
-    def report(self, report: Report) -> None:
-        """Start disseminating a status report from this node."""
-        self._forward_report(report, ())
-
-    def reports(self, now_ns: int) -> dict[str, bytes]:
-        """Return the body of each peer's latest unexpired status report, by node id."""
-        return self._reports.bodies(now_ns)
 
     def forget(self, node_id: str) -> None:
         """Drop a member that is dead or has left, and stop trying to reach it."""
@@ -313,14 +302,8 @@ class Swim:
                 self._on_page_request(after, source)
             case Page(until):
                 self._on_page(until, datagram.updates, source, now_ns)
-            case Broadcast(report):
-                if report is not None:
-                    self._on_report(report, datagram.sender, now_ns)
-
-    def _on_report(self, report: Report, sender: str, now_ns: int) -> None:
-        member = self._roster.get(report.node_id)
-        if member is not None and member is not self.me and self._reports.merge(report, now_ns):
-            self._forward_report(report, (sender, report.node_id))
+            case Broadcast():
+                pass
 
     def _on_ping(self, ping: Ping, sender: str, source: Address) -> None:
         if ping.target != self.me.node_id:
@@ -540,7 +523,6 @@ class Swim:
     def _exchange(self, now_ns: int) -> None:
         self._exchange_ns = now_ns + self._timing.exchange_interval_ns
         self._roster.forget_old(now_ns)
-        self._reports.forget_old(now_ns)
         present = self._roster.present()
         if present:
             self._effects.exchanges.append(self._rng.choice(present))
@@ -560,13 +542,6 @@ class Swim:
                 self._send(member.address, Broadcast())
 
     # --- Sending ---
-
-    def _forward_report(self, report: Report, excluded: Container[str]) -> None:
-        present = self._roster.present()
-        others = [member for member in present if member.node_id not in excluded]
-        count = min(len(others), fanout_count(len(present) + 1))
-        for member in self._rng.sample(others, count):
-            self._send(member.address, Broadcast(report))
 
     def _updates_to_refute(self, node_id: str) -> list[Update]:
         """Return a member's record if it is not alive, so that the member can refute it."""

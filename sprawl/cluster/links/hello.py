@@ -10,6 +10,7 @@ from typing import Final
 
 from sprawl.cluster.links.channels import CHANNELS_END
 from sprawl.errors import LinkBroken
+from sprawl.features import BASE_FEATURE_LEVEL
 from sprawl.limits import HOST_BYTES_MAX, LINK_GREETING_BYTES_MAX, NODE_ID_BYTES_MAX
 
 VERSION_MIN: Final = 4
@@ -83,7 +84,8 @@ class Hello:
     """One side's identity, key material and capabilities.
 
     ``is_one_shot`` marks a connection for a single join request. ``channel_max`` is the highest
-    channel that the sender knows; a frame on a higher one would close the link.
+    channel that the sender knows; a frame on a higher one would close the link. ``base_level`` is
+    the feature level that the sender's code assumes, or 0 from version 0.6.0 and earlier.
     """
 
     identity: Identity
@@ -92,15 +94,15 @@ class Hello:
     is_one_shot: bool = False
     versions: tuple[int, int] = (VERSION_MIN, VERSION_MAX)
     channel_max: int = CHANNELS_END - 1
+    base_level: int = BASE_FEATURE_LEVEL
 
     def encode(self) -> bytes:
         """Encode the hello, without the message header and the HMAC tag."""
         identity = self.identity
         head = *self.versions, self.is_one_shot, self.channel_max, identity.boot
         fixed = _FIXED_FIELDS_LAYOUT.pack(*head, self.nonce, self.public_key, identity.address[1])
-        return fixed + b"".join(
-            map(_encode_text, (identity.cluster_id, identity.node_id, identity.address[0]))
-        )
+        texts = map(_encode_text, (identity.cluster_id, identity.node_id, identity.address[0]))
+        return b"".join((fixed, *texts, bytes((self.base_level,))))
 
     @classmethod
     def decode(cls, data: bytes) -> Hello:
@@ -116,8 +118,9 @@ class Hello:
         if not node_id or version_min > version_max:
             raise LinkBroken("invalid hello: empty node id or reversed version range")
         identity = Identity(node_id, boot, (host, port), cluster_id)
+        versions, base_level = (version_min, version_max), data[at] if at < len(data) else 0
         return cls(
-            identity, nonce, public_key, bool(is_one_shot), (version_min, version_max), channel_max
+            identity, nonce, public_key, bool(is_one_shot), versions, channel_max, base_level
         )
 
 

@@ -39,6 +39,7 @@ from sprawl.errors import (
     SprawlError,
     Timeout,
 )
+from sprawl.features import BASE_FEATURE_LEVEL, BASE_RELEASE
 from sprawl.limits import (
     LINK_CLOSED_PORT_RETRY_S,
     LINK_HANDSHAKE_S,
@@ -105,6 +106,7 @@ class Links:
     """A node's links to its peers. Create it on the event loop.
 
     ``is_removed`` returns True for a former member, whose links are rejected.
+    ``accepts_old_peer`` returns whether a peer with a lower base level may have a link.
     """
 
     def __init__(
@@ -116,6 +118,7 @@ class Links:
         spawn: Spawn,
         rng: random.Random,
         is_removed: Callable[[str], bool] = lambda _: False,
+        accepts_old_peer: Callable[[Identity], bool] = lambda _: False,
     ) -> None:
         self.traffic = TrafficCounter()
         self._heartbeats: Final = Heartbeats(identity.node_id)
@@ -131,6 +134,7 @@ class Links:
         self._spawn = spawn
         self._rng = rng
         self._is_removed = is_removed
+        self._accepts_old_peer: Final = accepts_old_peer
         self._events: Final = events
         # The values that were last reported through ``events``.
         self._unresponsive: frozenset[str] = frozenset()
@@ -444,6 +448,13 @@ class Links:
                 self._events.on_foreign_dial(remote.address)
             is_known = remote.cluster_id and own.cluster_id
             raise rejection_error(Rejection.WRONG_CLUSTER if is_known else Rejection.NO_CLUSTER_YET)
+        if peer.base_level < BASE_FEATURE_LEVEL and not self._accepts_old_peer(remote):
+            context = (
+                f"it runs version {BASE_RELEASE} or earlier, and the cluster is not finalized at "
+                f"feature level {BASE_FEATURE_LEVEL}; "
+            )
+            # Earlier releases know this reason, and log its advice.
+            raise rejection_error(Rejection.NO_COMMON_VERSION, context)
         link = self._links.get(remote.node_id)
         if link is None:
             if len(self._links) >= MEMBERS_COUNT_MAX:

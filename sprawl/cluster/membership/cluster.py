@@ -34,6 +34,7 @@ from sprawl.cluster.membership.interfaces import Listener, LocalData, NodeRuntim
 from sprawl.cluster.membership.joining.discovery import Discovery
 from sprawl.cluster.membership.joining.duplicate_id import DuplicateIdGuard
 from sprawl.cluster.membership.joining.join_handler import JoinHandler
+from sprawl.cluster.membership.joining.old_peers import OldPeerGuard
 from sprawl.cluster.membership.joining.readiness import wait_for_replicas
 from sprawl.cluster.membership.joining.registration import Registration
 from sprawl.cluster.membership.joining.resync import Resync
@@ -275,6 +276,7 @@ class Cluster:
             spawn=self._spawn,
             rng=self._rng,
             is_removed=self._is_removed,
+            accepts_old_peer=self._accepts_old_peer,
         )
         links = self._links
         self._peers = Peers(node.node_id, links)
@@ -295,7 +297,6 @@ class Cluster:
             listener.factory,
             hurry=links.flush,
             table_epoch=self._table_epoch,
-            accepts_overdraft=self._accepts_overdraft,
         )
         self._router = Router(data.engine, self._forwarding, links, self._raft, self._peers)
         listener.use_forwarder(self._forwarding.open)
@@ -339,6 +340,7 @@ class Cluster:
         self._duplicate_id = DuplicateIdGuard(
             node.member, links, raft, peers, self._lifecycle, spawn=spawn, on_fatal=on_fatal
         )
+        self._old_peers = OldPeerGuard(node, links, raft, spawn=spawn)
         self._resync = Resync(node, links, raft, restart=runtime.restart, on_fatal=on_fatal)
         self._registration = Registration(
             node,
@@ -361,7 +363,6 @@ class Cluster:
         self._monitor = PeerMonitor(
             links,
             state=lambda: raft.state,
-            gossip=lambda: self._peers.gossip,
             load=lambda: self._with_health(runtime.load()),
             now_ns=runtime.node_clock.reported_ns,
             rng=self._rng,
@@ -542,14 +543,14 @@ class Cluster:
     def _table_epoch(self) -> int:
         return self._router.table_epoch
 
-    def _accepts_overdraft(self, node_id: str) -> bool:
-        return self._router.accepts_overdraft(node_id)
-
     def _incomplete_slots(self) -> Collection[int]:
         return () if self._replication is None else self._replication.incomplete_slots
 
     def _is_removed(self, node_id: str) -> bool:
         return self._peers.is_removed(node_id)
+
+    def _accepts_old_peer(self, peer: Identity) -> bool:
+        return self._old_peers.accepts(peer)
 
     def _is_registered(self) -> bool:
         return self._registration.is_registered

@@ -4,12 +4,14 @@ Messages are msgpack arrays, so field order is part of the protocol. Decoding bo
 The link handshake has already verified that the sender knows a cluster secret.
 """
 
+from pathlib import Path
 from typing import Annotated, Final
 
 import msgspec
 from msgspec import Meta, Struct
 
 from sprawl.cluster.addresses import Address
+from sprawl.cluster.alone import JOIN_RESPONSE_NAME
 from sprawl.cluster.control.commands import Count, Member, NodeId
 from sprawl.cluster.links import Links
 from sprawl.errors import LinkBroken, SprawlError
@@ -36,6 +38,8 @@ class JoinRequest(Struct, frozen=True, array_like=True):
             lists only the responder.
         is_confirmed_seed: That seed once belonged to the sender's cluster, so it is not a typo.
         lacks_authentication: The sender has no auth file, so it would serve any client.
+        base_level: With ``joins``, the feature level that the sender's code assumes. 0 from
+            version 0.6.0 and earlier.
     """
 
     version: _Version
@@ -47,6 +51,7 @@ class JoinRequest(Struct, frozen=True, array_like=True):
     is_seed_probe: bool = False
     is_confirmed_seed: bool = False
     lacks_authentication: bool = False
+    base_level: Count = 0
 
 
 class JoinResponse(Struct, frozen=True, array_like=True):
@@ -59,9 +64,10 @@ class JoinResponse(Struct, frozen=True, array_like=True):
         has_records: The responder has user data, and will soon serve alone if it finds no cluster.
         may_resync: The cluster can do without the member in ``JoinRequest.replaces``.
         is_forming: The cluster still waits for the nodes of ``-bootstrapExpect``.
-        node_time_ns: The responder's node time, if it has admitted the sender. 0 from version
-            0.5.0 and earlier.
-        created_level: The feature level at which the cluster was created. 0 from those versions.
+        node_time_ns: The responder's node time, if it has admitted the sender.
+        created_level: The feature level at which the cluster was created.
+        base_level: The feature level that the code of a responder with a cluster assumes. 0 from
+            version 0.6.0 and earlier.
     """
 
     version: _Version
@@ -74,6 +80,7 @@ class JoinResponse(Struct, frozen=True, array_like=True):
     is_forming: bool = False
     node_time_ns: Annotated[int, Meta(ge=0, lt=2**62)] = 0
     created_level: Count = 0
+    base_level: Count = 0
 
     def boot_count_of(self, node_id: str) -> int | None:
         """Return a node's registered boot counter, or None if it is not a member."""
@@ -104,6 +111,14 @@ def decode_response(data: bytes) -> JoinResponse:
         return _response_decoder.decode(data)
     except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
         raise LinkBroken("invalid or unsupported join response") from error
+
+
+def load_join_response(raft_directory: Path) -> JoinResponse | None:
+    """Return the response that admitted a node, or None if it never joined a cluster."""
+    try:
+        return decode_response((raft_directory / JOIN_RESPONSE_NAME).read_bytes())
+    except FileNotFoundError:
+        return None
 
 
 async def send_request(

@@ -14,7 +14,6 @@ from msgspec import structs
 
 from sprawl import jobs
 from sprawl.cluster.control import ClusterState
-from sprawl.cluster.gossip import Gossip
 from sprawl.cluster.links import Channel, Identity, Links
 from sprawl.cluster.load import LOAD_REQUEST, Load, Reports, decode_load
 from sprawl.cluster.load_gossip import (
@@ -26,9 +25,8 @@ from sprawl.cluster.load_gossip import (
     health_of,
 )
 from sprawl.cluster.membership.peer_clocks import PeerClocks, Timing
-from sprawl.cluster.rates import Rates, decode_rates, encode_rates
+from sprawl.cluster.rates import Rates, decode_rates
 from sprawl.errors import ConnectionFailed, SprawlError, Unavailable
-from sprawl.features import Feature
 from sprawl.limits import LINK_HEARTBEAT_S, LOAD_GOSSIP_HEARTBEATS
 
 # Short, so that a hung peer shows up as missing instead of blocking the caller.
@@ -41,8 +39,6 @@ _EXCHANGE_TIMEOUT_S: Final = _ROUND_S
 class PeerMonitor:
     """Collects the load of all nodes and reports this node's own. Create it on the event loop.
 
-    Members below ``Feature.LOAD_GOSSIP`` are polled in every round, and exchange rates over UDP.
-
     Args:
         load: Returns this node's load.
         now_ns: Returns node time.
@@ -54,7 +50,6 @@ class PeerMonitor:
         links: Links,
         *,
         state: Callable[[], ClusterState],
-        gossip: Callable[[], Gossip | None],
         load: Callable[[], Load],
         now_ns: Callable[[], int],
         rng: Random,
@@ -67,7 +62,6 @@ class PeerMonitor:
         self._me: Final = links.identity().node_id
         self._links: Final = links
         self._state: Final = state
-        self._gossip: Final = gossip
         self._load: Final = load
         self._now_ns: Final = now_ns
         self._on_update: Final = on_update
@@ -95,10 +89,9 @@ class PeerMonitor:
     def run_round(self) -> None:
         """Check this node's health, and exchange reports with one peer and any that need it."""
         self.local_load()
-        older = set(filter(self._is_older, self._links.node_ids))
-        if partner := self._reports.next_partner(older | self._peers_with_request):
+        if partner := self._reports.next_partner(self._peers_with_request):
             self._send_requests([partner], wants_all=True)
-        self._send_requests([*older, *self._outdated_peers()])
+        self._send_requests(self._outdated_peers())
         self._schedule_update()
 
     def link_up(self, peer: Identity) -> None:
@@ -125,14 +118,11 @@ class PeerMonitor:
 
     def report_rates(self, rates: Rates) -> None:
         """Record this node's message rates. A storage node sends them to the coordinator."""
-        state, gossip = self._state(), self._gossip()
         self._own_rates = rates
-        self._shared_rates = rates if self._me in state.storage_nodes else None
-        if gossip is not None and self._shared_rates is not None:
+        self._shared_rates = rates if self._me in self._state().storage_nodes else None
+        if self._shared_rates is not None:
             self.local_load()
             self._send_requests(self._outdated_peers())
-            if any(map(self._is_older, state.members)):
-                gossip.report(encode_rates(rates))
 
     def handle_exchange(self, node_id: str, body: bytes) -> bytes:
         """Merge a peer's report, and return those that it requests. Raises LinkBroken."""
@@ -150,10 +140,7 @@ class PeerMonitor:
             with suppress(SprawlError):
                 load = decode_load(response.result())
                 timing = Timing.measure(sent_ns, load.node_time_ns, self._now_ns())
-                loads[node_id] = structs.replace(
-                    self._with_slots(node_id, load) if self._is_older(node_id) else load,
-                    **timing._asdict(),
-                )
+                loads[node_id] = structs.replace(load, **timing._asdict())
                 # A report that has arrived since the request may be newer than the response.
                 if self._reports.version_of(node_id) == version:
                     self._store(node_id, load)
@@ -191,10 +178,6 @@ class PeerMonitor:
         eligible = sorted(self._available - self.stuck)
         return {name: rates for name in eligible if (rates := self._rates_of(name)) is not None}
 
-    def _is_older(self, node_id: str) -> bool:
-        member = self._state().members.get(node_id)
-        return member is None or not member.supports(Feature.LOAD_GOSSIP)
-
     def _outdated_peers(self) -> list[str]:
         table = self._state().table
         return self._reports.outdated_peers(None if table is None else table.leader_id(0))
@@ -202,10 +185,8 @@ class PeerMonitor:
     def _rates_of(self, node_id: str) -> Rates | None:
         if node_id == self._me:
             return self._own_rates
-        if (report := self._reports.reports.get(node_id)) is not None:
-            return decode_rates(report.rates)
-        gossip = self._gossip()
-        return None if gossip is None else decode_rates(gossip.reports().get(node_id, b""))
+        report = self._reports.reports.get(node_id)
+        return None if report is None else decode_rates(report.rates)
 
     def _with_slots(self, node_id: str, load: Load) -> Load:
         rates = self._rates_of(node_id)
@@ -215,10 +196,9 @@ class PeerMonitor:
         for node_id in node_ids:
             if node_id in self._peers_with_request:
                 continue
-            sent_ns, body, version = self._now_ns(), LOAD_REQUEST, None
-            if not self._is_older(node_id):
-                request = self._reports.build_request(sent_ns, wants_all=wants_all)
-                body, version = EXCHANGE_PREFIX + encode_exchange(request), self._reports.version
+            sent_ns = self._now_ns()
+            request = self._reports.build_request(sent_ns, wants_all=wants_all)
+            body, version = EXCHANGE_PREFIX + encode_exchange(request), self._reports.version
             # The next round retries if the link has no credit.
             with suppress(ConnectionFailed, Unavailable):
                 response = self._links.call(node_id, Channel.TABLE, body, _EXCHANGE_TIMEOUT_S)
@@ -226,13 +206,12 @@ class PeerMonitor:
                 self._peers_with_request.add(node_id)
 
     def _on_response(
-        self, node_id: str, sent_ns: int, version: int | None, response: asyncio.Future[bytes]
+        self, node_id: str, sent_ns: int, version: int, response: asyncio.Future[bytes]
     ) -> None:
-        """Handle the response to our report's ``version``, or to a poll if that is None."""
+        """Handle the response to our report's ``version``."""
         self._peers_with_request.remove(node_id)
         try:
-            body = response.result()
-            received = decode_load(body) if version is None else decode_exchange(body)
+            received = decode_exchange(response.result())
         except SprawlError:
             return
         if self._links.boot(node_id) is None:
@@ -241,10 +220,7 @@ class PeerMonitor:
         if self._clocks.record(node_id, timing, self._loop.time()):
             # Find out which of the two clocks has jumped.
             self._send_requests(self._clocks.references)
-        if isinstance(received, Load):
-            self._store(node_id, received)
-            return
-        self._reports.acknowledge(node_id, version or 0)
+        self._reports.acknowledge(node_id, version)
         self._merge(received)
         if (load := self._loads.get(node_id)) is not None:
             self._store(node_id, load)

@@ -17,7 +17,7 @@ from sprawl.cluster.control.state_machine import Outcome
 from sprawl.cluster.first_epoch import read_first_epoch, recovery_epoch
 from sprawl.cluster.links import Channel, Links
 from sprawl.cluster.membership.interfaces import Log
-from sprawl.cluster.membership.join_protocol import JoinResponse, decode_response, encode
+from sprawl.cluster.membership.join_protocol import JoinResponse, encode, load_join_response
 from sprawl.cluster.membership.local_node import LocalNode
 from sprawl.cluster.membership.raft_liveness import RaftLiveness
 from sprawl.errors import SprawlError, Unavailable
@@ -173,10 +173,7 @@ class RaftGroup:
 
     def load_join_response(self) -> JoinResponse | None:
         """Return the response that admitted this node, or None if it never joined a cluster."""
-        try:
-            return decode_response((self._node.raft_directory / JOIN_RESPONSE_NAME).read_bytes())
-        except FileNotFoundError:
-            return None
+        return load_join_response(self._node.raft_directory)
 
     async def _bootstrap_command(self) -> CreateCluster:
         """Build the Raft command that creates a cluster with this node as its only member."""

@@ -11,7 +11,6 @@ from sprawl.cluster.membership.peers import Peers
 from sprawl.cluster.membership.quorum import is_isolated, unroutable_nodes
 from sprawl.cluster.membership.raft_group import RaftGroup
 from sprawl.cluster.replication.leadership.connectivity import encode_link_report, relays
-from sprawl.features import Feature
 from sprawl.limits import SLOTS_COUNT
 
 
@@ -78,14 +77,6 @@ class Router:
                 for slot in slots:
                     entries[slot] = best, epoch, replicas, in_sync
         return SlotTable(names, entries, table.table_epoch)
-
-    def accepts_overdraft(self, node_id: str) -> bool:
-        """Return whether a peer accepts forwarded data beyond a stream's credit."""
-        members = self._raft.state.members
-        # Until all members have the level, a peer may come back with its earlier version.
-        return node_id in members and all(
-            member.supports(Feature.STREAM_OVERDRAFT) for member in members.values()
-        )
 
     def link_up(self, node_id: str) -> None:
         """Restore the routes to a peer and send the requests that were waiting for it."""

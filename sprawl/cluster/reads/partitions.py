@@ -60,7 +60,6 @@ class Partitions:
         self.native: Final = RemoteReads(engine)
         self.local: Final = LocalPartitions(self.native, read_page)
         self.node_id: Final = node_id
-        self.supports: Final = engine.supports
         self.search_local: Callable[[Search], Awaitable[bytes]] | None = None
         """Serves a search. The broker sets it and defines the response."""
         self._call: Call | None = None

@@ -25,7 +25,6 @@ from sprawl.cluster.reads.messages import (
     encode,
 )
 from sprawl.cluster.reads.partitions import Partitions
-from sprawl.features import Feature
 
 _RENEWALS_PER_LEASE: Final = 4
 RENEW_INTERVAL_S: Final = WATCH_LEASE_S / _RENEWALS_PER_LEASE
@@ -90,7 +89,7 @@ class Watermarks:
         now_s, keys = asyncio.get_running_loop().time(), self._native.renew_watches()
         if topology != self._topology:
             self._topology, self._stable_from_s = topology, now_s + WATCH_LEASE_S
-        is_stable = now_s >= self._stable_from_s and self._partitions.supports(Feature.WATCH_LEASES)
+        is_stable = now_s >= self._stable_from_s
         if is_stable and now_s < self._renew_at_s:
             self._update_watches(set(keys))
             return

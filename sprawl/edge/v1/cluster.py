@@ -10,7 +10,7 @@ from sprawl.broker.effects.cluster import preview_data_loss, preview_member_remo
 from sprawl.broker.peers import Peers
 from sprawl.broker.topics.lookup import topics_in_slots
 from sprawl.cluster.load import Load
-from sprawl.cluster.upgrade_status import software_of, upgrade_state
+from sprawl.cluster.upgrade_status import upgrade_state
 from sprawl.cluster.view import ClusterView, Reassignment
 from sprawl.edge.request.call import Call
 from sprawl.edge.request.cluster_health import health_fields
@@ -36,8 +36,9 @@ async def get(call: Call) -> Response:
     members = _describe_members(cluster, moves, loads, call.context.scheme)
     reports = loads or ({} if call.broker.peers is None else call.broker.peers.reports().loads)
     for row, member in zip(members, cluster.members, strict=True):
-        software = software_of(member, reports.get(member.node_id))
-        row["version"], row["supported_feature_level"] = software
+        report = reports.get(member.node_id)
+        row["version"] = report and report.version
+        row["supported_feature_level"] = report and report.supported_feature_level
     return json_response(
         {
             "cluster_id": cluster.cluster_id,

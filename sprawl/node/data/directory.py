@@ -30,8 +30,10 @@ from sprawl.node.data.identity import (
     NODE_NAME,
     Identity,
     Resync,
+    at_base_level,
     identity_after_resync,
     next_identity,
+    read_identity,
     unusable_error,
     write_identity,
 )
@@ -66,6 +68,15 @@ class Directory(Struct):
     _lock: int
     on_created_level: Callable[[], None] = lambda: None
     """Called when the node has joined or bootstrapped a cluster."""
+
+    def raise_to_base_level(self) -> None:
+        """Store the base level in an older directory. Call this before anything else changes it.
+
+        The boot is not recorded yet, because the log has to record it first.
+        """
+        stored = read_identity(self.path)
+        if stored is not None and stored.feature_level < BASE_FEATURE_LEVEL:
+            self._write(at_base_level(stored))
 
     def record_start(self, *, last_log_boot: bool) -> None:
         """Record this boot and whether it uses the log."""
@@ -166,12 +177,15 @@ class Directory(Struct):
         self._save(replace(self.identity, clean=True))
 
     def _save(self, identity: Identity) -> None:
+        self._write(identity)
+        self.identity = identity
+
+    def _write(self, identity: Identity) -> None:
         assert self._lock >= 0, "the directory was released"
         try:
             write_identity(self.path, identity)
         except OSError as error:
             raise unusable_error(self.path / NODE_NAME, error.strerror or str(error)) from error
-        self.identity = identity
 
     def release(self) -> None:
         """Release the lock. Idempotent."""
@@ -345,7 +359,7 @@ def _archive_data(path: Path, aside: Path, found: Identity) -> None:
     ``found`` is the old identity, which is written to the archive's ``node.json``.
     """
     aside.mkdir(mode=0o700, exist_ok=True)
-    write_identity(aside, replace(found, resync=None))
+    write_identity(aside, replace(at_base_level(found), resync=None))
     sync_folder(path)
     for name in _ARCHIVED_NAMES:
         if os.path.lexists(path / name):

@@ -1,6 +1,7 @@
 """``node.json``, the file that identifies a node, counts its boots and has its feature level.
 
-Format 2 means level 11, and is all that version 0.5.0 reads. Format 3 stores a higher level.
+Format 2 means level 11, and is only read. Format 3 stores a higher level, and makes version 0.5.0
+and earlier reject the directory.
 """
 
 import json
@@ -20,13 +21,14 @@ from sprawl.cluster.broker_ids import derived_broker_id
 from sprawl.cluster.control.commands import BrokerId, NodeId
 from sprawl.decoding import prepared
 from sprawl.errors import StartError
-from sprawl.features import AUTOMATIC_LEVEL_MAX, BASE_FEATURE_LEVEL, SUPPORTED_FEATURE_LEVEL
+from sprawl.features import BASE_FEATURE_LEVEL, SUPPORTED_FEATURE_LEVEL
 from sprawl.limits import NODE_FILE_BYTES_MAX, NODE_ID_BYTES_MAX
 from sprawl.log.store.filesystem import sync_folder
 from sprawl.model import first_start, first_start_after
 
 FORMAT: Final = 3
 _FORMAT_WITHOUT_LEVEL: Final = 2
+_IMPLIED_LEVEL: Final = 11
 NODE_NAME: Final = "node.json"
 TEMPORARY_NAME: Final = "node.json.new"
 _CLUSTER_ID: Final = re.compile(r"(?:[0-9a-f]{32})?", re.ASCII)
@@ -152,10 +154,10 @@ def _identity_of(file: Path, fields: dict[str, object]) -> Identity:
 
 def _feature_level_of(file: Path, fields: dict[str, object]) -> int:
     if fields["format"] == _FORMAT_WITHOUT_LEVEL:
-        return AUTOMATIC_LEVEL_MAX
+        return _IMPLIED_LEVEL
     level = fields.get("feature_level")
-    if type(level) is not int or level <= AUTOMATIC_LEVEL_MAX:
-        raise unusable_error(file, f"feature_level is not an integer above {AUTOMATIC_LEVEL_MAX}")
+    if type(level) is not int or level <= _IMPLIED_LEVEL:
+        raise unusable_error(file, f"feature_level is not an integer above {_IMPLIED_LEVEL}")
     if level > SUPPORTED_FEATURE_LEVEL:
         raise unusable_error(
             file,
@@ -221,8 +223,7 @@ def next_identity(
             told_starts=(number,),
         )
     return replace(
-        found,
-        feature_level=max(found.feature_level, BASE_FEATURE_LEVEL),
+        at_base_level(found),
         node_id=node_id or found.node_id,
         bind_port=bind_port,
         boot_counter=found.boot_counter + 1,
@@ -230,6 +231,11 @@ def next_identity(
         clean=False,
         cluster_id=found.cluster_id or _new_cluster_id(),
     )
+
+
+def at_base_level(identity: Identity) -> Identity:
+    """Return an identity with at least the feature level that this version assumes."""
+    return replace(identity, feature_level=max(identity.feature_level, BASE_FEATURE_LEVEL))
 
 
 def _new_cluster_id() -> str:
@@ -246,10 +252,8 @@ def write_identity(path: Path, identity: Identity) -> None:
 
 def _stored_fields(identity: Identity) -> dict[str, object]:
     fields = {name: value for name, value in asdict(identity).items() if value is not None}
-    if identity.feature_level > AUTOMATIC_LEVEL_MAX:
-        return {"format": FORMAT} | fields
-    del fields["feature_level"], fields["created_level"], fields["has_authentication"]
-    return {"format": _FORMAT_WITHOUT_LEVEL} | fields
+    assert identity.feature_level >= BASE_FEATURE_LEVEL, "no older level is written"
+    return {"format": FORMAT} | fields
 
 
 def _checksum(fields: dict[str, object]) -> int:

@@ -13,7 +13,7 @@ import xxhash
 
 from sprawl.clock import SECOND_NS
 from sprawl.cluster.gossip import LAN, Address, GossipTiming, Member, State, Swim
-from sprawl.cluster.gossip.messages import SEAL_BYTES, Report, decoded, encoded
+from sprawl.cluster.gossip.messages import SEAL_BYTES, decoded, encoded
 from sprawl.limits import GOSSIP_DATAGRAM_BYTES_MAX
 
 MS = 1_000_000
@@ -103,10 +103,6 @@ class Network:
 
     def kill(self, name: str) -> None:
         self.nodes[name].is_up = False
-
-    def report(self, name: str, number: int, body: bytes, boot_counter: int = 1) -> None:
-        self.nodes[name].swim.report(Report(name, boot_counter, number, body))
-        self._perform(name, self.nodes[name])
 
     def slow(self, name: str, late_ms: tuple[float, float]) -> None:
         """Make a node alternate between running briefly and stalling for ``late_ms``."""

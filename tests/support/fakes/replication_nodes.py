@@ -13,6 +13,7 @@ from random import Random
 import orjson
 
 from sprawl._native import Engine, Replicas, SlotTable, slot_of
+from sprawl.cluster.control import levels
 from sprawl.cluster.control.commands import (
     ChangePlacement,
     Command,
@@ -27,7 +28,6 @@ from sprawl.cluster.links import Channel
 from sprawl.cluster.replication.effects import ReadRange
 from sprawl.cluster.replication.replicator import Replicator
 from sprawl.cluster.replication.snapshot_state import Step
-from sprawl.features import Feature
 from sprawl.node.wiring.replica_storage import replay
 
 NAMES = ("a", "b", "c")
@@ -236,7 +236,7 @@ class World:
         self._machine = Machine()
         self._count = itertools.count(1)
         self.nodes = {name: Node(name, self) for name in NAMES}
-        members = [Member(name, "h", at, 1, 1, Feature.SHARDING) for at, name in enumerate(NAMES)]
+        members = [Member(name, "h", at, 1, 1, levels.SHARDING) for at, name in enumerate(NAMES)]
         self.agree(CreateCluster("c", members[0], SigningKey(1, bytes(32))))
         for member in members[1:]:
             self.agree(Join(member))

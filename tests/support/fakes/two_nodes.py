@@ -93,7 +93,6 @@ class Node:
             self.node_id,
             self._send,
             listener.factory,
-            accepts_overdraft=lambda _: True,
             link_wait_s=0.05,
         )
         listener.use_forwarder(self.forwarding.open)

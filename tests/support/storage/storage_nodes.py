@@ -17,14 +17,13 @@ from typing import Any, Final, cast
 import pytest
 
 from sprawl._native import Replicas, SlotTable, slot_of
-from sprawl.cluster.control import ClusterState
+from sprawl.cluster.control import ClusterState, levels
 from sprawl.cluster.control.commands import Member
 from sprawl.cluster.links import Channel, Links
 from sprawl.cluster.placement import PlacedNode, placement_of
 from sprawl.cluster.slot_copies import BatchIds, SlotCopies
 from sprawl.cluster.surplus import SurplusSlots
 from sprawl.errors import Unavailable
-from sprawl.features import Feature
 from sprawl.limits import SLOTS_COUNT
 from sprawl.log.index.slot_entries import Batch, Envelopes, batches_of
 from sprawl.model import ALL_SLOTS, Absence, Slots, slots_of
@@ -65,7 +64,7 @@ KEPT: Final = tuple(topic for topic in TOPICS if topic not in PRUNED)
 
 
 def state_of(
-    node_id: str, holders: str, epoch: int, level: int = Feature.SHARDING - 1, members: str = NAMES
+    node_id: str, holders: str, epoch: int, level: int = levels.SHARDING - 1, members: str = NAMES
 ) -> ClusterState:
     """Return a node's cluster state for a slot table with the given storage nodes."""
     placed = tuple(map(PlacedNode, holders))
@@ -74,7 +73,7 @@ def state_of(
     return ClusterState(
         node_id,
         "c1",
-        {name: Member(name, "10.0.0.1", 1, 2, 1, Feature.SHARDING - 1) for name in members},
+        {name: Member(name, "10.0.0.1", 1, 2, 1, levels.SHARDING - 1) for name in members},
         SlotTable(list(holders), entries[:SLOTS_COUNT], epoch),
         feature_level=level,
         placement=placed,

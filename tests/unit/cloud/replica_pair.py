@@ -10,10 +10,9 @@ from pathlib import Path
 from sprawl._native import Replicas, SlotTable, slot_of
 from sprawl.cloud.store.location import StoreLocation
 from sprawl.cloud.tier import CloudTier
-from sprawl.cluster.control import ClusterState
+from sprawl.cluster.control import ClusterState, levels
 from sprawl.cluster.control.commands import Member
 from sprawl.cluster.tiering_rpc import TieringRpc
-from sprawl.features import Feature
 from sprawl.limits import SLOTS_COUNT
 from sprawl.worker.host import Worker
 from tests.support.fakes.linked_nodes import Node
@@ -102,7 +101,7 @@ async def two(
     await other.cloud.open()
     one.node.connect(other.node)
     await until(lambda: bool(one.node.links.node_ids and other.node.links.node_ids))
-    members = {name: Member(name, "127.0.0.1", 1, 1, 1, Feature.SHARDING) for name in (ONE, TWO)}
+    members = {name: Member(name, "127.0.0.1", 1, 1, 1, levels.SHARDING) for name in (ONE, TWO)}
     for side in sides:
         name = side.node.node_id
         side.state = ClusterState(name, members=members, table=table)

@@ -6,6 +6,7 @@ from itertools import chain, count
 import pytest
 import xxhash
 
+from sprawl.cluster.control import levels
 from sprawl.cluster.control.commands import (
     Boot,
     ChangePlacement,
@@ -20,7 +21,6 @@ from sprawl.cluster.control.commands import (
 )
 from sprawl.cluster.control.state_machine import Machine
 from sprawl.cluster.placement import PlacedNode, Placement
-from sprawl.features import Feature
 from sprawl.limits import SLOTS_COUNT
 
 
@@ -65,7 +65,7 @@ def test_the_result_is_pinned_because_all_versions_must_agree_on_it():
     assert xxhash.xxh3_64_hexdigest(repr(targets).encode()) == "0540f1f7bae21526"
 
 
-def member(name, boot=1, level=Feature.SHARDING, **labels):
+def member(name, boot=1, level=levels.SHARDING, **labels):
     return Member(name, "h", ord(name), 1, boot, level, **labels)
 
 
@@ -120,7 +120,7 @@ def test_a_node_that_restarted_since_its_invitation_is_not_admitted():
 
 def test_sharding_waits_until_all_members_are_upgraded():
     cluster = Cluster()
-    cluster.run(Boot(member("e", 2, Feature.SHARDING - 1)))
+    cluster.run(Boot(member("e", 2, levels.SHARDING - 1)))
     assert (cluster.admit("bcd"), cluster.placed) == ("unsupported", "")
 
 
@@ -141,7 +141,7 @@ def test_leader_overrides_need_upgraded_members_and_are_removed_with_their_node(
     cluster, command = Cluster(), OverrideLeaders(((1, "b"), (2, "c")))
     for name in "abcde":
         assert cluster.run(command) == "unsupported"
-        cluster.run(Boot(member(name, 2, Feature.LEADER_OVERRIDES)))
+        cluster.run(Boot(member(name, 2, levels.LEADER_OVERRIDES)))
     assert cluster.run(command) == "ok"
     assert cluster.run(OverrideLeaders(((1, "a"), (3, "z")))) == "unknown_member"
     cluster.run(Leave("c"))

@@ -16,7 +16,7 @@ from unittest.mock import ANY
 import pytest
 
 from sprawl.errors import StartError
-from sprawl.features import SUPPORTED_FEATURE_LEVEL
+from sprawl.features import BASE_FEATURE_LEVEL, SUPPORTED_FEATURE_LEVEL
 from sprawl.model import start_of
 from sprawl.node.data.directory import Directory, inspect_directory, open_directory
 
@@ -264,17 +264,14 @@ def test_invalid_identity_is_rejected_and_unchanged(
     assert (tmp_path / "node.json").read_bytes() == content
 
 
-def test_format_2_is_kept_until_the_level_is_raised(tmp_path: Path) -> None:
+def test_format_2_is_raised_to_the_base_level_without_counting_a_boot(tmp_path: Path) -> None:
     (tmp_path / "node.json").write_bytes(with_checksum(GOOD))
     with opened(tmp_path) as directory:
-        directory.record_start(last_log_boot=True)
-        assert directory.feature_level == 11
-        assert identity(tmp_path)["format"] == 2
-        assert "feature_level" not in identity(tmp_path)
-        directory.record_feature_level(12)
-    assert identity(tmp_path)["format"] == 3
-    with opened(tmp_path) as directory:
-        assert directory.feature_level == 12
+        assert directory.feature_level == BASE_FEATURE_LEVEL
+        assert (tmp_path / "node.json").read_bytes() == with_checksum(GOOD)
+        directory.raise_to_base_level()
+    raised = GOOD | {"format": 3, "feature_level": BASE_FEATURE_LEVEL}
+    assert {name: identity(tmp_path)[name] for name in raised} == raised
 
 
 def test_clean_flag_is_set_only_between_graceful_stop_and_next_start(tmp_path: Path) -> None:

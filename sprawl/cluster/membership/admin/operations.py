@@ -24,13 +24,11 @@ from sprawl.errors import (
     Conflict,
     ConnectionFailed,
     LinkBroken,
-    NotAvailable,
     NotFound,
     SprawlError,
     Timeout,
     Unavailable,
 )
-from sprawl.features import Feature
 from sprawl.limits import BALANCE_HISTORY_MAX
 
 # Request bodies on the ``TABLE`` channel.
@@ -169,8 +167,8 @@ class Admin:
                     raise Conflict(detail, code="last_replica")
         if node_id == self._node_id:
             await self._drainer.drain()
-        elif await self._links.call(node_id, Channel.TABLE, _DRAIN_REQUEST, 2 * DRAIN_TIMEOUT_S):
-            raise NotAvailable(f"the version of {node_id} cannot drain: stop it instead")
+        else:
+            await self._links.call(node_id, Channel.TABLE, _DRAIN_REQUEST, 2 * DRAIN_TIMEOUT_S)
 
     async def decommission(self, node_id: str, *, is_cancelled: bool) -> None:
         """Start moving all replicas off a member, or cancel that. Raises like ``drain``."""
@@ -191,13 +189,8 @@ class Admin:
 
     async def leader_moves(self) -> list[MoveRecord]:
         """Return the recent moves of every coordinator, past or present, that responds."""
-        peers = [
-            node_id
-            for node_id, member in self._raft.state.members.items()
-            if node_id in self._links.node_ids and member.supports(Feature.MOVE_HISTORY)
-        ]
         records = self._local_moves()
-        for history in await asyncio.gather(*map(self._peer_moves, peers)):
+        for history in await asyncio.gather(*map(self._peer_moves, self._links.node_ids)):
             records += history
         return sorted(records, key=lambda record: -record.time_ns)[:BALANCE_HISTORY_MAX]
 

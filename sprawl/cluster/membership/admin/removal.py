@@ -7,7 +7,7 @@ from typing import Final, NamedTuple
 
 from sprawl.clock import SystemClock
 from sprawl.cluster.addresses import format_address
-from sprawl.cluster.control import ClusterState
+from sprawl.cluster.control import ClusterState, levels
 from sprawl.cluster.control.commands import ForceRemove, Leave, Member
 from sprawl.cluster.control.state_machine import Outcome
 from sprawl.cluster.links import Links
@@ -18,7 +18,6 @@ from sprawl.cluster.membership.quorum import missing_majority, removal_blocker
 from sprawl.cluster.membership.raft_group import RaftGroup, no_cluster_error
 from sprawl.cluster.slot_copies import SlotCopies
 from sprawl.errors import Conflict, NotFound
-from sprawl.features import Feature
 from sprawl.model import short_id
 
 _log: Final = logging.getLogger("sprawl.cluster")
@@ -132,13 +131,12 @@ class Remover:
             return await self._continue_alone(node_id)
         if not self._can_elect():
             return await self._recover_quorum(node_id)
-        loss = assess_loss(state, [node_id])
         if (await self._raft.propose(Leave(node_id))).code == "last_replica":
-            await self._force_remove([node_id])
-        elif sole_count:
+            return await self._remove_with_loss(node_id)
+        if sole_count:
             detail = f"{sole_count} slots lose the messages that only {node_id} had"
             return Removal(detail=detail)
-        return _completed_removal([node_id], loss)
+        return _completed_removal([node_id], assess_loss(state, [node_id]))
 
     def _can_elect(self) -> bool:
         return not missing_majority(self._raft.state, self._links.node_ids)
@@ -219,47 +217,60 @@ class Remover:
             raise Conflict(outcome.detail, code="last_replica")
         return _completed_removal([lost_id], DataLoss())
 
+    async def _remove_with_loss(self, node_id: str) -> Removal:
+        """Remove a member by force, together with all that have not started since an upgrade."""
+        outdated = set(self._raft.state.members_below(levels.OFFSET_SKIPS))
+        lost = sorted({node_id, *outdated.intersection(self._record_forced_removal(node_id))})
+        if missing := sorted(outdated.difference(lost, self._links.node_ids, [self._me.node_id])):
+            return _pending_removal(node_id, levels.describe_loss_blockers(missing))
+        for name in lost:
+            await self._require_unreachable(name)
+        return await self._force_remove(lost)
+
     async def _recover_quorum(self, node_id: str) -> Removal:
         """Remove the lost members together, once the operator has forced the removal of each."""
+        lost = self._record_forced_removal(node_id)
+        if missing := ", ".join(self.recovery.missing(lost)):
+            cause = f"the cluster has no Raft majority and {missing} cannot be reached either"
+            return _pending_removal(node_id, cause)
+        for name in lost:
+            await self._require_unreachable(name)
+        await self.recovery.run(lost)
+        return await self._force_remove(lost)
+
+    def _record_forced_removal(self, node_id: str) -> list[str]:
+        """Note the operator's request, and return all members whose forced removal is pending."""
         state, now_s = self._raft.state, asyncio.get_running_loop().time()
         if node_id in state.members:
             self._pending_forced_removals[node_id] = state.members[node_id].boot_count, now_s
-        lost = sorted(
+        return sorted(
             name
             for name, (boot_count, since_s) in self._pending_forced_removals.items()
             if name in state.members and state.members[name].boot_count == boot_count
             if now_s - since_s < _PENDING_S and name not in self._links.node_ids
         )
-        if missing := self.recovery.missing(lost):
-            return Removal(
-                is_pending=True,
-                detail=f"nothing is removed yet, because the cluster has no Raft majority and "
-                f"{', '.join(missing)} cannot be reached either. Start each of them or, if it is "
-                f"permanently lost, remove it by force through this node within "
-                f"{_PENDING_S // 60} minutes; then repeat this request if {node_id} is still listed",
-            )
-        for name in lost:
-            await self._require_unreachable(name)
-        self._require_upgraded(lost)
-        await self.recovery.run(lost)
-        await self._force_remove(lost)
-        self._pending_forced_removals.clear()
-        return _completed_removal(lost, assess_loss(state, lost))
 
-    async def _force_remove(self, lost: Collection[str]) -> None:
-        self._require_upgraded(lost)
+    async def _force_remove(self, lost: Collection[str]) -> Removal:
+        # Raft would remove the members without recording the loss, and offsets would be reused.
+        # Survivors that were upgraded without a majority announce their level once there is one.
+        state = await self._raft.control.wait(
+            lambda state: set(state.members_below(levels.OFFSET_SKIPS)).issubset(lost)
+        )
         outcome = await self._raft.propose(ForceRemove(tuple(lost), SystemClock().now_ns()))
         if not outcome.is_ok:
             raise Conflict(outcome.detail, code="cannot_force")
+        for name in lost:
+            self._pending_forced_removals.pop(name, None)
+        return _completed_removal(lost, assess_loss(state, lost))
 
-    def _require_upgraded(self, lost: Collection[str]) -> None:
-        for name, member in self._raft.state.members.items():
-            if name not in lost and member.feature_level < Feature.FORCED_REMOVAL:
-                raise Conflict(
-                    f"{name} last joined with version 0.2.0 or earlier, which cannot apply this "
-                    "removal: upgrade it or, if the cluster has no majority, restore a backup",
-                    code="cannot_force",
-                )
+
+def _pending_removal(node_id: str, cause: str) -> Removal:
+    return Removal(
+        is_pending=True,
+        detail=f"nothing is removed yet, because {cause}. Start each of them or, if it is "
+        f"permanently lost, remove it by force through this node within {_PENDING_S // 60} "
+        f"minutes; then repeat this request if {node_id} is still listed",
+    )
 
 
 def _completed_removal(lost: Collection[str], loss: DataLoss) -> Removal:

@@ -108,11 +108,11 @@ class Bootstrap:
         """Return True if the seed has responded or is this node."""
         return self._seed_states[seed].is_self or self._seed_states[seed].response is not None
 
-    def feature_level_of(self, seed: str) -> int:
-        """Return the lowest level that a member of the seed's cluster announces."""
+    def response_of(self, seed: str) -> JoinResponse:
+        """Return the latest response of a seed that has responded."""
         response = self._seed_states[seed].response
         assert response is not None, "the seed must have responded"
-        return min((member.feature_level for member in response.members), default=0)
+        return response
 
     @property
     def has_other_seeds(self) -> bool:

@@ -22,6 +22,7 @@ from sprawl.cluster.membership.join_protocol import (
 )
 from sprawl.cluster.membership.joining.bootstrap import Abort, Bootstrap, Serve
 from sprawl.cluster.membership.joining.join_errors import JoinErrors, data_loss_message
+from sprawl.cluster.membership.joining.old_peers import is_old_cluster, old_cluster_error
 from sprawl.cluster.membership.joining.seed_query import query_seed
 from sprawl.cluster.membership.local_node import LocalNode
 from sprawl.cluster.membership.raft_group import RaftGroup
@@ -117,7 +118,7 @@ class Discovery:
                 if isinstance(decision, Abort):
                     raise StartError(data_loss_message(data, decision.seed), code="cannot_join")
                 if decision is not None:
-                    if await self._join(decision.seed, bootstrap.feature_level_of(decision.seed)):
+                    if await self._join(decision.seed, bootstrap.response_of(decision.seed)):
                         return True, {self._node.node_id}
                     bootstrap.on_rejected(decision.seed)
                     continue
@@ -215,15 +216,19 @@ class Discovery:
             return f"{prefix}; a majority of the seeds must be running"
         return f"{prefix}; start {first}, which bootstraps it"
 
-    async def _join(self, seed: str, cluster_level: int) -> bool:
+    async def _join(self, seed: str, cluster: JoinResponse) -> bool:
         """Ask a seed to admit this node. Return False if the request failed or was rejected.
 
         Retrying is safe: members have no link to this node until it serves, so it gets no slots.
+        Raises StartError if the seed runs an earlier release and its cluster is not finalized.
         """
+        if is_old_cluster(cluster):
+            raise old_cluster_error(self._addresses[seed])
         # An open group can only be a single-node cluster without user data.
         await self._raft.close()
         self._node.boots.record_announcement()
         # The node has no data. With the cluster's level, it can roll back whenever the others can.
+        cluster_level = min((member.feature_level for member in cluster.members), default=0)
         self._node.boots.record_feature_level(
             min(max(cluster_level, BASE_FEATURE_LEVEL), SUPPORTED_FEATURE_LEVEL)
         )
@@ -234,6 +239,7 @@ class Discovery:
             is_volatile=self._log is not None and self._log.is_volatile,
             replaces=self._node.boots.replaces,
             lacks_authentication=not self._node.has_authentication,
+            base_level=BASE_FEATURE_LEVEL,
         )
         try:
             response = await send_request(

@@ -18,6 +18,7 @@ from sprawl.cluster.membership.join_protocol import (
     encode,
 )
 from sprawl.cluster.membership.joining.discovery import Discovery
+from sprawl.cluster.membership.joining.old_peers import is_finalized
 from sprawl.cluster.membership.joining.resync import permanent_blocker, temporary_blocker
 from sprawl.cluster.membership.joining.split_brain import SplitBrainGuard
 from sprawl.cluster.membership.local_node import Lifecycle, LocalNode
@@ -26,6 +27,7 @@ from sprawl.cluster.membership.peers import Peers
 from sprawl.cluster.membership.quorum import missing_voters
 from sprawl.cluster.membership.raft_group import RaftGroup
 from sprawl.errors import LinkBroken, StartError, Unavailable
+from sprawl.features import BASE_FEATURE_LEVEL, BASE_RELEASE
 from sprawl.limits import SLOTS_COUNT
 from sprawl.model import short_id
 
@@ -104,6 +106,7 @@ class JoinHandler:
                 may_resync=may_resync,
                 is_forming=self._discovery.formation.is_pending,
                 node_time_ns=node_time_ns,
+                base_level=BASE_FEATURE_LEVEL,
                 created_level=self._node.boots.created_level,
             )
         )
@@ -190,6 +193,14 @@ class JoinHandler:
         if known is not None and known.feature_level < self._node.boots.feature_level:
             # Raft would still admit a node that cannot read this one's data.
             raise Unavailable("it has yet to announce its feature level", retry_after_s=1)
+        if request.base_level < BASE_FEATURE_LEVEL and not is_finalized(
+            raft.state.members.values()
+        ):
+            raise StartError(
+                f"this node runs version {BASE_RELEASE} or earlier, and the cluster is not "
+                f"finalized at feature level {BASE_FEATURE_LEVEL}; upgrade this node",
+                code="cannot_join",
+            )
         if not self._clock.is_synchronized:
             raise Unavailable("it has yet to compare its clock with its peers'", retry_after_s=1)
         await asyncio.to_thread(clear_alone, self._node.directory)

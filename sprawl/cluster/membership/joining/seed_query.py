@@ -16,12 +16,16 @@ _TIMEOUT_S: Final = 5.0
 
 
 class SeedResult(NamedTuple):
-    """The responses and errors from the addresses of a seed, other than this node's own."""
+    """The responses and errors from the addresses of a seed, other than this node's own.
+
+    ``incompatible`` has the addresses of nodes that share no link version with this one.
+    """
 
     responses: dict[Address, JoinResponse]
     errors: list[str]
     is_self: bool
     is_name: bool
+    incompatible: tuple[Address, ...] = ()
 
 
 async def resolve(seed: Address) -> list[Address]:
@@ -66,7 +70,7 @@ async def query_seed(links: Links, seed: str, request: JoinRequest) -> SeedResul
     except ConnectionFailed as error:
         return SeedResult({}, [error.detail], False, is_name)
     outcomes = dict(zip(addresses, await asyncio.gather(*map(query, addresses)), strict=True))
-    own = [address for address, outcome in outcomes.items() if _is_self(outcome)]
+    own = [address for address, outcome in outcomes.items() if _rejection_of(outcome) == "self"]
     scopes = {_scope(address) for address in own or addresses}
     responses = {at: one for at, one in outcomes.items() if isinstance(one, JoinResponse)}
     # A node often listens on only one of its name's IPv4, IPv6 and loopback addresses.
@@ -77,11 +81,13 @@ async def query_seed(links: Links, seed: str, request: JoinRequest) -> SeedResul
     ]
     # A rejection says more than a closed port.
     failures.sort(key=lambda error: not isinstance(error, LinkRefused))
-    return SeedResult(responses, [error.detail for error in failures], bool(own), is_name)
+    errors = [error.detail for error in failures]
+    incompatible = (at for at, one in outcomes.items() if _rejection_of(one) == "no_common_version")
+    return SeedResult(responses, errors, bool(own), is_name, tuple(incompatible))
 
 
-def _is_self(outcome: JoinResponse | SprawlError) -> bool:
-    return isinstance(outcome, LinkRefused) and outcome.members.get("reason") == "self"
+def _rejection_of(outcome: JoinResponse | SprawlError) -> object:
+    return outcome.members.get("reason") if isinstance(outcome, LinkRefused) else None
 
 
 def _scope(address: Address) -> tuple[int, bool]:

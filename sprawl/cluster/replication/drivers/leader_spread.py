@@ -5,13 +5,12 @@ import logging
 from collections.abc import Awaitable, Callable, Collection, Sequence
 from typing import Final
 
-from sprawl.cluster.control import ClusterState
+from sprawl.cluster.control import ClusterState, levels
 from sprawl.cluster.control.commands import Command, OverrideLeaders
 from sprawl.cluster.control.state_machine import Outcome
 from sprawl.cluster.leader_spread import plan_spread
 from sprawl.cluster.replication.replicator import Replicator
 from sprawl.errors import SprawlError
-from sprawl.features import Feature
 from sprawl.limits import CONTROL_PROPOSALS_MAX, LEADER_SPREAD_TIMEOUT_S
 from sprawl.model import COORDINATOR_SLOT
 
@@ -54,12 +53,12 @@ class LeaderSpread:
             _log.debug("The leaders of new partitions are not spread yet: %r", error)
 
     def _is_enabled(self) -> bool:
-        assignments, members = self._context.assignments, self._state().members.values()
+        assignments = self._context.assignments
         return (
             self._preferred.is_enabled
             and assignments.is_placed
             and len(assignments.placement.node_ids) > 2
-            and all(member.supports(Feature.LEADER_OVERRIDES) for member in members)
+            and not self._state().members_below(levels.LEADER_OVERRIDES)
         )
 
     def _target(self, slot: int) -> tuple[str, ...]:

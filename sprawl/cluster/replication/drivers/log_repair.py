@@ -100,8 +100,7 @@ class LogRepair:
         if outcome is Outcome.STAGED:
             self.restart("the corrupt log has been repaired")
         elif accepts_loss or is_led:
-            # An older Raft leader may have elected a stale replica.
-            await log.abandon(keeps_log=accepts_loss or bool(self.rpc.older))
+            await log.abandon(keeps_log=accepts_loss)
             _log.warning("The corrupt log cannot be repaired in place: fetching snapshots instead")
             if accepts_loss:
                 snapshots.accept_loss()

@@ -1,7 +1,7 @@
 """The peer requests of log repair: fetch copies of entries, and accept a data loss."""
 
 import asyncio
-from collections.abc import Collection, Sequence
+from collections.abc import Sequence
 from typing import Annotated, Final
 
 from msgspec import Meta, Struct, msgpack
@@ -44,13 +44,11 @@ def decode_request(body: bytes) -> FetchEntries | AcceptLoss | None:
 
 
 class RepairRpc:
-    """Sends repair requests to the other storage nodes, except the ``older`` ones."""
+    """Sends repair requests to the other storage nodes."""
 
     def __init__(self, replicator: Replicator, links: Links) -> None:
         self._replicator: Final = replicator
         self._links: Final = links
-        self.older: Collection[str] = ()
-        """The members whose feature level lacks these requests."""
 
     def _peers(self) -> list[str]:
         context = self._replicator.context
@@ -70,13 +68,13 @@ class RepairRpc:
             except SprawlError:
                 copies.unreachable.append(name)
 
-        await asyncio.gather(*(ask(name) for name in peers if name not in self.older))
+        await asyncio.gather(*map(ask, peers))
         return copies
 
     async def accept_loss(self) -> set[int]:
         """Tell all peers to accept the loss, and return the slots that were waiting for them.
 
-        Raises Conflict if a node that may have the messages is unreachable or older.
+        Raises Conflict if a node that may have the messages is unreachable.
         """
         peers, connected = self._peers(), self._replicator.context.connected
         if missing := ", ".join(short_id(name) for name in peers if name not in connected):
@@ -85,8 +83,6 @@ class RepairRpc:
                 "if it is permanently lost",
                 code="last_replica",
             )
-        if older := ", ".join(short_id(name) for name in peers if name in self.older):
-            raise Conflict(f"{older} runs an older version: upgrade it first", code="older_version")
         responses = [await self._call(name, AcceptLoss(), LossAccepted) for name in peers]
         return {slot for response in responses for slot in response.slots}
 

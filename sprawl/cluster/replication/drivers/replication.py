@@ -11,7 +11,7 @@ from typing import Any, Final
 
 from sprawl import jobs
 from sprawl.clock import SystemClock, until_next_tick
-from sprawl.cluster.control import ClusterState
+from sprawl.cluster.control import ClusterState, levels
 from sprawl.cluster.control.commands import Command, RecordLoss, SetFeatureLevel
 from sprawl.cluster.control.state_machine import Outcome
 from sprawl.cluster.links import Channel, Links
@@ -30,11 +30,11 @@ from sprawl.cluster.replication.replicator import Replicator
 from sprawl.cluster.replication.snapshot_state import Progress, Step
 from sprawl.cluster.subscription_rpc import SubscriptionRpc
 from sprawl.errors import (
+    Conflict,
     InvalidRequest,
     LinkBroken,
     SprawlError,
 )
-from sprawl.features import SUPPORTED_FEATURE_LEVEL, Feature
 from sprawl.idle_timer import IdleTimer
 from sprawl.limits import REPLICA_IDLE_TICK_INTERVAL, REPLICA_IDLE_TICKS, REPLICA_TICK_S
 from sprawl.model import short_id
@@ -197,15 +197,7 @@ class Replication:
             if state.members.get(name, known).boot_count != known.boot_count:
                 self._replicator.preferred.node_restarted(name)
         before, self._state = self._state.table, state
-        self._storage.replicas.takes_quorum = state.feature_level >= Feature.QUORUM
-        common_level = min(
-            (member.feature_level for member in state.members.values()),
-            default=SUPPORTED_FEATURE_LEVEL,
-        )
-        self._replicator.watchdog.is_enabled = common_level >= Feature.COMMIT_PROBES
-        self.log_repair.rpc.older = {
-            name for name, member in state.members.items() if not member.supports(Feature.REPAIR)
-        }
+        self._storage.replicas.takes_quorum = state.feature_level >= levels.QUORUM
         if state.table is not None:
             is_new = before is None or state.table.table_epoch != before.table_epoch
             if is_new and self._subscription_rpc.apply_table(state.slot_index):
@@ -230,10 +222,15 @@ class Replication:
         self._storage.replicas.expect_offset_reuse(self._now_ns())
 
     async def _record_loss(self, slots: Collection[int]) -> None:
-        if all(one.supports(Feature.OFFSET_SKIPS) for one in self._state.members.values()):
-            # Node time can still be in the past on a node that has not recovered its log.
-            at_ns = max(self._now_ns(), SystemClock().now_ns())
-            await self._propose_command(RecordLoss(tuple(sorted(slots)), at_ns))
+        if outdated := self._state.members_below(levels.OFFSET_SKIPS):
+            raise Conflict(
+                f"{levels.describe_loss_blockers(outdated)}: start each of them, or remove it if it "
+                "is permanently lost",
+                code="older_version",
+            )
+        # Node time can still be in the past on a node that has not recovered its log.
+        at_ns = max(self._now_ns(), SystemClock().now_ns())
+        await self._propose_command(RecordLoss(tuple(sorted(slots)), at_ns))
 
     def _suspend_retention(self) -> None:
         """Suspend retention, because subscriptions unknown to this node may need old messages."""
@@ -476,11 +473,11 @@ class Replication:
     def _enable_quorum_if_requested(self) -> None:
         """Enable durability level ``quorum`` for the cluster once a client requests it."""
         state = self._state
-        if state.feature_level < Feature.QUORUM and self._storage.replicas.misses_quorum:
+        if state.feature_level < levels.QUORUM and self._storage.replicas.misses_quorum:
             # Only clusters that use the level need the stricter elections after a crash.
             why = "a client requested it"
             self._warn_once("quorum", "Enabling durability level quorum", why)
-            self._replicator.proposals.submit_if_idle(SetFeatureLevel(Feature.QUORUM))
+            self._replicator.proposals.submit_if_idle(SetFeatureLevel(levels.QUORUM))
 
     def _warn_once(self, key: str, what: str, why: str) -> None:
         """Log a warning, unless the last one with this key had the same reason."""

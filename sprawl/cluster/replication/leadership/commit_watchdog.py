@@ -55,8 +55,6 @@ class CommitWatchdog:
         health: NodeHealth,
         lag: FollowerLag,
     ) -> None:
-        self.is_enabled = True
-        """Whether all members support ``Feature.COMMIT_PROBES``."""
         self._context = context
         self._log = log
         self._effects = effects
@@ -84,7 +82,7 @@ class CommitWatchdog:
     def peer_disconnected(self, node_id: str) -> None:
         """Record that a follower's link closed, which also loses its pending probe."""
         context = self._context
-        if self.is_enabled and context.is_active and not self.is_backing_off:
+        if context.is_active and not self.is_backing_off:
             # Links can be reset several times between two checks.
             self._choose_slot(is_urgent=True)
         if follower := self._followers.get(node_id):
@@ -125,7 +123,7 @@ class CommitWatchdog:
         elif is_deposed and 0 <= context.ticks - self._backoff_until_tick < self._backoff_ticks:
             # Failing links can cause the next failover before any slot awaits a commit.
             self._back_off("This node lost its slots again after stalled commits")
-        elif self.is_enabled and not context.ticks % limits.REPLICA_PROBE_TICKS:
+        elif not context.ticks % limits.REPLICA_PROBE_TICKS:
             self._choose_slot()
             if self._watched is not None:
                 self._probe_followers(*self._watched[:2])

@@ -112,9 +112,12 @@ PROGRAMS: Final = {
     # Uses an unsupported peer protocol version.
     "later": _patched(
         "from sprawl.cluster.links.hello import Hello; "
-        "Hello.__init__.__defaults__ = (False, (5, 5), 8)"
+        "Hello.__init__.__defaults__ = (False, (5, 5), 8, 99)"
     ),
-    # A new directory starts at the level of 0.5.0, as after an upgrade that is not finalized.
+    # Supports one more feature level.
+    "next-level": _patched(f"from {__name__} import upgrading; upgrading.support_next_level()"),
+    # As above, but a new directory starts below it, as after an upgrade that is not finalized. In
+    # the source tree of 0.6.0, it starts at level 11.
     "unfinalized": _patched(f"from {__name__} import upgrading; upgrading.start_unfinalized()"),
     # Crashes at the step of a finalization that CRASH_STEP names.
     "finalization-crash": _patched(f"from {__name__} import upgrading; upgrading.crash_at_step()"),

@@ -1,24 +1,35 @@
-"""Patches for tests of an upgrade that is not finalized."""
+"""Patches that give a node one more feature level, as the next change of a format will."""
 
 import os
 import signal
+import sys
 from dataclasses import replace
 
-from sprawl.cluster.membership.admin.finalization import Finalizer
+from sprawl.cluster.membership.admin import finalization
 from sprawl.cluster.membership.joining.discovery import Discovery
-from sprawl.features import AUTOMATIC_LEVEL_MAX
+from sprawl.features import BASE_FEATURE_LEVEL, SUPPORTED_FEATURE_LEVEL
 from sprawl.node.data import directory
 
+NEXT_LEVEL = SUPPORTED_FEATURE_LEVEL + 1
 STEPS = ("before-check", "after-check", "before-write", "after-write", "after-boot")
 """Only the coordinator of a finalization reaches the first two."""
 
 
+def support_next_level():
+    for name, module in list(sys.modules.items()):
+        if name.startswith("sprawl") and "SUPPORTED_FEATURE_LEVEL" in vars(module):
+            module.SUPPORTED_FEATURE_LEVEL = NEXT_LEVEL
+    finalization._REQUEST = finalization.FINALIZE_PREFIX + b"%d" % NEXT_LEVEL
+
+
 def start_unfinalized():
+    """Create a new directory at the base level, as the previous release would have."""
+    support_next_level()
     original = directory.next_identity
 
     def next_identity(found, *arguments):
         identity = original(found, *arguments)
-        return identity if found else replace(identity, feature_level=AUTOMATIC_LEVEL_MAX)
+        return identity if found else replace(identity, feature_level=BASE_FEATURE_LEVEL)
 
     directory.next_identity = next_identity
     Discovery._take_newest_level = lambda _: None
@@ -30,14 +41,14 @@ def _crash_if(step):
 
 
 def _surround(name, before, after):
-    original = getattr(Finalizer, name)
+    original = getattr(finalization.Finalizer, name)
 
     async def surrounded(self):
         _crash_if(before)
         await original(self)
         _crash_if(after)
 
-    setattr(Finalizer, name, surrounded)
+    setattr(finalization.Finalizer, name, surrounded)
 
 
 def crash_at_step():
@@ -48,7 +59,7 @@ def crash_at_step():
 
     def record_and_crash(self, level):
         record(self, level)
-        if level > AUTOMATIC_LEVEL_MAX:
+        if level == NEXT_LEVEL:
             _crash_if("after-write")
 
     directory.Directory.record_feature_level = record_and_crash

@@ -22,7 +22,6 @@ from sprawl.cluster.control.commands import (
 from sprawl.cluster.control.consensus import Consensus
 from sprawl.cluster.control.state import ClusterState
 from sprawl.cluster.control.state_machine import Outcome
-from sprawl.features import Feature
 
 STEP_NS = 10_000_000
 # The replicas of this slot determine the voters. Tests change other slots.
@@ -33,8 +32,8 @@ def member(node_id: str, boot_count: int = 1, feature_level: int = 1) -> Member:
     return Member(node_id, "127.0.0.1", 7000 + ord(node_id[-1]), 8000, boot_count, feature_level)
 
 
-def found(node_id: str, feature_level: int = 1) -> CreateCluster:
-    return CreateCluster("c" * 32, member(node_id, 1, feature_level), SigningKey(1, bytes(32)))
+def found(node_id: str) -> CreateCluster:
+    return CreateCluster("c" * 32, member(node_id), SigningKey(1, bytes(32)))
 
 
 def vote(*names: str, epoch: int = 1) -> Command:
@@ -114,14 +113,14 @@ class Cluster:
 
     def form(self, *names: str, quiesces: bool = False) -> None:
         """Bootstrap the first node, join the others, and wait until the voters are stable."""
-        level = Feature.QUIESCENCE if quiesces else 1
         self.start(names[0], names[:1])
-        assert self.do(names[0], found(names[0], level)).is_ok
+        assert self.do(names[0], found(names[0])).is_ok
         for name in names[1:]:
             self.start(name, self.states[names[0]].voters)
-            assert self.do(names[0], Join(member(name, 1, level))).is_ok
+            assert self.do(names[0], Join(member(name))).is_ok
         assert self.do(names[0], vote(*names)).is_ok
-        self.set_live(names)
+        if quiesces:
+            self.set_live(names)
         count = (1, 2, 3, 3, 5)[min(5, len(names)) - 1]
         self.until(lambda: all(len(self.states[n].voters) == count for n in names))
 

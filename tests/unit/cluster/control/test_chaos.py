@@ -14,7 +14,6 @@ from sprawl.cluster.control import consensus
 from sprawl.cluster.control.commands import Barrier, Join, Leave, SlotPlan, change_slots
 from sprawl.cluster.control.engine import Engine
 from sprawl.cluster.control.state_machine import Outcome
-from sprawl.features import Feature
 from tests.unit.cluster.control.cluster import Cluster, Killed, member
 
 NAMES = "abcde"
@@ -64,8 +63,7 @@ def _run(folder: Path, seed: int, disk: Disk | None = None) -> str:
     cluster = Cluster(folder, seed)
     count = rng.choice((3, 3, 4, 5))
     names = NAMES[:count]
-    level = Feature.QUIESCENCE if seed % 2 else 1
-    cluster.form(*names, quiesces=level > 1)
+    cluster.form(*names, quiesces=seed % 2 == 1)
     cut: set[tuple[str, str]] = set()
     late: list[tuple[str, str, bytes]] = []
     loss = rng.choice((0, 0.05, 0.3))
@@ -88,7 +86,7 @@ def _run(folder: Path, seed: int, disk: Disk | None = None) -> str:
     if disk is not None:
         disk.chance = 0.01
     for _ in range(rng.randrange(10, 40)):
-        if level > 1:
+        if seed % 2:
             # Liveness is only a hint, and may be wrong.
             cluster.set_live(rng.sample(names, rng.randint(1, count)))
         event = rng.random()
@@ -116,7 +114,7 @@ def _run(folder: Path, seed: int, disk: Disk | None = None) -> str:
         elif event < 0.87 and cluster.nodes:
             # Remove or rejoin a node. It becomes a voter again once it is assigned a slot.
             name, boots = rng.choice(names), boots + 1
-            change = rng.choice((Leave(name), Join(member(name, boots, level))))
+            change = rng.choice((Leave(name), Join(member(name, boots))))
             cluster.propose(rng.choice(sorted(cluster.nodes)), change)
         elif cluster.nodes:
             node = rng.choice(sorted(cluster.nodes))
@@ -146,7 +144,7 @@ def _run(folder: Path, seed: int, disk: Disk | None = None) -> str:
         # Propose on every node, because a removed node's proposals are never committed.
         key = b"J" * 15 + name.encode()
         for node in cluster.nodes:
-            cluster.propose(node, Join(member(name, boots, level)), key)
+            cluster.propose(node, Join(member(name, boots)), key)
         cluster.until(functools.partial(cluster.outcomes.__contains__, key))
         # A storage node is already a member, so its Join may be rejected.
         assert cluster.outcomes[key].code in {"ok", "stale_boot"}

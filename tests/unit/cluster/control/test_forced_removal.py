@@ -3,6 +3,7 @@
 import pytest
 from msgspec import structs
 
+from sprawl.cluster.control import levels
 from sprawl.cluster.control.commands import (
     Barrier,
     Boot,
@@ -11,7 +12,6 @@ from sprawl.cluster.control.commands import (
     SlotPlan,
     change_slots,
 )
-from sprawl.features import Feature
 from sprawl.limits import SLOTS_COUNT
 from tests.unit.cluster.control.cluster import VOTERS_SLOT, Cluster, member
 
@@ -112,7 +112,7 @@ def _members(cluster: Cluster, *names: str) -> Cluster:
     """Form a cluster whose members all support a forced removal."""
     cluster.form(*names)
     for name in names:
-        upgraded = structs.replace(member(name, 2), feature_level=Feature.FORCED_REMOVAL)
+        upgraded = structs.replace(member(name, 2), feature_level=levels.FORCED_REMOVAL)
         assert cluster.do(names[0], Boot(upgraded)).is_ok
     cluster.run(1)
     return cluster

@@ -5,10 +5,10 @@ from collections import Counter
 import pytest
 
 from sprawl.clock import SECOND_NS
-from sprawl.cluster.control.commands import Barrier, Join
-from sprawl.cluster.control.wire import Append, Quiesced, Stalled, decode_frame, encode_frame
+from sprawl.cluster.control.commands import Barrier
+from sprawl.cluster.control.wire import Append, Stalled, decode_frame, encode_frame
 from sprawl.cluster.membership.raft_liveness import RaftLiveness
-from tests.unit.cluster.control.cluster import Cluster, member
+from tests.unit.cluster.control.cluster import Cluster
 
 
 @pytest.fixture
@@ -89,15 +89,6 @@ def test_a_one_sided_suspicion_only_resumes_regular_heartbeats(idle, name):
     idle.nodes[name].set_live_peers(frozenset(), idle.now_ns)
     idle.run(3)
     assert all(idle.states[name] is state for name, state in states.items())
-
-
-def test_a_group_with_an_older_member_does_not_quiesce(cluster):
-    cluster.form(*"abc")
-    assert cluster.do("a", Join(member("d", feature_level=10))).is_ok
-    cluster.start("d", "abc")
-    cluster.set_live("abcd")
-    cluster.run(1)
-    assert not any(isinstance(decode_frame(body), Quiesced) for *_, body in cluster.trace)
 
 
 def test_entries_in_flight_are_not_sent_again(idle):

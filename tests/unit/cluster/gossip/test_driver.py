@@ -326,15 +326,3 @@ async def test_local_timing_is_used_while_all_members_are_on_one_host(nodes: Nod
     assert first._swim.timing is LAN
     await third.leave()
     await until(lambda: first._swim.timing is LOCAL)
-
-
-async def test_peers_receive_the_latest_report(nodes: Nodes) -> None:
-    first = nodes.start("a")
-    second = nodes.start("b", seed(first))
-    await until(lambda: alive(first) == alive(second) == ["a", "b"])
-    for body in (b"idle", bytes(1_000)):
-        first.report(body)
-        await until(lambda body=body: second.reports() == {"a": body})
-    assert first.reports() == {}
-    with pytest.raises(ValueError, match="1001 bytes exceeds gossip_report_bytes_max 1000"):
-        first.report(bytes(1_001))

@@ -154,6 +154,11 @@ def test_hello_round_trips_and_ignores_trailing_bytes(
     assert Hello.decode(hello.encode() + later) == hello
 
 
+def test_hello_of_an_earlier_release_has_no_base_level() -> None:
+    hello = Hello(ONE, bytes(32), bytes(32))
+    assert Hello.decode(hello.encode()[:-1]) == replace(hello, base_level=0)
+
+
 @given(st.binary(max_size=400))
 def test_random_bytes_decode_as_a_hello_or_raise_link_broken(data: bytes) -> None:
     with suppress(LinkBroken):

@@ -12,8 +12,7 @@ from sprawl.cluster.diagnosis import node_problems
 from sprawl.cluster.links import Channel
 from sprawl.cluster.load import LOAD_REQUEST, Load, encode_load
 from sprawl.cluster.membership.peer_monitor import PeerMonitor
-from sprawl.cluster.rates import Rates, encode_rates
-from sprawl.features import Feature
+from sprawl.cluster.rates import Rates
 from tests.support.fakes.linked_nodes import Node, until
 
 IDLE = Load(0, 0, 0, 0, 0, 0, 0, 0, 0)
@@ -23,12 +22,10 @@ class Monitored(Node):
     def __init__(self, node_id, state):
         super().__init__(node_id)
         self.state, self.load, self.now_ns = state, IDLE, 0
-        self.requests, self.udp_sent, self.udp_received = [], [], {}
-        gossip = SimpleNamespace(report=self.udp_sent.append, reports=lambda: self.udp_received)
+        self.requests = []
         self.monitor = PeerMonitor(
             self.links,
             state=lambda: state,
-            gossip=lambda: gossip,
             load=lambda: self.load,
             now_ns=lambda: self.now_ns,
             rng=Random(1),
@@ -51,7 +48,7 @@ class Monitored(Node):
 async def three(monkeypatch):
     for name in ("_EXCHANGE_TIMEOUT_S", "_POLL_TIMEOUT_S"):
         monkeypatch.setattr(f"sprawl.cluster.membership.peer_monitor.{name}", 60)
-    members = {name: Member(name, "h", 1, 2, 1, Feature.LOAD_GOSSIP) for name in "abc"}
+    members = {name: Member(name, "h", 1, 2, 1) for name in "abc"}
     state = SimpleNamespace(members=members, storage_nodes=set(members), table=None)
     a, b, c = nodes = [await Monitored(name, state).start() for name in members]
     for node in nodes:
@@ -80,7 +77,6 @@ async def test_idle_round_sends_one_request(three):
     for count in (2, 3, 4):
         await a.run_round()
         assert len(b.requests + c.requests) == count
-    assert not a.udp_sent
 
 
 async def test_problem_that_only_a_poll_saw_is_cleared(three):
@@ -108,18 +104,6 @@ async def test_certificate_expiry_and_renewal_reach_all_peers_in_one_round(three
         for peer in (b, c):
             problems = node_problems("a", peer.monitor.latest().loads["a"])
             assert [problem.code for problem in problems] == codes
-
-
-async def test_older_member_is_polled_and_exchanges_rates_over_udp(three):
-    a, b, _ = three
-    a.state.members["b"] = Member("b", "h", 1, 2, 1, Feature.LOAD_GOSSIP - 1)
-    a.udp_received["b"] = encode_rates(Rates(appended_per_s=7))
-    for _ in range(3):
-        await a.run_round()
-    assert b.requests == 3 * [LOAD_REQUEST]
-    assert a.monitor.eligible_rates()["b"].appended_per_s == 7
-    a.monitor.report_rates(Rates())
-    assert a.udp_sent == [encode_rates(Rates())]
 
 
 async def test_node_finds_in_one_round_that_its_clock_has_jumped(three):

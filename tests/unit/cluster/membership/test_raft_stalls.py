@@ -13,7 +13,6 @@ from sprawl.cluster.control import Control
 from sprawl.cluster.control.consensus import Consensus
 from sprawl.cluster.control.wire import Stalled, decode_frame
 from sprawl.cluster.membership.raft_group import RaftGroup
-from sprawl.features import Feature
 from tests.support.polling import async_until
 from tests.unit.cluster.control.cluster import member
 
@@ -64,7 +63,7 @@ class Node:
 async def leader(tmp_path):
     node = Node(tmp_path)
     await node.control.start()
-    members = {name: member(name, 1, Feature.QUIESCENCE) for name in "abcd"}
+    members = {name: member(name) for name in "abcd"}
     node.set_state(leader_id="a", members=members)
     yield node
     await node.control.stop()
@@ -89,9 +88,8 @@ async def test_a_stall_of_the_whole_process_is_not_reported(leader):
         assert not any(leader.heartbeat(is_late=late) for late in (False, True, False))
 
 
-@pytest.mark.parametrize("changes", [{"leader_id": "b"}, {"members": {"b": member("b")}}])
-async def test_no_report_from_a_follower_or_to_an_older_member(leader, changes):
-    leader.set_state(**changes)
+async def test_no_report_from_a_follower(leader):
+    leader.set_state(leader_id="b")
     async with leader.hung():
         assert not any(leader.heartbeat() for _ in range(3))
 

@@ -11,7 +11,7 @@ import pytest
 
 from sprawl._native import Engine, Replicas, SlotTable
 from sprawl.broker.topics.config import put_topic
-from sprawl.cluster.control import ClusterState
+from sprawl.cluster.control import ClusterState, levels
 from sprawl.cluster.control.commands import Member, SetFeatureLevel
 from sprawl.cluster.links import Channel
 from sprawl.cluster.placement import PlacedNode
@@ -19,7 +19,6 @@ from sprawl.cluster.replication import Replication
 from sprawl.cluster.replication.drivers import admission_rpc
 from sprawl.cluster.replication.drivers import replication as driver
 from sprawl.errors import LinkBroken, Unavailable
-from sprawl.features import Feature
 from sprawl.limits import REPLICA_IDLE_TICKS, REPLICA_MESSAGE_BYTES, SLOTS_COUNT
 from tests.support.fakes.linked_nodes import Node, spawn, until
 
@@ -249,7 +248,7 @@ async def test_quorum_level_is_enabled_on_first_use() -> None:
     table = SlotTable(["a", "b", "c"], [(0, 1, [0, 1, 2], 0b111)] * SLOTS_COUNT, 1)
 
     def learn(level: int) -> None:
-        members = {name: Member(name, "h", 1, 1, 1, Feature.SHARDING) for name in "abc"}
+        members = {name: Member(name, "h", 1, 1, 1, levels.SHARDING) for name in "abc"}
         state = ClusterState(
             "a", "c1", members=members, table=table, feature_level=level, leader_id="a"
         )
@@ -266,8 +265,8 @@ async def test_quorum_level_is_enabled_on_first_use() -> None:
         assert not agree.called
         replication._enable_quorum_if_requested()
         await until(lambda: agree.called)
-        agree.assert_called_once_with(SetFeatureLevel(Feature.QUORUM))
-        learn(Feature.QUORUM)
+        agree.assert_called_once_with(SetFeatureLevel(levels.QUORUM))
+        learn(levels.QUORUM)
         assert engine.ask_quorum()
     finally:
         await node.links.stop()

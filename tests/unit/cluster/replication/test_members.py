@@ -9,9 +9,9 @@ import pytest
 
 from sprawl import limits
 from sprawl._native import SlotTable, slot_of
+from sprawl.cluster.control import levels
 from sprawl.cluster.control.commands import ChangeSlots, Join, Leave, Member, encode_request
 from sprawl.cluster.links import Channel
-from sprawl.features import Feature
 from sprawl.limits import SLOTS_COUNT
 from tests.support.fakes import replication_nodes
 from tests.support.fakes.replication_nodes import Node, World
@@ -310,7 +310,7 @@ def test_candidate_that_loses_its_log_is_not_assigned_on_old_acks(
     for other in "abc":
         world.cut("d", other)
     world.nodes["d"] = Node("d", world)
-    world.agree(Join(Member("d", "h", 3, 1, 1, Feature.SHARDING)))
+    world.agree(Join(Member("d", "h", 3, 1, 1, levels.SHARDING)))
     while world.decide():
         pass
     assert world.copies()["d"] == 0
