@@ -1,9 +1,11 @@
-"""Until an upgrade is finalized, every node can return to the previous release and lose nothing."""
+"""Until an upgrade is finalized, every node can return to the previous release and lose nothing.
 
-import hashlib
+The tests of finalization itself give this version one more feature level, so that it has one to
+finalize.
+"""
+
 import json
 import random
-import shutil
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from threading import Event
@@ -11,7 +13,7 @@ from threading import Event
 import httpx
 import pytest
 
-from sprawl.features import AUTOMATIC_LEVEL_MAX, SUPPORTED_FEATURE_LEVEL
+from sprawl.features import BASE_FEATURE_LEVEL, SUPPORTED_FEATURE_LEVEL
 from tests.accounting import operations as op
 from tests.accounting.context import Context
 from tests.accounting.deployment import Deployment as AccountedCluster
@@ -21,6 +23,7 @@ from tests.celery_transport.deployment import Deployment as CeleryApp
 from tests.celery_transport.deployment import broker_url
 from tests.cluster.backup_workload import bucket_options
 from tests.compat.builds import with_release
+from tests.compat.old_logs import file_contents
 from tests.compat.traffic import Traffic
 from tests.compat.versions import (
     CURRENT,
@@ -31,13 +34,14 @@ from tests.compat.versions import (
     run_ctl_of,
     until_healthy,
 )
-from tests.support.api.backups import create_backup, move_to, restore_and_start
+from tests.support.api.backups import create_backup, move_to
 from tests.support.api.calls import ask, payloads, store
 from tests.support.api.upgrades import finalize, until_level
 from tests.support.cloud.queries import settings_of
 from tests.support.nodes.cluster import close_and_report
 from tests.support.nodes.process import StartFailed
 from tests.support.nodes.sprawlctl import ctl
+from tests.support.nodes.variants.upgrading import NEXT_LEVEL
 from tests.support.polling import until
 
 pytestmark = [
@@ -86,7 +90,6 @@ def _rolling_restart(root, size, *, is_first_killed=False):
 def _finalize(context):
     finalize(context.deployment.nodes[-1])
     until_level(context.deployment.nodes, SUPPORTED_FEATURE_LEVEL)
-    context.deployment.has_job_state = True
 
 
 @pytest.mark.parametrize("size", [1, 3, 5], ids=["one-node", "three-nodes", "five-nodes"])
@@ -104,7 +107,6 @@ def test_rollback_accounts_for_every_message(release, nodes, tmp_path, size):
         *(*_JOBS, _finalize, *_JOBS, op.move_to_cloud, op.restart),
     ]
     with closing(AccountedCluster(nodes, size, tmp_path / "bucket", seed=1)) as deployment:
-        deployment.has_job_state = False
         model = Model(is_cluster=size > 1, has_bucket=True)
         context = Context(deployment, random.Random(1), model)
         try:
@@ -140,16 +142,17 @@ def test_clients_run_through_every_transition(release, nodes, tmp_path):
             until(lambda: len(app.runs()) >= goal or sender.done(), timeout_s=180)
 
         try:
-            for root, state in (CURRENT, "pending"), (release, None), (CURRENT, "pending"):
+            upgrade = CURRENT, "next-level", "pending"
+            for root, program, state in upgrade, (release, "sprawl", "none"), upgrade:
                 for node in cluster:
                     wait_for_progress()
-                    restart_with(root, node, cluster)
+                    restart_with(root, node, cluster, program)
                     if root == CURRENT and node is cluster[0]:
                         _assert_in_progress(cluster)
-                assert ask(cluster[0], "/v1/cluster?load=true").get("upgrade") == state
+                assert ask(cluster[0], "/v1/cluster?load=true")["upgrade"] == state
             assert ctl(cluster[0], "doctor").returncode == 0
             assert ctl(cluster[1], "cluster", "upgrade").returncode == 0
-            until_level(cluster, SUPPORTED_FEATURE_LEVEL)
+            until_level(cluster, NEXT_LEVEL)
             wait_for_progress()
         finally:
             stop.set()
@@ -167,12 +170,10 @@ def _assert_in_progress(cluster):
     assert described["upgrade"] == "in_progress"
     versions = [member["version"] for member in described["members"]]
     assert versions == [described["version"], PREVIOUS, PREVIOUS]
-    response = httpx.post(f"{new.url}/v1/cluster:upgrade", timeout=60)
-    assert (response.status_code, response.json()["code"]) == (409, "older_version")
-    for option in "--yes", "--dry-run":
-        error = ctl(old, "cluster", "upgrade", option).stderr
-        assert f"node {old.name} runs version {PREVIOUS}: upgrade every node first" in error
-    assert old.name in ctl(new, "cluster", "upgrade", "--dry-run").stderr
+    for node in new, old:
+        response = httpx.post(f"{node.url}/v1/cluster:upgrade", timeout=60)
+        assert (response.status_code, response.json()["code"]) == (409, "older_version")
+        assert old.name in ctl(node, "cluster", "upgrade", "--dry-run").stderr
 
 
 def test_released_tools_work_until_finalization_and_a_new_member_rolls_back(
@@ -188,7 +189,7 @@ def test_released_tools_work_until_finalization_and_a_new_member_rolls_back(
     joined.root = CURRENT
     joined.start()
     until_healthy(cluster := [*cluster, joined])
-    until_level(cluster, AUTOMATIC_LEVEL_MAX)
+    until_level(cluster, BASE_FEATURE_LEVEL)
     store(joined, "t", "new")
     assert ctl(first, "tier", "move", "t", "--to", "cloud").returncode == 0
     until(lambda: ask(first, "/v1/topics/t")["partitions"][0]["tiers"]["cloud"]["messages"] == 2)
@@ -211,25 +212,20 @@ def test_released_tools_work_until_finalization_and_a_new_member_rolls_back(
     assert_understood(cluster)
 
 
-def _digests(folder):
-    files = (path for path in folder.rglob("*") if path.is_file())
-    return {path: hashlib.sha256(path.read_bytes()).digest() for path in files}
-
-
 @pytest.mark.parametrize("size", [1, 3], ids=["one-node", "three-nodes"])
 def test_the_release_rejects_a_finalized_directory_and_changes_nothing(release, nodes, size):
     cluster = _start(nodes, size)
     last = cluster[-1]
     store(last, "t", "kept")
     for node in cluster:
-        restart_with(CURRENT, node, cluster)
+        restart_with(CURRENT, node, cluster, "next-level")
     finalize(last)
     last.kill()
-    before, last.root = _digests(last.directory), release
-    with pytest.raises(StartFailed, match="format 3, this version reads 2"):
+    before, last.root, last.program = file_contents(last.directory), release, "sprawl"
+    with pytest.raises(StartFailed, match="a finalized upgrade cannot be rolled back"):
         last.start()
-    assert _digests(last.directory) == before
-    last.root = CURRENT
+    assert file_contents(last.directory) == before
+    last.root, last.program = CURRENT, "next-level"
     last.start()
     until_healthy(cluster)
     assert payloads(last, "t") == ["kept"]
@@ -237,27 +233,15 @@ def test_the_release_rejects_a_finalized_directory_and_changes_nothing(release, 
 
 def test_released_tools_restore_no_part_of_finalized_data(release, nodes, tmp_path):
     (node,) = _start(nodes, 1, **settings_of(tmp_path / "objects"))
-    restart_with(CURRENT, node, [node])
+    restart_with(CURRENT, node, [node], "next-level")
     finalize(node)
     store(node, "t", "kept")
-    run_ctl_of(release, "backup", "create", tmp_path / "by-old", "-n", node.url)
     move_to("cloud", node, "t")
-    create_backup(node, tmp_path / "by-new")
-    # The release cannot verify a segment that has no SHA-256.
-    words = "backup", "create", tmp_path / "rejected", "-n", node.url
-    assert "manifest version 3" in run_ctl_of(release, *words, status=1).stderr
-    assert not (tmp_path / "rejected").exists()
+    create_backup(node, backup := tmp_path / "backup")
     assert node.stop() == 0
     target, options = tmp_path / "target", bucket_options(tmp_path / "restored-objects")
-    nodes.root = CURRENT
-    for name, error in ("by-new", "backup format 4"), ("by-old", "malformed"):
-        words = "backup", "restore", tmp_path / name, "--path", target, *options
-        assert error in run_ctl_of(release, *words, status=1).stderr
-        assert not target.exists()
-        restored = nodes.make(name + "-node", **settings_of(tmp_path / "restored-objects"))
-        restore_and_start(restored, tmp_path / name, *options)
-        assert ask(restored, "/v1/cluster")["feature_level"] == SUPPORTED_FEATURE_LEVEL
-        assert payloads(restored, "t") == ["kept"]
-    bucket = bucket_options(shutil.copytree(tmp_path / "objects", tmp_path / "copy"))
-    run_ctl_of(release, "tier", "restore", "--path", target, *bucket, status=1)
+    words = "backup", "restore", backup, "--path", target, *options
+    assert "too new for this sprawlctl" in run_ctl_of(release, *words, status=1).stderr
+    words = "tier", "restore", "--path", target, *bucket_options(tmp_path / "objects")
+    assert f"feature level {NEXT_LEVEL}" in run_ctl_of(release, *words, status=1).stderr
     assert not target.exists()

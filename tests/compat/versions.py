@@ -46,10 +46,10 @@ def until_healthy(cluster):
     until(lambda: not any(ask(node, "/health")["problems"] for node in cluster), timeout_s=SETTLE_S)
 
 
-def restart_with(root, node, cluster):
+def restart_with(root, node, cluster, program="sprawl"):
     """Restart a member with another source tree, and wait until the cluster is healthy."""
     assert node.stop() == 0
-    node.root = root
+    node.root, node.program = root, program
     node.start()
     until_healthy(cluster)
 

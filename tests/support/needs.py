@@ -17,7 +17,7 @@ from pathlib import Path
 
 _ROOT = Path(__file__).resolve().parents[2]
 # The first release. A checkout that contains it also contains the later ones.
-OLDER = "7a31de9f"
+OLDER = "9502dcbf"
 
 
 def _working(*candidates: str | Path) -> str | None:
