@@ -56,23 +56,11 @@ test("publish applies the message options in its third argument", async (context
   assert.deepEqual((await client.call("POST", "/v1/subscriptions/third:pull", {})).messages, []);
 });
 
-test("an argument that version 0.3.0 ignores causes one warning", async (context) => {
+test("an ignored credential causes one warning", async (context) => {
   const { mock } = context.mock.method(console, "warn", () => {});
-  const client = connect(context);
   const calls = [
-    () => new Client(NODE_URL, "secret"),
-    () => new Client(NODE_URL, { recipients: ["secret@example.com"] }),
     () => new Client(NODE_URL, { tls: { ca: "x" }, transport: {} }),
     () => connect(context, undefined, NODE_URL.replace("//", "//a:secret@")).publish("t", "x"),
-    () => client.publish("t", "x", { delay: 1 }),
-    () => client.publish("t", "x", "key"),
-    () => client.publishBatch("t", ["x"], { delayMs: 1 }),
-    () => client.producer({ linger: 1 }),
-    () => client.producer().publish("t", "x", { durability: "disk" }),
-    () => client.read("t", { start: "latest" }),
-    () => client.read("t", { onGap: "ignore" }),
-    () => client.read("t", { follow: 0 }),
-    () => client.call("GET", "/v1/topics/t", undefined, { headers: {} }),
   ];
   for (const call of calls) {
     mock.resetCalls();
@@ -83,13 +71,39 @@ test("an argument that version 0.3.0 ignores causes one warning", async (context
   await connect(context, undefined, NODE_URL.replace("http:", "")).publish("t", "x");
 });
 
+test("an unknown option is a TypeError that names the nearest one, and sends nothing", async (context) => {
+  const requests = [];
+  const client = connect(context, (request) => void requests.push(request));
+  const calls = [
+    [() => client.publish("t", "x", { delay: 60 }), /publish option "delay"; did you mean "delayMs"/],
+    [() => client.publish("t", "x", { delay_s: 60 }), /"delay_s"; did you mean "delayMs"/],
+    [() => client.publish("t", "x", { delaySeconds: 60 }), /"delaySeconds"; did you mean "delayMs"/],
+    [() => client.publish("t", "x", { heaedrs: {} }), /"heaedrs"; did you mean "headers"/],
+    [() => client.publish("t", "x", "key"), /options must be an object, not String/],
+    [() => client.publish("t", { data: "x", delay: 60 }), /unknown message field "delay"/],
+    [() => client.publishBatch("t", ["x"], { delayMs: 1 }), /"delayMs"; use durability, signal/],
+    [() => client.producer({ linger: 1 }), /"linger"; did you mean "lingerMs"/],
+    [() => client.producer().publish("t", "x", { delay: 60 }), /"delay"; did you mean "delayMs"/],
+    [() => client.request("t", "x", { timeout: 1 }), /"timeout"; did you mean "timeoutMs"/],
+    [() => client.cancel("id", { dry_run: true }), /"dry_run"; did you mean "dryRun"/],
+    [() => client.read("t", { start: "latest" }), /"start"; use from, /],
+    [() => client.read("t", { onGap: "ignore" }), /onGap must be "throw" or "skip"/],
+    [() => client.read("t", { follow: 0 }), /follow must be true or false/],
+    [() => client.call("GET", "/v1/topics/t", undefined, { headers: {} }), /"headers"; use idempotent/],
+    [() => new Client(NODE_URL, "secret"), /^client options must be an object, not String$/],
+    [() => new Client(NODE_URL, { recipients: ["secret"] }), /"recipients"; use token, .*encryption, tls$/],
+    [() => new Client(NODE_URL, { tls: { cafile: "ca.crt" } }), /"cafile"; did you mean "caFile"/],
+  ];
+  for (const [call, message] of calls) await assert.rejects(async () => call(), { name: "TypeError", message });
+  assert.deepEqual(requests, []);
+});
+
 test("publish takes no key from a conflicting option or a received message", async (context) => {
   const client = connect(context);
   await client.publish("keys", { data: "x", key: "a" }, { key: "b", ttlMs: null });
   for await (const message of client.read("keys", { limit: 1 })) {
-    const { id } = await client.publish("keys", message.text, message);
     assert.equal(message.key, "a");
-    assert.ok(!(await client.call("GET", `/v1/messages/${id}`)).key);
+    await assert.rejects(client.publish("keys", message.text, message), TypeError);
   }
 });
 
@@ -101,14 +115,15 @@ test("a lossy reply, and a late or second settlement, cause only warnings", asyn
     last = job;
     if (job.text === "mean") return { count: 0, mean: NaN };
     job.term("first");
-    job.nack(5_000);
+    assert.throws(() => job.nack({ delay: 5 }), /did you mean "delayMs"/);
+    job.nack({ delayMs: 5_000 });
   };
   client.worker("warnings", handler, { topics: ["warnings"], onError: null }).run();
   await assert.rejects(client.request("warnings", "twice"), /Terminated: first/);
-  assert.deepEqual(await client.request("warnings", "mean", { extra: 1 }), { count: 0, mean: null });
+  assert.deepEqual(await client.request("warnings", "mean"), { count: 0, mean: null });
   last.nack();
   const log = mock.calls.map((call) => call.arguments[0]).join();
-  assert.match(log, /type Number.*already called.*"extra".*NaN.*already ended/);
+  assert.match(log, /already called.*NaN.*already ended/);
 });
 
 test("an invalid argument is rejected before any request", async (context) => {
@@ -216,16 +231,6 @@ test("a handler's result or error reaches the requester intact, or fails the req
     await assert.rejects(client.request("results", `${index}`), { code: "handler_failed", message });
   }
   assert.deepEqual(await client.request("results", "valid"), { at: new Date(0).toJSON(), list: [1] });
-});
-
-test("a nack whose delay an older node rejects fails the attempt with that error", async (context) => {
-  const rejection = json({ code: "invalid_member", detail: "delay_s is too large" }, 400);
-  const client = connect(context, ({ body }) => body?.includes('"delay_s"') && rejection);
-  await createQueue(client, "older", ["x"], { max_attempts: 1, lease_s: 600 });
-  const errors = [];
-  client.worker("older", (job) => job.nack({ delayMs: 86_400_000 }), { onError: (error) => errors.push(error.code) }).run();
-  await until(async () => !(await show(client, "older")).backlog);
-  assert.deepEqual(errors, ["invalid_member"]);
 });
 
 test("a job whose ack was stale does not run again in the same worker", async (context) => {

@@ -7,7 +7,7 @@ import { checkRange, invalid, SprawlError } from "./errors.js";
 import { listJobs, listWorkers } from "./listings.js";
 import type { JobInfo, JobState, WorkerList } from "./listings.js";
 import { randomHex } from "./message.js";
-import { checkOptions, headersToObject, warnUnknownOptions } from "./options.js";
+import { checkOptions, CLIENT_OPTIONS, headersToObject } from "./options.js";
 import { Producer } from "./producer.js";
 import type { ProducerOptions } from "./producer.js";
 import { ProducerRegistry } from "./producer-registry.js";
@@ -54,7 +54,7 @@ export interface Cancellation {
   cancelled: boolean;
   subscriptions: { name: string; result: "cancelled" | "leased" | "settled" }[];
   dry_run?: boolean;
-  /** What the request did or would do. A node before 0.6.0 omits it. */
+  /** What the request did or would do. */
   effects?: Effect[];
 }
 
@@ -75,7 +75,7 @@ export class Client {
 
   /** @param urls One URL, a comma-separated list or an array. Later URLs are used for failover. */
   constructor(urls: NodeUrls = DEFAULT_URL, options: ClientOptions = {}) {
-    warnUnknownOptions("client", options, ["token", "timeoutMs", "transport", "encryption"]);
+    checkOptions("client", options, CLIENT_OPTIONS);
     const { token, timeoutMs = 30_000, transport = new FetchTransport(), encryption } = options;
     checkRange("timeoutMs", timeoutMs, 1);
     this.#caller = new Caller(urls, new TokenSource(token), transport, timeoutMs);
@@ -86,7 +86,7 @@ export class Client {
 
   /** Publishes one message, and resolves once it is acknowledged. A retry stores no second copy. */
   async publish(topic: string, message: Publishable, options: PublishOptions & MessageOptions = {}): Promise<Receipt> {
-    warnUnknownOptions("publish", options, [...PUBLISH_OPTIONS, ...MESSAGE_OPTIONS]);
+    checkOptions("publish", options, [...PUBLISH_OPTIONS, ...MESSAGE_OPTIONS]);
     const [fields] = await encryptAll(this.#caller.encryption, [toFields(message, options)]);
     const encoded = this.#publisher.encode(fields!);
     const [result] = await this.#publisher.publish(topic, [encoded], options);
@@ -104,7 +104,7 @@ export class Client {
     messages: readonly Publishable[],
     options: PublishOptions = {},
   ): Promise<Receipt[]> {
-    warnUnknownOptions("publishBatch", options, PUBLISH_OPTIONS);
+    checkOptions("publishBatch", options, PUBLISH_OPTIONS);
     if (!Array.isArray(messages)) throw new TypeError("messages must be an array");
     const batch = await encryptAll(this.#caller.encryption, messages.map((message) => toFields(message)));
     const encoded = batch.map((fields) => this.#publisher.encode(fields));
@@ -153,7 +153,7 @@ export class Client {
     message: string | Uint8Array | Omit<Outgoing, "idempotencyKey">,
     options: { timeoutMs?: number } = {},
   ): Promise<T> {
-    warnUnknownOptions("request", options, ["timeoutMs"]);
+    checkOptions("request", options, ["timeoutMs"]);
     const { timeoutMs = this.#caller.timeoutMs } = options;
     this.#caller.encryption?.checkConsumer();
     const signal = AbortSignal.timeout(Math.ceil(checkRange("timeoutMs", timeoutMs, 1)));
@@ -176,13 +176,14 @@ export class Client {
   /**
    * Withdraws a delayed or waiting message from its subscriptions, or from the given one. If `id` is
    * an idempotency key that several topics have, name the `topic` or the `subscription`. With
-   * `dryRun`, which requires version 0.6.0, it only reports the effects.
+   * `dryRun`, it only reports the effects.
    */
   async cancel(
     id: string,
     options: { subscription?: string; topic?: string; dryRun?: boolean } = {},
   ): Promise<Cancellation> {
-    const { dryRun, ...body } = { ...options };
+    checkOptions("cancel", options, ["subscription", "topic", "dryRun"]);
+    const { dryRun, ...body } = options;
     return this.call("POST", `/v1/messages/${segment(id, "message id")}:cancel${dryRun ? "?dry_run=true" : ""}`, body);
   }
 
@@ -213,12 +214,12 @@ export class Client {
     body?: unknown,
     options: { idempotent?: boolean } = {},
   ): Promise<T> {
-    warnUnknownOptions("call", options, ["idempotent"]);
+    checkOptions("call", options, ["idempotent"]);
     method = method.toUpperCase();
     if (!path.startsWith("/")) throw invalid(`path "${path}" must start with /`);
     try {
       const call = await prepareCall(this.#caller.encryption, method, path, body);
-      const isIdempotent = options?.idempotent ?? call.isIdempotent;
+      const isIdempotent = options.idempotent ?? call.isIdempotent;
       return await this.#caller.call<T>(method, path, { ...call, isIdempotent });
     } finally {
       const topic = /^\/v1\/topics\/([^/:?]+)(?:$|[:?])/.exec(path)?.[1];

@@ -1,7 +1,6 @@
 /** A worker's requests to one subscription: pulls, lease extensions and settlements. */
 import type { CallOptions, Caller } from "./caller.js";
 import { decryptAll } from "./encrypted-messages.js";
-import { describeError, SprawlError } from "./errors.js";
 import { ACK, Lease } from "./job.js";
 import type { Settlement, WireJob } from "./job.js";
 import { randomHex } from "./message.js";
@@ -117,12 +116,12 @@ export class Consumer {
   /** Acknowledges the finished messages, and leases up to `count` into the buffer. */
   async pull(count: number, { waitS = 0, isPrefetch = false } = {}): Promise<void> {
     if (this.#isStopping) return;
-    const { lease_s, max_rate, max_rate_per_key, topics } = this.config;
+    const { lease_s, max_rate, max_rate_per_key } = this.config;
     const body = { max: Math.min(count, REQUEST_MESSAGES_MAX), wait_s: waitS, lease_s };
     const beganMs = performance.now();
     if (isPrefetch && beganMs - this.#configLoadedMs > CONFIG_REFRESH_MS) this.#configReload = this.#reloadConfig();
     const page = await this.#post<Page>("pull", body, this.#finished.splice(0, REQUEST_MESSAGES_MAX));
-    const topic = page.topic ?? topics[0] ?? "";
+    const topic = page.topic ?? "";
     const { encryption } = this.#context.caller;
     if (encryption) {
       page.messages = await decryptAll(encryption, page.messages, (wire, error) => {
@@ -138,14 +137,12 @@ export class Consumer {
     const hasKey = page.messages.some((wire) => wire.key || wire.key_base64);
     const intervalsMs = [max_rate, hasKey && max_rate_per_key].map((rate) => (rate ? 1000 / rate : 0));
     const holdMs = isPrefetch ? this.window.holdMs(pullMs) : Math.max(BUFFER_MS_MIN, ...intervalsMs);
-    if (page.messages.length) this.window.refundsAttempts = !!page.prefetched;
     // The leases in a late response may have expired, so their starts are confirmed too.
     const delivery = { topic, holdMs, isPrefetched: !!page.prefetched, isLate: pullMs > lease_s * 500 };
     for (const wire of page.messages) this.#accept(wire, delivery);
     this.#hasPrefetched = isPrefetch;
     this.canRefill = isPrefetch && page.messages.length === body.max;
-    const mayPrefetch = this.window.checkAttempts(page.messages);
-    if (this.#isStopping || (isPrefetch && !mayPrefetch)) this.releaseBuffer();
+    if (this.#isStopping) this.releaseBuffer();
   }
 
   /** Waits for messages. Acks are sent separately meanwhile. */
@@ -246,7 +243,7 @@ export class Consumer {
     this.#extensionsCount--;
   }
 
-  /** @param started Undefined unless the leases are prefetched, because older nodes reject the field. */
+  /** @param started Whether to report that these prefetched leases have started. */
   async #extend(leases: Lease[], started: true | undefined): Promise<void> {
     const { lease_s } = this.config;
     const options = { headers: this.#headers, timeoutMs: Math.max(lease_s * 500, 1000) };
@@ -261,7 +258,7 @@ export class Consumer {
     };
     while (leases.length) {
       const stale = await send(leases.splice(0, REQUEST_MESSAGES_MAX));
-      // An older node rejects `late`, which must not keep the other leases from being extended.
+      // A failure must not keep the other leases from being extended.
       if (stale.length) await send(stale, true).catch(() => {});
     }
   }
@@ -358,13 +355,7 @@ export class Consumer {
     const requests = [];
     while (leases.length) {
       const batch = leases.splice(0, REQUEST_MESSAGES_MAX);
-      const onError = (error: unknown) => {
-        this.#context.report(error);
-        if (!(fields?.delay_s && isUnsupported(error))) return;
-        // Nodes up to 0.3.0 reject a delay above 12 hours. The attempt fails with that error.
-        this.#settle({ verb, fields: { reason: describeError(error).message } }, batch);
-      };
-      const request = this.#post(verb, fields, batch).catch(onError);
+      const request = this.#post(verb, fields, batch).catch((error: unknown) => this.#context.report(error));
       this.#context.track(request);
       requests.push(request);
     }
@@ -382,10 +373,10 @@ export class Consumer {
   /** Settles expired leases whose messages have not been delivered again, and reports the others. */
   async #settleLate({ verb, fields }: Settlement, stale: Lease[], isRepeat: boolean): Promise<void> {
     try {
-      // The first request omits `late`, which older nodes reject and which bypasses the fast path.
+      // The first request omits `late`, which bypasses the fast path.
       ({ stale } = await this.#send(verb, { ...fields, late: true }, stale));
     } catch (error) {
-      if (!isUnsupported(error)) return this.#context.report(error);
+      return this.#context.report(error);
     }
     // A message that has come back to this worker has been settled with its new lease.
     const lost = stale.find(({ wire }) => verb === "nack" || this.#unconfirmed.get(wire.id)?.attempt === wire.attempt);
@@ -426,9 +417,4 @@ export class Consumer {
 function isRedelivery({ attempt, confirm_start }: WireJob, earlier: Finished): boolean {
   // A seek restarts the attempts. A refund repeats the number, and asks for a confirmed start.
   return attempt > earlier.attempt || (earlier.isRefundable && !!confirm_start && attempt === earlier.attempt);
-}
-
-/** Returns whether an older node or a partly upgraded cluster may have caused an error. */
-function isUnsupported(error: unknown): boolean {
-  return error instanceof SprawlError && [400, 501].includes(error.status);
 }

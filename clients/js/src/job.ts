@@ -1,7 +1,7 @@
 import { checkRange, describeError } from "./errors.js";
 import { Message } from "./message.js";
 import type { WireMessage } from "./message.js";
-import { warnUnknownOptions } from "./options.js";
+import { checkOptions } from "./options.js";
 import { warnOnce } from "./reporting.js";
 
 const DELAY_MS_MAX = 366 * 86_400_000;
@@ -80,7 +80,7 @@ export class Job extends Message {
 
   /** Retries the message once the handler returns, by default on the `retry` schedule. */
   nack(options: { delayMs?: number; reason?: string } = {}): void {
-    warnUnknownOptions("nack", options, ["delayMs", "reason"]);
+    checkOptions("nack", options, ["delayMs", "reason"]);
     const { delayMs, reason } = options;
     const delay_s = delayMs === undefined ? undefined : checkRange("delayMs", delayMs, 0, DELAY_MS_MAX) / 1000;
     const text = reason === undefined ? undefined : describeError(reason).message;

@@ -2,7 +2,7 @@ import { RateMeter } from "./rate-meter.js";
 
 /**
  * The message rates up to which a client's producers may send JSON to save requests. JSON needs an
- * idempotency key per message, and nodes up to 0.3.0 remember only 1,000,000 keys per ten minutes.
+ * idempotency key per message, and a node remembers only a limited number of keys.
  */
 export class KeyBudget {
   /** Applies when each partition would get only a few messages. */

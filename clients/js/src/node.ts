@@ -6,7 +6,7 @@ import { Client as PortableClient } from "./client.js";
 import type { ClientOptions as PortableOptions } from "./client.js";
 import { invalid } from "./errors.js";
 import { NodeTransport } from "./node-transport.js";
-import { isObject, warnUnknownOptions } from "./options.js";
+import { checkOptions, CLIENT_OPTIONS } from "./options.js";
 import { warnOnce } from "./reporting.js";
 import { DEFAULT_URL } from "./urls.js";
 import type { NodeUrls } from "./urls.js";
@@ -24,11 +24,9 @@ export interface ClientOptions extends PortableOptions {
 /** A client for one Sprawl node or cluster. */
 export class Client extends PortableClient {
   constructor(urls?: NodeUrls, given: ClientOptions = {}) {
-    if (!isObject(given as unknown)) {
-      warnUnknownOptions("client", given, []);
-      given = {};
-    }
+    checkOptions("client", given, [...CLIENT_OPTIONS, "tls"]);
     const { tls, ...options } = given;
+    if (tls) checkOptions("tls", tls, ["ca", "cert", "key", "caFile", "certFile", "keyFile"]);
     if (urls === undefined && (variable("SPRAWL_URL") ?? DEFAULT_URL) !== DEFAULT_URL) {
       warnOnce(`new Client() connects to ${DEFAULT_URL} and ignores SPRAWL_URL; use Client.fromEnv()`);
     }

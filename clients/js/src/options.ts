@@ -1,48 +1,47 @@
-import { warnOnce } from "./reporting.js";
+export const CLIENT_OPTIONS = ["token", "timeoutMs", "transport", "encryption"];
+
+const TYPO_DISTANCE_MAX = 2;
 
 /** Throws unless `options` is an object that sets only the `known` options of `method`. */
 export function checkOptions(method: string, options: unknown, known: readonly string[]): void {
   if (!isObject(options)) throw new TypeError(`${method} options must be an object, not ${typeName(options)}`);
-  const [name] = unknownNames(options, known);
-  if (name !== undefined) throw new TypeError(`unknown ${method} option "${name}"; use ${known.join(", ")}`);
+  const name = Object.keys(options).find((one) => !known.includes(one) && options[one] !== undefined);
+  if (name === undefined) return;
+  const nearest = nearestName(name, known);
+  const advice = nearest === undefined ? `use ${known.join(", ")}` : `did you mean "${nearest}"?`;
+  throw new TypeError(`unknown ${method} option "${name}"; ${advice}`);
 }
 
-/**
- * Like `checkOptions`, for the methods that accept any options in version 0.3.0. It throws only for
- * misplaced encryption keys, because ignoring them would publish plaintext.
- */
-export function warnUnknownOptions(method: string, options: unknown, known: readonly string[]): void {
-  if (options === undefined || options === null) return;
-  if (!isObject(options)) return warnOnce(`ignoring ${method} options of type ${typeName(options)}; pass an object`);
-  const names = unknownNames(options, known);
-  if (!names.length) return;
-  if (hasEncryptionKeys(options) || names.some((name) => hasEncryptionKeys(options[name]))) {
-    throw new TypeError(
-      `misplaced encryption keys in the ${method} options; use new Client(urls, { encryption: new Encryption(keys) })`,
-    );
+/** Returns the known name that `name` misspells, or that differs from it in a suffix such as a unit. */
+function nearestName(name: string, known: readonly string[]): string | undefined {
+  const given = name.replaceAll("_", "").toLowerCase();
+  const distance = (one: string) => editDistance(given, one.toLowerCase());
+  const isTypo = (one: string) => distance(one) <= Math.min(TYPO_DISTANCE_MAX, one.length / 2);
+  const hasSameStem = (one: string) => one.toLowerCase().startsWith(given) || name.startsWith(one.replace(/Ms$/, ""));
+  return known.filter((one) => isTypo(one) || hasSameStem(one)).sort((a, b) => distance(a) - distance(b))[0];
+}
+
+/** Returns the Levenshtein distance. */
+function editDistance(a: string, b: string): number {
+  let previous = Array.from({ length: b.length + 1 }, (_, index) => index);
+  for (let i = 0; i < a.length; i++) {
+    const row = [i + 1];
+    for (let j = 0; j < b.length; j++) {
+      row.push(Math.min(row[j]! + 1, previous[j + 1]! + 1, previous[j]! + Number(a[i] !== b[j])));
+    }
+    previous = row;
   }
-  for (const name of names) warnOnce(`ignoring unknown ${method} option "${name}"; use ${known.join(", ")}`);
-}
-
-function unknownNames(options: Record<string, unknown>, known: readonly string[]): string[] {
-  return Object.keys(options).filter((name) => !known.includes(name) && options[name] !== undefined);
-}
-
-/** Returns whether a value is an `Encryption` or its options. */
-function hasEncryptionKeys(value: unknown): boolean {
-  if (!isObject(value)) return false;
-  // An application's own `recipients` may be email addresses.
-  const isKey = (key: unknown) => ArrayBuffer.isView(key) || (typeof key === "string" && key.includes("-----BEGIN"));
-  return value.isEncryption === true || [value.recipients, value.privateKeys].flat().some(isKey);
+  return previous[b.length]!;
 }
 
 export function isObject(value: unknown): value is Record<string, unknown> {
   return typeof value === "object" && value !== null && !Array.isArray(value);
 }
 
-/** Warns unless an optional value is one of `choices`. */
-export function warnUnknownChoice(name: string, value: unknown, choices: readonly unknown[]): void {
-  if (value !== undefined && !choices.includes(value)) warnOnce(`${name} should be ${choices.join(" or ")}`);
+/** Throws unless an optional value is one of `choices`. */
+export function checkChoice(name: string, value: unknown, choices: readonly unknown[]): void {
+  if (value === undefined || choices.includes(value)) return;
+  throw new TypeError(`${name} must be ${choices.map((one) => JSON.stringify(one)).join(" or ")}`);
 }
 
 /** Throws unless a value is a function or falsy, as from `isVerbose && log`. */

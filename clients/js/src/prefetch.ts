@@ -10,24 +10,16 @@ const HORIZON_MS_MAX = 500;
 const HOLD_MS_MIN = 250;
 const PULL_SAMPLES = 8;
 const JOB_SAMPLES = 16;
-const PAUSE_PULLS = 8;
 const DEFAULT_MAX_IN_FLIGHT = 1_000;
 
 /** Estimates the jobs of one subscription that a worker finishes in three round trips. */
 export class PrefetchWindow {
-  /**
-   * Whether the node refunds the attempts of jobs that have not started. Below feature level 12 it
-   * does not, so jobs with few attempts left are not prefetched.
-   */
-  refundsAttempts = false;
   /** The fraction of the worker's capacity that the subscription can expect: less than 1 while it takes turns. */
   share = 1;
   #sizeMax: number;
   readonly #concurrency: number;
   readonly #leaseMs: number;
   readonly #pullsMs: number[] = [];
-  #maxAttempts = Infinity;
-  #pausedPulls = 0;
   #horizonMs = 0;
   #jobMs = 0;
   /** Grows by one with each finished job, as in TCP slow start. */
@@ -42,7 +34,6 @@ export class PrefetchWindow {
 
   /** Applies the subscription's current limits. Prefetching stays off once they forbid it. */
   applyConfig(config: SubscriptionConfig): void {
-    this.#maxAttempts = config.max_attempts || Infinity;
     if (allowsPrefetch(config)) return;
     this.#sizeMax = 0;
     this.reset();
@@ -50,7 +41,6 @@ export class PrefetchWindow {
 
   /** The number of messages to keep buffered or requested. */
   get size(): number {
-    if (!this.refundsAttempts && (this.#pausedPulls || this.#maxAttempts === 1)) return 0;
     const wanted = Math.floor((this.#concurrency * this.#horizonMs) / Math.max(this.#jobMs, 0.001));
     // The slow-start limit grows only with this subscription's jobs, so the share does not apply.
     return Math.max(Math.min(Math.ceil(Math.min(wanted, this.#sizeMax) * this.share), this.#limit), 0);
@@ -73,17 +63,6 @@ export class PrefetchWindow {
     if (this.#pullsMs.push(durationMs) > PULL_SAMPLES) this.#pullsMs.shift();
     this.#horizonMs = Math.min(ROUND_TRIPS * Math.min(...this.#pullsMs), HORIZON_MS_MAX);
     if (receivedCount < requestedCount) this.#limit = Math.min(this.#limit, Math.floor(receivedCount / 2));
-  }
-
-  /**
-   * Returns whether a pull's messages may be prefetched, and pauses prefetching if not.
-   * Without refunds, a message may not after half of its attempts, because each crash uses another.
-   */
-  checkAttempts(messages: { attempt: number }[]): boolean {
-    if (this.refundsAttempts) return true;
-    const isAllowed = messages.every(({ attempt }) => 2 * attempt <= this.#maxAttempts);
-    this.#pausedPulls = isAllowed ? Math.max(this.#pausedPulls - 1, 0) : PAUSE_PULLS;
-    return isAllowed;
   }
 
   /** Stops prefetching until enough jobs have finished for a new estimate. */

@@ -1,7 +1,7 @@
 import { segment } from "./caller.js";
 import type { Dispatcher } from "./dispatcher.js";
 import { checkRange, closed, SprawlError } from "./errors.js";
-import { checkCallback, warnUnknownOptions } from "./options.js";
+import { checkCallback, checkOptions } from "./options.js";
 import { ObservedPromise } from "./producer-registry.js";
 import type { Failure, ProducerRegistry } from "./producer-registry.js";
 import { MESSAGE_OPTIONS, toFields } from "./publisher.js";
@@ -82,7 +82,7 @@ export class Producer {
 
   /** @internal */
   constructor(dispatcher: Dispatcher, options: ProducerOptions, registry: ProducerRegistry) {
-    warnUnknownOptions("producer", options, ["durability", "lingerMs", "maxPending", "onError"]);
+    checkOptions("producer", options, ["durability", "lingerMs", "maxPending", "onError"]);
     checkCallback("onError", options.onError);
     this.#dispatcher = dispatcher;
     this.#durability = options.durability;
@@ -103,7 +103,7 @@ export class Producer {
    * @throws At the call, if the message is invalid or the producer is closed or full.
    */
   publish(topic: string, message: Publishable, options?: MessageOptions): Promise<Receipt> {
-    warnUnknownOptions("publish", options, MESSAGE_OPTIONS);
+    if (options !== undefined) checkOptions("publish", options, MESSAGE_OPTIONS);
     if (this.#isClosed) throw closed("producer");
     if (this.#dispatcher.publisher.caller.closeSignal.aborted) throw closed("client");
     if (this.#pendingCount >= this.#maxPending) {

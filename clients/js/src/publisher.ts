@@ -2,8 +2,8 @@ import { asResend, segment } from "./caller.js";
 import type { Caller } from "./caller.js";
 import { badAnswer, SprawlError } from "./errors.js";
 import type { Problem } from "./errors.js";
-import { Message, randomHex } from "./message.js";
-import { headersToObject, isObject } from "./options.js";
+import { randomHex } from "./message.js";
+import { headersToObject } from "./options.js";
 import { warnOnce } from "./reporting.js";
 
 /** A message with its metadata. Set either `data` or `json`. */
@@ -107,8 +107,7 @@ export function toFields(given: Publishable, options?: MessageOptions): MessageF
 }
 
 function withOptions(message: Outgoing, options?: MessageOptions): Outgoing {
-  // The headers of a received message, such as its reply address, do not belong to the new one.
-  if (!isObject(options) || options instanceof Message) return message;
+  if (!options) return message;
   for (const name of MESSAGE_OPTIONS) {
     const value = options[name];
     if (value === undefined || value === null || value === message[name]) continue;

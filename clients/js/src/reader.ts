@@ -6,7 +6,7 @@ import { checkRange, hasCode, SprawlError } from "./errors.js";
 import { truncateAtGaps } from "./gap.js";
 import type { Page } from "./gap.js";
 import { Message } from "./message.js";
-import { canonicalPosition, checkCallback, headersToObject, warnUnknownChoice, warnUnknownOptions } from "./options.js";
+import { canonicalPosition, checkCallback, checkChoice, checkOptions, headersToObject } from "./options.js";
 import { callOnError, logError, outageReporter } from "./reporting.js";
 import { TopicSocket } from "./topic-socket.js";
 import { queryString } from "./urls.js";
@@ -39,7 +39,7 @@ const WAIT_S = 15;
 const TOPIC_POLL_MS = 1_000;
 const SOCKET_BACKOFF_MS = 1_000;
 const SOCKET_BACKOFF_MS_MAX = 60_000;
-// A longer cursor is sent in a header, because older nodes limit the request line to 8 KiB.
+// A longer cursor is sent in a header, because proxies often limit the request line to 8 KiB.
 const QUERY_CURSOR_LENGTH_MAX = 4_000;
 
 /** Iterates over a topic or pattern, and reconnects automatically. */
@@ -65,10 +65,10 @@ export class Reader implements AsyncIterable<Message> {
 
   /** @internal */
   constructor(caller: Caller, topic: string, options: ReadOptions) {
-    warnUnknownOptions("read", options, OPTIONS);
-    warnUnknownChoice("onGap", options.onGap, ["throw", "skip"]);
-    warnUnknownChoice("follow", options.follow, [true, false]);
-    warnUnknownChoice("waitForTopic", options.waitForTopic, [true, false]);
+    checkOptions("read", options, OPTIONS);
+    checkChoice("onGap", options.onGap, ["throw", "skip"]);
+    checkChoice("follow", options.follow, [true, false]);
+    checkChoice("waitForTopic", options.waitForTopic, [true, false]);
     checkCallback("onError", options.onError);
     this.#caller = caller;
     this.#topic = topic;
@@ -174,10 +174,9 @@ export class Reader implements AsyncIterable<Message> {
   async #receivePage(socket: TopicSocket): Promise<Page> {
     const received = await socket.nextPage(WAIT_S * 1000);
     if (received && received.messages.length <= this.#remaining) return { ...received, up_to_date: true };
-    // A healthy node repeats the cursor within WAIT_S, unless it is older than version 0.5.0.
-    const page = await this.#requestPage(0);
-    if (received || socket.isClosed || page.messages.length || page.gaps?.length) this.#closeSocket();
-    return page;
+    // A healthy node repeats the cursor within WAIT_S, so a silent socket is broken.
+    this.#closeSocket();
+    return this.#requestPage(0);
   }
 
   #closeSocket(): void {

@@ -55,16 +55,15 @@ export async function ensureSubscription(
   { topics, settings, update }: SubscriptionSetup,
   options: CallOptions,
 ): Promise<SubscriptionConfig> {
-  const call = async (method: string, query = "", body?: object) => {
+  const call = async (method: string, body?: object) => {
     const all = { ...options, body };
-    const path = subscriptionPath(name) + query;
-    return (await caller.call<{ config: SubscriptionConfig }>(method, path, all)).config;
+    return (await caller.call<{ config: SubscriptionConfig }>(method, subscriptionPath(name), all)).config;
   };
   const given = Object.entries({ ...settings, topics }).filter(([, value]) => value !== undefined);
   const wanted = Object.fromEntries(given);
   const config = await call("GET").catch(async (error: unknown) => {
     if (!topics || !hasCode(error, "subscription_not_found")) throw error;
-    return call("PUT", "", { from: "earliest", ...wanted }).catch((conflict: unknown) => {
+    return call("PUT", { from: "earliest", ...wanted }).catch((conflict: unknown) => {
       if (!hasCode(conflict, "subscription_conflict")) throw conflict;
       return call("GET"); // Another worker has just created it.
     });
@@ -93,13 +92,7 @@ export async function ensureSubscription(
     return config;
   }
   warnOnce(`subscription ${name}: overwriting its settings because of update: true: ${differences}`);
-  // Without `from`, the node chooses the default for the added topics.
-  const from = config.from === "latest" ? undefined : config.from;
-  return call("PATCH", "", wanted).catch((error: unknown) => {
-    // A node before 0.5.0 needs all settings.
-    if (!hasCode(error, "method_not_allowed")) throw error;
-    return call("PUT", "?replace=true", { ...config, from, ...wanted });
-  });
+  return call("PATCH", wanted);
 }
 
 /** Returns text that is equal for equivalent values of a setting. */
