@@ -8,12 +8,7 @@ require_jdk
 require_node
 for program in go npm kcat; do
   command -v "$program" >/dev/null || die "The Kafka client tests need $program, which is not on PATH." \
-<<<<<<< HEAD
     "Install Java 25, Maven 3.10, Go 1.27, Node.js 26 and kcat."
-=======
-    "  Debian, Ubuntu:  sudo apt install kcat" \
-    "  Go 1.27:         https://go.dev/dl"
->>>>>>> 4432c6eb3 (Move the Go and Java test clients to Go 1.27, Java 25 and current libraries)
 done
 
 source=tests/kafka/clients
