@@ -53,7 +53,7 @@ def _write_to_seed(self, data, address):
 
 if __name__ == "__main__":
     if point := os.environ.get("COMPAT_KILL_AT"):
-        patch(_KILL_POINTS[point], lambda *_: os.kill(os.getpid(), signal.SIGKILL)).start()
+        patch(_KILL_POINTS[point], lambda *_, **__: os.kill(os.getpid(), signal.SIGKILL)).start()
     merging.install()
     offset_ns = int(os.environ.get("COMPAT_CLOCK_OFFSET_NS", "0"))
     with (
