@@ -248,7 +248,13 @@ def test_jobs_that_were_settled_at_level_11_are_removed_after_the_upgrade(releas
         jobs = ScatteredJobs(node)
         jobs.run(12 * MIB, pending_count=2)
         assert len(jobs.read()) == jobs.published_bytes // JOB_BYTES
-    until_small(node, jobs)
+
+    def is_removed():
+        # As after any restart, a pull must reread the ranges between delayed jobs.
+        assert call(node, "POST", "subscriptions/jobs:pull", wait_s=0).json()["messages"] == []
+        return log_bytes(node) <= WINDOW_BYTES
+
+    until(is_removed, "the finished jobs have left the log")
     jobs.finish_pending()
 
 
