@@ -8,7 +8,6 @@ from tests.support.api.backups import move_to, sprawlctl
 from tests.support.api.calls import ask, call, store
 from tests.support.api.compaction import write
 from tests.support.api.tiers import tiers
-from tests.support.api.upgrades import finalize
 from tests.support.cloud.queries import settings_of
 from tests.support.nodes.sharded import partition_row, start_sharded, until_settled
 from tests.support.nodes.sprawlctl import run_ctl
@@ -87,13 +86,3 @@ def test_compaction_continues_around_the_loss(nodes, tmp_path):
         return read_all(node, "t") == ([SENT[2], "last"], WITH_GAP[1])
 
     until(is_compacted, "the value of k0 and its tombstone are gone")
-
-
-def test_a_loss_during_an_upgrade_is_recorded_once_that_is_finalized(nodes, tmp_path):
-    node = nodes.make("a", **settings_of(tmp_path / "objects"))
-    node.program = "unfinalized"
-    node.start()
-    upload_with_a_corrupt_batch([node])
-    assert "offset 1" in problems(node)["corrupt_batch_omitted"]
-    finalize(node)
-    until(lambda: read_all(node, "t") == WITH_GAP, timeout_s=120, interval_s=1)

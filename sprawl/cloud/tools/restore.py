@@ -197,7 +197,7 @@ def restore_states(
     states.flush()
     if bucket.check_format() != level:
         raise Unavailable(
-            "the cluster finalized an upgrade during the restore; run it again", retry_after_s=1
+            "the cluster was upgraded during the restore; run it again", retry_after_s=1
         )
     return found
 

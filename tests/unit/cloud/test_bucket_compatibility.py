@@ -155,10 +155,10 @@ def test_a_bucket_that_becomes_too_new_during_a_run_is_rejected(tmp_path, monkey
     assert_rejected(made, [tool], tmp_path / "data", f"feature level {LATER}")
 
 
-def test_a_restore_fails_if_an_upgrade_is_finalized_meanwhile(tmp_path, monkeypatch):
+def test_a_restore_fails_if_the_level_rises_meanwhile(tmp_path, monkeypatch):
     raise_level_while_listing(monkeypatch, made := filled(tmp_path), 12)
     assert open_bucket(made).feature_level == 11
-    with pytest.raises(Unavailable, match="finalized an upgrade during the restore"):
+    with pytest.raises(Unavailable, match="was upgraded during the restore"):
         restored(made, tmp_path / "data")
     assert not (tmp_path / "data").exists()
     assert open_bucket(made).feature_level == 12

@@ -114,6 +114,17 @@ async def test_a_higher_level_is_recorded_before_the_next_write(
 
 
 @pytest.mark.medium
+async def test_the_marker_follows_a_later_finalization(recorder, monkeypatch):
+    remote, path, later = recorder.prefix.remote, recorder.prefix.path, SUPPORTED_FEATURE_LEVEL + 1
+    monkeypatch.setattr("sprawl.cloud.store.compatibility.SUPPORTED_FEATURE_LEVEL", later)
+    await recorder.ownership.acquire()
+    assert (await read_marker(remote, path))[1] == SUPPORTED_FEATURE_LEVEL
+    monkeypatch.setattr(recorder.bucket_level, "node_level", lambda: later)
+    await recorder.ownership.acquire()
+    assert (await read_marker(remote, path))[1] == later
+
+
+@pytest.mark.medium
 async def test_raising_the_level_does_not_undo_a_simultaneous_takeover(recorder, monkeypatch):
     remote, path = recorder.prefix.remote, recorder.prefix.path
     await put_history(remote, cluster_id_of(path), "d" * 32, level=11, create_only=False)
