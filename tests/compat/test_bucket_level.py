@@ -29,7 +29,7 @@ with_old_bucket = pytest.mark.parametrize("case_id", ["0.1.0/1-cloud", "0.4.0/1-
 
 @pytest.fixture
 def nodes(tmp_path):
-    with closing(Nodes(tmp_path, no_failover=True)) as made:
+    with closing(Nodes(tmp_path)) as made:
         yield made
 
 
