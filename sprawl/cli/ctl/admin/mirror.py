@@ -475,7 +475,7 @@ async def _find_unpromoted(target: Target, names: list[str]) -> list[str]:
 def _open_cluster(arguments: tuple[str, ...], role: str = "source") -> KafkaCluster:
     if importlib.util.find_spec("confluent_kafka") is None:
         raise InvalidRequest(
-            "this command needs the mirror extra: run pip install 'confluent-kafka>=2.12,<3'"
+            "this command needs the mirror extra: run pip install 'confluent-kafka>=2.15,<3'"
         )
     from sprawl.mirror.client_properties import load_client_config
     from sprawl.mirror.consumer import create_consumer
