@@ -49,7 +49,9 @@ settings.register_profile(
 settings.load_profile("any-machine")
 
 # httpx parses the CA bundle for every client, which takes 50 ms. A CA directory is read lazily.
-os.environ.pop("SSL_CERT_FILE", None)
+# The directory can be empty, so tests/versions gives the configured bundle back to its installers.
+if _bundle := os.environ.pop("SSL_CERT_FILE", None):
+    os.environ["TESTS_SSL_CERT_FILE"] = _bundle
 os.environ["SSL_CERT_DIR"] = ssl.get_default_verify_paths().openssl_capath
 # Some tests import onnxruntime directly, or run a release that does not set this.
 os.environ["ORT_DISABLE_TELEMETRY"] = "1"
