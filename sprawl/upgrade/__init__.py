@@ -1,8 +1,6 @@
-"""Code that only the data and the peers of earlier releases need.
+"""Read and convert the stored data of earlier releases.
 
-Each module can be deleted once its release is no longer supported. Only the node, the operator
-and the commands import them; the packages below see at most an interface. Before ``pruning`` is
-deleted, backups must fetch corrupt batches through ``sprawl.log.repair``, which 0.2.0 does not serve.
+Only the node and the commands import these modules; the packages below see at most an interface.
 
 | Module | Needed for |
 |---|---|

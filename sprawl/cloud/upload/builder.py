@@ -300,9 +300,10 @@ class SegmentBuilder:
         sections["aborted_bytes"] = await self._window_queries.query(
             self._encode_aborted, window, slots
         )
-        sections["transactions_bytes"] = await self._transactions.entries_with_markers(
-            self._require_windows(window), slots
-        )
+        windows = self._require_windows(window)
+        transactions = await self._transactions.entries_with_markers(windows, slots)
+        if transactions is not None:
+            sections["transactions_bytes"] = transactions
         fields = {
             "window": window.first_lsn,
             "compresses_lightly": compresses_lightly,

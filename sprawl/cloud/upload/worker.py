@@ -70,7 +70,7 @@ class _BuildRequest(msgspec.Struct):
     states_bytes: int
     retention_bytes: int = 0
     aborted_bytes: int = 0
-    transactions_bytes: int = 0
+    transactions_bytes: int | None = None
     has_file_ranges: bool = False
     pacing_generation: int = 0
     cpu_percent: int = 100
@@ -138,7 +138,7 @@ class SegmentBuildHandlers:
         states_end = request.topics_bytes + request.states_bytes
         topics = msgspec.json.decode(body[: request.topics_bytes], type=prepared(Topics))
         aborted_end = states_end + request.aborted_bytes
-        transactions_end = aborted_end + request.transactions_bytes
+        transactions_end = aborted_end + (request.transactions_bytes or 0)
         packed, rest = body[states_end:aborted_end], body[transactions_end:]
         aborted = msgspec.msgpack.decode(packed, type=prepared(_OffsetRanges)) if packed else []
         stored = (
@@ -168,7 +168,10 @@ class SegmentBuildHandlers:
         if objects:
             # Uploaded last: its presence tells offline readers that the build is complete.
             states = bytes(body[request.topics_bytes : states_end])
-            states += _pack_transaction_index(request, bytes(body[aborted_end:transactions_end]))
+            if request.transactions_bytes is not None:
+                states += _pack_transaction_index(
+                    request, bytes(body[aborted_end:transactions_end])
+                )
             objects[topics_key(next(iter(objects)))] = _BuiltObject(states)
         members = {
             "covers": covers,
