@@ -5,11 +5,13 @@ from contextlib import closing
 import pytest
 
 import sprawl
-from sprawl.features import SUPPORTED_FEATURE_LEVEL
+from sprawl.features import BASE_FEATURE_LEVEL
 from tests.compat.builds import release, with_release
+from tests.compat.versions import PREVIOUS
 from tests.support.api.upgrades import finalize
 from tests.support.nodes.cluster import Nodes
 from tests.support.nodes.sharded import until_settled
+from tests.support.nodes.variants.upgrading import NEXT_LEVEL
 
 __all__ = ["release"]
 
@@ -28,14 +30,15 @@ def expect_nodes(page, *rows):
     page.wait(lambda: shown() == rows)
 
 
-@with_release("0.5.0")
+@with_release(PREVIOUS)
 def test_overview_follows_an_upgrade_until_it_is_finalized(page, release, tmp_path):
-    old, new = ("0.5.0", "11"), (sprawl.__version__, "11")
+    level = str(BASE_FEATURE_LEVEL)
+    old, new = (PREVIOUS, level), (sprawl.__version__, level)
 
     def upgrade(*upgraded):
         for node in upgraded:
             assert node.stop() == 0
-            node.root = current
+            node.root, node.program = current, "next-level"
             node.start()
             until_settled(nodes.all)
 
@@ -56,9 +59,9 @@ def test_overview_follows_an_upgrade_until_it_is_finalized(page, release, tmp_pa
         upgrade(*others)
         expect_nodes(page, new, new, new)
         page.expect(
-            "level 11. To enable the new features, run sprawlctl cluster upgrade.", ".notice"
+            f"level {level}. To enable the new features, run sprawlctl cluster upgrade.", ".notice"
         )
 
         finalize(first)
-        expect_nodes(page, *[(sprawl.__version__, str(SUPPORTED_FEATURE_LEVEL))] * 3)
+        expect_nodes(page, *[(sprawl.__version__, str(NEXT_LEVEL))] * 3)
         assert "upgrade" not in " ".join(page.texts(".notice"))

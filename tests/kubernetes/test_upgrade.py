@@ -3,10 +3,11 @@
 import pytest
 
 import sprawl
-from sprawl.features import SUPPORTED_FEATURE_LEVEL
+from sprawl.features import BASE_FEATURE_LEVEL
 from tests.compat.builds import release, with_release
+from tests.compat.versions import CURRENT, PREVIOUS
 from tests.kubernetes.control_plane import wait_for
-from tests.kubernetes.kubelet import IMAGE
+from tests.support.nodes.variants.upgrading import NEXT_LEVEL
 
 __all__ = ["release"]
 
@@ -14,16 +15,17 @@ pytestmark = [
     pytest.mark.long,
     pytest.mark.needs("kubernetes", "older-revision"),
     pytest.mark.timeout(1_800),
-    with_release("0.5.0"),
+    with_release(PREVIOUS),
 ]
 
-OLD_IMAGE, OLD, OLD_LEVEL = "sprawl:previous", "0.5.0", 11
-NEW, NEW_LEVEL = sprawl.__version__, SUPPORTED_FEATURE_LEVEL
+OLD_IMAGE, OLD, OLD_LEVEL = "sprawl:previous", PREVIOUS, BASE_FEATURE_LEVEL
+NEW_IMAGE, NEW, NEW_LEVEL = "sprawl:next", sprawl.__version__, NEXT_LEVEL
 
 
 @pytest.fixture(autouse=True)
-def old_image(kubelet, release):
-    kubelet.images[OLD_IMAGE] = release
+def images(kubelet, release):
+    kubelet.images |= {OLD_IMAGE: release, NEW_IMAGE: CURRENT}
+    kubelet.variants[NEW_IMAGE] = "next-level"
 
 
 def wait_for_status(cluster, version, level, upgrade):
@@ -38,9 +40,9 @@ def wait_for_status(cluster, version, level, upgrade):
 def test_reverting_the_image_rolls_back_until_the_upgrade_is_finalized(plane, create_cluster):
     # The value remains from an earlier upgrade, and must not finalize this one.
     cluster = create_cluster("events", image=OLD_IMAGE, finalizeVersion=OLD)
-    wait_for_status(cluster, OLD, None, "None")
+    wait_for_status(cluster, OLD, OLD_LEVEL, "None")
     with cluster.publishing():
-        cluster.change(image=IMAGE)
+        cluster.change(image=NEW_IMAGE)
         wait_for(lambda: cluster.get()["status"]["version"] == f"{OLD},{NEW}", cluster.summary)
         assert cluster.get()["status"]["upgrade"] == "InProgress"
         wait_for_status(cluster, NEW, OLD_LEVEL, "Pending")
@@ -51,10 +53,10 @@ def test_reverting_the_image_rolls_back_until_the_upgrade_is_finalized(plane, cr
         assert row[10] == ",".join(f"events-{n}={NEW}/{OLD_LEVEL}" for n in range(3))
 
         cluster.change(image=OLD_IMAGE)
-        wait_for_status(cluster, OLD, None, "None")
+        wait_for_status(cluster, OLD, OLD_LEVEL, "None")
         assert "FinalizingUpgrade" not in cluster.events()
 
-        cluster.change(image=IMAGE, finalizeVersion=NEW)
+        cluster.change(image=NEW_IMAGE, finalizeVersion=NEW)
         cluster.wait()
         assert cluster.call("GET", "/v1/cluster")["feature_level"] == NEW_LEVEL
         wait_for_status(cluster, NEW, NEW_LEVEL, "None")
@@ -65,7 +67,7 @@ def test_reverting_the_image_rolls_back_until_the_upgrade_is_finalized(plane, cr
         before = cluster.pod_uids()
         cluster.change(image=OLD_IMAGE)
         cluster.wait("events-2: CrashLoopBackOff").wait_passes(3)
-        cluster.change(image=IMAGE)
+        cluster.change(image=NEW_IMAGE)
         assert len(cluster.wait().pod_uids() & before) == 2
 
 
@@ -73,8 +75,8 @@ def test_a_single_node_without_authentication_is_finalized_through_the_sidecar(
     plane, create_cluster
 ):
     cluster = create_cluster("open", image=OLD_IMAGE, replicas=1, authentication={"enabled": False})
-    wait_for_status(cluster, OLD, None, "None")
-    cluster.change(image=IMAGE)
+    wait_for_status(cluster, OLD, OLD_LEVEL, "None")
+    cluster.change(image=NEW_IMAGE)
     wait_for_status(cluster, NEW, OLD_LEVEL, "Pending")
     patch = f"spec: {{finalizeVersion: {NEW}}}"
     plane.run("kubectl", "patch", "sprawlcluster/open", "--type=merge", "-p", patch)
