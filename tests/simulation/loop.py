@@ -98,7 +98,7 @@ class Loop(asyncio.AbstractEventLoop):
     async def shutdown_asyncgens(self) -> None:
         """Do nothing, because this loop does not track generators."""
 
-    async def shutdown_default_executor(self) -> None:
+    async def shutdown_default_executor(self, _timeout_s: float | None = None, /) -> None:
         """Do nothing, because the executor has no threads."""
 
     def is_closed(self) -> bool:

@@ -1,6 +1,8 @@
 // Replaces the C library's clocks, entropy and syncs, for Python, Cython and Rust alike.
 #define _GNU_SOURCE
+#include <dlfcn.h>
 #include <errno.h>
+#include <stdarg.h>
 #include <stdint.h>
 #include <sys/syscall.h>
 #include <sys/types.h>
@@ -49,6 +51,25 @@ ssize_t getrandom(void *buffer, size_t size, unsigned flags) {
         ((unsigned char *)buffer)[at] = (unsigned char)(simulated_entropy >> 56);
     }
     return (ssize_t)size;
+}
+
+// A Python built for an old C library, as those of conda-forge and uv are, gets its entropy here.
+long syscall(long number, ...) {
+    static long (*real)(long, ...);
+    long values[6];
+    va_list arguments;
+    va_start(arguments, number);
+    for (int at = 0; at < 6; at++) {
+        values[at] = va_arg(arguments, long);
+    }
+    va_end(arguments);
+    if (number == SYS_getrandom) {
+        return getrandom((void *)values[0], (size_t)values[1], 0);
+    }
+    if (real == nullptr) {
+        real = dlsym(RTLD_NEXT, "syscall");
+    }
+    return real(number, values[0], values[1], values[2], values[3], values[4], values[5]);
 }
 
 // A killed process loses no written data, so syncs have no effect. The fault matrix tests power loss.
