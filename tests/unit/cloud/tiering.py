@@ -18,7 +18,6 @@ from sprawl.cloud.store.layout import DATA_PREFIX, MANIFESTS_PREFIX, cluster_pre
 from sprawl.cloud.store.location import StoreLocation
 from sprawl.cloud.store.objects import Deadline
 from sprawl.cloud.tier import CloudTier
-from sprawl.features import SUPPORTED_FEATURE_LEVEL
 from sprawl.limits import SLOTS_COUNT
 from sprawl.node.wiring.replica_storage import ReplicaStorage
 from sprawl.worker.host import Worker
@@ -38,7 +37,6 @@ def new_cloud_tier(
     place: StoreLocation,
     engine: Any = None,
     peers: Callable[[], Any] = lambda: None,
-    feature_level: Callable[[], int] = lambda: SUPPORTED_FEATURE_LEVEL,
 ) -> CloudTier:
     tier = storage.tier
     assert tier.catalogue is not None
@@ -53,7 +51,7 @@ def new_cloud_tier(
             now_ns=lambda: storage.now_ns,
         ),
         RemoteStore(worker, place, timeout_s=30),
-        Membership(peers=peers, feature_level=feature_level),
+        Membership(peers=peers),
         cluster_id=tier.catalogue.cluster_id() or "0" * 32,
         age_s=int(storage.cloud_age_s or 3_600),
         local_bytes_max=1 << 30,
