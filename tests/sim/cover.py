@@ -34,7 +34,6 @@ CORES: Final = {
         "messages",
         "timing",
         "probes",
-        "reports",
         "roster",
         "suspicion",
         "swim",

@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 
 # A bucket claim is a cluster id and a history id, 32 hex digits each.
 _BUCKET_CLAIM_PATTERN: Final = re.compile(rb"[0-9a-f]{64}")
-# The claim of a volatile log. Older versions read it as a bucket claim and decline to replicate.
+# The claim of a volatile log.
 _VOLATILE_LOG_CLAIM: Final = b"volatile"
 
 

@@ -14,10 +14,9 @@ OFFSETS = Offsets(1, 0, 0, 0, 0, 0, 0, 0)
 class Leader:
     """Stands in for ``Partitions``, and records the requested leases."""
 
-    def __init__(self, monkeypatch, count, is_upgraded=True):
+    def __init__(self, monkeypatch, count):
         self.keys = [(topic, 0) for topic in range(count)]
         self.native = Mock(renew_watches=lambda: self.keys, apply=lambda *_: None)
-        self.supports = lambda _: is_upgraded
         self.now_s, self.expiry_by_key, self.requested_count = 0, {}, 0
         monkeypatch.setattr(asyncio.get_running_loop(), "time", lambda: self.now_s)
         self.watermarks = Watermarks(self, Mock(), asyncio.create_task, Mock())
@@ -41,11 +40,9 @@ class Leader:
         return self.requested_count - before
 
 
-@pytest.mark.parametrize(
-    ("count", "is_upgraded", "renewals"), [(10, True, 60), (500, True, 4), (500, False, 60)]
-)
-async def test_renewals_per_minute(monkeypatch, count, is_upgraded, renewals):
-    leader = Leader(monkeypatch, count, is_upgraded)
+@pytest.mark.parametrize(("count", "renewals"), [(10, 60), (500, 4)])
+async def test_renewals_per_minute(monkeypatch, count, renewals):
+    leader = Leader(monkeypatch, count)
     await leader.run(5)
     assert await leader.run(60) == renewals * count
 
