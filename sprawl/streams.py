@@ -43,7 +43,7 @@ def application(
     cert_file: FilePath | None = None,
     key_file: FilePath | None = None,
     **options: Any,
-) -> Application:
+) -> "Application":
     """Create a Quix Streams application that processes Sprawl topics.
 
     Args:

@@ -124,7 +124,7 @@ class Encryption:
         data = self._decrypt(message.data, message.key, message)
         return msgspec.structs.replace(message, data=data)
 
-    def encryptor(self) -> Encryptor:
+    def encryptor(self) -> "Encryptor":
         """Return the encryptor. Raise ``InvalidRequest`` if there are no recipients."""
         if not self._public_keys:
             raise _invalid(

@@ -462,7 +462,7 @@ class Producer(Collector[Batch]):
 class TracedProducer(Producer):
     """A producer that gives each message a span. Separate, so that others pay nothing for it."""
 
-    spans: Spans
+    spans: "Spans"
 
     def publish_nowait(
         self, topic: str, data: bytes | str | None = None, **options: Any

@@ -20,7 +20,7 @@ class Tracing:
         self._spans = None if provider is None else self._create_spans(provider)
 
     @property
-    def spans(self) -> Spans | None:
+    def spans(self) -> "Spans | None":
         """The span factory, or None while there is no tracer provider."""
         if self._spans is None and (trace := sys.modules.get("opentelemetry.trace")) is not None:
             # The function is missing while another thread imports the module.
@@ -29,7 +29,7 @@ class Tracing:
                 self._spans = self._create_spans(provider)
         return self._spans if self._spans is not None and self._spans.is_enabled else None
 
-    def _create_spans(self, provider: object) -> Spans:
+    def _create_spans(self, provider: object) -> "Spans":
         from sprawl.client.spans import Spans
 
         return Spans(provider, self._address)

@@ -138,7 +138,7 @@ class BlockingTransaction(_TransactionBuffer):
 
     def __init__(
         self,
-        loop: BackgroundLoop,
+        loop: "BackgroundLoop",
         publisher: Publisher,
         tracing: Tracing,
         idempotency_key: TextLike | None,

@@ -13,7 +13,7 @@ _POLL_S: Final = 0.05
 
 
 def run_until_empty(
-    worker: BlockingWorker, *, timeout_s: float = 30, wait_for_delayed: bool = True
+    worker: "BlockingWorker", *, timeout_s: float = 30, wait_for_delayed: bool = True
 ) -> None:
     """Run a worker of the blocking client. See ``run_until_empty_async``."""
     if not hasattr(worker, "_worker"):
@@ -26,7 +26,7 @@ def run_until_empty(
 
 
 async def run_until_empty_async(
-    worker: Worker, *, timeout_s: float = 30, wait_for_delayed: bool = True
+    worker: "Worker", *, timeout_s: float = 30, wait_for_delayed: bool = True
 ) -> None:
     """Run a worker until every message is acknowledged or dead-lettered.
 
@@ -67,7 +67,7 @@ async def run_until_empty_async(
         worker._is_stopping = False
 
 
-async def _describe_remaining(worker: Worker, *, wait_for_delayed: bool) -> str:
+async def _describe_remaining(worker: "Worker", *, wait_for_delayed: bool) -> str:
     """Describe the unfinished work, or return an empty string if there is none."""
     found = []
     for subscription in worker._subscriptions:
