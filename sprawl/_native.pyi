@@ -1602,7 +1602,7 @@ class Engine:
     ) -> None:
         """Record that no consumer needs these offsets of a led partition. Holds do not apply.
 
-        Does nothing without a disk tier, below feature level 12, or while the partition's previous
+        Does nothing without a disk tier or while the partition's previous
         ranges are not committed. Known ranges cost no write.
         """
 
@@ -1760,8 +1760,9 @@ class Engine:
         which the other records are durable. Raises if the batch or the topic is unusable.
         """
 
+    @staticmethod
     def parse_transaction(
-        self, body: bytes
+        body: bytes,
     ) -> list[tuple[str, int | None, bytes | None, int, bytes, int]]:
         """Validate the body of ``POST /v1/transactions``. Raises InvalidRequest or TooLarge.
 
@@ -1877,8 +1878,6 @@ class Engine:
         patterns: Sequence[str],
         partitions: int,
         stored_bytes: int,
-        *,
-        is_enforced: bool = True,
     ) -> None:
         """Set a user's quota on the topics that match ``patterns``. A limit of 0 is unlimited."""
 
@@ -1966,9 +1965,6 @@ class Engine:
 
     def topic_purge_deleted(self, name: str, topic_id: str | None) -> TopicInfo:
         """Purge the deleted topics with this name, or only ``topic_id``. Return the newest."""
-
-    def supports(self, feature: int) -> bool:
-        """Return whether every member of the cluster supports a ``Feature``."""
 
     def recheck_retention(self) -> None:
         """Make the next ``sweep`` check every topic that has retention settings."""
@@ -2126,10 +2122,6 @@ class LogTransactions:
     partition raises NotFound. After a write, end the tick and wait for the returned mark, unless it
     is 0.
     """
-
-    @property
-    def is_enabled(self) -> bool:
-        """Whether every member of the cluster supports transactions."""
 
     def verification_guard(
         self, topic_id: int, partition: int, producer_id: int, producer_epoch: int
@@ -2714,8 +2706,8 @@ class DeadLetterCopier:
     def list_dead(self, subscription: Subscription, count_max: int) -> None:
         """List dead messages, and queue those that the last listing did not have."""
 
-    def step(self, subscription: Subscription, *, uses_legacy_keys: bool) -> DeadLetterStep:
-        """Build about 1 MiB of dead letters. ``uses_legacy_keys`` selects the keys of 0.2.0."""
+    def step(self, subscription: Subscription) -> DeadLetterStep:
+        """Build about 1 MiB of dead letters."""
 
     def feed(self, page: Page | None) -> bool:
         """Accept the wanted page. If it is unusable, skip that tier's messages and return False."""
@@ -3168,9 +3160,6 @@ class Subscription:
     ) -> tuple[int, tuple[int, int, int] | None]:
         """Make some retries due now. Return their number, and the next ``start`` or None."""
 
-    def supports(self, feature: int) -> bool:
-        """Return whether every member of the cluster supports a ``Feature``."""
-
     def settle_dead(self, topic_id: int, partition: int, offset: int) -> None:
         """Settle a record whose dead letter is stored. Ignored unless it is dead."""
 
@@ -3320,15 +3309,13 @@ class Page:
         gaps: Sequence[tuple[int, int]],
         *,
         is_cold: bool = False,
-        is_from_peer: bool = False,
         cached_end: int = 0,
     ) -> Page:
         """Build a page from ordered envelopes, covering the requested offset up to ``end``.
 
         Readers stay on the partition up to ``cached_end``, the end of what was downloaded.
         ``gaps`` lists corrupt offset ranges. Releases the GIL. Raises ValueError for corrupt bytes,
-        another partition's data or offsets that do not ascend. A peer's page ends before repeated
-        offsets instead, because versions up to 0.4.0 can send them.
+        another partition's data or offsets that do not ascend.
         """
 
     @property
@@ -3811,8 +3798,6 @@ class KafkaPlacement:
         engine: object,
         table: SlotTable,
         members: Sequence[tuple[int, bool]],
-        *,
-        omits_epochs: bool = False,
     ) -> KafkaPlacement:
         """Take the broker id of each member of ``table``, and whether that broker is online."""
 
@@ -4002,9 +3987,6 @@ class RangeChecksums:
 
 def are_entries_intact(data: _Buffer) -> bool:
     """Return whether ``data`` is a sequence of whole log entries with valid checksums."""
-
-def has_extended_batch(entry: bytes) -> bool:
-    """Return whether the batch of a log entry exceeds the limits of HTTP publishes."""
 
 @final
 class EntryMerger:

@@ -74,11 +74,6 @@ pub fn are_entries_intact(py: Python<'_>, data: View) -> bool {
     released(py, data.len(), || backup::are_entries_intact(data))
 }
 
-#[pyfunction]
-pub fn has_extended_batch(py: Python<'_>, entry: &[u8]) -> PyResult<bool> {
-    released(py, entry.len(), || backup::has_extended_batch(entry)).map_err(to_py)
-}
-
 #[pyclass(module = "sprawl._native")]
 pub struct EntryMerger {
     inner: backup::EntryMerger,

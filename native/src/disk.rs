@@ -108,7 +108,7 @@ fn find_key(py: Python<'_>, parts: Vec<View>, keyed: View, key: &str) -> PyResul
 
 #[pyfunction]
 fn may_be_generated_key(key: &str) -> bool {
-    batch::is_generated_key(key.as_bytes()) || batch::may_be_legacy_key(key.as_bytes())
+    batch::is_generated_key(key.as_bytes())
 }
 
 #[pyfunction]

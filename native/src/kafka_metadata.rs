@@ -25,7 +25,6 @@ struct TopicEntry {
 pub struct KafkaPlacement {
     table: Arc<slot_table::SlotTable>,
     members: Vec<Member>,
-    omits_epochs: bool,
     engine: Py<Engine>,
 }
 
@@ -44,15 +43,14 @@ impl KafkaPlacement {
             partitions_count: entry.partitions_count,
             replicas_max: entry.requested_replicas,
             // Such an undelete lowers the name's epochs, which librdkafka accepts only after -1.
-            omits_epochs: self.omits_epochs
-                || self
-                    .engine
-                    .get()
-                    .lock()
-                    .edge
-                    .log
-                    .topics()
-                    .replaces_younger(name.as_bytes(), entry.created_ns),
+            omits_epochs: self
+                .engine
+                .get()
+                .lock()
+                .edge
+                .log
+                .topics()
+                .replaces_younger(name.as_bytes(), entry.created_ns),
         })
     }
 }
@@ -60,13 +58,7 @@ impl KafkaPlacement {
 #[pymethods]
 impl KafkaPlacement {
     #[new]
-    #[pyo3(signature = (engine, table, members, *, omits_epochs = false))]
-    fn new(
-        engine: Py<Engine>,
-        table: &SlotTable,
-        members: Vec<(i32, bool)>,
-        omits_epochs: bool,
-    ) -> PyResult<Self> {
+    fn new(engine: Py<Engine>, table: &SlotTable, members: Vec<(i32, bool)>) -> PyResult<Self> {
         let (given, expected) = (members.len(), table.0.members().len());
         if given != expected {
             return Err(PyValueError::new_err(format!("the slot table has {expected} members, not {given}")));
@@ -74,7 +66,6 @@ impl KafkaPlacement {
         Ok(Self {
             table: Arc::clone(&table.0),
             members: members.into_iter().map(|(id, is_online)| Member { id, is_online }).collect(),
-            omits_epochs,
             engine,
         })
     }

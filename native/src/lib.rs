@@ -55,8 +55,7 @@ mod _native {
     };
     #[pymodule_export]
     use super::backup::{
-        EntryMerger, RangeChecksums, StartOffsets, are_entries_intact, batch_ranges, has_extended_batch,
-        summarize_entries,
+        EntryMerger, RangeChecksums, StartOffsets, are_entries_intact, batch_ranges, summarize_entries,
     };
     #[pymodule_export]
     use super::commits::CommitSignal;

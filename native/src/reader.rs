@@ -184,8 +184,7 @@ impl Reader {
     }
 
     fn label(&self) {
-        let inner = self.engine.lock();
-        self.lock().waiting.reader.label(&inner.edge.log);
+        self.lock().waiting.reader.label();
     }
 
     #[getter]
@@ -342,7 +341,7 @@ impl Page {
 #[pymethods]
 impl Page {
     #[new]
-    #[pyo3(signature = (want, end, parts, gaps, *, is_cold = false, is_from_peer = false, cached_end = 0))]
+    #[pyo3(signature = (want, end, parts, gaps, *, is_cold = false, cached_end = 0))]
     #[allow(clippy::too_many_arguments, reason = "keyword arguments")]
     fn new(
         py: Python<'_>,
@@ -351,15 +350,13 @@ impl Page {
         parts: Vec<View>,
         gaps: Vec<(u64, u64)>,
         is_cold: bool,
-        is_from_peer: bool,
         cached_end: u64,
     ) -> PyResult<Self> {
         let want = want_of(want);
         let made = py.detach(|| {
             let slices: Vec<&[u8]> = parts.iter().map(|part| &**part).collect();
             let bytes = slices.concat();
-            let build = if is_from_peer { page::Page::from_peer } else { page::Page::new };
-            build(&want, end, bytes, gaps)
+            page::Page::new(&want, end, bytes, gaps)
         });
         let inner = made.map_err(PyValueError::new_err)?.with_cached_end(cached_end);
         Ok(Self { inner: Arc::new(inner), is_cold })

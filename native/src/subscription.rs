@@ -342,18 +342,12 @@ impl Subscription {
         is_owner: bool,
         claims_epoch: u64,
     ) {
-        let inner = self.engine.get().lock();
         let report =
             |(topic_id, partitions, until_ns, keys)| KeyReport { topic_id, partitions, until_ns, keys };
         let subscription = &mut self.lock().subscription;
         subscription.allow_suspects(allows_suspects);
         subscription.key_rates().set_remote_owner(!is_owner);
-        subscription.set_key_reports(
-            &inner.edge.log,
-            reports.into_iter().map(report).collect(),
-            is_owner,
-            claims_epoch,
-        );
+        subscription.set_key_reports(reports.into_iter().map(report).collect(), is_owner, claims_epoch);
     }
 
     fn take_key_usage(&self) -> Vec<u8> {
@@ -500,10 +494,6 @@ impl Subscription {
     fn promote_retries(&self, start: (u64, u16, u64), now_ns: i64) -> (usize, Option<(u64, u16, u64)>) {
         let (count, next) = self.lock().subscription.promote_retries(((start.0, start.1), start.2), now_ns);
         (count, next.map(|((topic_id, partition), offset)| (topic_id, partition, offset)))
-    }
-
-    fn supports(&self, feature: u64) -> bool {
-        self.engine.get().lock().edge.log.replication.features.supports(sprawl_core::log::Feature(feature))
     }
 
     #[pyo3(signature = (now_ns, until_ns, partition_ids = None))]

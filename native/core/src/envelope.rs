@@ -68,7 +68,7 @@ pub struct Envelope {
     pub epoch: u32,
     /// The partition.
     pub partition: u16,
-    /// `FLAG_*` bits. Version 0.2.0 rejects an entry that has any.
+    /// `FLAG_*` bits.
     pub flags: u16,
     /// Position in the slot's replication stream.
     pub sequence: u64,

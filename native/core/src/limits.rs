@@ -146,9 +146,9 @@ pub const SEGMENT_PARTS_MAX: usize = 9_999;
 pub const DOWNTIME_INTERVALS_MAX: usize = 64;
 /// Leased records per subscription and partition.
 pub const SUBSCRIPTION_LEASES_MAX: usize = 50_000;
-/// The same below feature level 12, where the progress record lists every lease.
+/// Leases that a progress record can always list, and that a new leader accepts before it has read their records.
 pub const SUBSCRIPTION_IN_FLIGHT_MAX: usize = 2_000;
-/// Records that one progress record lists. Retries reach it only while progress pages are not allowed.
+/// Records that one progress record lists.
 pub const SUBSCRIPTION_OPEN_MAX: usize = 64_000;
 /// Rejected dead letters per subscription and partition that do not count towards `max_in_flight`.
 pub const SUBSCRIPTION_PARKED_DEAD_MAX: usize = 1_000;

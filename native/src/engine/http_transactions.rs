@@ -3,11 +3,10 @@ use super::Engine;
 use super::transactions::{PyGuard, from_py_guard};
 use crate::errors::to_py;
 use pyo3::prelude::*;
-use pyo3::types::{PyBytes, PyString};
+use pyo3::types::PyBytes;
 use sprawl_core::edge::TransactionBatch;
 use sprawl_core::edge::rate_limits::Address;
 use sprawl_core::json::transaction::{Message, split_messages};
-use sprawl_core::log::Feature;
 use sprawl_core::problem::{Code, Problem};
 
 /// A message's topic, partition, key, content hash, raw JSON, and content hash with trace headers.
@@ -15,8 +14,8 @@ type ParsedMessage<'py> = (String, Option<u32>, Option<Bound<'py, PyBytes>>, u64
 
 #[pymethods]
 impl Engine {
-    fn parse_transaction<'py>(&self, py: Python<'py>, body: &[u8]) -> PyResult<Vec<ParsedMessage<'py>>> {
-        let ignores_tracing = self.lock().edge.log.replication.features.supports(Feature::JOB_IDS);
+    #[staticmethod]
+    fn parse_transaction<'py>(py: Python<'py>, body: &[u8]) -> PyResult<Vec<ParsedMessage<'py>>> {
         let mut parsed = Vec::new();
         for (index, text) in split_messages(body).map_err(to_py)?.into_iter().enumerate() {
             let message = Message::parse(index, text).map_err(to_py)?;
@@ -24,7 +23,7 @@ impl Engine {
             let key = message.key(&item).map(|key| PyBytes::new(py, key));
             // A Python string can need four bytes per character, and a UTF-8 copy as well.
             let text = PyBytes::new(py, text.as_bytes());
-            let hash = message.content_hash(&item, ignores_tracing);
+            let hash = message.content_hash(&item, true);
             let full_hash = if item.headers.is_empty() { hash } else { message.content_hash(&item, false) };
             parsed.push((message.topic.clone(), message.partition, key, hash, text, full_hash));
         }
@@ -34,7 +33,7 @@ impl Engine {
     fn check_transaction_messages(
         &self,
         topic: &str,
-        messages: Vec<(usize, Bound<'_, PyAny>)>,
+        messages: Vec<(usize, Bound<'_, PyBytes>)>,
         now_ns: i64,
     ) -> PyResult<()> {
         let messages = borrowed(&messages)?;
@@ -53,7 +52,7 @@ impl Engine {
         py: Python<'py>,
         topic: &str,
         partition: u32,
-        messages: Vec<(usize, Bound<'_, PyAny>)>,
+        messages: Vec<(usize, Bound<'_, PyBytes>)>,
         producer: (i64, i16, i32),
         guard: Option<PyGuard>,
         address: &str,
@@ -70,13 +69,10 @@ impl Engine {
     }
 }
 
-/// Borrows the JSON of each message. It is `bytes`, or `str` below cluster feature level 10.
-fn borrowed<'a>(messages: &'a [(usize, Bound<'_, PyAny>)]) -> PyResult<Vec<(usize, &'a str)>> {
+/// Borrows the JSON of each message.
+fn borrowed<'a>(messages: &'a [(usize, Bound<'_, PyBytes>)]) -> PyResult<Vec<(usize, &'a str)>> {
     let texts = messages.iter().map(|(index, value)| {
-        let text = match value.cast::<PyBytes>() {
-            Ok(bytes) => std::str::from_utf8(bytes.as_bytes()).ok(),
-            Err(_) => value.cast::<PyString>().ok().and_then(|text| text.to_str().ok()),
-        };
+        let text = std::str::from_utf8(value.as_bytes()).ok();
         let invalid = || to_py(Problem::new(Code::BadJson, format!("message {index} is not UTF-8 text")));
         Ok((*index, text.ok_or_else(invalid)?))
     });

@@ -4,7 +4,7 @@ use crate::errors::to_py;
 use pyo3::prelude::*;
 use pyo3::types::{PyBool, PyDict, PyString};
 use sprawl_core::log::{
-    CleanupPolicy, Config, Feature, Level, Log, PutOutcome, TaggedSettings, TaggedValue, TopicDefaults,
+    CleanupPolicy, Config, Level, Log, PutOutcome, TaggedSettings, TaggedValue, TopicDefaults,
 };
 use sprawl_core::partitioner::Partitioner;
 use sprawl_core::problem::{Code, Problem};
@@ -12,10 +12,6 @@ use std::sync::Arc;
 
 #[pymethods]
 impl Engine {
-    fn supports(&self, feature: u64) -> bool {
-        self.lock().edge.log.replication.features.supports(Feature(feature))
-    }
-
     fn set_topic_defaults(&self, retention_age_s: u64, retention_bytes: u64) {
         self.lock().edge.log.topic_defaults = TopicDefaults { retention_age_s, retention_bytes };
     }

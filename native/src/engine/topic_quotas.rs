@@ -7,17 +7,9 @@ use std::collections::HashMap;
 
 #[pymethods]
 impl Engine {
-    #[pyo3(signature = (user, patterns, partitions, stored_bytes, *, is_enforced=true))]
-    fn quota_put(
-        &self,
-        user: &str,
-        patterns: Vec<String>,
-        partitions: u64,
-        stored_bytes: u64,
-        is_enforced: bool,
-    ) {
+    fn quota_put(&self, user: &str, patterns: Vec<String>, partitions: u64, stored_bytes: u64) {
         let limit = Footprint { partitions, bytes: stored_bytes };
-        self.lock().edge.log.storage.topics.set_quota(user, &patterns, limit, is_enforced);
+        self.lock().edge.log.storage.topics.set_quota(user, &patterns, limit);
     }
 
     fn quota_remove(&self, user: &str) {

@@ -48,11 +48,6 @@ fn bounds(ranges: impl IntoIterator<Item = Range<u64>>) -> Vec<(u64, u64)> {
 
 #[pymethods]
 impl LogTransactions {
-    #[getter]
-    fn is_enabled(&self) -> bool {
-        self.state.lock().edge.log.transactions_enabled()
-    }
-
     fn verification_guard(
         &self,
         topic_id: u64,

@@ -87,15 +87,9 @@ impl DeadLetterCopier {
         lock(&self.inner).listed_count()
     }
 
-    #[pyo3(signature = (subscription, *, uses_legacy_keys))]
-    fn step(
-        &self,
-        py: Python<'_>,
-        subscription: &Subscription,
-        uses_legacy_keys: bool,
-    ) -> PyResult<DeadLetterStep> {
+    fn step(&self, py: Python<'_>, subscription: &Subscription) -> PyResult<DeadLetterStep> {
         let Self { name, dead_letter_topic, inner } = self;
-        let sender = Sender { id: subscription.id, name, dead_letter_topic, uses_legacy_keys };
+        let sender = Sender { id: subscription.id, name, dead_letter_topic };
         let step = {
             let engine = subscription.engine.get().lock();
             let mut state = subscription.lock();

@@ -172,7 +172,7 @@ class DeadLetterWriter:
         outcome, is_progress_durable = _Outcome(), False
         copier.list_dead(live.native, count_max)
         while copier.queued_count and not live.is_closed:
-            step = copier.step(live.native, uses_legacy_keys=False)
+            step = copier.step(live.native)
             self._record_step(live, step, outcome)
             if step.batches and not is_progress_durable:
                 # Otherwise a failover could redeliver a message that already has a dead letter.

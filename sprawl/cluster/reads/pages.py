@@ -75,7 +75,7 @@ class RemotePages:
                 # Retention may have removed part of the page while the leader was reading it.
                 if result.page is not None and target.offset >= result.offsets.low:
                     entries, end, gaps = result.page
-                    fetch.page = Page(want, end, [entries], gaps, is_from_peer=True)
+                    fetch.page = Page(want, end, [entries], gaps)
                 fetch.result = result
             except ValueError as error:
                 _log.error(

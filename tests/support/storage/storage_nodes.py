@@ -237,8 +237,6 @@ class StorageCluster:
         holder.open()
         # Each node is the only replica of its own appends.
         holder.replicas.lead(_LED, [], holder.now_ns)
-        # The members are at the pruning level, where each replica applies retention itself.
-        holder.replicas.common_feature_level = 8
         holder.state = last.state if last else state_of(name, NAMES, self.epoch)
         holder.shares = holder.pruned.copies = SlotCopies(
             name,

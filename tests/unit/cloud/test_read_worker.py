@@ -97,7 +97,6 @@ def test_page_never_repeats_an_offset(tmp_path: Path) -> None:
     want = ReadRequest(*made.range.partition_id, first, 0, 1 << 62, 0)
     with pytest.raises(ValueError, match="offsets do not ascend"):
         Page(want, first + 19, parts, [])
-    assert Page(want, first + 19, parts, [], is_from_peer=True).end == first + 10
 
 
 def test_missing_offset_is_reported_as_corruption(tmp_path: Path) -> None:

@@ -5,7 +5,6 @@
 //! an incremental backup can reuse.
 pub mod checksums;
 
-use crate::batch;
 use crate::compaction::erase_entry;
 use crate::disk::{PartitionEntries, SlotBits, has_slot};
 use crate::edge::read::hidden_ranges::entry_offsets;
@@ -128,18 +127,6 @@ pub fn are_entries_intact(mut bytes: &[u8]) -> bool {
         bytes = &bytes[length..];
     }
     bytes.is_empty()
-}
-
-/// Returns whether the batch of a log entry exceeds the limits of HTTP publishes.
-pub fn has_extended_batch(entry: &[u8]) -> Result<bool, Problem> {
-    let mut scratch = Vec::new();
-    let records = batch::records(entry.get(ENVELOPE_LEN..).unwrap_or_default(), &mut scratch)?;
-    for (delta, record) in records.enumerate() {
-        if batch::is_extended(&record?, delta) {
-            return Ok(true);
-        }
-    }
-    Ok(false)
 }
 
 /// Merges the entries of several leaders by append time, and renumbers each slot's sequences.

@@ -41,26 +41,6 @@ pub fn is_generated_key(key: &[u8]) -> bool {
         && key[24..].iter().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'z'))
 }
 
-/// Returns whether a key looks like one that an asynchronous Python client up to 0.5.0 generated: 16
-/// random base64url characters and a hex counter.
-///
-/// Many names have that form too, so the case must also change in a way that words do not. The result
-/// can still be wrong, so it must not weaken a guarantee.
-#[must_use]
-pub fn may_be_legacy_key(key: &[u8]) -> bool {
-    let Some((prefix, counter @ [first, ..])) = key.split_at_checked(16) else { return false };
-    let pairs = || prefix.array_windows().map(|&[a, b]| (a, b));
-    let changes_case = |(a, b): &(u8, u8)| {
-        a.is_ascii_alphabetic() && b.is_ascii_alphabetic() && a.is_ascii_uppercase() != b.is_ascii_uppercase()
-    };
-    counter.len() <= 8
-        && *first != b'0'
-        && counter.iter().copied().all(is_hex)
-        && prefix.iter().all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_'))
-        && pairs().filter(changes_case).count() >= 2
-        && pairs().any(|(a, b)| a.is_ascii_uppercase() && !b.is_ascii_lowercase())
-}
-
 /// Returns whether a header carries W3C trace context, which differs between two attempts.
 fn is_trace_header(name: &[u8]) -> bool {
     ["traceparent", "tracestate", "baggage"].iter().any(|known| name.eq_ignore_ascii_case(known.as_bytes()))
@@ -149,7 +129,6 @@ mod tests {
         for key in ["0123456789abcdef012345670", "0123456789abcdef01234567zz9"] {
             assert!(is_generated_key(key.as_bytes()), "{key}");
         }
-        assert!(may_be_legacy_key(b"qZ3-xKT_p0aBv9Lm1f"));
         for key in [
             "trial-42",
             "20270104120000000000000001",
@@ -162,7 +141,7 @@ mod tests {
             "123e4567-e89b-12d3-a456-426614174000",
             "01ARZ3NDEKTSV4RRFFQ69G5FAV",
         ] {
-            assert!(!is_generated_key(key.as_bytes()) && !may_be_legacy_key(key.as_bytes()), "{key}");
+            assert!(!is_generated_key(key.as_bytes()), "{key}");
         }
     }
 }

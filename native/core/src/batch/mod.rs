@@ -28,9 +28,7 @@ pub use codec::Codec;
 pub use compact::remove_records;
 pub use control::{ControlRecord, clear_transactional_bit, encode_gap, encode_skip, skip_start};
 pub use dead_letters::{BROKER_HEADERS_BYTES_MAX, is_copy};
-pub use dedup_hashes::{
-    Keyed, content_hash, is_generated_key, key_hash, keyed, may_be_legacy_key, record_hash,
-};
+pub use dedup_hashes::{Keyed, content_hash, is_generated_key, key_hash, keyed, record_hash};
 pub use erase::erase_records;
 pub use error::BatchError;
 pub use header::{HEADER_LEN, Header, stamp};

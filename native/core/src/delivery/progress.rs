@@ -15,7 +15,7 @@
 //!
 //! The list has offsets but usually no keys, so restoring it *replays* the log from the first listed
 //! offset. The replay infers nothing from one record about another, because any of them may have been
-//! removed; only progress from before feature level 11 needs that. See `docs/design/delivery.md`.
+//! removed; only progress that 0.4.0 or earlier wrote needs that. See `docs/design/delivery.md`.
 //!
 //! Each part has a type that maintains its own indexes: [`OpenRecords`], [`KeyOrder`] with its queues and
 //! its rescan, [`Schedule`], [`Cancellations`], [`Pages`], and [`Resumed`] for restored state. [`Progress`]
@@ -146,9 +146,6 @@ pub struct Progress {
     pub(super) unread_delays: Option<Box<UnreadDelays>>,
     /// Set for one lease after a crash or failover.
     recovery: Option<Box<Recovery>>,
-    /// Whether the state was restored from a format of feature level 12. A node that has just started may
-    /// not know the level yet, and must not drop that state.
-    has_job_state: bool,
     /// The stored progress, if it could not be decoded.
     invalid: Option<Box<[u8]>>,
     pub(super) resumed: Resumed,
@@ -209,7 +206,6 @@ impl Progress {
             new_retries: None,
             unread_delays: None,
             recovery: None,
-            has_job_state: false,
             invalid: None,
             resumed: Resumed::default(),
             since_ns: 0,
@@ -230,7 +226,7 @@ impl Progress {
         self.open.clear();
         let open = OpenRecords::with_released(std::mem::take(&mut self.open.released));
         let old = std::mem::replace(self, Self::new(next));
-        let Self { mut pages, filter_history, cancelled, settlements, has_job_state, totals, .. } = old;
+        let Self { mut pages, filter_history, cancelled, settlements, totals, .. } = old;
         let (pages, seeks) = (pages.cleared(), (old.seeks + 1) & SEEKS_MAX);
         *self = Self {
             open,
@@ -239,7 +235,6 @@ impl Progress {
             filtered: old.filtered,
             cancelled,
             settlements,
-            has_job_state,
             since_ns,
             seeks,
             totals,
@@ -256,11 +251,6 @@ impl Progress {
         self.since_ns = 0;
         self.forget_settlements_from(self.next);
         self.forget_filtered_from(self.next);
-    }
-
-    /// Returns `true` if the formats of feature level 12 are written.
-    fn stores_job_state(&self, policy: &Policy) -> bool {
-        policy.allows_job_state || self.has_job_state
     }
 
     /// Returns the number of seeks modulo 2^24.

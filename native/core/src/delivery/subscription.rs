@@ -53,8 +53,6 @@ use super::ready_queue::ReadyQueue;
 use super::shard_scope::Scope;
 use crate::credit::Allowance;
 use crate::edge::read::reader::Filter;
-use crate::limits::SUBSCRIPTION_IN_FLIGHT_MAX;
-use crate::log::Feature;
 use crate::log::Log;
 use batch_index::BatchIndex;
 use in_flight::InFlight;
@@ -74,8 +72,6 @@ pub struct Subscription {
     dead_letter: String,
     redrive_topic: Option<String>,
     policy: Policy,
-    /// The configured `in_flight_max`. The policy has a lower one below feature level 12.
-    in_flight_max: usize,
     filter: Filter,
     filter_id: u32,
     sources: Vec<Source>,
@@ -136,7 +132,6 @@ impl Subscription {
             patterns,
             dead_letter,
             redrive_topic: None,
-            in_flight_max: policy.in_flight_max,
             key_rates: KeyRates::new(policy.key_interval_ns),
             policy,
             filter_id: filter_id(&filter),
@@ -285,25 +280,6 @@ impl Subscription {
             }
         }
         is_changed
-    }
-
-    /// Allows newer progress formats once every member of the cluster can read them.
-    fn apply_features(&mut self, log: &Log) {
-        self.policy.allows_pages = log.replication.features.supports(Feature::QUEUES);
-        self.policy.allows_filter_results = log.replication.features.supports(Feature::FILTER_RESULTS);
-        self.policy.allows_held_ranges = log.replication.features.supports(Feature::HELD_RANGES);
-        let allows_job_state = log.replication.features.supports(Feature::JOB_STATE);
-        if allows_job_state != std::mem::replace(&mut self.policy.allows_job_state, allows_job_state) {
-            // With `drop_oldest`, a lower limit would discard messages.
-            let is_limited = !allows_job_state && !self.policy.drops_oldest;
-            let limit = if is_limited { SUBSCRIPTION_IN_FLIGHT_MAX } else { usize::MAX };
-            self.policy.in_flight_max = self.in_flight_max.min(limit);
-            self.recheck_grown_topics();
-            for at in 0..self.sources.len() as u32 {
-                self.sources[at as usize].progress.page_job_state();
-                self.ready.push(at);
-            }
-        }
     }
 
     /// Returns the source index for a log partition handle, if it is served here.

@@ -15,7 +15,6 @@ use crate::disk::TransactionEntry;
 use crate::envelope::{
     ENVELOPE_LEN, Envelope, FLAG_CONTROL, FLAG_JOB_IDS, FLAG_PLAIN, FLAG_TRANSACTIONAL, KIND_BATCH,
 };
-use crate::log::Feature;
 use crate::problem::{Code, Problem};
 use std::collections::HashMap;
 
@@ -226,11 +225,10 @@ impl Log {
         options: &Options,
         now_ns: i64,
     ) -> Result<KeyUse, Problem> {
-        let (query, ignores_tracing) = (KeyQuery::new(key, record.key, options), self.stores_job_ids());
+        let query = KeyQuery::new(key, record.key, options);
         let search = self.find_original(handle, &query, now_ns)?;
-        let content = content_hash(record, ignores_tracing);
-        let original =
-            search.duplicate(content, || content_hash(record, !ignores_tracing)).map_err(conflict)?;
+        let content = content_hash(record, true);
+        let original = search.duplicate(content, || content_hash(record, false)).map_err(conflict)?;
         let keyed = Keyed { delta: 0, key: query.hash, content, job_delay_s: None };
         Ok(original.map_or(KeyUse::New((keyed, search.is_reused)), KeyUse::Duplicate))
     }
@@ -382,11 +380,6 @@ impl Log {
         if verified.has_delays {
             self.storage.check_batch_delays(topic, bytes, now_ns)?;
         }
-        if verified.is_extended {
-            self.replication
-                .features
-                .require(Feature::EXTENDED_BATCHES, "a batch beyond the limits of HTTP publishes")?;
-        }
         let (topic_ttl, uses_append_time) = match self.storage.topics.get(topic).config.as_deref() {
             Some(config) => (config.ttl_s, config.uses_append_time()),
             None => (0, false),
@@ -420,10 +413,8 @@ impl Log {
         let ttl = verified.ttl_s_min.map(u64::from).into_iter().chain(topics).min();
         let expiry_ns = ttl.map_or(0, |ttl| now_ns + seconds(ttl));
         self.storage.partitions[handle].end += u64::from(count);
-        // Version 0.2.0 rejects flags. It cannot join a cluster whose members are all at level 9.
-        let is_plain = verified.is_plain && self.replication.features.supports(Feature::ENVELOPE_FLAGS);
-        let mut flags = if is_plain { FLAG_PLAIN } else { 0 };
-        if !keys.is_empty() && self.stores_job_ids() {
+        let mut flags = if verified.is_plain { FLAG_PLAIN } else { 0 };
+        if !keys.is_empty() {
             flags |= FLAG_JOB_IDS;
         }
         if IS_TRANSACTIONAL {
@@ -561,7 +552,7 @@ impl Log {
         let builder = &done.builder;
         let producer =
             done.producer.map(|p| batch::Producer { id: p.id, epoch: p.epoch, sequence: p.sequence });
-        let flags = if done.has_keys && self.stores_job_ids() { FLAG_JOB_IDS } else { 0 };
+        let flags = if done.has_keys { FLAG_JOB_IDS } else { 0 };
         self.store(handle, done.base, count, done.append_ns, done.expiry_ns, flags, size, |out, epoch| {
             builder.finish_in_place(out, base, epoch, producer);
         });

@@ -4,7 +4,7 @@
 //! They come from the subscriptions that exist, and from the topic's record, which outlives those.
 
 use super::topics::name_hash;
-use super::{Feature, Log, TaggedValue};
+use super::{Log, TaggedValue};
 use crate::access::pattern_covers;
 use crate::ids::{original_name, valid_topic};
 use crate::problem::{Code, Problem};
@@ -85,7 +85,7 @@ impl Log {
         index: u32,
         origins: &BTreeSet<(Vec<u8>, Vec<u8>)>,
     ) -> Result<(), Problem> {
-        if !self.dead_letters.is_enabled || !self.replication.features.supports(Feature::DATA_RIGHTS) {
+        if !self.dead_letters.is_enabled {
             return Ok(());
         }
         let name = self.topics().get(index).name_str();

@@ -5,7 +5,7 @@
 //! writable when the messages were lost. See `docs/design/backup.md`.
 
 use super::topics::Topic;
-use super::{Feature, LOST_TAIL_OFFSETS, Log};
+use super::{LOST_TAIL_OFFSETS, Log};
 use crate::batch;
 use crate::envelope::{ENVELOPE_LEN, FLAG_CONTROL, FLAG_IMPORTED, FLAG_TRANSACTIONAL};
 use crate::import::ImportEntry;
@@ -136,7 +136,7 @@ impl Log {
                 && is_restored()
                 && self.topics().growth_times(partition.topic).next().is_some()
         };
-        if has_missed && self.replication.features.supports(Feature::OFFSET_SKIPS) {
+        if has_missed {
             let to = offset_after_skip(partition.end, offset_age_ns(topic, now_ns));
             let size = ENVELOPE_LEN + batch::encode_skip(partition.end).len();
             self.storage.admit_marker(handle, size, &self.replication)?;

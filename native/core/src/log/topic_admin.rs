@@ -16,7 +16,6 @@ use super::topics::internal::INTERNAL_ID_MAX;
 use super::topics::{PartitionHandles, Topic, name_hash};
 use crate::ids;
 use crate::limits::TOPIC_BYTES_MAX;
-use crate::log::Feature;
 use crate::problem::{Code, Problem};
 
 /// A node may have this many partitions for each topic of `topics_max`, and at least the minimum.
@@ -157,7 +156,6 @@ impl Log {
         ids::valid_topic(name)?;
         check_config(config)?;
         self.replication.check_topic_leader(name)?;
-        self.require_features(config)?;
         let config = &self.with_earlier_layouts(name, config, now_ns);
         self.storage.dedup.record_topic_config(config);
         let boxed = (*config != Config::default()).then(|| Box::new(config.clone()));
@@ -210,7 +208,6 @@ impl Log {
     pub fn check_put_topic(&mut self, name: &[u8], config: &Config, now_ns: i64) -> Result<(), Problem> {
         ids::valid_topic(name)?;
         check_config(config)?;
-        self.require_features(config)?;
         let Some(index) = self.topic(name) else { return self.admit_topic(name, Some(config)) };
         let old = self.storage.topics.get(index).config();
         if old == *config || self.replication.check_topic_leader(name).is_err() {
@@ -231,22 +228,6 @@ impl Log {
         }
         self.check_partition_limit(count)?;
         self.admit_partitions_with(name, config, count, &[])
-    }
-
-    fn require_features(&self, config: &Config) -> Result<(), Problem> {
-        if config.kafka.is_some() {
-            self.replication.features.require(Feature::KAFKA_CONFIGS, "a topic's Kafka settings")?;
-        }
-        if config.retention_acknowledged {
-            self.replication.features.require(Feature::ACKNOWLEDGED_RETENTION, "acknowledged retention")?;
-        }
-        if config.mirror.is_some() || config.uses_record_time {
-            self.replication.features.require(Feature::MIRRORS, "a topic with mirror or time_basis")?;
-        }
-        if config.tagged.is_some() {
-            self.replication.features.require(Feature::TAGGED_SETTINGS, "this topic setting")?;
-        }
-        Ok(())
     }
 
     /// Checks that a topic's settings may change from `old` to `config`.
@@ -293,7 +274,7 @@ impl Log {
         let earlier_layouts = self.topic(name).and_then(|index| {
             let old = self.storage.topics.get(index).config();
             let moves_keys = config.partitions > 1 && Layout::of(config) != Layout::of(&old);
-            if moves_keys && self.stores_job_ids() {
+            if moves_keys {
                 return Some(EarlierLayouts::after(&old, now_ns.max(self.storage.clock.now_ns())).into());
             }
             old.earlier_layouts
@@ -358,7 +339,7 @@ impl Log {
     #[must_use]
     pub fn repartitioned_ns(&self, index: u32) -> Option<i64> {
         let config = self.topics().get(index).config.as_deref();
-        // Earlier layouts also cover a new partitioner, but need feature level 12.
+        // Earlier layouts also cover a new partitioner, but records from before 0.6.0 have none.
         let layouts = config.and_then(|config| config.earlier_layouts.as_deref());
         self.topics().growth_times(index).next_back().max(layouts.map(|earlier| earlier.changed_ns))
     }

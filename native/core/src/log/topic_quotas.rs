@@ -2,7 +2,7 @@
 
 use super::topics::name_hash;
 use super::topics::quota_table::{Attribution, Footprint, may_hold_dead_letters};
-use super::{Config, Feature, Log, TaggedValue, has_dead_letter_suffix};
+use super::{Config, Log, TaggedValue, has_dead_letter_suffix};
 use crate::ids::original_name;
 use crate::problem::Problem;
 
@@ -54,7 +54,7 @@ impl Log {
             if may_hold_dead_letters(&topic.name) {
                 let name = topic.name.to_vec();
                 let attribution = Attribution {
-                    sources: self.quota_sources(&name, Some(index), topic.config.as_deref(), count),
+                    sources: self.quota_sources(&name, Some(index), topic.config.as_deref()),
                     charged_topics: split(charged_topics(topic.config.as_deref())),
                 };
                 let is_named = self.storage.topics.quotas.reassign_topic(index, &name, &attribution);
@@ -114,7 +114,7 @@ impl Log {
             .map(|(other, count)| (other.as_bytes(), added(other.as_bytes(), *count)))
             .collect();
         let index = topics.find(name, name_hash(name));
-        let sources = self.quota_sources(name, index, config, count);
+        let sources = self.quota_sources(name, index, config);
         let attribution = Attribution { sources, charged_topics: split(charged) };
         topics.quotas.admit_partitions(name, index, &attribution, count.into(), &reserved)
     }
@@ -122,18 +122,8 @@ impl Log {
     /// Returns the sources that decide whose quota a dead-letter topic counts against.
     ///
     /// There are none if only its name decides, because a user has added partitions to it.
-    fn quota_sources(
-        &self,
-        name: &[u8],
-        index: Option<u32>,
-        config: Option<&Config>,
-        partitions: u32,
-    ) -> Vec<String> {
-        let counts_by_name = if self.replication.features.supports(Feature::DATA_RIGHTS) {
-            tagged(config, COUNTS_BY_NAME_SETTING).is_some()
-        } else {
-            partitions > 1
-        };
+    fn quota_sources(&self, name: &[u8], index: Option<u32>, config: Option<&Config>) -> Vec<String> {
+        let counts_by_name = tagged(config, COUNTS_BY_NAME_SETTING).is_some();
         if counts_by_name || !has_dead_letter_suffix(name) {
             return Vec::new();
         }

@@ -10,10 +10,10 @@ const SHA256_CHUNK_BYTES: usize = 32 * 1024;
 /// The hash function of a whole file, from the oldest to the newest.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum DigestAlgorithm {
-    /// The only one that releases before 0.6.0 can read.
+    /// Used before 0.6.0. Rewrites and merges of such segments keep it.
     #[default]
     Sha256,
-    /// Requires feature level 12.
+    /// Used for new segments.
     Xxh3,
 }
 

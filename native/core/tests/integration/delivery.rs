@@ -425,11 +425,13 @@ fn held_record_is_delivered_if_its_predecessor_vanishes_in_a_restart() {
     assert_eq!(progress.offer(&policy, 3, 1, 0), Offer::Ready);
     again.offer(&policy, 0, 1, 0);
     assert_eq!(again.offer(&policy, 3, 1, 0), Offer::Ready);
-    // Retention deleted it. Without held ranges, any keyed record may have been held by it, even after
-    // another restart.
-    for (allows_held_ranges, other_key) in [(true, Offer::Settled), (false, Offer::Ready)] {
-        let policy = Policy { allows_held_ranges, ..policy.clone() };
-        let mut progress = one_in_flight(&policy);
+    // Retention deleted it. The progress of 0.4.0 has no held ranges, so any keyed record may have been
+    // held by it, even after another restart.
+    let head = [2_u64 | 1 << 32, 4, 0, 0, 9].map(u64::to_le_bytes);
+    let without_ranges = Progress::decode(&[head.as_flattened(), &[0, 0, 0, 0, 5, 0]].concat()).unwrap();
+    for (mut progress, other_key) in
+        [(one_in_flight(&policy), Offer::Settled), (without_ranges, Offer::Ready)]
+    {
         for _ in 0..2 {
             progress.settle_below(1);
             let offers =

@@ -19,14 +19,12 @@ fn policy(by_key: bool, attempts_max: u16) -> Policy {
         retry_ns: vec![],
         attempts_max,
         drops_oldest: false,
-        allows_job_state: false,
         ..Policy::default()
     }
 }
 
 fn moved(progress: &Progress, policy: &Policy) -> Progress {
     let (state, leases) = progress.encode_with_leases(policy);
-    assert_eq!(state, progress.encode(policy), "earlier versions read it");
     Progress::inherit(&state, &leases.unwrap_or_default()).expect("what was written can be read")
 }
 

@@ -1614,21 +1614,6 @@ fn retention_removes_nothing_until_the_start_offset_commits() {
     assert_eq!([0, 1, 2].map(|node| span(&mut world, node)), [(2, 2, 0); 3]);
 }
 
-#[test]
-fn start_offsets_are_replicated_once_every_member_is_upgraded() {
-    let mut world = retaining(&Config { retention_age_s: 10, ..Config::default() });
-    world.nodes.iter_mut().for_each(|node| node.log.replication.features.common_level = Some(8));
-    world.now_ns += 11 * SECOND;
-    world.nodes[0].log.sweep(world.now_ns);
-    put_config(&mut world, 0, &Config::default());
-    world.heal();
-    assert_eq!([0, 1, 2].map(|node| span(&mut world, node)), [(2, 2, 0), (0, 2, 2), (0, 2, 2)]);
-    world.nodes.iter_mut().for_each(|node| node.log.replication.features.common_level = None);
-    sweep(&mut world);
-    world.heal();
-    assert_eq!([0, 1, 2].map(|node| span(&mut world, node)), [(2, 2, 0); 3]);
-}
-
 /// A follower applies retention for committed records, then crashes before syncing them.
 #[test]
 fn start_offset_may_be_beyond_the_recovered_log() {

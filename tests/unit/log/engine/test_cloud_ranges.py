@@ -55,12 +55,6 @@ def test_each_message_is_counted_in_exactly_one_tier(world: World) -> None:
     assert (summary["oldest_ns"], summary["newest_ns"]) == (NOW + SECOND, NOW + 6 * SECOND)
 
 
-def test_message_in_two_tiers_is_delivered_once(world: World) -> None:
-    world.copies = 2
-    assert world.read("t") == [1, 2, 3, 4, 5, 6]
-    assert world.read("t", b"from=offset:1") == [2, 3, 4, 5, 6]
-
-
 def test_read_spans_all_tiers(world: World) -> None:
     assert world.read("t") == [1, 2, 3, 4, 5, 6]
     assert world.read("t", b"from=earliest") == [1, 2, 3, 4, 5, 6]

@@ -286,24 +286,6 @@ async def test_deleted_topic_is_purged_only_with_current_metadata(pair):
     assert not node.engine.is_known(topic_id)
 
 
-async def test_retention_without_replicated_start_offsets_waits_for_current_metadata(pair):
-    leader, node = pair
-    node.log.common_feature_level = 8
-    node.store(DATA_SLOT)
-    leader.engine.topic_put("orders", {"retention": {"age_s": 60}})
-    await leader.fill_partition_1()
-    broadcast(*pair)
-    replicate(*pair)
-    await node.sync()
-    node.log.lose_metadata_peer(0)
-    node.now_ns += 100 * SECOND
-    node.engine.sweep(node.now_ns)
-    assert node.counts() == [0, 1]
-    broadcast(*pair)
-    node.engine.sweep(node.now_ns)
-    assert node.counts() == [0, 0]
-
-
 async def test_local_records_survive_cleaning_and_window_deletion(pair):
     leader, node = pair
     await leader.change(1)

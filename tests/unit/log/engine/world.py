@@ -71,8 +71,6 @@ class World:
     segments: list[tuple[SegmentManifest, bytes]] = field(default_factory=list)
     pieces: list[tuple[int, bytes]] = field(default_factory=list)
     now_ns: int = NOW
-    copies: int = 1
-    """How many times each batch appears in a page from disk or cloud."""
 
     def publish(self, topic: str, count: int, members: str = "") -> None:
         for _ in range(count):
@@ -147,7 +145,7 @@ class World:
                 held = data[at : at + length]
                 page = manifest.page(at, held, rows_from(*place), 1 << 20)
                 assert page is not None
-                return Page(want, page[1], [page[0]] * self.copies, [], is_from_peer=True)
+                return Page(want, page[1], [page[0]], [])
         parts = []
         for window in self.windows:
             for value in window.values(PARTITION_ORDER):
@@ -159,7 +157,7 @@ class World:
                 for _base, rel, length, _records, _append in found_on_disk:
                     at = window.first_lsn + rel
                     parts.append(self.log[at : at + length])
-        return Page(want, end, parts * self.copies, [], is_from_peer=True)
+        return Page(want, end, parts, [])
 
     def read(self, topic: str, query: bytes = b"") -> list[int]:
         """Return the payloads that a reader gets across all tiers."""

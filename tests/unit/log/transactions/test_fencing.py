@@ -4,7 +4,7 @@ from contextlib import contextmanager
 
 import pytest
 
-from sprawl._native import Engine, Replicas, SlotTable, encode_batch
+from sprawl._native import Engine, SlotTable, encode_batch
 from sprawl.errors import SprawlError
 from tests.models import batch as batch_model
 from tests.models import envelope
@@ -138,15 +138,6 @@ async def test_stored_entries_match_the_model(history):
     assert envelope.check(data)[1] == batch_model.encode(records, 0, 1, (7, 0, 0))
     expected = batch_model.marker(1, (7, 1), 9, is_commit=True, at_ms=NOW // 10**6)
     assert envelope.check(marker)[1][16:] == expected[16:]
-
-
-async def test_transactions_wait_for_the_upgrade(history):
-    Replicas(history.node.engine).common_feature_level = 8
-    assert not history.log.is_enabled
-    with rejected("not_available"):
-        history.append(7)
-    with rejected("not_available"):
-        history.finish(7, is_commit=False)
 
 
 async def test_markers_pass_the_disk_limit_and_reach_deleted_topics(history):

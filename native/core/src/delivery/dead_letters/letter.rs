@@ -44,8 +44,6 @@ pub struct Sender<'a> {
     pub name: &'a str,
     /// Name of its dead-letter topic.
     pub dead_letter_topic: &'a str,
-    /// Whether a member runs version 0.2.0, whose idempotency keys all nodes must then use.
-    pub uses_legacy_keys: bool,
 }
 
 impl Sender<'_> {
@@ -55,11 +53,6 @@ impl Sender<'_> {
     /// It hides the subscription's random id, so that another publisher to the dead-letter topic
     /// cannot predict a key and use it first. `generation` is the partition's seek count.
     pub(super) fn idempotency_key(&self, generation: u64, message_id: &[u8]) -> Vec<u8> {
-        if self.uses_legacy_keys {
-            // A shared id ends with a redrive count, which is empty at first. Version 0.2.0 has none.
-            let message_id = message_id.trim_suffix(b"/");
-            return [format!("{:x}/", self.id).as_bytes(), message_id].concat();
-        }
         let mut hash =
             Blake2bMac::<U16>::new_from_slice(&self.id.to_be_bytes()).expect("a key may have 64 bytes");
         hash.update(itoa::Buffer::new().format(generation).as_bytes());
@@ -79,7 +72,7 @@ pub fn key_of_delivery(subscription_id: u64, id: &AckId) -> Option<String> {
     }
     let mut message_id = Vec::new();
     write_id(&mut message_id, id.topic_id, id.partition.into(), id.offset);
-    let sender = Sender { id: subscription_id, name: "", dead_letter_topic: "", uses_legacy_keys: false };
+    let sender = Sender { id: subscription_id, name: "", dead_letter_topic: "" };
     String::from_utf8(sender.idempotency_key(generation, &message_id)).ok()
 }
 
@@ -149,7 +142,7 @@ mod tests {
     /// The expected key is from Python's `hashlib.blake2b`.
     #[test]
     fn idempotency_key_is_keyed_blake2b() {
-        let sender = Sender { id: 7, name: "", dead_letter_topic: "", uses_legacy_keys: false };
+        let sender = Sender { id: 7, name: "", dead_letter_topic: "" };
         assert_eq!(sender.idempotency_key(3, b"message"), b"399a0108ae161fcf8bd8b7347c611787");
     }
 }

@@ -114,10 +114,9 @@ impl Attempts {
         Self { flags: self.flags | if was_refunded { REFUNDED } else { 0 }, ..self }
     }
 
-    /// Returns the integer that stores the counts. Nodes below feature level 12 reject the flags.
-    pub(super) fn code(self, with_flags: bool) -> u64 {
-        let flags = if with_flags { self.flags } else { 0 };
-        u64::from(flags) << 32 | u64::from(self.untried) << 16 | u64::from(self.delivered)
+    /// Returns the integer that stores the counts.
+    pub(super) fn code(self) -> u64 {
+        u64::from(self.flags) << 32 | u64::from(self.untried) << 16 | u64::from(self.delivered)
     }
 
     /// Reverses [`Attempts::code`]. Returns `None` if the code is invalid.

@@ -3,7 +3,7 @@
 //! A record that is tracked in memory is settled at once. Every cancelled offset is also persisted,
 //! so that a scan, a replay or a reload of the schedule skips it.
 
-use super::{Attempts, Policy, Progress, Saved, Status};
+use super::{Attempts, Progress, Saved, Status};
 use crate::delivery::due_index::Due;
 use crate::leb128;
 use crate::limits::SUBSCRIPTION_CANCELLED_MAX;
@@ -13,10 +13,6 @@ use std::ops::Range;
 
 /// Cancelled offsets that are remembered although only a seek can reach them.
 const HISTORY_COUNT: usize = 1_000_000;
-/// The same below feature level 12.
-const SHORT_HISTORY_COUNT: usize = 256;
-/// Cancellations that fit in the progress record, which is the limit while pages are not allowed.
-const LISTED_MAX: usize = 20_000;
 
 /// The result of [`Progress::cancel`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -154,14 +150,7 @@ impl Progress {
     ///
     /// If restored progress covers the record without listing it, only its key shows whether it is
     /// settled. The caller must have checked that.
-    pub fn cancel(
-        &mut self,
-        policy: &Policy,
-        offset: u64,
-        key: u64,
-        due_ns: Option<i64>,
-        now_ns: i64,
-    ) -> CancelOutcome {
+    pub fn cancel(&mut self, offset: u64, key: u64, due_ns: Option<i64>, now_ns: i64) -> CancelOutcome {
         self.end_recovery(now_ns);
         if self.is_cancelled(offset) {
             let is_uncertain = self.recovery.as_ref().is_some_and(|it| it.cancelled.contains(&offset));
@@ -192,10 +181,8 @@ impl Progress {
             }
             _ => {}
         }
-        self.forget_old_cancellations(policy);
-        if self.cancelled.offsets().len()
-            >= if policy.allows_pages { SUBSCRIPTION_CANCELLED_MAX } else { LISTED_MAX }
-        {
+        self.forget_old_cancellations();
+        if self.cancelled.offsets().len() >= SUBSCRIPTION_CANCELLED_MAX {
             return CancelOutcome::LimitReached;
         }
         let deliverable_ns = match self.status_of(offset) {
@@ -238,17 +225,16 @@ impl Progress {
     }
 
     /// Returns how many of the lowest cancelled offsets may be forgotten.
-    pub(super) fn obsolete_cancellations(&self, policy: &Policy) -> usize {
-        let history_count = if self.stores_job_state(policy) { HISTORY_COUNT } else { SHORT_HISTORY_COUNT };
-        if self.cancelled.offsets().len() <= history_count {
+    pub(super) fn obsolete_cancellations(&self) -> usize {
+        if self.cancelled.offsets().len() <= HISTORY_COUNT {
             return 0;
         }
-        self.cancelled.obsolete_count(self.kept_from(), history_count)
+        self.cancelled.obsolete_count(self.kept_from(), HISTORY_COUNT)
     }
 
     /// Forgets the cancellations that only a seek can reach, except the latest.
-    pub(super) fn forget_old_cancellations(&mut self, policy: &Policy) {
-        if let Some(last) = self.obsolete_cancellations(policy).checked_sub(1) {
+    pub(super) fn forget_old_cancellations(&mut self) {
+        if let Some(last) = self.obsolete_cancellations().checked_sub(1) {
             let end = self.cancelled.offsets().iter().nth(last).expect("it was counted") + 1;
             self.cancelled.forget_below(end);
             self.forget_acks_below(end);

@@ -59,10 +59,9 @@ impl Progress {
 
     /// Returns the append time and key hash of the oldest unsettled record of each key. With `has_claims`, a delayed
     /// record that is leased without a claim has the time 0.
-    pub(crate) fn unsettled_keys(&self, has_claims: bool) -> impl Iterator<Item = (i64, u64)> + '_ {
-        let open = self.open.values().filter_map(move |open| {
-            let is_unclaimed =
-                has_claims && !open.is_claimant && matches!(open.status, Status::InFlight { .. });
+    pub(crate) fn unsettled_keys(&self) -> impl Iterator<Item = (i64, u64)> + '_ {
+        let open = self.open.values().filter_map(|open| {
+            let is_unclaimed = !open.is_claimant && matches!(open.status, Status::InFlight { .. });
             let since_ns = if open.was_delayed { is_unclaimed.then_some(0)? } else { open.since_ns };
             Some((since_ns, open.key))
         });

@@ -35,10 +35,7 @@ impl Progress {
                 return Offer::Blocked;
             }
         }
-        let origin = Origin::delayed(
-            if policy.is_fair || policy.by_key && policy.allows_pages { key } else { 0 },
-            due_ns,
-        );
+        let origin = Origin::delayed(if policy.is_fair || policy.by_key { key } else { 0 }, due_ns);
         let offer = self.admit(policy, offset, origin, now_ns);
         if offer == Offer::Ready && due_ns > policy.release_until_ns(now_ns) {
             // This also happens if the previous leader's clock was ahead.

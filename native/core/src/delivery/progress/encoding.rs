@@ -22,8 +22,8 @@ const VERSION_WITH_CANCELLATIONS: u32 = 5;
 const VERSION_WITH_FILTER: u8 = 16;
 /// Above this many listed records, retry times are rounded up to seconds and the record is compressed.
 const PRECISE_COUNT_MAX: usize = 4_000;
-/// Held ranges always fit in the progress record up to this many listed records. Only a cluster that was
-/// upgraded from below feature level 10 lists more, until it has parked them.
+/// Held ranges always fit in the progress record up to this many listed records. Only progress that 0.3.0
+/// wrote lists more, until its retries are parked.
 const LISTED_WITH_RANGES_MAX: usize = 16_000;
 const MS_NS: u64 = 1_000_000;
 /// Encoded record states. Open records use values from `OPEN` upwards.
@@ -33,13 +33,12 @@ const OPEN: u64 = 2;
 const IS_TERMINATED: u64 = 2 << Attempts::CODE_BITS;
 
 impl Saved {
-    /// Returns the integer that represents this state in the encoding. The flags need feature level 12.
-    pub(super) fn code(self, with_flags: bool) -> u64 {
-        let open = |attempts: Attempts| OPEN + (attempts.code(with_flags) << 1);
+    /// Returns the integer that represents this state in the encoding.
+    pub(super) fn code(self) -> u64 {
+        let open = |attempts: Attempts| OPEN + (attempts.code() << 1);
         match self {
             Self::Settled => SETTLED,
-            Self::Dead(attempts, Cause::Terminated) if with_flags => open(attempts) + IS_TERMINATED,
-            Self::Dead(_, Cause::Terminated) => TERMINATED,
+            Self::Dead(attempts, Cause::Terminated) => open(attempts) + IS_TERMINATED,
             Self::Dead(attempts, Cause::Attempts) => open(attempts),
             Self::Open { attempts, is_in_flight, .. } => open(attempts) + u64::from(is_in_flight),
         }
@@ -90,11 +89,11 @@ impl Progress {
         let (replay_from, mut origins) = self.replay_from(&listed);
         let held = self.held_ranges();
         // A replay cannot infer the ranges that were restored as such.
-        let has_ranges = policy.allows_held_ranges && listed.len() <= LISTED_WITH_RANGES_MAX
+        let has_ranges = listed.len() <= LISTED_WITH_RANGES_MAX
             || held.iter().any(|(_, range)| range.first < self.keyed_from);
         let is_inferred = policy.by_key && !has_ranges;
         let keyed_from = if is_inferred { self.keyed_from } else { self.keyed_from.max(self.next) };
-        let mut record = self.write(policy, &listed, keyed_from, replay_from);
+        let mut record = self.write(&listed, keyed_from, replay_from);
         if has_ranges {
             record = HeldRanges::encode(&held, self.may_count_purged(), record);
         }
@@ -102,18 +101,16 @@ impl Progress {
             origins.extend(self.removable_leases().filter(|(offset, _)| *offset >= replay_from));
             origins.sort_unstable_by_key(|(offset, _)| *offset);
         }
-        record = self.add_filter_results(policy, record);
-        if self.stores_job_state(policy) {
-            record = self.add_job_state(&record, with_leases);
-        }
-        let record = self.add_paged_state(policy, record, &origins);
+        record = self.add_filter_results(record);
+        record = self.add_job_state(&record, with_leases);
+        let record = self.add_paged_state(record, &origins);
         let ends = listed.iter().filter_map(|(offset, known)| Some((*offset, known.leased_until_ns()?)));
         let leases = with_leases.then(|| lease_record::encode(&record, self.last_lease_ns(&listed), ends));
         (record, leases.flatten())
     }
 
-    fn add_filter_results(&self, policy: &Policy, record: Vec<u8>) -> Vec<u8> {
-        if !policy.allows_filter_results || self.totals.filtered == 0 && !self.filter_history.has_matched {
+    fn add_filter_results(&self, record: Vec<u8>) -> Vec<u8> {
+        if self.totals.filtered == 0 && !self.filter_history.has_matched {
             return record;
         }
         let mut out = vec![VERSION_WITH_FILTER];
@@ -148,9 +145,9 @@ impl Progress {
         listed
     }
 
-    fn write(&self, policy: &Policy, listed: &[(u64, Saved)], keyed_from: u64, replay_from: u64) -> Vec<u8> {
+    fn write(&self, listed: &[(u64, Saved)], keyed_from: u64, replay_from: u64) -> Vec<u8> {
         self.check_invariants();
-        let (end, with_flags) = (self.next.max(self.resumed.end), self.stores_job_state(policy));
+        let end = self.next.max(self.resumed.end);
         let is_long = listed.len() > SUBSCRIPTION_IN_FLIGHT_MAX
             && listed.iter().filter(|(_, known)| *known != Saved::Settled).count()
                 > SUBSCRIPTION_IN_FLIGHT_MAX;
@@ -171,18 +168,15 @@ impl Progress {
             leb128::write(&mut out, count);
         }
         if version == VERSION_WITH_CANCELLATIONS {
-            write_offsets(
-                &mut out,
-                self.cancelled.offsets().iter().skip(self.obsolete_cancellations(policy)),
-            );
+            write_offsets(&mut out, self.cancelled.offsets().iter().skip(self.obsolete_cancellations()));
         }
         if version >= VERSION_WITH_DELAYS {
             leb128::write(&mut out, replay_from);
             self.schedule.as_deref().unwrap_or(&Schedule::default()).encode(&mut out);
-            write_listed_v3(&mut out, listed, with_flags);
+            write_listed_v3(&mut out, listed);
             return if listed.len() > PRECISE_COUNT_MAX { compression::compress(out) } else { out };
         }
-        write_runs(&mut out, listed.iter().map(|(offset, known)| (*offset, known.code(with_flags))));
+        write_runs(&mut out, listed.iter().map(|(offset, known)| (*offset, known.code())));
         let waiting = listed.iter().map(|(offset, known)| (*offset, known.waits_until_ns() as u64));
         write_runs(&mut out, waiting.filter(|(_, until_ns)| *until_ns != 0));
         out
@@ -311,7 +305,7 @@ fn read_listed_v2(mut rest: &[u8], count: usize) -> Option<BTreeMap<u64, Saved>>
 }
 
 /// Writes runs of equal state. Retry times are rounded up, and count from the earliest one.
-fn write_listed_v3(out: &mut Vec<u8>, listed: &[(u64, Saved)], with_flags: bool) {
+fn write_listed_v3(out: &mut Vec<u8>, listed: &[(u64, Saved)]) {
     let retry_ms = |known: Saved| {
         let until_ns = known.waits_until_ns() as u64;
         if listed.len() > PRECISE_COUNT_MAX {
@@ -322,7 +316,7 @@ fn write_listed_v3(out: &mut Vec<u8>, listed: &[(u64, Saved)], with_flags: bool)
     };
     let base_ms = listed.iter().map(|(_, known)| retry_ms(*known)).filter(|ms| *ms != 0).min().unwrap_or(0);
     leb128::write(out, base_ms);
-    let state = |known: Saved| (known.code(with_flags), retry_ms(known));
+    let state = |known: Saved| (known.code(), retry_ms(known));
     let mut next = 0;
     for run in listed.chunk_by(|one, other| other.0 == one.0 + 1 && state(other.1) == state(one.1)) {
         let (first, (code, until_ms)) = (run[0].0, state(run[0].1));

@@ -1,8 +1,8 @@
-//! Encodes the prefix that a progress record has from feature level 12. See `docs/design/formats.md`.
+//! Encodes the prefix of a progress record, which records before 0.6.0 lack. See `docs/design/formats.md`.
 
 use super::cancellation::Recovery;
 use super::open_record::LeaseInfo;
-use super::page_format::{EntryId, read_delta, read_u64, write_delta};
+use super::page_format::{read_delta, read_u64, write_delta};
 use super::{Progress, Status};
 use crate::leb128;
 use std::collections::BTreeMap;
@@ -90,7 +90,6 @@ impl Progress {
         let Some(state) = state else {
             return self.forget_acks_below(if self.since_ns == 0 { self.resumed.end } else { u64::MAX });
         };
-        self.has_job_state = true;
         self.settlements.known_from = state.known_from;
         self.recovery = state.recovery.map(Box::new);
         self.keys.out_of_order = state.out_of_order;
@@ -98,18 +97,6 @@ impl Progress {
         let leased = self.resumed.listed.iter().filter(|(_, saved)| saved.leased_until_ns().is_some());
         let info = |offset: u64| Some((offset, *state.leases.range(..=offset).next_back()?.1));
         self.resumed.lease_infos = leased.filter_map(|(offset, _)| info(*offset)).collect();
-    }
-
-    /// Adds the entries that could not be stored before feature level 12 to the next page.
-    pub(crate) fn page_job_state(&mut self) {
-        for (offset, text) in self.last_errors.by_offset() {
-            self.pages.note_error(*offset, text.len());
-        }
-        self.filtered.blocks.keys().for_each(|block| self.pages.note(EntryId::Filtered(*block)));
-        self.settlements.ranges.keys().for_each(|start| self.pages.note(EntryId::Settled(*start)));
-        for (key, start) in self.settlements.backlogs.keys() {
-            self.pages.note(EntryId::SettledBacklog(*key, *start));
-        }
     }
 
     /// Forgets how the records below the log start offset were settled, and the errors of settled records.

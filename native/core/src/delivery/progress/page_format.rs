@@ -12,7 +12,7 @@ const WAS_DELAYED: u64 = 1;
 const IS_REFUNDED: u64 = 2;
 const HAS_KEY: u64 = 4;
 const HAS_EXPIRY: u64 = 2;
-/// The tag of the entries that need feature level 12. One of these kinds follows its offset.
+/// The tag of the entries about open and settled records. One of these kinds follows its offset.
 const EXTENDED: u64 = 7;
 const NOT_OPEN: u8 = 0;
 const OPEN: u8 = 1;
@@ -65,11 +65,6 @@ impl EntryId {
         | Self::Settled(number)
         | Self::SettledBacklog(number, _)) = self;
         number
-    }
-
-    /// Returns `true` if the entry needs feature level 12.
-    pub fn is_job_state(self) -> bool {
-        self >= Self::Open(0)
     }
 }
 
@@ -154,7 +149,7 @@ pub(super) fn read_u64(rest: &mut &[u8]) -> Option<u64> {
 }
 
 /// Encodes changes. They take the least space in the order of their ids.
-pub(super) fn encode<'a>(changes: impl Iterator<Item = Change<'a>>, with_flags: bool) -> Vec<u8> {
+pub(super) fn encode<'a>(changes: impl Iterator<Item = Change<'a>>) -> Vec<u8> {
     let (mut out, mut previous) = (vec![VERSION], Previous::default());
     for change in changes {
         match change {
@@ -185,7 +180,7 @@ pub(super) fn encode<'a>(changes: impl Iterator<Item = Change<'a>>, with_flags: 
                 let flags =
                     [(was_delayed, WAS_DELAYED), (attempts.was_refunded(), IS_REFUNDED), (key != 0, HAS_KEY)];
                 let flags: u64 = flags.iter().filter(|(is_set, _)| *is_set).map(|(_, flag)| flag).sum();
-                write_tag(&mut out, 8 + (attempts.code(with_flags) << 3 | flags), &mut previous, offset);
+                write_tag(&mut out, 8 + (attempts.code() << 3 | flags), &mut previous, offset);
                 write_delta(&mut out, &mut previous.due_ns, due_ns);
                 write_delta(&mut out, &mut previous.since_ns, since_ns);
                 if key != 0 {
@@ -268,7 +263,7 @@ fn write_record(
     ];
     let flags: u64 = flags.iter().filter(|(is_set, _)| *is_set).map(|(_, flag)| flag).sum();
     out.push(OPEN);
-    leb128::write(out, saved.code(true) << 3 | flags);
+    leb128::write(out, saved.code() << 3 | flags);
     write_delta(out, &mut previous.due_ns, saved.leased_until_ns().unwrap_or(saved.waits_until_ns()));
     write_delta(out, &mut previous.since_ns, origin.since_ns);
     if flags & HAS_KEY != 0 {

@@ -1,9 +1,9 @@
 //! Encodes the progress record that accompanies pages, and the *bundle* of a record with its pages.
 //! See `docs/design/formats.md`.
 
+use super::Progress;
 use super::page_format::{self, EntryId, read_delta, read_sized, read_u64, write_delta, write_sized};
 use super::replay::Origin;
-use super::{Policy, Progress};
 use crate::leb128;
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -72,13 +72,8 @@ fn has_all(pages: &PagesByNumber<'_>, range: &Range<u64>) -> bool {
 impl Progress {
     /// Adds the paged state to a record of an earlier version, if there is any. `origins` describes
     /// the listed records that a restore does not read.
-    pub(super) fn add_paged_state(
-        &self,
-        policy: &Policy,
-        record: Vec<u8>,
-        origins: &[(u64, Origin)],
-    ) -> Vec<u8> {
-        let paged = self.paged(self.stores_job_state(policy));
+    pub(super) fn add_paged_state(&self, record: Vec<u8>, origins: &[(u64, Origin)]) -> Vec<u8> {
+        let paged = self.paged();
         if self.pages.range.is_empty() && origins.is_empty() && paged.count() == 0 {
             return record;
         }
@@ -105,16 +100,15 @@ impl Progress {
             }
         }
         let changes = paged.unpaged_changes().into_iter();
-        write_sized(&mut out, &page_format::encode(changes, self.stores_job_state(policy)));
+        write_sized(&mut out, &page_format::encode(changes));
         out.extend_from_slice(&record);
         out
     }
 
     /// Bundles a progress record of this state with all that its pages stand for.
     pub(super) fn bundle_paged_state(&self, record: &[u8]) -> Vec<u8> {
-        // Below feature level 12, only the bundle carries the errors through a configuration change.
         let whole = (!self.pages.range.is_empty() || self.last_errors.bytes() > 0)
-            .then(|| page_format::encode(self.paged(true).entries_from(EntryId::FIRST), true));
+            .then(|| page_format::encode(self.paged().entries_from(EntryId::FIRST)));
         let pages = self.page_numbers().map(|number| (number, &[][..]));
         bundle(record, pages.chain(whole.as_deref().map(|whole| (WHOLE_STATE, whole))))
     }
@@ -140,8 +134,8 @@ impl Progress {
         let latest = read_sized(&mut rest)?;
         let mut progress = Self::decode_unpaged(rest)?;
         if !has_all(&stored, &range) {
-            let Self { has_job_state, seeks, totals, since_ns, .. } = progress;
-            progress = Self { has_job_state, since_ns, seeks, totals, ..Self::new(kept_from) };
+            let Self { seeks, totals, since_ns, .. } = progress;
+            progress = Self { since_ns, seeks, totals, ..Self::new(kept_from) };
             progress.forget_acks_below(kept_from);
             progress.pages.range = range.end..range.end;
             progress.pages.obsolete.extend(stored.keys());

@@ -21,7 +21,6 @@ impl Progress {
                 self.open.set_paged(false);
             }
         } else if count > LEASE_RUNS_MAX * unit
-            && self.stores_job_state(policy)
             && !self.is_replaying()
             && (count > LISTED_MAX * unit || self.lease_runs().len() > LEASE_RUNS_MAX * unit)
         {

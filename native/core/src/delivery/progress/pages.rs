@@ -100,8 +100,6 @@ impl Pages {
 #[derive(Clone, Copy)]
 pub(super) struct PagedState<'a> {
     progress: &'a Progress,
-    /// Whether it includes the entries that need feature level 12.
-    has_job_state: bool,
 }
 
 impl<'a> PagedState<'a> {
@@ -118,7 +116,8 @@ impl<'a> PagedState<'a> {
         parked.len()
             + promoted.len()
             + keys.queues.stored_keys().len()
-            + if self.has_job_state { job_state_count + self.progress.filtered.blocks.len() } else { 0 }
+            + job_state_count
+            + self.progress.filtered.blocks.len()
     }
 
     /// Iterates over the paged state, starting at an entry.
@@ -137,15 +136,12 @@ impl<'a> PagedState<'a> {
         let backlogs = start(EntryId::Backlog, true).map(|from| keys.queues.stored_keys().range(from..));
         let open = start(EntryId::Open, open.is_paged())
             .map(|from| merge(open.range(from..), keys.early.range(from..)));
-        let filtered = start(EntryId::Filtered, self.has_job_state)
-            .map(|from| self.progress.filtered.blocks.range(from..));
-        let errors =
-            start(EntryId::Error, self.has_job_state).map(|from| last_errors.by_offset().range(from..));
-        let settled =
-            start(EntryId::Settled, self.has_job_state).map(|from| settlements.ranges.range(from..));
+        let filtered = start(EntryId::Filtered, true).map(|from| self.progress.filtered.blocks.range(from..));
+        let errors = start(EntryId::Error, true).map(|from| last_errors.by_offset().range(from..));
+        let settled = start(EntryId::Settled, true).map(|from| settlements.ranges.range(from..));
         let first_backlog =
             if let EntryId::SettledBacklog(key, start) = from { (key, start) } else { (0, 0) };
-        let settled_backlogs = self.has_job_state.then(|| settlements.backlogs.range(first_backlog..));
+        let settled_backlogs = settlements.backlogs.range(first_backlog..);
         (parked.map(|(due, record)| Change::Parked(due.offset, Some((stored_due_ns(due), record)))))
             .chain(cancelled.into_iter().flatten().map(|offset| Change::Cancelled(*offset, true)))
             .chain(promoted.into_iter().flatten().map(|offset| Change::Promoted(*offset, true)))
@@ -154,12 +150,7 @@ impl<'a> PagedState<'a> {
             .chain(filtered.into_iter().flatten().map(|(block, bits)| Change::Filtered(*block, *bits)))
             .chain(errors.into_iter().flatten().map(|(offset, text)| Change::Error(*offset, Some(text))))
             .chain(settled.into_iter().flatten().map(|(start, range)| Change::Settled(*start, Some(*range))))
-            .chain(
-                settled_backlogs
-                    .into_iter()
-                    .flatten()
-                    .map(|(id, range)| Change::SettledBacklog(*id, Some(*range))),
-            )
+            .chain(settled_backlogs.map(|(id, range)| Change::SettledBacklog(*id, Some(*range))))
     }
 
     fn entry(self, id: EntryId) -> Change<'a> {
@@ -202,7 +193,7 @@ impl<'a> PagedState<'a> {
         let ids = (pages.changed.iter().copied())
             .chain(keys.iter().map(|key| EntryId::Backlog(*key)))
             .chain(open.changed().iter().map(|offset| EntryId::Open(*offset)));
-        ids.filter(|id| self.has_job_state || !id.is_job_state()).map(|id| self.entry(id)).collect()
+        ids.map(|id| self.entry(id)).collect()
     }
 }
 
@@ -223,7 +214,7 @@ fn merge<'a, T: 'a>(
 }
 
 /// Encodes changes as pages of bounded size.
-fn encode_pages(mut changes: &[Change<'_>], with_flags: bool) -> Vec<Vec<u8>> {
+fn encode_pages(mut changes: &[Change<'_>]) -> Vec<Vec<u8>> {
     let mut pages = Vec::new();
     while !changes.is_empty() {
         let mut weight = 0;
@@ -233,15 +224,15 @@ fn encode_pages(mut changes: &[Change<'_>], with_flags: bool) -> Vec<Vec<u8>> {
             has_room
         };
         let (page, rest) = changes.split_at(changes.iter().take_while(fits).count());
-        pages.push(page_format::encode(page.iter().copied(), with_flags));
+        pages.push(page_format::encode(page.iter().copied()));
         changes = rest;
     }
     pages
 }
 
 impl Progress {
-    pub(super) fn paged(&self, has_job_state: bool) -> PagedState<'_> {
-        PagedState { progress: self, has_job_state }
+    pub(super) fn paged(&self) -> PagedState<'_> {
+        PagedState { progress: self }
     }
 
     /// Returns the numbers of all pages that may be in the log.
@@ -252,7 +243,7 @@ impl Progress {
     /// Moves the changes to pages if there are enough of them. The caller must write the result
     /// together with the next output of [`Progress::encode_record`].
     pub fn take_page_writes(&mut self, policy: &Policy) -> PageWrites {
-        self.forget_old_cancellations(policy);
+        self.forget_old_cancellations();
         self.choose_record_storage(policy);
         self.forget_promotions();
         let has_many = self.cancelled.offsets().len() > policy.listed_cancellations_max();
@@ -261,16 +252,14 @@ impl Progress {
             self.cancelled.offsets().iter().for_each(|offset| self.pages.note_cancelled(*offset));
         }
         let mut added = Vec::new();
-        let has_job_state = self.stores_job_state(policy);
-        let text_weight = |bytes: usize| if has_job_state { bytes / ENTRY_TEXT_BYTES } else { 0 };
+        let text_weight = |bytes: usize| bytes / ENTRY_TEXT_BYTES;
         let changed_count = self.keys.queues.changed.as_ref().map(|keys| {
             keys.len()
                 + self.pages.changed.len()
                 + self.open.changed().len()
                 + text_weight(self.pages.changed_text_bytes)
         });
-        let others_count =
-            self.paged(has_job_state).uncancelled_count() + text_weight(self.last_errors.bytes());
+        let others_count = self.paged().uncancelled_count() + text_weight(self.last_errors.bytes());
         if !has_many && others_count <= policy.listed_retries_max {
             self.pages = self.pages.cleared();
             self.keys.queues.changed = None;
@@ -283,8 +272,8 @@ impl Progress {
 
     /// Pages the changes. A checkpoint starts once the obsolete entries outnumber the others enough.
     fn add_pages(&mut self, policy: &Policy) -> Vec<(u64, Vec<u8>)> {
-        let (slack, with_flags) = (SLACK_PAGES * policy.listed_retries_max, self.stores_job_state(policy));
-        let paged = self.paged(with_flags);
+        let slack = SLACK_PAGES * policy.listed_retries_max;
+        let paged = self.paged();
         let mut changes = paged.unpaged_changes();
         let Pages { ref range, entries_count, checkpoint, .. } = self.pages;
         let first = Checkpoint { first_page: range.end, entries_before: entries_count, next: EntryId::FIRST };
@@ -296,7 +285,7 @@ impl Progress {
             next = live.next().map(|change| Checkpoint { next: change.id(), ..checkpoint });
         }
         let finished = checkpoint.filter(|_| next.is_none());
-        let added: Vec<_> = (range.end..).zip(encode_pages(&changes, with_flags)).collect();
+        let added: Vec<_> = (range.end..).zip(encode_pages(&changes)).collect();
         let changes_count = changes.len() as u64;
         self.keys.queues.changed = Some(BTreeSet::new());
         self.open.take_changed();

@@ -57,7 +57,7 @@ impl Progress {
             || self.open.is_paged()
             || policy.is_fair;
         // During a replay, only a listed record shows that later ones with its key are unsettled.
-        if is_needed && policy.allows_pages && !policy.drops_oldest && !self.is_replaying() {
+        if is_needed && !policy.drops_oldest && !self.is_replaying() {
             while let Some(&offset) = self.open.waiting().first() {
                 self.park(offset);
             }

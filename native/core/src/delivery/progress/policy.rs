@@ -19,20 +19,12 @@ pub struct Policy {
     pub drops_oldest: bool,
     /// Whether dead records are exempt from `in_flight_max`, because their topic rejects them.
     pub parks_dead: bool,
-    /// Whether keys take turns. This needs progress pages.
+    /// Whether keys take turns.
     pub is_fair: bool,
     /// With fair delivery, the maximum number of leases per key and partition; 0 means unlimited.
     pub in_flight_per_key_max: usize,
     /// With fair delivery, the average time between the deliveries of one key; 0 means unlimited.
     pub key_interval_ns: i64,
-    /// Whether every node that may restore the progress can read pages.
-    pub allows_pages: bool,
-    /// Whether every such node can read filter results.
-    pub allows_filter_results: bool,
-    /// Whether every such node can read held ranges.
-    pub allows_held_ranges: bool,
-    /// Whether every such node can read the job state of feature level 12.
-    pub allows_job_state: bool,
     /// Retries that the progress record lists before they are parked, and changes that it carries
     /// before they become a page.
     pub listed_retries_max: usize,
@@ -53,10 +45,6 @@ impl Default for Policy {
             is_fair: false,
             in_flight_per_key_max: 0,
             key_interval_ns: 0,
-            allows_pages: true,
-            allows_filter_results: true,
-            allows_held_ranges: true,
-            allows_job_state: true,
             listed_retries_max: 128,
             clock_lag_ns: 0,
         }
@@ -71,6 +59,6 @@ impl Policy {
 
     /// Returns how many cancellations the progress record lists before they move to pages.
     pub(super) fn listed_cancellations_max(&self) -> usize {
-        if self.allows_pages { 4 * self.listed_retries_max } else { usize::MAX }
+        4 * self.listed_retries_max
     }
 }

@@ -234,7 +234,7 @@ impl Progress {
     }
 
     /// Returns `true` while a replay needs the keys of the listed records to find the held ones. That is
-    /// the case for progress from before feature level 11.
+    /// the case for progress that 0.4.0 or earlier wrote.
     pub(super) fn infers_keys(&self) -> bool {
         self.next.max(self.keyed_from) < self.resumed.end
     }

@@ -118,7 +118,7 @@ impl Subscription {
     ) -> Option<CancelOutcome> {
         let &at = self.by_partition_id.get(&partition_id)?;
         let key = key.map_or(0, |key| xxh3_64(key).max(1));
-        let outcome = self.sources[at as usize].progress.cancel(&self.policy, offset, key, due_ns, now_ns);
+        let outcome = self.sources[at as usize].progress.cancel(offset, key, due_ns, now_ns);
         if matches!(outcome, CancelOutcome::Cancelled | CancelOutcome::Uncertain) {
             // The last dry run and the last measurement of the lag may have stopped at this record.
             let source = &mut self.sources[at as usize];

@@ -192,9 +192,7 @@ impl Subscription {
     pub(super) fn has_claims_to_send(&mut self) -> bool {
         self.refresh_claims();
         let claims = &self.claims;
-        let is_empty = if claims.is_remote { claims.requests.is_empty() } else { claims.by_key.is_empty() };
-        // Nodes below feature level 12 ignore claims.
-        !is_empty && self.policy.allows_job_state
+        if claims.is_remote { !claims.requests.is_empty() } else { !claims.by_key.is_empty() }
     }
 
     /// Returns the owner's claims for the shards, or a shard's requests for the owner.
@@ -247,7 +245,7 @@ impl Subscription {
         }
         let Some(mut leased) = self.leased_claimed_keys(log) else { return };
         let mut version = i64::MAX;
-        if self.policy.allows_job_state && self.remote_slots().next().is_some() {
+        if self.remote_slots().next().is_some() {
             let mut covered = HashSet::<u16>::new();
             for response in &self.claims.responses {
                 covered.extend(&response.partitions);

@@ -10,15 +10,12 @@
 use super::Subscription;
 use super::key_claims::{KEY_CLAIMS, KeyClaims};
 use super::local_partition::Source;
-use crate::delivery::progress::Policy;
-use crate::log::{Feature, Log, seconds};
+use crate::log::{Log, seconds};
 use std::collections::{BTreeSet, HashMap};
 
 /// Seconds for which producers may keep using the previous partition count. By default, most Kafka clients refresh
 /// their metadata every five minutes, and Sarama every ten.
 pub(crate) const STALE_ROUTING_S: u64 = 630;
-/// The same below feature level 12. All nodes must use one cutoff, because key reports end there.
-const LEGACY_STALE_ROUTING_S: u64 = 40;
 /// Interval at which fences are checked while pulls are filled by other records.
 const CHECK_INTERVAL_NS: i64 = 100_000_000;
 
@@ -52,24 +49,22 @@ pub(super) struct Fences {
 
 fn cutoff_ns(log: &Log, topic: u32) -> Option<i64> {
     let last_ns = log.topics().growth_times(topic).next_back()?;
-    let is_upgraded = log.replication.features.supports(Feature::JOB_STATE);
-    Some(last_ns.saturating_add(seconds(if is_upgraded { STALE_ROUTING_S } else { LEGACY_STALE_ROUTING_S })))
+    Some(last_ns.saturating_add(seconds(STALE_ROUTING_S)))
 }
 
 impl Fences {
     /// Returns the append time from which keyed records of a topic must be fenced, and the one before which delayed
     /// records must claim their keys. The first is [`i64::MAX`] and the second [`i64::MIN`] if none must.
-    pub(super) fn bounds_ns(&self, log: &Log, policy: &Policy, topic: u32, topic_id: u64) -> (i64, i64) {
+    pub(super) fn bounds_ns(&self, log: &Log, topic: u32, topic_id: u64) -> (i64, i64) {
         let Some(grown_ns) = log.topics().growth_times(topic).next() else { return (i64::MAX, i64::MIN) };
         let cutoff_ns = cutoff_ns(log, topic).unwrap_or(grown_ns);
-        let (from_ns, before_ns) = if self.drained.get(&topic_id) == Some(&cutoff_ns) {
+        if self.drained.get(&topic_id) == Some(&cutoff_ns) {
             (i64::MAX, cutoff_ns)
-        } else if self.claimed.get(&topic_id) == Some(&cutoff_ns) || !policy.allows_job_state {
+        } else if self.claimed.get(&topic_id) == Some(&cutoff_ns) {
             (grown_ns, i64::MAX)
         } else {
             (i64::MIN, i64::MAX)
-        };
-        (from_ns, if policy.allows_job_state { before_ns } else { i64::MIN })
+        }
     }
 
     pub(super) fn add(&mut self, topic_id: u64) {
@@ -100,22 +95,21 @@ impl Subscription {
     }
 
     /// Replaces the key reports from other nodes. A new `claims_epoch` repeats the checks of grown topics.
-    pub fn set_key_reports(&mut self, log: &Log, reports: Vec<KeyReport>, is_owner: bool, claims_epoch: u64) {
-        self.apply_features(log);
+    pub fn set_key_reports(&mut self, reports: Vec<KeyReport>, is_owner: bool, claims_epoch: u64) {
         let is_new_epoch = std::mem::replace(&mut self.fences.claims_epoch, claims_epoch) != claims_epoch;
-        if is_new_epoch && self.policy.allows_job_state {
+        if is_new_epoch {
             self.recheck_grown_topics();
         }
         self.fences.remote.clear();
         let (claims, reports): (_, Vec<_>) = reports.into_iter().partition(KeyClaims::is_claims_report);
-        self.claims.apply(claims, !is_owner && self.policy.allows_job_state);
+        self.claims.apply(claims, !is_owner);
         for report in reports {
             self.fences.remote.entry(report.topic_id).or_default().push(report);
         }
     }
 
     /// Fences the keyed records of grown topics again, because a delayed record may be leased without a claim.
-    pub(super) fn recheck_grown_topics(&mut self) {
+    fn recheck_grown_topics(&mut self) {
         self.fences.invalidate();
         self.sources.iter_mut().for_each(|source| source.progress.open.recheck_order());
     }
@@ -141,7 +135,7 @@ impl Subscription {
             partitions.push(source.number);
             until_ns =
                 until_ns.min(source.progress.keys_known_until_ns(log.partition(source.handle).end, now_ns));
-            keys.extend(source.progress.unsettled_keys(self.policy.allows_job_state));
+            keys.extend(source.progress.unsettled_keys());
         }
         if keys.len() > keys_max {
             let (_, (first_omitted_ns, _), _) = keys.select_nth_unstable(keys_max);
@@ -161,7 +155,7 @@ impl Subscription {
                 log.topics().find_id(topic_id).filter(|topic| !log.topics().is_deleted(*topic, topic_id));
             let Some(topic) = topic else { continue };
             let (until_ns, oldest) = self.oldest_unsettled(log, topic, now_ns);
-            let (from_ns, _) = self.fences.bounds_ns(log, &self.policy, topic, topic_id);
+            let (from_ns, _) = self.fences.bounds_ns(log, topic, topic_id);
             let is_in_order = |key, append_ns| {
                 append_ns < from_ns
                     || append_ns <= until_ns

@@ -72,7 +72,6 @@ impl Subscription {
     ///
     /// `all` adds partitions that only delivered. `with_leases` adds lease expiry records.
     pub fn take_states(&mut self, log: &Log, all: bool, with_leases: bool) -> Vec<(u16, Unsaved)> {
-        self.apply_features(log);
         let mut states = std::mem::take(&mut self.forgotten);
         while let Some(at) = self.take_unwritten(all) {
             let source = &mut self.sources[at];

@@ -77,7 +77,6 @@ impl Subscription {
         out: &mut Vec<u8>,
     ) -> Pulled {
         let mut pass = Pass::new((clock, encoded, keys), request, now_ns, out);
-        self.apply_features(log);
         self.take_updates(log);
         self.set_clock_lag(log.storage.clock.behind_wall_ns);
         self.expire(now_ns);
@@ -170,8 +169,7 @@ impl Subscription {
         self.index.remove_below(partition_id, || source.progress.floor());
         source.progress.filter_history = source.progress.filter_history.of(self.filter_id);
         source.progress.is_compacted = log.topics().may_have_compacted(source.topic);
-        let (fence_from_ns, claim_before_ns) =
-            self.fences.bounds_ns(log, &self.policy, source.topic, source.topic_id);
+        let (fence_from_ns, claim_before_ns) = self.fences.bounds_ns(log, source.topic, source.topic_id);
         let before = pass.out.len();
         let mut scan = Scan {
             subscription: self.id,

@@ -36,7 +36,7 @@ pub struct PullRequest {
     pub form: Form,
     /// Id of the requesting consumer.
     pub consumer: u32,
-    /// Whether the leases count as attempts only once they are started. This needs feature level 12.
+    /// Whether the leases count as attempts only once they are started.
     pub is_prefetch: bool,
 }
 

@@ -576,7 +576,7 @@ impl Scan<'_> {
 
     /// Returns `true` if a ready record that was published with a delay need not wait for its key.
     fn acquire_key(&mut self, record: &RecordRef<'_>, offset: u64) -> bool {
-        let is_ordered = self.policy.by_key && self.policy.allows_pages && record.key.is_some();
+        let is_ordered = self.policy.by_key && record.key.is_some();
         !is_ordered || self.source.progress.acquire_key(offset, key_hash(record))
     }
 
@@ -612,7 +612,7 @@ impl Scan<'_> {
             "leasing record {offset} exceeds the in-flight limit"
         );
         let mut attempts = source.progress.deliver(offset, self.until_ns, self.request.consumer);
-        if self.request.is_prefetch && self.policy.allows_job_state {
+        if self.request.is_prefetch {
             attempts = source.progress.prefetch(self.policy, offset);
         }
         self.unwritten = self.unwritten.max(Unwritten::Delivered);
@@ -631,9 +631,7 @@ impl Scan<'_> {
         let origin = Origin { topic_id: source.topic_id, topic, partition, json_values: false };
         let (clock, encoded, keys) = (&mut *self.clock, &mut *self.encoded, self.keys);
         let of = (source.topic_id, source.number, self.show_topic);
-        // A node of 0.5.0 would reject this field in a message that is published again.
-        let shows_key = self.policy.allows_job_state;
-        let idempotency_key = original_idempotency_key(record, source.is_redrive).filter(|_| shows_key);
+        let idempotency_key = original_idempotency_key(record, source.is_redrive);
         let mut write = |out: &mut Vec<u8>| {
             let attempt = attempts.count();
             encoded.write(of, offset, out, |out| encode::write_members(out, clock, &origin, record));

@@ -305,10 +305,6 @@ impl Producer {
         let Some((position, header)) = transactional_batch(edge, name, number, bytes) else {
             return Verdict::Append(None);
         };
-        if !edge.log.transactions_enabled() {
-            let message = "transactions are available once every node of the cluster is upgraded";
-            return Verdict::Reject(Rejection::new(ErrorCode::UnsupportedVersion, message.into()));
-        }
         if caller.verification_guard(&edge.log, position.handle, &header).is_none() {
             return Verdict::Append(None);
         }

@@ -92,7 +92,7 @@ impl StreamPosition {
     }
 
     fn advance_past(&mut self, topic_id: u64, partition: u16, offset: u64) {
-        // Without a label, as during an upgrade, no known stamp covers the message.
+        // Without a label, no known stamp covers the message.
         let label = self.labelled.filter(|entry| (entry.topic_id, entry.partition) == (topic_id, partition));
         let epoch = label.map_or(0, |entry| entry.epoch);
         self.set(Entry { topic_id, partition, epoch, next: offset.saturating_add(1) });

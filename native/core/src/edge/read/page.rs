@@ -86,7 +86,7 @@ impl Page {
     /// # Errors
     /// Describes the first entry that is corrupt, truncated, out of order or from another partition.
     pub fn new(want: &Want, end: u64, bytes: Vec<u8>, gaps: Vec<(u64, u64)>) -> Result<Self, String> {
-        Self::parse(want, end, &bytes.into(), Vec::new(), gaps, false)
+        Self::parse(want, end, &bytes.into(), Vec::new(), gaps)
     }
 
     /// Like [`Page::new`], but shares `buffer`, which has the entries at the ascending `ranges`.
@@ -100,13 +100,7 @@ impl Page {
         let bytes = buffer.sub(start..ranges.last().map_or(0, |last| last.end));
         let between = ranges.array_windows().map(|[one, next]| one.end - start..next.start - start);
         let padding = between.filter(|range| !range.is_empty()).collect();
-        Self::parse(want, end, &bytes, padding, Vec::new(), false)
-    }
-
-    /// Like [`Page::new`], but ends the page before a batch that repeats offsets. Up to version 0.4.0, a
-    /// node sends such batches where the bucket and its disk overlap.
-    pub fn from_peer(want: &Want, end: u64, bytes: Vec<u8>, gaps: Vec<(u64, u64)>) -> Result<Self, String> {
-        Self::parse(want, end, &bytes.into(), Vec::new(), gaps, true)
+        Self::parse(want, end, &bytes, padding, Vec::new())
     }
 
     fn parse(
@@ -115,7 +109,6 @@ impl Page {
         bytes: &Slice,
         mut padding: Vec<Range<usize>>,
         mut gaps: Vec<(u64, u64)>,
-        may_repeat: bool,
     ) -> Result<Self, String> {
         let (mut entries, mut hidden, mut has_markers) = (Vec::new(), Vec::new(), false);
         let (mut inflated, mut removed) = (Vec::new(), Vec::new());
@@ -146,11 +139,11 @@ impl Page {
                 .map_err(|error| error.to_string())?
                 .ok_or("a batch without header")?;
             let base = header.base_offset as u64;
-            if base < next && !(may_repeat && next > want.offset) {
+            if base < next {
                 return Err(format!("offsets do not ascend: {base} at byte {at} follows {}", next - 1));
             }
-            if base < next || expanded_bytes >= EXPANDED_BYTES_MAX && base > want.offset {
-                end = end.min(base.max(next));
+            if expanded_bytes >= EXPANDED_BYTES_MAX && base > want.offset {
+                end = end.min(base);
                 gaps.retain(|(first, _)| *first < end);
                 break;
             }

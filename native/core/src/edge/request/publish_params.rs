@@ -13,8 +13,7 @@ use crate::log::{Expect, Options};
 use crate::problem::{Code, Problem};
 use crate::time_format::{parse_whole_seconds, strip_time_prefix};
 
-/// The `Sprawl-Delay` of a batch whose records carry their own delays. It has no effect here, but makes
-/// older nodes report delays as unsupported instead of the batch as invalid.
+/// The `Sprawl-Delay` of a batch whose records carry their own delays. It has no effect.
 const DELAY_PER_RECORD: &[u8] = b"per-record";
 
 /// The options in a publish request's query and headers.

@@ -9,7 +9,7 @@ use crate::edge::request::slow_path::Request;
 use crate::edge::reservation::SMALL_BODY_BYTES;
 use crate::edge::state::Edge;
 use crate::http::{Framing, Head};
-use crate::log::{Feature, SlotLeader};
+use crate::log::SlotLeader;
 
 /// A larger request is always forwarded, because no budget covers the body of an offered one.
 const OFFERED_BODY_BYTES_MAX: usize = 2 * SMALL_BODY_BYTES;
@@ -34,7 +34,6 @@ impl Edge {
             && body.len() <= OFFERED_BODY_BYTES_MAX
             && self.no_quorum.is_none()
             && leadership.delivers_by_name
-            && self.log.replication.features.supports(Feature::DIRECT_PULLS)
             && matches!(leadership.leader_of(slot_of_delivery(head, body)?), SlotLeader::Member(_));
         let request = is_offered.then(|| Request { has_remote_owner: true, ..Request::new(head, body) })?;
         request.consumer_call().is_some().then_some(request)

@@ -244,7 +244,7 @@ impl Edge {
         if let Step::Stream(waiting) = &mut step {
             // The proxy passes an HTTP/1.0 response through unchanged.
             if connection.hops > 0 && waiting.is_chunked {
-                waiting.reader.label(&self.log);
+                waiting.reader.label();
             }
             if retry::needs_initial_id(head, &waiting.reader) {
                 write_event_id(out, &waiting.reader.cursor(), waiting.is_chunked);

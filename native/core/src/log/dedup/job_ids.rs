@@ -192,7 +192,7 @@ impl Log {
     #[must_use]
     pub fn job_ids_checkpoint(&self, now_ns: i64) -> Option<JobIdsCheckpoint> {
         let (dedup, clock) = (&self.storage.dedup, &self.storage.clock);
-        if !(dedup.job_ids.is_enabled && self.replication.features.supports(crate::log::Feature::JOB_IDS)) {
+        if !dedup.job_ids.is_enabled {
             return None;
         }
         // Keys stay in memory for at least this long, unless they are indexed first.

@@ -6,10 +6,10 @@
 use super::checks::{Check, PartitionId};
 use super::keys::DedupEntry;
 use super::{Blocked, RETRY_WINDOW_S};
-use crate::batch::{self, Keyed, is_generated_key, may_be_legacy_key};
+use crate::batch::{self, Keyed, is_generated_key};
 use crate::log::clock::{millis, seconds};
 use crate::log::topics::earlier_layouts::{EarlierLayouts, Layout};
-use crate::log::{Feature, Log, NewRecord, Options};
+use crate::log::{Log, NewRecord, Options};
 use crate::problem::{Code, Problem};
 use hashbrown::HashSet;
 
@@ -62,11 +62,6 @@ impl<'a> KeyQuery<'a> {
         let age_s = u64::from(self.resend_age_s) + RESEND_SLACK_S;
         self.resend_age_s > 0 && original.append_ms >= millis(now_ns - seconds(age_s))
     }
-
-    /// Returns whether the key may be from a client up to 0.5.0, which does not mark its resends.
-    fn may_be_generated(&self) -> bool {
-        is_generated_key(self.idempotency_key) || may_be_legacy_key(self.idempotency_key)
-    }
 }
 
 /// The result of a search for an original.
@@ -79,7 +74,7 @@ pub(crate) struct Search {
 
 impl Search {
     /// Returns the original if the record repeats it. `content` is the record's hash, and
-    /// `other_content` returns the one that the other feature level would store.
+    /// `other_content` returns the one with trace headers, which releases before 0.6.0 stored.
     ///
     /// # Errors
     /// The original, if it has taken the key and has other content.
@@ -109,11 +104,6 @@ pub(crate) struct BatchKeys {
 }
 
 impl Log {
-    /// Returns whether new records get [`crate::envelope::FLAG_JOB_IDS`].
-    pub(crate) fn stores_job_ids(&self) -> bool {
-        self.replication.features.supports(Feature::JOB_IDS)
-    }
-
     /// Searches for the original of a record that belongs in partition `handle`. Requests the disk
     /// lookups and checks that this needs.
     #[inline]
@@ -163,7 +153,8 @@ impl Log {
         let is_released =
             self.storage.dedup.released.contains((known.topic_id, original.partition, known.offset));
         let is_resend = known.until_ns > now_ns
-            && (query.may_resend(&original, now_ns) || (query.may_be_generated() && !is_released));
+            && (query.may_resend(&original, now_ns)
+                || (is_generated_key(query.idempotency_key) && !is_released));
         if may_be_job && !is_generated_key(query.idempotency_key) {
             let checked = self.check((known.topic_id, original.partition), query.hash, now_ns)?;
             if checked.is_some_and(|it| it.is_taken && it.offset == original.offset) {
@@ -348,7 +339,6 @@ impl Log {
         let conflict = |detail: String| Err(Problem::new(Code::IdempotencyConflict, detail));
         let (mut batch, mut blocked, mut known) = (BatchKeys::default(), None, 0);
         let (mut seen, mut inflated) = (HashSet::new(), Vec::new());
-        let ignores_tracing = self.stores_job_ids();
         let records = batch::records(bytes, &mut inflated)?;
         let base = records.header().base_offset;
         for record in records {
@@ -358,7 +348,7 @@ impl Log {
             if !seen.insert(query.hash) {
                 return conflict(format!("record {delta} repeats an idempotency key of its batch"));
             }
-            let content = batch::record_hash(&record, ignores_tracing);
+            let content = batch::record_hash(&record, true);
             batch.keys.push(Keyed { delta: delta as u32, key: query.hash, content, job_delay_s: None });
             // Continue after a blocked search, so that all keys are requested at once.
             let Ok(search) = self.find_original(handle, &query, now_ns).map_err(|it| blocked = Some(it))
@@ -366,7 +356,7 @@ impl Log {
                 continue;
             };
             batch.is_reused |= search.is_reused;
-            match search.duplicate(content, || batch::record_hash(&record, !ignores_tracing)) {
+            match search.duplicate(content, || batch::record_hash(&record, false)) {
                 Ok(original) => {
                     known += u32::from(original.is_some());
                     batch.duplicate = batch.duplicate.or(original);
@@ -409,9 +399,7 @@ impl Log {
             offset,
             append_ms: millis(append_ns),
             until_ns: append_ns + seconds(topic.key_retention_s()),
-            may_be_job: self.storage.dedup.job_ids.is_enabled
-                && self.stores_job_ids()
-                && topic.dedup_window_s() > 0,
+            may_be_job: self.storage.dedup.job_ids.is_enabled && topic.dedup_window_s() > 0,
         };
         if is_reused {
             self.storage.dedup.checks.invalidate((topic.id, partition.number), key);

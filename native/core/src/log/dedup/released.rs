@@ -6,7 +6,6 @@
 //! retry is stored again after a cancellation whose outcome was unknown.
 
 use crate::limits::CLOCK_STEP_S_MAX;
-use crate::log::Feature;
 use crate::log::Log;
 use crate::log::clock::seconds;
 use crate::log::topics::internal::key_in_slot;
@@ -91,16 +90,14 @@ impl ReleasedKeys {
 
 impl Log {
     /// Lets the next publish with a record's idempotency key store a new record, unless the job
-    /// still waits in another subscription. `position` is its topic id, partition and offset. Does
-    /// nothing below feature level 10.
+    /// still waits in another subscription. `position` is its topic id, partition and offset.
     ///
     /// # Errors
     /// This node does not lead the partition.
     pub fn release_key(&mut self, position: Position, append_ns: i64, now_ns: i64) -> Result<(), Problem> {
         let (topic_id, partition, _) = position;
         // A record without a key may be part of a transaction that has one.
-        let is_needed = append_ns >= self.keys_kept_since_ns(now_ns)
-            && self.replication.features.supports(Feature::RELEASED_KEYS);
+        let is_needed = append_ns >= self.keys_kept_since_ns(now_ns);
         match self.storage.topics.find_partition(topic_id, partition).filter(|_| is_needed) {
             Some(handle) => {
                 self.write_release(handle, &KeyRelease { position, append_ns: Some(append_ns) }, now_ns)

@@ -2,32 +2,9 @@
 use crate::problem::{Code, Problem};
 
 /// A feature, as the level that introduced it. `sprawl/features.py` lists and describes them all.
+/// Those that the engine checks are associated constants of this type.
 #[derive(Clone, Copy)]
 pub struct Feature(pub u64);
-
-#[allow(missing_docs)]
-impl Feature {
-    pub const ACKNOWLEDGED_RETENTION: Self = Self(9);
-    pub const ENVELOPE_FLAGS: Self = Self(9);
-    pub const EXTENDED_BATCHES: Self = Self(9);
-    pub const KAFKA_CONFIGS: Self = Self(9);
-    pub const START_OFFSETS: Self = Self(9);
-    pub const TRANSACTIONS: Self = Self(9);
-    pub const QUEUES: Self = Self(10);
-    pub const RELEASED_KEYS: Self = Self(10);
-    pub const FILTER_RESULTS: Self = Self(11);
-    pub const HELD_RANGES: Self = Self(11);
-    pub const MIRRORS: Self = Self(11);
-    pub const STREAM_POSITIONS: Self = Self(11);
-    pub const CLAIMS: Self = Self(12);
-    pub const DATA_RIGHTS: Self = Self(12);
-    pub const SETTLED_RANGES: Self = Self(12);
-    pub const DIRECT_PULLS: Self = Self(12);
-    pub const JOB_IDS: Self = Self(12);
-    pub const JOB_STATE: Self = Self(12);
-    pub const OFFSET_SKIPS: Self = Self(12);
-    pub const TAGGED_SETTINGS: Self = Self(12);
-}
 
 /// The features that the cluster's oldest member allows.
 #[derive(Default)]
@@ -38,7 +15,7 @@ pub struct Features {
     /// Whether a client requested `quorum` before it was enabled.
     pub misses_quorum: bool,
     /// The lowest level of any member, or a standalone node's own. `None` allows every feature, for
-    /// a log outside a node. From level 9 on it never falls, because the cluster admits no member
+    /// a log outside a node. It never falls, because the cluster admits no member
     /// below it.
     pub common_level: Option<u64>,
 }

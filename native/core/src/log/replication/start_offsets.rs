@@ -8,7 +8,6 @@
 
 use super::Replication;
 use super::leadership::SlotLeader;
-use crate::log::Feature;
 use crate::log::disk::DiskTier;
 use crate::log::partitions::Partitions;
 use crate::log::settled::pages::SettledPage;
@@ -111,10 +110,9 @@ impl StartOffsets {
 }
 
 impl Replication {
-    /// Returns whether a partition's retention takes effect only through committed records. That
-    /// requires feature level 9 on all members.
+    /// Returns whether a partition's retention takes effect only through committed records.
     pub(crate) fn replicates_start(&self, handle: u32, partitions: &Partitions) -> bool {
-        self.is_replicated(partitions[handle].slot) && self.features.supports(Feature::START_OFFSETS)
+        self.is_replicated(partitions[handle].slot)
     }
 
     /// Returns whether this node leads a partition and knows all its committed start offsets.

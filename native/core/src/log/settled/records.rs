@@ -1,11 +1,11 @@
 //! Appends and applies the records of settled ranges.
 
 use super::pages::{SettledPage, StoredRanges};
+use crate::log::Log;
 use crate::log::replication::Replication;
 use crate::log::replication::leadership::SlotLeader;
 use crate::log::storage::Storage;
 use crate::log::topics::config::CleanupPolicy;
-use crate::log::{Feature, Log};
 use crate::offset_set::OffsetSet;
 use std::ops::Range;
 
@@ -13,15 +13,14 @@ impl Log {
     /// Records that no consumer needs `ranges` of a led partition. The progress that settles them must
     /// be durable. Retention holds do not apply.
     ///
-    /// This does nothing without a disk tier, below feature level 12, or while the partition's previous
+    /// This does nothing without a disk tier or while the partition's previous
     /// ranges are not committed. Callers therefore repeat their ranges, and known ones cost no write.
     pub fn remove_settled(&mut self, topic_id: u64, number: u16, ranges: &[Range<u64>]) {
         let Self { storage, replication, .. } = self;
         let Some(handle) = storage.topics.find_partition(topic_id, number) else { return };
         let partition = &storage.partitions[handle];
         let topic = storage.topics.get(partition.topic);
-        if !replication.features.supports(Feature::SETTLED_RANGES)
-            || topic.deleted_ns != 0
+        if topic.deleted_ns != 0
             || topic.config().cleanup_policy == CleanupPolicy::Compact
             || !replication.knows_config(partition.topic, &storage.topics, &storage.partitions)
             || replication.start_offsets.has_uncommitted_page(partition.slot, (topic_id, number))

@@ -33,13 +33,6 @@ fn a_publish_fences_a_leader_that_missed_the_promotion() {
     assert_eq!(log.import(topic, 0, &late, 0).unwrap_err().code, Code::NotMirror);
 }
 
-#[test]
-fn a_mirror_needs_every_member_upgraded() {
-    let mut log = log();
-    log.replication.features.common_level = Some(10);
-    assert_eq!(log.put_topic(b"t", &mirror(false), 0).unwrap_err().code, Code::NotAvailable);
-}
-
 proptest! {
     #[test]
     fn a_corrupted_body_is_rejected_or_covers_its_offsets(at: prop::sample::Index, byte: u8) {

@@ -235,8 +235,8 @@ impl Topics {
     }
 
     /// Sets a user's quota on the topics that match `patterns`.
-    pub fn set_quota(&mut self, user: &str, patterns: &[String], limit: Footprint, is_enforced: bool) {
-        if self.quotas.put(user, patterns, limit, is_enforced) {
+    pub fn set_quota(&mut self, user: &str, patterns: &[String], limit: Footprint) {
+        if self.quotas.put(user, patterns, limit) {
             let found = patterns.iter().flat_map(|pattern| self.known_with_prefix(literal_prefix(pattern)));
             for index in found.collect::<Vec<_>>() {
                 self.quotas.add_topic(index, &self.entries[index as usize].name);

@@ -36,8 +36,6 @@ pub struct Footprint {
 struct Quota {
     patterns: Vec<String>,
     limit: Footprint,
-    /// Otherwise the usage is only measured.
-    is_enforced: bool,
     /// The ids of the [`QuotaSet`]s that contain it.
     sets: HashSet<u64>,
     /// All partitions, and the bytes of those that this node leads.
@@ -54,7 +52,7 @@ impl Quota {
     }
 
     fn limits_partitions(&self) -> bool {
-        self.is_enforced && self.limit.partitions > 0
+        self.limit.partitions > 0
     }
 
     /// Moves the quota to its current place in each ranking.
@@ -74,7 +72,7 @@ impl Quota {
     fn admit_publish(&self, user: &str, uses_reserve: bool) -> Result<(), Problem> {
         let (used, limit) = (self.stored_bytes(), self.limit.bytes);
         let reserve = if uses_reserve { limit / RESERVE_DIVISOR } else { 0 };
-        if limit > 0 && used >= limit.saturating_add(reserve) && self.is_enforced {
+        if limit > 0 && used >= limit.saturating_add(reserve) {
             let detail = format!(
                 "the topics of '{user}' store {used} bytes, and its quota is {limit}; shorten their retention, \
                  raise the quota, or run `sprawlctl topic purge NAME`. A deleted topic counts until it is purged"
@@ -161,16 +159,10 @@ pub(crate) fn literal_prefix(pattern: &str) -> &[u8] {
 
 impl QuotaTable {
     /// Adds or changes a quota. Returns true if the caller must add its existing topics.
-    pub(crate) fn put(
-        &mut self,
-        user: &str,
-        patterns: &[String],
-        limit: Footprint,
-        is_enforced: bool,
-    ) -> bool {
+    pub(crate) fn put(&mut self, user: &str, patterns: &[String], limit: Footprint) -> bool {
         let user = User::from(user);
         if let Some(quota) = self.quotas.get_mut(&user).filter(|quota| quota.patterns == patterns) {
-            (quota.limit, quota.is_enforced) = (limit, is_enforced);
+            quota.limit = limit;
             quota.update_ranks(&user, &mut self.rankings);
             return false;
         }
@@ -181,7 +173,6 @@ impl QuotaTable {
         let mut quota = Quota {
             patterns: patterns.to_vec(),
             limit,
-            is_enforced,
             sets: HashSet::new(),
             used: Footprint::default(),
             remote_bytes: self.remote_bytes.get(&*user).copied().unwrap_or(0),
@@ -505,7 +496,7 @@ mod tests {
         let (mut table, one) = (QuotaTable::default(), Footprint { partitions: 1, bytes: 2 });
         let users: Vec<String> = (0..20).map(|number| format!("user{number}")).collect();
         for user in &users {
-            table.put(user, &["team.>".into(), format!("{user}.>")], one, true);
+            table.put(user, &["team.>".into(), format!("{user}.>")], one);
             for index in 0..50 {
                 table.add_topic(index, format!("team.t{index}").as_bytes());
             }

@@ -9,7 +9,6 @@ use super::state::ProducerState;
 use crate::batch::{self, ControlRecord, Verified};
 use crate::disk::TransactionEntry;
 use crate::envelope::{ENVELOPE_LEN, FLAG_CONTROL, FLAG_TRANSACTIONAL};
-use crate::log::Feature;
 use crate::log::Log;
 use crate::log::append::BatchReceipt;
 use crate::log::clock::millis;
@@ -67,12 +66,6 @@ impl PartitionTransactions {
 }
 
 impl Log {
-    /// Returns whether every member of the cluster supports transactions.
-    #[must_use]
-    pub fn transactions_enabled(&self) -> bool {
-        self.replication.features.supports(Feature::TRANSACTIONS)
-    }
-
     fn transactional_producer(&self, handle: u32, id: i64) -> Option<ProducerState> {
         self.partition(handle).transactions.as_ref()?.producer(id)
     }
@@ -151,7 +144,6 @@ impl Log {
         options: &Options,
         now_ns: i64,
     ) -> Result<BatchReceipt, Problem> {
-        self.replication.features.require(Feature::TRANSACTIONS, "a transaction")?;
         let invalid = |detail| Problem::new(Code::InvalidBatch, detail);
         let producer = Producer::of(&verified.header)
             .ok_or_else(|| invalid("a transactional batch needs a producer id"))?;
@@ -217,7 +209,6 @@ impl Log {
     /// `producer_fenced` or `coordinator_fenced` for a stale marker. `no_leader`, `disk_behind` or
     /// `storage_full` if it must be retried.
     pub fn write_marker(&mut self, handle: u32, marker: &Marker, now_ns: i64) -> Result<u64, Problem> {
-        self.replication.features.require(Feature::TRANSACTIONS, "a transaction")?;
         let now_ns = self.storage.clock.advance(now_ns);
         self.leadership().check_partition_leader(handle, &self.storage.topics, &self.storage.partitions)?;
         self.check_marker(handle, marker)?;

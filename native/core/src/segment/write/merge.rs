@@ -130,7 +130,6 @@ impl Merge {
         let data: BTreeMap<_, _> = positions.zip(data.into_iter().map(Bytes::from_owner)).collect();
         let (ranges, topics) = (&self.outputs[output], sorted(topics));
         let capacity = ranges.iter().map(|range| range.estimated_bytes).sum::<u64>() as usize;
-        // An input with the newer hash function proves that the cluster's feature level allows it.
         let digest_algorithm = self.inputs.iter().map(|it| it.digest.algorithm).max().unwrap_or_default();
         let mut files = Files {
             texts: &topic_texts(&topics),

@@ -38,7 +38,7 @@ pub fn rewrite(
         return Err(SegmentError::new(format!("{} cannot lose obsolete and removed rows at once", old.key)));
     }
     let has_live_rows = old.usage(removals).0.iter().any(|group| group.live > 0);
-    // The result keeps the hash function, so it needs no higher feature level than the original.
+    // The result keeps the hash function.
     let digest_algorithm = old.digest.algorithm;
     if has_live_rows && FileDigest::of(&data, digest_algorithm, &|| ()) != old.digest {
         return Err(SegmentError::new(format!("{} does not match the digest in its manifest", old.key)));

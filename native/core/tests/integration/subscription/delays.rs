@@ -157,10 +157,8 @@ proptest! {
         steps in prop::collection::vec(step(), 1..200),
     ) {
         let mut queue = Queue::new(in_flight_max, held_max, false);
-        queue.0.log.replication.features.common_level = Some(11);
-        queue.0.subscription = subscription(&queue.0.log, &queue.0.policy);
         let (mut unsettled, mut leased, mut end) = (Unsettled::new(), Vec::new(), 0);
-        let (mut delays, mut keys, mut version) = (Vec::new(), Vec::new(), 2);
+        let (mut delays, mut keys) = (Vec::new(), Vec::new());
         for step in steps {
             let now_ns = queue.0.now_ns;
             match step {
@@ -209,7 +207,6 @@ proptest! {
                     } else {
                         prop_assert_eq!(outcome, CancelOutcome::Cancelled);
                         unsettled.remove(&offset);
-                        version = 5;
                     }
                 }
                 Step::Wait(seconds) => _ = queue.wait(seconds),
@@ -220,7 +217,7 @@ proptest! {
         }
         queue.wait(2_000_000);
         prop_assert_eq!(queue.drain(), unsettled.into_keys().collect::<Vec<_>>());
-        prop_assert_eq!((queue.0.subscription.totals().lost, queue.delayed(), queue.state()[0]), (0, 0, version));
+        prop_assert_eq!((queue.0.subscription.totals().lost, queue.delayed()), (0, 0));
     }
 }
 
@@ -232,25 +229,6 @@ fn one_pull_passes_cancelled_records_that_were_evicted_behind_their_key() {
     assert!((1..4).all(|offset| queue.cancel(offset, Some(0), None) == CancelOutcome::Cancelled));
     queue.respond(&first, AckAction::Ack);
     assert_eq!(queue.drain(), [4]);
-}
-
-#[test]
-fn cancellations_are_limited_during_an_upgrade() {
-    let mut queue = Queue::new(100, 99, false);
-    queue.0.log.replication.features.common_level = Some(9);
-    queue.0.subscription = subscription(&queue.0.log, &queue.0.policy);
-    let last = 20_001;
-    (0..=last).for_each(|_| queue.publish(None, 0));
-    queue.wait(1);
-    assert!((1..last).all(|offset| queue.cancel(offset, None, None) == CancelOutcome::Cancelled));
-    assert_eq!(queue.cancel(last, None, None), CancelOutcome::LimitReached);
-    queue.fail_over();
-    assert_eq!(queue.drain(), [0, last]);
-    assert!(queue.state().len() < 400, "{} bytes", queue.state().len());
-    assert_eq!(queue.cancel(last - 1, None, None), CancelOutcome::Cancelled);
-    assert_eq!(queue.cancel(last, None, None), CancelOutcome::Settled);
-    queue.publish(None, 0);
-    assert_eq!(queue.cancel(last + 1, None, None), CancelOutcome::Cancelled);
 }
 
 #[test]
@@ -365,26 +343,6 @@ fn drop_oldest_drops_a_burst_once_consumers_are_too_slow() {
 }
 
 #[test]
-fn retries_are_limited_by_the_progress_record_during_an_upgrade() {
-    let limit = SUBSCRIPTION_OPEN_MAX;
-    let mut queue = Queue::new(100, 99, false);
-    queue.0.log.replication.features.common_level = Some(9);
-    (0..=limit).for_each(|_| queue.publish(None, 0));
-    for _ in 0..limit / 100 {
-        let pulled = queue.pull(1_000);
-        assert_eq!(pulled.len(), 100);
-        for (_, ack_id) in pulled {
-            queue.respond(&ack_id, AckAction::Nack(None));
-        }
-    }
-    assert_eq!(queue.state()[0], 3);
-    queue.fail_over();
-    assert!(queue.drain().is_empty());
-    queue.wait(6);
-    assert_eq!(queue.drain().len(), limit + 1);
-}
-
-#[test]
 fn the_largest_list_of_retries_fits_a_record() {
     let policy = Queue::new(1, 99, false).0.policy;
     let mut progress = Progress::new(0);
@@ -407,7 +365,7 @@ fn the_largest_list_of_retries_fits_a_record() {
 
 #[test]
 fn many_restored_retries_are_never_early_and_under_a_second_late() {
-    let policy = Policy { allows_job_state: false, ..Queue::new(1, 99, false).0.policy };
+    let policy = Queue::new(1, 99, false).0.policy;
     let due_ns = |offset: u64| i64::try_from(offset * 7_919 % 20_000 + 1).unwrap() * 999_983;
     let retries = || (0..75_000).filter(|offset| offset % 3 != 0);
     let mut progress = Progress::new(0);
@@ -419,7 +377,7 @@ fn many_restored_retries_are_never_early_and_under_a_second_late() {
     }
     for _ in 0..2 {
         let state = progress.encode(&policy);
-        assert_eq!(state[0], 4);
+        assert!(state.len() <= sprawl_core::limits::TOPIC_STATE_BYTES_MAX);
         progress = Progress::inherit(&state, &[]).unwrap();
         for offset in progress.next()..75_000 {
             progress.offer(&policy, offset, offset, 0);

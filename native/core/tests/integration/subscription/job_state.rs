@@ -1,10 +1,9 @@
-//! Job state across crashes and feature levels, and the cost of many leases.
+//! Job state across crashes, and the cost of many leases.
 
 use super::delays::Queue;
 use super::paged_model::Store;
 use super::*;
 use sprawl_core::delivery::progress::{CancelOutcome, RecordState, Settlement};
-use sprawl_core::limits::SUBSCRIPTION_IN_FLIGHT_MAX;
 use sprawl_core::log::Start;
 
 /// A consumer id that stands for a worker's name.
@@ -52,10 +51,6 @@ fn with_jobs(mut queue: Queue, count: usize) -> Queue {
     (0..count).for_each(|_| queue.publish(None, 0));
     queue.wait(1);
     queue
-}
-
-fn set_level(queue: &mut Queue, level: u64) {
-    queue.0.log.replication.features.common_level = Some(level);
 }
 
 fn restart(queue: &mut Queue, store: &mut Store) {
@@ -206,31 +201,6 @@ fn old_cancellations_outlast_a_restart_and_a_seek() {
         queue.0.subscription.seek(&mut queue.0.log, Start::Earliest).unwrap();
         restart(&mut queue, &mut store);
     }
-}
-
-#[test]
-fn job_state_is_stored_only_from_level_12() {
-    let (mut queue, mut store) = (with_jobs(Queue::new(20_000, 9, false), 3_000), Store::default());
-    set_level(&mut queue, 11);
-    queue.0.subscription = subscription(&queue.0.log, &queue.0.policy);
-    let leased = pull(&mut queue, 3_000, true);
-    assert_eq!(leased.len(), SUBSCRIPTION_IN_FLIGHT_MAX);
-    leased[..300].iter().for_each(|it| nack(&mut queue, &it.ack_id, "broken"));
-    let error = |queue: &Queue| queue.0.subscription.last_error(queue.partition_id(), 0).map(String::from);
-    store.write(&mut queue);
-    queue.fail_over();
-    assert_eq!(error(&queue).as_deref(), Some("broken"), "an edit keeps it in memory");
-
-    let mut restarted = Queue::new(20_000, 9, false);
-    std::mem::swap(&mut restarted.0.log, &mut queue.0.log);
-    store.restore(&mut restarted);
-    assert_eq!(error(&restarted), None);
-    std::mem::swap(&mut restarted.0.log, &mut queue.0.log);
-
-    set_level(&mut queue, 12);
-    assert_eq!(pull(&mut queue, 3_000, true).len(), 1_000);
-    restart(&mut queue, &mut store);
-    assert_eq!(error(&queue).as_deref(), Some("broken"));
 }
 
 #[test]

@@ -92,28 +92,9 @@ fn a_missing_page_redelivers_instead_of_losing_retries() {
 }
 
 #[test]
-fn no_pages_are_written_while_a_member_cannot_read_them() {
-    let (mut queue, mut store) = (Queue::new(1_000, 99, false), Store::default());
-    queue.0.log.replication.features.common_level = Some(9);
-    (0..3_000).for_each(|_| queue.publish(None, 0));
-    assert!((2_000..3_000).all(|offset| queue.cancel(offset, None, None) == CancelOutcome::Cancelled));
-    respond_to_all(&mut queue, &mut store, |_| AckAction::Nack(Some(HOUR)));
-    assert_eq!((store.pages.len(), queue.state()[0]), (0, 5));
-    queue.0.log.replication.features.common_level = None;
-    store.restore(&mut queue);
-    queue.publish(None, 0);
-    assert_eq!(respond_to_all(&mut queue, &mut store, |_| AckAction::Ack), 1);
-    assert!(!store.pages.is_empty());
-    store.restore(&mut queue);
-    queue.wait(3_601);
-    assert_eq!(queue.drain(), (0..2_000).collect::<Vec<_>>());
-}
-
-#[test]
-fn cancellations_are_unlimited_and_forgotten_once_passed_below_level_12() {
+fn many_cancellations_take_few_bytes_and_are_remembered() {
     const LAST: usize = 50_000;
     let (mut queue, mut store) = (Queue::new(100, 99, false), Store::default());
-    queue.0.log.replication.features.common_level = Some(11);
     (0..=LAST).for_each(|_| queue.publish(None, 0));
     queue.wait(1);
     for offset in 1..LAST {
@@ -127,8 +108,6 @@ fn cancellations_are_unlimited_and_forgotten_once_passed_below_level_12() {
     assert_eq!(queue.drain(), [0, LAST]);
     assert_eq!(queue.cancel(LAST - 1, None, None), CancelOutcome::Cancelled);
     assert_eq!(queue.cancel(LAST, None, None), CancelOutcome::Settled);
-    store.write(&mut queue);
-    assert_eq!((store.pages.len(), queue.state()[0]), (0, 5));
 }
 
 #[test]

@@ -104,7 +104,6 @@ enum Step {
     Retain(u64, bool),
     /// Free the expired records.
     Sweep,
-    Upgrade,
     Seek,
 }
 
@@ -124,7 +123,6 @@ fn step() -> impl Strategy<Value = Step> {
         5 => prop_oneof![
             4 => (1..30u64, prop::bool::weighted(0.3)).prop_map(|(count, is_purge)| Step::Retain(count, is_purge)),
             8 => Just(Step::Sweep),
-            1 => Just(Step::Upgrade),
             1 => Just(Step::Seek),
         ],
     ]
@@ -160,7 +158,6 @@ struct Model {
     start_offset: usize,
     has_ttls: bool,
     has_removed: bool,
-    was_below_level_11: bool,
     /// Whether a purge or a seek may have preceded the discovery of a lost message.
     may_undercount: bool,
     lost_before_seek: usize,
@@ -179,7 +176,6 @@ impl Model {
             start_offset: 0,
             has_ttls: false,
             has_removed: false,
-            was_below_level_11: false,
             may_undercount: false,
             lost_before_seek: 0,
         };
@@ -242,17 +238,13 @@ impl Model {
         let policy = self.queue.0.policy.clone();
         let is_exact = policy.held_max == 999 && !self.has_removed;
         for (offset, ack_id) in self.queue.pull(count) {
-            if self.may_repeat() && self.messages[offset].is_settled {
-                self.queue.respond(&ack_id, AckAction::Ack);
-                continue;
-            }
             assert!(
-                self.is_deliverable(offset, false) || self.may_repeat(),
+                self.is_deliverable(offset, false),
                 "{offset} is early or repeated: {:?}",
                 self.messages[offset]
             );
             let message = &self.messages[offset];
-            if !message.was_delivered && message.delayed_until_ns.is_none() && !self.may_repeat() {
+            if !message.was_delivered && message.delayed_until_ns.is_none() {
                 let skipped = |(at, it): &(usize, &Message)| {
                     *at < offset
                         && !it.was_delivered
@@ -278,9 +270,7 @@ impl Model {
             let message = &mut self.messages[offset];
             (message.ack_id, message.was_delivered) = (Some(ack_id), true);
         }
-        // Below feature level 11, a lease ends once its message has expired and is removed.
-        let may_have_ended = |it: &Message| self.was_below_level_11 && it.expiry_ns <= self.queue.0.now_ns;
-        let leased = self.unsettled().filter(|(_, it)| it.ack_id.is_some() && !may_have_ended(it)).count();
+        let leased = self.unsettled().filter(|(_, it)| it.ack_id.is_some()).count();
         assert!(leased <= policy.in_flight_max);
         if count == 1_000 && policy.in_flight_max == 999 && !self.has_removed {
             assert_eq!(
@@ -312,10 +302,7 @@ impl Model {
         let action = retry_s.map_or(AckAction::Ack, |s| AckAction::Nack(Some(s * SECOND)));
         let Harness { subscription, keys, now_ns, .. } = &mut self.queue.0;
         let result = subscription.acknowledge(keys, &message.ack_id.take().unwrap(), action, *now_ns);
-        assert!(
-            result.is_ok() || self.was_below_level_11 && message.expiry_ns <= *now_ns,
-            "{offset} is stale"
-        );
+        assert!(result.is_ok(), "{offset} is stale");
         message.due_ns = self.queue.0.now_ns + retry_s.unwrap_or(0) * SECOND;
         (message.is_settled, message.is_grandfathered) = (retry_s.is_none(), false);
     }
@@ -369,11 +356,6 @@ impl Model {
         self.may_undercount |= is_purge;
     }
 
-    /// Without held ranges, a replay redelivers settled records once a listed one is removed.
-    fn may_repeat(&self) -> bool {
-        self.has_removed && self.was_below_level_11
-    }
-
     fn apply(&mut self, step: Step) {
         let now_ns = self.queue.0.now_ns;
         match step {
@@ -421,7 +403,6 @@ impl Model {
                 self.retain(count, is_purge);
             }
             Step::Sweep => _ = self.queue.0.log.sweep(now_ns),
-            Step::Upgrade => self.queue.0.log.replication.features.common_level = None,
             Step::Seek => {
                 self.may_undercount = true;
                 self.queue
@@ -452,13 +433,12 @@ impl Model {
         self.queue.wait(2_000_000);
         self.messages.iter_mut().for_each(|message| message.ack_id = None);
         self.note_removals(false);
-        let mut delivered = self.queue.drain();
-        delivered.retain(|offset| !self.may_repeat() || !self.messages[*offset].is_settled);
+        let delivered = self.queue.drain();
         assert_eq!(delivered, self.unsettled().map(|(at, _)| at).collect::<Vec<_>>());
         let lost = self.queue.0.subscription.totals().lost as usize;
         let expected = self.lost_before_seek + self.messages.iter().filter(|it| it.is_lost).count();
         let is_right = lost == expected || self.may_undercount && lost < expected;
-        assert!(is_right || self.may_repeat(), "{lost} messages count as lost, not {expected}");
+        assert!(is_right, "{lost} messages count as lost, not {expected}");
         assert_eq!(self.queue.0.subscription.backlog(&self.queue.0.log, 0, 1), 0);
     }
 }
@@ -471,12 +451,10 @@ proptest! {
         listed_retries_max in 0..4usize,
         options in options(),
         has_ttls in any::<bool>(),
-        is_upgrading in prop::bool::weighted(0.25),
         steps in prop::collection::vec(step(), 1..250),
     ) {
         let mut model = Model::new(in_flight_max, held_max, listed_retries_max, options);
-        (model.has_ttls, model.was_below_level_11) = (has_ttls, is_upgrading);
-        model.queue.0.log.replication.features.common_level = is_upgrading.then_some(10);
+        model.has_ttls = has_ttls;
         for step in steps {
             model.apply(step);
         }

@@ -6,7 +6,6 @@
 use super::Reader;
 use crate::cursor::Entry;
 use crate::edge::read::encode::{self, Form};
-use crate::log::{Feature, Log};
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Labels {
@@ -32,10 +31,9 @@ impl Labels {
 
 impl Reader {
     /// Enables the labels for a stream that another node has forwarded.
-    pub fn label(&mut self, log: &Log) {
+    pub fn label(&mut self) {
         self.labels.has_partitions = self.form == Form::WsBinary;
-        self.labels.has_positions = matches!(self.form, Form::Ndjson | Form::WsJson | Form::WsBinary)
-            && log.replication.features.supports(Feature::STREAM_POSITIONS);
+        self.labels.has_positions = matches!(self.form, Form::Ndjson | Form::WsJson | Form::WsBinary);
     }
 
     /// Appends the labels that precede the message at `offset` of position `at`.

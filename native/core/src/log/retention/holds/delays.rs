@@ -10,7 +10,6 @@
 use crate::batch;
 use crate::log::Log;
 use crate::log::clock::{LogClock, seconds};
-use crate::log::replication::cluster_features::Feature;
 use crate::log::topics::config::CleanupPolicy;
 use crate::log::topics::internal::{IN_SLOT, key_in_slot};
 use crate::log::topics::record_kinds::DELAY_HOLD;
@@ -211,9 +210,6 @@ impl Log {
 
     #[inline(never)]
     fn hold_until(&mut self, handle: u32, cause: HoldCause, offsets: Range<u64>, due_ns: i64) {
-        if !self.replication.features.supports(Feature::CLAIMS) {
-            return;
-        }
         let (partition_id, clock, offset) = (self.hold_key(handle), &self.storage.clock, offsets.start);
         let (epoch, partition_end) = self.epoch_and_end(handle);
         let holds = self.retention.delays.by_partition.entry(partition_id).or_default();
