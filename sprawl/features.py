@@ -120,7 +120,7 @@ class Feature(IntEnum):
         12  # A topic's record has its dead-letter sources, and whether an admin deleted it.
     )
     ALL_PAGES = 12  # Leaders send the progress pages of a slot in several responses.
-    STRICT_DEFAULTS = 12  # Stricter rules are on if ``NodeView.created_level`` has this level.
+
     TAGGED_SETTINGS = 12  # The tagged section of a topic's record.
 
 

@@ -1183,8 +1183,7 @@ UPLOAD_AGE_S: Final = 1_800
 # Bytes of one record of `$sys.manifest`, and of such records appended before the disk has them.
 MANIFEST_PART_BYTES: Final = 24 * KIB
 MANIFEST_BATCH_BYTES: Final = 512 * KIB
-# A node warns if the cloud catalogue, which no upload can free, uses more of `-diskMaxSize`. Without
-# `-strictDiskLimit`, the rest of it is stored on top of the limit.
+# A node warns if the cloud catalogue, which no upload can free, uses more of `-diskMaxSize`.
 CATALOGUE_DISK_PERCENT: Final = 25
 # Bytes of row groups that are cached for cloud reads, unless the node has little memory.
 COLD_CACHE_BYTES: Final = 144 * MIB

@@ -81,13 +81,6 @@ class NodeView(Protocol):
         """The node's current view of the cluster."""
 
     @property
-    def created_level(self) -> int:
-        """The feature level at which the cluster was created, or 11 for any earlier one.
-
-        An upgrade or a restore keeps it. It is final once the node has joined its cluster.
-        """
-
-    @property
     def is_rehearsal(self) -> bool:
         """Whether the data directory was restored with ``--rehearse``."""
 

@@ -159,7 +159,7 @@ class BrokerServices(ABC):
         self.search: Final = MessageSearch(engine, self.disk_waits, view, partitions, cloud_scan)
         self.cancellation: Final = Cancellation(engine, self.disk_waits, self.delivery, router)
         self.claims: Final = Claims(
-            engine, view, self.delivery, self.groups, self.disk_waits, authenticator
+            engine, self.delivery, self.groups, self.disk_waits, authenticator
         )
         self.settled_offsets: Final = SettledOffsets(
             engine, view, self.delivery, router, self.claims

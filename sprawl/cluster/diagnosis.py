@@ -126,13 +126,6 @@ PROBLEMS: Final[Mapping[str, tuple[Severity, str]]] = {
             "messages before the restart again, with their idempotency keys. This clears after a day."
         ),
     ),
-    "transaction_outlasted_ttl": (
-        "warning",
-        (
-            "The node's log names the topic. Raise its ttl_s, or set -strictTransactionTtl to abort "
-            "such transactions. This clears after a day."
-        ),
-    ),
     "subscription_invalid": (
         "warning",
         "Delete it with: sprawlctl subscription delete NAME, and create it again.",

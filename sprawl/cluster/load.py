@@ -86,13 +86,15 @@ class Load(Struct, frozen=True, array_like=True):
         disk_full_in_s: The time until the disk rejects publishes, if that deserves a warning.
         certificate_expires_at_s: The Unix time at which the first of its TLS certificates expires.
         failing_jobs: The background jobs that have an internal or a persistent error.
-        shared_settings: See ``sprawl.settings.shared``.
+        settings_of_0_6_0: Unused. Version 0.6.0 compares a setting that no longer exists, so it
+            must not see ``shared_settings``, or ``doctor`` would fail during an upgrade.
         mtu_failures: The peers that the node has no link to because only small packets pass.
         has_stalled_commits: The node gave up its slots because it committed nothing.
         version: The node's software.
         supported_feature_level: The highest level of that software.
         problems: The details of the problems that no other field describes, by problem code.
         invalid_subscription: The name of one subscription whose record cannot be decoded.
+        shared_settings: See ``sprawl.settings.shared``.
     """
 
     uptime_s: Figure
@@ -131,7 +133,7 @@ class Load(Struct, frozen=True, array_like=True):
     disk_full_in_s: Figure | None = None
     certificate_expires_at_s: int | None = None
     failing_jobs: tuple[FailingJob, ...] = ()
-    shared_settings: dict[str, str] | None = None
+    settings_of_0_6_0: dict[str, str] | None = None
     mtu_failures: tuple[str, ...] = ()
     has_stalled_commits: bool = False
     clock: ClockReport | None = None
@@ -139,6 +141,7 @@ class Load(Struct, frozen=True, array_like=True):
     supported_feature_level: int = 0
     problems: dict[str, str] = {}
     invalid_subscription: str = ""
+    shared_settings: dict[str, str] | None = None
 
 
 class Reports(NamedTuple):

@@ -4,7 +4,6 @@ import asyncio
 import logging
 import time
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import replace
 from socket import socket
 from typing import Final, cast
 
@@ -44,10 +43,6 @@ class KafkaServer:
         self._log_lines_left = _LOG_LINES_PER_S
         self._rejection_log_throttle: Final = LogThrottle()
         self._tls_acceptors: Final[list[TlsAcceptor]] = []
-        self._is_strict = False
-        if (rules := services.broker.authenticator) is not None:
-            self._is_strict = rules.policy.is_strict
-            rules.on_change(lambda: self._follow_strict_access(is_strict=rules.policy.is_strict))
 
     async def start(self, listeners: Mapping[KafkaListener, Sequence[socket]]) -> None:
         """Start serving on sockets that are already bound."""
@@ -68,11 +63,10 @@ class KafkaServer:
         brokers = Brokers(node, listener)
         dispatcher = Dispatcher(apis, node, brokers)
         selector = ReplicaSelector(node, brokers, self._spawn)
-        unrestricted = replace(services, sessions=None)
 
         def factory() -> Connection:
             return Connection(
-                unrestricted if listener.is_anonymous and not self._is_strict else services,
+                services,
                 dispatcher,
                 self._pages,
                 selector,
@@ -106,13 +100,6 @@ class KafkaServer:
         for connection in tuple(self._connections):
             connection.abort()
         self._send_buffers.close()
-
-    def _follow_strict_access(self, *, is_strict: bool) -> None:
-        """Close the connections that were accepted before the node knew its cluster's default."""
-        if is_strict != self._is_strict:
-            self._is_strict = is_strict
-            for connection in tuple(self._connections):
-                connection.abort()
 
     def _check_timeouts(self) -> None:
         self._log_lines_left, now_s = _LOG_LINES_PER_S, time.monotonic()

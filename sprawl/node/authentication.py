@@ -14,7 +14,6 @@ from sprawl import jobs
 from sprawl.atomic_files import write_atomically
 from sprawl.clock import Clock
 from sprawl.errors import SettingsError, StartError
-from sprawl.features import Feature
 from sprawl.node.data.directory import Directory
 from sprawl.node.tasks import Tasks
 from sprawl.security.auth_file import parse_text, read_rules, read_text
@@ -37,10 +36,10 @@ _log: Final = logging.getLogger("sprawl.auth")
 
 def check_authentication(settings: Settings) -> None:
     """Raise SettingsError if the auth file or the JWT settings are unusable."""
+    if settings.auth_file and settings.disable_authentication:
+        raise SettingsError("-disableAuthentication contradicts -authFile; remove one of them")
     if settings.auth_file:
         read_rules(Path(settings.auth_file))
-    elif settings.strict_access:
-        raise SettingsError("-strictAccess needs -authFile, because the node would accept anyone")
     if not (settings.jwt_issuer or settings.jwt_audience or settings.jwt_jwks):
         return
     if not (settings.jwt_issuer and settings.jwt_audience and settings.auth_file):
@@ -61,20 +60,14 @@ def check_authentication(settings: Settings) -> None:
         raise invalid_setting(source, str(error)) from None
 
 
-def has_strict_access(settings: Settings, created_level: int) -> bool:
-    """Return the value of ``-strictAccess``, whose default is on for new clusters."""
-    is_default = not settings.is_given("strict_access")
-    return settings.strict_access or (is_default and created_level >= Feature.STRICT_DEFAULTS)
-
-
 def track_authentication(settings: Settings, directory: Directory) -> None:
-    """Note whether this boot has an auth file. Raises StartError if strict access has lost it."""
+    """Note whether this boot has an auth file. Raises StartError if a secured node has lost it."""
     identity, has_file = directory.identity, bool(settings.auth_file)
     is_lost = identity.has_authentication and not has_file
-    if is_lost and has_strict_access(settings, directory.created_level):
+    if is_lost and not settings.disable_authentication:
         raise StartError(
             f"the node in {directory.path} last ran with -authFile, and without it any client could "
-            "read its data. Set -authFile, or -strictAccess=false to turn authentication off",
+            "read its data. Set -authFile, or -disableAuthentication to turn authentication off",
             location="SPRAWL_AUTH_FILE",
         )
     directory.identity = replace(identity, has_authentication=has_file)
@@ -104,10 +97,6 @@ class Authentication:
             self._jwts,
             principal_mapping=_principal_mapping(settings),
         )
-        directory.on_created_level = lambda: self.authenticator.use_strict_access(
-            is_strict=has_strict_access(settings, directory.created_level)
-        )
-        directory.on_created_level()
         self._use_rules(parse_text(self._path, self._text).values())
 
     async def start(self, tasks: Tasks) -> None:

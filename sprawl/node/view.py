@@ -96,11 +96,6 @@ class LiveView:
             _log.info("[Node %s] Became leader for term %d", short_id(self.node_id), term)
 
     @property
-    def created_level(self) -> int:
-        """The feature level at which the cluster was created."""
-        return self._directory.created_level
-
-    @property
     def storage_type(self) -> str:
         """The configured storage type."""
         return self.settings.storage_type_asked

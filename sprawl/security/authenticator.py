@@ -107,11 +107,6 @@ class RuleAuthenticator:
         self.digest = rules_digest(rules, *issuer)
         self.notify_change()
 
-    def use_strict_access(self, *, is_strict: bool) -> None:
-        """Turn strict access on or off. A node learns its cluster's default when it joins."""
-        self.policy.is_strict = is_strict
-        self.notify_change()
-
     def put_user(self, name: str, record: UserRecord | None) -> None:
         """Replace or remove one of the cluster's users. Call ``notify_change`` afterwards."""
         self._cluster_index.remove(name)
@@ -284,7 +279,7 @@ class RuleAuthenticator:
         """
         if not self._is_known(user):
             raise users_unavailable()
-        if user == ANONYMOUS_USER and self.policy.is_strict:
+        if user == ANONYMOUS_USER:
             return self.authenticate_anonymous() or ANONYMOUS
         if not user.startswith(JWT_PREFIX):
             record = self._active_user(user)
@@ -389,7 +384,7 @@ class RuleAuthenticator:
         rules: Sequence[Principal],
         claims: ClaimValues | None,
     ) -> Principal:
-        merged = merge_rights(subject, expires_at_s, rules, claims, is_strict=self.policy.is_strict)
+        merged = merge_rights(subject, expires_at_s, rules, claims)
         return with_denials(replace(merged, policy=self.policy), self.shared_acls)
 
     def _active_jwt_rule(self, condition: str) -> Rule | None:

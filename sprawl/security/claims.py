@@ -56,8 +56,6 @@ def merge_rights(
     expires_at_s: float,
     rules: Sequence[Principal],
     claims: ClaimValues | None = (),
-    *,
-    is_strict: bool = False,
 ) -> Principal:
     """Combine the rights of all rules that match a JWT.
 
@@ -71,7 +69,7 @@ def merge_rights(
     def expand(pattern: str, is_topic: bool) -> str | None:
         if claims is None and placeholders.claim_names([pattern]) - {"sub"}:
             return pattern if is_topic else placeholders.fill(pattern, "*")
-        return placeholders.expand(pattern, values, is_topic=is_topic, is_strict=is_strict)
+        return placeholders.expand(pattern, values, is_topic=is_topic)
 
     def merge(lists: Iterable[Sequence[str]], *, is_topic: bool = True) -> tuple[str, ...]:
         expanded = {expand(pattern, is_topic) for patterns in lists for pattern in patterns}

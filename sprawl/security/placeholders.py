@@ -34,7 +34,9 @@ def is_prefix(pattern: str) -> bool:
 
 def check_delimiters(pattern: str, *, is_topic: bool) -> None:
     """Raise ValueError unless a name that matches ``pattern`` determines each claim's value."""
-    if not _needs_delimiters(pattern, is_topic):
+    # Stored rules may have such a pattern, so only ``expand`` rejects its ambiguous subjects.
+    is_subject_only = {found[0] for found in _PLACEHOLDER.finditer(pattern)} == {SUBJECT}
+    if not _needs_delimiters(pattern, is_topic) or (is_subject_only and not is_topic):
         return
     problem = f"{pattern!r} would match other subjects' {'topics' if is_topic else 'subscriptions'}"
     for found in _PLACEHOLDER.finditer(pattern):
@@ -51,9 +53,7 @@ def positions(patterns: Iterable[str]) -> Iterator[tuple[str, str]]:
             yield pattern[: found.start()], found[0]
 
 
-def expand(
-    pattern: str, claims: Mapping[str, str], *, is_topic: bool, is_strict: bool = False
-) -> str | None:
+def expand(pattern: str, claims: Mapping[str, str], *, is_topic: bool) -> str | None:
     """Substitute the claims. Return None if one is missing or could reach another user's names."""
     values = {}
     for found in _PLACEHOLDER.finditer(pattern):
@@ -64,9 +64,7 @@ def expand(
             return None
         # The prefix a-b-* lies within a-*.
         delimiter = _next_character(found)
-        is_ambiguous = _needs_delimiters(pattern, is_topic) or (
-            is_strict and not is_topic and "*" in pattern
-        )
+        is_ambiguous = _needs_delimiters(pattern, is_topic)
         if is_ambiguous and delimiter and (delimiter in value or delimiter == "*"):
             return None
         values[found[0]] = value
@@ -77,8 +75,7 @@ def _needs_delimiters(pattern: str, is_topic: bool) -> bool:
     used = {found[0] for found in _PLACEHOLDER.finditer(pattern)}
     if len(used) > 1:
         return True
-    # Released versions accept any subject in subscription={sub}-*, including a UUID.
-    return is_prefix(pattern) if is_topic else "*" in pattern and used != {SUBJECT}
+    return is_prefix(pattern) if is_topic else "*" in pattern
 
 
 def _next_character(found: re.Match[str]) -> str:

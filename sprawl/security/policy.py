@@ -1,4 +1,4 @@
-"""The settings and state of a node on which a principal's rights also depend."""
+"""The state of a node on which a principal's rights also depend."""
 
 from collections.abc import Sequence
 from typing import Final, NamedTuple, Protocol, cast
@@ -26,12 +26,10 @@ class Subscriptions(Protocol):
 class AccessPolicy(Struct, dict=True, eq=False):
     """Shared by the principals of one node.
 
-    The attributes are not fields, so a principal is forwarded without them. The node that receives
+    The attribute is not a field, so a principal is forwarded without it. The node that receives
     it attaches its own policy.
     """
 
-    is_strict = False
-    """The setting ``-strictAccess``, or its default in this cluster."""
     subscriptions = cast("Subscriptions | None", None)
 
     def find_subscription(self, name: str) -> KnownSubscription | None:

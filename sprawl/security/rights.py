@@ -187,9 +187,15 @@ def may_consume(principal: Principal | None, name: str, topics: Iterable[str]) -
         return True
     topics = tuple(topics)
     # The checks of consumer groups pass no topics.
-    if topics and principal.policy.is_strict and _belongs_to_another(principal, name):
+    if topics and _belongs_to_another(principal, name):
         return False
     return _allows_subscription(principal, principal.read, name, topics, Operation.READ)
+
+
+def lacks_grant(principal: Principal, name: str) -> bool:
+    """Return True if the caller cannot use a subscription without a grant of its name."""
+    is_excluded = bool(principal.subscriptions) and not owns_subscription(principal, name)
+    return is_excluded or _belongs_to_another(principal, name)
 
 
 def is_worker(principal: Principal, topic: str, subscriptions: Iterable[str]) -> bool:

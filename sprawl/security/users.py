@@ -16,7 +16,7 @@ CERTIFICATE_PREFIX: Final = "cert:"
 TOKEN_HASH_PREFIX: Final = "sha256:"  # noqa: S105
 """Precedes a token's hash where that stands for the name of its user."""
 ANONYMOUS_USER: Final = "ANONYMOUS"
-"""With ``-strictAccess``, the user of the clients of an anonymous Kafka listener."""
+"""The user of the clients of an anonymous Kafka listener."""
 
 _PASSWORD_CHANGE_S: Final = 600
 _PREFIX_BY_KIND: Final = {"token": "", "certificate": CERTIFICATE_PREFIX, "jwt": JWT_PREFIX}

@@ -13,7 +13,6 @@ _COMPARED_BY_VALUE: Final = (
     "default_retention_bytes",
     "kafka_num_partitions",
     "spread_leaders",
-    "strict_access",
     "transaction_max_timeout_s",
 )
 _COMPARED_BY_CHECKSUM: Final = ("cors_origins", "push_allow")

@@ -19,9 +19,6 @@ UNSET_DIFFERS: Final = frozenset(
         "health_port",
         "memory_max_size",
         "s3_region",
-        "strict_access",
-        "strict_disk_limit",
-        "strict_transaction_ttl",
         "topics_max",
     }
 )

@@ -108,7 +108,7 @@ class Settings:
     kafka_anonymous_listeners: tuple[str, ...] = _option(
         (),
         "list",
-        "listeners that need no credential; without strict access, their clients have all rights",
+        "listeners that need no credential; their clients have the rights of the user ANONYMOUS",
         "SPRAWL_KAFKA_ANONYMOUS_LISTENERS",
     )
     kafka_num_partitions: int = _option(
@@ -128,12 +128,6 @@ class Settings:
         unit="seconds",
         low=1,
         high=86_400,
-    )
-    strict_transaction_ttl: bool = _option(
-        False,
-        "boolean",
-        "abort a transaction that outlasts a TTL (if unset: on in clusters created since 0.6.0)",
-        "SPRAWL_STRICT_TRANSACTION_TTL",
     )
     seeds: tuple[str, ...] = _option(
         (),
@@ -366,12 +360,6 @@ class Settings:
         low=0,
         high=2**53 - 1,
     )
-    any_subscription_releases: bool = _option(
-        False,
-        "boolean",
-        "let pattern and read-only subscriptions trigger acknowledged retention",
-        "SPRAWL_ANY_SUBSCRIPTION_RELEASES",
-    )
     push_allow: tuple[str, ...] = _option(
         (),
         "hosts",
@@ -443,17 +431,11 @@ class Settings:
     auth_file: str = _option(
         "", "path", "file of tokens and access rules; turns authentication on", "SPRAWL_AUTH_FILE"
     )
-    strict_access: bool = _option(
+    disable_authentication: bool = _option(
         False,
         "boolean",
-        "strict access rules (if unset: on with -authFile, in clusters created since 0.6.0)",
-        "SPRAWL_STRICT_ACCESS",
-    )
-    strict_disk_limit: bool = _option(
-        False,
-        "boolean",
-        "-diskMaxSize includes the whole bucket index (if unset: on in clusters since 0.6.0)",
-        "SPRAWL_STRICT_DISK_LIMIT",
+        "start without -authFile although the data directory was secured",
+        "SPRAWL_DISABLE_AUTHENTICATION",
     )
     user_cache_ttl_s: float = _option(
         60.0,

@@ -105,10 +105,10 @@ def test_a_jwt_works_across_a_restart_while_the_issuer_is_down(nodes, http, file
 @pytest.mark.parametrize("count", [1, pytest.param(3, marks=pytest.mark.long)])
 @pytest.mark.no_failover
 def test_a_ticket_works_on_every_node_until_its_token_is_revoked(nodes, http, file, admin, count):
-    token = create_token(file, Principal("web", read=("orders", "refunds")))
-    settings = {"SPRAWL_AUTH_FILE": str(file), "SPRAWL_LOG_LEVEL": "debug"} | SECRET
     # The token could use both subscriptions, so only the ticket's scope keeps it from one.
-    settings["SPRAWL_STRICT_ACCESS"] = "false"
+    web = Principal("web", read=("orders", "refunds"), subscriptions=("ours", "theirs"))
+    token = create_token(file, web)
+    settings = {"SPRAWL_AUTH_FILE": str(file), "SPRAWL_LOG_LEVEL": "debug"} | SECRET
     for name, storage in (("one", {}), ("two", {}), ("proxy", DISKLESS))[:count]:
         last = nodes.start(name, *nodes.all[:1], **settings, **storage)
     send(http, last, admin, "POST", MESSAGES, 1).raise_for_status()
@@ -178,18 +178,20 @@ def test_doctor_names_the_nodes_whose_rules_differ(nodes, file, admin, capsys):
 
     copy = file.with_name("copy")
     copy.write_text(f"{file.read_text()}certificate extra admin\n")
-    # With strict access, the third node could not join.
-    settings = SECRET | {"SPRAWL_STRICT_ACCESS": "false"}
-    first = nodes.start("one", SPRAWL_AUTH_FILE=str(file), **settings)
-    nodes.start("two", first, SPRAWL_AUTH_FILE=str(copy), **settings)
-    nodes.start("three", first, **settings)
+    first = nodes.start("one", SPRAWL_AUTH_FILE=str(file), **SECRET)
+    nodes.start("two", first, SPRAWL_AUTH_FILE=str(copy), **SECRET)
+    # Without the file, the third node could not join.
+    third = nodes.start("three", first, SPRAWL_AUTH_FILE=str(file), **SECRET)
+    third.stop()
+    third.settings |= {"SPRAWL_AUTH_FILE": "", "SPRAWL_DISABLE_AUTHENTICATION": "true"}
+    third.start()
     status, output = until(lambda: "no response" not in (result := doctor())[1] and result)
     assert status == 1
     for text in ("access rules differ", "on one;", "on two;", "no authentication on three"):
         assert text in output
     until(lambda: main(["doctor", "-n", first.url, "--token", admin, "--ignore", "rules"]) == 0)
-    nodes.all[2].stop()
+    third.stop()
     copy.write_text(f"# A copy.\n{file.read_text()}")
-    nodes.all[2].settings["SPRAWL_AUTH_FILE"] = str(file)
-    nodes.all[2].start()
+    third.settings |= {"SPRAWL_AUTH_FILE": str(file), "SPRAWL_DISABLE_AUTHENTICATION": "false"}
+    third.start()
     until(lambda: doctor()[0] == 0)

@@ -193,18 +193,6 @@ def test_added_nodes_get_free_ports_and_every_certificate_lists_them(tmp_path):
         assert not (node / "tls.key").stat().st_mode & 0o077
 
 
-@pytest.mark.parametrize("is_strict", [True, False, None])
-def test_an_added_node_has_the_access_rules_of_its_cluster(tmp_path, is_strict):
-    assert main(["secure", "init", str(tmp_path), "--hosts=a.test"]) == 0
-    if not is_strict:
-        first = tmp_path / "node1/sprawl.toml"
-        line = "" if is_strict is None else "strictAccess = false\n"
-        first.write_text(first.read_text().replace("strictAccess = true\n", line))
-    assert main(["secure", "add-node", str(tmp_path), "--host=b.test"]) == 0
-    added = tomllib.loads((tmp_path / "node2/sprawl.toml").read_text())
-    assert added.get("strictAccess") == is_strict
-
-
 @pytest.mark.parametrize(
     ("host", "error"),
     [

@@ -79,17 +79,6 @@ def test_a_hold_survives_the_checkpoint_of_its_window(broker):
     assert payloads(broker, "jobs") == ["far", "new", "new", "new"]
 
 
-def test_a_setting_lets_a_pattern_cause_removals(tmp_path):
-    settings = {"SPRAWL_ANY_SUBSCRIPTION_RELEASES": "true"}
-    with NodeProcess(tmp_path / "data", tmp_path / "log", settings) as node:
-        node.start()
-        call(node, "PUT", "topics/jobs.eu", retention={"acknowledged": True})
-        queue = Queue(node, "worker", topics=["jobs.*"])
-        jobs.publish(node, "jobs.eu", "job")
-        queue.respond("ack", queue.take(1))
-        until(lambda: start_offset(node, "jobs.eu") == 1)
-
-
 def test_doctor_names_a_schedule_that_cannot_publish(broker):
     call(broker, "PUT", "schedules/large", topic="large", payload="12345", every_s=1)
     call(broker, "PUT", "topics/large", max_message_bytes=1)

@@ -8,7 +8,6 @@ import pytest
 from tests.support.api.calls import call, payloads, store
 from tests.support.cloud.transactions import PARTITIONS, nodes, start, start_producer
 from tests.support.kafka.nodes import connect
-from tests.support.nodes.sprawlctl import ctl
 from tests.support.polling import until
 
 __all__ = ["nodes"]
@@ -79,16 +78,3 @@ def test_a_transaction_whose_first_record_has_expired_cannot_commit(nodes, size)
     store(node, "orders", "after", params={"partition": 0})
     until(lambda: sorted(payloads(node, "orders")) == ["after", "early"])
     assert payloads(node, "brief") == []
-
-
-@pytest.mark.long
-def test_without_the_strict_rule_doctor_reports_a_commit_after_a_ttl(nodes):
-    (node,) = start(nodes, 1, SPRAWL_STRICT_TRANSACTION_TTL="false")
-    producer = start_producer([node], 2)
-    call(node, "PUT", "topics/orders", ttl_s=1)
-    assert not producer.send("orders", "expires")
-    store(node, "orders", "timer", params={"partition": 1})
-    until(lambda: not payloads(node, "orders"))
-    assert not producer.commit()
-    until(lambda: "-strictTransactionTtl" in ctl(node, "doctor").stdout)
-    assert "longer than the TTL of topic orders" in node.log.read_text()

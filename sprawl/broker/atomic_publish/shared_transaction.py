@@ -119,7 +119,7 @@ class SharedTransaction:
         started_s = time.monotonic()
         appended = await self._append(producer, layout)
         if isinstance(appended, Appended):
-            appended = self._check_ttls(layout, time.monotonic() - started_s) or appended
+            appended = expiry_failure(layout, time.monotonic() - started_s) or appended
         if isinstance(appended, AppendFailure):
             self._scheduler.isolate_topics(
                 layout.batches[number].topic for number in appended.batch_numbers
@@ -130,17 +130,6 @@ class SharedTransaction:
             self._hand_back(producer, layout, appended)
             return
         await self._commit(producer, layout, appended)
-
-    def _check_ttls(self, layout: Layout, elapsed_s: float) -> AppendFailure | None:
-        """Return a failure if a message may have expired and the strict rule applies."""
-        failure, coordinator = expiry_failure(layout, elapsed_s), self._transactions.coordinator
-        if failure is None or coordinator.has_strict_ttl():
-            return failure
-        topic = layout.batches[failure.batch_numbers[0]].topic
-        coordinator.report_expired_commit(
-            self._id, f"it was open for longer than the TTL of a message in topic {topic}"
-        )
-        return None
 
     async def _begin(self, layout: Layout) -> Producer:
         timeout_ms = HTTP_TRANSACTION_TIMEOUT_S * 1000

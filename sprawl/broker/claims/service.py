@@ -27,7 +27,6 @@ from sprawl.broker.claims.release import releases_messages
 from sprawl.broker.disk_waits import DiskWaits
 from sprawl.broker.engine import Engine
 from sprawl.broker.messages.lookup import topic_name
-from sprawl.broker.node_view import NodeView
 from sprawl.broker.pacing import paced
 from sprawl.broker.topics.subscribers import subscribers_by_id
 from sprawl.delivery.groups.offsets import Groups
@@ -58,7 +57,6 @@ class Claims:
     def __init__(
         self,
         engine: Engine,
-        view: NodeView,
         delivery: Subscriptions,
         groups: Groups,
         disk: DiskWaits,
@@ -66,7 +64,6 @@ class Claims:
     ) -> None:
         self.excess: Final = Excess(engine)
         self._engine: Final = engine
-        self._view: Final = view
         self._delivery: Final = delivery
         self._groups: Final = groups
         self._disk_waits: Final = disk
@@ -135,9 +132,7 @@ class Claims:
         self, subscription: SubscriptionInfo, topic: str, *, if_unknown: bool = False
     ) -> bool:
         """Return True if a subscription's acknowledgements can cause a removal from a topic."""
-        return self._view.settings.any_subscription_releases or releases_messages(
-            subscription, topic, self._rules, if_unknown=if_unknown
-        )
+        return releases_messages(subscription, topic, self._rules, if_unknown=if_unknown)
 
     def has_subscriptions(self, topic: str) -> bool:
         """Return True if a subscription may read the topic. Any node knows this."""

@@ -4,9 +4,9 @@ A group's topics decide who may use it. A group without topics, such as Kafka Co
 to its owner and to the credentials that were granted its name. Offsets in deleted topics do not
 count as topics of the group.
 
-With strict access, a group belongs to the credential that creates it, even an admin or a copier. A
-group from before strict access may have no owner. A reader can become its owner by joining or
-committing, but cannot delete or reset it before that.
+A group belongs to the credential that creates it, even an admin or a copier. A group from an earlier
+release, or from before authentication was on, may have no owner. A reader can become its owner by
+joining or committing, but cannot delete or reset it before that.
 
 A Kafka ACL on the group replaces ownership and reserved names. HTTP responses include the group's
 topics, so their callers still need rights on all of them.
@@ -73,7 +73,7 @@ def may_use_group(
         is_unchanged = groups.all_topics(name).issuperset(topics)
         return bool(is_covered) and owner in ("", principal.name) and is_unchanged
     is_foreign = owner not in ("", principal.name) and not rights.owns_subscription(principal, name)
-    if principal.policy.is_strict and is_foreign and not _is_unused(groups, name):
+    if is_foreign and not _is_unused(groups, name):
         return False
     if is_covered is None:
         # A group that formed without authentication gets its owner with the next heartbeat.
@@ -103,8 +103,7 @@ def require_group(
 def group_denial(principal: Principal | None, name: str) -> NotAllowed:
     """Return the error for a caller that may not use a group."""
     hint = "; another credential's group needs a matching --subscription or an ACL"
-    is_strict = principal is not None and principal.policy.is_strict
-    return rights.forbidden(principal, f"use consumer group {name[:256]!r}{hint * is_strict}")
+    return rights.forbidden(principal, f"use consumer group {name[:256]!r}{hint}")
 
 
 def require_delete_group(
@@ -178,11 +177,11 @@ def owner_after_write(
 ) -> str | None:
     """Return the new owner of a group whose offsets the caller sets, or None if it stays the same.
 
-    Only strict access needs an owner for a group without members. An admin or a copier becomes the
-    owner only of a new group, because it would lock out the application that uses an existing one.
-    If the group already has a shared subscription, its creator is that application.
+    An admin or a copier becomes the owner only of a new group, because it would lock out the
+    application that uses an existing one. If the group already has a shared subscription, its creator
+    is that application.
     """
-    if principal is None or not principal.policy.is_strict:
+    if principal is None:
         return None
     previous = groups.memberships.stored(name).owner_credential
     if previous == principal.name or groups.memberships.members_count(name):
@@ -239,13 +238,12 @@ def _is_owner_or_grantee(principal: Principal, groups: Groups, name: str) -> boo
 
 
 def _is_protected_without_owner(principal: Principal, groups: Groups, name: str) -> bool:
-    """Return True if the group has state but no owner, and strict access applies to the caller.
+    """Return True if the group has state but no owner, and the caller is only its reader.
 
     A caller that manages all topics of the group, as a mirror's copier does, could also purge them.
     """
     return (
-        principal.policy.is_strict
-        and not groups.memberships.stored(name).owner_credential
+        not groups.memberships.stored(name).owner_credential
         and not _is_unused(groups, name)
         and not _covers_topics(groups, name, lambda topic: rights.may_manage(principal, topic))
     )

@@ -99,7 +99,7 @@ async def _preview_purge(it: Execution, op: requests.PurgeTopic) -> Effects:
 
 async def _delete(it: Execution, op: requests.DeleteTopic) -> str:
     it.status = 204
-    is_final = it.principal is not None and it.principal.policy.is_strict and it.principal.admin
+    is_final = it.principal is not None and it.principal.admin
     credential = "" if it.principal is None else it.principal.name
     return await it.broker.topics.delete(
         op.topic, op.topic_id, credential=credential, needs_admin_to_restore=is_final

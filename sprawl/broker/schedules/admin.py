@@ -243,9 +243,7 @@ def _status(schedule: Schedule) -> ScheduleStatus:
 
 def _require_lasting_credential(principal: Principal | None, topic: str) -> None:
     """Raise NotAllowed if a schedule would outlive a JWT that may only publish."""
-    if principal is None or not (
-        principal.policy.is_strict and principal.name.startswith(JWT_PREFIX)
-    ):
+    if principal is None or not principal.name.startswith(JWT_PREFIX):
         return
     if not rights.may_manage(principal, topic):
         action = f"schedule messages for {topic!r} with a JWT that lacks the manage right"

@@ -17,7 +17,7 @@ from sprawl.delivery.state.config import DEAD_LETTER_SUFFIX, PushConfig, Subscri
 from sprawl.delivery.state.redrive_topics import is_redrive_topic, redrive_topics
 from sprawl.delivery.subscriptions.live import LiveSubscription
 from sprawl.delivery.subscriptions.manager import Subscriptions
-from sprawl.errors import Conflict
+from sprawl.errors import Conflict, NotAllowed
 from sprawl.security import rights
 from sprawl.security.acls import Operation, ResourceType
 from sprawl.security.authenticator import RuleAuthenticator
@@ -56,7 +56,7 @@ def may_read_dead_letters(principal: Principal | None, name: str, topic: str) ->
 def require_consume(principal: Principal | None, delivery: Subscriptions, name: str) -> None:
     """Raise NotAllowed unless the caller may pull from the subscription."""
     if not may_consume(principal, delivery, name):
-        raise rights.forbidden(principal, f"use subscription {name[:256]!r}")
+        raise _consume_denial(principal, name)
 
 
 def may_change_messages(principal: Principal | None, name: str, config: SubscriptionConfig) -> bool:
@@ -146,7 +146,7 @@ def require_put(
     require_manage(principal, delivery, name)
     rights.require_read(principal, *config.topics)
     if not rights.may_consume(principal, name, config.topics):
-        raise rights.forbidden(principal, f"use subscription {name[:256]!r}")
+        raise _consume_denial(principal, name)
     _require_admin_for_push_or_hold(principal, config)
     adds_topics = current is None or not set(current.topics).issuperset(config.topics)
     if principal is not None and adds_topics and not is_generated_name:
@@ -201,6 +201,13 @@ def visible_status(
         return structs.replace(found, dead_letter=None)
     reason = "its dead letter is in a topic that the caller may not read"
     return DeliveryStatus("dead_lettered", reason, redriven=found.redriven)
+
+
+def _consume_denial(principal: Principal | None, name: str) -> NotAllowed:
+    action = f"use subscription {name[:256]!r}"
+    if principal is not None and rights.lacks_grant(principal, name):
+        action += f": that needs the grant --subscription {name[:256]}, and --read on its topics"
+    return rights.forbidden(principal, action)
 
 
 def _check_removed_topics(engine: Engine, live: LiveSubscription, topics: tuple[str, ...]) -> None:

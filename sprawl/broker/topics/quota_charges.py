@@ -28,7 +28,7 @@ def charged_topics(
 
     It is empty if no quota pays, or if the creator's rights are not known now.
     """
-    if not (rules.policy.is_strict and live.creator):
+    if not live.creator:
         return ""
     try:
         creator = rules.current_rights(live.creator)

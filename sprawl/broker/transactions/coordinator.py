@@ -40,7 +40,6 @@ from sprawl.delivery.transactions.records import (
 from sprawl.delivery.transactions.state_machine import HttpSummary, TransactionRejected
 from sprawl.delivery.transactions.table import TransactionTable
 from sprawl.errors import SprawlError
-from sprawl.features import Feature
 from sprawl.limits import TRANSACTIONAL_ID_IDLE_S, TRANSACTIONAL_ID_IDLE_S_MIN
 from sprawl.security import rights
 from sprawl.security.authenticator import RuleAuthenticator
@@ -51,7 +50,6 @@ _log: Final = logging.getLogger("sprawl.transactions")
 # How long a request waits for the previous transaction's markers before its client must retry.
 _COMPLETION_WAIT_S: Final = 2.0
 _RETRY_S: Final = 0.1
-_EXPIRED_COMMIT_WARNING_NS: Final = 86_400 * SECOND_NS
 _MILLISECOND_NS: Final = SECOND_NS // 1000
 
 _Transition = Callable[[TransactionRecord | None], TransactionRecord]
@@ -97,7 +95,6 @@ class Coordinator:
         self._change_waiters: Final[dict[str, asyncio.Event]] = {}
         self._offset_watches: Final = WeakValueDictionary[str, asyncio.Event]()
         self._totals: Final = Counter[str]()
-        self._expired_commit_ns: int | None = None
 
     def start(self) -> None:
         """Resume the loaded transactions, and follow later changes."""
@@ -119,16 +116,6 @@ class Coordinator:
         oldest_ms = max((self.age_ms(table.by_id[name]) for name in table.open_ids), default=0)
         totals = (self._totals[kind] for kind in ("committed", "aborted", "timed_out"))
         return CoordinatorStats(len(table.by_id), len(table.open_ids), oldest_ms, *totals)
-
-    def has_expired_commit(self) -> bool:
-        """Return whether a transaction has recently committed after a TTL."""
-        at_ns = self._expired_commit_ns
-        return at_ns is not None and self._now_ns() < at_ns + _EXPIRED_COMMIT_WARNING_NS
-
-    def report_expired_commit(self, name: str, reason: str) -> None:
-        """Warn in the log and in ``doctor`` that a transaction commits after a TTL."""
-        _log.warning("Committing the transaction of %r although %s", name[:256], reason)
-        self._expired_commit_ns = self._now_ns()
 
     def age_ms(self, record: TransactionRecord) -> int:
         """Return the age of an open transaction, or 0."""
@@ -199,15 +186,13 @@ class Coordinator:
     ) -> Producer:
         """Durably decide an outcome, and return the next producer. The markers follow.
 
-        With ``-strictTransactionTtl``, a commit is rejected if a TTL may have ended one of its records.
+        A commit is rejected if a TTL may have ended one of its records.
         """
 
         def end(record: TransactionRecord | None) -> TransactionRecord:
             self._authorize(name, record, principal)
             if is_commit and record and (reason := self._expiry_reason(record, producer)):
-                if self.has_strict_ttl():
-                    return self._aborted(record, reason, is_fencing=False)
-                self.report_expired_commit(name, reason)
+                return self._aborted(record, reason, is_fencing=False)
             return state_machine.end_transaction(
                 record,
                 producer,
@@ -223,13 +208,6 @@ class Coordinator:
             # The request now meets an aborted transaction, which rejects it.
             record = await self._apply(name, end)
         return record.producer
-
-    def has_strict_ttl(self) -> bool:
-        """Return the setting ``-strictTransactionTtl``, or its default in this cluster."""
-        view = self._slots.view
-        if view.settings.is_given("strict_transaction_ttl"):
-            return view.settings.strict_transaction_ttl
-        return view.created_level >= Feature.STRICT_DEFAULTS
 
     def _expiry_reason(self, record: TransactionRecord, producer: Producer) -> str:
         """Describe the TTL that may have ended a record of the producer's transaction, if any."""

@@ -140,4 +140,4 @@ class BootHistory(Protocol):
         """The feature level at which this node's cluster was created."""
 
     def record_created_level(self, level: int) -> None:
-        """Persist ``created_level``, and raise the feature level to it. Raises StartError."""
+        """Persist ``created_level``, which a rollback to 0.6.0 needs. Raises StartError."""

@@ -1,7 +1,6 @@
 """The identity and lifecycle state of the local node."""
 
 import asyncio
-from collections.abc import Callable
 from dataclasses import dataclass, field
 from pathlib import Path
 
@@ -36,7 +35,6 @@ class LocalNode(msgspec.Struct, frozen=True, kw_only=True):
     spreads_leaders: bool = True
     broker_ids: dict[str, int] = {}
     has_authentication: bool = False
-    has_strict_access: Callable[[], bool] = bool
 
     @property
     def raft_directory(self) -> Path:

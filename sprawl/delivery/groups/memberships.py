@@ -96,7 +96,7 @@ class Membership(Struct, frozen=True):
     leader_id: str = ""
     members: tuple[Member, ...] = ()
     owner_credential: str = field(default="", name="owner")
-    """The credential of the first member or, with strict access, of the first write."""
+    """The credential of the first member or of the first write."""
     group_type: GroupType = "classic"
     topic_metadata: dict[str, TopicMetadata] | None = None
     """The subscribed topics that existed when the generation started, or None if unknown."""

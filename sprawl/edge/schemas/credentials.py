@@ -61,7 +61,6 @@ class Caller(Rights):
     """The caller's rights. If `authentication` is off, `name` is null and `admin` is true."""
 
     authentication: bool
-    strict_access: bool
     name: str | None
     acls: list[dict[str, str]]
     usage: QuotaUsage | None

@@ -60,7 +60,6 @@ def whoami(call: Call) -> Response:
     return json_response(
         {
             "authentication": call.principal is not None,
-            "strict_access": principal.policy.is_strict,
             "name": principal.name or None,
             "admin": principal.admin,
             "monitor": principal.monitor,

@@ -31,10 +31,9 @@ async def put(call: Call) -> Response:
         raise InvalidRequest(
             "a reply needs exactly one of json, base64, error and encrypted", code="invalid_member"
         )
-    is_worker = _check_worker(call, topic)
+    _require_worker(call, topic)
     author = None if call.principal is None else call.principal.name
-    # A mere reader must not be able to fill the disk.
-    broker, is_durable = call.broker, is_worker and _may_write_replies(call)
+    broker, is_durable = call.broker, _may_write_replies(call)
     if is_durable:
         # A slot that is still loading may have an earlier reply with this id.
         broker.delivery.require_local_slot(topic)
@@ -52,22 +51,17 @@ def _may_write_replies(call: Call) -> bool:
     return disk is None or disk.state not in {"refusing", "full"}
 
 
-def _check_worker(call: Call, topic: str) -> bool:
-    """Return whether the caller is more than a reader of the topic.
-
-    Strict access requires that, so that a reader cannot forge the reply to a request that it has read.
-    """
+def _require_worker(call: Call, topic: str) -> None:
+    """Raise NotAllowed for a mere reader, which could forge the reply to a request that it read."""
     if (principal := call.principal) is None:
-        return True
+        return
     names = (one.name for one in subscribers_by_id(call.broker.delivery, topic).values())
-    is_worker = rights.is_worker(principal, topic, names)
-    if not is_worker and principal.policy.is_strict:
+    if not rights.is_worker(principal, topic, names):
         raise rights.forbidden(
             principal,
-            f"reply to requests in {topic!r}: that needs a subscription right for the name of one of "
+            f"reply to requests in {topic!r}: that needs --subscription with the name of one of "
             "its subscriptions, or the right to publish to or manage the topic",
         )
-    return is_worker
 
 
 async def receive(call: Call) -> Response:

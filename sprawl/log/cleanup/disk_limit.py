@@ -2,7 +2,6 @@
 
 import logging
 import sys
-from collections.abc import Callable
 from typing import Final
 
 from sprawl.limits import (
@@ -31,8 +30,6 @@ class DiskLimit:
 
         Reaching a configured limit does not count, since other nodes have the same limit.
         """
-        self.is_strict: Callable[[], bool] = lambda: False
-        """Returns whether the whole cloud catalogue counts towards the limit."""
         # The size of the cloud catalogue beyond its share of the limit, at the last measurement.
         self._catalogue_excess_bytes = 0
         self.tier_name: Final = "memory" if log.store.is_volatile else "disk"
@@ -71,14 +68,9 @@ class DiskLimit:
         """Return a warning if the cloud catalogue exceeds its share of the limit, or else ""."""
         if not (excess_bytes := self._catalogue_excess_bytes):
             return ""
-        effect = (
-            "leave that much less space for messages"
-            if self.is_strict()
-            else "are stored on top of the limit, because -strictDiskLimit is off"
-        )
         return (
             f"the bucket's index exceeds {CATALOGUE_DISK_PERCENT}% of -diskMaxSize by "
-            f"{excess_bytes} bytes, which {effect}"
+            f"{excess_bytes} bytes, which leave that much less space for messages"
         )
 
     def are_windows_frozen(self, end_lsn: int = sys.maxsize) -> bool:
@@ -156,8 +148,8 @@ class DiskLimit:
         end_lsn, store = self._log.stored_lsn(), self._log.store
         self._capacity_bytes = max(1, store.capacity_bytes())
         self._is_map_nearly_full = store.environment.is_map_nearly_full()
-        self._catalogue_excess_bytes = excess_bytes = self._measure_catalogue_excess()
-        used_bytes = max(0, store.used_bytes() - (0 if self.is_strict() else excess_bytes))
+        self._catalogue_excess_bytes = self._measure_catalogue_excess()
+        used_bytes = store.used_bytes()
         unwritten_bytes = max(0, self._engine.head_lsn() - end_lsn)
         store.limit_reclaimable_bytes(self.bytes_max - used_bytes - unwritten_bytes)
         return used_bytes, end_lsn

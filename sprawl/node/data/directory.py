@@ -66,8 +66,6 @@ class Directory(Struct):
     was_clean: bool
     warnings: tuple[str, ...]
     _lock: int
-    on_created_level: Callable[[], None] = lambda: None
-    """Called when the node has joined or bootstrapped a cluster."""
 
     def raise_to_base_level(self) -> None:
         """Store the base level in an older directory. Call this before anything else changes it.
@@ -168,9 +166,7 @@ class Directory(Struct):
     def record_created_level(self, level: int) -> None:
         """Store the level at which the cluster that the node joins or bootstraps was created."""
         if level != self.created_level:
-            feature_level = max(level, self.feature_level)
-            self._save(replace(self.identity, feature_level=feature_level, created_level=level))
-        self.on_created_level()
+            self._save(replace(self.identity, created_level=min(level, self.feature_level)))
 
     def record_clean_stop(self) -> None:
         """Record a graceful shutdown. This must be the last write."""

@@ -62,8 +62,9 @@ class Identity:
     cluster. They apply if the node runs standalone or bootstraps a cluster.
 
     ``feature_level`` is the level that the node announces. Its data needs no higher one.
-    ``created_level`` is the level at which its cluster was created, which selects some defaults.
-    ``has_authentication`` is true if the last boot had an auth file. Only format 3 stores these two.
+    ``created_level`` is the level at which its cluster was created. It only selects the defaults
+    of version 0.6.0 after a rollback. ``has_authentication`` is true if the last boot had an auth
+    file. Only format 3 stores these two.
     """
 
     feature_level: int

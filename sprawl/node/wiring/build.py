@@ -190,7 +190,6 @@ def _wire_components(
         broker.claims.excess.use_disk(disk.lookups)
     register_limits(broker, engine, disk, caps, settings)
     cluster.limit_warnings = broker.limits.warnings
-    cluster.has_expired_commit = broker.transactions.coordinator.has_expired_commit
     cluster.invalid_subscription = broker.delivery.table.invalid.first_name
     cluster.capacity = None if predictor is None else predictor.capacity
     clock.peers = ClusterClocks(view, cluster)

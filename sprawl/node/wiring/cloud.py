@@ -7,7 +7,6 @@ from typing import TYPE_CHECKING
 from sprawl import limits
 from sprawl.cluster.alone import has_joined
 from sprawl.cluster.rehearsal import rehearses_bucket
-from sprawl.features import Feature
 from sprawl.node.object_store import object_store
 from sprawl.node.process.memory import cloud_cache_bytes
 from sprawl.node.wiring.context import NodeContext
@@ -88,11 +87,6 @@ def build_cloud_tier(
     cloud.session.may_start_fenced = settings.start_fenced
     if remote.is_read_only:
         cloud.recorder.ownership.lock_out("this node is a rehearsal, which only reads the bucket")
-    disk.maintenance.limit.is_strict = lambda: (
-        settings.strict_disk_limit
-        if settings.is_given("strict_disk_limit")
-        else directory.created_level >= Feature.STRICT_DEFAULTS
-    )
     pressure = DiskPressure(cloud, engine, disk.maintenance.limit)
     disk.use_cloud(cloud.reads.read, pressure.make_room)
     disk.sealer.on_checkpointed = cloud.receipts.track_changes

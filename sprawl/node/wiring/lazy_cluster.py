@@ -4,7 +4,6 @@ import logging
 import socket
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
@@ -24,7 +23,6 @@ from sprawl.features import SUPPORTED_FEATURE_LEVEL
 from sprawl.log.recovery.discarded_transactions import describe_discarded
 from sprawl.metrics.limit_usage import LimitWarning
 from sprawl.metrics.registry import counter
-from sprawl.node.authentication import has_strict_access
 from sprawl.node.components import ClusterService
 from sprawl.node.network import address_watch
 from sprawl.node.network.cert_reload import watch_certificates
@@ -83,7 +81,6 @@ class LazyCluster:
         settings, view, directory = context.settings, context.view, context.directory
         self.limit_warnings: Callable[[], tuple[LimitWarning, ...]] = tuple
         self.invalid_subscription: Callable[[], str] = str
-        self.has_expired_commit: Callable[[], bool] = bool
         """Returns the limits that this node has nearly reached. Set once the broker exists."""
         self.capacity: CapacityMonitor | None = None
         self.has_discarded_commit = False
@@ -93,10 +90,7 @@ class LazyCluster:
         self._storage = storage
         self._cloud = cloud
         self._settings = settings
-        self._shared_settings: Final = {
-            is_strict: shared_settings(replace(settings, strict_access=is_strict))
-            for is_strict in (False, True)
-        }
+        self._shared_settings: Final = shared_settings(settings)
         self._view = view
         self._tasks = context.tasks
         self._directory = directory
@@ -196,7 +190,6 @@ class LazyCluster:
                 spreads_leaders=settings.spread_leaders,
                 broker_ids=view.initial_broker_ids,
                 has_authentication=self._authenticator is not None,
-                has_strict_access=self._has_strict_access,
             ),
             sockets,
             PeerTrust(
@@ -239,9 +232,6 @@ class LazyCluster:
             backups = self._storage.backups
             backups.relay = self._cluster.backup_rpc(backups.leader.handle)
         return self._cluster
-
-    def _has_strict_access(self) -> bool:
-        return self._authenticator is not None and self._authenticator.policy.is_strict
 
     def _publish_view(self, cluster: ClusterView) -> None:
         self._view.set_cluster(cluster)
@@ -398,10 +388,7 @@ class LazyCluster:
             limit_warnings=self.limit_warnings(),
             invalid_subscription=self.invalid_subscription(),
             failing_jobs=jobs.current_supervisor().failing_jobs(),
-            # A node that has yet to get an auth file reports the same default as the others.
-            shared_settings=self._shared_settings[
-                has_strict_access(self._settings, self._directory.created_level)
-            ],
+            shared_settings=self._shared_settings,
             disk_full_in_s=None if self.capacity is None else self.capacity.disk_warning_s,
             certificate_expires_at_s=self._first_certificate_expiry_s(),
             version=self._view.version,
@@ -416,10 +403,6 @@ class LazyCluster:
             problems["commit_discarded"] = (
                 "the last commit before the node's restart was incomplete or corrupt, "
                 "and was discarded as a torn write"
-            )
-        if self.has_expired_commit():
-            problems["transaction_outlasted_ttl"] = (
-                "a transaction committed although its first records may have expired"
             )
         if discarded := self._engine.transactions.discarded_transactions():
             more = f"; its log lists {len(discarded) - 1} more" if len(discarded) > 1 else ""

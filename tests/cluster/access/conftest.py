@@ -97,24 +97,14 @@ class Secured:
     ids=["one-node", "three-nodes"],
 )
 def secured(request, tmp_path_factory):
-    """Nodes without strict access, so that the roles can share subscriptions."""
-    folder = tmp_path_factory.mktemp("access")
-    yield from _run_nodes(folder, request.param, SPRAWL_STRICT_ACCESS="false")
+    yield from _run_nodes(tmp_path_factory.mktemp("access"), request.param)
 
 
-@pytest.fixture(
-    params=[1, pytest.param(3, marks=pytest.mark.long)], ids=["one-node", "three-nodes"]
-)
-def strict(request, tmp_path):
-    """Nodes with strict access, which is the default of a new cluster."""
-    yield from _run_nodes(tmp_path, request.param)
-
-
-def _run_nodes(folder, count, **settings):
+def _run_nodes(folder, count):
     with ExitStack() as stack:
         nodes = stack.enter_context(closing(Nodes(folder, no_failover=count > 1)))
         made = Secured(folder / "auth", stack.enter_context(httpx.Client(timeout=60)))
-        settings["SPRAWL_AUTH_FILE"] = str(made.path)
+        settings = {"SPRAWL_AUTH_FILE": str(made.path)}
         if count > 1:
             settings["SPRAWL_CLUSTER_SECRET"] = "s" * 32
         for number in range(count):

@@ -109,7 +109,8 @@ def test_open_requests_end_with_their_credential(secured, cause):
     secured.publish("orders.quiet")
     assert secured.subscribe("admin", "quiet", "orders.never").is_success
     expiry = int(time.time()) + 10 if cause == "expired" else None
-    secured.add(Principal(cause, publish=(">",), read=(">",), expires_at_s=expiry))
+    rights = {"publish": (">",), "read": (">",), "subscriptions": ("quiet",)}
+    secured.add(Principal(cause, **rights, expires_at_s=expiry))
     streams = [
         secured.head(cause, f"GET {path}", f"Accept: {kind}")
         for path in (quiet, pull)

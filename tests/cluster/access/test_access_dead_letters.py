@@ -54,7 +54,8 @@ def test_a_redrive_does_not_deliver_a_removed_topic(secured):
     terminate()
     until(lambda: secured.subscribe("admin", "narrowed", "orders.kept").is_success)
     assert "no longer reads" in redrive()["error"]
-    assert secured.ok("consumer", "POST", f"{path}:pull", json={"wait_s": 0})["messages"] == []
+    secured.add(Principal("narrow", read=("orders.*",), subscriptions=("narrowed",)))
+    assert secured.ok("narrow", "POST", f"{path}:pull", json={"wait_s": 0})["messages"] == []
     assert secured.subscribe("admin", "narrowed", "secret.removed").is_success
     assert redrive()["messages"] == 1
 

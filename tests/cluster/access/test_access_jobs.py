@@ -81,7 +81,7 @@ def test_a_schedule_must_fit_the_quota_of_its_author(secured):
 
 
 def test_one_credential_cannot_displace_the_replies_of_another(secured):
-    secured.add(Principal("replier", read=("orders.*",)))
+    secured.add(Principal("replier", read=("orders.*",), subscriptions=("team-a",)))
     path, size = "/v1/topics/orders.eu/replies", 1_000_000
     capacity = REPLY_STORE_BYTES_MAX // size
     secrets = [f"{number:016}" for number in range(capacity + 3)]
@@ -93,12 +93,12 @@ def test_one_credential_cannot_displace_the_replies_of_another(secured):
     def receive(secret):
         return secured.ok("producer", "POST", f"{path}:receive", json={"secret": secret})["reply"]
 
-    assert reply("consumer", "a" * 16) == 204
+    assert reply("owner", "a" * 16) == 204
     statuses = [reply("replier", one) for one in secrets]
     assert set(statuses[: capacity - 1]) == {204}
     # The full store rejects the owner that filled it, or evicts that owner's oldest reply.
     assert 429 in statuses or not receive(secrets[0])
-    assert reply("consumer", "b" * 16) == 204
+    assert reply("owner", "b" * 16) == 204
     assert receive("a" * 16)
     assert receive("b" * 16)
 

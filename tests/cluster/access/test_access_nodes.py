@@ -56,12 +56,17 @@ def test_a_node_without_a_secret_accepts_no_peers(nodes, own):
 @pytest.mark.parametrize("authenticating", ["leader", "proxy"])
 @pytest.mark.no_failover
 def test_rules_hold_if_either_node_of_a_forwarded_request_has_them(nodes, own, authenticating):
-    for name in ("leader", "proxy"):
-        rules = {"SPRAWL_AUTH_FILE": str(own.path)} if name == authenticating else {}
-        # With strict access, the node without rules could not join.
-        rules["SPRAWL_STRICT_ACCESS"] = "false"
-        own.nodes.append(nodes.start(name, *own.nodes, **SECRET, **rules))
+    rules = {"SPRAWL_AUTH_FILE": str(own.path)}
+    leader = nodes.start("leader", **SECRET, **(rules if authenticating == "leader" else {}))
+    proxy = nodes.start("proxy", leader, **SECRET, **rules)
+    own.nodes += leader, proxy
     until(own.is_replicated)
+    if authenticating == "leader":
+        # Without the rules, the proxy could not have joined.
+        proxy.stop()
+        proxy.settings |= {"SPRAWL_AUTH_FILE": "", "SPRAWL_DISABLE_AUTHENTICATION": "true"}
+        proxy.start()
+        until(own.is_replicated)
     for role, status in ((None, 401), ("app", 403), ("admin", 201)):
         assert own.call(role, "PUT", "/v1/topics/orders.eu", json={}).status_code == status
     unrestricted = own.nodes[authenticating == "leader"]

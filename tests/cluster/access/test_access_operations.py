@@ -324,7 +324,7 @@ def cases(topic_id, message_id):
                     for verb in ("ack", "nack", "extend", "term")
                 },
             },
-            "reader acl-consumer",
+            "owner acl-consumer",
         ),
         **{
             f"change messages of {name}": Case(
@@ -342,7 +342,7 @@ def cases(topic_id, message_id):
                 },
                 allowed,
             )
-            for name, allowed in ((QUEUE, "reader acl-consumer"), (HOOK, ""))
+            for name, allowed in ((QUEUE, "owner acl-consumer"), (HOOK, ""))
         },
         "show group config": Case(
             [groups.DescribeGroupConfig(GROUP)],
@@ -361,7 +361,7 @@ def cases(topic_id, message_id):
                 "legacy": http("DELETE", f"/consumer-groups/{GROUP}"),
                 "kafka": kafka(42, 2, {"groups_names": [GROUP]}),
             },
-            "reader acl-owner",
+            "owner acl-owner",
             [put_group],
         ),
         "lists": Case(
@@ -408,7 +408,7 @@ def cluster(tmp_path_factory):
         stack.enter_context(patch.dict(PROGRAMS, {"operation-route": operation_route.PROGRAM}))
         made = stack.enter_context(closing(Nodes(folder, no_failover=True)))
         for name in ("n1", "n2", "n3"):
-            settings = admin.settings(SPRAWL_PUSH_ALLOW="127.0.0.1", SPRAWL_STRICT_ACCESS="false")
+            settings = admin.settings(SPRAWL_PUSH_ALLOW="127.0.0.1")
             node = made.make(name, *made.all[:1], **settings)
             node.program = "operation-route"
             node.start()

@@ -1,9 +1,12 @@
 """A reader can change only the subscriptions that it created or was granted by name."""
 
+import re
+
 import httpx
 import pytest
 
 from sprawl.delivery.groups.offsets import group_subscription_name
+from sprawl.security.principal import Principal
 from tests.cluster.access.conftest import Secured
 from tests.support.nodes.sharded import leader_first
 from tests.support.polling import until
@@ -24,14 +27,18 @@ def changes(name):
 
 
 @pytest.mark.parametrize(("creator", "manager"), [("admin", "owner"), ("app", "app")])
-def test_another_reader_may_consume_a_subscription_but_not_change_it(secured, creator, manager):
+def test_another_reader_may_neither_consume_nor_change_a_subscription(secured, creator, manager):
     name = f"team-of-{creator}" if manager == "owner" else f"jobs-of-{creator}"
     assert secured.subscribe(creator, name, "orders.eu").status_code == 201
     for node in secured.nodes:
         for method, path, body in changes(name):
             assert secured.call("consumer", method, path, node, json=body).status_code == 403, path
-    assert secured.subscribe("consumer", name, "orders.eu").status_code == 200
-    assert secured.ok("consumer", "POST", f"{SUB}{name}:pull", json={"wait_s": 30})["messages"]
+    for denied in (
+        secured.subscribe("consumer", name, "orders.eu"),
+        secured.call("consumer", "POST", f"{SUB}{name}:pull", json={"wait_s": 0}),
+    ):
+        assert denied.status_code == 403 and f"--subscription {name}" in denied.text
+    assert secured.ok(manager, "POST", f"{SUB}{name}:pull", json={"wait_s": 30})["messages"]
     for method, path, body in changes(name):
         secured.ok(manager, method, path, json=body)
 
@@ -64,8 +71,15 @@ def test_legacy_subscriptions_are_shared_only_within_a_group(secured):
     mine = {"id": secured.ok("app", "POST", "/subscribe", json={"topic": "orders.eu"})["id"]}
     assert secured.call("consumer", "POST", "/unsubscribe", json=mine).status_code == 403
     secured.ok("app", "POST", "/unsubscribe", json=mine)
-    for role in ("app", "consumer"):
+    secured.add(Principal("member", read=("orders.*",), subscriptions=("*",)))
+    for role in ("app", "member"):
         secured.ok(role, "POST", "/subscribe", json={"topic": f"orders.{role}", "group_id": "both"})
+    joining = {"topic": "orders.app", "group_id": "both"}
+    denied = secured.call("consumer", "POST", "/subscribe", json=joining)
+    assert denied.status_code == 403
+    shared = re.search(r"needs the grant --subscription (group-\w+)", denied.text)[1]
+    secured.add(Principal("named", read=("orders.*",), subscriptions=("both", shared)))
+    secured.ok("named", "POST", "/subscribe", json=joining)
 
 
 @pytest.mark.long

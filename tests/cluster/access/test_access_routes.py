@@ -37,9 +37,9 @@ class PathValues(dict):
         return "team-missing"
 
 
-def expected_denial(endpoint, role, *, is_strict):
+def expected_denial(endpoint, role):
     allowed = ALLOWED[endpoint.permission]
-    if is_strict and endpoint.permission == "consume" and "{name}" in endpoint.path:
+    if endpoint.permission == "consume" and "{name}" in endpoint.path:
         allowed = allowed - {"consumer"}
     if endpoint.permission == "describe" and "{name}" in endpoint.path:
         allowed = allowed - {"manager", "producer", "viewer"}
@@ -77,14 +77,6 @@ def test_routes_that_can_destroy_messages_need_an_admin_or_the_topics_manager():
 
 @pytest.mark.parametrize("secured", [1, 3], ids=["one-node", "three-nodes"], indirect=True)
 def test_every_route_enforces_its_permission(secured):
-    assert find_wrong_statuses(secured, is_strict=False) == []
-
-
-def test_with_strict_access_no_route_lets_a_reader_use_anothers_subscription(strict):
-    assert find_wrong_statuses(strict, is_strict=True) == []
-
-
-def find_wrong_statuses(secured, *, is_strict):
     wrong = []
     for role, endpoint in product(ALLOWED["public"], ENDPOINTS):
         names_resource = "{topic}" in endpoint.path or "{name}" in endpoint.path
@@ -94,7 +86,7 @@ def find_wrong_statuses(secured, *, is_strict):
         # An unknown parameter and a malformed body keep an allowed request from having an effect.
         path = endpoint.path.format_map(PathValues(topic="orders.eu", name="team-a")) + "?probe=1"
         body = b"{" if endpoint.method in ("POST", "PUT") else None
-        denial = expected_denial(endpoint, role, is_strict=is_strict)
+        denial = expected_denial(endpoint, role)
         for node in secured.nodes:
             response = secured.http.request(
                 endpoint.method, node.url + path, headers=secured.headers(role), content=body
@@ -105,12 +97,12 @@ def find_wrong_statuses(secured, *, is_strict):
             if (status if status in (401, 403, 500) else None) != denial:
                 wrong.append((role, endpoint.name, node.name, status))
             assert ("www-authenticate" in response.headers) == (status == 401)
-    return wrong
+    assert wrong == []
 
 
 @pytest.mark.parametrize("path", ["/v1/topics/orders.eu/messages", "/v1/subscriptions/team-a:pull"])
 def test_websocket_handshakes_need_the_read_right(secured, path):
-    allowed = FETCHERS if path.startswith("/v1/topics") else READERS
+    allowed = FETCHERS if path.startswith("/v1/topics") else READERS - {"consumer"}
     for node in secured.nodes:
         for role in ALLOWED["public"]:
             try:

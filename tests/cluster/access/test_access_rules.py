@@ -116,7 +116,7 @@ def test_message_ids_and_cursors_do_not_reach_a_forbidden_topic(secured):
 def test_ack_ids_are_bound_to_their_subscription(secured):
     pulled = secured.ok("admin", "POST", SUB + "secret-sub:pull", json={"wait_s": 30})
     acks = {"ack_ids": [pulled["messages"][0]["ack_id"]]}
-    assert secured.ok("consumer", "POST", SUB + "team-a:ack", json=acks)["results"] != ["ok"]
+    assert secured.ok("owner", "POST", SUB + "team-a:ack", json=acks)["results"] != ["ok"]
     assert secured.ok("admin", "POST", SUB + "secret-sub:ack", json=acks)["results"] == ["ok"]
 
 

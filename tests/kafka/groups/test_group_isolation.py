@@ -21,6 +21,7 @@ PRINCIPALS = (
     Principal("root", admin=True),
     Principal("app", read=ORDERS, publish=ORDERS),
     Principal("wide", read=("orders.*", "secret.*")),
+    Principal("wide-grantee", read=("orders.*", "secret.*"), subscriptions=("*",)),
     Principal("any-name", read=("other.*",), subscriptions=("*",)),
     Principal("team", read=ORDERS, subscriptions=("team-*",)),
     Principal("leaver", read=ORDERS),
@@ -35,9 +36,7 @@ def shared(request, tmp_path_factory):
     tokens = {one.name: create_token(auth, one) for one in PRINCIPALS}
     (secret := folder / "secret").touch(0o600)
     secret.write_text("s" * 32)
-    with deploy(
-        folder, request.param, authFile=auth, clusterSecretFile=secret, strictAccess="false"
-    ) as sprawl:
+    with deploy(folder, request.param, authFile=auth, clusterSecretFile=secret) as sprawl:
         sprawl.auth, sprawl.tokens = auth, tokens
         sprawl.http.headers.update(bearer(sprawl, "root"))
         if request.param > 1:
@@ -161,7 +160,7 @@ def test_another_readers_topic_does_not_lock_the_owner_out(sprawl):
     me = join(owner)
     assert not commit(owner, "orders.eu")
     owner.ask(api.LEAVE, members=[me])
-    assert not commit(connect(sprawl, "wide", name), "secret.pay")
+    assert not commit(connect(sprawl, "wide-grantee", name), "secret.pay")
     join(connect(sprawl, "app", name, **consumer("orders.eu")))
     assert fetched_topics(owner) == ["orders.eu"]
 
@@ -227,12 +226,17 @@ def test_consumer_protocol_obeys_the_access_rules(sprawl):
     assert [one.topic_id for one in joined.assignment.topic_partitions] == [
         sprawl.topic_uuid("orders.eu")
     ]
-    for user in ("any-name", "team"):
+    for user in ("any-name", "team", "wide"):
         other = connect(sprawl, user, name, member_id="a")
         assert other.join_consumer().error_code == other.consumer_heartbeat(-1).error_code == DENIED
-        assert other.ask(api.CONSUMER_DESCRIBE, group_ids=[name]).groups[0].error_code == DENIED
-    assert not connect(sprawl, "wide", name, member_id="a").consumer_heartbeat(-1).error_code
-    eventually(lambda: audited(sprawl, f"remove_group_member outcome=ok user=wide .*{name}"))
+        described = other.ask(api.CONSUMER_DESCRIBE, group_ids=[name]).groups[0]
+        assert (described.error_code == DENIED) == (user != "wide")
+    assert (
+        not connect(sprawl, "wide-grantee", name, member_id="a").consumer_heartbeat(-1).error_code
+    )
+    eventually(
+        lambda: audited(sprawl, f"remove_group_member outcome=ok user=wide-grantee .*{name}")
+    )
 
 
 def test_members_cannot_exceed_the_topic_and_protocol_limits(sprawl):
@@ -287,7 +291,7 @@ def test_the_size_of_metadata_is_checked_as_stored(sprawl):
 def strict(tmp_path):
     principals = (*PRINCIPALS, Principal("granted", read=ORDERS, subscriptions=("*",)))
     tokens = {one.name: create_token(tmp_path / "auth", one) for one in principals}
-    with deploy(tmp_path, 1, authFile=tmp_path / "auth", strictAccess="true") as made, made.clients:
+    with deploy(tmp_path, 1, authFile=tmp_path / "auth") as made, made.clients:
         made.tokens = tokens
         made.http.headers.update(bearer(made, "root"))
         create(made, "orders.eu")
@@ -295,7 +299,7 @@ def strict(tmp_path):
 
 
 @pytest.mark.long
-def test_with_strict_access_only_the_owner_or_a_grant_may_use_a_group(strict):
+def test_only_the_owner_or_a_grant_may_use_a_group(strict):
     name = unique("g")
     owner, reader, granted = (
         connect(strict, user, name, **consumer("orders.eu")) for user in ("app", "wide", "granted")
@@ -333,7 +337,7 @@ def test_with_strict_access_only_the_owner_or_a_grant_may_use_a_group(strict):
 
 @pytest.mark.long
 @pytest.mark.parametrize("first", ["commit", "transaction", "http"])
-def test_with_strict_access_the_first_commit_makes_an_owner(strict, first):
+def test_the_first_commit_makes_an_owner(strict, first):
     name = unique("g")
     if first == "http":
         url = f"{strict.nodes[0].url}/offsets/orders.eu/{name}"
@@ -356,7 +360,7 @@ def test_with_strict_access_the_first_commit_makes_an_owner(strict, first):
 
 
 @pytest.mark.long
-def test_with_strict_access_an_admins_commit_locks_no_application_out(strict):
+def test_an_admins_commit_locks_no_application_out(strict):
     name = unique("g")
     owner = connect(strict, "app", name, **consumer("orders.eu"))
     assert not owner.ask(api.LEAVE, members=[join(owner, bytes(10))]).error_code
@@ -388,7 +392,7 @@ def reset_offsets(sprawl, user, name):
 
 @pytest.mark.long
 @pytest.mark.parametrize("delete", [delete_group, delete_offsets])
-def test_with_strict_access_a_prepared_group_needs_a_grant(strict, delete):
+def test_a_prepared_group_needs_a_grant(strict, delete):
     name = prepare_group(strict, unique("g"))
     app = connect(strict, "app", name, **consumer("orders.eu"))
     assert commit(app, "orders.eu") == app.ask(api.JOIN).error_code == delete(app) == DENIED
@@ -401,7 +405,7 @@ def test_with_strict_access_a_prepared_group_needs_a_grant(strict, delete):
 
 
 @pytest.mark.long
-def test_with_strict_access_acls_apply_to_a_prepared_group(strict):
+def test_acls_apply_to_a_prepared_group(strict):
     name = prepare_group(strict, unique("g"))
     root = connect(strict, "root", name)
     for user, operation in (("consumer", "read"), ("cleaner", "delete")):
@@ -415,7 +419,7 @@ def test_with_strict_access_acls_apply_to_a_prepared_group(strict):
 
 
 @pytest.mark.long
-def test_with_strict_access_a_reserved_name_keeps_readers_out_of_a_prepared_group(strict):
+def test_a_reserved_name_keeps_readers_out_of_a_prepared_group(strict):
     name = prepare_group(strict, unique("team-"))
     for user in ("wide", "granted"):
         reader = connect(strict, user, name, **consumer("orders.eu"))
@@ -424,11 +428,3 @@ def test_with_strict_access_a_reserved_name_keeps_readers_out_of_a_prepared_grou
         assert reset_offsets(strict, user, name) == 403
     assert reset_offsets(strict, "team", name) == 200
     join(connect(strict, "team", name, **consumer("orders.eu")), bytes(10))
-
-
-@pytest.mark.parametrize("prefix", ["g", "team-"])
-def test_without_strict_access_a_reader_may_change_a_prepared_group(sprawl, prefix):
-    name = unique(prefix)
-    assert reset_offsets(sprawl, "app", prepare_group(sprawl, name)) == 200
-    for delete in (delete_group, delete_offsets):
-        assert not delete(connect(sprawl, "app", prepare_group(sprawl, name)))

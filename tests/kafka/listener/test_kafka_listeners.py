@@ -32,6 +32,7 @@ def secured(request, tmp_path_factory):
     secret.write_text(secrets.token_hex(32))
     auth.write_text("certificate worker admin\n")
     token = create_token(auth, Principal("admin", admin=True))
+    create_token(auth, Principal("ANONYMOUS", admin=True))
     (cert, key), (client_cert, client_key) = ca.issue("server"), ca.issue("worker")
     settings = {
         "authFile": auth,
@@ -42,7 +43,6 @@ def secured(request, tmp_path_factory):
         "kafkaListenerProtocols": ",".join(map(":".join, PROTOCOLS.items())),
         "kafkaAdvertisedListeners": "TOKEN://localhost",
         "kafkaAnonymousListeners": "OPEN",
-        "strictAccess": "false",
     }
     ports = {name: [free_port() for _ in range(request.param)] for name in LISTENERS}
 

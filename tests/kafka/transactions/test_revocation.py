@@ -16,10 +16,10 @@ from tests.support.security.issuer import Issuer
 
 pytestmark = pytest.mark.long
 
-KEPT = "jwt sub=operator admin\njwt groups=admins admin\njwt groups=kept publish=kept.*\n"
+KEPT = "jwt sub=operator admin\njwt groups=admins admin\njwt groups=kept publish=kept.* manage=kept.ticks\n"
 BEFORE = f"""{KEPT}
-jwt sub=subject publish=subject.*
-jwt groups=group publish=group.*
+jwt sub=subject publish=subject.* manage=subject.ticks
+jwt groups=group publish=group.* manage=group.ticks
 token token publish=token.* sha256={hash_token("token")}
 token narrowed publish=narrowed.* sha256={hash_token("narrowed")}
 """
@@ -75,8 +75,6 @@ def teams(nodes_count, tmp_path):
         "SPRAWL_JWT_ISSUER": issuer.url,
         "SPRAWL_JWT_AUDIENCE": "sprawl",
         "SPRAWL_JWT_JWKS": str(keys),
-        # With strict access, a JWT's schedule would also need the manage right.
-        "SPRAWL_STRICT_ACCESS": "false",
     }
     with closing(Nodes(tmp_path, no_failover=nodes_count > 1)) as nodes:
         for number in range(nodes_count):

@@ -11,9 +11,8 @@ from sprawl.security.authenticator import RuleAuthenticator
 
 def test_retries_are_held_while_the_users_are_not_current():
     rules = RuleAuthenticator([], SystemClock(), list)
-    view = SimpleNamespace(settings=SimpleNamespace(any_subscription_releases=False))
     delivery = SimpleNamespace(scheduler=SimpleNamespace())
-    claims = Claims(engine=None, view=view, delivery=delivery, groups=None, disk=None, rules=rules)
+    claims = Claims(engine=None, delivery=delivery, groups=None, disk=None, rules=rules)
     config = SubscriptionConfig(topics=("jobs",), dead_letter="work.dead")
     subscription = SubscriptionInfo("work", config, 0, creator="ann")
 

@@ -24,19 +24,15 @@ def test_the_batches_with_an_expired_message_fail(elapsed_s, expired):
     assert failure is None or failure.error.retryable
 
 
-@pytest.mark.parametrize("is_strict", [True, False])
-async def test_only_the_strict_rule_aborts_after_the_ttl_of_a_message(monkeypatch, is_strict):
+async def test_a_transaction_aborts_after_the_ttl_of_a_message(monkeypatch):
     batch = TransactionBatch("t", TopicPartition(1, 0, 0), [(0, b'{"ttl_s":1}')])
     monkeypatch.setattr(shared_transaction, "group_by_partition", lambda *_: Layout([batch], []))
     monkeypatch.setattr(shared_transaction, "time", Mock(monotonic=Mock(side_effect=[0, 2])))
     transactions = Mock(abort=AsyncMock(), slots=())
-    transactions.coordinator.has_strict_ttl.return_value = is_strict
     shared = shared_transaction.SharedTransaction(
         [Mock(window_s=0)], Mock(), transactions, Mock(), Mock()
     )
     shared._begin, shared._commit, shared._hand_back = AsyncMock(), AsyncMock(), Mock()
     shared._append = AsyncMock(return_value=Mock(spec=shared_transaction.Appended))
     await shared._run()
-    assert transactions.abort.called == is_strict
-    assert shared._commit.called != is_strict
-    assert transactions.coordinator.report_expired_commit.called != is_strict
+    assert transactions.abort.called and not shared._commit.called

@@ -1,4 +1,4 @@
-"""The bindings of ``User:*``, strict placeholders, older passwords and the masking of tokens."""
+"""The bindings of ``User:*``, placeholders, older passwords and the masking of tokens."""
 
 import msgspec
 import pytest
@@ -46,11 +46,9 @@ def test_a_jwt_is_subject_to_denials():
 
 
 @pytest.mark.parametrize(("subject", "is_granted"), [("ann", True), ("ann-b", False)])
-def test_a_strict_subject_cannot_contain_its_delimiter(subject, is_granted):
+def test_a_subject_cannot_contain_its_delimiter(subject, is_granted):
     rule = Principal("sub=*", subscriptions=("{sub}-*",))
-    for is_strict in (False, True):
-        principal = merge_rights(subject, 0, [rule], is_strict=is_strict)
-        assert rights.owns_subscription(principal, "ann-b-1") == (is_granted or not is_strict)
+    assert rights.owns_subscription(merge_rights(subject, 0, [rule]), "ann-b-1") == is_granted
 
 
 @pytest.mark.parametrize(

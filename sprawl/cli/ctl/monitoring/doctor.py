@@ -41,13 +41,9 @@ _CERTIFICATE_WARNING_S: Final = 14 * 86_400
 # ``corrupt_batch_omitted`` can last as long as its topic, and a restart waits for this command.
 # ``transaction_discarded`` lasts until a restart.
 _ADVISORY_CODES: Final = TENANT_PROBLEMS.union(
-    ("transaction_outlasted_ttl", "transaction_discarded"),
+    ("transaction_discarded",),
     ("uploads_blocked", "disk_filling", "cloud_tier_pending", "auth_files_differ"),
     ("bucket_rule_harmful", "commit_discarded", "corrupt_batch_omitted", "bucket_index_large"),
-)
-_NOT_STRICT: Final = (
-    "-strictAccess is off, so any reader of a topic can use other applications' subscriptions "
-    "and consumer groups"
 )
 _NO_AUTHENTICATION: Final = (
     "authentication is off, so the clients of a proxy on a node's host can delete data "
@@ -83,7 +79,6 @@ class _Cluster(Struct):
 
 class _Caller(Struct):
     authentication: bool = False
-    strict_access: bool | None = None
 
 
 class _Usage(Struct):
@@ -255,8 +250,6 @@ class _Report:
             caller = read(await client.get("/v1/whoami"), _Caller)
             if not caller.authentication:
                 self._add_check_result(url, "access", "warning", _NO_AUTHENTICATION)
-            elif caller.strict_access is False:
-                self._add_check_result(url, "access", "warning", _NOT_STRICT)
 
     def print(self, output: str) -> None:
         problems = self._problems.values()

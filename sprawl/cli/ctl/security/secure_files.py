@@ -150,8 +150,7 @@ def add_node(
     (folder / node.name).mkdir(mode=0o700)
     try:
         # The node is not its own seed, so it can never bootstrap a second cluster.
-        is_strict = first.strict_access if first.is_given("strict_access") else None
-        files = _node_files(node, authority, pair, nodes, layout, is_strict=is_strict)
+        files = _node_files(node, authority, pair, nodes, layout)
         for name, text in files.items():
             _create_file(folder / name, text)
         _replace_certificates(renewed)
@@ -272,7 +271,7 @@ def _cluster_files(
     for node in nodes:
         pair = issue(authority, node.name, hosts, now, days)
         seeds = nodes if len(nodes) > 1 else ()
-        files |= _node_files(node, authority, pair, seeds, layout, is_strict=True)
+        files |= _node_files(node, authority, pair, seeds, layout)
     return files
 
 
@@ -282,20 +281,16 @@ def _node_files(
     pair: KeyPair,
     seeds: Sequence[NodePlan],
     layout: Layout,
-    *,
-    is_strict: bool | None,
 ) -> dict[str, str]:
     return {
         f"{node.name}/ca.crt": authority.certificate_pem,
         f"{node.name}/tls.crt": pair.certificate_pem,
         f"{node.name}/tls.key": pair.key_pem,
-        f"{node.name}/sprawl.toml": _node_settings(node, seeds, layout, is_strict=is_strict),
+        f"{node.name}/sprawl.toml": _node_settings(node, seeds, layout),
     }
 
 
-def _node_settings(
-    node: NodePlan, seeds: Sequence[NodePlan], layout: Layout, *, is_strict: bool | None
-) -> str:
+def _node_settings(node: NodePlan, seeds: Sequence[NodePlan], layout: Layout) -> str:
     own = layout.root if layout.is_flat else layout.root / node.name
     wildcard = "::" if ":" in node.host else "0.0.0.0"
     values: dict[str, Value] = {
@@ -311,8 +306,6 @@ def _node_settings(
         "tls_cert": str(own / "tls.crt"),
         "tls_key": str(own / "tls.key"),
         "auth_file": str(layout.root / "auth.conf"),
-        # Version 0.5.0 rejects the setting, and its cluster may still roll back.
-        **({} if is_strict is None else {"strict_access": is_strict}),
         "cluster_secret_file": str(layout.root / "cluster.secret"),
         "cluster_tls_dir": str(own),
     }

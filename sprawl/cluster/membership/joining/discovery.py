@@ -27,7 +27,7 @@ from sprawl.cluster.membership.joining.seed_query import query_seed
 from sprawl.cluster.membership.local_node import LocalNode
 from sprawl.cluster.membership.raft_group import RaftGroup
 from sprawl.errors import SprawlError, StartError, Unavailable
-from sprawl.features import AUTOMATIC_LEVEL_MAX, BASE_FEATURE_LEVEL, SUPPORTED_FEATURE_LEVEL
+from sprawl.features import BASE_FEATURE_LEVEL, SUPPORTED_FEATURE_LEVEL
 
 _log: Final = logging.getLogger("sprawl.cluster")
 
@@ -143,6 +143,7 @@ class Discovery:
 
     def _take_newest_level(self) -> None:
         """Raise the level of an empty node that is about to create a cluster."""
+        self._node.boots.record_feature_level(SUPPORTED_FEATURE_LEVEL)
         self._node.boots.record_created_level(SUPPORTED_FEATURE_LEVEL)
 
     def _new_bootstrap(self, *, has_data: bool) -> Bootstrap:
@@ -250,10 +251,7 @@ class Discovery:
         except SprawlError as error:
             self.errors.record(seed, error.detail, asyncio.get_running_loop().time())
             return False
-        boots = self._node.boots
-        boots.record_created_level(
-            min(max(response.created_level, AUTOMATIC_LEVEL_MAX), boots.feature_level)
-        )
+        self._node.boots.record_created_level(response.created_level or BASE_FEATURE_LEVEL)
         ahead_ns = response.node_time_ns and response.node_time_ns - self._node_clock.reported_ns()
         await self._node_clock.synchronize(ahead_ns / SECOND_NS, has_data=False)
         await asyncio.to_thread(self.formation.record, is_pending=response.is_forming)

@@ -181,9 +181,9 @@ class JoinHandler:
 
     async def _admit(self, request: JoinRequest) -> bytes:
         raft, member = self._raft, request.member
-        if request.lacks_authentication and self._node.has_strict_access():
+        if request.lacks_authentication and self._node.has_authentication:
             raise StartError(
-                "the cluster has strict access, and a node without -authFile would serve its data "
+                "the cluster has authentication, and a node without -authFile would serve its data "
                 "to anyone; give this node the cluster's auth file",
                 code="cannot_join",
             )

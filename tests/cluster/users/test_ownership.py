@@ -1,4 +1,4 @@
-"""The rules of ``-strictAccess``, and what depends on a restart or on a node's own auth file."""
+"""Who owns subscriptions and groups, and what depends on a restart or on a node's own auth file."""
 
 import shutil
 from contextlib import closing
@@ -6,10 +6,7 @@ from contextlib import closing
 import httpx
 import pytest
 
-from sprawl.features import AUTOMATIC_LEVEL_MAX as OLD
-from sprawl.features import SUPPORTED_FEATURE_LEVEL as NEW
 from sprawl.kafka.errors import ErrorCode
-from sprawl.node.data.identity import read_identity
 from sprawl.security.auth_file import create_token, rotate_token
 from sprawl.security.principal import Principal
 from tests.support.api.calls import retry_unavailable
@@ -39,7 +36,7 @@ def nodes(tmp_path):
         yield made
 
 
-def test_strict_rules(nodes, tmp_path):
+def test_subscriptions_anonymous_clients_and_deleted_topics(nodes, tmp_path):
     admin, port = Admin(tmp_path), free_port()
     settings = admin.settings(
         SPRAWL_KAFKA_LISTENERS=f"OPEN://127.0.0.1:{port}",
@@ -52,7 +49,8 @@ def test_strict_rules(nodes, tmp_path):
     admin.call(node, "PUT", "/v1/topics/jobs")
     assert send(node, owner, "PUT", path, {"topics": ["jobs"]}).status_code == 201
     assert send(node, owner, "POST", f"{path}:pull", {"wait_s": 0}).status_code == 200
-    assert send(node, reader, "POST", f"{path}:pull", {"wait_s": 0}).status_code == 403
+    denied = send(node, reader, "POST", f"{path}:pull", {"wait_s": 0})
+    assert denied.status_code == 403 and "needs the grant --subscription mail" in denied.text
     ticket = {"topics": ["jobs"], "subscription": "mail"}
     assert send(node, reader, "POST", "/v1/tickets", ticket).status_code == 403
     admin.call(node, "PATCH", "/v1/users/reader", subscriptions=["mail"])
@@ -158,22 +156,23 @@ def test_an_admin_or_a_copier_owns_only_the_groups_that_it_creates(nodes, tmp_pa
 @pytest.mark.parametrize("count", [1, 4])
 def test_a_reader_cannot_delete_or_reset_an_older_group_without_an_owner(nodes, tmp_path, count):
     admin = Admin(tmp_path)
-    node = _start_cluster(nodes, admin, count, SPRAWL_STRICT_ACCESS="false")
-    app, reader = (admin.create(node, name, read=["jobs"]) for name in ("app", "reader"))
-    granted = admin.create(node, "granted", read=["jobs"], subscriptions=["*"])
-    manager = admin.create(node, "manager", read=["jobs"], manage=["jobs"])
+    node = _start_cluster(nodes, admin, count, SPRAWL_AUTH_FILE="")
     admin.call(node, "PUT", "/v1/topics/jobs")
     subscribe = ("POST", "/subscribe", {"topic": "jobs", "group_id": "subscribed"})
     claims = {"committed": _COMMIT, "subscribed": subscribe}
-    allowed = [(one, change) for one in (admin.token, granted, manager) for change in _CHANGES]
-    for group in (*claims, *range(len(allowed))):
-        _ask_group(node, app, group, *_COMMIT).raise_for_status()
+    # A group that forms without authentication has no owner.
+    for group in (*claims, *range(3 * len(_CHANGES))):
+        _ask_group(node, admin.token, group, *_COMMIT).raise_for_status()
     for one in nodes.all:
         one.stop()
     for one in nodes.all:
-        one.settings["SPRAWL_STRICT_ACCESS"] = "true"
+        one.settings["SPRAWL_AUTH_FILE"] = str(admin.file)
         one.spawn()
     until_settled(nodes.all, {"Authorization": f"Bearer {admin.token}"})
+    app, reader = (admin.create(node, name, read=["jobs"]) for name in ("app", "reader"))
+    granted = admin.create(node, "granted", read=["jobs"], subscriptions=["*"])
+    manager = admin.create(node, "manager", read=["jobs"], manage=["jobs"])
+    allowed = [(one, change) for one in (admin.token, granted, manager) for change in _CHANGES]
 
     for group, claim in claims.items():
         _ask_group(node, admin.token, group, *_RESET).raise_for_status()
@@ -196,14 +195,12 @@ def test_a_reader_cannot_delete_or_reset_an_older_group_without_an_owner(nodes, 
         _ask_group(node, reader, "own", *change).raise_for_status()
 
 
-@pytest.mark.parametrize("is_strict", [True, False])
-def test_a_jwt_needs_the_manage_right_for_a_schedule(nodes, tmp_path, is_strict):
+def test_a_jwt_needs_the_manage_right_for_a_schedule(nodes, tmp_path):
     admin, issuer = Admin(tmp_path), Issuer()
     (keys := tmp_path / "keys").write_bytes(issuer.jwks())
     with admin.file.open("a") as file:
         file.write("jwt sub=* publish=jobs\njwt sub=lead manage=jobs\n")
     settings = admin.settings(
-        SPRAWL_STRICT_ACCESS=str(is_strict).lower(),
         SPRAWL_JWT_ISSUER=issuer.url,
         SPRAWL_JWT_AUDIENCE="sprawl",
         SPRAWL_JWT_JWKS=str(keys),
@@ -214,15 +211,14 @@ def test_a_jwt_needs_the_manage_right_for_a_schedule(nodes, tmp_path, is_strict)
         body = {"topic": "jobs", "payload": "x", "every_s": 3_600}
         return send(node, token, "PUT", f"/v1/schedules/{name}", body).status_code
 
-    assert schedule("ann", issuer.sign(sub="ann")) == (403 if is_strict else 201)
+    assert schedule("ann", issuer.sign(sub="ann")) == 403
     assert schedule("lead", issuer.sign(sub="lead")) == 201
     assert schedule("app", admin.create(node, "app", publish=["jobs"])) == 201
 
 
-@pytest.mark.parametrize("is_strict", [True, False])
-def test_only_a_worker_may_reply(nodes, tmp_path, is_strict):
+def test_only_a_worker_may_reply(nodes, tmp_path):
     admin = Admin(tmp_path)
-    node = nodes.start("n", **admin.settings(SPRAWL_STRICT_ACCESS=str(is_strict).lower()))
+    node = nodes.start("n", **admin.settings())
     tokens = {
         name: admin.create(node, name, read=["jobs"], **rights)
         for name, rights in {
@@ -237,7 +233,7 @@ def test_only_a_worker_may_reply(nodes, tmp_path, is_strict):
         send(node, tokens[name], "PUT", f"/v1/subscriptions/{name}", body).raise_for_status()
     path = f"/v1/topics/jobs/replies/{'a' * 64}"
     statuses = [send(node, one, "PUT", path, {"json": 1}).status_code for one in tokens.values()]
-    assert statuses == ([204, 204, 403, 403] if is_strict else [204] * 4)
+    assert statuses == [204, 204, 403, 403]
 
 
 def test_a_rotated_token_of_the_auth_file_keeps_its_subscriptions(nodes, tmp_path):
@@ -266,57 +262,12 @@ def test_a_restarted_node_serves_no_user_of_the_file_before_it_has_the_denials(n
     until(lambda: login_status(second, token) == 200)
 
 
-def test_strict_access_needs_an_auth_file(nodes):
-    with pytest.raises(StartFailed, match="-strictAccess needs -authFile"):
-        nodes.start("n", SPRAWL_STRICT_ACCESS="true")
+def test_authentication_cannot_be_both_on_and_disabled(nodes, tmp_path):
+    with pytest.raises(StartFailed, match="-disableAuthentication contradicts -authFile"):
+        nodes.start("n", **Admin(tmp_path).settings(SPRAWL_DISABLE_AUTHENTICATION="true"))
 
 
-def _is_strict(node, admin):
-    return admin.call(node, "GET", "/v1/whoami")["strict_access"]
-
-
-def _start_upgraded(nodes, admin, **settings):
-    """Start a node whose cluster was created by an earlier release, and finalize its upgrade."""
-    node = nodes.make("old", **admin.settings(**settings))
-    node.program = "unfinalized"
-    node.start()
-    admin.call(node, "POST", "/v1/topics/t/messages", n=1)
-    assert not _is_strict(node, admin)
-    assert admin.call(node, "POST", "/v1/cluster:upgrade")["changed"]
-    return node
-
-
-@pytest.mark.parametrize("is_new", [True, False], ids=["new", "upgraded"])
-def test_the_default_stays_after_a_restart_a_join_and_a_restore(nodes, tmp_path, is_new):
-    admin, bucket = Admin(tmp_path), (tmp_path / "bucket").as_uri()
-    cloud = {"SPRAWL_STORAGE_TYPE": "s3", "SPRAWL_S3_ENDPOINT": bucket}
-    if is_new:
-        first = nodes.start("new", **admin.settings(**cloud))
-        admin.call(first, "POST", "/v1/topics/t/messages", n=1)
-    else:
-        first = _start_upgraded(nodes, admin, **cloud)
-    credentials = "-n", first.url, "--token", admin.token
-    assert not run_ctl("backup", "create", str(tmp_path / "backup"), *credentials).returncode
-    first.stop()
-    first.start()
-    assert _is_strict(first, admin) == is_new
-    assert ("-strictAccess is off" in run_ctl("doctor", *credentials).stdout) != is_new
-
-    second = nodes.start("second", first, **admin.settings(**cloud))
-    assert _is_strict(second, admin) == is_new
-    assert "settings_differ" not in admin.request(first, "GET", "/v1/cluster?load=true").text
-    second.kill()
-    assert read_identity(second.directory).created_level == (NEW if is_new else OLD)
-
-    sources = {"backup": [str(tmp_path / "backup")], "tier": ["--s3-endpoint", bucket]}
-    for command, source in sources.items():
-        target = tmp_path / f"from-{command}"
-        done = run_ctl(command, "restore", *source, "--rehearse", "--path", str(target))
-        assert not done.returncode, done.stderr
-        assert read_identity(target).created_level == (NEW if is_new else OLD)
-
-
-def test_a_cluster_that_is_bootstrapped_from_seeds_is_strict(nodes, tmp_path):
+def test_a_cluster_that_is_bootstrapped_from_seeds_limits_anonymous_clients(nodes, tmp_path):
     admin, port = Admin(tmp_path), free_port()
     node = nodes.make(
         "n",
@@ -328,7 +279,6 @@ def test_a_cluster_that_is_bootstrapped_from_seeds_is_strict(nodes, tmp_path):
     )
     node.settings["SPRAWL_CLUSTER_SEEDS"] = f"127.0.0.1:{node.bind_port}"
     node.start()
-    assert _is_strict(node, admin)
     admin.call(node, "PUT", "/v1/topics/jobs")
     with Wire(port) as anonymous:
         denied = anonymous.produce("jobs", batch(b"x")).error_code
@@ -348,22 +298,13 @@ def test_a_node_without_an_auth_file_can_neither_join_nor_restart(nodes, tmp_pat
     del node.settings["SPRAWL_AUTH_FILE"]
     with pytest.raises(StartFailed, match="last ran with -authFile"):
         node.start()
-    node.settings["SPRAWL_STRICT_ACCESS"] = "false"
+    node.settings["SPRAWL_DISABLE_AUTHENTICATION"] = "true"
+    node.start()
+    # The flag is needed only once.
+    node.stop()
+    del node.settings["SPRAWL_DISABLE_AUTHENTICATION"]
     node.start()
     assert httpx.get(f"{node.url}/v1/topics").status_code == 200
-
-
-def test_strict_access_does_not_differ_while_a_new_cluster_gets_its_auth_file(nodes, tmp_path):
-    admin = Admin(tmp_path)
-    first = nodes.start("a", SPRAWL_CLUSTER_SECRET=admin.settings()["SPRAWL_CLUSTER_SECRET"])
-    second = nodes.start("b", first, **admin.settings())
-    assert _is_strict(second, admin)
-
-    def problems():
-        return admin.request(second, "GET", "/v1/cluster?load=true").text
-
-    until(lambda: "auth_files_differ" in problems())
-    assert "-strictAccess" not in problems()
 
 
 def test_turning_authentication_on_protects_earlier_dead_letters(nodes, tmp_path):
@@ -378,12 +319,10 @@ def test_turning_authentication_on_protects_earlier_dead_letters(nodes, tmp_path
     node.stop()
 
     token = create_token(admin.file, Principal("team", read=("billing.>",)))
-    node.settings.update(SPRAWL_AUTH_FILE=str(admin.file), SPRAWL_STRICT_ACCESS="false")
+    node.settings.update(SPRAWL_AUTH_FILE=str(admin.file))
     node.start()
     until(lambda: send(node, token, "GET", "/v1/topics/billing.dead/messages").status_code == 403)
     assert send(node, token, "GET", "/v1/topics/billing.plain.dead/messages").status_code == 200
-    doctor = run_ctl("doctor", "-n", node.url, "--token", admin.token)
-    assert "-strictAccess is off" in doctor.stdout and not doctor.returncode
 
     admin.call(node, "POST", "/v1/topics/new/messages", n=1)
     until(lambda: "auto_create_topic outcome=ok" in node.log.read_text())
