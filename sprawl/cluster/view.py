@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Literal, NamedTuple
 from sprawl.cluster.broker_ids import derived_broker_id
 from sprawl.cluster.placement import PlacedNode, placement_of
 from sprawl.cluster.slot_index import EMPTY_INDEX, SlotEntry, SlotIndex
-from sprawl.features import BASE_FEATURE_LEVEL, SUPPORTED_FEATURE_LEVEL, Feature
+from sprawl.features import SUPPORTED_FEATURE_LEVEL, Feature
 from sprawl.limits import SLOTS_COUNT
 from sprawl.model import slot_numbers
 
@@ -45,7 +45,7 @@ class MemberView:
 
     def supports(self, feature: Feature) -> bool:
         """Return whether the member has announced a feature."""
-        return max(self.feature_level, BASE_FEATURE_LEVEL) >= feature
+        return self.feature_level >= feature
 
 
 class SlotView(NamedTuple):
@@ -123,10 +123,6 @@ class ClusterView:
     def supports(self, feature: Feature) -> bool:
         """Return whether every member supports a feature."""
         return all(member.supports(feature) for member in self.members)
-
-    def members_without(self, feature: Feature) -> list[str]:
-        """Return the ids of the members that must be upgraded for a feature."""
-        return [member.node_id for member in self.members if not member.supports(feature)]
 
     @property
     def table_epoch(self) -> int:

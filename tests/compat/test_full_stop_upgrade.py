@@ -6,6 +6,7 @@ import signal
 import pytest
 
 from sprawl.features import BASE_FEATURE_LEVEL
+from sprawl.node.data.identity import read_identity
 from tests.compat.builds import with_release
 from tests.compat.old_logs import file_contents
 from tests.compat.versions import (
@@ -78,8 +79,36 @@ def test_a_node_that_finds_an_old_peer_exits_and_changes_nothing(release, nodes,
     until_level(cluster, BASE_FEATURE_LEVEL)
     restart_with(CURRENT, first, cluster)
     assert payloads(first, "t") == ["old"]
-    assert not any("No link with" in line and "finalized" in line for line in _log_lines(first))
+    assert _NOT_FINALIZED not in first.log.read_text()
     assert_understood(cluster)
+
+
+def test_a_node_that_an_interrupted_finalization_raised_exits_too(nodes):
+    for number in range(3):
+        step = "before-write" if number == 1 else ""
+        node = nodes.make(f"n{number}", *nodes.all[:1], CRASH_STEP=step)
+        node.program = "finalization-crash"
+        node.start()
+    cluster = first, crashed, _ = nodes.all
+    until_healthy(cluster)
+    store(first, "t", "old")
+    run_ctl_of(CURRENT, "cluster", "upgrade", "-n", first.url, status=1)
+    crashed.wait(60)
+    assert first.stop() == 0
+    assert read_identity(first.directory).feature_level == BASE_FEATURE_LEVEL
+    before, first.root, first.program = file_contents(first.directory), CURRENT, "sprawl"
+    with pytest.raises(StartFailed, match=_ADVICE):
+        first.start()
+    assert file_contents(first.directory) == before
+
+    # Follow the second piece of advice.
+    nodes.close()
+    for node in cluster:
+        node.root, node.program = CURRENT, "sprawl"
+        node.spawn()
+    until_healthy(cluster)
+    until_level(cluster, BASE_FEATURE_LEVEL)
+    assert payloads(crashed, "t") == ["old"]
 
 
 def test_an_old_node_that_was_left_running_gets_no_link(nodes, cluster):
@@ -134,10 +163,6 @@ def test_a_node_that_missed_the_finalization_takes_it_from_its_peers(cluster, tm
     until_healthy(cluster)
     assert payloads(last, "t") == ["old"]
     assert_understood(cluster)
-
-
-def _log_lines(node):
-    return node.log.read_text().splitlines()
 
 
 def _contents(folder):

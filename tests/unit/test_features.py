@@ -1,13 +1,15 @@
 """The feature check, in Python and in the engine."""
 
 import re
+from enum import IntEnum
 from pathlib import Path
 
 import pytest
 
+from sprawl.cluster.control.commands import Member
 from sprawl.cluster.view import ClusterView, MemberView
 from sprawl.errors import NotAvailable
-from sprawl.features import SUPPORTED_FEATURE_LEVEL, Feature, require_feature
+from sprawl.features import BASE_FEATURE_LEVEL, SUPPORTED_FEATURE_LEVEL, Feature, require_feature
 
 ENGINE_TABLE = Path(__file__).parents[2] / "native/core/src/log/replication/cluster_features.rs"
 
@@ -20,23 +22,23 @@ def cluster_at(**levels):
     return ClusterView(members=members, leader_id=None)
 
 
-def test_the_oldest_member_decides_and_the_error_names_the_release():
-    cluster = cluster_at(a=SUPPORTED_FEATURE_LEVEL, b=9)
-    assert cluster.supports(Feature.TRANSACTIONS)
-    assert cluster.members_without(Feature.QUEUES) == ["b"]
-    with pytest.raises(NotAvailable, match=r"fair requires version 0\.4\.0 or later"):
-        require_feature(cluster, Feature.QUEUES, "fair")
+class Next(IntEnum):
+    FORMAT = BASE_FEATURE_LEVEL + 1
 
 
-def test_this_version_supports_every_feature():
-    assert all(map(cluster_at(a=SUPPORTED_FEATURE_LEVEL).supports, Feature))
+def test_the_oldest_member_decides_and_the_error_names_the_command():
+    assert Member("a", "h", 1, 2, 1, Next.FORMAT).supports(Next.FORMAT)
+    assert not Member("b", "h", 1, 2, 1, BASE_FEATURE_LEVEL).supports(Next.FORMAT)
+    require_feature(cluster_at(a=Next.FORMAT, b=Next.FORMAT), Next.FORMAT, "a format")
+    message = f"a format requires feature level {Next.FORMAT}: .* `sprawlctl cluster upgrade`"
+    with pytest.raises(NotAvailable, match=message):
+        require_feature(cluster_at(a=Next.FORMAT, b=BASE_FEATURE_LEVEL), Next.FORMAT, "a format")
+
+
+def test_every_feature_has_the_level_after_the_base_level():
+    assert {*Feature, SUPPORTED_FEATURE_LEVEL} in ({BASE_FEATURE_LEVEL}, {Next.FORMAT})
 
 
 def test_the_engine_has_the_same_levels():
     levels = re.findall(r"const (\w+): Self = Self\((\d+)\)", ENGINE_TABLE.read_text())
     assert [(name, str(Feature[name].value)) for name, _ in levels] == levels
-
-
-def test_the_error_names_the_command_that_finalizes_an_upgrade():
-    with pytest.raises(NotAvailable, match="`sprawlctl cluster upgrade`"):
-        require_feature(cluster_at(a=12, b=11), Feature.JOB_STATE, "a start")

@@ -11,7 +11,7 @@ import msgspec
 from msgspec import Meta, Struct
 
 from sprawl.errors import TooLarge
-from sprawl.features import BASE_FEATURE_LEVEL, Feature
+from sprawl.features import Feature
 from sprawl.limits import (
     CONTROL_COMMAND_BYTES_MAX,
     MEMBERS_COUNT_MAX,
@@ -56,7 +56,7 @@ class Member(Struct, frozen=True, array_like=True):
 
     def supports(self, feature: Feature) -> bool:
         """Return whether the member has announced a feature."""
-        return max(self.feature_level, BASE_FEATURE_LEVEL) >= feature
+        return self.feature_level >= feature
 
 
 class SigningKey(Struct, frozen=True, array_like=True):
