@@ -49,7 +49,7 @@ def application(
     Args:
         urls: HTTP URLs of the nodes. Defaults to ``SPRAWL_URL``, then ``http://localhost:8080``.
         consumer_group: Name of the job. Instances with the same name share the partitions.
-        token: Bearer token or JWT. Defaults to ``SPRAWL_TOKEN``, then ``SPRAWL_TOKEN_FILE``.
+        token: Bearer token or JWT. Defaults to ``SPRAWL_TOKEN`` or ``SPRAWL_TOKEN_FILE``.
         ca_file: PEM file of the CAs to trust. Defaults to ``SPRAWL_CA_FILE``.
         cert_file: PEM file of a client certificate. Defaults to ``SPRAWL_CERT_FILE``.
         key_file: PEM file of its private key. Defaults to ``SPRAWL_KEY_FILE``.

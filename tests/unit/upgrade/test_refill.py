@@ -48,13 +48,18 @@ def require_counted(holder: StorageNode) -> None:
         assert (missing & ~lacks.slots, lacks.shed_bytes) == (0, size)
 
 
-def keep_newest(holder: StorageNode, but: tuple[str, ...]) -> None:
-    """Set retention to one message for all topics except those in ``but``."""
+async def keep_newest(holder: StorageNode, but: tuple[str, ...] = (), count: int = 1) -> None:
+    """Limit all topics except those in ``but`` to ``count`` messages, and commit their start offsets."""
     for topic in TOPICS:
         if topic not in but:
-            holder.engine.topic_put(topic, {"retention": {"count": 1}})
-    holder.engine.end_tick(holder.now_ns)
-    holder.tier.committer.wake()
+            holder.engine.topic_put(topic, {"retention": {"count": count}})
+
+    # The settings must commit before the start offsets are proposed.
+    for _ in range(3):
+        await holder.tier.maintenance.retention.run_round(is_full=True)
+        holder.end_tick()
+        await holder.tier.synced.wait(holder.engine.head_lsn())
+        holder.engine.sweep(holder.now_ns)
 
 
 async def test_refill_restores_the_same_bytes(
@@ -253,8 +258,7 @@ async def test_retention_deletes_pruned_windows_without_contacting_peers(
     a = holders["a"]
     a.prune()
     asked_count = holders.asked_count
-    for topic in TOPICS:
-        a.engine.topic_put(topic, {"retention": {"count": COUNT // 3}})
+    await keep_newest(a, count=COUNT // 3)
     await a.tier.maintenance.step()
     assert (a.tier.maintenance.deleter.dropped_windows, holders.asked_count) == (2, asked_count)
     await a.round()
@@ -312,7 +316,7 @@ async def test_refill_and_cleaning_combine_across_crashes(
 ) -> None:
     a, quiet = holders["a"], (PRUNED[0], KEPT[0])
     a.prune()
-    keep_newest(a, but=quiet)
+    await keep_newest(a, but=quiet)
     await a.tier.evict_memory()
     crashes = copy_after_each_transaction(a.tier.store, monkeypatch)
     assert await a.tier.compact(60)
@@ -333,7 +337,7 @@ async def test_cleaning_waits_until_live_batches_can_be_fetched(
 ) -> None:
     a = holders["a"]
     a.prune()
-    keep_newest(a, but=PRUNED[:1])
+    await keep_newest(a, but=PRUNED[:1])
     holders.silent = set(NAMES)
     assert await a.tier.compact(60)
     assert (
@@ -351,7 +355,7 @@ async def test_cleaning_succeeds_when_refill_advances_the_start_offset(
 ) -> None:
     holders.prune()
     a, quiet = holders["a"], (PRUNED[0], KEPT[0])
-    keep_newest(a, but=quiet)
+    await keep_newest(a, but=quiet)
     for name in retaining_nodes(PRUNED[0]):
         await holders[name].give_up(PRUNED[0], COUNT - 1)
     assert await a.tier.compact(60)
