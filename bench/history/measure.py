@@ -164,7 +164,7 @@ class Measurement:
 
 def restore(settings: dict[str, str], directory: Path, cluster_port: int) -> None:
     """Create a data directory from the bucket in ``settings``."""
-    command = [str(Path(sys.executable).with_name("sprawlctl")), "tier", "restore"]
+    command = [str(Path(sys.executable).with_name("sprawlctl")), "tier", "restore", "--take-over"]
     command += ["--path", str(directory), "--bindPort", str(cluster_port)]
     subprocess.run(command, env=os.environ | settings, check=True, stdout=subprocess.DEVNULL)
 

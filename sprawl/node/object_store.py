@@ -1,12 +1,10 @@
 """Derive the object store location from the settings, without contacting the store."""
 
 import os
-from urllib.parse import urlsplit
 
 from sprawl.cloud.store.credential_settings import AuthOptions
 from sprawl.cloud.store.location import StoreLocation, check_bucket_name, parse_location
 from sprawl.errors import SettingsError
-from sprawl.node.network.tls import is_loopback
 from sprawl.settings import Settings
 from sprawl.settings.table import TABLE
 
@@ -35,27 +33,13 @@ def object_store(settings: Settings) -> StoreLocation:
     )
 
 
-def plaintext_warnings(settings: Settings) -> list[str]:
-    """Warn if messages leave the host unencrypted only because the endpoint has no scheme."""
-    store = object_store(settings)
-    if "://" in settings.s3_endpoint or store.is_secure:
-        return []
-    if is_loopback(urlsplit(store.url).hostname or ""):
-        return []
-    warning = (
-        f"{settings.origin('s3_endpoint').where} has no scheme, so messages are uploaded without "
-        f"TLS; set it to https://{store.host}, or to {store.url} if that is intended"
-    )
-    return [warning]
-
-
 def object_store_warnings(settings: Settings) -> list[str]:
     """Describe object store settings that are invalid or have no effect, for ``-printConfig``."""
     warnings = []
     try:
         check_bucket_name(settings.s3_bucket)
         if settings.has_cloud:
-            warnings += plaintext_warnings(settings)
+            object_store(settings)
     except SettingsError as error:
         warnings.append(error.detail)
     if not settings.has_cloud:

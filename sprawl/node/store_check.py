@@ -6,7 +6,6 @@ startup by at most ``CLOUD_REACH_TIMEOUT_S`` and an unresponsive one by ``CLOUD_
 """
 
 import asyncio
-import logging
 import socket
 import threading
 from collections.abc import Coroutine
@@ -22,15 +21,13 @@ from sprawl.errors import LogDamaged, SprawlError, StartError, StoreRefused, Sto
 from sprawl.limits import CLOUD_ACCESS_CHECK_TIMEOUT_S, CLOUD_OPEN_TIMEOUT_S, CLOUD_REACH_TIMEOUT_S
 from sprawl.log.catalogue.bucket_identity import BucketIdentity, read_bucket_identity
 from sprawl.node.data.directory import inspect_directory
-from sprawl.node.object_store import object_store, plaintext_warnings
+from sprawl.node.object_store import object_store
 from sprawl.node.platform import HOST, Platform
 from sprawl.node.tasks import Tasks
 from sprawl.settings import Settings
 from sprawl.worker.heap import RETAINING_HEAP
 from sprawl.worker.host import Worker
 from sprawl.worker.work import FULL
-
-_log: Final = logging.getLogger(__name__)
 
 
 class StoreCheck:
@@ -73,8 +70,6 @@ class StoreCheck:
         await self._worker.stop()
 
     async def _check(self) -> None:
-        for warning in plaintext_warnings(self._settings):
-            _log.warning(warning)
         settings = self._settings
         with inspect_directory(settings.directory, settings.bind_port) as (path, cluster_id):
             claim = (

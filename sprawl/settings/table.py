@@ -269,7 +269,7 @@ class Settings:
     s3_endpoint: str = _option(
         "",
         "text",
-        "URL or host:port of the object store",
+        "URL of the object store, with https://, http:// or file://",
         "MINIO_ENDPOINT",
         "SPRAWL_S3_ENDPOINT",
     )

@@ -39,7 +39,12 @@ def restore_backup(context: Context) -> NodeProcess:
     endpoint = node.settings.get("SPRAWL_S3_ENDPOINT")
     target = "--path", node.directory, "--bindPort", node.bind_port
     deployment.sprawlctl(
-        "backup", "restore", backup, *target, *(["--s3-endpoint", endpoint] if endpoint else [])
+        "backup",
+        "restore",
+        backup,
+        *target,
+        "--take-over",
+        *(["--s3-endpoint", endpoint] if endpoint else []),
     )
     return node
 
@@ -70,7 +75,15 @@ def restore_bucket(context: Context) -> NodeProcess:
     endpoint = node.settings["SPRAWL_S3_ENDPOINT"] = f"file://{copy}"
     deployment.sprawlctl("tier", "verify", "--s3-endpoint", endpoint)
     target = "--path", node.directory, "--bindPort", node.bind_port
-    deployment.sprawlctl("tier", "restore", "--s3-endpoint", endpoint, *target)
+    deployment.sprawlctl(
+        "tier",
+        "restore",
+        "--s3-endpoint",
+        endpoint,
+        *target,
+        "--take-over",
+        "--hide-partial-transactions",
+    )
     return node
 
 
@@ -99,7 +112,7 @@ def rehearse_bucket(context: Context) -> tuple[NodeProcess, dict[str, Any]]:
     )
     inventories = sorted((copy / prefix / INVENTORY_PREFIX).glob("*"))
     keys = [key for path in inventories for key in decode_inventory(path.read_bytes())]
-    options = ["--s3-endpoint", f"file://{copy}"]
+    options = ["--s3-endpoint", f"file://{copy}", "--hide-partial-transactions"]
     if keys and context.random.random() < 0.3:
         context.log(f"deleting {(key := context.random.choice(keys))}")
         for name in (key, manifest_key(key)):

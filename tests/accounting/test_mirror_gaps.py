@@ -163,7 +163,15 @@ class Mirror:
         node = self.deployment.make_separate_node("restored")
         target = "--path", node.directory, "--bindPort", node.bind_port
         sprawlctl("tier", "verify", "--s3-endpoint", node.settings["SPRAWL_S3_ENDPOINT"])
-        sprawlctl("tier", "restore", "--s3-endpoint", node.settings["SPRAWL_S3_ENDPOINT"], *target)
+        sprawlctl(
+            "tier",
+            "restore",
+            "--take-over",
+            "--hide-partial-transactions",
+            "--s3-endpoint",
+            node.settings["SPRAWL_S3_ENDPOINT"],
+            *target,
+        )
         node.start()
         self._switch_to(node)
         return node

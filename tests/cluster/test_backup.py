@@ -60,7 +60,10 @@ def test_restore_returns_messages_topics_and_subscription_progress(source, backu
 
 def test_existing_files_are_never_overwritten(source, backup, tmp_path):
     (tmp_path / "node.json").write_text("keep")
-    for words in (("create", tmp_path, "-n", source.url), ("restore", backup, "--path", tmp_path)):
+    for words in (
+        ("create", tmp_path, "-n", source.url),
+        ("restore", backup, "--take-over", "--path", tmp_path),
+    ):
         assert "not empty" in sprawlctl("backup", *words, status=1).stderr
         assert files_in(tmp_path) == {tmp_path / "node.json": b"keep"}
 
@@ -87,7 +90,7 @@ def test_a_corrupt_backup_is_reported_and_not_restored(backup, tmp_path, name, c
         (copy / name).unlink()
     else:
         (copy / name).write_bytes(change((copy / name).read_bytes()))
-    for words in (("verify", copy), ("restore", copy, "--path", tmp_path / "data")):
+    for words in (("verify", copy), ("restore", copy, "--take-over", "--path", tmp_path / "data")):
         assert message in sprawlctl("backup", *words, status=1).stderr
     assert not (tmp_path / "data").exists()
 
@@ -202,7 +205,10 @@ def test_cloud_objects_are_restored_without_touching_the_source_prefix(nodes, tm
 
     restored = nodes.make("restored", **settings_of(objects))
     target = ("--path", restored.directory, "--s3-endpoint=")
-    assert "cloud tier" in sprawlctl("backup", "restore", backup, *target, status=2).stderr
+    assert (
+        "cloud tier"
+        in sprawlctl("backup", "restore", backup, "--take-over", *target, status=2).stderr
+    )
     restore_and_start(restored, backup, *bucket_options(objects))
     move_to("cloud", restored, "recent")
     assert files_in(prefix) == before
@@ -295,7 +301,7 @@ def test_a_restore_drill_shares_an_s3_bucket_with_the_running_source(nodes, tmp_
         move_to("cloud", live, "t")
         create_backup(live, backup)
         target = ("--path", drill.directory, "--bindPort", drill.bind_port)
-        sprawlctl("backup", "restore", backup, *target, env=os.environ | settings)
+        sprawlctl("backup", "restore", backup, "--take-over", *target, env=os.environ | settings)
         drill.start()
         for node in (drill, live):
             store(node, "t", node.name)

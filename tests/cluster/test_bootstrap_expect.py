@@ -60,7 +60,7 @@ def test_the_restored_node_may_start_last(nodes, tmp_path):
     *empty, restored = make_cluster(nodes, 3, seeds_count=3)
     name = restored.settings["SPRAWL_NODE_ID"]
     options = [f"--path={restored.directory}", f"--bindPort={restored.bind_port}"]
-    assert main(["backup", "restore", backup, *options, f"--node-id={name}"]) == 0
+    assert main(["backup", "restore", backup, "--take-over", *options, f"--node-id={name}"]) == 0
     for node in empty:
         node.start("/status")
     until(lambda: "3 seeds must be running" in empty[0].log.read_text())

@@ -37,7 +37,12 @@ def test_a_restore_is_not_bypassed_by_another_port(nodes, sprawlctl, tmp_path):
     right, wrong = (NodeProcess(target, tmp_path / f"{name}.log") for name in ("right", "wrong"))
     nodes.all += [right, wrong]
     done = sprawlctl(
-        "backup", "restore", backup, f"--path={target}", f"--bindPort={right.bind_port}"
+        "backup",
+        "restore",
+        backup,
+        "--take-over",
+        f"--path={target}",
+        f"--bindPort={right.bind_port}",
     )
     assert f"sprawl -bindPort={right.bind_port} -diskStoragePath={target}" in done.err
 

@@ -94,7 +94,7 @@ def test_this_version_reads_a_directory_and_its_backups_only_until_finalization(
     node.start()
     finalize(node)
     create_backup(node, after := tmp_path / "after")
-    for words in ("verify", after), ("restore", after, "--path", tmp_path / "data"):
+    for words in ("verify", after), ("restore", after, "--take-over", "--path", tmp_path / "data"):
         assert "too new for this sprawlctl" in sprawlctl("backup", *words, status=1).stderr
     assert not (tmp_path / "data").exists()
     node.kill()

@@ -110,7 +110,7 @@ def test_pages_are_restored_from_the_bucket(nodes, tmp_path, program, size):
         other.kill()
     restored = nodes.make("restored", **settings_of(objects))
     target = ("--path", restored.directory, "--bindPort", restored.bind_port)
-    sprawlctl("tier", "restore", *bucket_options(objects), *target)
+    sprawlctl("tier", "restore", "--take-over", *bucket_options(objects), *target)
     restored.start()
     assert_retries_wait(queue, restored)
 

@@ -56,7 +56,7 @@ def test_a_deleted_topic_survives_a_fork_and_both_kinds_of_restore(nodes, tmp_pa
 
     node = nodes.make("from-bucket", **settings)
     target = ("--path", node.directory, "--bindPort", node.bind_port)
-    sprawlctl("tier", "restore", "--cluster", cluster_id, *target)
+    sprawlctl("tier", "restore", "--take-over", "--cluster", cluster_id, *target)
     node.start()
     assert payloads(node, renamed) == ["1", "2"]
     assert payloads(node, "a") == ["3", "4", "5"]

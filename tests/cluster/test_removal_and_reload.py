@@ -219,7 +219,9 @@ class Deployment:
         assert {node.wait(60) for node in self.cluster} == {0}
         restored = self.nodes.make("restored", **self.settings)
         target = ("--path", restored.directory, "--bindPort", restored.bind_port)
-        sprawlctl("tier", "restore", *bucket_options(self.folder / "objects"), *target)
+        sprawlctl(
+            "tier", "restore", "--take-over", *bucket_options(self.folder / "objects"), *target
+        )
         restored.start()
         return restored
 

@@ -51,7 +51,7 @@ def test_added_partitions_and_promoted_mirrors_skip_lost_offsets(nodes, tmp_path
     import_record(original, 1, 1)
     original.kill()
 
-    node = restore_and_start(nodes.make("restored"), tmp_path / "backup", "--take-over")
+    node = restore_and_start(nodes.make("restored"), tmp_path / "backup")
     cluster = [node, *(nodes.start(f"n{number}", node) for number in range(1, nodes_count))]
     if nodes_count > 1:
         until_settled(cluster)
@@ -85,7 +85,7 @@ def test_a_lost_cursor_diverges_after_the_log_start_has_passed_the_skip(
     cursor = ask(original, f"{path}&from=latest")["cursor"]
     original.kill()
 
-    node = restore_and_start(nodes.make("restored"), tmp_path / "backup", "--take-over")
+    node = restore_and_start(nodes.make("restored"), tmp_path / "backup")
     cluster = [node, *(nodes.start(f"n{number}", node) for number in range(1, nodes_count))]
     if nodes_count > 1:
         until_settled(cluster)

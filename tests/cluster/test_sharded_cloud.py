@@ -127,7 +127,7 @@ def test_backup_and_bucket_restore_include_every_slot(sharded, nodes, tmp_path):
     shutil.copytree(sharded.objects, copy, ignore=shutil.ignore_patterns("owner"))
     rebuilt = nodes.make("rebuilt", **settings_of(copy))
     target = ("--path", rebuilt.directory, "--bindPort", rebuilt.bind_port)
-    sprawlctl("tier", "restore", *bucket_options(copy), *target)
+    sprawlctl("tier", "restore", "--take-over", *bucket_options(copy), *target)
     rebuilt.start()
     assert [payloads(rebuilt, topic) for topic in topics] == [["uploaded"]] * 12
     assert pull(rebuilt, 1)[0]["payload"] == "job-4"

@@ -82,6 +82,7 @@ def restore(node: NodeProcess) -> None:
         version="1",
         clock=clock,
         fault=fault,
+        partial_transactions="hide",
     )
 
 

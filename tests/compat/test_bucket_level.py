@@ -81,7 +81,14 @@ def test_the_first_start_marks_an_old_bucket(nodes, objects, tmp_path, case_id):
 def test_an_old_bucket_is_marked_by_the_takeover(nodes, objects, tmp_path, case_id):
     node = unpack_old(nodes, tmp_path, case_id, "restored")
     original = marker(objects)
-    sprawlctl("tier", "restore", *target(node), *bucket_options(objects))
+    sprawlctl(
+        "tier",
+        "restore",
+        "--take-over",
+        "--hide-partial-transactions",
+        *target(node),
+        *bucket_options(objects),
+    )
     assert read_identity(node.directory).feature_level == BASE_FEATURE_LEVEL
     assert marker(objects) == original
     node.start()
@@ -93,7 +100,14 @@ def test_an_old_bucket_is_marked_by_the_takeover(nodes, objects, tmp_path, case_
 def test_a_rehearsal_leaves_an_old_bucket_unchanged(nodes, objects, tmp_path, case_id):
     node = unpack_old(nodes, tmp_path, case_id, "restored")
     before = file_contents(objects)
-    sprawlctl("tier", "restore", "--rehearse", *target(node), *bucket_options(objects))
+    sprawlctl(
+        "tier",
+        "restore",
+        "--rehearse",
+        "--hide-partial-transactions",
+        *target(node),
+        *bucket_options(objects),
+    )
     node.start()
     assert read(node, "orders", allow_gaps=True)[0]
     store(node, "orders", "paid")
@@ -104,7 +118,14 @@ def test_a_rehearsal_leaves_an_old_bucket_unchanged(nodes, objects, tmp_path, ca
 @pytest.mark.parametrize("case_id", ["0.2.0/4-cloud", "0.4.0/4-clean-cloud"])
 def test_an_old_backup_is_restored_at_the_base_level(nodes, tmp_path, case_id):
     node, other = unpack_old(nodes, tmp_path, case_id, "restored"), tmp_path / "other"
-    sprawlctl("backup", "restore", tmp_path / "backup", *target(node), *bucket_options(other))
+    sprawlctl(
+        "backup",
+        "restore",
+        tmp_path / "backup",
+        "--take-over",
+        *target(node),
+        *bucket_options(other),
+    )
     level = read_identity(node.directory).feature_level
     assert level == marker(other)[FIELD] == BASE_FEATURE_LEVEL
 
@@ -114,9 +135,21 @@ def test_restores_keep_the_level(nodes, objects, tmp_path):
     create_backup(first, tmp_path / "backup")
     assert first.stop() == 0
     from_bucket, from_backup, other = nodes.make("a"), nodes.make("b"), tmp_path / "other"
-    sprawlctl("tier", "restore", *target(from_bucket), *bucket_options(objects))
     sprawlctl(
-        "backup", "restore", tmp_path / "backup", *target(from_backup), *bucket_options(other)
+        "tier",
+        "restore",
+        "--take-over",
+        "--hide-partial-transactions",
+        *target(from_bucket),
+        *bucket_options(objects),
+    )
+    sprawlctl(
+        "backup",
+        "restore",
+        tmp_path / "backup",
+        "--take-over",
+        *target(from_backup),
+        *bucket_options(other),
     )
     for node, bucket in ((from_bucket, objects), (from_backup, other)):
         level = read_identity(node.directory).feature_level
@@ -134,7 +167,7 @@ def test_a_bucket_of_a_later_level_stops_every_tool_and_node(nodes, objects, tmp
     for words in (
         ("verify",),
         ("query", "select count(*) from messages"),
-        ("restore", "--skip-damaged", "--path", tmp_path / "new"),
+        ("restore", "--skip-damaged", "--take-over", "--path", tmp_path / "new"),
     ):
         done = sprawlctl("tier", *words, *bucket_options(objects), status=1)
         assert (done.stdout, message in done.stderr) == ("", True), done.stderr

@@ -306,7 +306,14 @@ def test_bucket_alone_restores_the_uploaded_messages(case, expected, nodes, tmp_
     del node.settings["SPRAWL_NODE_ID"]
     target = ("--path", node.directory, "--bindPort", node.bind_port)
     run_offline(settings_of(tmp_path / "objects"), "tier", "verify")
-    result = run_offline(settings_of(tmp_path / "objects"), "tier", "restore", *target)
+    result = run_offline(
+        settings_of(tmp_path / "objects"),
+        "tier",
+        "restore",
+        "--take-over",
+        "--hide-partial-transactions",
+        *target,
+    )
     assert ("may be partially restored" in result.err) != case.has_queues
     _start_restored(node, case)
     until_level([node], BASE_FEATURE_LEVEL)
@@ -338,7 +345,7 @@ def test_backup_restores_messages_and_progress(case, expected, tmp_path, run_off
     with closing(Nodes(tmp_path / "new")) as cluster:
         node = cluster.make("restored", **settings)
         target = ("--path", str(node.directory), "--bindPort", str(node.bind_port))
-        for arguments in (("verify", backup), ("restore", backup, *target)):
+        for arguments in (("verify", backup), ("restore", backup, "--take-over", *target)):
             result = run_offline(settings, "backup", *arguments)
         assert ("may be partially restored" in result.err) == (case.release == "0.3.0")
         node.program = "isolated"

@@ -120,4 +120,6 @@ def test_current_tools_count_each_message_once(source, tmp_path):
         verified = run(copy, "verify")
         assert (verified["records"], verified["removed_segments"]) == (count, 0)
         assert run(copy, "query", QUERY) == [{"total": count, "different": count}]
-        assert run(copy, "restore", "--path", tmp_path / copy.name)["records"] == count
+        assert (
+            run(copy, "restore", "--take-over", "--path", tmp_path / copy.name)["records"] == count
+        )

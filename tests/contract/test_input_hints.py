@@ -72,11 +72,20 @@ def test_print_config_warns_of_doubtful_values():
         ("localhost:9000", False),
     ],
 )
-def test_print_config_warns_if_an_endpoint_lacks_tls_by_default(endpoint, warns):
+def test_print_config_reports_an_endpoint_that_needs_a_scheme(endpoint, warns):
     values = {"ENDPOINT": endpoint, "ACCESS_KEY": "key", "SECRET_KEY": "secret"}
     env = {f"SPRAWL_S3_{name}": value for name, value in values.items()}
     result = run("sprawl.cli.node", "-printConfig", "-cloudEnabled=true", env=env)
-    assert result.returncode == 0 and ("uploaded without TLS" in result.stderr) is warns
+    assert result.returncode == 0 and ("has no scheme" in result.stderr) is warns
+
+
+def test_a_node_does_not_start_if_its_endpoint_needs_a_scheme(tmp_path):
+    values = {"ENDPOINT": "store.invalid:9000", "ACCESS_KEY": "key", "SECRET_KEY": "secret"}
+    env = {f"SPRAWL_S3_{name}": value for name, value in values.items()}
+    data = tmp_path / "data"
+    result = run("sprawl.cli.node", "-cloudEnabled=true", f"-diskStoragePath={data}", env=env)
+    assert result.returncode == 2 and "write https://store.invalid:9000, or" in result.stderr
+    assert not data.exists()
 
 
 def test_a_browser_is_directed_to_the_console_from_either_port(node):

@@ -67,7 +67,9 @@ def test_a_bucket_is_verified_and_restored_as_a_folder_is(
     assert verified == run([*CTL, "verify", "--from", folder.url, "-o", "json"])
     assert json.loads(verified)["faults"] == 0
     target = tmp_path_factory.mktemp("data")
-    restored = run([*CTL, "restore", *place, "--path", str(target)], variables(minio))
+    restored = run(
+        [*CTL, "restore", "--take-over", *place, "--path", str(target)], variables(minio)
+    )
     assert json.loads(restored)["records"] == 36
 
 

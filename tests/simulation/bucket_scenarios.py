@@ -105,7 +105,7 @@ def expired_control_objects(nodes: SimulatedNodes, folder: Path) -> None:
     restored = deployment.make_separate_node("restored")
     source = "--from", f"file://{marker.parents[3]}"
     target = "--path", restored.directory, "--bindPort", restored.bind_port
-    deployment.sprawlctl("tier", "restore", *source, *target)
+    deployment.sprawlctl("tier", "restore", "--take-over", *source, *target)
     restored.start()
     read = deployment.sprawlctl(
         "-n", restored.url, "sub", "orders", "--from", "earliest", "--end", "--skip-gaps"

@@ -46,7 +46,8 @@ def _restore(
     endpoint = node.settings.get("SPRAWL_S3_ENDPOINT")
     options = "--path", node.directory, "--bindPort", node.bind_port, "-o", "json"
     bucket = ("--s3-endpoint", endpoint) if endpoint else ()
-    done = deployment.sprawlctl(*words, *options, *bucket, status=status)
+    mode = () if "--rehearse" in words else ("--take-over",)
+    done = deployment.sprawlctl(*words, *mode, *options, *bucket, status=status)
     return node, done.stderr if status else json.loads(done.stdout)
 
 
@@ -224,7 +225,7 @@ def original_survives_a_takeover(nodes: SimulatedNodes, folder: Path) -> None:
     _publish(deployment, "stranded")
     for node in deployment.nodes:
         deployment.stop(node, is_graceful=False)
-    restored, report = _restore(deployment, "restored", "tier", "restore", "--take-over")
+    restored, report = _restore(deployment, "restored", "tier", "restore")
     restored.start()
     _publish(deployment, "new", restored)
     time.sleep(10)
@@ -352,13 +353,14 @@ def _hide_a_transaction_after_compaction(nodes: SimulatedNodes, folder: Path, co
     assert not producer.send("payments", "not uploaded")
     assert not producer.commit()
     time.sleep(50)
-    node, report = _restore(deployment, "drill", "tier", "restore", "--rehearse")
+    words = "tier", "restore", "--rehearse", "--hide-partial-transactions"
+    node, report = _restore(deployment, "drill", *words)
     node.start()
     assert report["hidden_records"] == 1, report
     assert payloads(node, "orders") == ["old"], "a key is lost"
     node.kill()
     options = "--path", folder / "again", "--s3-endpoint", node.settings["SPRAWL_S3_ENDPOINT"]
-    assert "compacted topics orders;" in deployment.sprawlctl("tier", "restore", *options).stderr
+    assert "compacted topics orders;" in deployment.sprawlctl(*words, *options).stderr
     _upload(deployment)
     until(lambda: payloads(first, "orders") == ["new"], timeout_s=120, interval_s=5)
 

@@ -102,7 +102,7 @@ def backup_and_kafka(nodes: SimulatedNodes, folder: Path) -> None:
     deployment.sprawlctl("backup", "create", folder / "backup", "-n", deployment.nodes[0].url)
     node = deployment.make_separate_node("restored")
     target = "--path", node.directory, "--bindPort", node.bind_port
-    deployment.sprawlctl("backup", "restore", folder / "backup", *target)
+    deployment.sprawlctl("backup", "restore", folder / "backup", "--take-over", *target)
     node.start()
     assert payloads(node, "orders") == ["kept"]
     with connect(node) as wire:

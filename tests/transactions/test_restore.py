@@ -116,7 +116,10 @@ def test_backup_under_load_is_a_consistent_cut(nodes, tmp_path, size):
 
     node = nodes.make("restored")
     target = ("--path", node.directory, "--bindPort", node.bind_port)
-    assert "warning" not in sprawlctl("backup", "restore", tmp_path / "backup", *target).stderr
+    assert (
+        "warning"
+        not in sprawlctl("backup", "restore", tmp_path / "backup", "--take-over", *target).stderr
+    )
     node.start()
     reader = Transactor([kafka_port(node)])
     for name in counts:
@@ -209,9 +212,15 @@ def test_partly_uploaded_transaction_is_hidden(nodes, tmp_path, size):
 
 
 @pytest.mark.long
-def test_partly_uploaded_transaction_is_restored_on_request(nodes, tmp_path):
+def test_partly_uploaded_transaction_stops_a_restore_and_is_restored_on_request(nodes, tmp_path):
     cluster = start(nodes, 1, **settings_of(objects := tmp_path / "objects"))
     upload_between_two_writes(cluster, objects)
+    cluster[0].kill()
+    flags = "--hide-partial-transactions", "--keep-partial-transactions"
+    for options, status in ((["--take-over"], 1), (["--rehearse"], 1), (["--rehearse", *flags], 2)):
+        done = ctl_tier(settings_of(objects), "restore", "--path", tmp_path / "new", *options)
+        assert done.returncode == status and all(flag in done.stderr for flag in flags)
+        assert not (tmp_path / "new").exists()
     node, summary = restore_bucket(nodes, "all", cluster, objects, "--keep-partial-transactions")
     assert not summary["transactions_atomic"]
     assert payloads(node, "orders").count("partial") == 2

@@ -6,6 +6,7 @@ never appear in errors or in ``repr``.
 
 import re
 from dataclasses import dataclass, field
+from ipaddress import ip_address
 from typing import Final
 from urllib.parse import unquote, urlsplit
 
@@ -64,8 +65,9 @@ def parse_location(
 ) -> StoreLocation:
     """Parse ``http(s)://host[:port]``, ``host[:port]`` or ``file:///path``.
 
-    Without a scheme, Amazon S3 and port 443 use TLS. An empty ``region`` is derived from the
-    endpoint. All but ``file://`` need credentials.
+    Without a scheme, Amazon S3 and port 443 use TLS, a loopback host uses plain HTTP, and any other
+    host is rejected. An empty ``region`` is derived from the endpoint. All but ``file://`` need
+    credentials.
     """
     if not endpoint:
         raise _settings_error(
@@ -84,6 +86,11 @@ def parse_location(
         fallback = auth.environment.get("AWS_REGION") or auth.environment.get("AWS_DEFAULT_REGION")
         host, region = _resolve_aws(aws, region, fallback or "")
         prefers_tls = not host.endswith(":80")
+    if not (scheme or prefers_tls or _is_loopback(host)):
+        raise _invalid_endpoint(
+            host,
+            f"has no scheme: write https://{host}, or http://{host} to send messages without TLS",
+        )
     scheme = scheme or ("https" if prefers_tls else "http")
     if region and not _REGION_REGEX.fullmatch(region):
         raise _settings_error(
@@ -125,6 +132,14 @@ def check_bucket_name(bucket: str) -> None:
 def is_amazon_s3(host: str) -> bool:
     """Return True if ``host[:port]`` is an endpoint of Amazon S3."""
     return _match_aws(host) is not None
+
+
+def _is_loopback(host: str) -> bool:
+    name = urlsplit(f"//{host}").hostname or ""
+    try:
+        return ip_address(name).is_loopback
+    except ValueError:
+        return name == "localhost"
 
 
 def _match_aws(host: str) -> re.Match[str] | None:

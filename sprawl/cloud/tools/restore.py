@@ -14,6 +14,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from sprawl._native import SegmentManifest, slot_of, state_entries
+from sprawl.clock import rfc3339
 from sprawl.cloud.commit.metadata import BucketMetadata, decode_metadata
 from sprawl.cloud.commit.topic_records import Topic, latest_topics
 from sprawl.cloud.store.bucket_reader import Bucket
@@ -37,9 +38,13 @@ from sprawl.cloud.tools.restore_offsets import read_offset_history, rewind_offse
 from sprawl.cloud.tools.restore_receipts import merge_receipts, without_lost_receipts
 from sprawl.cloud.tools.restore_segments import read_segments
 from sprawl.cloud.tools.restore_time_index import TimeIndexBuilder
-from sprawl.cloud.tools.restore_transactions import PartialTransactions, find_partial_transactions
+from sprawl.cloud.tools.restore_transactions import (
+    PartialTransactionPolicy,
+    PartialTransactions,
+    find_partial_transactions,
+)
 from sprawl.cloud.tools.state_objects import decode_records
-from sprawl.errors import LogDamaged, ObjectDamaged, Unavailable
+from sprawl.errors import LogDamaged, ObjectDamaged, StartError, Unavailable
 from sprawl.limits import LOST_SEQUENCES, MIB, SLOTS_COUNT, STATES_PUT_MAX
 from sprawl.log.catalogue.bucket_identity import HISTORY_STATE, new_history, takeover_state
 from sprawl.log.catalogue.manifest_records import (
@@ -113,15 +118,15 @@ def restore_states(
     *,
     now_ns: int,
     takes_over: bool = True,
-    keeps_partial_transactions: bool = False,
+    partial_transactions: PartialTransactionPolicy = "stop",
     progress: Progress = NO_PROGRESS,
 ) -> RestoreSummary:
     """Write the metadata from a bucket into a new log, so that it can serve those messages.
 
     ``start`` is the node's start counter, recorded as a clean shutdown. ``fault`` gets the key and
     reason of each object that is skipped, and may raise to abort. Raises ObjectNotFound or
-    ObjectDamaged if the history marker is missing or invalid, and BucketTooNew. The log needs
-    at least the level ``bucket.feature_level``.
+    ObjectDamaged if the history marker is missing or invalid, BucketTooNew, and StartError if
+    ``partial_transactions`` stops the restore. The log needs at least the level ``bucket.feature_level``.
     """
     level, history = bucket.feature_level, bucket.history()
     found = RestoreSummary(bucket.cluster_id, history.history)
@@ -164,7 +169,14 @@ def restore_states(
         totals.metadata.transaction_recovery_point_ns,
         [commit for commits in offset_history.values() for commit in commits],
     )
-    if keeps_partial_transactions:
+    if partial_transactions == "stop" and totals.hidden.ranges:
+        raise StartError(
+            f"{totals.hidden.records_count} messages in the bucket belong to transactions that "
+            f"committed after {rfc3339(totals.metadata.transaction_recovery_point_ns)}, and may be "
+            "only partly uploaded. Pass --hide-partial-transactions for a consistent state without "
+            "them, which also drops the complete ones, or --keep-partial-transactions to restore them"
+        )
+    if partial_transactions == "keep":
         totals.hidden.ranges, totals.hidden.proves_atomicity = {}, False
     found.hidden_records = totals.hidden.records_count
     found.transactions_atomic = totals.hidden.proves_atomicity and not skipped

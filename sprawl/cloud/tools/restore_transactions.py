@@ -7,7 +7,7 @@ follows all batches of its transaction, so one marker up to that point proves it
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from itertools import chain
-from typing import NamedTuple
+from typing import Literal, NamedTuple
 
 from sprawl.cloud.read.hidden_rows import contains_offset, hidden_states
 from sprawl.cloud.store.transaction_index import (
@@ -16,6 +16,9 @@ from sprawl.cloud.store.transaction_index import (
     PartitionCommit,
 )
 from sprawl.model import merge_ranges
+
+PartialTransactionPolicy = Literal["stop", "hide", "keep"]
+"""What a restore does with the transactions that it cannot prove complete."""
 
 
 class OffsetCommit(NamedTuple):

@@ -21,6 +21,7 @@ from sprawl.cloud.tools.listing import (
 )
 from sprawl.cloud.tools.progress import NO_PROGRESS, Progress
 from sprawl.cloud.tools.restore import RestoreSummary, read_metadata, restore_states
+from sprawl.cloud.tools.restore_transactions import PartialTransactionPolicy
 from sprawl.cluster.broker_ids import derived_broker_ids
 from sprawl.cluster.first_epoch import FIRST_EPOCH_NAME, write_first_epoch
 from sprawl.cluster.rehearsal import OBJECTS_NAME, REHEARSAL_NAME
@@ -53,7 +54,7 @@ def restore_directory(
     clock: Clock,
     fault: Fault,
     mode: RestoreMode = RestoreMode(),  # noqa: B008 - it is immutable
-    keeps_partial_transactions: bool = False,
+    partial_transactions: PartialTransactionPolicy = "stop",
     progress: Progress = NO_PROGRESS,
     warn: Callable[[str], None] = lambda _: None,
 ) -> RestoreSummary:
@@ -91,7 +92,7 @@ def restore_directory(
             fault,
             now_ns=clock.now_ns(),
             takes_over=not mode.is_rehearsal,
-            keeps_partial_transactions=keeps_partial_transactions,
+            partial_transactions=partial_transactions,
             progress=progress,
         )
         fence_producers(store)

@@ -26,10 +26,10 @@ def test_users_survive_a_crash_and_a_restore(nodes, tmp_path, source):
     target = ("--path", str(restored.directory), "--bindPort", str(restored.bind_port))
     if source == "backup":
         create_backup(node, tmp_path / "backup", "--token", admin.token)
-        done = sprawlctl("backup", "restore", tmp_path / "backup", *target)
+        done = sprawlctl("backup", "restore", tmp_path / "backup", "--take-over", *target)
     else:
         assert node.stop() == 0
-        done = ctl_tier(cloud, "restore", *target)
+        done = ctl_tier(cloud, "restore", "--take-over", *target)
     assert "restored users: kept, recent\n" in done.stderr
     auth_file = restored.settings.pop("SPRAWL_AUTH_FILE")
     with pytest.raises(StartFailed, match="restored from a cluster with users"):

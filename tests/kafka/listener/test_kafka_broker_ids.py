@@ -73,6 +73,7 @@ def test_a_restore_from_the_bucket_keeps_the_ids(nodes, cloud):
     done = ctl_tier(
         cloud.settings,
         "restore",
+        "--take-over",
         "--path",
         str(restored.directory),
         "--bindPort",

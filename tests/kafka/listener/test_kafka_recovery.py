@@ -75,7 +75,9 @@ def test_a_consumer_crosses_the_offset_jump_of_a_bucket_restore(nodes, tmp_path,
     shutil.rmtree(node.directory)
     for name, value in cloud.items():
         monkeypatch.setenv(name, value)
-    sprawlctl("tier", "restore", "--path", node.directory, "--bindPort", node.bind_port)
+    sprawlctl(
+        "tier", "restore", "--take-over", "--path", node.directory, "--bindPort", node.bind_port
+    )
     node.start()
 
     http(node, "PUT", "/offsets/t/stopped", json={"partition": 0, "offset": 1})

@@ -44,7 +44,8 @@ def create_backup_with_hook(node, backup, before):
 def restore_and_start(node, backup, *more):
     """Restore into the directory of a node that is not running, and start it."""
     target = ("--path", node.directory, "--bindPort", node.bind_port)
-    sprawlctl("backup", "restore", backup, *target, *more)
+    mode = () if "--rehearse" in more else ("--take-over",)
+    sprawlctl("backup", "restore", backup, *mode, *target, *more)
     node.start()
     return node
 

@@ -69,7 +69,16 @@ def to_cloud(node: NodeProcess, topic: str) -> None:
 
 
 def restored(cloud: dict[str, str], path: Path, port: int) -> dict[str, Any]:
-    done = ctl_tier(cloud, "restore", "--path", str(path), "--bindPort", str(port))
+    done = ctl_tier(
+        cloud,
+        "restore",
+        "--take-over",
+        "--hide-partial-transactions",
+        "--path",
+        str(path),
+        "--bindPort",
+        str(port),
+    )
     assert done.returncode == 0, done.stderr
     found = json.loads(done.stdout)
     assert isinstance(found, dict)

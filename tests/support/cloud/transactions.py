@@ -72,7 +72,8 @@ def restore_bucket(nodes, name, cluster, objects, *options):
         running.kill()
     node = nodes.make(name, **settings_of(objects))
     target = ("--path", str(node.directory), "--bindPort", str(node.bind_port))
-    done = ctl_tier(settings_of(objects), "restore", *target, *options)
+    options = options or ("--hide-partial-transactions",)
+    done = ctl_tier(settings_of(objects), "restore", "--take-over", *target, *options)
     assert done.returncode == 0, done.stderr
     summary = json.loads(done.stdout)
     assert ("warning" in done.stderr) == bool(summary["hidden_records"])

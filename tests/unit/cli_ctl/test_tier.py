@@ -88,7 +88,11 @@ def test_invalid_location_is_reported_without_a_traceback(
 
 def test_credentials_are_never_printed(tmp_path: Path) -> None:
     place = ["--from", "s3://messages", "--s3-endpoint", "http://127.0.0.1:1/x"]
-    for command in (["verify"], ["restore", "--path", str(tmp_path / "x")], ["query", "select 1"]):
+    for command in (
+        ["verify"],
+        ["restore", "--take-over", "--path", str(tmp_path / "x")],
+        ["query", "select 1"],
+    ):
         for arguments in ([*command, *place], [*command, "--help"]):
             done = tier(*arguments, **SECRETS)
             assert not any(value in done.stdout + done.stderr for value in SECRETS.values())
@@ -97,7 +101,17 @@ def test_credentials_are_never_printed(tmp_path: Path) -> None:
 
 def test_restore_creates_a_directory_and_prints_the_recovery_point(tmp_path: Path) -> None:
     made = filled(tmp_path)
-    done = tier("restore", "--from", made.url, "--bindPort", "7999", "-o", "json", cwd=tmp_path)
+    done = tier(
+        "restore",
+        "--take-over",
+        "--from",
+        made.url,
+        "--bindPort",
+        "7999",
+        "-o",
+        "json",
+        cwd=tmp_path,
+    )
     assert done.returncode == 0
     # Like the builds of earlier releases, these have no transaction index.
     warning, inexact, takeover = done.stderr.splitlines()
@@ -109,20 +123,38 @@ def test_restore_creates_a_directory_and_prints_the_recovery_point(tmp_path: Pat
     assert (found["directory"], found["records"], found["topics"]) == ("./data/7999", 36, 2)
     node = json.loads((tmp_path / "data/7999/node.json").read_text())
     assert (node["bind_port"], node["clean"], start_of(node["log_start"])) == (7999, True, 1)
-    again = tier("restore", "--from", made.url, "--bindPort", "7999", cwd=tmp_path)
+    again = tier("restore", "--take-over", "--from", made.url, "--bindPort", "7999", cwd=tmp_path)
     assert again.returncode == 1
     assert again.stderr == "sprawlctl: cannot use data directory data/7999: it is not empty\n"
+
+
+def test_restore_without_a_terminal_needs_to_be_told_its_purpose(tmp_path: Path) -> None:
+    made, target = filled(tmp_path), tmp_path / "new"
+    for words in (("tier", "restore", "--from", made.url), ("backup", "restore", tmp_path)):
+        done = run_ctl(*words, "--path", target)
+        assert done.returncode == 2 and "pass --rehearse to test the restore" in done.stderr
+        assert "--take-over" in done.stderr and not target.exists()
 
 
 def test_restore_rejects_corruption_without_skip_damaged(tmp_path: Path) -> None:
     made = filled(tmp_path)
     next(made.top.glob("data/*/*.parquet")).unlink()
     target = str(tmp_path / "new")
-    done = tier("restore", "--from", made.url, "--path", target)
+    done = tier("restore", "--take-over", "--from", made.url, "--path", target)
     assert done.returncode == 1
     assert done.stderr.endswith("(use --skip-damaged to skip it)\n")
     assert not Path(target).exists()
-    done = tier("restore", "--from", made.url, "--path", target, "--skip-damaged", "-o", "json")
+    done = tier(
+        "restore",
+        "--take-over",
+        "--from",
+        made.url,
+        "--path",
+        target,
+        "--skip-damaged",
+        "-o",
+        "json",
+    )
     assert done.returncode == 0
     assert done.stderr.startswith("skipped: data/day=")
     assert json.loads(done.stdout)["records"] < 36

@@ -16,13 +16,14 @@ def _parse(endpoint: str, bucket: str = "sprawl-messages", secret: str = "s3cr3t
     ("endpoint", "host", "is_secure", "shown"),
     [
         ("http://minio:9000", "minio:9000", False, "http://minio:9000"),
-        ("minio:9000", "minio:9000", False, "http://minio:9000"),
+        ("minio:443", "minio:443", True, "https://minio:443"),
+        ("[::1]:9000", "[::1]:9000", False, "http://[::1]:9000"),
         ("localhost", "localhost", False, "http://localhost"),
         ("https://s3.example.org/", "s3.example.org", True, "https://s3.example.org"),
         ("HTTPS://s3.example.org", "s3.example.org", True, "https://s3.example.org"),
         ("http://[::1]:9000", "[::1]:9000", False, "http://[::1]:9000"),
-        ("10.0.0.1:80", "10.0.0.1:80", False, "http://10.0.0.1:80"),
-        ("s3.example.org.:80", "s3.example.org.:80", False, "http://s3.example.org.:80"),
+        ("127.0.0.2:80", "127.0.0.2:80", False, "http://127.0.0.2:80"),
+        ("http://s3.example.org.:80", "s3.example.org.:80", False, "http://s3.example.org.:80"),
     ],
 )
 def test_an_s3_endpoint(endpoint: str, host: str, is_secure: bool, shown: str) -> None:
@@ -44,6 +45,10 @@ def test_a_directory_needs_no_keys(endpoint: str, folder: str) -> None:
     ("endpoint", "says"),
     [
         ("", "set SPRAWL_S3_ENDPOINT"),
+        ("minio:9000", "has no scheme: write https://minio:9000, or http://minio:9000 "),
+        ("10.0.0.1", "has no scheme"),
+        ("127.example.org:9000", "has no scheme"),
+        ("s3.amazonaws.com:80", "has no scheme"),
         ("ftp://host", "must start with"),
         ("http://", "must be http"),
         ("http://host/path", "without a path"),
@@ -72,16 +77,16 @@ def test_invalid_endpoint_gives_a_one_line_error(endpoint: str, says: str) -> No
 )
 def test_invalid_bucket_name_is_rejected(bucket: str) -> None:
     with pytest.raises(SettingsError, match="bucket"):
-        _parse("minio:9000", bucket)
+        _parse("http://minio:9000", bucket)
 
 
 def test_s3_requires_credentials() -> None:
     with pytest.raises(SettingsError, match="needs keys") as caught:
-        _parse("minio:9000", secret="")
+        _parse("http://minio:9000", secret="")
     assert caught.value.location == "MINIO_SECRET_KEY"
 
 
 def test_repr_hides_credentials() -> None:
-    shown = repr(_parse("minio:9000"))
+    shown = repr(_parse("http://minio:9000"))
     assert "s3cr3t" not in shown
     assert "k3y" not in shown

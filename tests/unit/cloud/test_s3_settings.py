@@ -49,7 +49,7 @@ def test_aws_endpoints_use_tls_and_their_own_region(endpoint, region, host):
         ("s3.amazonaws.com", "AWS_DEFAULT_REGION", "sa-east-1"),
         ("s3.eu-west-1.amazonaws.com", "AWS_REGION", "eu-west-1"),
         ("s3.eu-west-1.amazonaws.com", "SPRAWL_S3_REGION", "sa-east-1"),
-        ("minio:9000", "AWS_REGION", "us-east-1"),
+        ("http://minio:9000", "AWS_REGION", "us-east-1"),
     ],
 )
 def test_region_precedence(endpoint, variable, region):
@@ -61,12 +61,16 @@ def test_region_precedence(endpoint, variable, region):
     [
         ("minio:443", True),
         ("http://s3.amazonaws.com", False),
-        ("s3-proxy-1.eu-west-1.elb.amazonaws.com:9000", False),
-        ("ec2-1-2-3-4.compute-1.amazonaws.com:9000", False),
     ],
 )
 def test_tls_for_other_endpoints(endpoint, is_secure):
     assert place_of(endpoint, **KEYS).is_secure == is_secure
+
+
+@pytest.mark.parametrize("host", ["s3-proxy-1.eu-west-1.elb", "ec2-1-2-3-4.compute-1"])
+def test_other_amazon_hosts_need_a_scheme(host):
+    with pytest.raises(SettingsError, match="has no scheme"):
+        place_of(f"{host}.amazonaws.com:9000", **KEYS)
 
 
 def test_an_aws_session_token_is_not_mixed_with_other_keys():

@@ -59,6 +59,7 @@ def test_without_a_role_the_variables_are_left_to_eks(spec):
         ({"credentialsEndpoint": "https://sts.test:0"}, "credentialsEndpoint must be"),
         ({"bucket": "a"}, "invalid bucket"),
         ({"endpoint": "https://minio.test/data"}, "without a path"),
+        ({"endpoint": "minio.test:9000"}, "has no scheme"),
         ({"region": "EU West"}, "invalid"),
     ],
 )

@@ -30,6 +30,7 @@ from sprawl.cloud.store.objects import Store
 from sprawl.cloud.store.worker import open_store
 from sprawl.cloud.tools import sql, verify
 from sprawl.cloud.tools.progress import NO_PROGRESS, Progress
+from sprawl.cloud.tools.restore_transactions import PartialTransactionPolicy
 from sprawl.errors import ObjectDamaged, SettingsError
 from sprawl.limits import FAULTS_LISTED_MAX
 from sprawl.node.data.empty_bucket import accept_empty_bucket
@@ -141,7 +142,7 @@ def show_restored(
     *,
     mode: RestoreMode,
     skips: bool,
-    keeps_partial_transactions: bool,
+    partial_transactions: PartialTransactionPolicy,
 ) -> None:
     """Restore a data directory. With ``skips``, omit corrupt objects instead of failing."""
 
@@ -165,7 +166,7 @@ def show_restored(
             fault=fault,
             mode=mode,
             progress=source.new_progress(),
-            keeps_partial_transactions=keeps_partial_transactions,
+            partial_transactions=partial_transactions,
             warn=lambda text: out.print_stderr(f"warning: {text}"),
         )
     if found.hidden_records:
@@ -179,7 +180,7 @@ def show_restored(
             "if a version before 0.6.0 has compacted them since the recovery "
             "point, the keys of those messages are missing"
         )
-    if not (found.transactions_atomic or keeps_partial_transactions):
+    if not (found.transactions_atomic or partial_transactions == "keep"):
         out.print_stderr(
             "warning: transactions, if any, may be partially restored: some objects were skipped "
             "or do not record them, such as those that version 0.3.0 wrote"

@@ -13,7 +13,7 @@ from sprawl.cli.ctl.common.options import ParamType, SettingOption
 
 _PREFER_ENV_HELP: Final = "Prefer the environment variable: flags are visible in ps."
 SETTINGS: Final = {
-    "s3_endpoint": (("MINIO_ENDPOINT", "SPRAWL_S3_ENDPOINT"), "", "URL or host:port."),
+    "s3_endpoint": (("MINIO_ENDPOINT", "SPRAWL_S3_ENDPOINT"), "", "URL of the object store."),
     "s3_access_key": (("MINIO_ACCESS_KEY", "SPRAWL_S3_ACCESS_KEY"), "", _PREFER_ENV_HELP),
     "s3_secret_key": (("MINIO_SECRET_KEY", "SPRAWL_S3_SECRET_KEY"), "", _PREFER_ENV_HELP),
     "s3_session_token": (("SPRAWL_S3_SESSION_TOKEN",), "", _PREFER_ENV_HELP),

@@ -35,16 +35,21 @@ class RestoreTarget(NamedTuple):
 
     @contextmanager
     def confirmed(self, effects: str) -> Iterator[None]:
-        """Ask on a terminal unless a flag states the intention, or print ``effects`` afterwards."""
+        """Require a flag or an answer on a terminal, and print the ``effects`` of a takeover."""
         if self.rehearse and self.take_over:
             raise click.UsageError("--rehearse and --take-over exclude each other")
         notice = f"This is not a rehearsal (see --rehearse). {effects}"
-        if asks := not (self.rehearse or self.take_over) and is_interactive():
+        if not (self.rehearse or self.take_over):
+            if not is_interactive():
+                raise click.UsageError(
+                    "without a terminal, pass --rehearse to test the restore, or --take-over to "
+                    f"replace the original cluster. {effects}"
+                )
             print_stderr(notice)
             if not confirm("Replace the original cluster?"):
                 raise click.Abort
         yield
-        if not (self.rehearse or asks):
+        if self.take_over:
             print_stderr(notice)
 
     def print_start_command(self) -> None:
@@ -106,7 +111,7 @@ def _mode_options(command: Callable[..., None]) -> Callable[..., None]:
     take_over = click.option(
         "--take-over",
         is_flag=True,
-        help="Replace the original cluster. Without this or --rehearse, a terminal is asked first.",
+        help="Replace the original cluster. Without a terminal, this or --rehearse is required.",
     )
     pause = click.option(
         "--pause-webhooks", is_flag=True, help="Restore the push subscriptions as paused."

@@ -167,14 +167,20 @@ def verify(output: str, **bucket: Any) -> None:
     "--skip-damaged", is_flag=True, help="Skip and report missing and unreadable objects."
 )
 @click.option(
+    "--hide-partial-transactions",
+    is_flag=True,
+    help="Hide the transactions from after the recovery point, which may be only partly uploaded.",
+)
+@click.option(
     "--keep-partial-transactions",
     is_flag=True,
-    help="Also restore transactions that may be only partly uploaded.",
+    help="Restore those transactions. If there are any, one of these two options is required.",
 )
 @output_option
 def restore(
     target: RestoreTarget,
     skip_damaged: bool,
+    hide_partial_transactions: bool,
     keep_partial_transactions: bool,
     output: str,
     **bucket: Any,
@@ -186,6 +192,10 @@ def restore(
     """
     from sprawl.cli.ctl.admin.bucket_commands import Source, show_restored
 
+    if hide_partial_transactions and keep_partial_transactions:
+        raise click.UsageError(
+            "--hide-partial-transactions and --keep-partial-transactions exclude each other"
+        )
     with target.confirmed(_TAKEOVER_EFFECTS):
         show_restored(
             Source(**bucket),
@@ -195,7 +205,13 @@ def restore(
             output,
             mode=target.mode,
             skips=skip_damaged,
-            keeps_partial_transactions=keep_partial_transactions,
+            partial_transactions=(
+                "hide"
+                if hide_partial_transactions
+                else "keep"
+                if keep_partial_transactions
+                else "stop"
+            ),
         )
     if output == "table":
         target.print_start_command()
