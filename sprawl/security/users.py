@@ -1,6 +1,6 @@
 """The record of a user that is stored in the cluster. See ``docs/design/users.md``."""
 
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Mapping
 from typing import Final
 
 from msgspec import Struct, msgpack, structs
@@ -18,7 +18,9 @@ TOKEN_HASH_PREFIX: Final = "sha256:"  # noqa: S105
 ANONYMOUS_USER: Final = "ANONYMOUS"
 """The user of the clients of an anonymous Kafka listener."""
 
+# Kafka's tools need one request for each mechanism. Requests this close together are one change.
 _PASSWORD_CHANGE_S: Final = 600
+_TOKEN: Final = "token"  # noqa: S105
 _PREFIX_BY_KIND: Final = {"token": "", "certificate": CERTIFICATE_PREFIX, "jwt": JWT_PREFIX}
 
 
@@ -68,7 +70,7 @@ class UserRecord(Struct, frozen=True, omit_defaults=True, gc=False):
     previous: PreviousSecret | None = None
     expires_at_s: int | None = None
     older_secrets: tuple[str, ...] = ()
-    """The SCRAM mechanisms, or ``token``, that were kept when Kafka's API set another password."""
+    """The SCRAM mechanisms, or ``token``, that were kept when Kafka's API added a mechanism."""
     password_set_at_s: int = 0
     """When Kafka's API last set a password."""
 
@@ -101,18 +103,38 @@ def decode_user(value: bytes) -> UserRecord:
     return _decoder.decode(value)
 
 
-def older_secrets(record: UserRecord, changed: Collection[str], now_s: int) -> tuple[str, ...]:
-    """Return the secrets that may hold an earlier password once some mechanisms get a new one."""
-    mechanisms = {one.mechanism for one in record.verifiers}
-    kept = mechanisms.difference(changed)
-    is_replacement = not mechanisms.isdisjoint(changed)
-    # Kafka's tools may need one command for each mechanism.
-    is_continued = not set(record.older_secrets).isdisjoint(changed) or (
-        not is_replacement and now_s - record.password_set_at_s < _PASSWORD_CHANGE_S
+def with_verifiers(
+    record: UserRecord, changes: Mapping[str, Verifier | None], now_s: int
+) -> UserRecord:
+    """Set or delete the verifiers of some mechanisms. Replacing one ends the old password in all.
+
+    Verifiers of different mechanisms cannot be compared. Adding a mechanism keeps the others,
+    because their clients may still use the same password.
+    """
+    current = {one.mechanism: one for one in record.verifiers}
+    changed = {name for name, new in changes.items() if new not in (None, current.get(name))}
+    replaced, older = changed & current.keys(), set(record.older_secrets)
+    # Only Kafka's API can give a user a password that differs from its token.
+    is_token_password = bool(record.sha256 and current) and (
+        not record.password_set_at_s or _TOKEN in older
     )
-    if is_continued or not changed:
-        return tuple(one for one in record.older_secrets if one not in changed)
-    return tuple(sorted(kept | ({"token"} if record.sha256 and mechanisms else set())))
+    is_continued = now_s - record.password_set_at_s < _PASSWORD_CHANGE_S and replaced <= older
+    if changed and not is_continued:
+        older = current.keys() | ({_TOKEN} if is_token_password else set())
+    older -= changes.keys()
+    ended = older if replaced else set()
+    verifiers = tuple(
+        one for name, one in sorted({**current, **changes}.items()) if one and name not in ended
+    )
+    set_at_s = now_s if changed else record.password_set_at_s
+    return structs.replace(
+        record,
+        sha256="" if is_token_password and (replaced or not verifiers) else record.sha256,
+        verifiers=verifiers,
+        previous=None,
+        older_secrets=tuple(sorted(older - ended)) if verifiers else (),
+        password_set_at_s=set_at_s if verifiers else 0,
+    )
 
 
 def record_of_rule(rule: Rule) -> UserRecord:

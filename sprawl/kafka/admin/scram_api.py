@@ -7,7 +7,6 @@ from typing import Any, Final
 from kio.schema.describe_user_scram_credentials.v0.response import (
     DescribeUserScramCredentialsResult,
 )
-from msgspec.structs import replace
 
 from sprawl.broker.pacing import paced
 from sprawl.clock import SECOND_NS
@@ -21,7 +20,7 @@ from sprawl.kafka.rejection import Rejected, error_fields
 from sprawl.security import rights
 from sprawl.security.acls import ALL_USERS, Operation
 from sprawl.security.scram import Verifier
-from sprawl.security.users import CERTIFICATE_PREFIX, UserRecord, older_secrets
+from sprawl.security.users import CERTIFICATE_PREFIX, UserRecord, with_verifiers
 
 _MECHANISMS: Final = {1: "SCRAM-SHA-256", 2: "SCRAM-SHA-512"}
 _MECHANISM_IDS: Final = {name: number for number, name in _MECHANISMS.items()}
@@ -117,17 +116,7 @@ def _apply_changes(call: Call, record: UserRecord, changes: _Changes) -> UserRec
         # An admin can do more than any ACL allows.
         error = call.forbidden(f"change the password of {record.name!r} without the admin right")
         raise Rejected(ErrorCode.cluster_authorization_failed, error.detail)
-    current: _Changes = {one.mechanism: one for one in record.verifiers}
+    current = {one.mechanism for one in record.verifiers}
     if any(new is None and mechanism not in current for mechanism, new in changes.items()):
         raise Rejected(ErrorCode.resource_not_found, _NO_CREDENTIAL)
-    verifiers = tuple(one for _, one in sorted((current | changes).items()) if one is not None)
-    now_s = call.node.view.now_ns() // SECOND_NS
-    changed = [mechanism for mechanism, new in changes.items() if new is not None]
-    older = tuple(one for one in older_secrets(record, changed, now_s) if one not in changes)
-    return replace(
-        record,
-        verifiers=verifiers,
-        previous=None,
-        older_secrets=older if verifiers else (),
-        password_set_at_s=now_s if verifiers else 0,
-    )
+    return with_verifiers(record, changes, call.node.view.now_ns() // SECOND_NS)

@@ -10,6 +10,8 @@ from sprawl.security.auth_file import create_token
 from sprawl.security.principal import Principal
 from tests.support.kafka import acls
 from tests.support.kafka.deployment import unique
+from tests.support.kafka.nodes import connect
+from tests.support.kafka.scram import MECHANISMS, ScramClient
 from tests.support.nodes.sprawlctl import run_ctl
 from tests.support.polling import until
 from tests.support.security.users import login_status, send
@@ -110,10 +112,33 @@ def test_a_first_subscription_name_keeps_the_queues_of_its_user(secured):
     assert user.status("POST", "/v1/subscriptions/@:pull", wait_s=0) == 200
 
 
+def test_a_password_that_is_replaced_for_one_mechanism_ends_everywhere(secured):
+    name, node = unique("u"), secured.nodes[0]
+    leaked = secured.call("POST", "/v1/users", name=name, scram=True, monitor=True)["token"]
+
+    def logins(password):
+        with connect(node) as scram, connect(node) as plain:
+            assert not plain.call(17, 1, {"mechanism": "PLAIN"}).error_code
+            return [
+                not ScramClient(name, password).login(scram).error_code,
+                not plain.call(36, 2, {"auth_bytes": f"\0{name}\0{password}".encode()}).error_code,
+            ]
+
+    assert logins(leaked) == [True, True]
+    with secured.kafka() as wire:
+        assert not acls.set_password(wire, name, "new", 512)
+        assert logins(leaked) == [False, False] and login_status(node, leaked) == 401
+        assert logins("new") == [False, True]
+        assert not acls.set_password(wire, name, "new", 256)
+    assert logins("new") == [True, True]
+    assert secured.call("GET", f"/v1/users/{name}")["scram"] == list(MECHANISMS)
+
+
 def test_doctor_names_a_user_whose_old_password_still_works(secured):
     name = unique("u")
     secured.admin.create(secured.nodes[0], name, password="leaked", monitor=True)
     with secured.kafka() as wire:
+        wire.call(acls.ALTER_SCRAM, 0, {"deletions": [{"name": name, "mechanism": 1}]})
         assert not acls.set_password(wire, name, "new")
     assert (
         f"user {name} has a new password, but its older SCRAM-SHA-512"

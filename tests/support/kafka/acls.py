@@ -79,20 +79,19 @@ def delete_acls(wire, **wanted):
     )
 
 
-def upsertion(user, password):
+def upsertion(user, password, bits=256):
     salt = b"0123456789abcdef"
-    salted = hashlib.pbkdf2_hmac("sha256", password.encode(), salt, 4096)
+    salted = hashlib.pbkdf2_hmac(f"sha{bits}", password.encode(), salt, 4096)
     return {
         "name": user,
-        "mechanism": 1,
+        "mechanism": {256: 1, 512: 2}[bits],
         "iterations": 4096,
         "salt": salt,
         "salted_password": salted,
     }
 
 
-def set_password(wire, user, password):
-    """Set a SCRAM-SHA-256 credential, and return the error code."""
-    return (
-        wire.call(ALTER_SCRAM, 0, {"upsertions": [upsertion(user, password)]}).results[0].error_code
-    )
+def set_password(wire, user, password, bits=256):
+    """Set a SCRAM-SHA-256 or SCRAM-SHA-512 credential, and return the error code."""
+    request = {"upsertions": [upsertion(user, password, bits)]}
+    return wire.call(ALTER_SCRAM, 0, request).results[0].error_code

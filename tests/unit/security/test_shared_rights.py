@@ -12,7 +12,7 @@ from sprawl.security.claims import merge_rights
 from sprawl.security.principal import Principal
 from sprawl.security.rules import generate_token, hash_token, parse_rules
 from sprawl.security.scram import Verifier
-from sprawl.security.users import UserRecord, older_secrets
+from sprawl.security.users import UserRecord, with_verifiers
 from tests.support.kafka.acls import binding
 
 SHA256, SHA512 = "SCRAM-SHA-256", "SCRAM-SHA-512"
@@ -51,21 +51,52 @@ def test_a_subject_cannot_contain_its_delimiter(subject, is_granted):
     assert rights.owns_subscription(merge_rights(subject, 0, [rule]), "ann-b-1") == is_granted
 
 
+def verifier(mechanism, password):
+    return Verifier.mock(mechanism, password, b"key")
+
+
+def verifiers(passwords):
+    return tuple(verifier(*one) for one in passwords.items())
+
+
+BOTH, LATER = {SHA256: "old", SHA512: "old"}, None
+
+
 @pytest.mark.parametrize(
-    ("present", "fields", "changed", "older"),
+    ("start", "requests", "passwords", "older"),
     [
-        ([], {}, [SHA512], ()),
-        ([SHA256, SHA512], {}, [SHA512], (SHA256,)),
-        ([SHA256, SHA512], {}, [SHA256, SHA512], ()),
-        ([SHA256, SHA512], {"older_secrets": (SHA256,)}, [SHA256], ()),
-        ([SHA256, SHA512], {"sha256": "x"}, [SHA256, SHA512], ("token",)),
-        ([SHA256], {}, [SHA512], (SHA256,)),
-        ([SHA256], {"password_set_at_s": 9_990}, [SHA512], ()),
+        (BOTH, [{SHA512: "new"}], {SHA512: "new"}, ()),
+        (BOTH, [{SHA256: "a", SHA512: "a"}], {SHA256: "a", SHA512: "a"}, ()),
+        (BOTH, [{SHA256: "a"}, {SHA512: "a"}], {SHA256: "a", SHA512: "a"}, ()),
+        (BOTH, [{SHA256: "a"}, {SHA512: "a"}, {SHA512: "a"}], {SHA256: "a", SHA512: "a"}, ()),
+        (BOTH, [{SHA256: "a"}, {SHA512: "a"}, {SHA256: "b"}], {SHA256: "b"}, ()),
+        (BOTH, [{SHA256: None}], {SHA512: "old"}, ()),
+        ({}, [{SHA256: "a"}, {SHA512: "a"}], {SHA256: "a", SHA512: "a"}, ()),
+        ({SHA512: "old"}, [{SHA256: "a"}], {SHA256: "a", SHA512: "old"}, (SHA512,)),
+        ({SHA512: "old"}, [{SHA256: "a"}, {SHA512: "a"}], {SHA256: "a", SHA512: "a"}, ()),
+        ({SHA512: "old"}, [{SHA256: "old"}, LATER, {SHA512: "a"}], {SHA512: "a"}, ()),
     ],
 )
-def test_secrets_that_a_new_password_leaves_valid(present, fields, changed, older):
-    verifiers = tuple(Verifier.mock(one, "u", b"key") for one in present)
-    assert older_secrets(UserRecord("u", verifiers=verifiers, **fields), changed, 10_000) == older
+def test_a_replaced_password_ends_in_every_mechanism(start, requests, passwords, older):
+    record, now_s = UserRecord("u", verifiers=verifiers(start)), 10_000
+    for request in requests:
+        now_s += 3_600 if request is LATER else 1
+        changes = {name: text and verifier(name, text) for name, text in (request or {}).items()}
+        record = with_verifiers(record, changes, now_s)
+    assert record.verifiers == verifiers(passwords)
+    assert record.older_secrets == older
+
+
+def test_a_token_ends_with_the_password_only_if_it_was_that_password():
+    first, second = ({SHA256: verifier(SHA256, one)} for one in "ab")
+    shared = UserRecord("u", sha256="x", verifiers=verifiers(BOTH))
+    assert not with_verifiers(shared, first, 10_000).sha256
+    assert (halved := with_verifiers(shared, {SHA512: None}, 10_000)).sha256
+    assert not with_verifiers(halved, first, 10_001).sha256
+    assert not with_verifiers(halved, {SHA256: None}, 10_001).sha256
+    separate = with_verifiers(UserRecord("u", sha256="x"), first, 10_000)
+    assert with_verifiers(separate, second, 20_000).sha256
+    assert with_verifiers(separate, {SHA256: None}, 20_000).sha256
 
 
 def test_logs_mask_tokens_but_not_metric_names():
