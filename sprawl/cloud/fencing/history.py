@@ -131,8 +131,8 @@ async def replace_marker(
 ) -> None:
     """Make the marker name ``history`` and require at least ``level``, if it names ``owner``.
 
-    The write is conditional, so a takeover and an upgrade cannot undo each other. Raises
-    Unavailable if the marker names another log or changes meanwhile.
+    Where the store supports conditional writes, a takeover and an upgrade cannot undo each other.
+    Raises Unavailable if the marker names another log or changes meanwhile.
     """
     stored = bytes(await remote.get(prefix + HISTORY_KEY))
     found, stored_level = _parse_marker(remote, stored)

@@ -262,10 +262,11 @@ class S3Store:
         self._call(f"put {key}", deadline, put)
         return None
 
-    def _test_crc32c(self, key: str, data: Bytes, deadline: Deadline) -> bool:
+    def _test_crc32c(self, key: str, data: Bytes, deadline: Deadline) -> bool | None:
         """Return whether the server rejects ``data`` with a wrong CRC-32C, but not with its own.
 
-        Nothing is retried, because some servers report a mismatch as an internal error.
+        Nothing is retried, because some servers report a mismatch as an internal error. After
+        any other transient failure the result is None, so the next small object repeats the test.
         """
 
         def is_accepted(crc32c: int) -> bool:
@@ -285,6 +286,8 @@ class S3Store:
                 lambda: not is_accepted(crc32c ^ 1) and is_accepted(crc32c),
                 retries=False,
             )
+        except StoreUnreachable:
+            return False if self._attempt.status == 500 else None
         except SprawlError:
             return False
 

@@ -125,6 +125,15 @@ def test_other_servers_are_read_back(proxied: Store, proxy: S3Proxy, fault) -> N
 
 
 @pytest.mark.needs("minio")
+def test_a_transient_failure_does_not_end_verification(proxied: Store, proxy: S3Proxy) -> None:
+    put_and_verify(proxied, "segment", LARGE, soon())
+    proxy.add(Rule(status(503, "SlowDown"), "PUT"))
+    put_and_verify(proxied, "manifest", b"manifest", soon())
+    upload_first_build(proxied)
+    assert methods_of_upload(proxied, proxy) == ["PUT", "HEAD"]
+
+
+@pytest.mark.needs("minio")
 def test_an_object_without_a_stored_checksum_is_read_back(proxied: Store, proxy: S3Proxy) -> None:
     async def hide_checksum(exchange: Exchange) -> None:
         head, _ = await exchange.forward()
