@@ -219,6 +219,8 @@ def _update_admin_urls(folder: Path, before: Sequence[NodePlan], after: Sequence
 def renew_certificates(folder: Path, days: int) -> list[Path]:
     """Reissue each node's certificate with its existing key and return the paths. Raises OSError."""
     _, renewed = _reissue_all(folder, days)
+    # The whole folder is usually copied to the hosts next, so its settings must be valid.
+    _read_node_settings(folder)
     _replace_certificates(renewed)
     return list(renewed)
 
