@@ -10,6 +10,7 @@ from msgspec import msgpack
 from sprawl._native import EntryMerger, StartOffsets, summarize_entries
 from sprawl.backup.archive import ENTRIES_PREFIX, STATES_FILE, Digest, summary_name, write_file
 from sprawl.backup.base import BaseBackup
+from sprawl.backup.feature_level import LEVEL_STATE
 from sprawl.backup.state_files import write_states
 from sprawl.limits import MIB, SLOTS_COUNT, WINDOW_BYTES
 from sprawl.log.checkpoint.publisher_ids import IMPORTED_WINDOW, PUBLISHER_ID_STATE
@@ -62,7 +63,11 @@ class MergedLog:
     def put_states(self, node_id: str, states: Iterable[tuple[bytes, bytes]]) -> None:
         """Store a page of a leader's state records."""
         self._store.environment.grow_map_if_needed()
-        self._store.state.put({self._unique_key(node_id, name): value for name, value in states})
+        records = {self._unique_key(node_id, name): value for name, value in states}
+        if LEVEL_STATE in records and (earlier := self._store.state.get(LEVEL_STATE)):
+            # The levels of the leaders differ while an upgrade is finalized.
+            records[LEVEL_STATE] = max(records[LEVEL_STATE], earlier, key=int)
+        self._store.state.put(records)
 
     def _unique_key(self, node_id: str, name: bytes) -> bytes:
         for prefix in (DEDUP_STATE, PUBLISHER_ID_STATE):

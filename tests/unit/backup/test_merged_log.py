@@ -4,6 +4,7 @@ import pytest
 
 from sprawl._native import encode_batch, encode_envelope
 from sprawl.backup.archive import ENTRIES_PREFIX
+from sprawl.backup.feature_level import LEVEL_STATE
 from sprawl.backup.merged_log import MergedLog
 from sprawl.errors import LogDamaged
 from sprawl.limits import MIB
@@ -42,3 +43,11 @@ def test_a_page_is_split_into_windows_at_entries(tmp_path):
 def test_a_corrupt_page_is_rejected(tmp_path, change):
     with pytest.raises(LogDamaged, match="corrupted in transit"):
         merged_windows(tmp_path, {}, [change(entry(1, 1, 10) + entry(1, 2, 20))])
+
+
+def test_the_highest_level_of_the_leaders_labels_the_backup(tmp_path):
+    with open_store(tmp_path, name="scratch") as store:
+        log = MergedLog(tmp_path, store, {}, 0)
+        for node_id, level in (("a", b"12"), ("b", b"13"), ("c", b"12")):
+            log.put_states(node_id, [(LEVEL_STATE, level)])
+        assert store.state.get(LEVEL_STATE) == b"13"
