@@ -21,10 +21,17 @@ def hold_image(resource: Json, stateful_set: Json | None, pods: Iterable[Json]) 
     cluster, status = Cluster.from_resource(resource), resource.get("status", {})
     # A node before 0.6.0 reports no level.
     is_too_old = status.get("nodeIds") and status.get("featureLevel", 0) < BASE_FEATURE_LEVEL
-    if stateful_set and is_too_old and any(pod["status"].get("phase") == "Running" for pod in pods):
+    if stateful_set and is_too_old and any(map(_is_running, pods)):
         image = stateful_set["spec"]["template"]["spec"]["containers"][0]["image"]
         return replace(cluster, spec=cluster.spec | {"image": image})
     return cluster
+
+
+def _is_running(pod: Json) -> bool:
+    """Return whether a pod's node runs. A pod in a crash loop has the phase ``Running`` too."""
+    containers = pod["status"].get("containerStatuses", [])
+    is_waiting = any("waiting" in container.get("state", {}) for container in containers)
+    return pod["status"].get("phase") == "Running" and not is_waiting
 
 
 def describe_refusal(image: str) -> str:

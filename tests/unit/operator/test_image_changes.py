@@ -30,6 +30,7 @@ class Deployment:
     def __init__(self, monkeypatch, version, level):
         self.version, self.level = version, level
         self.phase, self.stateful_set = "Running", None
+        self.container = {"state": {"running": {}}}
         metadata = {"name": "c", "namespace": "default", "uid": "uid", "generation": 1}
         self.resource = {
             "apiVersion": "v1",
@@ -68,7 +69,12 @@ class Deployment:
             {
                 "metadata": {"name": f"c-{n}", "uid": str(n), "labels": labels},
                 "spec": {},
-                "status": {"phase": self.phase, "podIP": f"n{n}", "conditions": [ready]},
+                "status": {
+                    "phase": self.phase,
+                    "podIP": f"n{n}",
+                    "conditions": [ready],
+                    "containerStatuses": [self.container],
+                },
             }
             for n in range(3 if self.phase else 0)
         ]
@@ -150,6 +156,13 @@ async def test_a_full_stop_releases_a_refused_image(deploy):
     deployment.phase, deployment.stateful_set["spec"]["replicas"] = None, 0
     assert (await deployment.reconcile())["reason"] == "Scaling"
     assert (deployment.stateful_set["spec"]["replicas"], deployment.images) == (3, {_NEW})
+
+
+async def test_an_image_that_crashes_after_a_full_stop_can_be_corrected(deploy):
+    deployment = await deploy("0.5.0", None)
+    deployment.container = {"state": {"waiting": {"reason": "CrashLoopBackOff"}}}
+    await deployment.reconcile(image=_NEW)
+    assert deployment.images == {_NEW}
 
 
 async def test_the_image_of_a_cluster_that_has_never_run_can_be_corrected(monkeypatch):
