@@ -32,7 +32,7 @@ MIRROR_ERROR_LENGTH_MAX: Final = 1_000
 MIRROR_RECORDS_MAX: Final = 200_000
 # Bytes that a compressed batch may inflate to.
 INFLATED_BYTES_MAX: Final = 64 * MIB
-# Compression ratio of a large WebSocket frame, or of a batch while older nodes are in the cluster.
+# Compression ratio of a large WebSocket frame, and of the batches that clients compress.
 INFLATED_RATIO_MAX: Final = 100
 # Total decompressed bytes of one request body. Decompression blocks the event loop.
 BODY_INFLATED_BYTES_MAX: Final = 128 * MIB
@@ -79,7 +79,7 @@ SUBSCRIPTION_LEASES_MAX: Final = 50_000
 SUBSCRIPTION_LEASES_DEFAULT: Final = 20_000
 # Highest `max_in_flight_per_key`, and the leases that fit in a short progress record.
 SUBSCRIPTION_IN_FLIGHT_MAX: Final = 2_000
-# Messages that one progress record lists. Retries reach this only while a node runs 0.3.0.
+# Messages that one progress record lists.
 SUBSCRIPTION_OPEN_MAX: Final = 64_000
 # Rejected dead letters per subscription and partition that do not count towards `max_in_flight`.
 SUBSCRIPTION_PARKED_DEAD_MAX: Final = 1_000

@@ -66,7 +66,7 @@ def cluster_secrets(settings: Settings) -> tuple[bytes, ...]:
                 code="directory_unreadable",
             )
         if data.startswith(BOM_UTF8) and text.splitlines()[0].strip():
-            # Earlier releases accept only the secret with its mark; see ``accepted_secrets``.
+            # A peer of 0.6.0 signs with the secret with its mark; see ``accepted_secrets``.
             text = BYTE_ORDER_MARK + text
         lines += text.splitlines()
     secrets = dict.fromkeys(line.strip() for line in lines)

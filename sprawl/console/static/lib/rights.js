@@ -36,9 +36,8 @@ export function useRights() {
     return { consume, manage, own, deadLetters: consume && (read(config.dead_letter) || (own && config.dead_letter === `${name}.dead`)) };
   }
   const monitor = admin || (checkAcls(caller, "cluster", "kafka-cluster", "describe") ?? caller.monitor);
-  // During a rolling upgrade, an older node omits these rights.
-  const fetch = allows([...caller.read, ...(caller.fetch ?? [])], "read");
-  const managed = caller.manage ?? [];
+  const fetch = allows([...caller.read, ...caller.fetch], "read");
+  const managed = caller.manage;
   const [manage, managesTopics] = [allows(managed, "all"), admin || managed.length > 0];
   return { caller, admin, monitor, read, fetch, publish: allows(caller.publish, "write"), manage, managesTopics, subscription };
 }

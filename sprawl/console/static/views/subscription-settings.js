@@ -2,7 +2,7 @@
 // Shows, creates and edits the settings of a subscription.
 import { Card } from "../components/page.js";
 import { SettingsButton, SettingsList } from "../components/settings-form.js";
-import { get, request, subscriptionPath } from "../lib/api.js";
+import { request, subscriptionPath } from "../lib/api.js";
 import { html } from "../lib/preact.js";
 import { useRights } from "../lib/rights.js";
 import { link, navigate } from "../lib/router.js";
@@ -150,19 +150,11 @@ export function EditSubscription({ subscription: { name, config }, reload }) {
   const settings = [TOPICS, start, ...deliverySettings(useRights().admin)];
   /** @param {Changes} changes */
   async function save(changes) {
-    await patch(name, changes, {}).catch(async (/** @type {RequestError} */ error) => {
-      // During an upgrade, the subscription's owner may need all settings.
-      if (error.problem?.code !== "method_not_allowed") throw error;
-      const current = await get(subscriptionPath(name));
-      await put(name, current.config, changes, { replace: true });
-    });
+    await patch(name, changes, {});
     reload();
   }
   const check = (/** @type {Changes} */ changes) =>
-    patch(name, changes, { dry_run: true }).then(({ warnings }) => warnings, (/** @type {RequestError} */ error) => {
-      if (error.problem?.code === "method_not_allowed") return [];
-      throw error;
-    });
+    patch(name, changes, { dry_run: true }).then(({ warnings }) => warnings);
   return html`<${SettingsButton} label="Edit" title="Edit subscription" ...${{ settings, config, save, check }} />`;
 }
 

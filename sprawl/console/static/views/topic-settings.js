@@ -101,11 +101,7 @@ export function EditTopic({ topic: { name, config }, reload }) {
     request("PUT", topicPath(name), { query: { mode: "update" }, body: applyChanges({}, changes) }).then(reload);
   const check = (/** @type {Changes} */ changes) =>
     request("PUT", topicPath(name), { query: { dry_run: true }, body: applyChanges({}, changes) })
-      .then((topic) => topic.warnings ?? [], (/** @type {RequestError} */ error) => {
-        // During an upgrade, the topic's leader may not know the parameter.
-        if (error.problem?.code === "invalid_parameter") return [];
-        throw error;
-      });
+      .then((topic) => topic.warnings ?? []);
   return html`<${SettingsButton} label="Edit" title="Edit topic" settings=${SETTINGS} config=${config} save=${save} check=${check} />`;
 }
 
