@@ -31,6 +31,8 @@ RUN useradd --system --uid 10001 --user-group --home-dir /data --shell /usr/sbin
 COPY --from=build /app /app
 ENV PATH=/app:/usr/local/bin:/usr/bin:/bin
 ENV SPRAWL_DATA_DIR=/data
+# Every client is on another host, so publishing a port is what decides who can connect.
+ENV SPRAWL_HTTP_ADDR=0.0.0.0
 WORKDIR /data
 VOLUME /data
 USER 10001:10001

@@ -1180,6 +1180,9 @@ class Engine:
         Requests for its other led slots wait. Unless ``by_name``, all go to the coordinator.
         """
 
+    def set_allowed_hosts(self, patterns: Sequence[str]) -> None:
+        """Set the names that pass ``Connection.check_hosts``. A leading ``*`` matches any prefix."""
+
     def set_trusted_proxies(self, networks: Sequence[tuple[str, int]]) -> None:
         """Set the address and prefix length of each network of trusted reverse proxies."""
 
@@ -2380,6 +2383,9 @@ class Connection:
 
     def trust_proxy(self, address: str) -> None:
         """Use the ``X-Forwarded-For`` header of each request. ``address`` is the peer's."""
+
+    def check_hosts(self, is_local: bool) -> None:
+        """Reject requests with an unknown ``Host``: all if ``is_local``, else those with ``Origin``."""
 
     def require_login(self) -> None:
         """Enable access checks, and authenticate the credential of the next request."""

@@ -7,6 +7,7 @@ use crate::state::EngineState;
 use pyo3::prelude::*;
 use pyo3::types::{PyBool, PyBytes, PyString, PyTuple};
 use sprawl_core::access::Denial;
+use sprawl_core::edge::allowed_hosts::HostCheck;
 use sprawl_core::edge::rate_limits::Address;
 use sprawl_core::edge::{self, Denied, Step, Verdict};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -223,6 +224,10 @@ impl Connection {
     fn trust_proxy(&self, address: &str) -> PyResult<()> {
         self.lock().trust_proxy(address.parse()?);
         Ok(())
+    }
+
+    fn check_hosts(&self, is_local: bool) {
+        self.lock().host_check = Some(if is_local { HostCheck::All } else { HostCheck::WithOrigin });
     }
 
     fn require_login(&self) {

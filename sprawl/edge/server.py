@@ -6,16 +6,19 @@ reports its state.
 
 import asyncio
 import logging
+import time
 from collections.abc import Callable, Sequence
 from functools import partial
 from socket import socket
-from typing import Any, Final
+from typing import Final
 
 from sprawl import jobs
+from sprawl._hot.protocol import Protocol
+from sprawl._native import Connection as NativeConnection
 from sprawl.broker.local_broker import LocalBroker
 from sprawl.client.http import Connection
 from sprawl.clock import until_next_tick
-from sprawl.edge.access.authentication import GuardFactory
+from sprawl.edge.access.authentication import ConnectionGuard, GuardFactory, OtherHostGuard
 from sprawl.edge.access.client_addresses import ClientAddresses
 from sprawl.edge.access.cors import CorsConnection, with_preflights
 from sprawl.edge.access.health_port import HealthPortGuards
@@ -51,7 +54,11 @@ _log: Final = logging.getLogger("sprawl.edge")
 
 
 class EdgeServer:
-    """Serves the HTTP and health ports of one node. It also starts and stops the ``broker``."""
+    """Serves the HTTP and health ports of one node. It also starts and stops the ``broker``.
+
+    With a ``host_only_reason``, clients on other hosts get it as a 403. With ``allowed_hosts``, the
+    ports without TLS check the ``Host`` header.
+    """
 
     def __init__(
         self,
@@ -64,6 +71,8 @@ class EdgeServer:
         certificate: ServerCertificate | None = None,
         cors_origins: tuple[str, ...] = (),
         client_addresses: ClientAddresses | None = None,
+        host_only_reason: str = "",
+        allowed_hosts: tuple[str, ...] = (),
     ) -> None:
         self._broker = broker
         self._node_view = view = broker.view
@@ -76,6 +85,9 @@ class EdgeServer:
         self._cors_origins = cors_origins
         self._tls_acceptor: TlsAcceptor | None = None
         self._client_addresses = client_addresses or ClientAddresses()
+        self._host_only_reason = host_only_reason
+        self._allowed_hosts = allowed_hosts
+        broker.engine.set_allowed_hosts(allowed_hosts)
         self._guard_factory = GuardFactory(
             broker.authenticator, view.node_id, view.now_ns, broker.operations.principal_for_peer
         )
@@ -145,6 +157,7 @@ class EdgeServer:
             self._guard_factory.sessions,
             self._certificate,
             self._client_addresses.client_address,
+            self._client_addresses.is_own_host,
         )
 
     def _trust_proxies(self, listener: Listener) -> None:
@@ -240,9 +253,23 @@ class EdgeServer:
                 self._guard_factory, requires_client=self._certificate.requires_client
             )
 
-        def on_connection(*arguments: Any) -> Any:
+        # A browser that has verified the certificate cannot have been misled by DNS.
+        checks_hosts = bool(self._allowed_hosts) and (is_health_port or self._certificate is None)
+
+        def on_connection(
+            protocol: Protocol, native: NativeConnection, transport: asyncio.BaseTransport
+        ) -> ConnectionGuard | None:
             self._idle_timer.interrupt()
-            return guards.new_guard(*arguments)
+            reason = self._host_only_reason
+            # A forwarded request was checked by the client's node.
+            if (reason or checks_hosts) and not protocol.is_forwarded:
+                peer = transport.get_extra_info("peername") or ("",)
+                is_local = self._client_addresses.is_own_host(peer[0], time.monotonic_ns())
+                if reason and not is_local:
+                    return OtherHostGuard(self._guard_factory, protocol, native, reason)
+                if checks_hosts:
+                    native.check_hosts(is_local)
+            return guards.new_guard(protocol, native, transport)
 
         listener.use_guards(on_connection)
         dispatcher.attach(listener)

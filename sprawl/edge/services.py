@@ -20,3 +20,4 @@ class Services:
     sessions: Sessions | None
     certificate: ServerCertificate | None
     client_address: Callable[[str, int], str]
+    is_own_host: Callable[[str, int], bool]

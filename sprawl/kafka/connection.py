@@ -53,6 +53,8 @@ class Connection(asyncio.BufferedProtocol):
         registry: set[Connection],
         log_close: Callable[[str, str], None],
         log_rejection: Callable[[str, str], None],
+        *,
+        host_only_reason: str = "",
     ) -> None:
         self._services: Final = services
         self._dispatcher: Final = dispatcher
@@ -65,6 +67,7 @@ class Connection(asyncio.BufferedProtocol):
         self._registry: Final = registry
         self._log_close: Final = log_close
         self._log_rejection: Final = log_rejection
+        self._host_only_reason: Final = host_only_reason
         self._now_ns: Final = services.broker.view.now_ns
         self._task: asyncio.Future[Any] | None = None
         self._commits_pending = 0
@@ -100,11 +103,18 @@ class Connection(asyncio.BufferedProtocol):
         return bool(self._native.buffered) or self._native.is_streaming
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Apply the connection limits, and authenticate a client certificate."""
+        """Check the client's host and the connection limits, and authenticate a client certificate."""
         services = self._services
         self._transport = cast("asyncio.Transport", transport)
         peer = transport.get_extra_info("peername")
         address = services.client_address(peer[0], time.monotonic_ns()) if peer else "unknown"
+        if self._host_only_reason and not (
+            peer and services.is_own_host(peer[0], time.monotonic_ns())
+        ):
+            # The first response of the protocol has no field for an error message.
+            self._log_close(address, self._host_only_reason)
+            self.abort()
+            return
         if not services.caps.admit(address, is_http=False):
             self._log_close(address, "too many connections")
             self.abort()

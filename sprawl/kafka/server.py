@@ -75,6 +75,7 @@ class KafkaServer:
                 self._connections,
                 self._log_close,
                 self._log_rejection,
+                host_only_reason=listener.host_only_reason,
             )
 
         if not listener.uses_tls:

@@ -44,6 +44,7 @@ from sprawl.node.tasks import Tasks
 from sprawl.node.view import LiveView
 from sprawl.node.wiring.build import build_components, load_cluster
 from sprawl.settings import Loaded, Settings
+from sprawl.settings.exposure import host_only_reason
 from sprawl.settings.show import changes
 
 if TYPE_CHECKING:
@@ -332,7 +333,9 @@ class Node:
             "data in %s, %s", view.disk_path, tiers_line(view), extra=_identity_log_fields(view)
         )
         warning = exposure_warning(view.settings, f"{self._display_address()}:{view.http_port}")
-        if warning and not is_loopback(http_addr):
+        if reason := host_only_reason(view.settings):
+            _log.info(reason)
+        elif warning and not is_loopback(http_addr):
             _log.warning(warning)
         for listener in view.kafka_listeners:
             if warning := kafka_exposure_warning(view.settings, listener):

@@ -10,6 +10,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from sprawl.errors import SettingsError
+from sprawl.settings.exposure import host_only_reason
 from sprawl.settings.kinds import invalid_setting
 from sprawl.settings.table import TABLE, Settings
 
@@ -36,6 +37,7 @@ class KafkaListener:
         advertised: The ``host:port`` that clients are given. Until the port is bound, it may be
             empty or only a host.
         is_anonymous: Clients need no credential, even if the node has an auth file.
+        host_only_reason: Why clients on other hosts are rejected, or empty if they are served.
     """
 
     name: str
@@ -44,6 +46,7 @@ class KafkaListener:
     advertised: str
     protocol: str
     is_anonymous: bool = False
+    host_only_reason: str = ""
 
     @property
     def uses_tls(self) -> bool:
@@ -63,17 +66,23 @@ def kafka_listeners(settings: Settings) -> list[KafkaListener]:
     default = ("SASL_" if settings.auth_file else "") + (
         "SSL" if settings.tls_cert else "PLAINTEXT"
     )
-    listeners = []
+    listeners, reason = [], host_only_reason(settings, is_http=False)
     if port := settings.kafka_port:
         address = settings.kafka_advertise_addr
-        listeners.append(KafkaListener("", settings.http_addr, port, address, default))
+        listeners.append(
+            KafkaListener("", settings.http_addr, port, address, default, host_only_reason=reason)
+        )
     for name, address in addresses.items():
         if endpoint := advertised.get(name, ""):
             source = _source(settings, "kafka_advertised_listeners")
             endpoint = str(TABLE["kafka_advertise_addr"].parse(endpoint, source))
         protocol = protocols.get(name, name if name in _PROTOCOLS else default).upper()
         host, port = _bind_address(settings, address)
-        listener = KafkaListener(name, host, port, endpoint, protocol, name in anonymous)
+        # A listener's own bind address opens it, as -httpAddr does.
+        own_reason = reason if address.startswith(":") else ""
+        listener = KafkaListener(
+            name, host, port, endpoint, protocol, name in anonymous, own_reason
+        )
         if problem := _security_problem(settings, listener):
             raise SettingsError(f"Kafka listener {name} uses {protocol}, {problem}")
         listeners.append(listener)

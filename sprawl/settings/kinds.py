@@ -34,6 +34,7 @@ Kind = Literal[
     "seeds",
     "hosts",
     "networks",
+    "domains",
     "origins",
     "proxy",
     "identity",
@@ -268,6 +269,16 @@ def _is_host(text: str) -> bool:
     return True
 
 
+def _parse_domains(_: Setting, text: str) -> tuple[str, ...]:
+    parts = _split_list(text)
+    if not all(re.fullmatch(r"\*|(\*\.)?[\w-][\w.-]*", part, re.ASCII) for part in parts):
+        raise ValueError(
+            "is not * or a list of names such as sprawl.example.com or *.example.com; "
+            "omit the scheme and the port"
+        )
+    return parts
+
+
 def _parse_networks(_: Setting, text: str) -> tuple[str, ...]:
     from ipaddress import ip_network
 
@@ -325,6 +336,7 @@ _PARSERS: Final[Mapping[Kind, Callable[[Setting, str], Value]]] = {
     "list": lambda setting, text: tuple(_parse_text(setting, one) for one in _split_list(text)),
     "seeds": _parse_seeds,
     "hosts": _parse_hosts,
+    "domains": _parse_domains,
     "origins": lambda _, text: tuple(map(normalize_origin, _split_list(text))),
     "networks": _parse_networks,
     "proxy": _parse_proxy,

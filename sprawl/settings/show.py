@@ -17,6 +17,7 @@ UNSET_DIFFERS: Final = frozenset(
         "disk_max_size",
         "disk_to_cloud_size",
         "health_port",
+        "http_addr",
         "memory_max_size",
         "s3_region",
         "topics_max",
@@ -27,7 +28,7 @@ UNSET_DIFFERS: Final = frozenset(
 # A placeholder and a short description for each setting that ``-help`` lists.
 _COMMON_SETTINGS: Final = {
     "http_port": ("PORT", "HTTP API and web console"),
-    "http_addr": ("ADDRESS", "127.0.0.1 keeps HTTP private"),
+    "http_addr": ("ADDRESS", "0.0.0.0 opens an unsecured node to other hosts"),
     "kafka_port": ("PORT", "accept Kafka clients, usually on 9092"),
     "bind_port": ("PORT", "traffic between nodes"),
     "seeds": ("HOST:PORT,...", "join the cluster of these nodes, by their -bindPort"),

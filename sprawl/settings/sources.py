@@ -38,7 +38,7 @@ _SETTING_BY_KEY: Final[Mapping[str, Setting]] = {
 _SETTING_BY_VARIABLE: Final[Mapping[str, Setting]] = {
     variable: row for row in TABLE.values() for variable in row.variables
 }
-_LIST_KINDS: Final = ("list", "seeds", "hosts", "networks", "origins")
+_LIST_KINDS: Final = ("list", "seeds", "hosts", "networks", "domains", "origins")
 _NUMERIC_KINDS: Final = ("integer", "size", "bandwidth", "number", "percentage", "duration")
 _KUBERNETES_SERVICE_VARIABLE_PATTERN: Final = re.compile(
     r"_SERVICE_HOST$|_SERVICE_PORT(_|$)|_PORT(_|$)"

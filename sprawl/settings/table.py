@@ -75,7 +75,11 @@ class Settings:
         "", "address", "address advertised to other nodes", "SPRAWL_ADVERTISE_ADDR"
     )
     http_addr: str = _option(
-        "0.0.0.0", "address", "HTTP bind address", "SPRAWL_HTTP_ADDR", "HTTP_ADDR"
+        "0.0.0.0",
+        "address",
+        "HTTP bind address; if unset, other hosts need authentication and TLS",
+        "SPRAWL_HTTP_ADDR",
+        "HTTP_ADDR",
     )
     http_port: int = _port(8080, "HTTP API port; 0 picks a free port", "SPRAWL_HTTP_PORT", low=0)
     health_port: int = _port(
@@ -492,8 +496,14 @@ class Settings:
     trust_gateway: bool = _option(
         False,
         "boolean",
-        "allow host-only operations from the default gateway, which is a container's host",
+        "treat the default gateway, which is a container's host, as the node's own host",
         "SPRAWL_TRUST_GATEWAY",
+    )
+    http_hosts: tuple[str, ...] = _option(
+        (),
+        "domains",
+        "public host names of a node without authentication, as NAME,*.DOMAIN,... or *",
+        "SPRAWL_HTTP_HOSTS",
     )
     cors_origins: tuple[str, ...] = _option(
         (),

@@ -23,6 +23,7 @@ def test_only_a_trusted_gateway_may_delete_a_topic(tmp_path, flags):
         run("ip", "-n", container.name, "route", "add", "default", "via", gateway)
         url = f"http://{container.address}:8080/v1/topics/t"
         command = [*container.command, f"{sys.prefix}/bin/sprawl", f"-dataDir={tmp_path}", *flags]
+        command.append("-httpAddr=0.0.0.0")  # The image sets it.
 
         def create_topic():
             try:

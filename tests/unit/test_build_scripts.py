@@ -227,6 +227,10 @@ def test_image_health_check_uses_the_http_port_without_a_health_port() -> None:
         subprocess.run(command, check=True, env=variables)
 
 
+def test_image_serves_the_clients_of_a_published_port() -> None:
+    assert ("ENV", "SPRAWL_HTTP_ADDR=0.0.0.0") in _dockerfile_instructions()
+
+
 def test_image_runs_as_non_root() -> None:
     steps = _dockerfile_instructions()
     users = [rest for name, rest in steps if name == "USER"]

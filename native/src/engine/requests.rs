@@ -6,6 +6,7 @@ use crate::reader::Reader;
 use crate::slice::View;
 use pyo3::prelude::*;
 use pyo3::types::PyBytes;
+use sprawl_core::edge::allowed_hosts::AllowedHosts;
 use sprawl_core::edge::rate_limits::Address;
 use sprawl_core::edge::read::encode::Form;
 use sprawl_core::edge::read::query_params::Fetch;
@@ -22,6 +23,10 @@ impl Engine {
     #[pyo3(signature = (number, is_hot, address="", hops=0))]
     fn connection(&self, number: u64, is_hot: bool, address: &str, hops: u8) -> Connection {
         Connection::new(Arc::clone(&self.state), number, address, is_hot, hops)
+    }
+
+    fn set_allowed_hosts(&self, patterns: Vec<String>) {
+        self.lock().edge.allowed_hosts = AllowedHosts(patterns);
     }
 
     fn set_trusted_proxies(&self, networks: Vec<(IpAddr, u32)>) {

@@ -310,3 +310,17 @@ class ConnectionGuard:
         if isinstance(socket := self._protocol.handler, WebSocket):
             socket.close(close_code, error.detail)
         self._protocol.terminate(self._guard_factory.encode_error(error, None))
+
+
+class OtherHostGuard(ConnectionGuard):
+    """Limits a client on another host to the public endpoints, whatever its credential."""
+
+    def __init__(
+        self, guards: GuardFactory, protocol: Protocol, native: Connection, reason: str
+    ) -> None:
+        super().__init__(guards, protocol, native, None)
+        self._reason: Final = reason
+
+    def authenticate(self, is_ticket: bool, value: bytes) -> None:  # noqa: ARG002 # never checked
+        """Reject the next request's credential, then resume."""
+        self._reject_login(NotAllowed(self._reason))

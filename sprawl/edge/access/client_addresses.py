@@ -40,6 +40,10 @@ class ClientAddresses:
         """Return whether the node uses the ``X-Forwarded-For`` header of this peer."""
         return _is_within(address, self.proxy_networks)
 
+    def is_own_host(self, address: str, now_ns: int) -> bool:
+        """Return whether a socket's peer, which may be a proxy, is this host or a trusted gateway."""
+        return self._local_addresses.has(address, now_ns) or _is_within(address, self._gateways)
+
     def client_address(self, address: str, now_ns: int) -> str:
         """Return a client's address, which is a loopback address only if it counts as local."""
         if _is_within(address, self._tcp_proxies):

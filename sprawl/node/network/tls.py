@@ -5,6 +5,7 @@ from typing import TYPE_CHECKING
 from sprawl.clock import Clock
 from sprawl.errors import SettingsError
 from sprawl.settings import Settings
+from sprawl.settings.exposure import authenticates_clients, host_only_reason
 from sprawl.settings.kafka_listeners import KafkaListener
 
 if TYPE_CHECKING:
@@ -42,10 +43,10 @@ def load_certificate(settings: Settings, clock: Clock) -> ServerCertificate | No
 
 def exposure_warning(settings: Settings, address: str) -> str:
     """Describe what a port that listens beyond loopback lacks, or return an empty string."""
-    if not settings.auth_file and not settings.tls_client_ca:
+    if not authenticates_clients(settings):
         return (
             f"no client authentication on {address}: anyone who can reach the port can publish "
-            "and read; run sprawlctl secure init, or bind it with -httpAddr=127.0.0.1"
+            "and read; run sprawlctl secure init, or unset -httpAddr"
         )
     if not settings.tls_cert:
         return (
@@ -57,10 +58,12 @@ def exposure_warning(settings: Settings, address: str) -> str:
 
 def kafka_exposure_warning(settings: Settings, listener: KafkaListener) -> str:
     """Describe what a listener lacks if it is more exposed than the HTTP port, or return ""."""
+    if listener.host_only_reason:
+        return ""
     subject = f"Kafka listener {listener.name} (port {listener.port})"
-    is_reachable_further = is_loopback(settings.http_addr) and not is_loopback(listener.host)
-    authenticates = settings.auth_file or settings.tls_client_ca
-    if listener.is_anonymous or (is_reachable_further and not authenticates):
+    is_http_private = is_loopback(settings.http_addr) or bool(host_only_reason(settings))
+    is_reachable_further = is_http_private and not is_loopback(listener.host)
+    if listener.is_anonymous or (is_reachable_further and not authenticates_clients(settings)):
         missing = "client authentication" if listener.uses_tls else "client authentication or TLS"
         return f"no {missing} on {subject}: anyone who can reach the port can publish and read"
     if not listener.uses_tls and (settings.tls_cert or is_reachable_further):

@@ -70,7 +70,9 @@ def process_settings(settings: Settings, member: GroupMember) -> Settings:
         kafka_port=settings.kafka_port and settings.kafka_port + index,
         kafka_advertise_addr=_with_later_port(settings.kafka_advertise_addr, index),
         kafka_listeners=tuple(
-            f"{one.name}://{format_address(one.host, one.port + index)}" for one in named
+            # A host would open the listener to other hosts.
+            f"{one.name}://{format_address('' if one.host_only_reason else one.host, one.port + index)}"
+            for one in named
         ),
         kafka_advertised_listeners=tuple(
             f"{one.name}://{_with_later_port(one.advertised, index)}"

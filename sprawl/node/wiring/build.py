@@ -21,6 +21,7 @@ from sprawl.node.wiring.lazy_cluster import LazyCluster
 from sprawl.node.wiring.predictor import build_predictor
 from sprawl.node.wiring.storage import open_storage
 from sprawl.settings import Settings
+from sprawl.settings.exposure import allowed_hosts, host_only_reason
 
 if TYPE_CHECKING:
     from sprawl.broker.tiers import LogCompaction
@@ -208,6 +209,8 @@ def _wire_components(
             tcp_proxies=settings.tcp_proxies,
             trusts_gateway=settings.trust_gateway,
         ),
+        host_only_reason=host_only_reason(settings),
+        allowed_hosts=allowed_hosts(settings),
     )
     return Components(
         engine,

@@ -72,7 +72,7 @@ def test_host_only_operation_is_forbidden_through_nginx(http, proxy_url, topic):
         {"X-Forwarded-For": ""},
         {"X-Real-IP": "127.0.0.1"},
         {"Via": "1.1 proxy"},
-        {"Host": "sprawl.example"},
+        {"Host": "sprawl.internal"},
     ],
 )
 def test_proxied_request_is_not_local(http, node_urls, topic, headers):

@@ -63,7 +63,8 @@ def test_no_combination_drops_authentication_or_tls_silently():
         ("", "-kafkaAnonymousListeners=A"),
     ):
         settings = parse(
-            f"{tls} {auth} {anonymous} -kafkaListeners=A://:1 -kafkaListenerProtocols=A:{protocol}"
+            f"{tls} {auth} {anonymous} -httpAddr=0.0.0.0 -kafkaListeners=A://:1 "
+            f"-kafkaListenerProtocols=A:{protocol}"
         )
         try:
             [listener] = kafka_listeners(settings)
@@ -83,6 +84,15 @@ def test_a_public_listener_beside_a_loopback_http_port_gets_a_warning():
     private, public = (kafka_exposure_warning(settings, one) for one in kafka_listeners(settings))
     assert not private
     assert "no client authentication" in public
+
+
+def test_every_process_opens_only_the_listeners_with_their_own_address():
+    settings = parse("-processes=2 -kafkaListeners=A://:10,B://0.0.0.0:20")
+    second = process_settings(settings, GroupMember(1, "group", "data", 8080))
+    inherited, own = kafka_listeners(second)
+    assert "-httpAddr" in inherited.host_only_reason and not own.host_only_reason
+    assert not kafka_exposure_warning(second, inherited)
+    assert "no client authentication" in kafka_exposure_warning(second, own)
 
 
 def test_each_process_has_the_next_port_of_every_listener():

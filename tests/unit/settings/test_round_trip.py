@@ -31,6 +31,7 @@ SAMPLES = {
     "networks": ["10.0.0.0/8, ::1"],
     "hosts": ["10.0.0.0/8, example.com"],
     "list": ["A://:1", "A://:1, B://[::1]:2"],
+    "domains": ["*", "a.example.com, *.example.org"],
     "origins": ["*", "https://Bücher.example:443, http://[::1]:80"],
 }
 PROPERTIES = [name for name, value in vars(Settings).items() if isinstance(value, property)]

@@ -68,6 +68,7 @@ def test_every_variable_of_a_setting_sets_it(row: object) -> None:
         "hosts": "a",
         "networks": "10.0.0.0/8",
         "list": "a",
+        "domains": "a.example.com",
         "origins": "https://a",
         "size": "1GB",
         "bandwidth": "1MB/s",

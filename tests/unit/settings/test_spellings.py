@@ -26,6 +26,7 @@ SAMPLES = {
     "duration": ("1 min", 60),
     "seeds": ("a:1, b,\nc:3,", ("a:1", "b:7946", "c:3")),
     "list": ("A://:1, B://b:2", ("A://:1", "B://b:2")),
+    "domains": ("a.example.com, *.b", ("a.example.com", "*.b")),
     "origins": ("HTTPS://A:443/, http://b:81", ("https://a", "http://b:81")),
     "proxy": ("http://a:3128", "http://a:3128"),
     "networks": ("::1, 10.0.0.0/8", ("::1", "10.0.0.0/8")),

@@ -1,5 +1,6 @@
 //! The state of one connection, and the steps that it asks the driver to take.
 
+use super::allowed_hosts::HostCheck;
 use super::auth_state::{Credential, Denied, Session, Verdict};
 use super::awaited_slots::AwaitedSlots;
 use super::fair_budget::Permit;
@@ -180,6 +181,8 @@ pub struct Connection {
     pub(super) address: Address,
     /// `None` unless the peer is a trusted proxy.
     pub(super) proxy_peer: Option<Box<ProxyPeer>>,
+    /// `None` if requests may have any `Host`.
+    pub host_check: Option<HostCheck>,
     pub(super) requests: u64,
     /// The number of times that requests were forwarded before reaching this node.
     pub(super) hops: u8,
@@ -240,6 +243,7 @@ impl Connection {
             id,
             address: Address::default(),
             proxy_peer: None,
+            host_check: None,
             requests: 0,
             hops: 0,
             upstream: None,

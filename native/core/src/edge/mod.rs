@@ -13,6 +13,7 @@
 //! | `state`, `connection`, `auth_state`, `awaited_slots` | Shared and per-connection state |
 //! | `reservation`, `fair_budget`, `rate_limits`, `throttle` | Memory budgets, and limits on publishers |
 //! | `trusted_proxies` | The client's address behind a reverse proxy |
+//! | `allowed_hosts` | The `Host` check of a node without authentication |
 //! | `proxy` | Requests and streams that another node serves |
 //! | `request` | Routes, options and warnings of one request |
 //! | `read` | Reading and encoding messages |
@@ -23,6 +24,7 @@
 //! `rate_limits` limits publishes by address and topic. `throttle` delays them while the disk
 //! fills.
 
+pub mod allowed_hosts;
 mod auth_state;
 mod awaited_slots;
 mod connection;

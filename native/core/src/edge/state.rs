@@ -1,5 +1,6 @@
 //! State shared by all connections: the log, memory budgets, rate limits and scratch buffers.
 
+use super::allowed_hosts::AllowedHosts;
 use super::awaited_slots::{ANY_SLOT, AwaitedSlots};
 use super::connection::{Connection, State};
 use super::cors::Origins;
@@ -51,6 +52,8 @@ pub struct Edge {
     pub unsent: Credit,
     /// The other origins whose pages may publish.
     pub cors_origins: Origins,
+    /// The names that pass a connection's `Host` check.
+    pub allowed_hosts: AllowedHosts,
     /// The reverse proxies that may name the client of a request.
     pub trusted_proxies: TrustedProxies,
     /// Publish rate limits.
@@ -102,6 +105,7 @@ impl Edge {
             is_replaceable: false,
             unsent: Credit::of(UNSENT_BYTES_MAX as u64),
             cors_origins: Origins::default(),
+            allowed_hosts: AllowedHosts::default(),
             trusted_proxies: TrustedProxies::default(),
             admission: Admission::default(),
             throttle: Throttle::default(),

@@ -42,6 +42,9 @@ impl Edge {
             connection.is_blocked = true;
             return Ok(Served::Incomplete);
         }
+        if let Some(check) = connection.host_check {
+            self.allowed_hosts.check(&head, check, &self.cors_origins)?;
+        }
         if connection.proxy_peer.is_some()
             && let Some(served) = self.identify_client(connection, &head)
         {
