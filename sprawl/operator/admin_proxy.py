@@ -33,8 +33,9 @@ class _Proxy:
             return web.json_response({"detail": "the operator's token is required"}, status=401)
         options = tls_options(files)
         url = origin(self.address, self.node_port, has_tls=bool(options)) + request.rel_url.raw_path
+        body = await request.json() if request.method == "PUT" else None
         try:
-            async with aiohttp.request(request.method, url, **options) as response:
+            async with aiohttp.request(request.method, url, json=body, **options) as response:
                 return web.Response(status=response.status, body=await response.read())
         except aiohttp.ClientError:
             return web.json_response({"detail": "the node does not respond"}, status=502)
@@ -55,6 +56,7 @@ def main(address: str, port: str, node_port: str, directory: str) -> None:
     app = web.Application()
     app.router.add_post("/v1/cluster/members/{action:.+}", proxy.forward)
     app.router.add_post("/v1/cluster:upgrade", proxy.forward)
+    app.router.add_put("/v1/topics/{name}", proxy.forward)
     app.router.add_delete("/v1/{kind:topics|subscriptions}/{name}", proxy.forward)
     context = None
     if (proxy.secrets / "server-tls.crt").exists():

@@ -68,10 +68,22 @@ class NodeApi:
 
     async def request(self, address: str, method: str, path: str, body: Json | None = None) -> Json:
         """Return the response body. Raises NodeError unless the request succeeds."""
+        if self._cluster.has_authentication:
+            return await self._send(address, "http", method, path, body)
+        if method not in ("POST", "DELETE"):
+            try:
+                return await self._send(address, "http", method, path, body)
+            except NodeError as error:
+                # A topic's update is host-only if it removes stored messages.
+                if (method, error.code) != ("PUT", "forbidden") or "/v1/topics/" not in path:
+                    raise
+        return await self._send(address, "admin", method, path, body)
+
+    async def _send(
+        self, address: str, port_name: str, method: str, path: str, body: Json | None
+    ) -> Json:
         cluster = self._cluster
-        is_host_only = method in ("POST", "DELETE") and not cluster.has_authentication
-        port = cluster.spec["ports"]["admin" if is_host_only else "http"]
-        url = origin(address, port, has_tls=cluster.has_tls) + path
+        url = origin(address, cluster.spec["ports"][port_name], has_tls=cluster.has_tls) + path
         timeout = aiohttp.ClientTimeout(_READ_TIMEOUT_S if method == "GET" else _WRITE_TIMEOUT_S)
         try:
             async with self._http.request(

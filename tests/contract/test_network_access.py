@@ -12,6 +12,7 @@ import httpx
 import pytest
 
 from sprawl.security.rules import hash_token
+from tests.support.kafka.wire import Wire
 from tests.support.polling import until
 from tests.support.system.namespaces import Network
 
@@ -177,3 +178,57 @@ def test_on_another_host_only_a_browser_needs_a_known_name(opened):
     assert opened.remote("POST", MESSAGES, content="x", headers=PUBLIC_NAME).is_success
     page = PUBLIC_NAME | {"Origin": f"http://{PUBLIC_NAME['Host']}"}
     assert opened.remote("POST", MESSAGES, content="x", headers=page).status_code == 403
+
+
+def fill(node, topic):
+    """Publish 20 messages with one key, and return the topic's path."""
+    path = f"/v1/topics/{topic}"
+    body = '{"key":"k","payload":"message"}\n' * 20
+    headers = {"Content-Type": "application/x-ndjson"}
+    assert node.remote("POST", f"{path}/messages", content=body, headers=headers).is_success
+    return path
+
+
+@pytest.mark.parametrize(
+    ("topic", "change"),
+    [
+        ("count", {"retention": {"count": 19}}),
+        ("bytes", {"retention": {"bytes": 100}}),
+        ("age", {"retention": {"age_s": 60}}),
+        ("policy", {"cleanup_policy": "compact"}),
+        ("compaction", {"compaction": True}),
+    ],
+)
+def test_a_change_that_removes_messages_is_host_only(opened, topic, change):
+    path = fill(opened, topic)
+    config = opened.remote("GET", path).json()["config"]
+    for response in (
+        opened.remote("PUT", path, json=change),
+        opened.remote("PUT", f"{path}?dry_run=true", json=change),
+        opened.local("PUT", path, json=change, headers={"X-Forwarded-For": "192.0.2.1"}),
+    ):
+        assert response.status_code == 403
+        assert "would remove stored messages" in response.json()["detail"]
+    assert opened.remote("GET", path).json()["config"] == config
+    assert opened.remote("PUT", f"{path}-empty", json={}).is_success
+    assert opened.remote("PUT", f"{path}-empty", json=change).is_success
+    assert opened.local("PUT", path, json=change).is_success
+
+
+def test_another_host_sets_limits_that_remove_nothing(opened):
+    retention = {"count": 20, "bytes": 1 << 20, "age_s": 3_600, "acknowledged": True}
+    assert opened.remote("PUT", fill(opened, "kept"), json={"retention": retention}).is_success
+
+
+def test_a_kafka_config_that_removes_messages_is_host_only(opened):
+    fill(opened, "configs")
+
+    def set_age(milliseconds):
+        config = {"name": "retention.ms", "config_operation": 0, "value": str(milliseconds)}
+        resource = {"resource_type": 2, "resource_name": "configs", "configs": [config]}
+        with Wire(9092, opened.address) as wire:
+            return wire.call(44, 1, {"resources": [resource]}).responses[0]
+
+    assert "would remove stored messages" in set_age(1_000).error_message
+    assert set_age(86_400_000).error_code == 0
+    assert opened.own_thread.submit(set_age, 1_000).result().error_code == 0

@@ -14,7 +14,7 @@ from sprawl.broker.engine import TopicInfo
 from sprawl.broker.operations.requests.subscriptions import TopicBacklog
 from sprawl.broker.services import BrokerServices
 from sprawl.broker.topics.retention import Retention
-from sprawl.broker.topics.stats import partition_keys
+from sprawl.broker.topics.stats import partition_keys, refresh_topic
 from sprawl.client.timestamps import format_timestamp, milliseconds
 from sprawl.clock import SECOND_NS
 from sprawl.delivery.transactions.records import TopicPartition
@@ -82,6 +82,41 @@ async def add_retention_effects(
         effects.add(one.subject.effect("delete", text))
     if limits.age_s or limits.count_max or limits.bytes_max:
         await _add_delay_effects(broker, backlogs, limits, effects, released_hold)
+
+
+async def find_removing_limit(
+    broker: BrokerServices, name: str, changes: Mapping[str, object]
+) -> str:
+    """Describe a limit in ``changes`` that would remove stored messages of a topic, or return "".
+
+    Messages count whether or not they were read, and an age limit looks as far ahead as a preview.
+    Acknowledged retention does not count, because it removes only what consumers have settled.
+    """
+    if (topic := broker.engine.topic_get(name)) is None:
+        return ""
+    config = topic["config"]
+    wanted = Retention.of(config, changes)
+    limits = wanted.stricter_than(Retention.of(config))._replace(is_acknowledged=False)
+    old_basis = config.get("time_basis", "append")
+    if (basis := changes.get("time_basis", old_basis)) != old_basis:
+        limits = limits._replace(age_s=wanted.age_s)
+    if not any(limits):
+        return ""
+    topic = await refresh_topic(broker.engine, broker.partitions, topic)
+    partitions = [one for one in topic["partitions"] if one["records"]]
+    if limits.compacts and partitions:
+        return "compaction"
+    if any(0 < limits.count_max < one["records"] for one in partitions):
+        return _describe_count(limits)
+    if any(0 < limits.bytes_max < one["bytes"] for one in partitions):
+        return _describe_size(limits)
+    if limits.age_s:
+        cutoff_ns = broker.view.now_ns() + (LOSS_WARNING_S - limits.age_s) * SECOND_NS
+        changed: TopicInfo = {**topic, "config": {**config, "time_basis": basis}}
+        below, _ = await _offsets_at(broker, changed, cutoff_ns)
+        if any(below.get(one["partition"], 0) > one["low_offset"] for one in partitions):
+            return _describe_age(limits)
+    return ""
 
 
 def _stored_effect(backlogs: TopicBacklogs, limit: str, stored: Count, when: str) -> Effect:

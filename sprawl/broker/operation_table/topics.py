@@ -1,5 +1,6 @@
 """The operations on topics and their quotas."""
 
+from collections.abc import Callable
 from functools import partial
 from typing import Any, Final
 
@@ -7,6 +8,7 @@ from msgspec.structs import replace
 
 from sprawl._native import slot_of
 from sprawl.broker.effects.model import Effects
+from sprawl.broker.effects.retention import find_removing_limit
 from sprawl.broker.effects.topics import (
     blocked_purge_effect,
     log_effects,
@@ -19,9 +21,11 @@ from sprawl.broker.operation_table.row import Audit, Execution, Row
 from sprawl.broker.operations.requests import topics as requests
 from sprawl.broker.operations.requests.mirrors import RememberPromotion
 from sprawl.broker.operations.routing import BY_TOPIC, COORDINATOR, Route
+from sprawl.broker.services import BrokerServices
 from sprawl.broker.topics.admin import PurgePlan
 from sprawl.broker.topics.lookup import describe_topic, find_topic, list_topics
 from sprawl.broker.topics.quota_charges import charge_growth
+from sprawl.errors import NotAllowed
 from sprawl.security import rights
 from sprawl.security.acls import Operation
 from sprawl.security.audit import body_fields
@@ -60,6 +64,20 @@ def _allowed_mode(it: Execution, op: requests.PutTopic) -> requests.PutMode:
     return "create" if it.broker.engine.topic_get(op.topic) is None else "update"
 
 
+async def require_host_for_removal(
+    broker: BrokerServices, op: requests.PutTopic, check_host: Callable[[], None]
+) -> None:
+    """Make a change host-only if it removes stored messages. Call this with authentication off."""
+    try:
+        check_host()
+    except NotAllowed as error:
+        if op.mode != "create" and (
+            limit := await find_removing_limit(broker, op.topic, op.config)
+        ):
+            detail = f"{limit} would remove stored messages of topic {op.topic}: {error.detail}"
+            raise NotAllowed(detail) from None
+
+
 async def put_topic(it: Execution, op: requests.PutTopic, effects: Effects) -> TopicInfo:
     """Apply a request that was just authorized, and return the topic as the engine has it."""
     config = charge_growth(it.broker.engine, it.principal, op.topic, op.config)
@@ -72,6 +90,9 @@ async def put_topic(it: Execution, op: requests.PutTopic, effects: Effects) -> T
 async def _put(it: Execution, op: requests.PutTopic) -> requests.TopicDescription:
     # The topic may be created or deleted during the preview.
     op = replace(op, mode=_allowed_mode(it, op))
+    if it.caller is not None and it.principal is None:
+        check_host = partial(rights.require_local_host, it.caller.address)
+        await require_host_for_removal(it.broker, op, check_host)
     effects = await _preview_put(Execution(it.broker, None), op)
     return describe_topic(await put_topic(it, op, effects), it.broker.view.cluster)
 

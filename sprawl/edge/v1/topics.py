@@ -1,5 +1,6 @@
 """Handlers for ``/v1/topics``. Changes are durable before the response."""
 
+from functools import partial
 from typing import Final, cast, get_args
 
 from msgspec import UNSET
@@ -9,7 +10,7 @@ from sprawl.broker.effects.topics import preview_deleted_topic_purge, preview_to
 from sprawl.broker.engine import PartitionInfo, TierUsage, TopicInfo, TopicSummary, UsageByTier
 from sprawl.broker.mirrors.promotion import find_mirror, promote_topic
 from sprawl.broker.operation_table.execution import authorize, preview
-from sprawl.broker.operation_table.topics import put_topic
+from sprawl.broker.operation_table.topics import put_topic, require_host_for_removal
 from sprawl.broker.operations.requests.topics import DeleteTopic, PurgeTopic, PutMode, PutTopic
 from sprawl.broker.storage.maintenance import reclaim_space
 from sprawl.broker.topics.config import requests_compaction
@@ -18,6 +19,7 @@ from sprawl.broker.topics.names import check_topic_name
 from sprawl.broker.topics.quota_charges import charge_growth
 from sprawl.broker.topics.stats import refresh_summaries, refresh_topic
 from sprawl.cluster.view import SlotView
+from sprawl.edge.access.origin import check_local
 from sprawl.edge.request.call import Call
 from sprawl.edge.request.formats import json_response, rfc3339, rfc3339_or_none
 from sprawl.edge.request.ignored_input import ignored
@@ -45,6 +47,9 @@ async def put(call: Call) -> Response:
     name, execution = call.path["topic"], call.execution()
     operation, is_dry = PutTopic(name, config, mode), is_dry_run(call)
     effects = await preview(execution, operation)
+    if call.principal is None:
+        check_host = partial(check_local, call.peer, call.headers)
+        await require_host_for_removal(call.broker, operation, check_host)
     # The topic may have been created or deleted during the preview.
     authorize(execution, operation)
     if is_dry:
