@@ -1,15 +1,18 @@
 """Run the docs/reference/sql.md examples, which read the cloud tier without a node."""
 
-import ast
 import json
+import re
+import shutil
 import sys
 from datetime import date
 
 import pytest
 
+from sprawl.cloud.store.layout import manifest_key
 from sprawl.cloud.store.location import StoreLocation
 from tests.models.bucket import CLUSTER, FolderBucket
-from tests.scale.conftest import BUCKET, block, run, run_python
+from tests.scale.conftest import BUCKET, TABLE_BUCKET, block, run, run_python
+from tests.support.nodes.sprawlctl import run_ctl
 
 # 3 records a batch of the two topics in turn, 5 batches a day from 22:13 on: tests/models/bucket.py.
 # All of "größe" has expired, and so has the first record of each other batch.
@@ -73,21 +76,56 @@ def test_a_bucket_is_verified_and_restored_as_a_folder_is(
     assert json.loads(restored)["records"] == 36
 
 
+# Of the offsets 10 to 27 in ``table``, every third has expired, and the others are purged or hidden.
+READABLE = [14, 15, 17, 18, 23, 24]
+
+
 @pytest.mark.needs("duckdb")
-def test_duckdb_reads_a_folder(folder: FolderBucket) -> None:
-    printed = run_python(block("DuckDB", "python"), object_names_of(folder))
-    assert ast.literal_eval(printed) == [("größe", 18), ("orders.eu", 18)]
+def test_the_command_omits_removed_and_hidden_rows(table: FolderBucket) -> None:
+    query = 'select "offset" from messages order by 1'
+    rows = json.loads(run([*CTL, "query", "--from", table.url, query, "-o", "json"]))
+    assert [row["offset"] for row in rows] == READABLE
 
 
-LAST = [(b"", b"", 26), (b"k", b'{"n":1}', 25)]
+@pytest.mark.needs("duckdb")
+@pytest.mark.parametrize("loses_manifest", [False, True])
+def test_the_command_fails_rather_than_omit_a_missing_segment(table, tmp_path, loses_manifest):
+    copy = FolderBucket(tmp_path)
+    shutil.copytree(table.top, copy.top, dirs_exist_ok=True)
+    key = min(copy.top.glob("data/*/*.parquet")).relative_to(copy.top).as_posix()
+    for name in (key, manifest_key(key))[: 1 + loses_manifest]:
+        (copy.top / name).unlink()
+    words = "tier", "query", "--from", copy.url, "select count(*) from messages"
+    failed, skipped = run_ctl(*words), run_ctl(*words, "--skip-damaged")
+    assert (failed.returncode, failed.stdout) == (1, "")
+    assert key in failed.stderr and "--skip-damaged" in failed.stderr
+    assert skipped.returncode == 0 and f"the result omits {key}" in skipped.stderr
+    other_days = run_ctl(*words[:-1], f"{words[-1]} where day > '2023-11-15'")
+    assert other_days.returncode == 0, other_days.stderr
+
+
+def check_example(code: str, names: dict[str, str], offsets: str, result: object) -> None:
+    """Check what an example prints, and the offsets that the expression finds in its table."""
+    head, _, tail = code.rpartition("\nprint(")
+    printed = run_python(f"{head}\nprint(sorted({offsets}))\nprint({tail}", names, timeout_s=900)
+    assert printed.splitlines()[-2:] == [repr(READABLE), repr(result)]
+
+
+@pytest.mark.needs("duckdb")
+def test_duckdb_reads_a_folder(table: FolderBucket) -> None:
+    offsets = "row[0] for row in messages['offset'].fetchall()"
+    code = block("A consistent table", "python")
+    check_example(code, object_names_of(table), offsets, [("orders.eu", 6)])
+
+
+POLARS = "messages.collect()['offset']", [(b"", b"", 23)]
 
 
 @pytest.mark.needs("polars")
-def test_polars_reads_a_folder(folder: FolderBucket) -> None:
-    code = block("Polars", "python")
-    options = code[code.index("    storage_options=") : code.index("\n)\nlast")]
-    code = code.replace(options, "").replace(f"s3://{BUCKET}", "/srv/objects/sprawl-messages")
-    assert ast.literal_eval(run_python(code, object_names_of(folder))) == LAST
+def test_polars_reads_a_folder(table: FolderBucket) -> None:
+    code = re.sub(r"(?ms)^options = \{.*?^\}", "options = None", block("Polars", "python"))
+    code = code.replace(f"s3://{BUCKET}", "/srv/objects/sprawl-messages")
+    check_example(code, object_names_of(table), *POLARS)
 
 
 def in_the_bucket(minio: StoreLocation) -> dict[str, str]:
@@ -97,30 +135,28 @@ def in_the_bucket(minio: StoreLocation) -> dict[str, str]:
         "ACCESS_KEY": minio.access_key,
         "SECRET_KEY": minio.secret_key,
         "CLUSTER": CLUSTER,
+        BUCKET: TABLE_BUCKET,
     }
 
 
 @pytest.mark.needs("polars", "minio")
 def test_polars_reads_a_bucket(minio: StoreLocation) -> None:
-    assert ast.literal_eval(run_python(block("Polars", "python"), in_the_bucket(minio))) == LAST
+    check_example(block("Polars", "python"), in_the_bucket(minio), *POLARS)
 
 
-def check_hours(printed: str) -> None:
-    rows = eval(printed.splitlines()[-1], {"datetime": __import__("datetime")})
-    assert rows[0] == (date(2023, 11, 14), 22, "größe", 9, 3)
-    assert sum(row[3] for row in rows) == 36
-    assert sum(row[4] for row in rows) == 12
+HOURS = [(date(2023, 11, 14), 22, "orders.eu", 4, 0), (date(2023, 11, 16), 12, "orders.eu", 2, 0)]
+SPARK = "row.offset for row in messages.select('offset').collect()", HOURS
 
 
 @pytest.mark.needs("spark")
-def test_spark_reads_a_folder(folder: FolderBucket) -> None:
+def test_spark_reads_a_folder(table: FolderBucket) -> None:
     lines = block("Spark", "python").splitlines(keepends=True)
     code = "".join(line for line in lines if "s3a." not in line and "packages" not in line)
     code = code.replace(f"s3a://{BUCKET}", "/srv/objects/sprawl-messages")
-    check_hours(run_python(code, object_names_of(folder)))
+    check_example(code, object_names_of(table), *SPARK)
 
 
 @pytest.mark.needs("spark", "minio")
 @pytest.mark.timeout(900)
 def test_spark_reads_a_bucket(minio: StoreLocation) -> None:
-    check_hours(run_python(block("Spark", "python"), in_the_bucket(minio), timeout_s=900))
+    check_example(block("Spark", "python"), in_the_bucket(minio), *SPARK)

@@ -1,5 +1,6 @@
 """Transactions stay atomic across a restore from a backup or a bucket."""
 
+import json
 import threading
 from concurrent.futures import ThreadPoolExecutor
 
@@ -9,7 +10,7 @@ from msgspec.structs import replace
 
 from sprawl._native import slot_of
 from sprawl.cloud.commit.metadata import encode_metadata
-from sprawl.cloud.store.layout import METADATA_KEY
+from sprawl.cloud.store.layout import LIVE_TOPICS_KEY, METADATA_KEY
 from sprawl.kafka.errors import ErrorCode
 from tests.support.api.backups import (
     create_backup,
@@ -242,6 +243,17 @@ def test_hidden_transaction_stays_hidden_on_new_nodes_and_after_another_restore(
     assert (summary["hidden_records"], summary["transactions_atomic"]) == (0, True)
     assert_only_whole(node)
     assert [payloads(node, f"later{n}") for n in range(6)] == [["whole"]] * 6
+
+
+@pytest.mark.long
+@pytest.mark.needs("duckdb")
+def test_hidden_transaction_is_hidden_from_queries(nodes, tmp_path):
+    cluster = start(nodes, 1, **settings_of(objects := tmp_path / "objects"))
+    upload_between_two_writes(cluster, objects)
+    restore_bucket(nodes, "restored", cluster, objects)
+    until(lambda: '"hidden"' in next(objects.rglob(LIVE_TOPICS_KEY)).read_text())
+    done = ctl_tier(settings_of(objects), "query", "select distinct value from messages order by 1")
+    assert json.loads(done.stdout) == [{"value": "plain"}, {"value": "whole"}]
 
 
 @pytest.mark.long

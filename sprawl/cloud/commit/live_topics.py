@@ -3,7 +3,7 @@
 import asyncio
 import hashlib
 from collections.abc import Mapping
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 import orjson
 
@@ -11,6 +11,7 @@ from sprawl._native import topic_id_text
 from sprawl.clock import SECOND_NS
 from sprawl.cloud.commit.metadata import BucketMetadata
 from sprawl.cloud.commit.topic_records import Topic, merge_topics
+from sprawl.cloud.read.hidden_rows import find_hidden_ranges
 from sprawl.cloud.store.layout import LIVE_TOPICS_KEY
 from sprawl.cloud.store.prefix import Prefix
 from sprawl.limits import CLOUD_RENEWAL_AGE_S
@@ -25,6 +26,8 @@ class LiveTopics(NamedTuple):
     """The current name of each topic, by id."""
     starts: dict[tuple[int, int], int]
     """Log start offsets above 0, by topic id and partition."""
+    hidden: list[tuple[int, int, int, int]]
+    """The topic id, partition, start and exclusive end of each range that a restore has hidden."""
 
 
 def find_live_topics(topics: Mapping[bytes, Topic], metadata: BucketMetadata) -> LiveTopics:
@@ -41,6 +44,7 @@ def find_live_topics(topics: Mapping[bytes, Topic], metadata: BucketMetadata) ->
     return LiveTopics(
         {topic_id: topic.name.decode() for topic_id, topic in live.items()},
         {place: start for place, start in starts.items() if start and place[0] in live},
+        [one for one in find_hidden_ranges(metadata.subscriptions) if one[0] in live],
     )
 
 
@@ -70,10 +74,15 @@ def _encode_live_topics(metadata: BucketMetadata) -> bytes:
     for (topic_id, partition), start in live.starts.items():
         offsets[topic_id] += [0] * (partition + 1 - len(offsets[topic_id]))
         offsets[topic_id][partition] = start
-    return b"".join(
-        orjson.dumps(
-            {"topic_id": topic_id_text(topic_id), "name": name, "start_offsets": offsets[topic_id]},
-            option=orjson.OPT_APPEND_NEWLINE,
-        )
+    lines: dict[int, dict[str, Any]] = {
+        topic_id: {
+            "topic_id": topic_id_text(topic_id),
+            "name": name,
+            "start_offsets": offsets[topic_id],
+        }
         for topic_id, name in sorted(live.names.items())
-    )
+    }
+    for topic_id, partition, start, end in live.hidden:
+        hidden = lines[topic_id].setdefault("hidden", [])
+        hidden.append({"partition": partition, "first": start, "last": end - 1})
+    return b"".join(orjson.dumps(one, option=orjson.OPT_APPEND_NEWLINE) for one in lines.values())

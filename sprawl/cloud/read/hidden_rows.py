@@ -7,7 +7,7 @@ the metadata object include them. See docs/design/formats.md.
 import struct
 import zlib
 from bisect import bisect_right
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from itertools import accumulate, batched, chain, pairwise
 from operator import itemgetter
 from typing import Final
@@ -51,10 +51,19 @@ def load_hidden_ranges(store: StateStore, read: CloudReadRequest, end: int) -> R
     ranges: set[tuple[int, int]] = set()
     with store.view() as view:
         while offset < end and (found := view.seek_ge(prefix + (offset + 1).to_bytes(8), prefix)):
-            bounds = list(accumulate(msgpack.decode(zlib.decompress(found[1]), type=list[int])))
-            ranges.update(zip(bounds[::2], bounds[1::2], strict=True))
-            offset = bounds[-1]
+            ranges.update(batch := _decode_ranges(found[1]))
+            offset = batch[-1][1]
     return sorted(one for one in ranges if one[0] < end)
+
+
+def find_hidden_ranges(records: Mapping[bytes, bytes]) -> list[tuple[int, int, int, int]]:
+    """Return the topic id, partition, start and end of each range in ``$sys.subscriptions``."""
+    kind, found = kind_code("HIDDEN_ROWS"), set[tuple[int, int, int, int]]()
+    for key, record in records.items():
+        if key[:1] == b"/" and key[3:4] == kind:
+            *_, topic_id, partition = _KEY_PREFIX.unpack_from(key)
+            found.update((topic_id, partition, *one) for one in _decode_ranges(record))
+    return sorted(found)
 
 
 def contains_offset(ranges: Ranges, offset: int) -> bool:
@@ -81,6 +90,11 @@ def hide_entries(page: bytes, ranges: Ranges) -> bytes:
             parts.append(page[at : at + length])
         at += length
     return b"".join(parts)
+
+
+def _decode_ranges(record: bytes) -> Ranges:
+    bounds = list(accumulate(msgpack.decode(zlib.decompress(record), type=list[int])))
+    return list(zip(bounds[::2], bounds[1::2], strict=True))
 
 
 def _state_prefix(slot: int, topic_id: int, partition: int) -> bytes:

@@ -1,4 +1,4 @@
-"""Find the committed segments that a restore would miss, by comparing a bucket with its inventory."""
+"""Find the committed segments that a restore or a query would miss, from a bucket's inventory."""
 
 from collections.abc import Callable
 from typing import Final
@@ -13,7 +13,7 @@ from sprawl.cloud.store.layout import (
     topics_key,
 )
 from sprawl.cloud.tools.concurrency import read_concurrently
-from sprawl.cloud.tools.listing import Fault
+from sprawl.cloud.tools.listing import ALL_DAYS, DayRange, Fault
 from sprawl.errors import ObjectDamaged, ObjectNotFound
 
 _MISSING_SEGMENT_MESSAGE: Final = (
@@ -28,8 +28,9 @@ def check_inventory(
     has_manifest: Callable[[str], bool],
     is_finished: Callable[[str], bool],
     reports_lone_files: bool = False,
+    days: DayRange = ALL_DAYS,
 ) -> int:
-    """Report the committed segments that lack objects. Return how many are gone entirely.
+    """Report the committed segments of ``days`` that lack objects. Return how many are gone.
 
     ``has_manifest`` and ``is_finished`` tell whether the caller has listed a manifest key, and the
     topics object of a build. ``reports_lone_files`` includes the segments that lack only their
@@ -50,7 +51,11 @@ def check_inventory(
         return "the topic configurations of this committed segment are missing"
 
     count = 0
-    for info, data in read_concurrently(bucket, bucket.objects(INVENTORY_PREFIX)):
+    first, last = (f"{INVENTORY_PREFIX}day={day}" for day in days)
+    lists = bucket.objects(INVENTORY_PREFIX)
+    if days != ALL_DAYS:
+        lists = (info for info in lists if first <= info.key <= last)
+    for info, data in read_concurrently(bucket, lists):
         try:
             losses = {key: describe_loss(key) for key in decode_inventory(data.result())}
             # A running node unlists a segment before deleting it.

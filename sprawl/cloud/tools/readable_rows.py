@@ -25,6 +25,7 @@ from sprawl.cloud.store.layout import (
 )
 from sprawl.cloud.store.objects import ObjectInfo
 from sprawl.cloud.tools.concurrency import read_concurrently
+from sprawl.cloud.tools.inventory_check import check_inventory
 from sprawl.cloud.tools.listing import (
     ALL_DAYS,
     DayRange,
@@ -52,19 +53,43 @@ class ReadableRows(NamedTuple):
     """Current name of each topic that is neither deleted nor private, by id."""
     starts: dict[tuple[int, int], int]
     """Log start offsets above 0, by topic id and partition."""
+    hidden: list[tuple[int, int, int, int]]
+    """The topic id, partition, start and exclusive end of each range that a restore has hidden."""
     newest_ns: int
     """The newest append time in the latest uploads, or 0 if there are none."""
 
 
 def find_readable(
-    bucket: Bucket, days: DayRange = ALL_DAYS, progress: Progress = NO_PROGRESS
+    bucket: Bucket,
+    days: DayRange = ALL_DAYS,
+    progress: Progress = NO_PROGRESS,
+    *,
+    skips_damaged: bool = False,
 ) -> ReadableRows:
     """Read a bucket's metadata. Raises BucketTooNew, or ObjectDamaged or LogDamaged if corrupt.
 
     If ``days`` have no segment, the result has one of another day, which provides the schema.
+    A missing segment raises ObjectDamaged, or is only logged with ``skips_damaged``.
     """
+
+    def report_missing(key: str, why: str) -> None:
+        if not skips_damaged:
+            raise ObjectDamaged(f"{key}: {why} (use --skip-damaged to query without it)")
+        _log.warning("warning: the result omits %s: %s", key, why)
+
     bucket.check_format()
     listing = list_segments(bucket, _raise_fault, progress, days)
+    for one in listing.segments:
+        if one.topics is not None and one.size_bytes is None:
+            report_missing(one.key, "the segment is missing from the bucket")
+    check_inventory(
+        bucket,
+        report_missing,
+        has_manifest={one.manifest_key for one in listing.segments}.__contains__,
+        is_finished=listing.topics.__contains__,
+        reports_lone_files=True,
+        days=days,
+    )
     if not (segments := _complete_segments(listing)) and days != ALL_DAYS:
         segments = _complete_segments(list_segments(bucket, _raise_fault, progress))[-1:]
     builds = listing.topics
@@ -83,6 +108,7 @@ def find_readable(
         segments,
         live.names,
         live.starts,
+        live.hidden,
         newest_ns or _newest_append_ns(bucket, segments[-1:]),
     )
 
@@ -92,15 +118,11 @@ def _raise_fault(key: str, why: str) -> None:
 
 
 def _complete_segments(listing: Listing) -> list[ObjectInfo]:
-    segments = []
-    for one in listing.segments:
-        if one.topics is None:
-            continue
-        if one.size_bytes is None:
-            _log.warning("warning: the result omits %s, which is missing from the bucket", one.key)
-        else:
-            segments.append(ObjectInfo(one.key, one.size_bytes, "", one.topics.modified_ns))
-    return segments
+    return [
+        ObjectInfo(one.key, one.size_bytes, "", one.topics.modified_ns)
+        for one in listing.segments
+        if one.topics is not None and one.size_bytes is not None
+    ]
 
 
 def _read_latest_uploads(

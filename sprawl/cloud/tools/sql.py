@@ -61,14 +61,21 @@ class Result:
 
 @contextlib.contextmanager
 def query(
-    store: ObjectStore, cluster_id: str, sql: str, clock: Clock, progress: Progress = NO_PROGRESS
+    store: ObjectStore,
+    cluster_id: str,
+    sql: str,
+    clock: Clock,
+    progress: Progress = NO_PROGRESS,
+    *,
+    skips_damaged: bool = False,
 ) -> Iterator[Result]:
     """Run one SELECT over the ``messages`` view, which has the segment columns and ``day``.
 
     The view has the messages that a reader could read, as of the bucket's metadata object.
 
     Raises NotAvailable if the ``sql`` extra is not installed, and InvalidRequest unless ``sql`` is
-    a single valid SELECT. Store errors propagate.
+    a single valid SELECT. Raises ObjectDamaged for a missing segment, unless ``skips_damaged``.
+    Store errors propagate.
     """
     try:
         import duckdb
@@ -84,7 +91,9 @@ def query(
             _configure_connection(connection, folder, files)
             statement = _only_select(duckdb, sql)
             days = find_days(connection, sql)
-            readable = find_readable(Bucket(store, cluster_id, clock), days, progress)
+            readable = find_readable(
+                Bucket(store, cluster_id, clock), days, progress, skips_damaged=skips_damaged
+            )
             if not readable.segments:
                 raise ObjectNotFound(f"cluster {cluster_id} has no segment yet; {UPLOAD_ADVICE}")
             files.add(readable.segments)
@@ -130,13 +139,13 @@ def _create_view(connection: Any, prefix: str, readable: ReadableRows, now_ns: i
         "create table _topics as select unnest(?::varchar[]) as id, unnest(?::varchar[]) as name",
         [list(map(topic_id_text, readable.topics)), list(readable.topics.values())],
     )
+    removed = [(*place, 0, start) for place, start in readable.starts.items()] + readable.hidden
     connection.execute(
-        "create table _starts as select unnest(?::varchar[]) as id,"
-        " unnest(?::integer[]) as number, unnest(?::bigint[]) as start",
+        "create table _removed as select unnest(?::varchar[]) as id, unnest(?::integer[]) as number,"
+        " unnest(?::bigint[]) as low, unnest(?::bigint[]) as high",
         [
-            [topic_id_text(topic_id) for topic_id, _ in readable.starts],
-            [number for _, number in readable.starts],
-            list(readable.starts.values()),
+            [topic_id_text(one[0]) for one in removed],
+            *([one[column] for one in removed] for column in (1, 2, 3)),
         ],
     )
     # An undelete can rename a topic. Otherwise the stored column lets DuckDB skip row groups.
@@ -145,7 +154,8 @@ def _create_view(connection: Any, prefix: str, readable: ReadableRows, now_ns: i
     connection.execute(
         f"create view messages as select _rows.* replace ({replaced})"  # noqa: S608
         " from _rows join _topics on _topics.id = topic_id"
-        ' anti join _starts on _starts.id = topic_id and number = partition and "offset" < start'
+        " anti join _removed on _removed.id = topic_id and number = partition"
+        ' and "offset" >= low and "offset" < high'
         f" where expiry_time is null or epoch_us(expiry_time) > {now_ns // 1000}"
     )
 

@@ -124,8 +124,8 @@ def test_a_query_for_one_day_reads_only_its_files(tmp_path: Path) -> None:
 def test_a_segment_that_is_replaced_during_a_query_is_read_from_the_trash(tmp_path, monkeypatch):
     made, find_readable = filled(tmp_path), sql.find_readable
 
-    def find_and_replace(*arguments):
-        readable = find_readable(*arguments)
+    def find_and_replace(*arguments, **options):
+        readable = find_readable(*arguments, **options)
         for info in readable.segments:
             made.put(trash_key(info.key), made.read(info.key))
             (made.top / info.key).unlink()

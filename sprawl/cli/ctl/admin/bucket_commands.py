@@ -200,11 +200,18 @@ def show_restored(
     out.record({"directory": path, "recovery_point": row.pop("recovery_point")} | row, output)
 
 
-def show_rows(source: Source, query: str, output: str) -> None:
+def show_rows(source: Source, query: str, output: str, *, skips: bool) -> None:
     """Run a query and print its rows, streaming them if the output format allows."""
     with (
         source.opened() as (store, bucket),
-        sql.query(store, bucket.cluster_id, query, SystemClock(), source.new_progress()) as found,
+        sql.query(
+            store,
+            bucket.cluster_id,
+            query,
+            SystemClock(),
+            source.new_progress(),
+            skips_damaged=skips,
+        ) as found,
     ):
         names = found.columns
         rows = (dict(zip(names, map(_to_json, row), strict=True)) for row in found.rows())

@@ -220,8 +220,9 @@ def restore(
 @tier.command("query")
 @click.argument("sql")
 @source_options
+@click.option("--skip-damaged", is_flag=True, help="Omit and report missing segments.")
 @output_option
-def query(sql: str, output: str, **bucket: Any) -> None:
+def query(sql: str, skip_damaged: bool, output: str, **bucket: Any) -> None:
     """Run a SELECT on a bucket's `messages` view.
 
     Requires the sql extra, which installs DuckDB. Bytes are shown as text if they are
@@ -230,4 +231,4 @@ def query(sql: str, output: str, **bucket: Any) -> None:
     """
     from sprawl.cli.ctl.admin.bucket_commands import Source, show_rows
 
-    show_rows(Source(**bucket), sql, output)
+    show_rows(Source(**bucket), sql, output, skips=skip_damaged)
