@@ -56,6 +56,7 @@ def settings() -> str:
         high = "" if row.high is None else f"≤ {row.high:.16g}"
         span = f"{row.low:.16g} to {row.high:.16g}" if low and high else low or high
         notes = [row.help, "reloaded on SIGHUP" if row.reloadable else ""]
+        notes += ["ignored in a rehearsal"] * (row.rehearsal == "ignored")
         rows.append(
             (
                 code(f"-{row.flag}" if row.flag else ""),

@@ -56,6 +56,11 @@ class Setting:
 
     ``flag`` is in camel case (``bindPort``), or empty if the setting has no flag. ``variables`` are
     in order of precedence. ``low`` and ``high`` are inclusive bounds in ``unit``.
+
+    ``rehearsal`` says what the node of a restore rehearsal does with a value that can be an address
+    or a path, and may be production's. It is ``used`` only if the node listens there, reads from
+    there, or keeps its own data there. ``ignored`` resets it to its default. With ``replaced``, the
+    rehearsal of a backup substitutes a local directory, and that of a bucket only reads.
     """
 
     name: str
@@ -70,6 +75,7 @@ class Setting:
     choices: tuple[str, ...] = ()
     reloadable: bool = False
     secret: bool = False
+    rehearsal: Literal["", "used", "ignored", "replaced"] = ""
 
     @property
     def key(self) -> str:

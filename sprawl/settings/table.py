@@ -68,11 +68,20 @@ class Settings:
 
     # Addresses.
     bind_addr: str = _option(
-        "0.0.0.0", "address", "bind address for cluster traffic", "SPRAWL_BIND_ADDR", "BIND_ADDR"
+        "0.0.0.0",
+        "address",
+        "bind address for cluster traffic",
+        "SPRAWL_BIND_ADDR",
+        "BIND_ADDR",
+        rehearsal="used",
     )
-    bind_port: int = _port(7946, "cluster port, UDP and TCP", "SPRAWL_BIND_PORT")
+    bind_port: int = _port(7946, "cluster port, UDP and TCP", "SPRAWL_BIND_PORT", rehearsal="used")
     advertise_addr: str = _option(
-        "", "address", "address advertised to other nodes", "SPRAWL_ADVERTISE_ADDR"
+        "",
+        "address",
+        "address advertised to other nodes",
+        "SPRAWL_ADVERTISE_ADDR",
+        rehearsal="ignored",
     )
     http_addr: str = _option(
         "0.0.0.0",
@@ -80,40 +89,59 @@ class Settings:
         "HTTP bind address; if unset, other hosts need authentication and TLS",
         "SPRAWL_HTTP_ADDR",
         "HTTP_ADDR",
+        rehearsal="used",
     )
-    http_port: int = _port(8080, "HTTP API port; 0 picks a free port", "SPRAWL_HTTP_PORT", low=0)
+    http_port: int = _port(
+        8080, "HTTP API port; 0 picks a free port", "SPRAWL_HTTP_PORT", low=0, rehearsal="used"
+    )
     health_port: int = _port(
-        8081, "health and metrics port; 0 disables it", "SPRAWL_HEALTH_PORT", low=0
+        8081,
+        "health and metrics port; 0 disables it",
+        "SPRAWL_HEALTH_PORT",
+        low=0,
+        rehearsal="used",
     )
     kafka_port: int = _port(
-        0, "Kafka protocol port on the HTTP bind address; 0 disables it", "SPRAWL_KAFKA_PORT", low=0
+        0,
+        "Kafka protocol port on the HTTP bind address; 0 disables it",
+        "SPRAWL_KAFKA_PORT",
+        low=0,
+        rehearsal="used",
     )
     kafka_advertise_addr: str = _option(
         "",
         "endpoint",
         "host or host:port advertised to the clients of -kafkaPort",
         "SPRAWL_KAFKA_ADVERTISE_ADDR",
+        rehearsal="ignored",
     )
     kafka_listeners: tuple[str, ...] = _option(
-        (), "list", "named Kafka listeners, as NAME://[HOST]:PORT,...", "SPRAWL_KAFKA_LISTENERS"
+        (),
+        "list",
+        "named Kafka listeners, as NAME://[HOST]:PORT,...",
+        "SPRAWL_KAFKA_LISTENERS",
+        rehearsal="used",
     )
     kafka_advertised_listeners: tuple[str, ...] = _option(
         (),
         "list",
         "addresses that the named listeners advertise, as NAME://HOST[:PORT],...",
         "SPRAWL_KAFKA_ADVERTISED_LISTENERS",
+        rehearsal="ignored",
     )
     kafka_listener_protocols: tuple[str, ...] = _option(
         (),
         "list",
         "security protocols, as NAME:SASL_SSL,... (default: the security of the HTTP port)",
         "SPRAWL_KAFKA_LISTENER_PROTOCOLS",
+        rehearsal="used",
     )
     kafka_anonymous_listeners: tuple[str, ...] = _option(
         (),
         "list",
         "listeners that need no credential; their clients have the rights of the user ANONYMOUS",
         "SPRAWL_KAFKA_ANONYMOUS_LISTENERS",
+        rehearsal="used",
     )
     kafka_num_partitions: int = _option(
         1,
@@ -139,6 +167,7 @@ class Settings:
         "comma-separated host:port list of nodes to join, or none",
         "SPRAWL_CLUSTER_SEEDS",
         "SEEDS",
+        rehearsal="ignored",
     )
     bootstrap_expect: int = _option(
         1,
@@ -189,16 +218,21 @@ class Settings:
     node_id: str = _option(
         "", "identity", "node id; generated and saved on first start if unset", "SPRAWL_NODE_ID"
     )
-    data_dir: str = _option("", "path", "base directory", "SPRAWL_DATA_DIR")
+    data_dir: str = _option("", "path", "base directory", "SPRAWL_DATA_DIR", rehearsal="used")
     disk_storage_path: str = _option(
         "",
         "path",
         "data directory (default ./data/<bindPort>, or <dataDir>/disk)",
         "SPRAWL_STORAGE_DISK_PATH",
         "SPRAWL_STORAGE_PATH",
+        rehearsal="used",
     )
     settings: str = _option(
-        "", "path", "settings file (TOML); repeat the flag to merge several", "SPRAWL_SETTINGS_FILE"
+        "",
+        "path",
+        "settings file (TOML); repeat the flag to merge several",
+        "SPRAWL_SETTINGS_FILE",
+        rehearsal="used",
     )
 
     # Tiers.
@@ -276,6 +310,7 @@ class Settings:
         "URL of the object store, with https://, http:// or file://",
         "MINIO_ENDPOINT",
         "SPRAWL_S3_ENDPOINT",
+        rehearsal="replaced",
     )
     s3_access_key: str = _option(
         "",
@@ -284,6 +319,7 @@ class Settings:
         "MINIO_ACCESS_KEY",
         "SPRAWL_S3_ACCESS_KEY",
         secret=True,
+        rehearsal="used",
     )
     s3_secret_key: str = _option(
         "",
@@ -292,6 +328,7 @@ class Settings:
         "MINIO_SECRET_KEY",
         "SPRAWL_S3_SECRET_KEY",
         secret=True,
+        rehearsal="used",
     )
     s3_session_token: str = _option(
         "",
@@ -299,6 +336,7 @@ class Settings:
         "session token of temporary keys (a flag is visible in ps)",
         "SPRAWL_S3_SESSION_TOKEN",
         secret=True,
+        rehearsal="used",
     )
     s3_credentials: str = _option(
         "static",
@@ -312,9 +350,15 @@ class Settings:
         "text",
         "URL of STS (web-identity) or of the metadata service (instance-role)",
         "SPRAWL_S3_CREDENTIALS_ENDPOINT",
+        rehearsal="used",
     )
     s3_proxy: str = _option(
-        "", "text", "URL of an HTTP proxy for S3 and STS", "SPRAWL_S3_PROXY", secret=True
+        "",
+        "text",
+        "URL of an HTTP proxy for S3 and STS",
+        "SPRAWL_S3_PROXY",
+        secret=True,
+        rehearsal="replaced",
     )
     s3_bucket: str = _option(
         "sprawl-messages",
@@ -322,6 +366,7 @@ class Settings:
         "bucket, created when missing",
         "SPRAWL_STORAGE_CLOUD_BUCKET",
         "SPRAWL_S3_BUCKET",
+        rehearsal="replaced",
     )
     s3_region: str = _option(
         "us-east-1",
@@ -329,6 +374,7 @@ class Settings:
         "region; if unset, an AWS endpoint determines it",
         "MINIO_REGION",
         "SPRAWL_S3_REGION",
+        rehearsal="used",
     )
 
     cloud_upload_rate: int = _option(
@@ -369,15 +415,22 @@ class Settings:
         "hosts",
         "comma-separated webhook hosts and networks that may be private or use plain HTTP",
         "SPRAWL_PUSH_ALLOW",
+        rehearsal="ignored",
     )
     push_proxy: str = _option(
-        "", "proxy", "URL of an HTTP proxy for webhooks", "SPRAWL_PUSH_PROXY", secret=True
+        "",
+        "proxy",
+        "URL of an HTTP proxy for webhooks",
+        "SPRAWL_PUSH_PROXY",
+        secret=True,
+        rehearsal="ignored",
     )
     push_secrets_dir: str = _option(
         "",
         "path",
         "directory of webhook signing secrets",
         "SPRAWL_PUSH_SECRETS_DIR",
+        rehearsal="ignored",
     )
     topics_max: int = _option(
         limits.TOPICS_MAX,
@@ -433,7 +486,11 @@ class Settings:
 
     # Authentication.
     auth_file: str = _option(
-        "", "path", "file of tokens and access rules; turns authentication on", "SPRAWL_AUTH_FILE"
+        "",
+        "path",
+        "file of tokens and access rules; turns authentication on",
+        "SPRAWL_AUTH_FILE",
+        rehearsal="used",
     )
     disable_authentication: bool = _option(
         False,
@@ -451,13 +508,18 @@ class Settings:
         low=5,
         high=86_400,
     )
-    jwt_issuer: str = _option("", "text", "accept JWTs with this iss claim", "SPRAWL_JWT_ISSUER")
-    jwt_audience: str = _option("", "text", "aud claim that JWTs must have", "SPRAWL_JWT_AUDIENCE")
+    jwt_issuer: str = _option(
+        "", "text", "accept JWTs with this iss claim", "SPRAWL_JWT_ISSUER", rehearsal="used"
+    )
+    jwt_audience: str = _option(
+        "", "text", "aud claim that JWTs must have", "SPRAWL_JWT_AUDIENCE", rehearsal="used"
+    )
     jwt_jwks: str = _option(
         "",
         "path",
         "URL or file of the issuer's keys (default: OpenID Connect discovery)",
         "SPRAWL_JWT_JWKS",
+        rehearsal="used",
     )
 
     # TLS and browsers.
@@ -466,32 +528,39 @@ class Settings:
         "path",
         "certificate chain (PEM); enables HTTPS and is reloaded when it changes",
         "SPRAWL_TLS_CERT",
+        rehearsal="used",
     )
-    tls_key: str = _option("", "path", "private key (PEM) of the certificate", "SPRAWL_TLS_KEY")
+    tls_key: str = _option(
+        "", "path", "private key (PEM) of the certificate", "SPRAWL_TLS_KEY", rehearsal="used"
+    )
     tls_client_ca: str = _option(
         "",
         "path",
         "CA certificates (PEM) that verify client certificates",
         "SPRAWL_TLS_CLIENT_CA",
         flag="tlsClientCA",
+        rehearsal="used",
     )
     tls_principal_mapping_rules: str = _option(
         "DEFAULT",
         "text",
         "Kafka's ssl.principal.mapping.rules, which map a certificate's subject to a user",
         "SPRAWL_TLS_PRINCIPAL_MAPPING_RULES",
+        rehearsal="used",
     )
     trusted_proxies: tuple[str, ...] = _option(
         (),
         "networks",
         "comma-separated addresses and networks of proxies whose X-Forwarded-For is used",
         "SPRAWL_TRUSTED_PROXIES",
+        rehearsal="used",
     )
     tcp_proxies: tuple[str, ...] = _option(
         (),
         "networks",
         "comma-separated addresses and networks of TCP proxies, whose clients never count as local",
         "SPRAWL_TCP_PROXIES",
+        rehearsal="used",
     )
     trust_gateway: bool = _option(
         False,
@@ -504,17 +573,23 @@ class Settings:
         "domains",
         "public host names of a node without authentication, as NAME,*.DOMAIN,... or *",
         "SPRAWL_HTTP_HOSTS",
+        rehearsal="used",
     )
     cors_origins: tuple[str, ...] = _option(
         (),
         "origins",
         "comma-separated origins whose web pages may use the API, or *",
         "SPRAWL_CORS_ORIGINS",
+        rehearsal="used",
     )
 
     # Logs.
     audit_file: str = _option(
-        "", "path", "also append audit records to this file, as JSON lines", "SPRAWL_AUDIT_FILE"
+        "",
+        "path",
+        "also append audit records to this file, as JSON lines",
+        "SPRAWL_AUDIT_FILE",
+        rehearsal="ignored",
     )
     log_level: str = _option(
         "info",
@@ -560,6 +635,7 @@ class Settings:
         "path",
         "file containing the cluster secret; reloaded when it changes",
         "SPRAWL_CLUSTER_SECRET_FILE",
+        rehearsal="used",
     )
     cluster_secret_mode: str = _option(
         "require",
@@ -573,6 +649,7 @@ class Settings:
         "path",
         "directory with tls.crt, tls.key and ca.crt for mutual TLS between nodes",
         "SPRAWL_CLUSTER_TLS_DIR",
+        rehearsal="used",
     )
     cluster_tls_mode: str = _option(
         "require",
@@ -591,6 +668,7 @@ class Settings:
         "thresholds file (JSON)",
         "SPRAWL_AI_CONFIG_FILE",
         "SPRAWL_CONFIG_FILE",
+        rehearsal="used",
     )
     config_reload_interval: float = _option(
         300,

@@ -7,6 +7,7 @@ from contextlib import closing
 
 import httpx
 import pytest
+from confluent_kafka import Producer
 
 from sprawl.clock import SystemClock
 from sprawl.cloud.store.location import parse_location
@@ -28,6 +29,7 @@ from tests.support.nodes.cluster import Nodes
 from tests.support.nodes.process import StartFailed
 from tests.support.nodes.sprawlctl import ctl_tier
 from tests.support.polling import until
+from tests.support.ports import free_ports
 from tests.support.programs.push_receiver import OK, Receiver
 
 __all__ = ["cloud", "minio_place", "s3s_place"]  # fixtures
@@ -103,6 +105,27 @@ def test_only_a_real_restore_calls_webhooks_and_its_ids_are_new(nodes, tmp_path)
         sprawlctl("subscription", "resume", "hook", "-n", paused.url)
         assert len(set(received(3))) == 3
         assert receiver.texts == ["lost", "real", "paused"]
+
+
+def test_a_rehearsal_neither_advertises_production_nor_writes_its_audit_file(nodes, tmp_path):
+    audit, ports = tmp_path / "audit.jsonl", free_ports(2)
+    shared = {
+        "SPRAWL_AUDIT_FILE": str(audit),
+        "SPRAWL_KAFKA_ADVERTISE_ADDR": f"127.0.0.1:{ports[0]}",
+    }
+    original = nodes.start("original", SPRAWL_KAFKA_PORT=str(ports[0]), **shared)
+    call(original, "PUT", "topics/t", partitions=1)
+    create_backup(original, backup := tmp_path / "backup")
+    drill = nodes.make("drill", SPRAWL_KAFKA_PORT=str(ports[1]), **shared)
+    restore_and_start(drill, backup, "--rehearse")
+
+    producer = Producer({"bootstrap.servers": f"127.0.0.1:{ports[1]}"})
+    producer.produce("t", b"test")
+    assert producer.flush(60) == 0
+    assert (payloads(drill, "t"), payloads(original, "t")) == (["test"], [])
+    call(drill, "PUT", "topics/only-in-the-drill", partitions=1)
+    assert drill.stop() == original.stop() == 0
+    assert audit.read_text() and "only-in-the-drill" not in audit.read_text()
 
 
 def test_doctor_and_cluster_report_a_rehearsal(nodes, tmp_path):

@@ -3,15 +3,16 @@
 import os
 from dataclasses import replace
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 from sprawl.cluster.rehearsal import OBJECTS_NAME, is_rehearsal, rehearses_bucket
 from sprawl.errors import StartError
-from sprawl.settings import Settings
+from sprawl.settings import TABLE, Settings
 
 RESTORED_USERS_NAME: Final = "restored-users"
 """Exists from a restore that had users until the first start with authentication."""
 REHEARSAL_BUCKET: Final = "rehearsal"
+_IGNORED: Final = tuple(row for row in TABLE.values() if row.rehearsal == "ignored")
 
 
 def restrict_settings(settings: Settings) -> Settings:
@@ -20,7 +21,9 @@ def restrict_settings(settings: Settings) -> Settings:
     directory = own if os.path.lexists(own := base / str(settings.bind_port)) else base
     if not is_rehearsal(directory):
         return settings
-    settings = replace(settings, seeds=(), bootstrap_expect=1, processes=1)
+    defaults: dict[str, Any] = {row.name: row.default for row in _IGNORED}
+    origins = {name: origin for name, origin in settings.origins.items() if name not in defaults}
+    settings = replace(settings, **defaults, origins=origins, bootstrap_expect=1, processes=1)
     if rehearses_bucket(directory):
         return replace(settings, start_fenced=True)
     objects = directory / OBJECTS_NAME
@@ -37,7 +40,11 @@ def restrict_settings(settings: Settings) -> Settings:
 def restriction_warnings(settings: Settings, directory: Path) -> list[str]:
     """Return a warning if the node will not do all of its usual work."""
     if is_rehearsal(directory):
-        return ["this is a rehearsal: it accepts no peer, calls no webhook and writes to no bucket"]
+        warning = (
+            "this is a rehearsal: it accepts no peer, calls no webhook, writes to no bucket, and "
+            f"ignores {', '.join(f'-{row.flag}' for row in _IGNORED)}"
+        )
+        return [warning]
     return ["webhooks are off until you restart without -startFenced"] * settings.start_fenced
 
 

@@ -4,6 +4,8 @@ import re
 
 import pytest
 
+from sprawl.cluster.rehearsal import OBJECTS_NAME, REHEARSAL_NAME
+from sprawl.node.data.restored import restrict_settings
 from sprawl.settings import TABLE, Settings, load, parse_flags
 from sprawl.settings.show import changes, config_lines, effective_lines, full_help_lines, help_lines
 
@@ -53,6 +55,27 @@ def test_flag_spellings_and_variables_are_unique() -> None:
     variables = [v for row in TABLE.values() for v in row.variables]
     assert len(spellings) == len(set(spellings))
     assert len(variables) == len(set(variables))
+
+
+def test_every_address_and_path_declares_what_a_rehearsal_does_with_it() -> None:
+    # Any other kind, including a new one, can name a host or a file of production.
+    scalars = {"integer", "size", "bandwidth", "number", "percentage", "boolean", "duration"}
+    scalars |= {"choice", "identity", "label", "lines"}
+    rows = [row for row in TABLE.values() if row.kind not in scalars or row.name.endswith("_port")]
+    assert [row.name for row in rows if not row.rehearsal] == []
+
+
+def test_a_rehearsal_treats_each_setting_as_declared(tmp_path) -> None:
+    given = {row.name: "production" for row in TABLE.values() if row.rehearsal}
+    production = Settings(**given | {"disk_storage_path": str(tmp_path)})
+    assert restrict_settings(production) == production
+    (tmp_path / REHEARSAL_NAME).touch()
+    (tmp_path / OBJECTS_NAME).mkdir()
+    restricted = restrict_settings(production)
+    for name in given:
+        row, value = TABLE[name], getattr(restricted, name)
+        assert (value == getattr(production, name)) == (row.rehearsal == "used"), name
+        assert row.rehearsal != "ignored" or value == row.default, name
 
 
 def test_every_default_round_trips_through_text() -> None:
