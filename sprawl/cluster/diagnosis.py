@@ -96,10 +96,6 @@ PROBLEMS: Final[Mapping[str, tuple[Severity, str]]] = {
         "warning",
         "Restore the affected nodes and let them catch up before you stop another node.",
     ),
-    "replication_disabled": (
-        "warning",
-        "Export the messages that you need. Then restart the node, which loses all its data.",
-    ),
     "replica_lagging": ("warning", "If it does not catch up, check the node's disk and network."),
     "disk_nearly_full": ("warning", _FREE_SPACE),
     "disk_filling": ("warning", "Find the topics and a retention limit with: sprawlctl capacity"),

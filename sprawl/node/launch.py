@@ -18,6 +18,7 @@ from sprawl._native import __version__
 from sprawl.clock import Clock, SystemClock
 from sprawl.cluster.alone import is_alone
 from sprawl.cluster.expected_member import expected_member_error, read_expectation
+from sprawl.errors import SettingsError
 from sprawl.features import BASE_FEATURE_LEVEL
 from sprawl.log.store.filesystem import file_system_warning
 from sprawl.log.store.threads import current_threads
@@ -36,7 +37,9 @@ from sprawl.node.data.unused_data import reject_unused_data
 from sprawl.node.network.peer_settings import (
     check_bootstrap_expect,
     check_peer_authentication,
+    cluster_secrets,
     secret_warnings,
+    short_secret_error,
 )
 from sprawl.node.network.ports import Ports, bind_ports
 from sprawl.node.network.tls import load_certificate
@@ -68,6 +71,7 @@ def launch(loaded: Loaded, reload: Callable[[], Loaded]) -> int:
     check_authentication(settings)
     check_peer_authentication(settings)
     check_bootstrap_expect(settings)
+    _reject_short_secret(settings)
     reject_unused_data(settings)
     use_single_arena()
     if kafka_listeners(settings):
@@ -100,6 +104,7 @@ def launch_group(loaded: Loaded, reload: Callable[[], Loaded]) -> int:
         return launch(own(loaded), lambda: own(reload()))
     settings = loaded.settings
     check_group(settings)
+    _reject_short_secret(settings)
     reject_unused_data(settings)
     # Bind exclusively once, or the processes could share the HTTP port with another group.
     with contextlib.closing(bind_ports(settings)) as ports, _open_directory(settings) as directory:
@@ -110,6 +115,14 @@ def launch_group(loaded: Loaded, reload: Callable[[], Loaded]) -> int:
     logs.configure(log_format=settings.log_format, level=settings.log_level, clock=SystemClock())
     _log.info("starting %d processes that share HTTP port %d", len(members), port)
     return asyncio.run(Supervisor(members).run())
+
+
+def _reject_short_secret(settings: Settings) -> None:
+    """Raise SettingsError if a new node without seeds has a short secret. It creates a cluster."""
+    if not settings.seeds and (error := short_secret_error(cluster_secrets(settings))):
+        with inspect_directory(settings.directory, settings.bind_port) as (_, cluster_id):
+            if not cluster_id:
+                raise SettingsError(error)
 
 
 async def run_node(

@@ -12,6 +12,7 @@ USAGE = "usage: sprawl [-name=value ...]    sprawl -help lists the common settin
 
 UNSET_DIFFERS: Final = frozenset(
     {
+        "bootstrap_expect",
         "connections_max",
         "disk_enabled",
         "disk_max_size",

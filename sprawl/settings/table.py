@@ -172,7 +172,7 @@ class Settings:
     bootstrap_expect: int = _option(
         1,
         "integer",
-        "nodes that a new cluster waits for before it accepts writes; 0 only joins a cluster",
+        "nodes that a new cluster waits for (if unset: its seeds, up to 3); 0 only joins",
         "SPRAWL_BOOTSTRAP_EXPECT",
         low=0,
         high=limits.MEMBERS_COUNT_MAX,

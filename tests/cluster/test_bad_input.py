@@ -114,8 +114,10 @@ def test_a_joiner_with_a_wrong_clock_reports_it_and_uses_the_clusters_time(nodes
 
 @pytest.mark.long
 def test_a_member_restarted_with_the_wrong_secret_reports_it(nodes: Nodes) -> None:
-    first = nodes.start("one", SPRAWL_CLUSTER_SECRET="right")
-    second, third = (nodes.start(n, first, SPRAWL_CLUSTER_SECRET="right") for n in ("two", "three"))
+    first = nodes.start("one", SPRAWL_CLUSTER_SECRET="right" * 4)
+    second, third = (
+        nodes.start(n, first, SPRAWL_CLUSTER_SECRET="right" * 4) for n in ("two", "three")
+    )
     until(lambda: cluster_views(first, second, third) == ALL_WELL)
     assert third.stop() == 0
     third.settings["SPRAWL_CLUSTER_SECRET"] = "wrong"
@@ -124,7 +126,7 @@ def test_a_member_restarted_with_the_wrong_secret_reports_it(nodes: Nodes) -> No
     until(lambda: line in why_not_ready(third))
     store(second, "t", "0")
     third.kill()
-    third.settings["SPRAWL_CLUSTER_SECRET"] = "right"
+    third.settings["SPRAWL_CLUSTER_SECRET"] = "right" * 4
     third.start()
     assert payloads(third, "t") == ["0"]
 

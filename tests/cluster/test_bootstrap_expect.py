@@ -52,6 +52,42 @@ def test_writes_wait_for_the_expected_nodes_across_a_restart(nodes, capsys):
     assert f"set on {last.node_id}" in output
 
 
+def make_default_cluster(nodes):
+    made = make_cluster(nodes, 3, seeds_count=3)
+    for node in made:
+        del node.settings["SPRAWL_BOOTSTRAP_EXPECT"]
+    return made
+
+
+def test_three_listed_nodes_acknowledge_nothing_with_one_copy(nodes):
+    *early, last = made = make_default_cluster(nodes)
+    for node in early:
+        node.start("/status")
+    wait_for_reason(early[0], "3 seeds must be running (-bootstrapExpect)")
+    assert [publish(node, "t", "early").status_code for node in early] == [503, 503]
+    last.start("/status")
+    for node in made:
+        assert first_receipt(node)["durability"]["fsynced"] >= 2
+
+
+def test_a_new_cluster_rejects_a_short_secret_and_an_existing_one_starts(nodes):
+    node = nodes.make("one", SPRAWL_CLUSTER_SECRET="test")
+    own_seed = {"SPRAWL_CLUSTER_SEEDS": f"127.0.0.1:{node.bind_port}"}
+    for count, seeds in enumerate(({}, {}, own_seed), 1):
+        node.settings.update(seeds)
+        node.spawn()
+        assert node.wait(60) != 0
+        assert node.log.read_text().count("at least 16 bytes, but this one has 4") == count
+    del node.settings["SPRAWL_CLUSTER_SEEDS"]
+    node.settings["SPRAWL_CLUSTER_SECRET"] = "s" * 32
+    node.start()
+    node.stop()
+    node.settings["SPRAWL_CLUSTER_SECRET"] = "test"
+    node.start()
+    second = nodes.start("two", node, SPRAWL_CLUSTER_SECRET="test")
+    assert "may be guessed" in second.log.read_text()
+
+
 def test_the_restored_node_may_start_last(nodes, tmp_path):
     original, backup = nodes.start("original"), str(tmp_path / "backup")
     store(original, "t", "restored")

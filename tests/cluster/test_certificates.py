@@ -33,7 +33,7 @@ def test_joining_requires_a_cluster_certificate(nodes: Nodes, tmp_path: Path) ->
     authority, successor = Authority(own), Authority(foreign, "the next one")
     authority.equip(shown, "node")
     successor.equip(tmp_path / "others", "node")
-    secret = {"SPRAWL_CLUSTER_SECRET": "shared"}
+    secret = {"SPRAWL_CLUSTER_SECRET": "shared" * 4}
     with_ours = {**secret, "SPRAWL_CLUSTER_TLS_DIR": str(shown)}
     first = nodes.start("one", **with_ours)
     second = nodes.start("two", first, **with_ours)
@@ -66,7 +66,7 @@ def test_an_expired_certificate_is_reported_and_replaced(nodes: Nodes, tmp_path:
     authority = Authority(tmp_path)
     ours, its = tmp_path / "ours", tmp_path / "its"
     authority.equip(ours, "node")
-    secret = {"SPRAWL_CLUSTER_SECRET": "shared"}
+    secret = {"SPRAWL_CLUSTER_SECRET": "shared" * 4}
     first = nodes.start("one", **secret, SPRAWL_CLUSTER_TLS_DIR=str(ours))
     authority.life = timedelta(hours=-1)
     authority.equip(its, "node")

@@ -133,7 +133,7 @@ def test_a_node_with_messages_does_not_discard_them_to_join(nodes: Nodes) -> Non
 
 @pytest.mark.long
 def test_a_secret_mismatch_names_the_setting(nodes: Nodes) -> None:
-    first = nodes.start("one", SPRAWL_CLUSTER_SECRET="right")
+    first = nodes.start("one", SPRAWL_CLUSTER_SECRET="right" * 4)
     second = nodes.make("two", first, SPRAWL_CLUSTER_SECRET="wrong")
     second.start("/health")
     line = "SPRAWL_CLUSTER_SECRET must be the same on every node"
@@ -142,7 +142,7 @@ def test_a_secret_mismatch_names_the_setting(nodes: Nodes) -> None:
         assert "right" not in node.log.read_text().replace("copyright", "")
     assert members(first) == ["one"]
     second.kill()
-    second.settings["SPRAWL_CLUSTER_SECRET"] = "right"
+    second.settings["SPRAWL_CLUSTER_SECRET"] = "right" * 4
     second.start()
     assert members(first) == ["one", "two"]
 

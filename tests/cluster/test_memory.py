@@ -3,6 +3,7 @@
 import shutil
 from collections.abc import Callable
 
+import httpx
 import pytest
 
 from tests.cluster.publisher import Publisher
@@ -11,7 +12,6 @@ from tests.support.api.cluster_status import replicas
 from tests.support.nodes.cluster import DISKLESS, Nodes
 from tests.support.nodes.process import NodeProcess
 from tests.support.nodes.sharded import leader_first, until_settled
-from tests.support.nodes.sprawlctl import ctl
 from tests.support.polling import until
 
 
@@ -134,22 +134,20 @@ def test_the_last_survivor_bootstraps_a_cluster_with_its_messages(
 
 
 @pytest.mark.long
-def test_messages_from_before_a_join_stay_unreplicated_until_restart(
-    nodes: Nodes,
-) -> None:
+def test_a_join_is_rejected_while_the_seed_has_data_that_it_cannot_replicate(nodes: Nodes) -> None:
     first = nodes.start("one", **DISKLESS)
     store(first, "t", "before")
-    second = nodes.start("two", first, **DISKLESS)
-    assert payloads(second, "t") == ["before"]
-    assert replicas(second) == {1}
-    assert "This node holds 1 message in 1 topic" in first.log.read_text()
-    assert publish(second, "t", "x", params={"durability": "quorum"}).status_code == 422
-    until(lambda: f"replication_disabled on {first.node_id}" in ctl(second, "doctor").stdout)
-    assert ctl(first, "doctor").returncode == 1
+    second = nodes.make("two", first, **DISKLESS)
+    second.start("/status")
+    reason = "holds 1 message in 1 topic only in memory"
+    until(lambda: reason in httpx.get(f"{second.url}/ready", timeout=60).text)
+    assert ask(first, "/status")["cluster_members"] == ["one"]
+    assert payloads(first, "t") == ["before"]
     first.stop()
+    first.settings["SPRAWL_CLUSTER_SEEDS"] = f"127.0.0.1:{first.bind_port}"
     first.start()
+    until(second.is_ready)
     until(lambda: replicas(second) == {2})
-    until(lambda: "replication_disabled" not in ctl(second, "doctor").stdout)
     assert (
         retry_unavailable(lambda: publish(second, "t", "after")).headers["Sprawl-Durability"]
         == "quorum"

@@ -63,11 +63,12 @@ class JoinResponse(Struct, frozen=True, array_like=True):
     Attributes:
         has_records: The responder has user data, and will soon serve alone if it finds no cluster.
         may_resync: The cluster can do without the member in ``JoinRequest.replaces``.
-        is_forming: The cluster still waits for the nodes of ``-bootstrapExpect``.
+        is_forming: The cluster still waits for its expected nodes.
         node_time_ns: The responder's node time, if it has admitted the sender.
         created_level: The feature level at which the cluster was created.
         base_level: The feature level that the code of a responder with a cluster assumes. 0 from
             version 0.6.0 and earlier.
+        expected_count: With ``is_forming``, the number of nodes that the cluster waits for.
     """
 
     version: _Version
@@ -81,6 +82,7 @@ class JoinResponse(Struct, frozen=True, array_like=True):
     node_time_ns: Annotated[int, Meta(ge=0, lt=2**62)] = 0
     created_level: Count = 0
     base_level: Count = 0
+    expected_count: Count = 0
 
     def boot_count_of(self, node_id: str) -> int | None:
         """Return a node's registered boot counter, or None if it is not a member."""

@@ -16,6 +16,8 @@ class LocalNode(msgspec.Struct, frozen=True, kw_only=True):
     ``host`` is the advertised IP address, never a host name. ``cluster_id`` and ``broker_ids`` are
     used only if this node bootstraps a cluster. ``is_contacted`` means that a connection reached
     the cluster port of a new node without seeds, before that node began to serve.
+    ``bootstrap_expect`` is None if the setting is unset. With a ``bootstrap_error``, the node may
+    join or resume a cluster, but not create an empty one.
     """
 
     directory: Path
@@ -28,13 +30,14 @@ class LocalNode(msgspec.Struct, frozen=True, kw_only=True):
     boots: BootHistory
     seeds: tuple[str, ...] = ()
     is_contacted: bool = False
-    bootstrap_expect: int = 1
+    bootstrap_expect: int | None = None
     zone: str = ""
     host_label: str = ""
     process_group: str = ""
     spreads_leaders: bool = True
     broker_ids: dict[str, int] = {}
     has_authentication: bool = False
+    bootstrap_error: str = ""
 
     @property
     def raft_directory(self) -> Path:

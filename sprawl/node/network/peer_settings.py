@@ -100,6 +100,21 @@ def check_bootstrap_expect(settings: Settings) -> None:
         )
 
 
+def short_secret_error(secrets: Sequence[bytes]) -> str:
+    """Return why a new cluster may not use these secrets, or "" if it may.
+
+    An existing cluster only warns, because its nodes must run in order to rotate the secret.
+    """
+    size = min(map(len, secrets), default=CLUSTER_SECRET_BYTES_MIN)
+    if size >= CLUSTER_SECRET_BYTES_MIN:
+        return ""
+    return (
+        f"a new cluster needs a cluster secret of at least {CLUSTER_SECRET_BYTES_MIN} bytes, but "
+        f"this one has {size}; write the output of openssl rand -hex 32 to -clusterSecretFile, "
+        "in place of the short secret"
+    )
+
+
 def fallback_secrets(settings: Settings) -> tuple[bytes, ...]:
     """Return the secrets of a node that has none configured.
 

@@ -31,6 +31,7 @@ from sprawl.node.network.peer_settings import (
     cluster_certificates,
     cluster_secrets,
     fallback_secrets,
+    short_secret_error,
 )
 from sprawl.node.node_clock import NodeClock
 from sprawl.node.wiring.context import NodeContext
@@ -183,7 +184,11 @@ class LazyCluster:
                 boots=self._directory,
                 seeds=self._seeds,
                 is_contacted=self._is_contacted,
-                bootstrap_expect=settings.bootstrap_expect,
+                bootstrap_expect=settings.bootstrap_expect
+                if settings.is_given("bootstrap_expect")
+                else None,
+                # A node without seeds was checked at its first start.
+                bootstrap_error=short_secret_error(self._secrets) if self._seeds else "",
                 process_group=settings.process_group,
                 zone=settings.zone,
                 host_label=settings.host_label or socket.gethostname(),
@@ -411,12 +416,6 @@ class LazyCluster:
             )
         if self._server_certificate and (detail := self._server_certificate.clients.describe()):
             problems["client_certificate_expiring"] = detail
-        has_peers = len(self._view.cluster.members) > 1
-        if self._storage is None and has_peers and self._engine.leads_slot(0):
-            problems["replication_disabled"] = (
-                "the node had data in memory before others joined it, "
-                "so it has the only copy of every message"
-            )
         return problems
 
     def _oldest_transaction_s(self) -> float:

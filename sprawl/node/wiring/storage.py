@@ -62,7 +62,7 @@ def open_storage(
 
     _require_same_tier(directory, has_disk=settings.has_disk)
     is_new = not has_volatile(directory.path) and is_alone(directory.path)
-    if not settings.has_disk and is_new and not context.seeds:
+    if not settings.has_disk and is_new and not (context.seeds or settings.process_group):
         # A memory-only node needs no replication log until its first peer joins.
         storage = _memory_only(new_engine(), clock)
     else:

@@ -77,7 +77,9 @@ def test_non_loopback_address_logs_a_warning(sprawl: Command) -> None:
 def test_weak_or_exposed_secret_logs_a_warning(sprawl: Command, tmp_path: Path) -> None:
     (file := tmp_path / "secret").write_text("hunter2")
     file.chmod(0o644)
-    process, _ = sprawl.node(SPRAWL_CLUSTER_SECRET_FILE=str(file))
+    # Only a new cluster rejects the secret, and this node can only join one.
+    joins = f"-seeds=127.0.0.1:{free_ports(1)[0]}"
+    process, _ = sprawl.node(joins, SPRAWL_CLUSTER_SECRET_FILE=str(file))
     process.terminate()
     _, err = process.communicate(timeout=DEADLINE_S)
     assert "WARNING a cluster secret has 7 bytes and may be guessed" in err

@@ -14,7 +14,7 @@ from msgspec import Struct
 
 from sprawl.clock import SECOND_NS
 from sprawl.cluster.membership.join_protocol import JoinResponse
-from sprawl.limits import MEMBERS_COUNT_MAX
+from sprawl.limits import MEMBERS_COUNT_MAX, REPLICAS_WANTED_COUNT
 
 _BACKOFF_NS_MIN: Final = SECOND_NS // 10
 _BACKOFF_NS_MAX: Final = SECOND_NS
@@ -70,6 +70,7 @@ class Bootstrap:
     ``has_records`` means that the node stores topics, subscriptions or groups. ``must_join`` means
     that it may not bootstrap, for example because it is rejoining after a resync. An empty node waits for
     ``expected_count`` seeds, or all if there are fewer, because any of them may have restored data.
+    Without ``expected_count``, it waits for as many seeds as a slot has replicas.
     """
 
     me: str
@@ -77,7 +78,8 @@ class Bootstrap:
     has_records: bool
     now_ns: int
     must_join: bool = False
-    expected_count: int = 1
+    expected_count: int | None = 1
+    process_group: str = ""
     _seed_states: dict[str, _Seed] = field(init=False)
     _probers: set[str] = field(init=False, default_factory=set)
     # The ids of the last complete sibling group, and of every partial one since.
@@ -143,6 +145,17 @@ class Bootstrap:
         may be about to bootstrap on the strength of an earlier report.
         """
         return self._reported_siblings if self._has_sibling_quorum() else frozenset()
+
+    @property
+    def default_count(self) -> int:
+        """The number of distinct nodes among this one and its seeds, up to the replication factor.
+
+        A seed that has not responded counts as a node, and the processes of a host count as one.
+        """
+        others = [seed.response for seed in self._other_seeds()]
+        members = (one.members[0] for one in (*others, *self._siblings()) if one and one.members)
+        nodes = {self.process_group or self.me, *(it.process_group or it.node_id for it in members)}
+        return min(len(nodes) + others.count(None), REPLICAS_WANTED_COUNT)
 
     @property
     def waiting_node_ids(self) -> set[str]:
@@ -254,7 +267,7 @@ class Bootstrap:
         nodes_count = len({self.me, *ids})
         is_majority = 2 * nodes_count > 1 + addresses_count
         return len(ids) == addresses_count or (
-            is_majority and 1 < self.expected_count <= nodes_count
+            is_majority and 1 < (self.expected_count or 1) <= nodes_count
         )
 
     def _schedule_query(self, name: str) -> None:
@@ -285,11 +298,11 @@ class Bootstrap:
             return None
         if siblings and not others:
             # The name may not list every node yet, and a missing one may have a cluster or data.
-            is_complete = len(self.sibling_group | self._probers) >= self.expected_count
+            is_complete = len(self.sibling_group | self._probers) >= (self.expected_count or 1)
             return Serve() if is_complete else None
         if not others:
             # Nothing is gained by creating a cluster that would only wait for more nodes.
-            is_useful = self.expected_count <= 1 or bool(self._probers)
+            is_useful = (self.expected_count or 1) <= 1 or bool(self._probers)
             return Serve() if is_useful and self.now_ns >= self._caller_deadline_ns else None
         if any(seed.response is not None and seed.response.has_records for seed in others):
             # That seed is about to serve a cluster.
@@ -330,7 +343,8 @@ class Bootstrap:
         if len(agreed) == len(others):
             return True
         is_majority = 2 * (len(own) - len(others) + len(agreed)) > len(own)
-        if not is_majority or 1 + len(agreed) < self.expected_count:
+        expected_count = self.expected_count or min(1 + len(others), REPLICAS_WANTED_COUNT)
+        if not is_majority or 1 + len(agreed) < expected_count:
             self._majority_ns = None
         elif self._majority_ns is None:
             self._majority_ns = self.now_ns

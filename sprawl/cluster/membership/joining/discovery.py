@@ -108,11 +108,15 @@ class Discovery:
                 bootstrap.tick(self._clock.monotonic_ns())
                 seeds, decision = bootstrap.take()
                 if isinstance(decision, Serve):
+                    if self._node.bootstrap_error and not (data or self._raft.is_open):
+                        raise StartError(self._node.bootstrap_error, code="cannot_join")
                     await self._node_clock.synchronize(has_data=bool(data))
                     if not self._raft.is_open:
                         if not data:
                             self._take_newest_level()
-                        await asyncio.to_thread(self.formation.record, is_pending=True)
+                        # A node that already has data keeps serving while its peers start.
+                        count = 1 if data else bootstrap.default_count
+                        await asyncio.to_thread(self.formation.record, count, is_pending=True)
                         await self._raft.open()
                     return False, bootstrap.waiting_node_ids
                 if isinstance(decision, Abort):
@@ -157,6 +161,7 @@ class Discovery:
             now_ns,
             must_join=bool(node.boots.replaces) or (is_new and node.bootstrap_expect == 0),
             expected_count=node.bootstrap_expect if is_new else 1,
+            process_group=node.process_group,
         )
         if expectation := read_expectation(node.directory):
             bootstrap.add_caller(expectation.caller, is_awaited=True)
@@ -191,17 +196,17 @@ class Discovery:
 
     def _explain_own_seed(self, bootstrap: Bootstrap, errors: Sequence[str]) -> str:
         """Explain why a node waits although a seed leads to itself, or return ""."""
+        expected_count = self._node.bootstrap_expect
         if errors:
-            expected_count = self._node.bootstrap_expect
-            if expected_count > 1:
+            if expected_count is not None and expected_count > 1:
                 return (
                     f"a new cluster needs {expected_count} nodes that are a majority of this "
                     f"name's addresses, but {errors[0]}"
                 )
             return f"a new cluster needs a node at every address of this name, but {errors[0]}"
-        if bootstrap.has_other_seeds or self._node.bootstrap_expect == 1:
+        if bootstrap.has_other_seeds or expected_count in (None, 1):
             return ""
-        return f"it is this node, which waits for others (-bootstrapExpect={self._node.bootstrap_expect})"
+        return f"it is this node, which waits for others (-bootstrapExpect={expected_count})"
 
     def _explain_wait(self, bootstrap: Bootstrap, seeds: Sequence[str]) -> str:
         """Explain why a peer whose seed list is ``seeds`` has no cluster either."""
@@ -211,7 +216,7 @@ class Discovery:
         if set(seeds) != set(self._node.seeds):
             return f"{prefix}, with seeds {', '.join(seeds)}: give all nodes the same list"
         if bootstrap.is_reachable(first := min(seeds)):
-            count = min(self._node.bootstrap_expect, len(seeds))
+            count = min(self._node.bootstrap_expect or bootstrap.default_count, len(seeds))
             if count > max(len(seeds) // 2, 1):
                 return f"{prefix}; {count} seeds must be running (-bootstrapExpect)"
             return f"{prefix}; a majority of the seeds must be running"
@@ -254,7 +259,9 @@ class Discovery:
         self._node.boots.record_created_level(response.created_level or BASE_FEATURE_LEVEL)
         ahead_ns = response.node_time_ns and response.node_time_ns - self._node_clock.reported_ns()
         await self._node_clock.synchronize(ahead_ns / SECOND_NS, has_data=False)
-        await asyncio.to_thread(self.formation.record, is_pending=response.is_forming)
+        await asyncio.to_thread(
+            self.formation.record, response.expected_count, is_pending=response.is_forming
+        )
         await asyncio.to_thread(self._raft.save_join_response, response)
         self._node.boots.finish_resync()
         await self._raft.open()

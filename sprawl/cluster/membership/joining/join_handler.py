@@ -3,7 +3,7 @@
 import asyncio
 import logging
 from collections.abc import Awaitable
-from typing import Final
+from typing import Final, NoReturn
 
 from sprawl.cluster.alone import clear_alone
 from sprawl.cluster.control.commands import Barrier, Join, Leave, Member
@@ -105,6 +105,7 @@ class JoinHandler:
                 voters=voters,
                 may_resync=may_resync,
                 is_forming=self._discovery.formation.is_pending,
+                expected_count=self._discovery.formation.expected_count,
                 node_time_ns=node_time_ns,
                 base_level=BASE_FEATURE_LEVEL,
                 created_level=self._node.boots.created_level,
@@ -203,6 +204,7 @@ class JoinHandler:
             )
         if not self._clock.is_synchronized:
             raise Unavailable("it has yet to compare its clock with its peers'", retry_after_s=1)
+        self._reject_unreplicable_data()
         await asyncio.to_thread(clear_alone, self._node.directory)
         if self._log is None:
             self._enable_replication(member)
@@ -223,19 +225,22 @@ class JoinHandler:
         self._split_brain.check_seeds()
         return self._encode_cluster_description(node_time_ns=self._clock.now_ns())
 
-    def _enable_replication(self, member: Member) -> None:
+    def _reject_unreplicable_data(self) -> None:
+        """Raise StartError if this node has user data but no log, which only a restart creates."""
+        if self._log is None and (data := self._describe_data()):
+            raise StartError(
+                f"it started without -seeds and holds {data} only in memory, so it cannot "
+                "replicate; restart it with -seeds, which loses that data",
+                code="cannot_join",
+            )
+
+    def _enable_replication(self, member: Member) -> NoReturn:
         """Restart this memory-only node with a log, and raise Unavailable so ``member`` retries.
 
-        If the restart would lose user data, only log a warning.
+        Raises StartError if the restart would lose user data.
         """
-        if data := self._describe_data():
-            _log.warning(
-                "This node holds %s only in memory, from before node %s joined: nothing is "
-                "replicated until this node restarts, which loses that data",
-                data,
-                short_id(member.node_id),
-            )
-            return
+        # Data may have arrived since the request did.
+        self._reject_unreplicable_data()
         if (table := self._raft.state.table) is not None:
             # Any write accepted from now on would be lost in the restart.
             self._engine.set_slots(table.without_leaders(range(SLOTS_COUNT)))

@@ -127,7 +127,7 @@ class SplitBrainGuard:
         self._has_checked_seeds = True
         if not node.seeds:
             _log.warning(_UNSAFE_SEEDS, "has no seeds", "list the other nodes in -seeds")
-        elif len(node.seeds) == 1 and node.bootstrap_expect == 1:
+        elif len(node.seeds) == 1 and node.bootstrap_expect in (None, 1):
             self._spawn("cluster.check_seed", self._check_sole_seed())
 
     async def _check_sole_seed(self) -> None:

@@ -397,3 +397,24 @@ def test_a_sibling_that_falls_silent_is_awaited_until_the_name_drops_it() -> Non
     assert (search.sibling_group, decision(search)) == ({"a", "me", "x", "y"}, None)
     search.mark_self("all:1", AGREEING)
     assert decision(search) == Serve()
+
+
+@pytest.mark.parametrize(
+    ("others", "count"),
+    [
+        ([("b", ""), ("c", "")], 3),
+        ([("b", ""), ("b", "")], 2),
+        ([("b", "host"), ("c", "host")], 2),
+        ([("b", "mine"), ("c", "mine")], 1),
+    ],
+)
+def test_by_default_all_distinct_seeds_are_expected(others, count) -> None:
+    search = Bootstrap("a", SEEDS, False, 0, expected_count=None, process_group="mine")
+    search.mark_self("a:1")
+    for seed, (name, group) in zip(SEEDS[1:], others, strict=True):
+        for _ in range(2):
+            assert decision(search) is None
+            pass_time(search, 60)
+        member = Member(name, "10.0.0.1", 1, 2, 1, process_group=group)
+        search.on_response(seed, JoinResponse(VERSION, seeds=SEEDS, members=(member,)))
+    assert (decision(search), search.default_count) == (Serve(), count)
