@@ -1,4 +1,4 @@
-"""Decide whose acknowledgements can cause acknowledged retention to remove a topic's messages.
+"""Decide whose acknowledgements can remove a topic's messages, and whose failures can keep them.
 
 Any reader may subscribe, so a subscription must show that it is the topic's worker. Every other
 subscription can delay a removal, but cannot cause one.
@@ -12,16 +12,9 @@ from sprawl.security.authenticator import RuleAuthenticator
 
 
 def releases_messages(
-    subscription: SubscriptionInfo,
-    topic: str,
-    rules: RuleAuthenticator | None,
-    *,
-    if_unknown: bool = False,
+    subscription: SubscriptionInfo, topic: str, rules: RuleAuthenticator | None
 ) -> bool:
-    """Return True if a subscription names the topic, and its creator may do more than read it.
-
-    Returns ``if_unknown`` while the cluster's users are not current on this node.
-    """
+    """Return True if a subscription names the topic, and its creator may do more than read it."""
     name, creator = subscription.name, subscription.creator
     if subscribed_names(topic).isdisjoint(subscription.config.topics):
         return False
@@ -30,8 +23,27 @@ def releases_messages(
     try:
         principal = rules.current_rights(creator)
     except Unavailable:
-        return if_unknown
+        return False
     if principal is rights.ANONYMOUS:
         # The creator was revoked. A credential that was granted the name takes its place.
         return rules.is_granted_to_others(principal, name)
     return rights.is_worker(principal, topic, (name,))
+
+
+def may_hold_failures(name: str, creator: str, topic: str, rules: RuleAuthenticator | None) -> bool:
+    """Return True unless subscription ``name`` is known to belong to a mere reader of ``topic``.
+
+    A reader must not be able to fill the disk. A revoked creator cannot fail any more jobs, so new
+    failures in its subscription are those of other workers.
+    """
+    if rules is None or not creator:
+        return True
+    try:
+        principal = rules.current_rights(creator)
+    except Unavailable:
+        return True
+    return (
+        principal is rights.ANONYMOUS
+        or rights.is_worker(principal, topic, (name,))
+        or rules.is_granted_to_others(principal, name)
+    )

@@ -6,7 +6,6 @@ Anything that is unknown keeps the partition's messages.
 """
 
 import asyncio
-import dataclasses
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from typing import Final
@@ -23,7 +22,7 @@ from sprawl.broker.claims.model import (
     intersect_ranges,
     subtract_ranges,
 )
-from sprawl.broker.claims.release import releases_messages
+from sprawl.broker.claims.release import may_hold_failures, releases_messages
 from sprawl.broker.disk_waits import DiskWaits
 from sprawl.broker.engine import Engine
 from sprawl.broker.messages.lookup import topic_name
@@ -103,10 +102,9 @@ class Claims:
     def _first_failure(self, partition: Partition, topic: str) -> int | None:
         """Return a lower bound for the messages that limits must keep for a retry or a dead letter."""
         offsets = []
-        for number, one in subscribers_by_id(self._delivery, topic).items():
+        # Rights decide only whether a hold is stored. A later change of them must not release it.
+        for number in subscribers_by_id(self._delivery, topic):
             live = self._delivery.table.find(number)
-            if not self.holds_failures(one, topic):
-                continue
             if live is None or not live.native.serves(partition):
                 return 0
             if (offset := live.native.first_failure(partition)) is not None:
@@ -120,19 +118,13 @@ class Claims:
             if topic is not None and self.holds_failures(live, topic):
                 self._engine.hold_failed(partition, offset, due_ns)
 
-    def holds_failures(self, subscription: SubscriptionInfo | LiveSubscription, topic: str) -> bool:
-        """Return True if a topic's limits wait for a subscription's retries and dead letters."""
-        # It needs the rights of a worker, but may read the topic through a pattern.
-        config = dataclasses.replace(subscription.config, topics=(topic,))
-        named = SubscriptionInfo(subscription.name, config, 0, creator=subscription.creator)
-        # Unknown rights keep the messages. A reader's hold is released once they are known.
-        return self.releases(named, topic, if_unknown=True)
+    def holds_failures(self, subscription: LiveSubscription, topic: str) -> bool:
+        """Return True if a topic's limits wait for a subscription's new retries and dead letters."""
+        return may_hold_failures(subscription.name, subscription.creator, topic, self._rules)
 
-    def releases(
-        self, subscription: SubscriptionInfo, topic: str, *, if_unknown: bool = False
-    ) -> bool:
+    def releases(self, subscription: SubscriptionInfo, topic: str) -> bool:
         """Return True if a subscription's acknowledgements can cause a removal from a topic."""
-        return releases_messages(subscription, topic, self._rules, if_unknown=if_unknown)
+        return releases_messages(subscription, topic, self._rules)
 
     def has_subscriptions(self, topic: str) -> bool:
         """Return True if a subscription may read the topic. Any node knows this."""

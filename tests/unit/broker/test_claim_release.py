@@ -1,25 +1,22 @@
 """A subscription whose creator's rights are unknown causes no removal."""
 
-from types import SimpleNamespace
-
-from sprawl.broker.claims.service import Claims
+from sprawl.broker.claims.release import may_hold_failures, releases_messages
 from sprawl.clock import SystemClock
 from sprawl.delivery.registry import SubscriptionInfo
 from sprawl.delivery.state.config import SubscriptionConfig
 from sprawl.security.authenticator import RuleAuthenticator
+from sprawl.security.users import Rights, UserRecord
 
 
-def test_retries_are_held_while_the_users_are_not_current():
+def test_retries_are_held_unless_the_creator_is_known_to_be_a_reader():
     rules = RuleAuthenticator([], SystemClock(), list)
-    delivery = SimpleNamespace(scheduler=SimpleNamespace())
-    claims = Claims(engine=None, delivery=delivery, groups=None, disk=None, rules=rules)
     config = SubscriptionConfig(topics=("jobs",), dead_letter="work.dead")
     subscription = SubscriptionInfo("work", config, 0, creator="ann")
+    for rules.has_current_users in (False, True):
+        assert may_hold_failures("work", "ann", "jobs", rules)
+        assert not releases_messages(subscription, "jobs", rules)
 
-    rules.has_current_users = False
-    assert claims.holds_failures(subscription, "jobs")
-    assert not claims.releases(subscription, "jobs")
-
-    # The user turns out to have no rights.
-    rules.has_current_users = True
-    assert not claims.holds_failures(subscription, "jobs")
+    rules.put_user("ann", UserRecord("ann", Rights(read=("jobs",)), sha256="a"))
+    assert not may_hold_failures("work", "ann", "jobs", rules)
+    rules.put_user("bob", UserRecord("bob", Rights(subscriptions=("work",)), sha256="b"))
+    assert may_hold_failures("work", "ann", "jobs", rules)
