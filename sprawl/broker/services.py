@@ -167,7 +167,7 @@ class BrokerServices(ABC):
         self.key_checks: Final = KeyChecks(self.settled_offsets, self.disk_waits, spawn)
         self.promotion: Final = Promotion(engine, self.disk_waits, self.delivery, router)
         self.schedules: Final = ScheduleAdmin(
-            engine, view, router, self.delivery, self.wait_durable
+            engine, view, router, self.delivery, authenticator, self.wait_durable
         )
         self.schedule_publisher: Final = SchedulePublisher(
             self.delivery.schedules, view, router, authenticator, self.wait_durable, spawn

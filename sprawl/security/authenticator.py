@@ -56,6 +56,7 @@ class RuleAuthenticator:
     the verifiers of each user that can log in with SCRAM. The cluster's users can log in only
     while ``has_current_users`` is set. Until ``has_loaded_users`` is, neither can any credential to
     which a Deny among them could apply. ``principal_mapping`` is None without client certificates.
+    ``on_removal`` gets the name of each user that the auth file or the cluster has just deleted.
     """
 
     def __init__(
@@ -72,6 +73,8 @@ class RuleAuthenticator:
         self._ticket_keys = ticket_keys
         self._jwts = jwts
         self._callbacks: list[Callable[[], None]] = []
+        self.on_removal: Callable[[str], None] = lambda _: None
+        self.file_users: Mapping[str, UserRecord] = {}
         self.digest = ""
         self._cluster_index: Final = UserIndex()
         self.users: Final[Mapping[str, UserRecord]] = self._cluster_index.records
@@ -98,13 +101,16 @@ class RuleAuthenticator:
             (index.reserve if rule.kind == "jwt" else index.add)(record_of_rule(rule))
         self.indexes = index, self._cluster_index
         self._jwt_rules = {rule.name: rule for rule in rules if rule.kind == "jwt"}
-        self.file_users: Mapping[str, UserRecord] = index.records
+        removed = self.file_users.keys() - index.records.keys()
+        self.file_users = index.records
         self.scram_users: Mapping[str, tuple[Verifier, ...]] = ChainMap(
             index.verifiers, self._cluster_index.verifiers
         )
         self.topic_quotas.use_file(map(record_of_rule, rules))
         issuer = () if self._jwts is None else (self._jwts.issuer, self._jwts.audience)
         self.digest = rules_digest(rules, *issuer)
+        for name in removed:
+            self._report_removal(name)
         self.notify_change()
 
     def put_user(self, name: str, record: UserRecord | None) -> None:
@@ -115,6 +121,17 @@ class RuleAuthenticator:
         self.topic_quotas.put_user(name, record)
         if name == ALL_USERS:
             self.forwarding.add_shared(self.shared_acls)
+        elif record is None:
+            self._report_removal(name)
+
+    def has_user(self, name: str) -> bool:
+        """Return True if the auth file or the cluster has a record with this name."""
+        return name in self.file_users or name in self.users
+
+    def _report_removal(self, name: str) -> None:
+        # A user that moves from the file to the cluster is in both for a while.
+        if self.has_loaded_users and not self.has_user(name):
+            self.on_removal(name)
 
     def find_token_owner(self, sha256: str) -> str | None:
         """Return the name of the user that has or had a token, even if it is no longer valid."""

@@ -96,3 +96,10 @@ def test_a_revocation_names_the_schedules_that_stop(page, tmp_path):
         page.click("Revoke")
         expect_effects(page, api.ok("DELETE", "users/cron?dry_run=true"))
         assert send(node, token).status_code == 200
+
+        page.submit(confirm="cron")
+        page.open(node, "schedules/daily")
+        page.expect("Failing", ".badge")
+        page.click("Edit")
+        page.submit()
+        page.expect("Active", ".badge")

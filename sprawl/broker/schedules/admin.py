@@ -1,7 +1,8 @@
 """Create, describe, list and delete schedules, on the leader of each name's slot.
 
-A schedule belongs to the credential that wrote it last. Others see it only if they may read its
-topic, because it contains the payload.
+A schedule belongs to the credential that created it. An admin that writes it takes it over only if
+that credential may not publish it. Others see it only if they may read its topic, because it
+contains the payload.
 """
 
 import asyncio
@@ -34,7 +35,7 @@ from sprawl.broker.topics.names import check_topic_name
 from sprawl.client.codec import headers_of
 from sprawl.delivery.schedules.config import ScheduleConfig
 from sprawl.delivery.schedules.recurrence import check_cron
-from sprawl.delivery.schedules.table import Schedule
+from sprawl.delivery.schedules.table import Schedule, ScheduleDefinition
 from sprawl.delivery.state.redrive_topics import reject_redrive_topic
 from sprawl.delivery.subscriptions.consumer import not_leader_error
 from sprawl.delivery.subscriptions.manager import Subscriptions
@@ -46,6 +47,7 @@ from sprawl.limits import (
     SCHEDULES_MAX,
 )
 from sprawl.security import rights
+from sprawl.security.authenticator import RuleAuthenticator
 from sprawl.security.claims import JWT_PREFIX
 from sprawl.security.principal import Principal
 
@@ -61,8 +63,10 @@ class ScheduleAdmin:
         view: NodeView,
         router: OperationRouter,
         delivery: Subscriptions,
+        authenticator: RuleAuthenticator | None,
         wait_durable: Callable[[], Awaitable[None]],
     ) -> None:
+        self._authenticator: Final = authenticator
         self._engine: Final = engine
         self._node_view: Final = view
         self._router: Final = router
@@ -135,14 +139,30 @@ class ScheduleAdmin:
         _require_lasting_credential(principal, config.topic)
         if (known := self._table.by_name.get(name)) is not None:
             _require_author(principal, known)
-        if principal is not None:
-            check_schedule_quotas(self._table, principal, name, config)
-        author, now_s = principal or rights.ANONYMOUS, int(schedule_clock_s(self._node_view))
+        if known is not None and self._keeps_author(known.definition, config, principal):
+            old = known.definition
+            author = Principal(
+                old.author, jwt_conditions=old.jwt_conditions, jwt_claims=old.jwt_claims
+            )
+        else:
+            if principal is not None:
+                check_schedule_quotas(self._table, principal, name, config)
+            author = principal or rights.ANONYMOUS
+        now_s = int(schedule_clock_s(self._node_view))
         schedule = self._table.put(
             name, config, author.name, now_s, author.jwt_conditions, author.jwt_claims
         )
         await self._wait_durable()
         return _status(schedule), known is None
+
+    def _keeps_author(
+        self, old: ScheduleDefinition, config: ScheduleConfig, writer: Principal | None
+    ) -> bool:
+        """Return True if an admin writes the schedule of an author that may still publish it."""
+        if self._authenticator is None or writer is None or old.author in ("", writer.name):
+            return False
+        author = self._authenticator.current_rights(old.author, old.jwt_conditions, old.jwt_claims)
+        return rights.may_publish(author, config.topic)
 
     async def _wait_for_occurrence(
         self, name: str, config: ScheduleConfig, principal: Principal | None
@@ -180,7 +200,7 @@ class ScheduleAdmin:
             and name > request.after
             and name.startswith(request.prefix)
             and request.topic in ("", one.definition.config.topic)
-            and request.author in ("", one.definition.author)
+            and request.author in ("", one.definition.author_name)
             and _may_see(principal, one)
         )
         found = (_status(self._table.by_name[name]) for name in nsmallest(request.limit, names))
@@ -254,7 +274,7 @@ def _is_author(principal: Principal | None, schedule: Schedule) -> bool:
     """Return True for an admin or the schedule's author. A ticket has its issuer's name only."""
     if principal is None or principal.admin:
         return True
-    return principal.name == schedule.definition.author and rights.may_publish_any(principal)
+    return principal.name == schedule.definition.author_name and rights.may_publish_any(principal)
 
 
 def _may_see(principal: Principal | None, schedule: Schedule) -> bool:

@@ -7,6 +7,7 @@ That needs the same partition, so a change of the topic or key waits for ``Sched
 
 import asyncio
 import logging
+from collections import OrderedDict
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import Final
@@ -26,6 +27,7 @@ from sprawl.delivery.schedules.table import Schedule, ScheduleDefinition, Schedu
 from sprawl.errors import NotAllowed, SprawlError, Unavailable
 from sprawl.security import rights
 from sprawl.security.authenticator import RuleAuthenticator
+from sprawl.security.fair_share import Owner
 
 # A sleep does not follow clock steps, so the clock is read at least this often.
 _SLEEP_S_MAX: Final = 15.0
@@ -33,9 +35,10 @@ _RETRY_S: Final = 1.0
 _REJECTED_RETRY_S: Final = 5.0
 _PUBLISHES_AT_ONCE: Final = 256
 _AUTHOR_CHECK_PAUSE_FACTOR: Final = 20
+_REMOVED_USERS_MAX: Final = 10_000
 _AUTHOR_ERROR: Final = (
-    "the credential that wrote the schedule may no longer publish to its topic; "
-    "restore that right, or write the schedule again as an admin"
+    "the schedule's owner was revoked or may no longer publish to its topic; "
+    "write the schedule again as an admin, or as the owner with that right"
 )
 
 _log: Final = logging.getLogger("sprawl.delivery")
@@ -63,6 +66,8 @@ class SchedulePublisher:
         # The next occurrence of each schedule that is waiting for it.
         self._sleeping: Final[dict[str, int]] = {}
         self._rights_changed: Final = asyncio.Event()
+        # A slot that had no leader when a user was removed loads that user's schedules later.
+        self._removed_users: Final = OrderedDict[str, None]()
         self._author_check: asyncio.Task[None] | None = None
         self._limiter: Final = asyncio.Semaphore(_PUBLISHES_AT_ONCE)
 
@@ -71,6 +76,7 @@ class SchedulePublisher:
         self._table.on_change = self._restart_task
         if self._authenticator is not None:
             self._authenticator.on_change(self._rights_changed.set)
+            self._authenticator.on_removal = self._revoke_schedules
             check = jobs.on_event(
                 "broker.schedule-authors", self._rights_changed, self._mark_stopped
             )
@@ -82,6 +88,8 @@ class SchedulePublisher:
         """Stop publishing. The next leader of each slot continues."""
         self._table.on_change = lambda _: None
         self._sleeping.clear()
+        if self._authenticator is not None:
+            self._authenticator.on_removal = lambda _: None
         if self._author_check is not None:
             self._author_check.cancel()
         for task in self._tasks.values():
@@ -161,26 +169,42 @@ class SchedulePublisher:
         )
         schedule.error = None
 
+    def _revoke_schedules(self, user: str) -> None:
+        """Stop a removed user's schedules for good, before its name can be used again."""
+        self._removed_users[user] = None
+        if len(self._removed_users) > _REMOVED_USERS_MAX:
+            self._removed_users.popitem(last=False)
+        if Owner("credential", user) in self._table.shares.counts:
+            for one in [it for it in self._table.by_name.values() if it.definition.author == user]:
+                self._revoke_author(one)
+
+    def _revoke_author(self, schedule: Schedule) -> None:
+        # The write fails if the slot has just moved, and its next leader then repeats it.
+        with suppress(SprawlError):
+            self._table.revoke_author(schedule)
+
     async def _mark_stopped(self) -> None:
         """Report a lost right at once, because a schedule's next occurrence may be weeks away."""
-        assert self._authenticator is not None
+        rules = self._authenticator
+        assert rules is not None
         loop = asyncio.get_running_loop()
         began_s = loop.time()
         async for one in paced(tuple(self._table.by_name.values())):
             if not (it := one.definition).author or one.progress.next_s is None:
                 continue
             with suppress(Unavailable):
-                author = self._authenticator.current_rights(
-                    it.author, it.jwt_conditions, it.jwt_claims
-                )
-                if not rights.may_publish(author, it.config.topic):
+                author = rules.current_rights(it.author, it.jwt_conditions, it.jwt_claims)
+                is_loaded = self._table.by_name.get(it.name) is one
+                if is_loaded and it.author in self._removed_users and not rules.has_user(it.author):
+                    self._revoke_author(one)
+                elif not rights.may_publish(author, it.config.topic):
                     one.error = _AUTHOR_ERROR
                 elif one.error == _AUTHOR_ERROR:
                     one.error = None
         await asyncio.sleep(_AUTHOR_CHECK_PAUSE_FACTOR * (loop.time() - began_s))
 
     async def _check_author(self, definition: ScheduleDefinition) -> None:
-        """Raise NotAllowed if the credential that wrote the schedule may no longer publish."""
+        """Raise NotAllowed if the schedule's owner may no longer publish."""
         if self._authenticator is None or not definition.author:
             return
         author = self._authenticator.current_rights(

@@ -28,13 +28,15 @@ from sprawl.security.principal import ClaimValues
 
 _DEFINITION_KEY_PREFIX: Final = kind_code("SCHEDULE")
 _PROGRESS_KEY_PREFIX: Final = kind_code("SCHEDULE_PROGRESS")
+# No credential can have such a name, so no release finds any rights for it.
+_REVOKED_PREFIX: Final = "$revoked:"
 
 
 class ScheduleDefinition(Struct, frozen=True, omit_defaults=True):
     """The value of a definition record.
 
-    ``secret`` stays the same when the schedule is replaced. ``author`` names the credential that
-    wrote it last, and is empty if authentication was off. The JWT fields are from its principal.
+    ``secret`` stays the same when the schedule is replaced. ``author`` names the credential whose
+    rights it has, and is empty if authentication was off. The JWT fields are from its principal.
     """
 
     name: str
@@ -48,6 +50,11 @@ class ScheduleDefinition(Struct, frozen=True, omit_defaults=True):
     def owner(self) -> Owner:
         """The credential or topic that the schedule counts against."""
         return owner_of(self.author, self.config.topic)
+
+    @property
+    def author_name(self) -> str:
+        """The author's name, even if it has been revoked."""
+        return self.author.removeprefix(_REVOKED_PREFIX)
 
 
 @dataclass(eq=False, slots=True)
@@ -137,6 +144,13 @@ class ScheduleTable:
         if known is None or progress != known.progress:
             schedule.is_resolved.set()
         return schedule
+
+    def revoke_author(self, schedule: Schedule) -> None:
+        """Keep a schedule from getting the rights of a later credential with its author's name."""
+        old = schedule.definition
+        definition = replace(old, author=_REVOKED_PREFIX + old.author)
+        self._write(old.name, json.encode(definition), json.encode(schedule.progress))
+        self._add(definition, schedule.progress)
 
     def advance(self, schedule: Schedule, progress: ScheduleProgress) -> None:
         """Store the progress of a schedule that is still loaded."""

@@ -4,9 +4,11 @@ from types import SimpleNamespace
 
 import pytest
 
+from sprawl.security.auth_file import create_token, revoke_token
+from sprawl.security.principal import Principal
 from sprawl.testing import Node
 from tests.support.polling import until
-from tests.support.security.users import Admin, send
+from tests.support.security.users import Admin, login_status, send
 
 pytestmark = pytest.mark.medium
 
@@ -38,16 +40,66 @@ def test_a_retry_outlasts_the_rights_of_its_subscriptions_creator(secured, chang
 
     call(None, "PUT", f"topics/{name}", partitions=1)
     call(token, "PUT", path, topics=[name], retry=[3_600])
-    call(token, "POST", f"{path}:nack", ack_ids=publish_and_pull(token, 1))
+    first, second = publish_and_pull(token, 2)
+    call(token, "POST", f"{path}:nack", ack_ids=[second])
+    call(token, "POST", f"{path}:nack", ack_ids=[first], delay_s=1)
     if change == "revoked":
         call(None, "DELETE", f"users/{name}")
     else:
         call(None, "PATCH", f"users/{name}", publish=[])
+    (job,) = call(None, "POST", f"{path}:pull", wait_s=30)["messages"]
+    call(None, "POST", f"{path}:ack", ack_ids=[job["ack_id"]])
     call(None, "POST", f"{path}:ack", ack_ids=publish_and_pull(None, 10))
     call(None, "PUT", f"topics/{name}", retention={"count": 2})
 
-    until(lambda: call(None, "GET", f"topics/{name}")["messages"] <= 3)
+    # The first job's hold ends in the round that could also release the second's.
+    assert until(lambda: call(None, "GET", f"topics/{name}")["partitions"][0]["low_offset"]) == 1
     assert call(None, "GET", path)["lost"] == 0
     call(None, "POST", f"{path}:retry")
     (job,) = call(None, "POST", f"{path}:pull", wait_s=30)["messages"]
-    assert job["offset"] == 0
+    assert job["offset"] == 1
+
+
+def test_a_schedule_that_an_admin_has_edited_stops_with_its_owner(secured):
+    call, path, body = secured.call, "schedules/edited", {"topic": "edited", "cron": "@yearly"}
+    token = secured.admin.create(secured.node, "ann", publish=["edited"])
+    call(token, "PUT", path, **body)
+    call(None, "PUT", path, **body, payload="corrected")
+    assert call(token, "GET", path)["payload"] == "corrected"
+    (effect,) = call(None, "DELETE", "users/ann")["effects"]
+    assert "schedule edited stops publishing" in effect["text"]
+    until(lambda: call(None, "GET", path)["error"])
+    assert call(None, "PUT", path, **body, payload="corrected")["error"] is None
+
+
+@pytest.mark.parametrize("source", ["cluster", "file"])
+def test_a_new_user_with_the_same_name_does_not_resume_a_schedule(secured, source):
+    call, node, admin, name = secured.call, secured.node, secured.admin, source
+    path, body = f"schedules/{name}", {"topic": name, "every_s": 1}
+
+    def create():
+        if source == "cluster":
+            return admin.create(node, name, publish=[name])
+        token = create_token(admin.file, Principal(name, publish=(name,)))
+        until(lambda: login_status(node, token) == 200)
+        return token
+
+    call(token := create(), "PUT", path, **body)
+    until(lambda: call(None, "GET", path)["published"])
+    if source == "cluster":
+        call(None, "DELETE", f"users/{name}")
+    else:
+        revoke_token(admin.file, name)
+        until(lambda: login_status(node, token) == 401)
+    token = create()
+    published = call(None, "GET", path)["published"]
+    if source == "cluster":
+        node.stop()
+        node.start()
+    call(token, "PUT", f"{path}-new", **body)
+    until(lambda: call(None, "GET", f"{path}-new")["published"] >= 2)
+    stopped = call(None, "GET", path)
+    assert stopped["published"] == published and "revoked" in stopped["error"]
+
+    call(token, "PUT", path, **body)
+    until(lambda: call(None, "GET", path)["published"] > published)

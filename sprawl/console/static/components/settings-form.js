@@ -16,6 +16,7 @@ import { Facts } from "./page.js";
  * @property {JsonObject} [config] The current values. Without it, the form creates an object.
  * @property {(changes: Changes) => Promise<unknown>} save
  * @property {(changes: Changes) => Promise<string[]>} [check] Returns warnings that the user must confirm.
+ * @property {boolean} [savesUnchanged] Whether to call `save` even if no field was edited.
  */
 
 /** @type {(setting: Setting) => string} */
@@ -74,7 +75,7 @@ function SettingField({ setting, text, error, onInput }) {
 }
 
 /** @param {FormProps & {submitLabel: string}} props */
-function SettingsForm({ settings, config = {}, save, check, submitLabel }) {
+function SettingsForm({ settings, config = {}, save, check, savesUnchanged, submitLabel }) {
   /** @type {{current: HTMLFormElement | undefined}} */
   const form = useRef();
   // Polling replaces `config`, so compare with the values that the form opened with.
@@ -108,7 +109,7 @@ function SettingsForm({ settings, config = {}, save, check, submitLabel }) {
         setRequest({ warnings, checked: texts });
         return;
       }
-      if (changes.size) await save(changes);
+      if (changes.size || savesUnchanged) await save(changes);
       form.current?.closest("dialog")?.close();
     } catch (error) {
       const rejected = fieldErrors(shown, /** @type {RequestError} */ (error));

@@ -68,5 +68,6 @@ export function EditSchedule({ schedule, reload }) {
     reload();
   }
   return html`
-    <${SettingsButton} label="Edit" title="Edit schedule" settings=${SCHEDULE_SETTINGS} config=${schedule} save=${save} />`;
+    <${SettingsButton} label="Edit" title="Edit schedule" settings=${SCHEDULE_SETTINGS} config=${schedule} save=${save}
+      savesUnchanged=${Boolean(schedule.error)} />`;
 }
