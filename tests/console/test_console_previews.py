@@ -9,6 +9,11 @@ from tests.support.security.users import Admin, send
 
 pytestmark = [pytest.mark.long, pytest.mark.needs("chromium", "chromedriver", "selenium")]
 
+COUNT_SUBMISSIONS = """
+    window.submissions = 0;
+    document.querySelector("dialog").addEventListener("submit", () => submissions++);
+"""
+
 
 def add_queue(api, name):
     api.ok("PUT", f"topics/{name}")
@@ -79,6 +84,49 @@ def test_a_new_subscription_says_what_it_skips(page, node, api):
     assert api.get("/v1/subscriptions/emails").status_code == 404
     page.submit()
     assert api.ok("GET", "subscriptions/emails")["backlog"] == 0
+
+
+@pytest.mark.parametrize("way", ["field", "button", "double click"])
+@pytest.mark.parametrize(
+    ("route", "button", "field", "confirmation"),
+    [
+        ("topics", "Edit", "retention_count", "Save anyway"),
+        ("groups", "Reset offsets", "partition", "Reset"),
+    ],
+)
+def test_a_repeated_submission_does_not_confirm_a_loss(
+    page, node, api, route, button, field, confirmation, way
+):
+    name = f"{route}-{way[0]}"
+    add_queue(api, name)
+    page.open(node, f"{route}/{name}")
+    page.click(button)
+    page.fill(**{field: "10" if route == "topics" else "0"})
+    page.find("button.primary" if way != "field" else f"[name={field}]").send_keys(ENTER)
+    target = page.find("button.primary:enabled", confirmation)
+    page.script(COUNT_SUBMISSIONS)
+    if way == "double click":
+        click = "new MouseEvent('click', {detail: 2, bubbles: true, cancelable: true})"
+        page.script(f"arguments[0].dispatchEvent({click})", target)
+    else:
+        page.press(ENTER)
+    assert page.script("return submissions") == 0
+    target.send_keys(ENTER)
+    page.wait(lambda: not page.texts("dialog"))
+    assert page.script("return submissions") == 1
+
+
+def test_enter_does_not_confirm_the_dialog_that_it_has_opened(page, tmp_path):
+    admin = Admin(tmp_path)
+    with Node(tmp_path, authFile=admin.file) as node:
+        admin.create(node, "app", publish=["reports"])
+        page.open(node, "users/app")
+        page.fill(token=admin.token + ENTER)
+        page.find("button", "Rotate").send_keys(ENTER)
+        page.expect("nothing else stops", "dialog")
+        page.script(COUNT_SUBMISSIONS)
+        page.press(ENTER)
+        assert page.script("return [document.activeElement.name, submissions]") == ["overlap", 0]
 
 
 def test_a_revocation_names_the_schedules_that_stop(page, tmp_path):

@@ -34,7 +34,9 @@ def test_a_user_is_created_edited_rotated_and_revoked(page, tmp_path):
         assert (caller["read"], caller["publish"], caller["expires"]) == (["orders.>"], [], None)
 
         page.click("Rotate")
-        page.fill(overlap="10m" + ENTER)
+        page.fill(overlap="10m")
+        page.expect("nothing else stops", "dialog")
+        page.click(None, "button.primary")
         second = copy_token()
         page.expect("previous secret is valid")
         assert login_status(node, first) == login_status(node, second) == 200

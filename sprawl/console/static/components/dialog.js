@@ -14,6 +14,26 @@ export function Dialog({ title, onClose, children }) {
 
 export const closeDialog = (event) => event.target.closest("dialog").close();
 
+/**
+ * Return listeners for a form whose submission confirms a loss while `isArmed`. It then needs a
+ * deliberate use of its button, which a repeated Enter or click is not.
+ */
+export function useConfirmation(form, isArmed) {
+  useLayoutEffect(() => {
+    if (isArmed && !document.activeElement.matches("input, select, textarea")) {
+      form.current.querySelector(".actions").focus({ preventScroll: true });
+    }
+  }, [isArmed]);
+  return {
+    onKeyDown(event) {
+      if (isArmed && event.key === "Enter" && event.target.matches("input, select")) event.preventDefault();
+    },
+    onClick(event) {
+      if (isArmed && event.detail > 1 && event.target.matches(".primary")) event.preventDefault();
+    },
+  };
+}
+
 function ActionForm({ label, danger, confirmName, dismissLabel = "Cancel", action, preview, children }) {
   const form = useRef();
   const [typed, setTyped] = useState("");
@@ -22,8 +42,9 @@ function ActionForm({ label, danger, confirmName, dismissLabel = "Cancel", actio
     form.current?.closest("dialog").close();
   });
   const isBlocked = busy || (confirmName && typed.trim() !== confirmName);
+  const confirmation = useConfirmation(form, Boolean(preview) && !confirmName);
   return html`
-    <form ref=${form} class="stack" onSubmit=${submit(run)}>
+    <form ref=${form} class="stack" onSubmit=${submit(run)} ...${confirmation}>
       ${children}
       ${preview && html`<${FormEffects} form=${form} preview=${preview} />`}
       ${confirmName && html`

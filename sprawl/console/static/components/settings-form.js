@@ -3,7 +3,7 @@
 import { NONE, sentence } from "../lib/format.js";
 import { html, useLayoutEffect, useRef, useState } from "../lib/preact.js";
 import { formatSetting, readChanges } from "../lib/settings.js";
-import { Dialog, closeDialog } from "./dialog.js";
+import { Dialog, closeDialog, useConfirmation } from "./dialog.js";
 import { Failure, Notice } from "./feedback.js";
 import { Facts } from "./page.js";
 
@@ -85,6 +85,7 @@ function SettingsForm({ settings, config = {}, save, check, savesUnchanged, subm
   const [request, setRequest] = useState({});
   // A confirmation applies only to the values that were checked.
   const isWarned = request.checked === texts;
+  const confirmation = useConfirmation(form, isWarned);
   const shown = settings.filter((one) => one.appliesTo?.(texts) ?? true);
 
   useLayoutEffect(() => {
@@ -131,13 +132,13 @@ function SettingsForm({ settings, config = {}, save, check, savesUnchanged, subm
 
   const advanced = shown.filter((one) => one.isAdvanced);
   return html`
-    <form ref=${form} class="stack settings" novalidate onSubmit=${onSubmit}>
+    <form ref=${form} class="stack settings" novalidate onSubmit=${onSubmit} ...${confirmation}>
       <div class="fields">${shown.filter((one) => !one.isAdvanced).map(field)}</div>
       ${advanced.length > 0 && html`
         <details><summary>More settings</summary><div class="fields">${advanced.map(field)}</div></details>`}
       ${isWarned && request.warnings.map((/** @type {string} */ text) => html`<${Notice} tone="warn">${sentence(text)}<//>`)}
       <${Failure} error=${request.error} />
-      <div class="actions">
+      <div class="actions" tabindex="-1">
         <button type="button" onClick=${closeDialog}>Cancel</button>
         <button class="primary ${isWarned ? "danger" : ""}" aria-disabled=${Boolean(request.isBusy)}>
           ${isWarned ? `${submitLabel} anyway` : submitLabel}

@@ -1,6 +1,6 @@
 // @ts-check
 // The dialog that previews a reset of a consumer group's offsets, and then applies that preview.
-import { Dialog, closeDialog } from "../components/dialog.js";
+import { Dialog, closeDialog, useConfirmation } from "../components/dialog.js";
 import { Effects } from "../components/effects.js";
 import { Failure } from "../components/feedback.js";
 import { Field, submit } from "../components/form.js";
@@ -8,7 +8,7 @@ import { Position, positionOf } from "../components/position.js";
 import { Table } from "../components/table.js";
 import { post } from "../lib/api.js";
 import { NONE, count } from "../lib/format.js";
-import { html, useState } from "../lib/preact.js";
+import { html, useRef, useState } from "../lib/preact.js";
 import { useAction } from "../lib/resource.js";
 
 /**
@@ -55,8 +55,11 @@ function ResetForm({ path, topics, onDone }) {
     });
     setPreview(response);
   });
+  const form = useRef();
+  const confirmation = useConfirmation(form, Boolean(preview));
+  const discard = () => setPreview(null);
   return html`
-    <form class="stack" onSubmit=${submit(run)} onChange=${() => setPreview(null)}>
+    <form ref=${form} class="stack" onSubmit=${submit(run)} onInput=${discard} onChange=${discard} ...${confirmation}>
       <p>Stop the group's consumers first. They resume from the new offsets.</p>
       <div class="stack" inert=${busy}>
         <${Position} label="Move to" from="earliest" choices=${{ latest: "End (skip the lag)" }} />
@@ -70,7 +73,7 @@ function ResetForm({ path, topics, onDone }) {
         <div class="card preview"><${Table} columns=${COLUMNS} rows=${preview.offsets} /></div>
         <${Effects} effects=${preview.effects} />`}
       <${Failure} error=${error} />
-      <div class="actions">
+      <div class="actions" tabindex="-1">
         <button type="button" onClick=${closeDialog}>Cancel</button>
         <button class="primary ${preview ? "danger" : ""}" disabled=${busy}>${preview ? "Reset" : "Preview"}</button>
       </div>
