@@ -29,7 +29,6 @@ from sprawl.errors import NotAllowed, StorageFull
 
 OPTIONS: Final[SubscriptionOptions] = {"order": "none", "max_attempts": 0}
 _RETENTION: Final[dict[str, int]] = {"acknowledged": True}
-_DEAD_LETTER_RETENTION: Final = {"age_s": 14 * 86_400}
 _STEP_CACHE_S: Final = 2.0
 
 _log: Final = get_logger("sprawl.celery")
@@ -198,7 +197,7 @@ class DurableQueues:
             "from_": "earliest",
             "dead_letter": dead,
         }
-        retention = dict.fromkeys(topics, _RETENTION) | {dead: _DEAD_LETTER_RETENTION}
+        retention = dict.fromkeys(topics, _RETENTION) | {dead: {}}
         source = Source(topics[0], topics, options, retention, priority=step)
         if step:
             source.templates = dict(zip(topics, self._source(queue, 0).topics, strict=True))

@@ -18,6 +18,7 @@ from sprawl.limits import LEASE_S_MAX
 from tests.celery_transport.deployment import broker_url
 from tests.celery_transport.queues import consume, declare, publish, receive
 from tests.clients.proxy import open_proxy
+from tests.support.api.calls import ask
 from tests.support.nodes.sprawlctl import ctl
 from tests.support.polling import TIMEOUT_S, until
 from tests.support.ports import free_port
@@ -153,6 +154,25 @@ def test_rejected_and_malformed_messages_become_dead_letters(connection, client,
     until(queue.get).requeue()
     until(queue.get).reject()
     until(lambda: client.topics().get(f"{namespace}.dead.jobs").messages == 3)
+
+
+def test_dead_letters_have_no_limit_unless_their_topic_had_one(
+    cluster, connection, client, namespace
+):
+    old, path = f"{namespace}.dead.old", "/v1/topic-diagnoses"
+    client.topics().put(old, retention_age_s=14 * 86_400)
+    for name, age_s in (("old", 14 * 86_400), ("new", 0)):
+        declare(connection, name)
+        client.publish(topic := f"{namespace}.dead.{name}", b"task")
+        assert client.topics().get(topic).config["retention"]["age_s"] == age_s
+
+    def warnings():
+        found = ask(cluster[0], path)["diagnoses"]
+        return {one["topic"]: one["code"] for one in found if f"{namespace}.dead." in one["topic"]}
+
+    assert warnings() == {old: "dead_letters_expire"}
+    ctl(cluster[0], "topic", "edit", old, "--retention-age", "0").check_returncode()
+    assert not warnings()
 
 
 def test_dlq_ls_names_rejected_tasks(cluster, connection, client, namespace):

@@ -15,6 +15,8 @@ from sprawl.limits import MIB
 
 # A partition may exceed its size or count limit by this factor before a delay is reported.
 _EXCESS_FACTOR: Final = 2
+# The Celery transport of 0.6.0 and earlier gave its dead-letter topics this retention age.
+_CELERY_DEAD_LETTER_AGE_S: Final = 14 * 86_400
 
 
 class TopicObservation(Struct, frozen=True, kw_only=True):
@@ -142,6 +144,24 @@ def _delay_holds_retention(seen: TopicObservation) -> Diagnosis | None:
     )
 
 
+def _dead_letters_expire(seen: TopicObservation) -> Diagnosis | None:
+    if not has_celery_dead_letter_limit(seen.name, seen.retention):
+        return None
+    return finding(
+        "dead_letters_expire",
+        f"It deletes failed tasks after 14 days, and has {seen.size}. Earlier Celery workers set "
+        "this limit by default.",
+        f"Remove it with: sprawlctl topic edit {seen.name} --retention-age 0. "
+        "To keep a limit without this warning, set any other age.",
+        warns=True,
+    )
+
+
+def has_celery_dead_letter_limit(topic: str, limits: Retention) -> bool:
+    """Return True for ``NAMESPACE.dead.QUEUE`` with the age limit that old workers gave it."""
+    return ".dead." in topic and limits.age_s == _CELERY_DEAD_LETTER_AGE_S
+
+
 def exceeds_limits(limits: Retention, records: int, size_bytes: int, partitions: int) -> bool:
     """Return True if a topic is far above the size or count limits of its partitions."""
     amounts = (records, limits.count_max), (size_bytes, limits.bytes_max)
@@ -155,4 +175,5 @@ _RULES: Final = (
     _messages_before_start,
     _unmatched_messages,
     _delay_holds_retention,
+    _dead_letters_expire,
 )

@@ -12,7 +12,12 @@ from msgspec import Struct
 
 from sprawl.broker.claims.model import Claim
 from sprawl.broker.claims.service import Claims
-from sprawl.broker.diagnosis.topic_rules import TopicObservation, diagnose_topic, exceeds_limits
+from sprawl.broker.diagnosis.topic_rules import (
+    TopicObservation,
+    diagnose_topic,
+    exceeds_limits,
+    has_celery_dead_letter_limit,
+)
 from sprawl.broker.engine import Engine, TopicSummary
 from sprawl.broker.node_view import NodeView
 from sprawl.broker.operations.requests.monitoring import Diagnosis
@@ -82,6 +87,7 @@ class TopicDiagnoses(Struct, frozen=True):
                 )
             )
             or exceeds_limits(retention, records, size_bytes, topic["partitions"])
+            or has_celery_dead_letter_limit(name, retention)
         ):
             return None
         topics_by_name = {one.name: one.config.topics for one in subscribers}
