@@ -61,7 +61,8 @@ class GroupObservation(Struct, frozen=True):
     """The state of a group.
 
     - ``uncommitted_partitions``: those without a commit, whose records all precede the members.
-    - ``uncommitted_s``: how long it has had such partitions.
+    - ``unknown_partitions``: those without a commit, whose older records may or may not be lag.
+    - ``uncommitted_s``: how long it has had partitions of either kind.
     - ``may_see_retention``: whether the caller may see times that reveal a topic's retention.
     - ``stall_threshold_s``: the time without progress that is abnormal for this group.
     - ``crossed_gap``: the topic, partition and previous offset of a recent commit beyond a gap.
@@ -73,6 +74,7 @@ class GroupObservation(Struct, frozen=True):
     is_rebalancing: bool = False
     uncommitted_s: float = 0
     uncommitted_partitions: Sequence[tuple[str, int]] = ()
+    unknown_partitions: Sequence[tuple[str, int]] = ()
     has_offsets: bool = True
     may_see_retention: bool = True
     stall_threshold_s: float = DIAGNOSIS_STALL_S
@@ -174,6 +176,20 @@ def _no_commits(seen: GroupObservation) -> Diagnosis | None:
     )
 
 
+def _lag_unknown(seen: GroupObservation) -> Diagnosis | None:
+    if seen.uncommitted_s < seen.stall_threshold_s or not seen.unknown_partitions:
+        return None
+    topic, number = seen.unknown_partitions[0]
+    return finding(
+        "no_commits",
+        f"The group has no offset in partition {number} of topic {topic}, which has messages. Its "
+        "lag is unknown, because it depends on the consumers' auto.offset.reset.",
+        f"{_NO_COMMITS_ACTION} To set a position, stop the consumers and run: "
+        f"{seen.command(f'reset --topic {topic} --partition {number}')} TO",
+        warns=True,
+    )
+
+
 def _old_records_uncommitted(seen: GroupObservation) -> Diagnosis | None:
     if seen.uncommitted_s < seen.stall_threshold_s or not seen.uncommitted_partitions:
         return None
@@ -251,6 +267,7 @@ _RULES: Final = (
     _no_commits,
     _messages_lost,
     _loss_imminent,
+    _lag_unknown,
     _consumer_lagging,
     _offset_gap,
     _old_records_uncommitted,

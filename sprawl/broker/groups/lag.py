@@ -170,11 +170,14 @@ class GroupLag:
             self._others.add(name, values)
 
     def _values_of(self, status: GroupStatus, *, is_exact: bool) -> GroupValues | None:
-        report, lag_s, members = status.report, status.lag_s or 0, len(status.report.members)
+        report, members = status.report, len(status.report.members)
+        # One partition with an unknown start must not hide the lag of the others.
+        lag = sum(one.lag(status.bounds) or 0 for one in report.partitions)
+        lag_s = max((one.lag_s for one in status.partitions), default=0)
         previous = self._values_by_group.get(report.name) or self._others.by_name.get(report.name)
         if not report.is_reachable(status.bounds):
             # An unreachable leader must not look like a group that has caught up.
             return None if previous is None else previous._replace(members=members)
-        if not is_exact and status.lag and previous is not None:
+        if not is_exact and lag and previous is not None:
             lag_s = max(lag_s, previous.lag_s)
-        return GroupValues(status.lag or 0, members, lag_s, int(report.name in self._monitor.stuck))
+        return GroupValues(lag, members, lag_s, int(report.name in self._monitor.stuck))

@@ -23,6 +23,7 @@ from sprawl.clock import SECOND_NS
 from sprawl.cluster.reads.partitions import Partitions
 from sprawl.delivery.groups.offsets import MIRRORED_EPOCH, group_subscription_name
 from sprawl.delivery.state.name_map import NameMap
+from sprawl.limits import GROUP_ABANDONED_S
 from sprawl.security import rights
 from sprawl.security.principal import Principal
 
@@ -36,7 +37,7 @@ _Stalls = dict[Query | None, int]
 
 
 class GroupStatus(NamedTuple):
-    """A measured group. ``lag`` and ``lag_s`` are None without a position or a reachable leader."""
+    """A measured group. ``lag`` and ``lag_s`` are None if they are unknown; see ``GroupReport.lag``."""
 
     report: GroupReport
     bounds: Bounds
@@ -89,7 +90,9 @@ class GroupMonitor:
         estimated = [starts.apply(one) async for one in paced(reports)]
         bounds = await fetch_bounds(self.engine, self.partitions, estimated)
         await starts.update(reports, bounds, self.now_ns(), reads_log=reads_log)
-        reports = [starts.apply(one, bounds) async for one in paced(reports)]
+        reports = [
+            starts.mark_unknown(starts.apply(one, bounds), bounds) async for one in paced(reports)
+        ]
         positions = [list(_lagging_positions(one, bounds)) async for one in paced(reports)]
         if reads_log:
             await self._load_append_times(positions)
@@ -207,7 +210,12 @@ class GroupMonitor:
                 delays_removal=known.retention.is_acknowledged,
             )
 
-        if uncommitted := _partitions_without_position(report, bounds):
+        unknown = [
+            (one.topic, one.partition)
+            for one in report.partitions
+            if one.is_start_unknown and age_s(used_ns.get(one.topic, now_ns)) < GROUP_ABANDONED_S
+        ]
+        if (uncommitted := _partitions_without_position(report, bounds)) or unknown:
             stalls[None] = earlier.get(None, now_ns)
         seen = GroupObservation(
             report.name,
@@ -216,6 +224,7 @@ class GroupMonitor:
             is_rebalancing=report.state == "rebalancing",
             uncommitted_s=age_s(stalls.get(None, now_ns)),
             uncommitted_partitions=uncommitted,
+            unknown_partitions=unknown,
             has_offsets=any(one.committed is not None for one in report.partitions),
             may_see_retention=rights.may_describe_configs(principal, used_ns),
             stall_threshold_s=threshold_s,

@@ -70,6 +70,8 @@ class PartitionReport(Struct, frozen=True):
     committed: Committed | None
     start_offset: int | None = None
     """Where the members are assumed to have started, if there is no commit."""
+    is_start_unknown: bool = False
+    """Whether the members may have started earlier, so that ``lag`` is at best a lower bound."""
 
     @property
     def position(self) -> int | None:
@@ -122,7 +124,9 @@ class GroupReport(Struct, frozen=True, kw_only=True):
         return topics <= bounds.keys()
 
     def lag(self, bounds: Bounds) -> int | None:
-        """Sum the partitions' lag. None if none has a position, or a leader is unreachable."""
+        """Sum the partitions' lag. None if a part of it is unknown, or none has a position."""
+        if any(one.is_start_unknown for one in self.partitions):
+            return None
         counted = [one for one in self.partitions if one.position is not None]
         if not counted or any(one.topic not in bounds for one in counted):
             return None

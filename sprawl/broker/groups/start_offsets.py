@@ -3,8 +3,9 @@
 ``auto.offset.reset`` is known only to the consumers. Whatever its value, they owe a commit for the
 records that were appended after they subscribed. Older records count if the members asked a leader
 only for the earliest offset. If their requests are unknown or ambiguous, older records count once
-the group has committed such records in another partition of the topic. The estimates are kept in
-memory, so that the rebalances of a consumer that crashes on its first record do not move them.
+the group has committed such records in another partition of the topic, and until then the lag is
+unknown. The estimates are kept in memory, so that the rebalances of a consumer that crashes on its
+first record do not move them.
 """
 
 import asyncio
@@ -45,6 +46,11 @@ class _TopicStart:
         if self.starts_at_earliest is None:
             return self.has_committed_older_records
         return self.starts_at_earliest
+
+    def is_unknown(self, number: int, known: PartitionBounds) -> bool:
+        """Return True if a partition has older records, and nothing shows whether they count."""
+        is_ambiguous = self.starts_at_earliest is None and not self.has_committed_older_records
+        return is_ambiguous and known.start < self.end_offsets.get(number, known.end)
 
     def observe_lookups(self, times: LookupTimes, rebalanced_ns: int) -> None:
         # Another application on a member's host can have the same client id.
@@ -118,6 +124,26 @@ class StartOffsets:
                 )
                 if row.committed is None and has_records:
                     rows[topic, number] = replace(row, start_offset=offset)
+        return replace(report, partitions=[rows[key] for key in sorted(rows)])
+
+    def mark_unknown(self, report: GroupReport, bounds: Bounds) -> GroupReport:
+        """Set ``is_start_unknown`` where records may or may not be lag, adding rows as needed."""
+        if report.has_kafka_members:
+            topics = set(report.subscribed_topics)
+        elif report.generation and report.rebalanced_ns and not report.members:
+            # Its former members read whole topics, unlike a consumer that assigns its partitions.
+            topics = {one.topic for one in report.partitions if one.committed is not None}
+        else:
+            return report
+        starts = self._by_group.get(report.name, {})
+        rows = {(one.topic, one.partition): one for one in report.partitions}
+        for topic in topics:
+            start = starts.get(topic)
+            for number, known in enumerate(bounds.get(topic, ())):
+                row = rows.get((topic, number)) or PartitionReport(topic, number, None, None)
+                is_waiting = known.records and row.committed is None
+                if is_waiting and (start is None or start.is_unknown(number, known)):
+                    rows[topic, number] = replace(row, is_start_unknown=True)
         return replace(report, partitions=[rows[key] for key in sorted(rows)])
 
     def _track_topics(self, report: GroupReport, bounds: Bounds, now_ns: int) -> None:

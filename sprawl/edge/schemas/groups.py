@@ -15,7 +15,7 @@ _Partition = Annotated[int, Meta(ge=0, le=PARTITIONS_MAX - 1)]
 
 
 class GroupSummary(TypedDict):
-    """A consumer group. `lag` is null if nothing is committed or a leader is unreachable."""
+    """A consumer group. `lag` is null if a position is unknown or a leader is unreachable."""
 
     name: str
     state: State

@@ -129,7 +129,7 @@ def _member(member: MemberReport) -> GroupMember:
 
 
 def _partition(report: PartitionReport, bounds: Bounds, lag_s: float) -> GroupPartition:
-    committed, lag = report.committed, report.lag(bounds)
+    committed, lag = report.committed, None if report.is_start_unknown else report.lag(bounds)
     return {
         "topic": report.topic,
         "partition": report.partition,

@@ -2,7 +2,7 @@
 
 import json
 import time
-from contextlib import ExitStack, closing
+from contextlib import ExitStack, closing, contextmanager
 
 import httpx
 import pytest
@@ -56,14 +56,12 @@ class Processes(Deployment):
         return found
 
 
-@pytest.fixture(scope="module", params=[1, 4])
-def deployment(request, tmp_path_factory):
+@contextmanager
+def deploy(directory, nodes_count):
     with ExitStack() as stack:
-        nodes = stack.enter_context(
-            closing(Nodes(tmp_path_factory.mktemp("groups"), no_failover=True))
-        )
+        nodes = stack.enter_context(closing(Nodes(directory, no_failover=True)))
         cluster = []
-        for number in range(request.param):
+        for number in range(nodes_count):
             settings = {"SPRAWL_KAFKA_PORT": str(reserve_port(stack)), "SPRAWL_ENABLE_AI": "false"}
             cluster.append(node := nodes.make(f"n{number}", *cluster[:1], **settings))
             node.program = "fast-diagnosis"
@@ -72,6 +70,12 @@ def deployment(request, tmp_path_factory):
         yield Processes(cluster, stack.enter_context(httpx.Client(timeout=TIMEOUT_S)))
         for node in cluster:
             assert "Traceback" not in node.log.read_text()
+
+
+@pytest.fixture(scope="module", params=[1, 4])
+def deployment(request, tmp_path_factory):
+    with deploy(tmp_path_factory.mktemp("groups"), request.param) as started:
+        yield started
 
 
 @pytest.fixture
@@ -203,6 +207,25 @@ def test_a_partition_that_is_stuck_on_its_first_record_has_lag(sprawl, topic):
     assert [one["lag"] for one in group["partitions"]] == [5] + [0] * 7
     assert group["lag"] == 5 and f"partition 0 of topic {topic}" in group["diagnosis"]["detail"]
     assert "group show" not in ctl(sprawl.nodes[0], "group", "show", topic).stdout
+
+
+def test_a_restart_does_not_hide_a_partition_that_a_stopped_group_was_stuck_in(tmp_path):
+    with deploy(tmp_path, 1) as sprawl, sprawl.clients:
+        sprawl.fill(topic := sprawl.topic(len(PARTITIONS)))
+        member = sprawl.member("g", topic)
+        eventually(lambda: len(member.values) == 40, member)
+        finished = [TopicPartition(topic, number, 5) for number in PARTITIONS[1:]]
+        member.consumer.commit(offsets=finished, asynchronous=False)
+        member.consumer.close()
+        eventually(lambda: not sprawl.group("g")["members"])
+        sprawl.nodes[0].stop()
+        sprawl.nodes[0].start()
+        eventually(lambda: sprawl.warnings().get("g") == "no_commits")
+        group = sprawl.group("g")
+        assert [one["lag"] for one in (group, *group["partitions"])] == [None, None] + [0] * 7
+        command = group["diagnosis"]["action"].partition("run: sprawlctl ")[2]
+        ctl(sprawl.nodes[0], *command.replace(" TO", " earliest --yes").split()).check_returncode()
+        assert sprawl.group("g")["lag"] == 5
 
 
 def test_a_group_that_is_stuck_before_its_first_commit_has_lag(sprawl, topic):

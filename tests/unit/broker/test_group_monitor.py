@@ -102,7 +102,7 @@ def node():
         ("Stable", 1000, 600, None),
         ("Stable", 500, 59, None),
         ("Stable", 500, 60, "warning consumer_stalled"),
-        ("Stable", -1, 60, "info no_commits"),
+        ("Stable", -1, 60, "warning no_commits"),
         ("PreparingRebalance", 500, 60, "warning rebalance_stuck"),
     ],
 )
@@ -187,6 +187,7 @@ async def test_new_consumer_has_a_minute_to_commit(node):
 
 async def test_consumer_at_the_end_needs_no_offset_until_a_record_arrives(node):
     node.join()
+    node.list_offsets("latest")
     await node.after(0)
     assert await node.after(600) == "info no_commits"
     assert await node.lag() is None
@@ -199,8 +200,8 @@ async def test_consumer_at_the_end_needs_no_offset_until_a_record_arrives(node):
 
 @pytest.mark.parametrize(
     ("offset", "expected_lag", "expected"),
-    [(1000, 990, "warning no_commits"), (1005, 0, "info no_commits")],
-    ids=["earliest", "latest"],
+    [(1000, 990, "warning no_commits"), (1005, None, "warning no_commits")],
+    ids=["earliest", "unknown"],
 )
 async def test_older_records_count_if_the_group_reads_them_in_another_partition(
     node, offset, expected_lag, expected
@@ -220,10 +221,10 @@ async def test_older_records_count_if_the_group_reads_them_in_another_partition(
     [
         (["earliest"], ("", ""), ("warning no_commits", 990)),
         (["latest"], ("", ""), ("info no_commits", None)),
-        (["latest", "earliest"], ("", ""), ("info no_commits", None)),
-        (["earliest", "latest"], ("", ""), ("info no_commits", None)),
-        (["earliest"], ("other", ""), ("info no_commits", None)),
-        (["earliest"], ("", "10.0.0.9"), ("info no_commits", None)),
+        (["latest", "earliest"], ("", ""), ("warning no_commits", None)),
+        (["earliest", "latest"], ("", ""), ("warning no_commits", None)),
+        (["earliest"], ("other", ""), ("warning no_commits", None)),
+        (["earliest"], ("", "10.0.0.9"), ("warning no_commits", None)),
     ],
 )
 async def test_older_records_count_if_the_members_asked_only_for_the_earliest_offset(
@@ -264,12 +265,34 @@ async def test_a_rebalance_does_not_move_the_start_of_a_partition_without_a_comm
     node.groups.memberships._now_ns = lambda: node.now_ns
     node.groups.memberships.save(Membership("g"))
     node.join()
+    node.list_offsets("latest")
     node.now_ns += SECOND_NS
     node.append(7)
     for _ in range(3):
         await node.after(30)
         node.groups.memberships.save(Membership("g"))
     assert (await node.after(0), await node.lag()) == ("warning no_commits", 7)
+
+
+@pytest.mark.parametrize("had_members", [False, True])
+async def test_a_stopped_group_has_an_unknown_lag_where_it_never_committed(node, had_members):
+    node.partitions = [{}, {}]
+    node.groups.memberships._now_ns = lambda: node.now_ns
+    node.commit(1000)
+    if had_members:
+        node.groups.memberships.save(Membership("g", generation=2))
+    await node.after(0)
+    expected = ("warning no_commits", None) if had_members else (None, 0)
+    assert (await node.after(60), await node.lag()) == expected
+    assert await node.after(GROUP_ABANDONED_S) is None
+
+
+async def test_an_unknown_lag_in_one_partition_leaves_that_of_others_in_the_metrics(node):
+    node.partitions = [{}, {}]
+    node.commit(500)
+    node.join()
+    await node.sampler.sample()
+    assert (await node.lag(), node.sampler.values(bool)["g"].lag) == (None, 500)
 
 
 async def test_a_gap_after_the_committed_offset_is_reported(node):
