@@ -25,6 +25,8 @@ _DEFAULT_TIMEOUT_S: Final = 10
 # After an outage, pending acks should arrive before reconnecting workers pull the same tasks.
 _BACKOFF_MS_MAX: Final = 500
 _NAMESPACE: Final = re.compile(r"[A-Za-z0-9_-]{1,48}")
+# On Redis and SQS, these options keep the queues of several applications apart.
+_PREFIX_OPTIONS: Final = ("global_keyprefix", "queue_name_prefix")
 # The keys of `broker_use_ssl`, which have the prefix `ssl_` in a URL and for Redis.
 _TLS_OPTIONS: Final = {"ca_certs": "ca_file", "certfile": "cert_file", "keyfile": "key_file"}
 
@@ -45,6 +47,11 @@ class Session:
             )
         self.lease_s: Final = _seconds(connection, "lease_s", _DEFAULT_LEASE_S)
         transport_options = connection.transport_options
+        if prefix := next(filter(transport_options.get, _PREFIX_OPTIONS), None):
+            raise _invalid(
+                f"{prefix} in broker_transport_options does not separate applications on Sprawl; "
+                "remove it, and give each a namespace, as in sprawl://HOST/NAMESPACE"
+            )
         self.priority_steps: Final = parse_steps(transport_options.get("priority_steps"))
         self.has_queue_order: Final = transport_options.get("queue_order_strategy") == "priority"
         options = _client_options(connection, requires_tls)

@@ -343,5 +343,8 @@ def test_invalid_settings_are_named(connection):
         connection.clone(transport_options={"lease_s": "5"}).connect()
     with pytest.raises(InvalidRequest, match=r"priority_steps .* not 3"):
         connection.clone(transport_options={"priority_steps": 3}).connect()
+    for option in ("global_keyprefix", "queue_name_prefix"):
+        with pytest.raises(InvalidRequest, match=f"{option} .* namespace"):
+            connection.clone(transport_options={option: "staging"}).connect()
     with pytest.raises(ChannelError, match="unsupported type 'headers'"):
         declare(connection, "jobs", Exchange("news", "headers"))
