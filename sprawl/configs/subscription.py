@@ -20,8 +20,9 @@ SUBSCRIPTION_SETTINGS: Final = (
     Setting("topics", bounded(list[TopicName], limits.SUBSCRIPTION_TOPICS_MAX), None,
             "Topic names or patterns; required", omitted_from=("cli",)),
     Setting("from", StartPosition, "latest",
-            "Start position in existing topics; the default is earliest with acknowledged retention",
-            link="work-queues.md#remove-finished-jobs"),
+            "Start position in existing topics; the default is earliest for a topic's first "
+            "consumer and with acknowledged retention",
+            link="reference/subscriptions.md#start-position"),
     Setting("ack", Literal["explicit", "auto", "none"], "explicit",
             "Acknowledgement mode; auto acknowledges a message after sending it, and none before"),
     Setting("lease_s", LeaseSeconds, 30, "Time until an unacknowledged message is redelivered",

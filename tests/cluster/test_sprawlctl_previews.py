@@ -125,9 +125,10 @@ def test_a_seek_counts_the_jobs_that_it_skips(operator, on_terminal):
     )
 
 
-def test_a_new_subscription_counts_the_waiting_jobs(operator, on_terminal):
+def test_a_second_subscription_counts_the_jobs_that_it_skips(operator, on_terminal):
     name = f"emails-{on_terminal}"
     operator.api("PUT", f"topics/{name}", partitions=8)
+    operator.api("PUT", f"subscriptions/{name}-first", topics=[name])
     operator.add_jobs(name, 20)
     operator.check(
         ("subscription", "create", name, name),

@@ -51,7 +51,7 @@ def test_editing_a_topic_changes_only_the_edited_settings(page, node, api):
 def test_offsets_above_2_to_the_53_are_exact(page, node, api):
     offset = str(2**53 + 1)
     api.publish("huge", ["only"])
-    api.ok("PUT", "subscriptions/huge", topics=["huge"])
+    api.ok("PUT", "subscriptions/huge", topics=["huge"], **{"from": "latest"})
     page.open(node, "subscriptions/huge")
     # No log is this long, so record the requests and raise the offset in the responses.
     page.script(

@@ -3,7 +3,7 @@
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from sprawl.broker.diagnosis.workers import count_consumers
 from sprawl.broker.effects.backlogs import describe_backlog
@@ -23,7 +23,8 @@ from sprawl.broker.subscriptions.admin import flush_dead_letters, seek_subscript
 from sprawl.broker.subscriptions.cursor_check import reject_diverged_cursor
 from sprawl.broker.subscriptions.default_in_flight import with_default_in_flight
 from sprawl.broker.subscriptions.default_start import default_start_of_put, mixed_start_positions
-from sprawl.broker.topics.names import check_topic_name
+from sprawl.broker.subscriptions.first_consumer import find_unconsumed_topics
+from sprawl.broker.topics.names import check_topic_name, is_pattern
 from sprawl.delivery.rpc.messages import PartitionTotals
 from sprawl.delivery.state.config import SubscriptionConfig, check_name, read_config
 from sprawl.delivery.state.redrive_topics import reject_redrive_topic
@@ -40,6 +41,16 @@ _Put = requests.PutSubscription | requests.PatchSubscription
 
 class ConcurrentEdit(Conflict):
     """The settings that a patch was applied to have been replaced."""
+
+
+class _Validated(NamedTuple):
+    """A request's settings with their defaults, and the added topics that decided its start."""
+
+    config: SubscriptionConfig
+    unconsumed: frozenset[str] = frozenset()
+    """The topics that start at ``earliest`` because they have no other consumer."""
+    missing: tuple[str, ...] = ()
+    """The topics that this node did not know."""
 
 
 def _check_patch(it: Execution, op: requests.PatchSubscription) -> None:
@@ -62,7 +73,7 @@ def _require_put(it: Execution, op: _Put, config: SubscriptionConfig) -> None:
     )
 
 
-async def _validated_config(it: Execution, op: _Put) -> SubscriptionConfig:
+async def _validate(it: Execution, op: _Put) -> _Validated:
     """Return the requested settings with their defaults, if the caller may store them."""
     broker, name, fields, replaces = it.broker, op.subscription, op.fields, op.replaces
     check_name(name)
@@ -83,31 +94,47 @@ async def _validated_config(it: Execution, op: _Put) -> SubscriptionConfig:
     if config.push is not None:
         await broker.push.check(name, config.push)
     if broker.delivery.adds_topics_at_start(name, config, replaces=replaces):
+        if "from" not in fields:
+            return await _with_unconsumed_topics(broker, config, stored)
         await _check_cursor(broker, config.start)
     elif "from" in fields and config.start != broker.delivery.table.get(name).config.start:
         reason = "it applies only to added topics; use seek to move the subscription"
         it.warnings.append(f"field from was ignored: {reason}")
-    return config
+    return _Validated(config)
 
 
-async def _mixed_start(it: Execution, op: _Put, config: SubscriptionConfig) -> Positions | None:
+async def _with_unconsumed_topics(
+    broker: BrokerServices, config: SubscriptionConfig, stored: SubscriptionConfig | None
+) -> _Validated:
+    known = set() if stored is None else set(stored.topics)
+    added = [one for one in config.topics if one not in known and not is_pattern(one)]
+    missing = tuple(one for one in added if broker.engine.topic_id_and_partitions(one) is None)
+    if unconsumed := await find_unconsumed_topics(broker, added):
+        config = replace(config, start="earliest", is_default_start=True)
+    return _Validated(config, unconsumed, missing)
+
+
+async def _mixed_start(it: Execution, op: _Put, validated: _Validated) -> Positions | None:
     """Return the start positions of a request without ``from``, if they differ between topics."""
-    delivery, name = it.broker.delivery, op.subscription
+    delivery, name, config = it.broker.delivery, op.subscription, validated.config
     if "from" in op.fields or not delivery.adds_topics_at_start(name, config, replaces=op.replaces):
         return None
-    return await mixed_start_positions(it.broker.engine, delivery.positions, name, config)
+    return await mixed_start_positions(
+        it.broker.engine, delivery.positions, name, config, unconsumed=validated.unconsumed
+    )
 
 
 async def _preview_put(it: Execution, op: _Put) -> Effects:
     delivery, name = it.broker.delivery, op.subscription
-    config = it.validated = await _validated_config(it, op)
+    validated = it.validated = await _validate(it, op)
+    config = validated.config
     delivery.require_local_slot(name)
     if (known := delivery.table.by_name.get(name)) is None:
         delivery.table.invalid.require_valid(name)
         delivery.require_capacity(name, config, it.principal.name if it.principal else "")
     elif known.config != config and not op.replaces:
         delivery.put(name, config)  # Raises the Conflict that names the differing settings.
-    mixed = await _mixed_start(it, op, config)
+    mixed = await _mixed_start(it, op, validated)
     return await preview_subscription_put(
         it.broker, it.principal, name, config, replaces=op.replaces, positions=mixed
     )
@@ -115,19 +142,22 @@ async def _preview_put(it: Execution, op: _Put) -> Effects:
 
 async def _put(it: Execution, op: _Put) -> None:
     delivery, name, replaces = it.broker.delivery, op.subscription, op.replaces
-    validated = it.validated
-    config = (
-        validated if isinstance(validated, SubscriptionConfig) else await _validated_config(it, op)
-    )
+    validated = it.validated if isinstance(it.validated, _Validated) else await _validate(it, op)
+    config = validated.config
     known = delivery.table.by_name.get(name)
     if replaces and known is not None and known.config.dead_letter != config.dead_letter:
         # A dead letter that is being stored during the change could reach both topics.
         with suppress(SprawlError):
             await flush_dead_letters(delivery, name)
-    positions = mixed = await _mixed_start(it, op, config)
+    positions = mixed = await _mixed_start(it, op, validated)
     if mixed is None and delivery.adds_topics_at_start(name, config, replaces=replaces):
         positions = await delivery.positions.resolve(name, config, config.start)
     totals = await _remote_totals(it, name, config) if replaces else []
+    if any(map(it.broker.engine.topic_id_and_partitions, validated.missing)):
+        # The topic's record has just arrived, and `latest` would skip its first messages.
+        it.validated = None
+        await _put(it, op)
+        return
     _require_put(it, op, config)
     creator = it.principal.name if it.principal else ""
     outcome = delivery.put(

@@ -34,6 +34,7 @@ _SETTINGS_ERRORS: Final = (
     "cursor_diverged",
     "offset_out_of_range",
     "subscription_conflict",
+    "topic_conflict",
     "too_many_requests",
     "unsupported_media_type",
     "not_available",

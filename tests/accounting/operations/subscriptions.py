@@ -94,8 +94,10 @@ def change_topics(context: Context, subscription: Subscription | None = None) ->
         raise NotApplicable
     had_both = len(subscription.config["topics"]) > 1
     before = [one for one in model.topics if subscription.reads(one)]
+    # The default start would depend on the topic's other consumers and on its age.
+    start = {"from": subscription.config.get("from", "latest")}
     _replace_config(
-        context, subscription, {"topics": [context.choose(names)] if had_both else names}
+        context, subscription, start | {"topics": [context.choose(names)] if had_both else names}
     )
     for topic in model.topics:
         if topic in before and not subscription.reads(topic):

@@ -428,7 +428,11 @@ def cluster(tmp_path_factory):
         topic_id = call("PUT", f"/v1/topics/{TOPIC}")["topic_id"]
         message_id = call("POST", f"/v1/topics/{TOPIC}/messages", a=1)["id"]
         call(
-            "PUT", f"/v1/subscriptions/{HOOK}", topics=[TOPIC], push={"url": f"{nodes[0].url}/none"}
+            "PUT",
+            f"/v1/subscriptions/{HOOK}",
+            topics=[TOPIC],
+            push={"url": f"{nodes[0].url}/none"},
+            **{"from": "latest"},
         )
         call("POST", f"/v1/subscriptions/{HOOK}:pause")
         by_name, setup = cases(topic_id, message_id)

@@ -113,6 +113,7 @@ def deliver_the_backlog_by_default(node, name):
     assert put("named", topic) == put("named", topic) == ("earliest", 1)
     assert put("pattern", f"{name}.*") == ("earliest", 1)
     assert put("explicit", topic, **{"from": "latest"}) == ("latest", 0)
+    assert put("first", plain) == put("first", plain, query="?replace=true") == ("earliest", 1)
     assert put("edited", plain, f"{name}.*.other") == ("latest", 0)
     assert put("edited", plain, topic, query="?replace=true") == ("earliest", 1)
     call(node, "PUT", f"topics/{topic}", retention={"acknowledged": False})
