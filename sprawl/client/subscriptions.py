@@ -115,11 +115,12 @@ class SubscriptionDetails(Result, frozen=True):
 
     Attributes:
         backlog: Number of unsettled messages.
-        delayed: Messages of the backlog that are not due yet; a lower bound if consumers lag.
+        waiting: The same as ``states.waiting``.
+        delayed: The same as ``states.delayed``.
         time_to_loss_s: Time until a TTL, retention or the memory limit removes an unsettled
             message, or None if no loss is expected.
         lost: Unsettled messages removed by retention or corruption.
-        blocked: Pulls blocked by ``on_full``.
+        blocked: The same as ``states.blocked``.
         dropped: Messages dropped by ``on_full``.
         disconnected: Consumers disconnected by ``on_full``.
         dead_letter_depth: Dead letters that were neither redriven nor purged, if known.

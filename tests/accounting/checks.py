@@ -173,7 +173,10 @@ def check_counters(model: Model, snapshot: Snapshot) -> Iterator[Violation]:
                     f"{subscription.name} has {field}={stats[field]}, expected {least} to {most}",
                     "counts",
                 )
-        parts = {field: stats[field] for field in ("in_flight", "waiting", "held", "delayed")}
+        # The nodes of a rollback test give the top-level counters other meanings.
+        parts = {
+            name: stats["states"][name] for name in ("leased", "waiting", "blocked", "delayed")
+        }
         if is_exact and sum(parts.values()) > stats["backlog"]:
             yield Violation(
                 f"{subscription.name} has {parts}, which exceeds backlog={stats['backlog']}",

@@ -11,6 +11,8 @@ from tests.accounting.snapshot import Snapshot
 
 Mutation = Callable[[Snapshot], object]
 
+STATES = {"leased": 1, "waiting": 2, "blocked": 0, "delayed": 0, "exact": False}
+
 
 def stored(offset: int) -> dict[str, Any]:
     return {"id": f"t-0-{offset}", "payload": f"m{offset}"}
@@ -46,7 +48,7 @@ def make_snapshot() -> Snapshot:
         {"topic": "jobs", "topic_id": "t", "partition": 0, "backlog": 2},
         {"topic": "~redrive.1", "topic_id": "r", "partition": 0, "backlog": 1},
     ]
-    stats = dict.fromkeys(["waiting", "held", "delayed", "dead", "dropped"], 0)
+    stats = {"dead": 0, "dropped": 0, "states": STATES}
     counts = {"backlog": 3, "in_flight": 1, "lost": 1, "dead_letters": 2, "dead_letter_depth": 1}
     stats["config"] = {"topics": ["jobs"]}
     states = ["acknowledged", "dead_lettered", "waiting", "leased", "waiting"]
@@ -99,7 +101,7 @@ MUTATIONS: dict[str, Mutation] = {
     "lost=0": set_stats(lost=0),
     "lost=2": set_stats(lost=2),
     "in_flight=0": set_stats(in_flight=0),
-    "exceeds backlog": set_stats(waiting=3),
+    "exceeds backlog": set_stats(states=STATES | {"waiting": 3}),
     "backlog=4": set_stats(backlog=4),
     "backlog=1 in ('t', 0)": estimate_too_little,
     "explain of the removed message m0": set_state("m0", "waiting"),

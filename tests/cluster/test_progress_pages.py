@@ -41,7 +41,7 @@ def assert_retries_wait(queue, node):
 
     def counts():
         shown = ask(node, queue.path)
-        return shown["waiting"], shown["held"], shown["backlog"]
+        return shown["states"]["retrying"], shown["held"], shown["backlog"]
 
     until(lambda: counts() == (len(KEYS), len(KEYS), 2 * len(KEYS)), "all retries are counted")
 

@@ -111,7 +111,7 @@ async def test_a_timed_out_attempt_follows_the_retry_schedule(client, name, capl
     timeout = timedelta(milliseconds=50)
     worker = client.worker(name, handle, topics=[name], timeout_s=timeout, retry=[600])
     await worker.run()
-    assert (await client.subscriptions().get(name)).waiting == 1
+    assert (await client.subscriptions().get(name)).delayed == 1
     assert "did not return within 0.05 s" in caplog.text
 
 

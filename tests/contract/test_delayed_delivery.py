@@ -158,7 +158,7 @@ def test_nacked_messages_do_not_use_up_max_in_flight(broker):
         messages = queue.pull(max=9)
         assert [message["key"] for message in messages] == list(keys)
         queue.respond("nack", messages, delay_s=HOUR_S)
-    assert (queue.pull(), queue.stat("waiting"), queue.stat("held")) == ([], 6, 1)
+    assert (queue.pull(), queue.stat("delayed"), queue.stat("blocked")) == ([], 6, 1)
 
 
 def check_crash_recovery(node, move, delay_s, count):

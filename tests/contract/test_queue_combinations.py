@@ -130,7 +130,7 @@ def test_an_expired_message_does_not_block_its_key_for_the_retry_delay(broker):
     queue.publish("second")
     queue.respond("nack", first, delay_s=600)
     assert payloads(queue.pull(wait_s=20)) == ["second"]
-    assert (queue.stat("waiting"), queue.stat("lost")) == (0, 1)
+    assert (queue.stat("delayed"), queue.stat("lost")) == (0, 1)
 
 
 def test_order_holds_for_a_producer_that_learns_of_growth_late(broker):

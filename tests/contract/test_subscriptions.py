@@ -154,7 +154,7 @@ def test_nack_delay_survives_crash_and_config_update(start: Start) -> None:
     assert _texts(_pull(node, "work", wait_s=WAIT_S)) == ["soon"]
     assert time.monotonic() - given_back >= 3
     assert _pull(node, "work") == []
-    assert _stats(node, "work")["waiting"] == 2
+    assert _stats(node, "work")["delayed"] == 2
 
 
 def test_releasing_unprocessed_message_costs_no_attempt(start: Start) -> None:
@@ -903,8 +903,8 @@ def test_subscription_reports_stats(start: Start) -> None:
     assert _settle(node, "ack", "work", [second]) == ["ok"]
     assert _settle(node, "nack", "work", [third], delay_s=60) == ["ok"]
     reported = ask(node, "/v1/subscriptions/work")
-    sums = {name: reported[name] for name in ("backlog", "in_flight", "waiting", "held", "dead")}
-    assert sums == {"backlog": 3, "in_flight": 1, "waiting": 1, "held": 1, "dead": 0}
+    sums = {name: reported[name] for name in ("backlog", "in_flight", "delayed", "held", "dead")}
+    assert sums == {"backlog": 3, "in_flight": 1, "delayed": 1, "held": 1, "dead": 0}
     assert (reported["partitions_count"], reported["estimated"]) == (1, ["backlog_bytes"])
     assert reported["backlog_bytes"] > 0 and reported["time_to_loss_s"] is None
     assert reported["oldest_unacked"] == first["timestamp"]

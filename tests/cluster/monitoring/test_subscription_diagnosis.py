@@ -142,7 +142,7 @@ def test_retry_that_blocks_a_key_is_diagnosed_listed_and_promoted(node):
     rows = [line.split() for line in shown.splitlines()]
     assert all(row in rows for row in (["waiting", "0"], ["delayed", "1"], ["blocked", "3"]))
     as_json = json.loads(ctl(node, "subscription", "show", queue.name, "-o", "json").stdout)
-    assert (as_json["waiting"], as_json["delayed"], as_json["blocked"]) == (1, 0, 0)
+    assert (as_json["waiting"], as_json["delayed"], as_json["blocked"]) == (0, 1, 3)
     listed = ctl(node, "subscription", "messages", queue.name, "--state", "delayed", "-o", "raw")
     assert listed.stdout.split() == [job["id"]]
 

@@ -193,7 +193,7 @@ def deliver_other_jobs_while_many_wait_for_a_retry(broker):
         assert {message["attempt"] for message in taken} == {1}
         queue.respond("ack", taken)
         assert queue.pull() == []
-        until(lambda: queue.stat("waiting") == 100_000, "every retry is still waiting")
+        until(lambda: queue.stat("states")["retrying"] == 100_000, "every retry is still waiting")
 
     check_other_jobs_are_delivered("before")
     broker.crash()

@@ -46,4 +46,4 @@ def check_only_new_jobs_arrive(queue, waiting):
     assert [message["payload"] for message in messages + queue.pull()] == ["new"]
     queue.respond("ack", messages)
     stats = ask(queue.node, queue.path)
-    assert (stats["waiting"], stats["backlog"], stats["lost"]) == (waiting, waiting, 0)
+    assert (stats["delayed"], stats["backlog"], stats["lost"]) == (waiting, waiting, 0)

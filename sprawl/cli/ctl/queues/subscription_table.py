@@ -10,8 +10,8 @@ from sprawl.client.subscriptions import SubscriptionDetails
 STATES: Final = ("waiting", "delayed", "blocked", "leased", "dead_lettered")
 """The states of an unsettled message."""
 
-# Counters that ``states`` replaces. Some have a state's name but another meaning.
-_REPLACED_FIELDS: Final = frozenset({"in_flight", "waiting", "delayed", "held", "dead", "states"})
+# Counters that ``states`` replaces.
+_REPLACED_FIELDS: Final = frozenset({*STATES, "in_flight", "held", "dead", "states"})
 _PARTITION_LABELS: Final = {"in_flight": "leased"}
 
 
@@ -32,7 +32,7 @@ def _with_state_names(row: dict[str, Any]) -> dict[str, Any]:
     table = {}
     for name, value in row.items():
         if name not in _REPLACED_FIELDS:
-            table["pulls_at_max_in_flight" if name == "blocked" else name] = value
+            table[name] = value
         if name == "backlog":
             table["due"] = row["due"]
             table |= {state: row["states"][state] for state in STATES}
