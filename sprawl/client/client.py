@@ -22,8 +22,8 @@ from sprawl.client.credentials import (
     DEFAULT_URL,
     FilePath,
     options_from_env,
+    reject_ignored_url,
     resolve_credentials,
-    warn_if_url_is_ignored,
 )
 from sprawl.client.dead_letters import DeadLetters
 from sprawl.client.durations import Seconds, WholeSeconds, to_seconds
@@ -96,7 +96,7 @@ class Client:
         tracer_provider: object = None,
         rng: random.Random | None = None,
     ) -> None:
-        warn_if_url_is_ignored(urls)
+        reject_ignored_url(urls)
         self._credentials = resolve_credentials(token, ca_file, cert_file, key_file, proxy)
         if tries_max is None:
             tries_max = DEFAULT_TRIES_MAX.get()

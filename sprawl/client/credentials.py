@@ -1,6 +1,7 @@
 """The bearer token, TLS files and proxy that a client uses to connect."""
 
 import os
+import re
 import ssl
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
@@ -9,7 +10,6 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Final
 
-from sprawl.client._logging import get_logger
 from sprawl.client.token_source import Token, TokenSource, clean_token
 from sprawl.errors import InvalidRequest
 from sprawl.http_proxy import parse_proxy
@@ -107,13 +107,17 @@ class _DefaultUrl(str):
 
 
 DEFAULT_URL: Final[str] = _DefaultUrl("http://localhost:8080")
+_LOCAL_URL_REGEX: Final = re.compile(r"(?:http://)?(?:localhost|127\.0\.0\.1):8080/?")
 
 
-def warn_if_url_is_ignored(urls: object) -> None:
-    """Warn if a client uses the default URL although ``SPRAWL_URL`` names another."""
-    if urls is DEFAULT_URL and clean_value(os.getenv("SPRAWL_URL", "")) not in {"", DEFAULT_URL}:
-        get_logger(__name__).warning(
-            "Client() connects to %s and ignores SPRAWL_URL; use Client.from_env()", DEFAULT_URL
+def reject_ignored_url(urls: object) -> None:
+    """Raise InvalidRequest if a client uses the default URL although ``SPRAWL_URL`` names another."""
+    named = clean_value(os.getenv("SPRAWL_URL", ""))
+    if urls is DEFAULT_URL and named and not _LOCAL_URL_REGEX.fullmatch(named):
+        raise InvalidRequest(
+            f"Client() would connect to {DEFAULT_URL}, but SPRAWL_URL names another address; "
+            "use Client.from_env(), or pass a URL",
+            code="invalid_parameter",
         )
 
 

@@ -232,10 +232,7 @@ test("cancel takes the topic of an id that several topics have", async (context)
   assert.deepEqual([id, cancelled], [ids.ship, true]);
 });
 
-test("a client without a URL warns that it ignores SPRAWL_URL", async (context) => {
-  const { mock } = context.mock.method(console, "warn", () => {});
+test("a client without a URL rejects another address in SPRAWL_URL", async () => {
   await Client.fromEnv().close();
-  assert.equal(mock.callCount(), 0);
-  await new Client().close();
-  assert.match(mock.calls[0].arguments[0], /ignores SPRAWL_URL; use Client.fromEnv/);
+  assert.throws(() => new Client(), /SPRAWL_URL names another address; use Client.fromEnv/);
 });

@@ -13,6 +13,8 @@ import type { NodeUrls } from "./urls.js";
 
 export * from "./index.js";
 
+const LOCAL_URL = /^(http:\/\/)?(localhost|127\.0\.0\.1):8080\/?$/;
+
 export interface ClientOptions extends PortableOptions {
   /**
    * The CAs to trust, and a client certificate with its key. `ca`, `cert` and `key` are PEM text.
@@ -27,8 +29,9 @@ export class Client extends PortableClient {
     checkOptions("client", given, [...CLIENT_OPTIONS, "tls"]);
     const { tls, ...options } = given;
     if (tls) checkOptions("tls", tls, ["ca", "cert", "key", "caFile", "certFile", "keyFile"]);
-    if (urls === undefined && (variable("SPRAWL_URL") ?? DEFAULT_URL) !== DEFAULT_URL) {
-      warnOnce(`new Client() connects to ${DEFAULT_URL} and ignores SPRAWL_URL; use Client.fromEnv()`);
+    if (urls === undefined && !LOCAL_URL.test(variable("SPRAWL_URL") ?? DEFAULT_URL)) {
+      const cause = `new Client() would connect to ${DEFAULT_URL}, but SPRAWL_URL names another address`;
+      throw invalid(`${cause}; use Client.fromEnv(), or pass a URL`);
     }
     if (options.transport && Object.values(tls ?? {}).some(Boolean)) {
       warnOnce("tls does not apply to a custom transport; configure TLS in the transport");

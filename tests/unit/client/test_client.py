@@ -274,12 +274,14 @@ async def test_a_resent_publish_states_its_age(node: FlakyServer, client: Client
     assert first == "use-reserve" and second.startswith("use-reserve, resend=")
 
 
-def test_a_client_without_a_url_warns_that_it_ignores_the_environment(
-    monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+def test_a_client_without_a_url_rejects_another_address_in_the_environment(
+    monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setenv("SPRAWL_URL", "http://127.0.0.1:1")
     Client("http://localhost:8080")
     Client.from_env()
-    assert not caplog.text
-    Client()
-    assert "ignores SPRAWL_URL; use Client.from_env()" in caplog.text
+    with pytest.raises(errors.InvalidRequest, match=r"SPRAWL_URL .* use Client.from_env\(\)"):
+        Client()
+    for same in ("", "http://localhost:8080/", "http://127.0.0.1:8080"):
+        monkeypatch.setenv("SPRAWL_URL", same)
+        Client()
