@@ -97,6 +97,7 @@ class Topics:
         min_compaction_lag_s: WholeSeconds | None = None,
         partitioner: Literal["xxh3", "murmur2"] | None = None,
         time_basis: Literal["append", "record"] | None = None,
+        force: bool = False,
         dry_run: bool = False,
     ) -> TopicDetails:
         """Create a topic, or update the given settings of an existing one.
@@ -120,6 +121,8 @@ class Topics:
             partitioner: Key hash. ``murmur2`` matches Kafka's Java client.
             time_basis: Whether age limits and start times use the time of the ``append``, or the
                 timestamp of the ``record``.
+            force: Change the partition count or the partitioner of a compacted topic that has
+                messages, although older values then survive their tombstones.
             dry_run: Only return the unchanged topic with this update's ``warnings`` and ``effects``.
 
         Returns:
@@ -151,7 +154,8 @@ class Topics:
         }
         body = encode_json({k: v for k, v in config.items() if v is not None})
         headers = (("Content-Type", "application/json"),)
-        request = Request("PUT", with_dry_run(_path(name), dry_run), headers, body)
+        path = f"{_path(name)}?force=true" if force else _path(name)
+        request = Request("PUT", with_dry_run(path, dry_run), headers, body)
         call = self._call if dry_run else partial(self._call_and_invalidate_cache, name)
         return _decode_details(await call(request))
 

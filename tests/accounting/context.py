@@ -131,8 +131,8 @@ class Context:
         self.model.topics.append(topic)
         self.log(f"{name} is {topic_id}: {config}")
 
-    def configure_topic(self, topic: Topic, **config: Any) -> None:
-        self.client.call("PUT", f"{topic.path}?mode=update", config)
+    def configure_topic(self, topic: Topic, *, force: bool = False, **config: Any) -> None:
+        self.client.call("PUT", f"{topic.path}?mode=update" + "&force=true" * force, config)
         self.log(f"{topic.name}: {config}")
         retention = topic.config.get("retention", {}) | config.get("retention", {})
         topic.config |= config | {"retention": {k: v for k, v in retention.items() if v}}

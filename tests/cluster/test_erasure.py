@@ -181,7 +181,7 @@ def test_command_warns_of_values_in_a_keys_former_partition(nodes, tmp_path, siz
     for topic in ("grown", "unchanged"):
         write(node, topic, "eve=Oslo")
     for topic in ("grown", "grown-empty"):
-        call(node, "PUT", f"topics/{topic}", cleanup_policy="compact", partitions=2)
+        call(node, "PUT", f"topics/{topic}?force=true", cleanup_policy="compact", partitions=2)
     time.sleep(1)  # Append times on disk can be rounded down.
     write(node, "grown-empty", "eve=Oslo")
 

@@ -13,6 +13,7 @@ from tests.support.needs import faked_clock, faketime
 from tests.support.nodes.cluster import Nodes
 from tests.support.nodes.process import NodeProcess
 from tests.support.nodes.sharded import start_sharded
+from tests.support.nodes.sprawlctl import ctl
 
 
 @pytest.fixture(
@@ -84,3 +85,17 @@ def test_older_messages_need_an_explicit_start(tmp_path):
             work.pull()
         assert subscribe(node, "work", "history", **{"from": "earliest"}) == 2
         assert subscribe(node, "second", "history") == 0
+
+
+def test_the_keys_of_a_compacted_topic_move_only_by_force(cluster):
+    node = cluster[-1]
+    call(node, "PUT", "topics/state", cleanup_policy="compact", partitioner="murmur2")
+    call(node, "PUT", "topics/state", partitions=2)
+    store(node, "state", "value", headers={"Sprawl-Key": "k"}, params={"partition": 1})
+    for query in ("", "?dry_run=true"):
+        for change in ({"partitions": 4}, {"partitioner": "xxh3"}):
+            response = httpx.put(f"{node.url}/v1/topics/state{query}", json=change, timeout=60)
+            assert response.status_code == 409 and "pass force" in response.text
+    call(node, "PUT", "topics/state", partitions=2, partitioner="murmur2")
+    assert ctl(node, "topic", "edit", "state", "--partitions=4", "--force").returncode == 0
+    assert ask(node, "/v1/topics/state")["config"]["partitions"] == 4

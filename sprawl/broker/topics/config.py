@@ -11,7 +11,7 @@ from typing import Final, Literal
 
 from sprawl.broker.engine import Engine
 from sprawl.broker.topics.names import check_topic_name
-from sprawl.broker.topics.stats import partition_keys
+from sprawl.broker.topics.stats import partition_keys, refresh_topic
 from sprawl.cluster.reads.partitions import Partitions
 from sprawl.configs.topic import TOPIC_SETTINGS
 from sprawl.delivery.state.redrive_topics import reject_redrive_topic
@@ -126,6 +126,38 @@ def _join_sources(sources: Sequence[str]) -> str:
 def requests_compaction(config: Mapping[str, object]) -> bool:
     """Return whether topic settings turn compaction on."""
     return bool(config.get("compaction")) or config.get("cleanup_policy", "delete") != "delete"
+
+
+async def reject_moved_compacted_keys(
+    engine: Engine, partitions: Partitions | None, name: str, changes: Mapping[str, object]
+) -> None:
+    """Raise Conflict if a change would move the keys of a compacted topic that has messages.
+
+    A mirror follows its source, so it is exempt. Raises Unavailable if a partition has no leader.
+    """
+    if (topic := engine.topic_get(name)) is None or engine.mirror_topic(name):
+        return
+    current, old_count = topic["config"], len(topic["partitions"])
+    count = changes.get("partitions", old_count)
+    assert isinstance(count, int)
+    if count > old_count:
+        field = "partitions"
+    elif count > 1 and changes.get("partitioner", current["partitioner"]) != current["partitioner"]:
+        field = "partitioner"
+    else:
+        return
+    sets_policy = "cleanup_policy" in changes or "compaction" in changes
+    if not requests_compaction(changes if sets_policy else current):
+        return
+    if any(
+        one["records"] for one in (await refresh_topic(engine, partitions, topic))["partitions"]
+    ):
+        raise Conflict(
+            f"changing {field} of compacted topic {name} moves keys, so their stored values would "
+            "survive later values and tombstones; pass force to change it anyway",
+            code="topic_conflict",
+            location=f"/{field}",
+        )
 
 
 async def check_remote_ttls(engine: Engine, partitions: Partitions | None, name: str) -> None:

@@ -197,6 +197,7 @@ def endpoints() -> Iterator[Endpoint]:
                 Literal["any", "create", "update"],
                 "`create` fails if the topic exists, and `update` fails if it does not.",
             ),
+            Parameter("force", bool, "Move the keys of a compacted topic that has messages."),
         ),
         request=requests.TopicConfig,
         responses={200: responses.Topic, 201: responses.Topic},

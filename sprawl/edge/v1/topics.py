@@ -13,7 +13,7 @@ from sprawl.broker.operation_table.execution import authorize, preview
 from sprawl.broker.operation_table.topics import put_topic, require_host_for_removal
 from sprawl.broker.operations.requests.topics import DeleteTopic, PurgeTopic, PutMode, PutTopic
 from sprawl.broker.storage.maintenance import reclaim_space
-from sprawl.broker.topics.config import requests_compaction
+from sprawl.broker.topics.config import reject_moved_compacted_keys, requests_compaction
 from sprawl.broker.topics.lookup import find_topic, visible_topics_page
 from sprawl.broker.topics.names import check_topic_name
 from sprawl.broker.topics.quota_charges import charge_growth
@@ -50,6 +50,8 @@ async def put(call: Call) -> Response:
     if call.principal is None:
         check_host = partial(check_local, call.peer, call.headers)
         await require_host_for_removal(call.broker, operation, check_host)
+    if mode != "create" and not flag(call.query, "force"):
+        await reject_moved_compacted_keys(call.engine, call.broker.partitions, name, config)
     # The topic may have been created or deleted during the preview.
     authorize(execution, operation)
     if is_dry:

@@ -41,6 +41,9 @@ def add_partitions(context: Context) -> None:
     topic = context.choose(topics)
     context.make_writable(topic)
     topic.has_grown = True
-    context.configure_topic(topic, partitions=topic.partition_count + context.random.randint(1, 3))
+    count = topic.partition_count + context.random.randint(1, 3)
+    context.configure_topic(
+        topic, partitions=count, force=topic.config.get("cleanup_policy", "delete") != "delete"
+    )
     for _ in range(context.random.randint(2, 6)):
         context.publish(topic)

@@ -111,7 +111,7 @@ async def test_topics_put_sends_every_setting_and_sprawlctl_has_its_arguments():
     assert dict(_flatten(caller.body)) == {one.name: _other_value(one) for one in offered}
 
     parameters = inspect.signature(topics.Topics.put).parameters
-    assert parameters.keys() - {"self", "name", "dry_run"} == arguments.keys()
+    assert parameters.keys() - {"self", "name", "force", "dry_run"} == arguments.keys()
     for one in offered:
         kind = get_args(parameters[one.name.replace(".", "_")].annotation)[0]
         assert get_origin(kind) is not Literal or get_args(kind) == one.choices

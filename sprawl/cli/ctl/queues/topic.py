@@ -2,7 +2,7 @@
 
 from contextlib import suppress
 from functools import partial
-from typing import Any
+from typing import Any, Final
 
 import click
 import msgspec
@@ -29,6 +29,10 @@ from sprawl.client.effects import Effect
 from sprawl.client.topics import TopicDetails, Topics
 from sprawl.client.urls import path_segment
 from sprawl.errors import NotAllowed, NotFound
+
+_force_option: Final = click.option(
+    "--force", is_flag=True, help="Move the keys of a compacted topic that has messages."
+)
 
 
 @click.group()
@@ -71,16 +75,23 @@ def show(name: str, nodes: tuple[str, ...], output: str) -> None:
 @topic.command("create")
 @click.argument("name")
 @config_options
+@_force_option
 @yes_options
 @nodes_option
 @output_option
 def create(
-    name: str, nodes: tuple[str, ...], output: str, yes: bool, dry_run: bool, **config: Any
+    name: str,
+    nodes: tuple[str, ...],
+    output: str,
+    yes: bool,
+    dry_run: bool,
+    force: bool,
+    **config: Any,
 ) -> None:
     """Create a topic, or update the given options (durations like 7d, sizes like 1GiB)."""
 
     async def work(client: Client) -> None:
-        await _put(client.topics(), name, config, output, yes=yes, dry_run=dry_run)
+        await _put(client.topics(), name, config, output, yes=yes, dry_run=dry_run, force=force)
 
     run_with(nodes, work)
 
@@ -88,11 +99,18 @@ def create(
 @topic.command("edit")
 @click.argument("name")
 @config_options
+@_force_option
 @yes_options
 @nodes_option
 @output_option
 def edit(
-    name: str, nodes: tuple[str, ...], output: str, yes: bool, dry_run: bool, **config: Any
+    name: str,
+    nodes: tuple[str, ...],
+    output: str,
+    yes: bool,
+    dry_run: bool,
+    force: bool,
+    **config: Any,
 ) -> None:
     """Change the given options of an existing topic and keep the others.
 
@@ -103,13 +121,20 @@ def edit(
 
     async def work(client: Client) -> None:
         await client.topics().get(name)  # A misspelled name must not create a topic.
-        await _put(client.topics(), name, config, output, yes=yes, dry_run=dry_run)
+        await _put(client.topics(), name, config, output, yes=yes, dry_run=dry_run, force=force)
 
     run_with(nodes, work)
 
 
 async def _put(
-    topics: Topics, name: str, config: dict[str, Any], output: str, *, yes: bool, dry_run: bool
+    topics: Topics,
+    name: str,
+    config: dict[str, Any],
+    output: str,
+    *,
+    yes: bool,
+    dry_run: bool,
+    force: bool,
 ) -> None:
     """Preview new settings, or confirm and apply them."""
 
@@ -118,7 +143,7 @@ async def _put(
             # The lookup avoids an audit record for a new topic. An ACL may allow only the change.
             with suppress(NotAllowed):
                 await topics.get(name)
-            return await effects_of(topics.put(name, dry_run=True, **config))
+            return await effects_of(topics.put(name, dry_run=True, force=force, **config))
         except NotFound:
             return []
 
@@ -134,7 +159,7 @@ async def _put(
     shown = ", ".join(f"{field} {value}" for field, value in changes.items())
     question = f"Change {name} ({shown}) anyway?"
     await confirm_effects(question, find_effects, yes=yes, asks_if_redirected=True)
-    _print_topic(await topics.put(name, **config), output)
+    _print_topic(await topics.put(name, force=force, **config), output)
 
 
 def _print_topic(details: TopicDetails, output: str) -> None:
