@@ -2,6 +2,7 @@
 
 import time
 from contextlib import closing
+from functools import partial
 
 import httpx
 import pytest
@@ -212,6 +213,22 @@ def test_a_job_that_has_run_frees_its_id_although_a_subscription_lags(cluster, o
     assert send(node, topic, "job", Sprawl_Delay="3600").status_code == 201
     outlast_window(node, topic)
     assert send(node, topic, "job", "other").status_code == 409
+
+
+def test_an_id_is_taken_until_the_last_active_subscription_starts_its_job(cluster):
+    node, topic = cluster[-1], "fan-out"
+    call(node, "PUT", f"topics/{topic}", dedup_window_s=1)
+    fast, slow = Queue(node, topic, topics=[topic]), Queue(node, "slow", topics=[topic])
+    for key in ("earlier", "job"):
+        assert send(node, topic, key).status_code == 201
+    worker = {"Worker-Name": "busy"}
+    pull = partial(httpx.post, f"{node.url}{slow.path}:pull", headers=worker, timeout=60)
+    assert pull(json={"max": 1, "lease_s": 600, "wait_s": 30}).json()["messages"]
+    fast.respond("ack", fast.take(2))
+    outlast_window(node, topic)
+    assert send(node, topic, "job").status_code == 200
+    slow.call("pause")
+    assert send(node, topic, "job").status_code == 201
 
 
 @pytest.mark.parametrize("end", ["seek", "purge", "ttl", "new-topic", "new-subscription"])

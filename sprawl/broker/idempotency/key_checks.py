@@ -7,6 +7,7 @@ needed only for a key that is published again.
 
 import asyncio
 import logging
+from collections import defaultdict
 from functools import partial
 from typing import Final
 
@@ -23,7 +24,7 @@ from sprawl.broker.operations.requests.idempotency_keys import (
     FoundKeys,
     InspectJobs,
 )
-from sprawl.broker.operations.requests.subscriptions import DeliveryState
+from sprawl.broker.operations.requests.subscriptions import DeliveryState, DescribeSubscription
 from sprawl.broker.topics.subscribers import subscribers_of
 from sprawl.delivery.push.endpoint import Spawn
 from sprawl.delivery.rpc.messages import Inspect
@@ -97,19 +98,19 @@ class KeyChecks:
         return await asyncio.gather(*map(inspect, operation.offsets))
 
     async def _waiting_offsets(self, partition: Partition, offsets: list[int]) -> set[int]:
-        """Return those of a partition's ``offsets`` that wait in a subscription, and started in none.
+        """Return those of a partition's ``offsets`` whose jobs still wait in a subscription.
 
-        A handler can therefore schedule its next run under the same id, and a lagging subscription
-        does not keep the next run from the others.
+        Once a job has started anywhere, only active subscriptions count. Otherwise an abandoned one
+        would turn every later job with that id into a duplicate.
         """
         if not offsets or (topic := topic_name(self._engine, partition[0])) is None:
             return set()
         subscribers = await subscribers_of(self._offsets.delivery, topic)
         settled_below = self._offsets.local_offset(partition) or 0
-        waiting: set[int] = set()
+        offsets = [one for one in offsets if one >= settled_below]
+        waiting: defaultdict[str, set[int]] = defaultdict(set)
         started: set[int] = set()
         for subscriber in subscribers:
-            offsets = [one for one in offsets if one >= settled_below and one not in started]
             for at in range(0, len(offsets), _JOBS_AT_ONCE):
                 operation = InspectJobs(
                     subscriber.name, partition, offsets[at : at + _JOBS_AT_ONCE]
@@ -117,10 +118,19 @@ class KeyChecks:
                 states = await self._offsets.router.run(operation)
                 for offset, state in zip(operation.offsets, states, strict=True):
                     if state in _WAITING_STATES:
-                        waiting.add(offset)
+                        waiting[subscriber.name].add(offset)
                     elif state in _STARTED_STATES:
                         started.add(offset)
-        return waiting - started
+        taken: set[int] = set()
+        for name, found in waiting.items():
+            counts_all = not found.isdisjoint(started) and await self._is_active(name)
+            taken |= found if counts_all else found - started
+        return taken
+
+    async def _is_active(self, subscription: str) -> bool:
+        """Return True if a subscription has a consumer and is not paused."""
+        found = await self._offsets.router.run(DescribeSubscription(subscription))
+        return found.consumers > 0 and not found.is_paused
 
     def _begin_round(self) -> None:
         for check in self._engine.begin_key_checks():
