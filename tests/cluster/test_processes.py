@@ -99,6 +99,17 @@ def test_processes_divide_the_slots_and_a_killed_one_is_restarted(hosts):
 
 
 @pytest.mark.long
+def test_the_first_memory_only_process_starts_with_a_log(hosts):
+    """Without one, an early publish would make it reject every join."""
+    host = hosts[0]
+    host.start(2, "-storageType=memory")
+    host.settle(2, copies=1)
+    fill(host, "one")
+    assert_stored(host, "one")
+    assert "starting again" not in host.log.read_text()
+
+
+@pytest.mark.long
 def test_the_shared_port_has_the_metrics_of_all_processes(hosts):
     host = hosts[0]
     host.start(2)

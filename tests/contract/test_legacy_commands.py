@@ -223,7 +223,7 @@ SETTINGS: dict[str, Check] = {
     "SPRAWL_STORAGE_DISK_TO_CLOUD_AGE=86400": is_listed("diskToCloudAge = {}"),
     "-bindAddr string": has_default('bindAddr = "0.0.0.0"'),
     "-bindPort int": has_default("bindPort = 7946"),
-    "-httpAddr string": has_default('httpAddr = "0.0.0.0"'),
+    "-httpAddr string": has_default('# httpAddr = "0.0.0.0"'),
     "-httpPort int": has_default("httpPort = 8080"),
     "-seeds string": has_default('# seeds = ""'),
     "SPRAWL_HEALTH_PORT": has_default("# healthPort = 8081"),

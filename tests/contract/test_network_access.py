@@ -7,10 +7,13 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
+from types import SimpleNamespace
 
+import aiohttp
 import httpx
 import pytest
 
+from sprawl.operator.node_api import NodeApi
 from sprawl.security.rules import hash_token
 from tests.support.kafka.wire import Wire
 from tests.support.polling import until
@@ -232,3 +235,27 @@ def test_a_kafka_config_that_removes_messages_is_host_only(opened):
     assert "would remove stored messages" in set_age(1_000).error_message
     assert set_age(86_400_000).error_code == 0
     assert opened.own_thread.submit(set_age, 1_000).result().error_code == 0
+
+
+async def test_the_operator_lowers_a_limit_through_its_sidecar(opened, tmp_path):
+    path = fill(opened, "declared")
+    (tmp_path / "operator.sha256").write_text(hash_token(TOKEN))
+    command = [sys.executable, "-m", "sprawl.operator.admin_proxy"]
+    command += [opened.address, "8082", "8080", tmp_path]
+    spec = {"ports": {"http": 8080, "admin": 8082}}
+    cluster = SimpleNamespace(spec=spec, has_authentication=False, has_tls=False)
+
+    def is_listening():
+        with suppress(httpx.TransportError):
+            return opened.remote("PUT", path, 8082).status_code == 401
+
+    # A child process inherits the network namespace of its thread.
+    with opened.own_thread.submit(subprocess.Popen, command).result() as sidecar:
+        try:
+            until(is_listening)
+            async with aiohttp.ClientSession() as http:
+                api = NodeApi(http, cluster, {"headers": {"Authorization": f"Bearer {TOKEN}"}})
+                await api.request(opened.address, "PUT", path, {"retention": {"count": 1}})
+        finally:
+            sidecar.terminate()
+    assert opened.remote("GET", path).json()["config"]["retention"]["count"] == 1

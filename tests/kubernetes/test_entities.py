@@ -92,10 +92,6 @@ def test_host_only_requests_without_authentication(plane, create_cluster, has_tl
         plane, "SprawlTopic", "orders", cluster=cluster.name, deletionPolicy="Delete"
     ).wait()
     assert cluster.request("DELETE", "/v1/topics/orders", port="admin").status_code == 401
-    for payload in ("old", "new"):
-        cluster.call("POST", "/v1/topics/orders/messages", content=payload)
-    topic.change(retention={"count": 1})
-    wait_for(lambda: cluster.read("orders") == ["new"])
     topic.delete()
     assert cluster.request("GET", "/v1/topics/orders").status_code == 404
 
