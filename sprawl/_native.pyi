@@ -1994,6 +1994,20 @@ class Engine:
     def delay_hold(self, partition_id: tuple[int, int]) -> int | None:
         """Return the offset from which delayed messages suspend a partition's limits, if any."""
 
+    def set_holds_since(self, since_ns: int) -> None:
+        """Make the limits wait for ``backfill_holds`` at messages from before a time. 0 means none."""
+
+    def partitions_to_backfill(self) -> list[tuple[int, int]]:
+        """List the led partitions whose limits wait for ``backfill_holds``."""
+
+    def backfill_holds(
+        self, partition_id: tuple[int, int], page: Page | None
+    ) -> bool | ReadRequest:
+        """Hold the delayed messages among a partition's next old batches.
+
+        Returns whether another call can continue, or the request for the ``page`` that it needs.
+        """
+
     def partitions_held_by_delays(self, count_max: int) -> list[tuple[int, int]]:
         """List the led partitions whose limits stop at a delay hold, among the next ``count_max``."""
 
@@ -2971,6 +2985,9 @@ class Subscription:
 
     def first_failure(self, partition_id: tuple[int, int]) -> int | None:
         """Return a lower bound for a local partition's unsettled messages that have failed, if any."""
+
+    def last_retry_ns(self, partition_id: tuple[int, int], now_ns: int) -> int:
+        """Return an upper bound for the due times of a local partition's retries, or ``now_ns``."""
 
     def dead_letter_keys(self, ack_ids: Sequence[str], attempts_max: int) -> list[tuple[int, str]]:
         """Return the index of each id of a last attempt, and the idempotency key of its dead letter."""

@@ -4,6 +4,7 @@ from collections.abc import Sequence
 from typing import Any, Protocol
 
 from sprawl.broker.claims.acknowledged import AcknowledgedRetention
+from sprawl.broker.claims.backfill import HoldBackfill
 from sprawl.broker.claims.delays import DelayHolds
 from sprawl.broker.disk_waits import DiskCallbacks
 from sprawl.broker.explain.listing import list_local_messages
@@ -66,6 +67,7 @@ class LocalBroker(BrokerServices):
             self.claims.waits_for_groups,
             self.view.now_ns,
         )
+        backfill = HoldBackfill(self.engine, self.claims, self.disk_waits)
         self._tasks = [
             self._spawn("broker.mirrors", self.mirrors.run()),
             self._spawn("broker.activity", self.activity.run()),
@@ -74,6 +76,7 @@ class LocalBroker(BrokerServices):
             self._spawn("broker.dead-letter-depth", self.dead_letter_depth.run(self.delivery)),
             self._spawn("broker.acknowledged-retention", retention.run()),
             self._spawn("broker.delay-holds", DelayHolds(self.engine, self.claims).run()),
+            self._spawn("broker.hold-backfill", backfill.run()),
             self._spawn("broker.job-ids", self.settled_offsets.run()),
             self._spawn("broker.partitioner-warnings", log_partitioner_mismatches(self.engine)),
             self._spawn("broker.replies", self._reply_forwarder.run()),

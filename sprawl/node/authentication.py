@@ -3,10 +3,11 @@
 import asyncio
 import logging
 import os
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
+from itertools import batched
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
@@ -30,6 +31,7 @@ if TYPE_CHECKING:
 _POLL_S: Final = 0.5
 _TICKET_KEY_NAME: Final = "ticket.key"
 _FIRST_FETCH_WAIT_S: Final = 3.0
+_NAMES_PER_LINE: Final = 50
 
 _log: Final = logging.getLogger("sprawl.auth")
 
@@ -60,17 +62,35 @@ def check_authentication(settings: Settings) -> None:
         raise invalid_setting(source, str(error)) from None
 
 
-def track_authentication(settings: Settings, directory: Directory) -> None:
-    """Note whether this boot has an auth file. Raises StartError if a secured node has lost it."""
-    identity, has_file = directory.identity, bool(settings.auth_file)
-    is_lost = identity.has_authentication and not has_file
-    if is_lost and not settings.disable_authentication:
+def check_last_boot(settings: Settings, directory: Directory) -> None:
+    """Raise StartError if the last boot had an auth file, and this one has lost it."""
+    was_on = directory.identity.has_authentication
+    # Until it is finalized, version 0.6.0 leaves only its ticket key.
+    if was_on or (was_on is None and (directory.path / _TICKET_KEY_NAME).exists()):
+        _require_auth_file(settings, f"the node in {directory.path} last ran with -authFile")
+
+
+def track_authentication(
+    settings: Settings, directory: Directory, records: Mapping[bytes, bytes]
+) -> None:
+    """Note whether this boot has an auth file. ``records`` are the log's subscription records.
+
+    Raises StartError if they show that an earlier release had one, and this boot has lost it.
+    """
+    from sprawl.upgrade.credential_traces import names_credential
+
+    if directory.identity.has_authentication is None and names_credential(records):
+        _require_auth_file(settings, f"an earlier release ran with -authFile in {directory.path}")
+    directory.identity = replace(directory.identity, has_authentication=bool(settings.auth_file))
+
+
+def _require_auth_file(settings: Settings, reason: str) -> None:
+    if not (settings.auth_file or settings.disable_authentication):
         raise StartError(
-            f"the node in {directory.path} last ran with -authFile, and without it any client could "
-            "read its data. Set -authFile, or -disableAuthentication to turn authentication off",
+            f"{reason}, and without it any client could read its data. Set -authFile, or start "
+            "once with -disableAuthentication to turn authentication off",
             location="SPRAWL_AUTH_FILE",
         )
-    directory.identity = replace(identity, has_authentication=has_file)
 
 
 class Authentication:
@@ -97,11 +117,15 @@ class Authentication:
             self._jwts,
             principal_mapping=_principal_mapping(settings),
         )
+        self._must_list_readers = directory.had_older_rules
         self._use_rules(parse_text(self._path, self._text).values())
 
     async def start(self, tasks: Tasks) -> None:
         """Start the background tasks, and wait briefly for the first JWT keys."""
         tasks.start("auth.reload", self._watch_file())
+        if self._must_list_readers:
+            self.authenticator.on_change(self._list_readers_without_grants)
+            self._list_readers_without_grants()
         if self._jwts is None:
             return
         key_set = self._jwts.key_set
@@ -109,6 +133,29 @@ class Authentication:
         with suppress(TimeoutError):
             async with asyncio.timeout(_FIRST_FETCH_WAIT_S):
                 await key_set.first_fetch_done.wait()
+
+    def _list_readers_without_grants(self) -> None:
+        """Log the credentials that the upgrade may have restricted, once all users are known."""
+        rules = self.authenticator
+        if not (self._must_list_readers and rules.has_loaded_users):
+            return
+        self._must_list_readers = False
+        in_file = [one.principal for one in self._rules]
+        stored = [
+            one.principal() for one in rules.users.values() if one.name not in rules.file_users
+        ]
+        names = [
+            one.name
+            for one in in_file + stored
+            if one.read and not (one.admin or one.subscriptions)
+        ]
+        for some in batched(sorted(names), _NAMES_PER_LINE, strict=False):
+            _log.warning(
+                "these credentials have --read but no --subscription, so they can use only the "
+                "subscriptions and consumer groups that they created: %s. To share one, run "
+                "sprawlctl token edit NAME --subscription PATTERN",
+                ", ".join(some),
+            )
 
     async def _watch_file(self) -> None:
         """Poll the contents, because timestamps and file watches miss swapped symbolic links."""
@@ -123,6 +170,7 @@ class Authentication:
         self._use_rules((await asyncio.to_thread(parse_text, self._path, self._text)).values())
 
     def _use_rules(self, rules: Collection[Rule]) -> None:
+        self._rules = rules
         self.authenticator.use_rules(rules)
         _log.info("loaded %d access rules from %s", len(rules), self._path)
         if not rules:

@@ -25,7 +25,7 @@ from sprawl.log.store.threads import current_threads
 from sprawl.model import node_id_of
 from sprawl.node import logs
 from sprawl.node.audit_file import open_audit_file
-from sprawl.node.authentication import check_authentication, track_authentication
+from sprawl.node.authentication import check_authentication, check_last_boot
 from sprawl.node.data.directory import Directory, inspect_directory, open_directory
 from sprawl.node.data.identity import read_identity
 from sprawl.node.data.restored import (
@@ -163,7 +163,7 @@ async def run_node(
             await store_check.wait()
         directory = stack.enter_context(_open_directory(settings))
         require_all_processes(directory.path, directory.identity.node_id, settings.processes)
-        track_authentication(settings, directory)
+        check_last_boot(settings, directory)
         directory.raise_to_base_level()
         has_seeds = bool(directory.seeds(settings.seeds))
         convert_caller_marker(directory.path, has_seeds=has_seeds)

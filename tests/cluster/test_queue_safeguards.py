@@ -13,7 +13,6 @@ from websockets.sync.client import connect
 
 from sprawl._native import cursor_decode, cursor_encode
 from sprawl.client.timestamps import milliseconds
-from tests.compat.builds import release, upgraded_from_level_11, with_release
 from tests.support.api.calls import ask, call, payloads, store
 from tests.support.api.queues import Queue, fail
 from tests.support.api.tiers import publish_lines
@@ -22,8 +21,6 @@ from tests.support.nodes.sharded import start_sharded
 from tests.support.nodes.sprawlctl import ctl, ctl_at
 from tests.support.polling import until
 from tests.support.programs.terminal import sprawlctl_on_terminal
-
-__all__ = ["release"]  # fixture
 
 DAY_S = 86_400
 TENANT = {"headers": {"tenant": "7"}}
@@ -147,23 +144,11 @@ def test_retention_below_an_unlimited_retry_warns(node):
     assert not preview(node, topic, retention={"age_s": 60})
 
 
-@pytest.mark.long
-@pytest.mark.needs("older-revision")
-@with_release("0.6.0")
-def test_sprawlctl_asks_before_a_limit_deletes_a_delay_from_level_11(release, nodes):
-    with upgraded_from_level_11(nodes, release) as node:
-        call(node, "PUT", "topics/unread", partitions=8)
-        store(node, "unread", "job", params={"partition": 7}, headers={"Sprawl-Delay": "2d"})
-    assert "before they are due" in preview(node, "unread", retention={"age_s": DAY_S})
-    command = "topic", "edit", "unread", "--retention-age", "1d"
-    assert "before they are due" in ctl(node, *command, "--dry-run", "-o", "json").stdout
-    for answer, age_s in (("n", 0), ("y", DAY_S)):
-        with sprawlctl_on_terminal(*command, "-n", node.url) as terminal:
-            terminal.read_until("anyway?")
-            assert "before they are due" in terminal.text
-            terminal.type_line(answer)
-            terminal.wait()
-        assert ask(node, "/v1/topics/unread")["config"]["retention"]["age_s"] == age_s
+def test_only_a_retry_without_a_hold_causes_a_warning(node):
+    queue = make_queue(node, "bounded", max_attempts=3)
+    add(node, "bounded", 1)
+    queue.respond("nack", queue.take(1), delay_s=14 * DAY_S)
+    assert not preview(node, "bounded", retention={"age_s": DAY_S})
 
 
 def test_sprawlctl_asks_before_a_filter_discards_the_backlog(node):

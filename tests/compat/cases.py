@@ -77,6 +77,8 @@ class Case:
             settings["SPRAWL_PROCESSES"] = str(self.processes)
         if self.has_users:
             settings["SPRAWL_CLUSTER_SECRET"] = "s" * 32
+            # The release stored its users, and then restarted without an auth file.
+            settings["SPRAWL_DISABLE_AUTHENTICATION"] = "true"
         if self.diskless:
             settings["SPRAWL_STORAGE_DISK_ENABLED"] = "false"
         return settings | (settings_of(folder / "objects") if self.cloud else {})

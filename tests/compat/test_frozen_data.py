@@ -29,6 +29,7 @@ from tests.support.api.upgrades import until_level
 from tests.support.cloud.merging import merge_segments
 from tests.support.cloud.queries import settings_of
 from tests.support.nodes.cluster import Nodes
+from tests.support.nodes.process import StartFailed
 from tests.support.nodes.sharded import SETTLE_S, until_settled
 from tests.support.polling import until
 
@@ -115,6 +116,7 @@ def _until_imported(folder):
 def _check_users(nodes, expected, folder):
     """Start stopped nodes with authentication, and check the users on the last one."""
     for node in nodes:
+        del node.settings["SPRAWL_DISABLE_AUTHENTICATION"]
         node.settings["SPRAWL_AUTH_FILE"] = str(folder / "auth.conf")
         node.spawn()
     for node in nodes:
@@ -126,7 +128,6 @@ def _start_restored(node, case):
     """Start a restored node without authentication, as the release ran."""
     marker = node.directory / RESTORED_USERS_NAME
     assert marker.exists() == case.has_users
-    marker.unlink(missing_ok=True)
     node.start()
 
 
@@ -206,6 +207,21 @@ def test_jobs_become_due_and_open_transactions_time_out(expected, nodes, monkeyp
     transactions.check_open_are_hidden(nodes)
     transactions.check_open_cannot_commit(nodes, expected["transactions"])
     assert not [node.name for node in nodes if "Traceback" in node.log.read_text()]
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("case", _named("0.5.0/1-killed", "0.5.0/1-clean-cloud"))
+def test_a_directory_with_users_needs_an_auth_file(expected, nodes, tmp_path):
+    (node,) = nodes
+    del node.settings["SPRAWL_DISABLE_AUTHENTICATION"]
+    spawn(nodes)
+    until(lambda: not node.is_running())
+    # The first start has converted the directory, which must not make the next one succeed.
+    with pytest.raises(StartFailed, match="an earlier release ran with -authFile"):
+        node.start()
+    node.settings["SPRAWL_AUTH_FILE"] = str(tmp_path / "auth.conf")
+    node.start()
+    users.check(node, expected["admin"], expected["users"])
 
 
 def _start_with_kills(nodes, points):

@@ -1,5 +1,7 @@
 //! The claims on a partition that the log itself knows.
 use super::Engine;
+use crate::reader::{Page, read_request};
+use pyo3::IntoPyObjectExt;
 use pyo3::prelude::*;
 use sprawl_core::log::HoldCause;
 
@@ -23,6 +25,31 @@ impl Engine {
         let log = &mut self.lock().edge.log;
         if let Some(handle) = log.topics().find_partition(partition_id.0, partition_id.1) {
             log.hold_failed(handle, offset, due_ns);
+        }
+    }
+
+    fn set_holds_since(&self, since_ns: i64) {
+        self.lock().edge.log.set_holds_since(since_ns);
+    }
+
+    fn partitions_to_backfill(&self) -> Vec<(u64, u16)> {
+        self.lock().edge.log.partitions_to_backfill()
+    }
+
+    fn backfill_holds(
+        &self,
+        py: Python<'_>,
+        partition_id: (u64, u16),
+        page: Option<&Page>,
+    ) -> PyResult<Py<PyAny>> {
+        let step = {
+            let log = &mut self.lock().edge.log;
+            let handle = log.topics().find_partition(partition_id.0, partition_id.1);
+            handle.map_or(Ok(false), |handle| log.backfill_holds(handle, page.map(|page| &*page.inner)))
+        };
+        match step {
+            Ok(has_more) => has_more.into_py_any(py),
+            Err(want) => read_request(&want).into_py_any(py),
         }
     }
 

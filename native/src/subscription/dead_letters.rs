@@ -131,6 +131,10 @@ impl Subscription {
         let offset = self.lock().subscription.progress_in(partition_id)?.first_failure();
         (offset != u64::MAX).then_some(offset)
     }
+
+    fn last_retry_ns(&self, partition_id: (u64, u16), now_ns: i64) -> i64 {
+        self.lock().subscription.progress_in(partition_id).map_or(now_ns, |it| it.last_retry_ns(now_ns))
+    }
 }
 
 #[pymethods]

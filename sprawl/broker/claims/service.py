@@ -118,7 +118,26 @@ class Claims:
             if topic is not None and self.holds_failures(live, topic):
                 self._engine.hold_failed(partition, offset, due_ns)
 
-    def holds_failures(self, subscription: LiveSubscription, topic: str) -> bool:
+    def hold_stored_failures(self, partition: Partition) -> bool:
+        """Hold the failed messages that the progress in a led partition lists.
+
+        Returns False if some progress is not loaded yet.
+        """
+        if (topic := topic_name(self._engine, partition[0])) is None:
+            return False
+        table, is_complete = self._delivery.table, True
+        for number, one in subscribers_by_id(self._delivery, topic).items():
+            if not (one.config.max_attempts and self.holds_failures(one, topic)):
+                continue
+            if (live := table.find(number)) is None or not live.native.serves(partition):
+                table.request_shard(number)
+                is_complete = False
+            elif (offset := live.native.first_failure(partition)) is not None:
+                due_ns = live.native.last_retry_ns(partition, live.now_ns())
+                self._engine.hold_failed(partition, offset, due_ns)
+        return is_complete
+
+    def holds_failures(self, subscription: SubscriptionInfo | LiveSubscription, topic: str) -> bool:
         """Return True if a topic's limits wait for a subscription's new retries and dead letters."""
         return may_hold_failures(subscription.name, subscription.creator, topic, self._rules)
 

@@ -1,10 +1,6 @@
 """Find the unread messages that retention limits remove."""
 
-import asyncio
 from collections.abc import Callable, Iterator, Mapping
-from typing import Final
-
-import orjson
 
 from sprawl._native import topic_id_parse
 from sprawl.broker.claims.model import Claim
@@ -14,14 +10,13 @@ from sprawl.broker.engine import TopicInfo
 from sprawl.broker.operations.requests.subscriptions import TopicBacklog
 from sprawl.broker.services import BrokerServices
 from sprawl.broker.topics.retention import Retention
-from sprawl.broker.topics.stats import partition_keys, refresh_topic
-from sprawl.client.timestamps import format_timestamp, milliseconds
+from sprawl.broker.topics.stats import refresh_topic
+from sprawl.broker.topics.subscribers import subscribers_by_id
+from sprawl.client.timestamps import format_timestamp
 from sprawl.clock import SECOND_NS
 from sprawl.delivery.transactions.records import TopicPartition
-from sprawl.limits import LOSS_WARNING_S, MIB
+from sprawl.limits import LOSS_WARNING_S
 from sprawl.units import format_bytes, format_seconds
-
-_SAMPLE_MESSAGES: Final = 1_000
 
 
 async def add_retention_effects(
@@ -165,18 +160,18 @@ async def _add_delay_effects(
     effects: Effects,
     released_hold: str | None,
 ) -> None:
-    """Add the delayed messages that a limit can remove later, unless their delay is a claim."""
-    topic, now_ns = backlogs.topic, broker.view.now_ns()
+    """Add the retries that a limit can remove later, because it does not wait for them."""
+    topic, now_ns = backlogs.topic["name"], broker.view.now_ns()
     if any(claim.kind == "delay" for one in backlogs.claims for claim in one.claims):
         return
-    if not backlogs.subscriptions:
-        if limits.age_s and await _sample_longest_delay_s(broker, topic) >= limits.age_s:
-            text = f"{_describe_age(limits)} deletes delayed messages before they are due"
-            effects.add(Subject("topic", topic["name"]).effect("delete", text))
-        return
+    held = {
+        one.name
+        for one in subscribers_by_id(broker.delivery, topic).values()
+        if (one.config.hold_retention and one.name != released_hold)
+        or (one.config.max_attempts and broker.claims.holds_failures(one, topic))
+    }
     for name, backlog in (await backlogs.describe_subscriptions()).items():
-        is_held = backlogs.subscriptions[name].hold_retention and name != released_hold
-        if backlog.messages and not is_held:
+        if backlog.messages and name not in held:
             effects.add(*_delay_effects(limits, backlogs.subject_of(name), backlog, now_ns))
 
 
@@ -203,32 +198,6 @@ def _delay_effects(
         if value and backlog.last_due_ns:
             text = f"{describe(limits)} can delete delayed messages {whose} as newer ones arrive"
             yield subject.effect("delete", text)
-
-
-async def _sample_longest_delay_s(broker: BrokerServices, topic: TopicInfo) -> float:
-    """Return the longest pending delay among a topic's first messages."""
-    engine, now_ns = broker.engine, broker.view.now_ns
-    if broker.partitions is not None and not engine.leads_topic(topic["name"]):
-        # The reader ends at the offsets that the leaders have last reported.
-        await broker.partitions.offsets(partition_keys(topic["topic_id"], len(topic["partitions"])))
-    reader = engine.reader(topic["name"], b"", "json", None, now_ns())
-    messages: list[dict[str, str]] = []
-    bytes_left = MIB
-    while bytes_left > 0 and (count_left := _SAMPLE_MESSAGES - len(messages)):
-        if page := reader.pull(bytes_left, count_left, now_ns()):
-            messages += orjson.loads(page)["messages"]
-            bytes_left -= len(page)
-        if not reader.more:
-            break
-        if not await broker.disk_waits.fetch(reader):
-            await asyncio.sleep(0)
-    now_ms = now_ns() // 1_000_000
-    delays_ms = (
-        due_ms - milliseconds(one["timestamp"])
-        for one in messages
-        if "at" in one and (due_ms := milliseconds(one["at"])) > now_ms
-    )
-    return max(delays_ms, default=0) / 1000
 
 
 def _describe_age(limits: Retention) -> str:

@@ -139,5 +139,9 @@ class BootHistory(Protocol):
     def created_level(self) -> int:
         """The feature level at which this node's cluster was created."""
 
-    def record_created_level(self, level: int) -> None:
-        """Persist ``created_level``, which a rollback to 0.6.0 needs. Raises StartError."""
+    @property
+    def holds_since_ns(self) -> int:
+        """The Unix time before which the cluster's messages may lack their retention holds, or 0."""
+
+    def record_cluster_origin(self, created_level: int, holds_since_ns: int) -> None:
+        """Persist these two values of a cluster that the node joins or creates. Raises StartError."""

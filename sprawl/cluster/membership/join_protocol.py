@@ -69,6 +69,7 @@ class JoinResponse(Struct, frozen=True, array_like=True):
         base_level: The feature level that the code of a responder with a cluster assumes. 0 from
             version 0.6.0 and earlier.
         expected_count: With ``is_forming``, the number of nodes that the cluster waits for.
+        holds_since_ns: The Unix time before which messages may lack their retention holds, or 0.
     """
 
     version: _Version
@@ -83,6 +84,7 @@ class JoinResponse(Struct, frozen=True, array_like=True):
     created_level: Count = 0
     base_level: Count = 0
     expected_count: Count = 0
+    holds_since_ns: Annotated[int, Meta(ge=0, lt=2**62)] = 0
 
     def boot_count_of(self, node_id: str) -> int | None:
         """Return a node's registered boot counter, or None if it is not a member."""

@@ -292,6 +292,14 @@ def slot_of_membership(key: bytes) -> int:
     return slot
 
 
+def owner_of_snapshot(chunk: bytes) -> str:
+    """Return the owner in a snapshot that has only this chunk, or "" for any other chunk."""
+    try:
+        return msgpack.decode(zlib.decompress(chunk), type=prepared(Membership)).owner_credential
+    except zlib.error, DecodeError, UnicodeDecodeError:
+        return ""
+
+
 def _encode(membership: Membership) -> list[bytes]:
     data, size = zlib.compress(msgpack.encode(membership), 1), TOPIC_STATE_BYTES_MAX
     return [data[start : start + size] for start in range(0, len(data), size)]

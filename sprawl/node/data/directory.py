@@ -20,6 +20,7 @@ from typing import Final, Self
 
 from msgspec import Struct
 
+from sprawl.clock import SystemClock
 from sprawl.cluster.alone import is_alone
 from sprawl.errors import StartError
 from sprawl.features import BASE_FEATURE_LEVEL
@@ -31,6 +32,7 @@ from sprawl.node.data.identity import (
     Identity,
     Resync,
     at_base_level,
+    has_older_rules,
     identity_after_resync,
     next_identity,
     read_identity,
@@ -66,6 +68,8 @@ class Directory(Struct):
     was_clean: bool
     warnings: tuple[str, ...]
     _lock: int
+    had_older_rules: bool = False
+    """Whether this is the first boot after an upgrade of a cluster that is older than 0.6.0."""
 
     def raise_to_base_level(self) -> None:
         """Store the base level in an older directory. Call this before anything else changes it.
@@ -163,10 +167,23 @@ class Directory(Struct):
         """The feature level at which the node's cluster was created, or 11 for any earlier one."""
         return min(self.identity.created_level, self.feature_level)
 
-    def record_created_level(self, level: int) -> None:
-        """Store the level at which the cluster that the node joins or bootstraps was created."""
-        if level != self.created_level:
-            self._save(replace(self.identity, created_level=min(level, self.feature_level)))
+    @property
+    def holds_since_ns(self) -> int:
+        """The Unix time before which messages may lack their retention holds, or 0."""
+        return self.identity.holds_since_ns or 0
+
+    def record_cluster_origin(self, created_level: int, holds_since_ns: int) -> None:
+        """Store the history of the cluster that an empty node joins or bootstraps."""
+        if not holds_since_ns and created_level < BASE_FEATURE_LEVEL:
+            # Version 0.6.0 does not send that time.
+            holds_since_ns = SystemClock().now_ns()
+        changed = replace(
+            self.identity,
+            created_level=min(created_level, self.feature_level),
+            holds_since_ns=holds_since_ns or None,
+        )
+        if changed != self.identity:
+            self._save(changed)
 
     def record_clean_stop(self) -> None:
         """Record a graceful shutdown. This must be the last write."""
@@ -249,7 +266,14 @@ def open_directory(
     except OSError as error:
         raise _os_error(path, error) from error
     was_clean = found is None or found.clean
-    return Directory(chosen, identity, was_clean, tuple(warnings), lock)
+    return Directory(
+        chosen,
+        identity,
+        was_clean,
+        tuple(warnings),
+        lock,
+        found is not None and has_older_rules(found),
+    )
 
 
 @contextlib.contextmanager
@@ -302,6 +326,8 @@ def new_directory(
             cluster_id=cluster_id,
             feature_level=max(feature_level, BASE_FEATURE_LEVEL),
             created_level=BASE_FEATURE_LEVEL,
+            # A backup or a bucket does not tell which release has appended its messages.
+            holds_since_ns=SystemClock().now_ns(),
         )
         return Directory(chosen, identity, True, (), _lock(chosen))
     except OSError as error:

@@ -62,9 +62,12 @@ class Identity:
     cluster. They apply if the node runs standalone or bootstraps a cluster.
 
     ``feature_level`` is the level that the node announces. Its data needs no higher one.
-    ``created_level`` is the level at which its cluster was created. It only selects the defaults
-    of version 0.6.0 after a rollback. ``has_authentication`` is true if the last boot had an auth
-    file. Only format 3 stores these two.
+    ``created_level`` is the level at which its cluster was created. It selects the defaults of
+    version 0.6.0 after a rollback.
+
+    ``has_authentication`` is true if the last boot had an auth file, and None if that boot used
+    format 2. Messages from before the Unix time ``holds_since_ns`` may lack their retention holds.
+    It is None if the cluster has never had such messages.
     """
 
     feature_level: int
@@ -79,7 +82,8 @@ class Identity:
     resync: Resync | None = None
     broker_ids: dict[str, int] = field(default_factory=dict)
     created_level: int = SUPPORTED_FEATURE_LEVEL
-    has_authentication: bool = False
+    has_authentication: bool | None = False
+    holds_since_ns: int | None = None
 
 
 def read_identity(path: Path) -> Identity | None:
@@ -136,6 +140,9 @@ def _identity_of(file: Path, fields: dict[str, object]) -> Identity:
     created_level = fields.get("created_level", feature_level)
     if type(created_level) is not int or not 0 < created_level <= feature_level:
         raise unusable_error(file, "created_level is not between 1 and feature_level")
+    has_authentication, holds_since_ns = map(fields.get, ("has_authentication", "holds_since_ns"))
+    if holds_since_ns is not None and type(holds_since_ns) is not int:
+        raise unusable_error(file, "holds_since_ns is not an integer")
     return Identity(
         feature_level,
         node_id,
@@ -149,7 +156,8 @@ def _identity_of(file: Path, fields: dict[str, object]) -> Identity:
         resync=_resync_of(file, fields.get("resync")),
         broker_ids=_broker_ids_of(file, node_id, fields.get("broker_ids")),
         created_level=created_level,
-        has_authentication=bool(fields.get("has_authentication")),
+        has_authentication=None if has_authentication is None else bool(has_authentication),
+        holds_since_ns=holds_since_ns,
     )
 
 
@@ -231,7 +239,13 @@ def next_identity(
         version=version,
         clean=False,
         cluster_id=found.cluster_id or _new_cluster_id(),
+        holds_since_ns=SystemClock().now_ns() if has_older_rules(found) else found.holds_since_ns,
     )
+
+
+def has_older_rules(stored: Identity) -> bool:
+    """Return True if a cluster began below the base level, and this version has not run here yet."""
+    return stored.created_level < BASE_FEATURE_LEVEL and stored.holds_since_ns is None
 
 
 def at_base_level(identity: Identity) -> Identity:

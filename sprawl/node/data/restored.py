@@ -52,11 +52,11 @@ def require_authentication(settings: Settings, directory: Path) -> None:
     """Raise StartError if restored data that had users would be served to any client."""
     if not (marker := directory / RESTORED_USERS_NAME).exists():
         return
-    if not settings.auth_file:
+    if not (settings.auth_file or settings.disable_authentication):
         raise StartError(
             f"the data in {directory} was restored from a cluster with users, and without "
             "-authFile any client could read it. Create an auth file with sprawlctl secure init, "
-            f"or delete {marker} to start without authentication",
+            "or start once with -disableAuthentication",
             location="SPRAWL_AUTH_FILE",
         )
     marker.unlink()

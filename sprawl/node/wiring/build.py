@@ -6,7 +6,7 @@ from importlib import import_module
 from typing import TYPE_CHECKING, Final
 
 from sprawl.descriptors import connection_budget
-from sprawl.node.authentication import Authentication
+from sprawl.node.authentication import Authentication, track_authentication
 from sprawl.node.components import Components
 from sprawl.node.data.directory import Directory
 from sprawl.node.network.tls import load_certificate
@@ -102,6 +102,7 @@ def _wire_components(
 
     storage = open_storage(context, time, clock, on_failure)
     engine, disk = storage.engine, storage.disk
+    track_authentication(settings, context.directory, {} if disk is None else disk.subscriptions)
     cloud = None
     if store_check is not None and disk is not None:
         worker = store_check.take_worker(tasks)

@@ -239,6 +239,8 @@ class LazyCluster:
         return self._cluster
 
     def _publish_view(self, cluster: ClusterView) -> None:
+        # A node that has just joined has learned this time, and leads no slot before its first view.
+        self._engine.set_holds_since(self._directory.holds_since_ns)
         self._view.set_cluster(cluster)
         node_id, stored = self._view.node_id, self._directory.identity.broker_ids
         if node_id in cluster.node_ids and stored.get(node_id) != cluster.broker_id(node_id):

@@ -58,6 +58,7 @@ def open_storage(
         )
         # Recovery must already follow the level. A cluster later replaces it with its own.
         Replicas(engine).common_feature_level = directory.feature_level
+        engine.set_holds_since(directory.holds_since_ns)
         return engine
 
     _require_same_tier(directory, has_disk=settings.has_disk)

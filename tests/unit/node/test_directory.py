@@ -296,7 +296,7 @@ def test_last_boot_with_a_log_is_persisted(tmp_path: Path) -> None:
         assert first.identity.log_start == 0
         first.record_start(last_log_boot=True)
         recorded = json.loads(json.dumps(dataclasses.asdict(first.identity)))
-        assert recorded.pop("resync") is None
+        assert recorded.pop("resync") is recorded.pop("holds_since_ns") is None
         assert identity(tmp_path) == {"check": ANY, "format": 3, **recorded}
         first.record_clean_stop()
     with opened(tmp_path) as second:

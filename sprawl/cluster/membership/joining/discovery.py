@@ -148,7 +148,7 @@ class Discovery:
     def _take_newest_level(self) -> None:
         """Raise the level of an empty node that is about to create a cluster."""
         self._node.boots.record_feature_level(SUPPORTED_FEATURE_LEVEL)
-        self._node.boots.record_created_level(SUPPORTED_FEATURE_LEVEL)
+        self._node.boots.record_cluster_origin(SUPPORTED_FEATURE_LEVEL, 0)
 
     def _new_bootstrap(self, *, has_data: bool) -> Bootstrap:
         node, now_ns = self._node, self._clock.monotonic_ns()
@@ -256,7 +256,9 @@ class Discovery:
         except SprawlError as error:
             self.errors.record(seed, error.detail, asyncio.get_running_loop().time())
             return False
-        self._node.boots.record_created_level(response.created_level or BASE_FEATURE_LEVEL)
+        self._node.boots.record_cluster_origin(
+            response.created_level or BASE_FEATURE_LEVEL, response.holds_since_ns
+        )
         ahead_ns = response.node_time_ns and response.node_time_ns - self._node_clock.reported_ns()
         await self._node_clock.synchronize(ahead_ns / SECOND_NS, has_data=False)
         await asyncio.to_thread(

@@ -109,6 +109,7 @@ class JoinHandler:
                 node_time_ns=node_time_ns,
                 base_level=BASE_FEATURE_LEVEL,
                 created_level=self._node.boots.created_level,
+                holds_since_ns=self._node.boots.holds_since_ns,
             )
         )
 

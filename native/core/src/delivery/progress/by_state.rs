@@ -96,6 +96,16 @@ impl Progress {
         is_exact
     }
 
+    /// Returns an upper bound for the due times of the retries, which is at least `now_ns`.
+    #[must_use]
+    pub fn last_retry_ns(&self, now_ns: i64) -> i64 {
+        let listed = self.listed_statuses(0..u64::MAX).map(|(_, status, _)| status);
+        let statuses = listed.chain(self.keys.early.values().map(|it| it.status));
+        let delayed = statuses.filter(|it| matches!(it.delivery_state(now_ns), DeliveryState::Delayed));
+        let parked_ns = self.parked.count_after(now_ns, |_| false).last_ns;
+        delayed.map(Status::until_ns).fold(now_ns.max(parked_ns), i64::max)
+    }
+
     /// Counts the scanned records that wait for the end of a delay or for a retry.
     pub(crate) fn not_due_count(&self, now_ns: i64) -> u64 {
         let waiting = self.open.waiting().iter().filter_map(|offset| self.open.get(*offset));

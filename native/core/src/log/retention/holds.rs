@@ -2,8 +2,10 @@
 //!
 //! Each holding subscription registers one floor offset per partition and must release it.
 //! Retention stops at the lowest floor. It is suspended while a new topic has not yet been
-//! announced to subscriptions. `delays` holds the records that are not due yet, or have failed.
+//! announced to subscriptions. `delays` holds the records that are not due yet, or have failed, and
+//! `backfill` finds those that an earlier release stored.
 
+pub(super) mod backfill;
 pub(in crate::log) mod delays;
 mod excess;
 

@@ -144,6 +144,7 @@ impl Retention {
         let end = if replication.knows_config(partition.topic, &storage.topics, &storage.partitions) {
             self.held_from(handle, &storage.topics, &storage.partitions, replication)
                 .min(self.delays.held_from((topic.id, partition.number), &storage.clock))
+                .min(self.backfill.end(handle, storage, replication))
                 .min(partition.last_stable_offset())
         } else {
             0

@@ -27,6 +27,7 @@ use super::storage::Storage;
 use super::topics::Topics;
 use hashbrown::HashMap;
 use holds::Holds;
+use holds::backfill::Backfill;
 use holds::delays::{DelayHolds, DelayRecord};
 use plan::Plan;
 use schedule::RetentionSchedule;
@@ -38,6 +39,7 @@ pub struct Retention {
     pub schedule: RetentionSchedule,
     holds: Holds,
     pub(super) delays: DelayHolds,
+    backfill: Backfill,
     /// Plans for the partitions that the last `Log::overdue` call returned, by handle.
     plans: HashMap<u32, Plan>,
     /// Where the next `Log::overdue` call resumes: a topic index and a partition number.

@@ -60,7 +60,8 @@ impl Log {
     /// Removes the records below `offset`, which are older than `cutoff_ms`, if that still exceeds the limit.
     pub fn remove_older_than(&mut self, handle: u32, offset: u64, cutoff_ms: i64) {
         if self.timestamp_cutoff(handle).is_some_and(|current| cutoff_ms <= current.cutoff_ms) {
-            self.remove_prefix(handle, offset.min(self.first_held(handle)));
+            let offset = self.limit_to_backfill(handle, offset.min(self.first_held(handle)));
+            self.remove_prefix(handle, offset);
         }
     }
 }

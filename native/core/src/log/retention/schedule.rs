@@ -131,7 +131,7 @@ impl RetentionSchedule {
 }
 
 /// Returns the earliest time at which an unchanged partition may have records to remove.
-fn next_check_ns(handle: u32, storage: &Storage) -> i64 {
+pub(super) fn next_check_ns(handle: u32, storage: &Storage) -> i64 {
     let (partition, now_ns) = (&storage.partitions[handle], storage.clock.now_ns());
     let topic = storage.topics.get(partition.topic);
     if partition.retained_start < partition.committed_start {

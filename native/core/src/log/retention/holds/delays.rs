@@ -41,6 +41,11 @@ impl Step {
     }
 }
 
+/// Returns `true` unless the grace period of a record that is due at `due_ns` has ended.
+pub(super) fn needs_hold(due_ns: i64, clock: &LogClock) -> bool {
+    Step { offset: 0, until_ns: due_ns.saturating_add(seconds(GRACE_S)) }.is_active(clock)
+}
+
 /// Why records are held.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum HoldCause {
@@ -209,7 +214,7 @@ impl Log {
     }
 
     #[inline(never)]
-    fn hold_until(&mut self, handle: u32, cause: HoldCause, offsets: Range<u64>, due_ns: i64) {
+    pub(super) fn hold_until(&mut self, handle: u32, cause: HoldCause, offsets: Range<u64>, due_ns: i64) {
         let (partition_id, clock, offset) = (self.hold_key(handle), &self.storage.clock, offsets.start);
         let (epoch, partition_end) = self.epoch_and_end(handle);
         let holds = self.retention.delays.by_partition.entry(partition_id).or_default();
@@ -306,7 +311,7 @@ impl Log {
         found
     }
 
-    fn epoch_and_end(&self, handle: u32) -> (u32, u64) {
+    pub(super) fn epoch_and_end(&self, handle: u32) -> (u32, u64) {
         let partitions = &self.storage.partitions;
         (self.replication.leadership.epoch(handle, partitions), partitions[handle].end)
     }
@@ -321,7 +326,7 @@ impl Log {
         has_limit && topic.deleted_ns == 0 && self.removable_end(handle) > 0
     }
 
-    fn hold_key(&self, handle: u32) -> PartitionId {
+    pub(super) fn hold_key(&self, handle: u32) -> PartitionId {
         let partition = &self.storage.partitions[handle];
         (self.storage.topics.get(partition.topic).id, partition.number)
     }
