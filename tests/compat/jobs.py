@@ -5,6 +5,8 @@ Each job's payload is also its idempotency key. Everything that waits is due aft
 
 from datetime import UTC, datetime, timedelta
 
+import httpx
+
 from tests.compat.cases import DEADLINE_S, call, pull, read
 from tests.compat.deployment import assert_matches
 from tests.support.polling import until
@@ -70,7 +72,7 @@ def write(node):
         "delayed": {"Sprawl-Delay": str(DEADLINE_S)},
         "timed": {"Sprawl-At": (datetime.now(UTC) + timedelta(seconds=DEADLINE_S)).isoformat()},
     }
-    # Acknowledged retention keeps the cancelled jobs, because they follow a pending one.
+    # The log start offset stays below the cancelled jobs, because they follow a pending one.
     for job in ("delayed", "cancelled-retry", "cancelled-delay", "cancelled-waiting"):
         headers[job]["Sprawl-Key"] = "delayed"
     headers["cancelled-delay"] = headers["delayed"]
@@ -118,7 +120,16 @@ def check_pending(node, expected):
 
 
 def _states(node, expected):
-    return {job: _explain(node, one)["state"] for job, one in expected["receipts"].items()}
+    return {job: _state(node, job, receipt) for job, receipt in expected["receipts"].items()}
+
+
+def _state(node, job, receipt):
+    """Return a job's state. From level 12 on, an upload omits a job that is settled."""
+    if _STATES[job] == "cancelled":
+        response = httpx.get(f"{node.url}/v1/messages/{receipt['id']}:explain", timeout=60)
+        if response.json().get("code") == "message_not_found":
+            return "cancelled"
+    return _explain(node, receipt)["state"]
 
 
 def check_idempotency_keys(node, expected, *, has_released_keys):

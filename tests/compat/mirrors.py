@@ -60,12 +60,13 @@ def check_messages(node, expected):
 def check_writes_continue(node, *, is_restored=False):
     """Check that both topics continue at their end offsets, and that their gaps are no loss.
 
-    After a restore, the promoted topic skips offsets like any other.
+    After a restore, a promoted topic skips offsets like any other, also if it is promoted later.
     """
     offset = _publish(node, _PROMOTED)
     assert offset > _END + (1 << 24) if is_restored else offset == _END + 1
     _import(node, _COPYING, import_body(_END, [record(_END + 7)]))
     call(node, "POST", f"/v1/topics/{_COPYING}:promote")
-    assert _publish(node, _COPYING) == _END + 8
-    for topic, added in ((_PROMOTED, (_END, offset)), (_COPYING, (_END + 7, _END + 8))):
+    later = _publish(node, _COPYING)
+    assert later > _END + (1 << 24) if is_restored else later == _END + 8
+    for topic, added in ((_PROMOTED, (_END, offset)), (_COPYING, (_END + 7, later))):
         assert [one["offset"] for one in read(node, topic)[0]] == [*_OFFSETS, *added]
