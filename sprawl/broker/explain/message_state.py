@@ -2,12 +2,13 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable
+from typing import Final
 
 from sprawl._native import slot_of, topic_id_text
 from sprawl.broker.dead_letters.headers import origin_of
 from sprawl.broker.disk_waits import DiskWaits
 from sprawl.broker.engine import Engine
-from sprawl.broker.messages.lookup import FoundMessage, find_message
+from sprawl.broker.messages.lookup import FoundMessage, NoRecordError, find_message
 from sprawl.client._header_names import header_values
 from sprawl.delivery.rpc.messages import Inspect, MessageState
 from sprawl.delivery.state.redrive_topics import is_redrive_topic
@@ -15,6 +16,9 @@ from sprawl.delivery.subscriptions.live import LiveSubscription
 from sprawl.delivery.subscriptions.remote_shards import remote_shards_of
 from sprawl.errors import Expired, NotFound
 from sprawl.native_types import RecordState
+
+NO_RECORD: Final = MessageState("missing", detail="the offset has no record")
+"""The state of an offset for which a retry would find no message either."""
 
 
 async def at_partition_leader(
@@ -57,6 +61,8 @@ async def find_requested(
         return await find_message(
             engine, disk, message_id, includes_uncommitted=includes_uncommitted
         )
+    except NoRecordError:
+        return NO_RECORD
     except (Expired, NotFound) as error:
         return MessageState("expired" if isinstance(error, Expired) else "missing")
 

@@ -14,7 +14,7 @@ from typing import Final
 from sprawl._native import slot_of
 from sprawl.broker.disk_waits import DiskWaits
 from sprawl.broker.explain.delivery import describe_state
-from sprawl.broker.explain.message_state import at_partition_leader, inspect_message
+from sprawl.broker.explain.message_state import NO_RECORD, at_partition_leader, inspect_message
 from sprawl.broker.idempotency.settled_offsets import SettledOffsets
 from sprawl.broker.messages.lookup import topic_name
 from sprawl.broker.operations.requests.idempotency_keys import (
@@ -90,6 +90,9 @@ class KeyChecks:
             request = Inspect(*operation.partition, offset)
             locally = partial(inspect_message, engine, self._disk_waits, live, request)
             state = await at_partition_leader(engine, live, request, locally)
+            if state == NO_RECORD:
+                # Acknowledged retention has removed the job from behind one that still waits.
+                return None
             if state.name == "missing":
                 # The subscription has just changed, or has not added a new topic yet.
                 raise not_leader_error()

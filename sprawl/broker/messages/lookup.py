@@ -42,6 +42,10 @@ class _HiddenOffsetError(Expired):
     """An offset without a record, which a transaction may explain."""
 
 
+class NoRecordError(NotFound):
+    """The message id names an offset that exists, but has no record and never will."""
+
+
 class FoundMessage(Struct, frozen=True):
     """A stored message and its location. ``message_id`` is always the broker-assigned id."""
 
@@ -161,9 +165,9 @@ async def find_message(
                 raise
             detail = (
                 f"offset {position[2]} has no message: it is a transaction marker, "
-                "or belonged to a transaction that was aborted"
+                "or belonged to a transaction that was aborted, or its message was settled and removed"
             )
-            raise NotFound(detail, code="message_not_found") from None
+            raise NoRecordError(detail, code="message_not_found") from None
         if found is not None and not rights.may_read(principal, found.stored["topic"]):
             raise rights.forbidden(principal, f"read message {message_id!r}")
         if found is not None and scope and scope.topic not in {None, found.stored["topic"]}:
