@@ -51,12 +51,5 @@ def test_patch_of_a_missing_attribute_is_rejected() -> None:
         patch_existing(lambda: setattr(Target, "renamed", 1), {"Target": Target})
 
 
-@pytest.mark.medium
-def test_a_follower_resumes_after_a_stale_snapshot_notice() -> None:
-    # In this schedule, a repeated disk read fails after the first one has delivered the entries.
-    report = run(89, 1)
-    assert not report.failures, format_failures(report)
-
-
 def test_coverage_lists_only_existing_modules() -> None:
     assert [path for path in cover.measured_files() if not path.exists()] == []

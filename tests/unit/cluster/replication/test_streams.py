@@ -1,9 +1,12 @@
 """Commit positions go out at once when traffic is light, and with other messages under load."""
 
+from unittest.mock import Mock
+
 import pytest
 
 from sprawl._native import slot_of
 from sprawl.cluster.links import Channel
+from sprawl.limits import SNAPSHOT_GATHER_TICKS
 from tests.support.fakes.replication_nodes import NAMES, TOPICS, World
 
 COMMITS = b"\1\5"
@@ -61,3 +64,18 @@ def test_commit_positions_are_deferred_only_under_load(world, trigger):
     replicator.flush(send_commits=trigger == "timer")
     assert is_commit_sent(world)
     assert not replicator.streams.has_deferred_commits
+
+
+@pytest.mark.medium
+def test_a_follower_fetches_again_after_a_stale_snapshot_notice(world):
+    """A leader stops streaming when it sends the notice, even if the entries then arrive."""
+    commit_one(world)
+    world.heal()
+    replicator, slot = world.nodes[world.follower].replicator, slot_of(TOPICS[0], 0)
+    (position,) = replicator._log.positions([slot])
+    replicator.snapshots.sources.required[slot] = position.epoch, position.committed - 1
+    replicator._log = log = Mock(wraps=replicator._log)
+    for _ in range(SNAPSHOT_GATHER_TICKS + 1):
+        replicator.tick()
+    log.refetch.assert_called_once_with([slot])
+    assert not replicator.snapshots.sources.required
