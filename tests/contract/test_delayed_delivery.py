@@ -61,11 +61,11 @@ def test_a_due_time_may_have_a_prefix(broker, prefix):
     assert queue.pull() == []
 
 
-def test_past_times_and_the_legacy_field_do_not_delay(broker):
+def test_past_times_and_other_headers_do_not_delay(broker):
     queue = Queue(broker, "past")
     queue.publish("0", at="2020-01-01T00:00:00Z")
     queue.publish("1", delay_s=0, headers={"sprawl-delay": "1h"})
-    post(broker, "/publish", {"topic": "past", "payload": "2", "key": "a", "delay": HOUR_S})
+    post(broker, "/publish", {"topic": "past", "payload": "2", "key": "a"})
     for expected in "012":
         (message,) = queue.pull(max=9)
         assert message["payload"] == expected

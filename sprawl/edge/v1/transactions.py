@@ -33,6 +33,7 @@ _IN_PROGRESS: Final = ("open", "committing", "aborting")
 
 async def publish(call: Call) -> Response:
     """Store all messages (201), or return the receipts of an earlier attempt (200)."""
+    _reject_message_headers(call)
     result = await call.broker.atomic_publisher.submit(
         call.take_body(),
         _idempotency_key(call),
@@ -79,6 +80,17 @@ async def abort(call: Call) -> Response:
         detail = f"transactional id {name[:256]!r} has no ongoing transaction; it is {found.state}"
         raise Conflict(detail, code="transaction_not_open")
     return effects_response(call, effects, _describe(found, call.principal))
+
+
+def _reject_message_headers(call: Call) -> None:
+    """Reject ``Sprawl-*`` headers. A transaction always waits for its topics' durability."""
+    for name in call.headers:
+        if name.startswith("sprawl-") and name != "sprawl-durability":
+            raise InvalidRequest(
+                f"header {name[:64].title()} does not apply to a transaction; set the option as a "
+                "field of each message",
+                code="invalid_header",
+            )
 
 
 def _idempotency_key(call: Call) -> str | None:

@@ -40,7 +40,9 @@ def test_valid_requests_have_no_warning(warnings, topic, path):
     assert warnings("PUT", f"/v1/topics/{topic}", json={"ttl_s": 60}) == []
 
 
-def test_misspelled_header_on_publishes_and_reads(warnings, path):
+def test_a_misspelled_header_fails_a_publish_and_is_reported_by_a_read(
+    warnings, http, node_urls, topic, path
+):
     batch = {"messages": [{"payload": "x", "key": str(key)} for key in range(20)]}
     line = b'{"payload":"x"}\n'
     for request in (
@@ -49,7 +51,17 @@ def test_misspelled_header_on_publishes_and_reads(warnings, path):
         {"content": line, "headers": TYPO | NDJSON},
         {"content": [line, line], "headers": TYPO | NDJSON},
     ):
-        assert warnings("POST", path, **request) == [TYPO_WARNING]
+        for url in node_urls:
+            response = http.post(url + path, **request)
+            assert (response.status_code, response.json()["code"]) == (400, "invalid_header")
+            assert "did you mean Sprawl-Delay?" in response.text and "secret" not in response.text
+    message = {"topic": topic, "payload": "x"}
+    for route, body in (("/publish", message), ("/v1/transactions", {"messages": [message]})):
+        for name in ("Sprawl-Dealy", "Sprawl-Delay", "Sprawl-Tenant"):
+            assert http.post(route, json=body, headers={name: "5"}).status_code == 400
+    assert http.post(path, content="x", headers={"X-Sprawl-TTL": "5"}).status_code == 400
+    assert warnings("POST", path, content="valid") == []
+    assert {one["payload"] for one in http.get(f"{path}?wait=30").json()["messages"]} == {"valid"}
     assert warnings("GET", path, headers=TYPO) == [TYPO_WARNING]
     assert warnings("GET", f"{path}?from=latest&wait=10ms", headers=TYPO) == [TYPO_WARNING]
     assert warnings("GET", path, headers=TYPO | {"Accept": "text/event-stream"}) == [TYPO_WARNING]
@@ -57,20 +69,27 @@ def test_misspelled_header_on_publishes_and_reads(warnings, path):
 
 def test_headers_that_do_not_apply(warnings, path):
     assert subjects(warnings("GET", path, headers={"Sprawl-Key": "k"})) == ["header Sprawl-Key"]
-    headers = BATCH | {"ce-id": "1", "X-Sprawl-TTL": "5", "Sprawl-Tenant": "7"}
+    headers = BATCH | {"ce-id": "1", "Sprawl-Attempt": "5", "X-Sprawl-Tenant": "7"}
     found = warnings("POST", path, json={"messages": [{"payload": "x"}]}, headers=headers)
-    assert subjects(found) == ["header ce-id", "header X-Sprawl-TTL", "header Sprawl-Tenant"]
-    assert found[1].endswith("did you mean Sprawl-TTL?")
+    assert subjects(found) == ["header ce-id", "header Sprawl-Attempt", "header X-Sprawl-Tenant"]
     assert found[2].endswith("Sprawl-Header-NAME")
 
 
 def test_legacy_publish_stores_the_message_and_warns(warnings, http, topic, path):
-    message = {"topic": topic, "payload": "x", "delay": 60, "message": "y"}
+    message = {"topic": topic, "payload": "x", "priority": 1, "delay": 0, "message": "y"}
     found = warnings("POST", "/publish?ttl=1", json=message, headers={"Sprawl-Key": "k"})
-    expected = ["header Sprawl-Key", "field delay", "field message", "query parameter ttl"]
+    expected = ["header Sprawl-Key", "field priority", "field message", "query parameter ttl"]
     assert subjects(found) == expected
-    assert "Sprawl-Delay" in found[1]
     assert http.get(f"{path}?wait=30").json()["messages"][0]["payload"] == "x"
+
+
+@pytest.mark.parametrize(
+    "field", [{"delay": 60}, {"delay_s": "1m"}, {"at": "2099-01-01T00:00:00Z"}]
+)
+def test_legacy_publish_rejects_a_delay(http, topic, field):
+    unused = {f"unused{number}": 1 for number in range(10)}
+    response = http.post("/publish", json={"topic": topic, "payload": "x"} | unused | field)
+    assert response.status_code == 400 and "use Sprawl-Delay" in response.text
 
 
 @pytest.mark.parametrize("route", ["/publish", "/subscribe"])
@@ -107,9 +126,9 @@ async def test_client_logs_each_warning_once(node_urls, topic, caplog):
         async with Client(url) as client:
             for _ in range(2):
                 await client.topics().put(topic, replicas=2)
-                await client.post("/publish", {"topic": topic, "payload": "x", "delay": 1, "a": 1})
+                await client.post("/publish", {"topic": topic, "payload": "x", "b": 1, "a": 1})
         assert subjects(caplog.messages) == [
-            f"Sprawl warning: field {name}" for name in ("replicas", "delay", "a")
+            f"Sprawl warning: field {name}" for name in ("replicas", "b", "a")
         ]
 
 

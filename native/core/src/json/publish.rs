@@ -94,6 +94,10 @@ pub struct LegacyPublish<'a> {
     pub ignored_fields: Vec<String>,
 }
 
+/// The error for a legacy publish that asks for a delay.
+pub const LEGACY_DELAY_DETAIL: &str =
+    "/publish cannot delay a message; use Sprawl-Delay or Sprawl-At on POST /v1/topics/{topic}/messages";
+
 /// The number of ignored inputs that a response reports.
 pub const IGNORED_FIELDS_MAX: usize = 8;
 
@@ -813,6 +817,8 @@ struct LegacyFields<'a> {
     ttl: Scalar<'a>,
     key: Scalar<'a>,
     durability: Scalar<'a>,
+    /// The name of a field that asks for a delay.
+    delay_field: Option<String>,
     ignored: Vec<String>,
     headers: Result<RecordHeaders<'a>, Problem>,
 }
@@ -829,6 +835,12 @@ impl<'a> Members<'a> for LegacyFields<'a> {
             "durability" => &mut self.durability,
             "headers" => {
                 self.headers = members.next_value_seed(HeadersSeed { strict: false })?;
+                return Ok(());
+            }
+            "delay" | "delay_s" | "at" => {
+                if !matches!(members.next_value()?, Scalar::Null | Scalar::Natural(0)) {
+                    self.delay_field = Some(name.to_owned());
+                }
                 return Ok(());
             }
             _ => {
@@ -854,6 +866,7 @@ impl<'a> LegacyFields<'a> {
             ttl: absent(),
             key: absent(),
             durability: absent(),
+            delay_field: None,
             ignored: Vec::new(),
             headers: Ok(RecordHeaders::new()),
         }
@@ -877,6 +890,9 @@ impl<'a> LegacyFields<'a> {
         let payload =
             payload.or(message).ok_or_else(|| invalid("payload", "message payload cannot be empty"))?;
         payload_within(name, payload.len())?;
+        if let Some(field) = &self.delay_field {
+            return Err(invalid(field, LEGACY_DELAY_DETAIL));
+        }
         Ok(LegacyPublish {
             topic,
             payload,

@@ -6,4 +6,5 @@ pub(super) mod exchange;
 pub(super) mod publish_params;
 pub(super) mod route;
 pub(super) mod slow_path;
+mod unknown_headers;
 pub(super) mod warnings;

@@ -2,10 +2,12 @@
 
 use super::exchange::Exchange;
 use super::route::{MESSAGES_JSON, NDJSON, is_media_type};
+use super::unknown_headers::reject_unknown_headers;
 use crate::delay::{self, AT_PREFIX, DELAY_PREFIX};
 use crate::http::known_headers::record_header_name;
 use crate::http::{Head, Known, query};
 use crate::json::ndjson::LineFormat;
+use crate::json::publish::LEGACY_DELAY_DETAIL;
 use crate::limits;
 use crate::log::Level;
 use crate::log::Producer;
@@ -88,6 +90,7 @@ impl PublishOptions {
     /// `invalid_header`, `invalid_parameter`, `durability_unavailable`.
     pub fn parse(exchange: &Exchange<'_>, offered: &[&str]) -> Result<Self, Problem> {
         let head = exchange.head;
+        reject_unknown_headers(head)?;
         let mut requested =
             Self { options: Options { sticky: exchange.sticky, ..Options::default() }, ..Self::default() };
         for pair in query::pairs(head.query) {
@@ -188,6 +191,18 @@ impl PublishOptions {
         let detail = "producer headers apply to one message; use a binary batch for several";
         Err(Problem::new(Code::InvalidHeader, detail))
     }
+}
+
+/// Checks the headers of a legacy publish.
+///
+/// # Errors
+/// `invalid_header` for an unknown `Sprawl-*` header, or a delay.
+pub(crate) fn check_legacy_headers(head: &Head<'_>) -> Result<(), Problem> {
+    reject_unknown_headers(head)?;
+    if head.get(Known::SprawlDelay).or(head.get(Known::SprawlAt)).is_some() {
+        return Err(Problem::new(Code::InvalidHeader, LEGACY_DELAY_DETAIL));
+    }
+    Ok(())
 }
 
 /// Rejects options that apply only to a single message. `instead` is the advice in the error.

@@ -4,6 +4,7 @@
 //! never its value, which could be a secret. `sprawl/edge/request/ignored_input.py` covers the slow path.
 
 use super::route::{BATCH, MESSAGES_JSON, NDJSON, is_media_type};
+use super::unknown_headers::{advice, is_unknown};
 use crate::http::known_headers::{has_sprawl_prefix, is_cloud_event_attribute, record_header_name};
 use crate::http::{Head, Known, query, response};
 use crate::json::batch_detection::{BatchShape, detect_batch};
@@ -25,9 +26,6 @@ const PUBLISH_HEADERS: [Known; 11] = [
     Known::ProducerId,
     Known::ProducerSeq,
 ];
-
-const SUGGESTIONS: [&str; 6] =
-    ["Sprawl-Key", "Sprawl-TTL", "Sprawl-Delay", "Sprawl-At", "Sprawl-Partition", "Sprawl-Durability"];
 
 const USE_V1: &str = "use POST /v1/topics/{topic}/messages";
 
@@ -93,9 +91,6 @@ impl Warnings {
         }
         for name in ignored_fields {
             let reason = match name.as_str() {
-                "delay" | "delay_s" | "at" => {
-                    "use Sprawl-Delay or Sprawl-At on POST /v1/topics/{topic}/messages"
-                }
                 "partition" | "json" | "base64" => USE_V1,
                 "ttl_s" => "did you mean ttl?",
                 "idempotency_key" => "did you mean id?",
@@ -115,9 +110,8 @@ impl Warnings {
     fn for_headers(head: &Head<'_>, reason: &str, is_ignored: impl Fn(&str) -> bool) -> Self {
         let mut warnings = Self::default();
         for (name, _) in head.headers() {
-            let is_known = Known::lookup(name.as_bytes()).is_some() || record_header_name(name).is_some();
-            if has_sprawl_prefix(name) && !is_known {
-                warnings.add("header", name, &suggest(name));
+            if is_unknown(name) {
+                warnings.add("header", name, &advice(name));
             } else if is_ignored(name) {
                 warnings.add("header", name, reason);
             }
@@ -146,24 +140,4 @@ fn has_publish_headers(head: &Head<'_>) -> bool {
     head.has_unknown_sprawl_headers
         || head.has_record_headers
         || PUBLISH_HEADERS.iter().any(|known| head.get(*known).is_some())
-}
-
-/// Returns advice for an unknown `Sprawl-*` header.
-fn suggest(name: &str) -> String {
-    SUGGESTIONS
-        .into_iter()
-        .filter(|known| known.len().abs_diff(name.len()) <= 2)
-        .map(|known| (letter_difference(name, known), known))
-        .filter(|(difference, _)| *difference <= 2)
-        .min()
-        .map_or_else(
-            || "it is unknown; message headers are named Sprawl-Header-NAME".to_owned(),
-            |(_, known)| format!("did you mean {known}?"),
-        )
-}
-
-/// Counts the letters that only one of two names has, ignoring order and case.
-fn letter_difference(first: &str, second: &str) -> usize {
-    let count = |name: &str, letter: u8| name.bytes().filter(|b| b.eq_ignore_ascii_case(&letter)).count();
-    (b'a'..=b'z').map(|letter| count(first, letter).abs_diff(count(second, letter))).sum()
 }
