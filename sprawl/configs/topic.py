@@ -57,7 +57,7 @@ TOPIC_SETTINGS: Final = (
     Setting("min_compaction_lag_s", _SECONDS, 0,
             "Minimum age at which a message is compacted or replaces an older one",
             unit="seconds", kafka="min.compaction.lag.ms"),
-    Setting("partitioner", Literal["xxh3", "murmur2"], "xxh3",
+    Setting("partitioner", Literal["xxh3", "murmur2"], "murmur2",
             "Key hash; murmur2 matches Kafka's Java client", link="reference/topics.md#partitioner"),
     Setting("max_message_bytes", integer(1, limits.PAYLOAD_BYTES_MAX), limits.PAYLOAD_BYTES_MAX,
             "Largest payload", unit="bytes", kafka="max.message.bytes"),

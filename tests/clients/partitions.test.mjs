@@ -35,7 +35,7 @@ async function setUp(context, topic, partitions, down) {
   const client = new Client(process.env.SPRAWL_URL, { transport: { send, sendBinary: send }, timeoutMs: 600_000 });
   const producer = client.producer();
   context.after(() => (producer.abort(), client.close()));
-  await client.call("PUT", `/v1/topics/${topic}`, { partitions });
+  await client.call("PUT", `/v1/topics/${topic}`, { partitions, partitioner: "xxh3" });
   const keyOf = (partition) => {
     for (let n = 0; ; n++) if (xxh3Partitioner(`${n}`, partitions) === partition) return `${n}`;
   };

@@ -160,7 +160,7 @@ def test_a_retry_after_partitions_were_added_is_a_duplicate(cluster, name):
     assert sorted(payloads(cluster[0], topic)) == sorted(KEYS)
 
 
-@pytest.mark.parametrize("change", [{"partitions": 8}, {"partitioner": "murmur2"}])
+@pytest.mark.parametrize("change", [{"partitions": 8}, {"partitioner": "xxh3"}])
 def test_keyed_retries_find_their_originals_on_disk(cluster, change):
     node, topic = cluster[-1], f"keyed-{next(iter(change))}"
     call(node, "PUT", f"topics/{topic}", partitions=3)

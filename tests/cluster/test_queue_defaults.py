@@ -4,6 +4,7 @@ from contextlib import closing
 
 import httpx
 import pytest
+from aiokafka.partitioner import DefaultPartitioner
 
 from sprawl.client.sync import Client
 from sprawl.errors import Conflict
@@ -85,6 +86,24 @@ def test_older_messages_need_an_explicit_start(tmp_path):
             work.pull()
         assert subscribe(node, "work", "history", **{"from": "earliest"}) == 2
         assert subscribe(node, "second", "history") == 0
+
+
+@pytest.mark.parametrize("is_auto_created", [False, True])
+def test_a_new_topic_places_keys_as_kafkas_java_client_does(cluster, is_auto_created):
+    node, topic, partitions = cluster[-1], f"hashed-{is_auto_created}", list(range(7))
+    if is_auto_created:
+        store(node, topic, "first")
+    call(node, "PUT", f"topics/{topic}", partitions=len(partitions))
+    with Client(node.url) as client:
+        for key in (b"key-%d" % number for number in range(20)):
+            expected = DefaultPartitioner()(key, partitions, partitions)
+            assert client.publish(topic, "x", key=key).partition == expected
+
+
+def test_an_edit_keeps_the_partitioner(cluster):
+    call(cluster[-1], "PUT", "topics/older", partitioner="xxh3")
+    edited = call(cluster[-1], "PUT", "topics/older", partitions=2).json()
+    assert edited["config"]["partitioner"] == "xxh3"
 
 
 def test_the_keys_of_a_compacted_topic_move_only_by_force(cluster):

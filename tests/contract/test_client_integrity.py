@@ -172,7 +172,9 @@ async def test_producer_follows_recreation(client, admin, topic, partitions, mon
     if partitions:
         await admin.put(topic, partitions=partitions)
     receipts = await client.publish_batch(topic, batch)
-    assert [r.partition for r in receipts] == [partition_of(m.key, partitions or 1) for m in batch]
+    assert [r.partition for r in receipts] == [
+        partition_of(m.key, partitions or 1, "murmur2") for m in batch
+    ]
     found = [(m.key, m.data) async for m in client.read(topic, follow=False)]
     assert sorted(found, key=lambda pair: pair[0]) == sorted((m.key, m.data) for m in batch)
 

@@ -13,7 +13,8 @@ use std::sync::Arc;
 #[pymethods]
 impl Engine {
     fn set_topic_defaults(&self, retention_age_s: u64, retention_bytes: u64) {
-        self.lock().edge.log.topic_defaults = TopicDefaults { retention_age_s, retention_bytes };
+        let partitioner = Partitioner::Murmur2;
+        self.lock().edge.log.topic_defaults = TopicDefaults { retention_age_s, retention_bytes, partitioner };
     }
 
     fn deleted_topics_with(&self, name: &str, setting: &str) -> Vec<u64> {

@@ -60,7 +60,7 @@ def test_a_standby_keeps_old_records_key_placement_and_times(
 
     publish(payload="delayed", delay_s=1800, headers={"a": "b"})
     publish(payload="expiring", ttl_s=7200)
-    primary.call("PUT", path, json={"ttl_s": 9000})
+    primary.call("PUT", path, json={"ttl_s": 9000, "partitioner": "xxh3"})
     publish(payload="default")
     with deploy(tmp_path, nodes_count) as standby:
         mirror, target = Mirror(source.address, [standby.nodes[0].url]), Side(standby.address())

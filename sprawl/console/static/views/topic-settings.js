@@ -52,7 +52,7 @@ const SETTINGS = [
   },
   { path: "/discard", label: "When storage is full", choices: { new: "Reject publishes", old: "Drop the oldest messages" }, isAdvanced: true },
   { path: "/dedup_window_s", label: "Deduplication window", codec: DURATION, fallback: 600, hint: "How long idempotency keys are kept", isAdvanced: true },
-  { path: "/partitioner", label: "Partitioner", choices: { xxh3: "xxh3", murmur2: "murmur2 (as in Kafka)" }, fallback: "xxh3", isAdvanced: true },
+  { path: "/partitioner", label: "Partitioner", choices: { xxh3: "xxh3", murmur2: "murmur2 (as in Kafka)" }, fallback: "murmur2", isAdvanced: true },
   {
     path: "/time_basis",
     label: "Time basis",

@@ -172,13 +172,15 @@ impl Config {
     }
 }
 
-/// The retention limits of a topic that is created without its own. Zero means unlimited.
+/// The settings of a topic that is created without its own. A limit of zero means unlimited.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct TopicDefaults {
     /// Maximum message age in seconds.
     pub retention_age_s: u64,
     /// Bytes kept per partition.
     pub retention_bytes: u64,
+    /// The key hash. That of [`Config::default`] cannot change, because stored records omit it.
+    pub partitioner: Partitioner,
 }
 
 impl TopicDefaults {
@@ -186,11 +188,14 @@ impl TopicDefaults {
     /// subscriptions store state, so they get no limits.
     #[must_use]
     pub fn config_for(self, name: &[u8], policy: CleanupPolicy) -> Config {
-        if policy.compacts() || crate::ids::redrive_slot(name).is_some() {
-            return Config::default();
+        let Self { retention_age_s, retention_bytes, partitioner } = self;
+        if crate::ids::redrive_slot(name).is_some() {
+            Config::default()
+        } else if policy.compacts() {
+            Config { partitioner, ..Config::default() }
+        } else {
+            Config { retention_age_s, retention_bytes, partitioner, ..Config::default() }
         }
-        let Self { retention_age_s, retention_bytes } = self;
-        Config { retention_age_s, retention_bytes, ..Config::default() }
     }
 }
 
