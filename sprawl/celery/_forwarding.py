@@ -22,6 +22,7 @@ from sprawl.celery._priorities import STEP_HEADER, parse_step
 from sprawl.celery._source import Source
 from sprawl.celery._subscriptions import ACK, RELEASE, SharedSubscription
 from sprawl.client import Client, LeasedMessage
+from sprawl.client._generated_keys import MARK
 from sprawl.client._logging import get_logger
 from sprawl.errors import InvalidRequest, SprawlError, StorageFull, TooLarge
 
@@ -131,8 +132,8 @@ class Forwarder:
                 headers={_PUBLISHED_HEADER: str(first_ms)},
                 content_type=message.content_type,
                 ttl_s=_envelope.stored_ttl_s(message.data),
-                # Nodes recognize this length as a generated key, and do not keep it as a job id.
-                idempotency_key=hashlib.sha256(message.id.encode()).hexdigest()[:28],
+                # Nodes recognize this form as a generated key, and do not keep it as a job id.
+                idempotency_key=MARK + hashlib.sha256(message.id.encode()).hexdigest()[:25],
                 use_reserve=True,
             )
         except SprawlError as error:

@@ -6,7 +6,6 @@ broker's reserve, and then waits for space. A retry waits indefinitely, or Celer
 
 import math
 import os
-import secrets
 import time
 from contextlib import suppress
 from dataclasses import dataclass, field
@@ -22,6 +21,7 @@ from sprawl.celery._outbox import Outbox
 from sprawl.celery._priorities import STEP_HEADER, step_of
 from sprawl.celery._session import Session
 from sprawl.celery._topology import Topology, routing_headers
+from sprawl.client._generated_keys import new_key_prefix
 from sprawl.client._logging import get_logger
 from sprawl.errors import Conflict, RateLimited, SprawlError, StorageFull
 
@@ -124,8 +124,7 @@ class Publisher:
             routing_key=routing_key,
             key=_envelope.key_of(envelope),
             data=_envelope.encode(envelope, exchange, routing_key),
-            # Nodes recognize this length as a generated key, and do not keep it as a job id.
-            idempotency_key=secrets.token_hex(14),
+            idempotency_key=f"{new_key_prefix()}0",
             due=due,
             ttl_s=_envelope.ttl_s(envelope),
             priority_step=step_of(properties.get("priority"), self._session.priority_steps),

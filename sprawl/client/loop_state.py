@@ -1,12 +1,12 @@
 """The part of a client that belongs to one event loop in one process."""
 
 import asyncio
-import secrets
 from collections.abc import AsyncGenerator, Callable
 from contextlib import suppress
 from typing import Final, Protocol
 from weakref import WeakSet
 
+from sprawl.client._generated_keys import new_key_prefix
 from sprawl.client._health import HealthMonitor
 from sprawl.client.leaders import Leaders
 from sprawl.client.pool import Pool
@@ -38,7 +38,7 @@ class LoopState:
         self.hints: Final = HintFetcher()
         self.resources: Final[WeakSet[LoopResource]] = WeakSet()
         self._on_closed = on_closed
-        self._key_prefix = secrets.token_hex(12)
+        self._key_prefix = new_key_prefix()
         self._keys_count = 0
         self._is_shutting_down = False
         # asyncio has no shutdown callback, but asyncio.run() finalizes every suspended async
@@ -48,13 +48,10 @@ class LoopState:
             self._shutdown_hook.asend(None).send(None)
 
     def next_idempotency_key(self) -> str:
-        """Return a key that no other client, loop or process generates.
-
-        Nodes recognize this format, and deduplicate it even if the topic's window is 0.
-        """
+        """Return a key that no other client, loop or process generates."""
         self._keys_count += 1
         if self._keys_count > _KEYS_PER_PREFIX_MAX:
-            self._key_prefix, self._keys_count = secrets.token_hex(12), 1
+            self._key_prefix, self._keys_count = new_key_prefix(), 1
         return f"{self._key_prefix}{self._keys_count:x}"
 
     async def release_resources(self) -> None:

@@ -5,7 +5,6 @@ event loop, which therefore also gets a new client's first publishes and then on
 """
 
 import itertools
-import secrets
 import time
 import weakref
 from collections.abc import Callable
@@ -13,6 +12,7 @@ from functools import partial
 from typing import Final
 
 from sprawl.client import bounds, forking
+from sprawl.client._generated_keys import new_key_prefix
 from sprawl.client._stale_connection import StaleConnection, stale_error
 from sprawl.client._threads import is_gevent_patched
 from sprawl.client.background import BackgroundLoop
@@ -51,7 +51,7 @@ class BlockingPublisher:
         self._routes: tuple[Leaders, list[Pool]] | None = None
         self._routes_until_s = 0.0
         self._loop_publishes_count = 0
-        self._key_prefix = secrets.token_hex(12)
+        self._key_prefix = new_key_prefix()
         self._key_numbers = itertools.count()
         self._encoder = PublishEncoder()
 

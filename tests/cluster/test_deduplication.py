@@ -7,6 +7,7 @@ from functools import partial
 import httpx
 import pytest
 
+from sprawl._native import may_be_generated_key
 from sprawl.client.sync import Client
 from tests.compat.builds import release, upgraded_from_level_11, with_release
 from tests.support.api.backups import create_backup, restore_and_start
@@ -22,8 +23,8 @@ from tests.support.polling import until
 __all__ = ["release"]  # fixture
 
 KEYS = [f"key-{number}" for number in range(40)]
-# The keys that released clients generate: blocking Python, JavaScript and asynchronous Python.
-GENERATED_KEYS = ["5f" * 12 + "1c", "5f" * 12 + "z", "qZ3-xKT_p0aBv9Lm1"]
+# The keys that the Python and JavaScript clients generate.
+GENERATED_KEYS = ["ffe5c1" + "5f" * 9 + counter for counter in ("1c", "z")]
 TRACES = [f"00-{digit * 32}-{digit * 16}-01" for digit in "12"]
 
 
@@ -128,8 +129,25 @@ def test_a_long_number_is_not_a_generated_key(cluster):
     assert [send(node, "numbered", key).status_code for _ in range(2)] == [201, 201]
 
 
-def test_a_cancellation_frees_a_key_that_looks_generated(cluster):
-    node, key = cluster[-1], "507f1f77bcf86cd799439011v2"
+def test_an_object_id_with_a_suffix_is_a_job_id(cluster):
+    node, key = cluster[-1], "507f1f77bcf86cd799439011remind"
+    call(node, "PUT", "topics/objects", dedup_window_s=1)
+    Queue(node, "objects", topics=["objects"])
+    assert send(node, "objects", key).status_code == 201
+    outlast_window(node, "objects")
+    assert send(node, "objects", key, "other").status_code == 409
+
+
+def test_the_keys_that_clients_generate_are_not_job_ids(cluster):
+    queue = Queue(cluster[-1], "generated")
+    with Client(queue.node.url) as client:
+        client.publish(queue.name, "job")
+    (job,) = queue.take(1)
+    assert may_be_generated_key(job["original_idempotency_key"])
+
+
+def test_a_cancellation_frees_a_generated_key(cluster):
+    node, key = cluster[-1], GENERATED_KEYS[0]
     Queue(node, "lookalike")
     first = send(node, "lookalike", key, Sprawl_Delay="3600").json()["id"]
     assert cancel(node, first, subscription="lookalike")[0]

@@ -27,7 +27,7 @@ TRANSACTION = struct.Struct("<QQqqqIIhHHBx")
 PRODUCER_BATCHES = 5
 """Batches retained per producer and partition for deduplication."""
 
-GENERATED_KEY = re.compile("(?![0-9]{24})[0-9a-f]{24}[0-9a-z]{1,7}")
+GENERATED_KEY = re.compile("ffe5c1[0-9a-f]{18}[0-9a-z]{1,7}")
 TRACE_HEADERS = (b"traceparent", b"tracestate", b"baggage")
 
 SUBSCRIPTIONS = 4

@@ -147,7 +147,8 @@ export function encodeMessage(
 
 /** Publishes JSON batches. Every message has an idempotency key, so a retry stores no copy. */
 export class Publisher {
-  readonly #keyPrefix = randomHex(12);
+  // Nodes recognize a generated key by its first six digits, and do not keep it as a job id.
+  readonly #keyPrefix = `ffe5c1${randomHex(9)}`;
   #keysCount = 0;
 
   constructor(readonly caller: Caller) {}

@@ -30,14 +30,17 @@ fn is_hex(byte: u8) -> bool {
     matches!(byte, b'0'..=b'9' | b'a'..=b'f')
 }
 
-/// Returns whether a key has the form that the Python and JavaScript clients generate for one call:
-/// 24 random hex digits and a counter. A request does not say who chose its key, but a decimal number
-/// is almost certainly a user's.
+/// The start of every key that a client generates. It consists of hex digits, so that nodes of 0.6.0
+/// still recognize the key by its form. As the timestamp of an object id, it is in the year 2106.
+const GENERATED_KEY_MARK: &[u8] = b"ffe5c1";
+
+/// Returns whether a client has generated the key for one call, so that it is not a job id. Such a key
+/// is 24 hex digits that start with the mark, and a counter.
 #[must_use]
 pub fn is_generated_key(key: &[u8]) -> bool {
-    (25..=31).contains(&key.len())
+    key.starts_with(GENERATED_KEY_MARK)
+        && (25..=31).contains(&key.len())
         && key[..24].iter().copied().all(is_hex)
-        && !key[..24].iter().all(u8::is_ascii_digit)
         && key[24..].iter().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'z'))
 }
 
@@ -126,7 +129,7 @@ mod tests {
 
     #[test]
     fn keys_of_clients_are_told_from_keys_of_users() {
-        for key in ["0123456789abcdef012345670", "0123456789abcdef01234567zz9"] {
+        for key in ["ffe5c16789abcdef012345670", "ffe5c16789abcdef01234567zz9"] {
             assert!(is_generated_key(key.as_bytes()), "{key}");
         }
         for key in [
@@ -137,6 +140,7 @@ mod tests {
             "NewOrderCreated-1",
             "INVOICE-2027-EU-15",
             "507f1f77bcf86cd799439011",
+            "507f1f77bcf86cd799439011remind",
             "9e107d9d372bb6826bd81d3542a419d6",
             "123e4567-e89b-12d3-a456-426614174000",
             "01ARZ3NDEKTSV4RRFFQ69G5FAV",

@@ -425,7 +425,7 @@ fn a_key_in_an_unreadable_index_is_rejected_until_it_can_be_read() {
 
 #[test]
 fn a_generated_key_outlives_a_short_window_on_disk() {
-    let (mut node, generated) = (Node::new(), "0123456789abcdef012345670");
+    let (mut node, generated) = (Node::new(), "ffe5c16789abcdef012345670");
     assert_eq!([node.publish_key(0, generated), node.publish_key(0, "a")], [Ok((0, false)), Ok((1, false))]);
     node.commit_and_seal();
     node.now_ns += RETRY_WINDOW_S as i64 * SECOND - 1;

@@ -11,7 +11,7 @@ from sprawl.log.checkpoint.records import DEDUP_STATE
 from tests.support.storage.local import SECOND, Storage
 
 DAY = 86_400 * SECOND
-GENERATED = "0123456789abcdef012345670"
+GENERATED = "ffe5c16789abcdef012345670"
 
 
 def opened(directory: Path) -> Storage:
