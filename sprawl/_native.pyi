@@ -2989,6 +2989,9 @@ class Subscription:
     def last_retry_ns(self, partition_id: tuple[int, int], now_ns: int) -> int:
         """Return an upper bound for the due times of a local partition's retries, or ``now_ns``."""
 
+    def set_over_limit(self, partition_id: tuple[int, int], end: int, now_ns: int) -> None:
+        """Dead-letter instead of retrying below ``end`` for 3 s, if attempts are unlimited."""
+
     def dead_letter_keys(self, ack_ids: Sequence[str], attempts_max: int) -> list[tuple[int, str]]:
         """Return the index of each id of a last attempt, and the idempotency key of its dead letter."""
 

@@ -138,9 +138,8 @@ def test_retention_below_an_unlimited_retry_warns(node):
     assert diagnosis_of(queue) is None
     done = ctl_at(node.url, "topic", "edit", topic, "--retention-age", "1d")
     assert (done.returncode, done.stderr.count("before they are due")) == (0, 1)
-    assert diagnosis_of(queue) == "delay_exceeds_retention"
-    queue.edit(hold_retention=True)
     assert diagnosis_of(queue) is None
+    queue.edit(hold_retention=True)
     assert not preview(node, topic, retention={"age_s": 60})
 
 
@@ -221,11 +220,11 @@ def test_idle_expiry_waits_for_jobs_that_are_not_due(node):
     assert kept.stat("backlog") == 8
 
 
-def test_a_retry_beyond_the_retention_is_diagnosed(node):
+def test_a_retry_beyond_the_retention_is_held(node):
     queue = make_queue(node, "retried", {"retention": {"age_s": DAY_S}}, max_attempts=0)
     add(node, "retried", 1)
     queue.respond("nack", queue.take(1), delay_s=2 * DAY_S)
-    assert diagnosis_of(queue) == "delay_exceeds_retention"
+    assert diagnosis_of(queue) is None
 
 
 @pytest.mark.parametrize(

@@ -95,13 +95,27 @@ def test_a_finished_retry_keeps_nothing_for_a_slower_subscription(node):
     until(lambda: payloads(node, "shared") == ["b"])
 
 
-def test_a_limit_bounds_a_job_without_a_last_attempt(node):
-    queue = make_queue(node, "endless", {"count": 1}, max_attempts=0)
-    add(node, "endless", "retried")
+@pytest.mark.parametrize("holds", [False, True])
+def test_a_limit_makes_a_job_without_a_last_attempt_a_dead_letter(node, holds):
+    topic = f"endless-{holds}"
+    queue = make_queue(node, topic, {"count": 1}, max_attempts=0, hold_retention=holds)
+    add(node, topic, "retried")
     queue.respond("nack", queue.take(1), delay_s=DAY_S)
-    add(node, "endless", "a")
-    until(lambda: queue.stat("lost") == 1)
-    until(lambda: (queue.stat("diagnosis") or {}).get("code") == "messages_lost")
+    add(node, topic, "a", "b")
+    queue.respond("ack", queue.take(2))
+    if holds:
+        time.sleep(3)  # The leader checks the limits every second.
+    else:
+        wait_until_kept(node, topic, ["retried", "b"])
+    assert (queue.stat("delayed"), queue.stat("lost")) == (1, 0)
+    queue.call("retry")
+    queue.respond("nack", queue.take(1), delay_s=DAY_S)
+    if holds:
+        assert (queue.stat("delayed"), queue.stat("dead_letters")) == (1, 0)
+    else:
+        until(lambda: payloads(node, topic) == ["b"])
+        assert [one["payload"] for one in queue.dead_letters()] == ["retried"]
+        assert queue.stat("lost") == 0
 
 
 def test_a_limit_waits_until_a_dead_letter_is_stored(node):

@@ -3,7 +3,7 @@
 import pytest
 
 from tests.support.api.queues import Queue, payloads
-from tests.support.api.tiers import put, to_disk
+from tests.support.api.tiers import post, to_disk
 from tests.support.nodes.process import NodeProcess
 
 
@@ -25,5 +25,6 @@ def test_a_nacked_message_frees_its_key_when_retention_removes_it(broker, tier):
     if tier == "disk":
         to_disk(broker, tier)
     assert queue.pull() == []
-    put(broker, tier, retention={"count": 1})
+    # A limit would wait for the retry.
+    post(broker, f"/v1/topics/{tier}:purge", {"below": [1]}).raise_for_status()
     assert payloads(queue.pull(wait_s=20)) == ["second"]

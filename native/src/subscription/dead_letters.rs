@@ -123,6 +123,10 @@ type PyRecordFailure = (&'static str, String, bool, Vec<usize>);
 
 #[pymethods]
 impl Subscription {
+    fn set_over_limit(&self, partition_id: (u64, u16), end: u64, now_ns: i64) {
+        self.lock().subscription.set_over_limit(partition_id, end, now_ns);
+    }
+
     fn take_failures(&self, now_ns: i64) -> Vec<((u64, u16), u64, i64)> {
         self.lock().subscription.take_failures(now_ns)
     }

@@ -64,6 +64,7 @@ class DelayHolds:
             step = self._find_settled(partition, 0, 0)
             if not self._resumes_limits(step):
                 end = await self._claims.excess.find_end(partition, step.found.start)
+                self._claims.end_unlimited_retries(step.found, end)
                 step = self._find_settled(partition, self._next_offsets.pop(partition, 0), end)
             if step.next_offset is not None:
                 self._next_offsets[partition] = step.next_offset

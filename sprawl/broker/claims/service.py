@@ -127,7 +127,7 @@ class Claims:
             return False
         table, is_complete = self._delivery.table, True
         for number, one in subscribers_by_id(self._delivery, topic).items():
-            if not (one.config.max_attempts and self.holds_failures(one, topic)):
+            if not self.holds_failures(one, topic):
                 continue
             if (live := table.find(number)) is None or not live.native.serves(partition):
                 table.request_shard(number)
@@ -144,6 +144,18 @@ class Claims:
     def releases(self, subscription: SubscriptionInfo, topic: str) -> bool:
         """Return True if a subscription's acknowledgements can cause a removal from a topic."""
         return releases_messages(subscription, topic, self._rules)
+
+    def end_unlimited_retries(self, found: PartitionClaims, end: int) -> None:
+        """Make the next failure the last one below ``end``, where a partition exceeds its limits.
+
+        This affects only subscriptions without ``max_attempts``, whose holds would never end.
+        """
+        held = (one for one in found.claims if one.kind == "subscription" and one.holds_retention)
+        end = min([end, *(one.offset or 0 for one in held)])
+        topic = topic_name(self._engine, found.partition[0])
+        for live in filter(None, self._loaded_subscriptions(found.partition).values()):
+            if topic and not live.config.max_attempts and self.holds_failures(live, topic):
+                live.native.set_over_limit(found.partition, end, live.now_ns())
 
     def has_subscriptions(self, topic: str) -> bool:
         """Return True if a subscription may read the topic. Any node knows this."""

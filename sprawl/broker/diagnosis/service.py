@@ -227,8 +227,7 @@ class Diagnoses:
             if one.topic not in ages_ns:
                 topic = self._engine.topic_get(one.topic)
                 age_s = Retention.of(topic["config"]).age_s if topic else 0
-                is_held = live.config.max_attempts and self._is_held(live, one.topic)
-                ages_ns[one.topic] = 0 if is_held else age_s * SECOND_NS
+                ages_ns[one.topic] = 0 if self._is_held(live, one.topic) else age_s * SECOND_NS
             if (
                 0
                 < ages_ns[one.topic]

@@ -60,6 +60,17 @@ def test_a_retry_outlasts_the_rights_of_its_subscriptions_creator(secured, chang
     assert job["offset"] == 1
 
 
+def test_a_readers_retry_beyond_the_retention_is_diagnosed(secured):
+    call, path = secured.call, "subscriptions/observed"
+    token = secured.admin.create(secured.node, "observer", read=["observed"])
+    call(None, "PUT", "topics/observed", retention={"age_s": 3_600})
+    call(token, "PUT", path, topics=["observed"], retry=[7_200])
+    call(None, "POST", "topics/observed/messages", job=1)
+    (job,) = call(token, "POST", f"{path}:pull", wait_s=30)["messages"]
+    call(token, "POST", f"{path}:nack", ack_ids=[job["ack_id"]])
+    assert call(None, "GET", path)["diagnosis"]["code"] == "delay_exceeds_retention"
+
+
 def test_a_schedule_that_an_admin_has_edited_stops_with_its_owner(secured):
     call, path, body = secured.call, "schedules/edited", {"topic": "edited", "cron": "@yearly"}
     token = secured.admin.create(secured.node, "ann", publish=["edited"])

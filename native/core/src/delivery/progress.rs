@@ -143,6 +143,8 @@ pub struct Progress {
     settlements: Settlements,
     /// The lowest offset and the latest due time of the retries that no retention hold covers yet.
     new_retries: Option<(u64, i64)>,
+    /// The offset below which the partition exceeds a retention limit, and the time until which that is valid.
+    over_limit: (u64, i64),
     pub(super) unread_delays: Option<Box<UnreadDelays>>,
     /// Set for one lease after a crash or failover.
     recovery: Option<Box<Recovery>>,
@@ -204,6 +206,7 @@ impl Progress {
             last_errors: LastErrors::default(),
             settlements: Settlements::default(),
             new_retries: None,
+            over_limit: (0, 0),
             unread_delays: None,
             recovery: None,
             invalid: None,

@@ -197,11 +197,11 @@ impl Progress {
             Status::Dead(Cause::Attempts)
         } else if until_ns <= now_ns {
             Status::Ready
+        } else if policy.attempts_max == 0 && self.is_over_limit(offset, now_ns) {
+            // Without a last attempt, a record that always fails would suspend the limits forever.
+            Status::Dead(Cause::Attempts)
         } else {
-            if policy.attempts_max != 0 {
-                // Without a last attempt, the retention limits are the only bound on a failing record.
-                self.note_retry(offset, until_ns);
-            }
+            self.note_retry(offset, until_ns);
             Status::Waiting { until_ns }
         };
         self.keys.end_turn(&mut self.open, offset);

@@ -4,6 +4,8 @@ use super::{Attempts, Progress, Status};
 
 /// Parked records that one search visits.
 const PARKED_MAX: usize = 4_096;
+/// How long a report of exceeded limits is valid. The driver repeats it unless the limits were raised.
+const OVER_LIMIT_VALID_NS: i64 = 3_000_000_000;
 
 fn is_failed(status: Status, attempts: Attempts) -> bool {
     let leased_count = u16::from(matches!(status, Status::InFlight { .. }));
@@ -15,6 +17,15 @@ impl Progress {
     pub(super) fn note_retry(&mut self, offset: u64, until_ns: i64) {
         let (first, last_ns) = self.new_retries.unwrap_or((offset, until_ns));
         self.new_retries = Some((first.min(offset), last_ns.max(until_ns)));
+    }
+
+    /// Notes that only holds keep the retention limits from removing the records below `end`.
+    pub(crate) fn set_over_limit(&mut self, end: u64, now_ns: i64) {
+        self.over_limit = (end, now_ns.saturating_add(OVER_LIMIT_VALID_NS));
+    }
+
+    pub(super) fn is_over_limit(&self, offset: u64, now_ns: i64) -> bool {
+        offset < self.over_limit.0 && now_ns < self.over_limit.1
     }
 
     /// Returns the lowest offset and the latest due time of the dead records, and of the retries that were

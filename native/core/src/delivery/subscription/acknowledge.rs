@@ -276,6 +276,14 @@ impl Subscription {
         found
     }
 
+    /// Notes that a partition exceeds a retention limit below `end`. Without a limit on attempts, such a
+    /// record is dead-lettered instead of waiting for another retry.
+    pub fn set_over_limit(&mut self, partition_id: PartitionId, end: u64, now_ns: i64) {
+        if let Some(&at) = self.by_partition_id.get(&partition_id) {
+            self.sources[at as usize].progress.set_over_limit(end, now_ns);
+        }
+    }
+
     /// Returns up to `count_max` records that are waiting to be dead-lettered.
     pub fn dead(&mut self, count_max: usize) -> Vec<Dead> {
         let mut found = Vec::new();
