@@ -3216,6 +3216,9 @@ class Subscription:
         Returns whether progress changed, and whether the scan budget ran out. May set ``want``.
         """
 
+    def needs_reload(self, first: int, end: int, now_ns: int) -> bool:
+        """Return whether ``reconcile`` must reread restored delayed messages that are due soon."""
+
     def measure_lag(self, first: int, cost_max: int) -> tuple[int, int, int, int]:
         """Measure partitions from index ``first``, at the cost of about ``cost_max`` visits.
 

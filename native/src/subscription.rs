@@ -785,6 +785,10 @@ impl Subscription {
         (result.is_changed, result.more)
     }
 
+    fn needs_reload(&self, first: usize, end: usize, now_ns: i64) -> bool {
+        self.lock().subscription.needs_reload(first..end, now_ns)
+    }
+
     fn measure_lag(&self, first: usize, cost_max: usize) -> (u64, i64, usize, usize) {
         let inner = self.engine.get().lock();
         let lag = self.lock().subscription.measure_lag(&inner.edge.log, first, cost_max);

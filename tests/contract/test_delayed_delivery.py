@@ -2,6 +2,7 @@
 
 import json
 import time
+from functools import partial
 
 import httpx
 import pytest
@@ -13,6 +14,7 @@ from tests.support.api.queues import Queue
 from tests.support.api.tiers import WAIT_S, ask, offsets, post, put, to_disk
 from tests.support.cloud import servers
 from tests.support.cloud.tier import settings_of, to_cloud
+from tests.support.nodes.process import NodeProcess
 from tests.support.polling import until
 from tests.support.programs.push_receiver import OK, Receiver
 
@@ -192,3 +194,24 @@ def test_delays_survive_a_move_to_the_cloud_and_a_crash(start, tmp_path_factory)
     with servers.minio(tmp_path_factory.mktemp("minio")) as place:
         settings = settings_of(place.url, servers.new_bucket(), place.access_key, place.secret_key)
         check_crash_recovery(start(**settings), to_cloud, 15, 6000)
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize("reload", ["edit", "restart"])
+def test_restored_delays_are_counted_without_a_pull(tmp_path, reload):
+    with NodeProcess(tmp_path / "data", tmp_path / "log") as node:
+        node.start()
+        queue = Queue(node, "restored")
+        queue.publish("later", "abcde", delay_s=HOUR_S)
+        queue.publish("soon", "xy", delay_s=5)
+        assert queue.pull() == []
+        if reload == "edit":
+            queue.edit(lease_s=77)
+        else:
+            to_disk(node, queue.name)
+            assert node.stop() == 0
+            node.start()
+        gauge = 'sprawl_subscription_due_messages{subscription="restored"} 2\n'
+        scrape = partial(httpx.get, f"{node.url}/metrics", headers={"Accept": "text/plain"})
+        until(lambda: gauge in scrape().text, "the gauge counts", timeout_s=20, interval_s=0.5)
+        assert [queue.stat(name) for name in ("due", "delayed", "waiting")] == [2, 5, 2]

@@ -672,11 +672,7 @@ class LiveSubscription:
         """
         loop = asyncio.get_running_loop()
         while self._close_error is None:
-            is_changed, has_more = self.native.reconcile(first, end, self._now_ns())
-            if is_changed:
-                self.mark_busy()
-                self.wake_unblocked_consumers()
-            self._read_ahead()
+            has_more = self._reconcile(first, end)
             if not (has_more or self._is_reading_disk) or loop.time() >= until:
                 return
             if self._is_reading_disk:
@@ -684,6 +680,24 @@ class LiveSubscription:
                 await asyncio.wait([self._disk_read_done], timeout=until - loop.time())
             else:
                 await asyncio.sleep(0)
+
+    def reload_delays(self, first: int, end: int) -> None:
+        """Take a step in rereading the restored delayed messages that are about to be due.
+
+        Until then they count as delayed, so an autoscaler would start no worker for them.
+        """
+        can_read = self._close_error is None and self._watcher is not None
+        if can_read and self.native.needs_reload(first, end, self._now_ns()):
+            self._reconcile(first, end)
+
+    def _reconcile(self, first: int, end: int) -> bool:
+        """Scan some partitions without leasing, and return True if the scan budget ran out."""
+        is_changed, has_more = self.native.reconcile(first, end, self._now_ns())
+        if is_changed:
+            self.mark_busy()
+            self.wake_unblocked_consumers()
+        self._read_ahead()
+        return has_more
 
     def persist_losses(self) -> None:
         """Write the progress if ``lost`` has grown, so that a crash does not take the count back."""

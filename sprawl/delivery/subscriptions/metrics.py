@@ -94,6 +94,7 @@ class DeliveryMetrics:
                     messages, due_ns, end, cost = live.native.measure_lag(
                         first, _PARTITIONS_PER_TICK_MAX
                     )
+                    live.reload_delays(first, end)
                     due = live.native.due_count(first, end - first, self._now_ns())
                     if live.native.settle_removed(first, end):
                         live.mark_busy()

@@ -116,7 +116,8 @@ impl Subscription {
         let mut pass = Pass::new(encoder, &DRY_RUN, now_ns, &mut out);
         for at in self.indexes(partitions) {
             let source = &mut self.sources[at as usize];
-            if log.topics().is_deleted(source.topic, source.topic_id) || source.is_counted(log) {
+            let is_known = source.is_counted(log) && !source.progress.needs_reload(&self.policy, now_ns);
+            if is_known || log.topics().is_deleted(source.topic, source.topic_id) {
                 continue;
             }
             let (is_done, is_changed) = self.scan(log, at, &mut pass, ScanKind::DryRun);
@@ -131,6 +132,14 @@ impl Subscription {
         }
         self.choose_read(false);
         result
+    }
+
+    /// Returns `true` if restored delayed records in these partitions are about to be due. They count as
+    /// delayed until a pull or [`Subscription::reconcile`] has read them again.
+    #[must_use]
+    pub fn needs_reload(&self, partitions: Range<usize>, now_ns: i64) -> bool {
+        self.indexes(partitions)
+            .any(|at| self.sources[at as usize].progress.needs_reload(&self.policy, now_ns))
     }
 
     fn indexes(&self, partitions: Range<usize>) -> Range<u32> {

@@ -1,6 +1,7 @@
 //! Scans a partition for its statistics, without leasing a record.
 
 use super::Scan;
+use crate::delivery::progress::Progress;
 
 impl Scan<'_> {
     /// Replays restored progress, recounts truncated backlogs, and settles the removed records that precede
@@ -14,8 +15,12 @@ impl Scan<'_> {
             || progress.since_ns != 0
             || progress.has_truncated_backlogs();
         let is_checked = self.source.checked.unread == Some((removed, progress.next(), progress.seeks()));
-        let is_wanted =
-            is_unknown && !is_checked || progress.may_count_removed_delays(partition.retained_start);
+        let (policy, now_ns) = (self.policy, self.now_ns);
+        let wants_delays = |progress: &Progress| {
+            progress.may_count_removed_delays(partition.retained_start)
+                || progress.needs_reload(policy, now_ns)
+        };
+        let is_wanted = is_unknown && !is_checked || wants_delays(progress);
         if is_wanted && !progress.awaits_acks(self.now_ns) {
             progress.reopen_detached(self.policy, self.now_ns);
             self.new_records();
@@ -28,7 +33,7 @@ impl Scan<'_> {
                 progress.next(),
                 progress.seeks(),
             ));
-            if progress.may_count_removed_delays(partition.retained_start) && !self.reload() {
+            if wants_delays(progress) && !self.reload() {
                 return false;
             }
         }
