@@ -1153,6 +1153,7 @@ class Engine:
         delete_grace_s: int = 86400,
         disk_lsn: int | None = None,
         is_volatile: bool = False,
+        is_in_memory: bool = False,
         publish_rate_per_address: int = 0,
         publish_rate_per_topic: int = 0,
     ) -> Engine:

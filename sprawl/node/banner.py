@@ -10,6 +10,7 @@ from typing import Final
 
 from sprawl.limits import MIB
 from sprawl.model import start_of
+from sprawl.node.data.file_system import is_in_memory
 from sprawl.node.network.peer_settings import WILDCARDS
 from sprawl.node.object_store import object_store
 from sprawl.node.view import LiveView
@@ -76,14 +77,15 @@ def _http_url(view: LiveView) -> str:
 def tiers_line(view: LiveView) -> str:
     """Describe the enabled storage tiers and the durability they provide."""
     memory = f"{view.memory_bytes_max / MIB:g} MiB"
+    medium = "in a file system in memory" if is_in_memory(view.settings) else "on disk"
     if view.settings.has_cloud:
         place = object_store(view.settings)
         return (
             f"tiers memory ({memory}), disk and cloud ({place.bucket} at {place.url}): messages "
-            "are acknowledged once they are on disk"
+            f"are acknowledged once they are {medium}"
         )
     if view.settings.has_disk:
-        return f"tiers memory ({memory}) and disk: messages are acknowledged once they are on disk"
+        return f"tiers memory ({memory}) and disk: messages are acknowledged once they are {medium}"
     return f"tier memory: messages are held in memory only, bounded to {memory}"
 
 

@@ -27,6 +27,7 @@ from sprawl.node import logs
 from sprawl.node.audit_file import open_audit_file
 from sprawl.node.authentication import check_authentication, check_last_boot
 from sprawl.node.data.directory import Directory, inspect_directory, open_directory
+from sprawl.node.data.file_system import reject_new_network_directory
 from sprawl.node.data.identity import read_identity
 from sprawl.node.data.restored import (
     require_authentication,
@@ -73,6 +74,7 @@ def launch(loaded: Loaded, reload: Callable[[], Loaded]) -> int:
     check_bootstrap_expect(settings)
     _reject_short_secret(settings)
     reject_unused_data(settings)
+    reject_new_network_directory(settings)
     use_single_arena()
     if kafka_listeners(settings):
         retain_fetch_buffers()
@@ -106,6 +108,7 @@ def launch_group(loaded: Loaded, reload: Callable[[], Loaded]) -> int:
     check_group(settings)
     _reject_short_secret(settings)
     reject_unused_data(settings)
+    reject_new_network_directory(settings)
     # Bind exclusively once, or the processes could share the HTTP port with another group.
     with contextlib.closing(bind_ports(settings)) as ports, _open_directory(settings) as directory:
         node_id, path, port = directory.identity.node_id, directory.path, ports.http_port

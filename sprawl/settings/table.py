@@ -268,6 +268,12 @@ class Settings:
         "SPRAWL_STORAGE_DISK_ENABLED",
         "SPRAWL_DISK_STORAGE",
     )
+    assume_durable_disk: bool = _option(
+        False,
+        "boolean",
+        "treat a data directory on tmpfs, NFS or SMB like one on a local disk",
+        "SPRAWL_ASSUME_DURABLE_DISK",
+    )
     disk_max_size: int = _option(
         0,
         "size",

@@ -47,6 +47,8 @@ class Node:
             "healthPort": 0,
             "dataDir": self._directory / "data",
             "enableAi": False,
+            # A temporary directory is often on tmpfs.
+            "assumeDurableDisk": True,
             **settings,
         }
         self.url: Final = f"http://{HOST}:{self.settings['httpPort']}"

@@ -104,6 +104,7 @@ class SimulatedNode:
             "SPRAWL_NODE_ID": name,
             "SPRAWL_KAFKA_PORT": str(port + 2),
             "SPRAWL_HEALTH_PORT": str(port + 3),
+            "SPRAWL_ASSUME_DURABLE_DISK": "true",
             **settings,
         }
         self.program = "sprawl"

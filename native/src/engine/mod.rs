@@ -59,7 +59,7 @@ impl Engine {
 #[pymethods]
 impl Engine {
     #[new]
-    #[pyo3(signature = (*, memory_bytes_max, chunk_bytes, dedup_keys_max, topics_max, seed, node_id, auto_create=true, delete_grace_s=86400, disk_lsn=None, is_volatile=false, publish_rate_per_address=0, publish_rate_per_topic=0))]
+    #[pyo3(signature = (*, memory_bytes_max, chunk_bytes, dedup_keys_max, topics_max, seed, node_id, auto_create=true, delete_grace_s=86400, disk_lsn=None, is_volatile=false, is_in_memory=false, publish_rate_per_address=0, publish_rate_per_topic=0))]
     #[allow(clippy::too_many_arguments)] // keyword-only settings
     fn new(
         memory_bytes_max: usize,
@@ -72,6 +72,7 @@ impl Engine {
         delete_grace_s: u64,
         disk_lsn: Option<u64>,
         is_volatile: bool,
+        is_in_memory: bool,
         publish_rate_per_address: u64,
         publish_rate_per_topic: u64,
     ) -> PyResult<Self> {
@@ -89,6 +90,7 @@ impl Engine {
         };
         let mut edge = Edge::new(Log::new(setup, Arc::new(slots)));
         edge.log.storage.disk.is_volatile = is_volatile;
+        edge.log.storage.disk.is_in_memory = is_in_memory;
         edge.admission = Admission::new(publish_rate_per_address, publish_rate_per_topic);
         Ok(Self { state: Arc::new(EngineState::new(edge)), node_id: node_id.into() })
     }

@@ -169,7 +169,9 @@ fn discard(config: &Config, log: &Log) -> &'static str {
 }
 
 fn durability(config: &Config, log: &Log) -> &'static str {
-    config.level.map_or("default", |level| level.name(log.replication.copies(), log.storage.disk.is_volatile))
+    config
+        .level
+        .map_or("default", |level| level.name(log.replication.copies(), log.storage.disk.lacks_fsync()))
 }
 
 fn level(name: &str, offered: &[&str]) -> PyResult<Option<Level>> {

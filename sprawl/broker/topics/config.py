@@ -69,8 +69,14 @@ def check_topic_config(engine: Engine, name: str, config: Mapping[str, object]) 
     # With several replicas `disk` means `quorum-disk`, as for a single publish.
     is_disk = durability == "disk" and len(offered) > 1
     if durability != "default" and not is_disk and durability not in offered:
+        lacks_disk = str(durability).endswith("disk") and not offered[-1].endswith("disk")
+        cause = (
+            ". Its disk tier is off, or its data directory is on tmpfs and -assumeDurableDisk is not set"
+            if lacks_disk
+            else ""
+        )
         raise InvalidRequest(
-            f"durability {durability!r} is not available on this node; use {' or '.join(offered)}",
+            f"durability {durability!r} is not available on this node; use {' or '.join(offered)}{cause}",
             code="durability_unavailable",
             location="/durability",
             members={"offered": list(offered)},

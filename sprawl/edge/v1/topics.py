@@ -60,7 +60,8 @@ async def put(call: Call) -> Response:
         found = find_topic(call.engine, name)
     else:
         found = await put_topic(execution, operation, effects)
-    if requests_compaction(config) and tuple(call.engine.levels) == ("memory",):
+    is_memory_only = tuple(call.engine.levels) == ("memory",)
+    if requests_compaction(config) and is_memory_only and call.broker.disk_tier is None:
         call.warnings.append("compaction needs the disk tier: this node keeps replaced messages")
     if "replicas" in config:
         reason = "every topic has three replicas (one per storage node in a smaller cluster)"

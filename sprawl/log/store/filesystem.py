@@ -14,15 +14,15 @@ from typing import Final
 from sprawl import portable
 from sprawl.errors import DiskFailed, DiskFull, StartError
 
+MEMORY_TYPES: Final = ("tmpfs", "ramfs")
+NETWORK_TYPES: Final = ("nfs", "nfs4", "cifs", "smb3")
 # File system types that break the disk tier's guarantees, with the reason.
 _UNSAFE_TYPES: Final = {
-    "tmpfs": "keeps files in memory: writes acknowledged with disk durability are lost on reboot",
-    "ramfs": "keeps files in memory: writes acknowledged with disk durability are lost on reboot",
-    "nfs": "does not keep memory maps and locks coherent: the log can be corrupted",
-    "nfs4": "does not keep memory maps and locks coherent: the log can be corrupted",
-    "cifs": "does not keep memory maps and locks coherent: the log can be corrupted",
-    "smb3": "does not keep memory maps and locks coherent: the log can be corrupted",
-    "9p": "does not keep memory maps and locks coherent: the log can be corrupted",
+    **dict.fromkeys(MEMORY_TYPES, "keeps files in memory: all messages are lost on reboot"),
+    **dict.fromkeys(
+        (*NETWORK_TYPES, "9p"),
+        "does not keep memory maps and locks coherent: the log can be corrupted",
+    ),
     "fuse": "runs in user space: fsync may not reach the disk",
     "overlay": "is a container layer: the data is deleted with the container; mount a volume",
     "aufs": "is a container layer: the data is deleted with the container; mount a volume",

@@ -13,6 +13,7 @@ from sprawl import limits
 from sprawl.cluster.alone import is_alone
 from sprawl.errors import StartError
 from sprawl.node.data.directory import Directory
+from sprawl.node.data.file_system import is_in_memory
 from sprawl.node.node_clock import NodeClock
 from sprawl.node.wiring.context import NodeContext
 
@@ -55,6 +56,7 @@ def open_storage(
             publish_rate_per_topic=settings.publish_rate_per_topic,
             disk_lsn=disk_lsn,
             is_volatile=is_volatile,
+            **({"is_in_memory": True} if is_in_memory(settings) else {}),
         )
         # Recovery must already follow the level. A cluster later replaces it with its own.
         Replicas(engine).common_feature_level = directory.feature_level

@@ -21,6 +21,7 @@ import httpx
 import psutil
 
 from sprawl.limits import VOLUME_WARN_PERCENT
+from sprawl.log.store.filesystem import MEMORY_TYPES, file_system_of
 from sprawl.log.store.reader_table import TABLE_NAME
 from tests.support.nodes import fork_server
 from tests.support.nodes.fork_server import Forked
@@ -147,6 +148,8 @@ class NodeProcess:
         command += [f"-bindAddr={self.bind_address}", f"-bindPort={self.bind_port}"]
         command += [f"-diskStoragePath={self.directory}"]
         kept = {k: v for k, v in os.environ.items() if not k.startswith("SPRAWL_")}
+        if file_system_of(self.directory) in MEMORY_TYPES:
+            kept["SPRAWL_ASSUME_DURABLE_DISK"] = "true"
         kept |= self.settings
         kept |= {"SPRAWL_HEALTH_PORT": str(self._health_port), "PLANTED_BUG": self._planted}
         kept["PYTHONPATH"] = str(self.root)

@@ -82,7 +82,7 @@ impl Edge {
         response::header(
             out,
             "Sprawl-Durability",
-            reached.name(self.log.replication.copies(), self.log.storage.disk.is_volatile).as_bytes(),
+            reached.name(self.log.replication.copies(), self.log.storage.disk.lacks_fsync()).as_bytes(),
         );
         out.extend_from_slice(response::NO_PROXY_BUFFERING);
         response::begin_chunks(out);

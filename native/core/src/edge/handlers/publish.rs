@@ -31,7 +31,7 @@ pub struct Durability {
     reached: Level,
     /// The replication factor.
     copies: u8,
-    is_volatile: bool,
+    lacks_fsync: bool,
 }
 
 impl Durability {
@@ -39,7 +39,7 @@ impl Durability {
         response::header(
             out,
             "Sprawl-Durability",
-            self.reached.name(self.copies, self.is_volatile).as_bytes(),
+            self.reached.name(self.copies, self.lacks_fsync).as_bytes(),
         );
     }
 }
@@ -165,7 +165,7 @@ impl Edge {
             requested,
             reached,
             copies: self.log.replication.copies(),
-            is_volatile: self.log.storage.disk.is_volatile,
+            lacks_fsync: self.log.storage.disk.lacks_fsync(),
         }
     }
 
@@ -436,7 +436,7 @@ impl Edge {
         response::header(
             out,
             "Sprawl-Durability",
-            reached.name(self.log.replication.copies(), self.log.storage.disk.is_volatile).as_bytes(),
+            reached.name(self.log.replication.copies(), self.log.storage.disk.lacks_fsync()).as_bytes(),
         );
         let mark = response::begin_body(out);
         for line in split_lines(body) {
@@ -659,7 +659,8 @@ impl Edge {
         if durability.copies > 1 {
             write_copies(durability, out);
         } else {
-            let text: &[u8] = match (durability.requested, durability.reached) {
+            let requested = if durability.lacks_fsync { Level::Memory } else { durability.requested };
+            let text: &[u8] = match (requested, durability.reached) {
                 (Level::Disk | Level::Quorum, Level::Disk) => {
                     b"\",\"durability\":{\"asked\":\"disk\",\"reached\":\"disk\",\"replicas\":1,\"fsynced\":1}"
                 }
@@ -729,19 +730,19 @@ pub(super) fn item_record<'a>(item: &'a Item<'_>, headers: &'a [(&'a [u8], &'a [
 
 /// Appends the `durability` field of a receipt for a replicated slot.
 fn write_copies(durability: Durability, out: &mut Vec<u8>) {
-    let Durability { requested, reached, copies, is_volatile } = durability;
+    let Durability { requested, reached, copies, lacks_fsync } = durability;
     // Only a majority is known to have the message at this point.
     let majority = copies / 2 + 1;
     let (replicas, fsynced) = match reached {
         Level::Memory => (1, 0),
         Level::Quorum => (majority, 0),
-        Level::Disk if is_volatile => (majority, 0),
+        Level::Disk if lacks_fsync => (majority, 0),
         Level::Disk => (majority, majority),
     };
     out.extend_from_slice(b"\",\"durability\":{\"asked\":\"");
-    out.extend_from_slice(requested.name(copies, is_volatile).as_bytes());
+    out.extend_from_slice(requested.name(copies, lacks_fsync).as_bytes());
     out.extend_from_slice(b"\",\"reached\":\"");
-    out.extend_from_slice(reached.name(copies, is_volatile).as_bytes());
+    out.extend_from_slice(reached.name(copies, lacks_fsync).as_bytes());
     out.extend_from_slice(b"\",\"replicas\":");
     write_number(out, u64::from(replicas));
     out.extend_from_slice(b",\"fsynced\":");

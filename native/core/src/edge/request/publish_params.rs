@@ -59,6 +59,9 @@ fn integer(name: &str, value: &[u8], max: u64) -> Result<u64, Problem> {
         .ok_or_else(|| invalid(name, value, &format!("a whole number of at most {max}")))
 }
 
+const NO_DISK_CAUSE: &str =
+    ". Its disk tier is off, or its data directory is on tmpfs and -assumeDurableDisk is not set";
+
 /// Parses a durability level. `None` means the topic's default.
 ///
 /// # Errors
@@ -74,9 +77,11 @@ pub fn level(requested: &[u8], offered: &[&str]) -> Result<Option<Level>, Proble
         b"quorum" if offered.contains(&"quorum") => Ok(Some(quorum)),
         b"quorum-disk" if offered.contains(&"quorum-disk") => Ok(Some(Level::Disk)),
         b"disk" | b"quorum" | b"quorum-disk" | b"cloud" => {
+            let cause = if !has_disk && requested.ends_with(b"disk") { NO_DISK_CAUSE } else { "" };
             let requested = String::from_utf8_lossy(requested);
             let offered = offered.join(", ");
-            let detail = format!("durability {requested} is not offered by this node, it offers: {offered}");
+            let detail =
+                format!("durability {requested} is not offered by this node, it offers: {offered}{cause}");
             Err(Problem::new(Code::DurabilityUnavailable, detail))
         }
         _ => Err(invalid("Sprawl-Durability", requested, "default, memory, disk, quorum or quorum-disk")),

@@ -33,12 +33,12 @@ impl Level {
     }
 
     /// Returns the name of the guarantee that this level provides with `copies` replicas.
-    /// `is_volatile` means that they never fsync.
+    /// `lacks_fsync` means that their writes do not reach a disk.
     #[must_use]
-    pub const fn name(self, copies: u8, is_volatile: bool) -> &'static str {
+    pub const fn name(self, copies: u8, lacks_fsync: bool) -> &'static str {
         match self {
-            Self::Disk if is_volatile && copies > 1 => "quorum",
-            Self::Disk if is_volatile => "memory",
+            Self::Disk if lacks_fsync && copies > 1 => "quorum",
+            Self::Disk if lacks_fsync => "memory",
             Self::Disk if copies > 1 => "quorum-disk",
             _ => self.as_str(),
         }

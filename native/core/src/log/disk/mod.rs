@@ -202,11 +202,20 @@ pub struct DiskTier {
     /// Whether the log is written without fsync. It then survives a process crash but not a machine
     /// failure.
     pub is_volatile: bool,
+    /// Whether the log's file system keeps its files in memory, as tmpfs does. This changes the
+    /// durability that the node offers and reports, but not how it writes.
+    pub is_in_memory: bool,
 }
 
 impl DiskTier {
     pub(super) fn new(first_lsn: Option<u64>) -> Self {
-        Self { commits: first_lsn.map(CommitProgress::new), is_volatile: false }
+        Self { commits: first_lsn.map(CommitProgress::new), is_volatile: false, is_in_memory: false }
+    }
+
+    /// Whether a power loss can remove what the log has committed.
+    #[must_use]
+    pub fn lacks_fsync(&self) -> bool {
+        self.is_volatile || self.is_in_memory
     }
 
     /// Whether the node has a disk tier.

@@ -41,8 +41,8 @@ impl Storage {
     pub fn levels(&self, replication: &Replication) -> &'static [&'static str] {
         match (self.disk.has_disk(), replication.copies()) {
             (false, _) => &["memory"],
-            (true, 1) if self.disk.is_volatile => &["memory"],
-            (true, _) if self.disk.is_volatile => &["memory", "quorum"],
+            (true, 1) if self.disk.lacks_fsync() => &["memory"],
+            (true, _) if self.disk.lacks_fsync() => &["memory", "quorum"],
             (true, 1) => &["memory", "disk"],
             (true, _) => &["memory", "quorum", "quorum-disk"],
         }
