@@ -92,7 +92,7 @@ def hide_entries(page: bytes, ranges: Ranges) -> bytes:
     return b"".join(parts)
 
 
-def _decode_ranges(record: bytes) -> Ranges:
+def _decode_ranges(record: bytes | memoryview) -> Ranges:
     bounds = list(accumulate(msgpack.decode(zlib.decompress(record), type=list[int])))
     return list(zip(bounds[::2], bounds[1::2], strict=True))
 
