@@ -56,7 +56,7 @@ def open_storage(
             publish_rate_per_topic=settings.publish_rate_per_topic,
             disk_lsn=disk_lsn,
             is_volatile=is_volatile,
-            **({"is_in_memory": True} if is_in_memory(settings) else {}),
+            is_in_memory=is_in_memory(settings),
         )
         # Recovery must already follow the level. A cluster later replaces it with its own.
         Replicas(engine).common_feature_level = directory.feature_level
