@@ -197,7 +197,7 @@ class DurableQueues:
             "from_": "earliest",
             "dead_letter": dead,
         }
-        retention = dict.fromkeys(topics, _RETENTION) | {dead: {}}
+        retention: dict[str, dict[str, int]] = dict.fromkeys(topics, _RETENTION) | {dead: {}}
         source = Source(topics[0], topics, options, retention, priority=step)
         if step:
             source.templates = dict(zip(topics, self._source(queue, 0).topics, strict=True))

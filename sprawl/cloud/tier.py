@@ -27,7 +27,6 @@ from sprawl.cloud.plan import planner as plan
 from sprawl.cloud.plan.interfaces import LocalLog, Membership
 from sprawl.cloud.plan.planner import UploadPlanner
 from sprawl.cloud.pressure.throttle import PublishThrottle
-from sprawl.cloud.read.hidden_rows import load_hidden_ranges
 from sprawl.cloud.read.missing_segments import MissingSegments
 from sprawl.cloud.read.reader import CloudReader
 from sprawl.cloud.stats import (
@@ -37,6 +36,7 @@ from sprawl.cloud.stats import (
     describe_blocked_uploads,
 )
 from sprawl.cloud.store.client import RemoteStore
+from sprawl.cloud.store.hidden_rows import load_hidden_ranges
 from sprawl.cloud.store.location import StoreLocation
 from sprawl.cloud.upload.flushes import Flushes
 from sprawl.cloud.wiring.audit import Audit

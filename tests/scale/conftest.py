@@ -16,7 +16,7 @@ from sprawl.clock import SystemClock
 from sprawl.cloud.commit.inventory import _encode_list
 from sprawl.cloud.commit.live_topics import _encode_live_topics
 from sprawl.cloud.commit.metadata import BucketMetadata, encode_metadata
-from sprawl.cloud.read.hidden_rows import hidden_states
+from sprawl.cloud.store.hidden_rows import hidden_states
 from sprawl.cloud.store.layout import (
     INVENTORY_PREFIX,
     LIVE_TOPICS_KEY,

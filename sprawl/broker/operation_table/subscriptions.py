@@ -109,7 +109,14 @@ async def _with_unconsumed_topics(
     known = set() if stored is None else set(stored.topics)
     added = [one for one in config.topics if one not in known and not is_pattern(one)]
     missing = tuple(one for one in added if broker.engine.topic_id_and_partitions(one) is None)
-    if unconsumed := await find_unconsumed_topics(broker, added):
+    unconsumed = await find_unconsumed_topics(
+        added,
+        engine=broker.engine,
+        partitions=broker.partitions,
+        claims=broker.claims,
+        now_ns=broker.view.now_ns(),
+    )
+    if unconsumed:
         config = replace(config, start="earliest", is_default_start=True)
     return _Validated(config, unconsumed, missing)
 

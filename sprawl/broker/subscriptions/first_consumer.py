@@ -8,32 +8,40 @@ from collections.abc import Iterable
 from typing import Final
 
 from sprawl.broker.claims.model import PartitionClaims
-from sprawl.broker.engine import TopicInfo
+from sprawl.broker.claims.service import Claims
+from sprawl.broker.engine import Engine, TopicInfo
 from sprawl.broker.pacing import paced
-from sprawl.broker.services import BrokerServices
 from sprawl.broker.topics.stats import current_topic, partition_keys
 from sprawl.clock import SECOND_NS
+from sprawl.cluster.reads.partitions import Partitions
 from sprawl.errors import Conflict
 
 _RECENT_NS: Final = 3_600 * SECOND_NS
 
 
-async def find_unconsumed_topics(broker: BrokerServices, names: Iterable[str]) -> frozenset[str]:
+async def find_unconsumed_topics(
+    names: Iterable[str],
+    *,
+    engine: Engine,
+    partitions: Partitions | None,
+    claims: Claims,
+    now_ns: int,
+) -> frozenset[str]:
     """Return the named topics that have messages, but no subscription or consumer group.
 
     The request must be authorized. Raises Conflict if such a topic has a message that is older than
     an hour, and Unavailable if one of its partitions has no leader.
     """
-    engine, found = broker.engine, set()
+    found = set()
     async for name in paced(names):
-        if broker.claims.has_subscriptions(name) or engine.has_acknowledged_topic(name):
+        if claims.has_subscriptions(name) or engine.has_acknowledged_topic(name):
             continue
-        if (topic := await current_topic(engine, broker.partitions, name)) is None:
+        if (topic := await current_topic(engine, partitions, name)) is None:
             continue
         times = [ns for one in topic["partitions"] if (ns := one["oldest_ns"]) is not None]
-        if not times or await _has_groups(broker, topic):
+        if not times or await _has_groups(claims, topic):
             continue
-        if min(times) < broker.view.now_ns() - _RECENT_NS:
+        if min(times) < now_ns - _RECENT_NS:
             raise Conflict(
                 f"topic {name} has no consumer yet, and has messages that are older than an hour; "
                 "set from to earliest to receive them, or to latest to skip them",
@@ -44,8 +52,8 @@ async def find_unconsumed_topics(broker: BrokerServices, names: Iterable[str]) -
     return frozenset(found)
 
 
-async def _has_groups(broker: BrokerServices, topic: TopicInfo) -> bool:
+async def _has_groups(claims: Claims, topic: TopicInfo) -> bool:
     """Return True if a group consumes the topic. An unreachable coordinator counts as having none."""
     keys = partition_keys(topic["topic_id"], len(topic["partitions"]))
-    found = await broker.claims.with_groups([PartitionClaims(key, 0, 0, []) for key in keys])
+    found = await claims.with_groups([PartitionClaims(key, 0, 0, []) for key in keys])
     return any(one.claims for one in found)

@@ -16,7 +16,6 @@ import msgspec
 
 from sprawl._native import Page
 from sprawl.cloud.read.chunks import Chunk, plan_chunk
-from sprawl.cloud.read.hidden_rows import Ranges
 from sprawl.cloud.read.messages import (
     ByteRange,
     DownloadCounts,
@@ -26,6 +25,7 @@ from sprawl.cloud.read.messages import (
 )
 from sprawl.cloud.read.prefetch import Prefetcher
 from sprawl.cloud.store.client import RemoteStore
+from sprawl.cloud.store.hidden_rows import Ranges
 from sprawl.cloud.store.prefix import Prefix
 from sprawl.decoding import prepared
 from sprawl.errors import (

@@ -13,7 +13,6 @@ from msgspec.structs import asdict
 
 from sprawl._native import SegmentManifest
 from sprawl.clock import SystemClock
-from sprawl.cloud.read.hidden_rows import hide_entries
 from sprawl.cloud.read.messages import (
     ByteRange,
     DownloadCounts,
@@ -22,6 +21,7 @@ from sprawl.cloud.read.messages import (
     PrefetchRequest,
 )
 from sprawl.cloud.read.range_cache import Fetch, RangeCache
+from sprawl.cloud.store.hidden_rows import hide_entries
 from sprawl.cloud.store.layout import trash_key
 from sprawl.cloud.store.objects import Deadline, Store
 from sprawl.cloud.store.worker import ObjectHandlers, deadline_of

@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 from itertools import chain
 from typing import Literal, NamedTuple
 
-from sprawl.cloud.read.hidden_rows import contains_offset, hidden_states
+from sprawl.cloud.store.hidden_rows import contains_offset, hidden_states
 from sprawl.cloud.store.transaction_index import (
     INDEX_LIFETIME_NS,
     BuildTransactions,
