@@ -13,6 +13,10 @@ BASE_FEATURE_LEVEL: Final = 12
 """The level that the code assumes. An older directory is raised to it when it is opened."""
 BASE_RELEASE: Final = "0.6.0"
 """The release that introduced the base level. No earlier one can share a cluster with this version."""
+IMPLIED_LEVEL: Final = 11
+"""The level of a directory, backup or bucket that records none."""
+HOLDS_LEVEL: Final = 12
+"""The first level that records retention holds. It describes stored data, so it never changes."""
 
 
 class Feature(IntEnum):

@@ -1,6 +1,6 @@
-"""Record the feature level of a backup's data, which a restored directory keeps.
+"""Record the feature levels of a backup's data, which a restored directory keeps.
 
-It is a state record, because every version of ``sprawlctl`` copies those from the node,
+They are state records, because every version of ``sprawlctl`` copies those from the node,
 whereas it drops the manifest fields that it does not know.
 """
 
@@ -10,7 +10,7 @@ from typing import Final
 from sprawl.backup.archive import LMDB_FORMAT, STATES_FILE, Manifest
 from sprawl.backup.state_files import read_states
 from sprawl.errors import ObjectDamaged
-from sprawl.features import BASE_FEATURE_LEVEL, SUPPORTED_FEATURE_LEVEL
+from sprawl.features import BASE_FEATURE_LEVEL, IMPLIED_LEVEL, SUPPORTED_FEATURE_LEVEL
 
 LEVEL_STATE: Final = b"slot:FL"
 """The level in decimal. The restore of 0.5.0 decodes every ``slot:`` record, and fails on this one.
@@ -18,12 +18,12 @@ LEVEL_STATE: Final = b"slot:FL"
 It therefore cannot restore newer data even from a backup that it created itself.
 """
 CREATED_LEVEL_STATE: Final = b"slot:CL"
-"""Makes a node of 0.6.0 that is restored from the backup keep the strict defaults."""
+"""The level at which the cluster was created, in decimal."""
 
 
-def level_states(level: int) -> dict[bytes, bytes]:
-    """Return the records that label a backup with the level of a leader's data directory."""
-    return {LEVEL_STATE: b"%d" % level, CREATED_LEVEL_STATE: b"%d" % BASE_FEATURE_LEVEL}
+def level_states(level: int, created_level: int) -> dict[bytes, bytes]:
+    """Return the records that label a backup with the levels of a leader's data directory."""
+    return {LEVEL_STATE: b"%d" % level, CREATED_LEVEL_STATE: b"%d" % created_level}
 
 
 def read_level(backup: Path, manifest: Manifest) -> int:
@@ -31,17 +31,26 @@ def read_level(backup: Path, manifest: Manifest) -> int:
 
     Backups from before level 12 have no record. Raises ObjectDamaged if the level is not supported.
     """
+    return max(_read_state(backup, manifest, LEVEL_STATE), BASE_FEATURE_LEVEL)
+
+
+def read_created_level(backup: Path, manifest: Manifest) -> int:
+    """Return the level at which a backup's cluster was created. Raises ObjectDamaged."""
+    return _read_state(backup, manifest, CREATED_LEVEL_STATE)
+
+
+def _read_state(backup: Path, manifest: Manifest, state: bytes) -> int:
     if manifest.format == LMDB_FORMAT:
-        return BASE_FEATURE_LEVEL
+        return IMPLIED_LEVEL
     try:
         states = read_states(backup / STATES_FILE)
-        value = next((value for name, value in states if name == LEVEL_STATE), None)
+        value = next((value for name, value in states if name == state), None)
     except OSError as error:
         raise ObjectDamaged(
             f"backup {backup} is corrupt: {STATES_FILE}: {error.strerror}"
         ) from error
     if value is None:
-        return BASE_FEATURE_LEVEL
+        return IMPLIED_LEVEL
     if not value.isdigit():
         raise ObjectDamaged(f"backup {backup} is corrupt: its feature level is {value[:16]!r}")
     if int(value) > SUPPORTED_FEATURE_LEVEL:
@@ -49,4 +58,4 @@ def read_level(backup: Path, manifest: Manifest) -> int:
             f"backup {backup} is too new for this sprawlctl, which supports feature level "
             f"{SUPPORTED_FEATURE_LEVEL}; use sprawlctl {manifest.origin.version} or later"
         )
-    return max(int(value), BASE_FEATURE_LEVEL)
+    return int(value)

@@ -13,7 +13,7 @@ from sprawl.backup.protocol import BackupRequest, BatchPage, LedSlots, RelayedRe
 from sprawl.backup.slot_export import SlotExport
 from sprawl.decoding import prepared
 from sprawl.errors import Conflict, InvalidRequest, LinkBroken, NotFound, Unavailable
-from sprawl.features import SUPPORTED_FEATURE_LEVEL
+from sprawl.features import IMPLIED_LEVEL, SUPPORTED_FEATURE_LEVEL
 from sprawl.limits import SNAPSHOT_HOLD_S
 from sprawl.log.catalogue.locator import PartitionLocator
 from sprawl.log.checkpoint.node_time import time_state
@@ -42,8 +42,8 @@ class LeaderSession:
     """Runs one backup at a time.
 
     ``pause_commits`` blocks the commits of uploads to the bucket. ``has_peers`` returns whether the
-    cluster has other members. The broker sets ``commit_gate``, and the node sets ``feature_level``
-    to return the level of its data directory.
+    cluster has other members. The broker sets ``commit_gate``, and the node sets ``levels``
+    to return the ``feature_level`` and the ``created_level`` of its data directory.
     """
 
     def __init__(
@@ -54,7 +54,10 @@ class LeaderSession:
         has_peers: Callable[[], bool] = lambda: True,
     ) -> None:
         self.commit_gate: CommitGate | None = None
-        self.feature_level: Callable[[], int] = lambda: SUPPORTED_FEATURE_LEVEL
+        self.levels: Callable[[], tuple[int, int]] = lambda: (
+            SUPPORTED_FEATURE_LEVEL,
+            IMPLIED_LEVEL,
+        )
         # The gate, if this session has closed it and not yet resumed commits.
         self._closed_gate: CommitGate | None = None
         self._has_peers: Final = has_peers
@@ -144,7 +147,7 @@ class LeaderSession:
         disk, slots = self._disk, self._engine.led_slots()
         await disk.sealer.seal_until_now()
         self._export = await disk.pool.run(
-            partial(SlotExport, disk, self._engine, slots, self.feature_level)
+            partial(SlotExport, disk, self._engine, slots, self.levels)
         )
         self._slots, self._unreported_losses = slots, self._known_losses()
         return LedSlots(

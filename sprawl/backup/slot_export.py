@@ -73,7 +73,11 @@ class SlotExport:
     _batch_reader: BatchReader
 
     def __init__(
-        self, disk: DiskTier, engine: Engine, slots: Sequence[int], feature_level: Callable[[], int]
+        self,
+        disk: DiskTier,
+        engine: Engine,
+        slots: Sequence[int],
+        levels: Callable[[], tuple[int, int]],
     ) -> None:
         self.comparison = RangeComparison(disk, ())
         self._starts = StartOffsets.from_dict({})
@@ -82,7 +86,7 @@ class SlotExport:
         self._windows: Final = disk.windows
         self._has_cloud: Final = disk.catalogue is not None
         self._engine: Final = engine
-        self._feature_level: Final = feature_level
+        self._levels: Final = levels
         self._snapshots: Final = SlotSnapshots(engine)
         self._locator: Final = PartitionLocator(engine, None)
         self._slots: Final = frozenset(slots)
@@ -284,7 +288,7 @@ class SlotExport:
             yield from self._cloud_index(slot, -1, watermark)
         yield from self._key_indexes()
         # The level is read last, so it covers a finalization during the backup.
-        yield from level_states(self._feature_level()).items()
+        yield from level_states(*self._levels()).items()
 
     def _states_after_deletion(self) -> Iterator[_State]:
         if not all(map(self._engine.is_known, self._topic_ids)):
@@ -295,7 +299,7 @@ class SlotExport:
             yield from self._cloud_index(slot, self._watermarks.get(slot, -1), watermark)
         yield from self._topic_states()
         yield from self._key_indexes()
-        yield from level_states(self._feature_level()).items()
+        yield from level_states(*self._levels()).items()
 
     def _topic_states(self) -> Iterator[_State]:
         """Yield the topic records, the log start offsets, and the offsets skipped after crashes."""

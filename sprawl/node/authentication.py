@@ -37,11 +37,12 @@ _log: Final = logging.getLogger("sprawl.auth")
 
 
 def check_authentication(settings: Settings) -> None:
-    """Raise SettingsError if the auth file or the JWT settings are unusable."""
+    """Raise SettingsError if the auth file, the principal mapping or the JWT settings are unusable."""
     if settings.auth_file and settings.disable_authentication:
         raise SettingsError("-disableAuthentication contradicts -authFile; remove one of them")
     if settings.auth_file:
         read_rules(Path(settings.auth_file))
+        _principal_mapping(settings)
     if not (settings.jwt_issuer or settings.jwt_audience or settings.jwt_jwks):
         return
     if not (settings.jwt_issuer and settings.jwt_audience and settings.auth_file):

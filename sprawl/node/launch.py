@@ -1,7 +1,7 @@
 """Acquire a node's resources and run it.
 
 The order is: validate settings, configure logging, bind ports, look for old peers, inspect the data
-directory, check the object store, lock the directory and raise its level, build the components.
+directory, check the object store, lock and check the directory, raise its level, build the components.
 Warnings are deferred so that a failed start prints only its SettingsError or StartError.
 """
 
@@ -34,6 +34,7 @@ from sprawl.node.data.restored import (
     restrict_settings,
     restriction_warnings,
 )
+from sprawl.node.data.tier_change import require_same_tier
 from sprawl.node.data.unused_data import reject_unused_data
 from sprawl.node.network.peer_settings import (
     check_bootstrap_expect,
@@ -167,13 +168,15 @@ async def run_node(
         directory = stack.enter_context(_open_directory(settings))
         require_all_processes(directory.path, directory.identity.node_id, settings.processes)
         check_last_boot(settings, directory)
-        directory.raise_to_base_level()
+        require_same_tier(directory, has_disk=settings.has_disk)
         has_seeds = bool(directory.seeds(settings.seeds))
-        convert_caller_marker(directory.path, has_seeds=has_seeds)
         if not has_seeds and (expected := read_expectation(directory.path)):
             raise expected_member_error(directory.path, expected)
         if settings.audit_file:
             stack.enter_context(open_audit_file(settings.audit_file, clock))
+        # Older releases reject the directory from here on, so add new checks above.
+        directory.raise_to_base_level()
+        convert_caller_marker(directory.path, has_seeds=has_seeds)
         place = file_system_warning(directory.path) if settings.has_disk else ""
         warnings = (
             *ports.warnings,

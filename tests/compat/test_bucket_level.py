@@ -3,11 +3,12 @@
 import json
 import shutil
 from contextlib import closing
+from dataclasses import replace
 
 import pytest
 
 from sprawl.features import BASE_FEATURE_LEVEL, SUPPORTED_FEATURE_LEVEL
-from sprawl.node.data.identity import read_identity
+from sprawl.node.data.identity import read_identity, write_identity
 from tests.cluster.backup_workload import bucket_options
 from tests.compat.cases import CASES, read
 from tests.compat.deployment import start, unpack
@@ -89,7 +90,8 @@ def test_an_old_bucket_is_marked_by_the_takeover(nodes, objects, tmp_path, case_
         *target(node),
         *bucket_options(objects),
     )
-    assert read_identity(node.directory).feature_level == BASE_FEATURE_LEVEL
+    identity = read_identity(node.directory)
+    assert (identity.feature_level, identity.created_level) == (BASE_FEATURE_LEVEL, 11)
     assert marker(objects) == original
     node.start()
     until(lambda: marker(objects)["history"] != original["history"], "the node takes over")
@@ -128,10 +130,18 @@ def test_an_old_backup_is_restored_at_the_base_level(nodes, tmp_path, case_id):
     )
     level = read_identity(node.directory).feature_level
     assert level == marker(other)[FIELD] == BASE_FEATURE_LEVEL
+    assert read_identity(node.directory).created_level == 11
 
 
-def test_restores_keep_the_level(nodes, objects, tmp_path):
+@pytest.mark.parametrize("created_level", [11, SUPPORTED_FEATURE_LEVEL])
+def test_restores_keep_the_levels(nodes, objects, tmp_path, created_level):
     first = start_and_upload(nodes, objects)
+    assert first.stop() == 0
+    stored = read_identity(first.directory)
+    write_identity(first.directory, replace(stored, created_level=created_level))
+    first.start()
+    store(first, "orders", "shipped")
+    move_to("cloud", first, "orders")
     create_backup(first, tmp_path / "backup")
     assert first.stop() == 0
     from_bucket, from_backup, other = nodes.make("a"), nodes.make("b"), tmp_path / "other"
@@ -154,6 +164,8 @@ def test_restores_keep_the_level(nodes, objects, tmp_path):
     for node, bucket in ((from_bucket, objects), (from_backup, other)):
         level = read_identity(node.directory).feature_level
         assert level == marker(bucket)[FIELD] == SUPPORTED_FEATURE_LEVEL
+        identity = read_identity(node.directory)
+        assert (identity.created_level, identity.holds_since_ns) == (created_level, None)
 
 
 @pytest.mark.needs("duckdb")

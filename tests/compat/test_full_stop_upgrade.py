@@ -5,8 +5,12 @@ import signal
 
 import pytest
 
+from sprawl.clock import SystemClock
+from sprawl.cluster.expected_member import Expectation, record_expectation
 from sprawl.features import BASE_FEATURE_LEVEL
 from sprawl.node.data.identity import read_identity
+from sprawl.security.auth_file import create_token
+from sprawl.security.principal import Principal
 from tests.compat.builds import with_release
 from tests.compat.old_logs import file_contents
 from tests.compat.versions import (
@@ -32,6 +36,7 @@ pytestmark = [
 ]
 
 _ADVICE = r"finalize with `sprawlctl cluster upgrade`, or take a backup, stop all nodes"
+_UNCHANGED = "This node has not changed its data"
 _NOT_FINALIZED = f"runs version {PREVIOUS} or earlier, and the cluster is not finalized"
 
 
@@ -63,12 +68,14 @@ def test_a_node_that_finds_an_old_peer_exits_and_changes_nothing(release, nodes,
     with pytest.raises(StartFailed, match=_ADVICE) as failure:
         first.start()
     assert failure.value.status == 1
+    assert _UNCHANGED in str(failure.value)
     assert file_contents(first.directory) == before
 
     empty = nodes.make("empty", second)
     empty.root = CURRENT
-    with pytest.raises(StartFailed, match=_ADVICE):
+    with pytest.raises(StartFailed, match=_ADVICE) as failure:
         empty.start()
+    assert _UNCHANGED not in str(failure.value)
     assert len(ask(second, "/v1/cluster")["members"]) == 3
 
     # Follow the first piece of advice, with the new tool.
@@ -81,6 +88,29 @@ def test_a_node_that_finds_an_old_peer_exits_and_changes_nothing(release, nodes,
     assert payloads(first, "t") == ["old"]
     assert _NOT_FINALIZED not in first.log.read_text()
     assert_understood(cluster)
+
+
+def test_a_failed_check_leaves_the_directory_at_its_level(nodes, cluster, tmp_path):
+    first = cluster[0]
+    nodes.close()
+    settings, first.root = dict(first.settings), CURRENT
+    create_token(auth_file := tmp_path / "auth", Principal("admin", admin=True))
+    mapping = {"SPRAWL_AUTH_FILE": str(auth_file), "SPRAWL_TLS_PRINCIPAL_MAPPING_RULES": "wrong"}
+    for changed, error in (
+        ({"SPRAWL_AUDIT_FILE": str(tmp_path / "missing/audit")}, "cannot write"),
+        ({"SPRAWL_STORAGE_DISK_ENABLED": "false"}, "last ran with a disk tier"),
+        (mapping, "SPRAWL_TLS_PRINCIPAL_MAPPING_RULES"),
+    ):
+        first.settings = settings | changed
+        with pytest.raises(StartFailed, match=error):
+            first.start()
+        assert read_identity(first.directory).feature_level == 11
+
+    first.settings = settings
+    record_expectation(first.directory, Expectation("127.0.0.1:1"))
+    with pytest.raises(StartFailed, match="expects this node"):
+        first.start()
+    assert read_identity(first.directory).feature_level == 11
 
 
 def test_a_node_that_an_interrupted_finalization_raised_exits_too(nodes):
@@ -97,8 +127,9 @@ def test_a_node_that_an_interrupted_finalization_raised_exits_too(nodes):
     assert first.stop() == 0
     assert read_identity(first.directory).feature_level == BASE_FEATURE_LEVEL
     before, first.root, first.program = file_contents(first.directory), CURRENT, "sprawl"
-    with pytest.raises(StartFailed, match=_ADVICE):
+    with pytest.raises(StartFailed, match=_ADVICE) as failure:
         first.start()
+    assert _UNCHANGED not in str(failure.value)
     assert file_contents(first.directory) == before
 
     # Follow the second piece of advice.
@@ -138,13 +169,19 @@ def test_an_old_node_that_was_left_running_gets_no_link(nodes, cluster):
     assert described["upgrade"] == "in_progress"
     assert [member["feature_level"] for member in described["members"]] == [12, 12, 11]
 
+    # The old node could still have appended messages without retention holds.
+    assert [read_identity(node.directory).holds_since_ns for node in upgraded] == [None, None]
+
     forgotten.kill()
+    stopped_ns = SystemClock().now_ns()
     assert not any(b"after the upgrade" in one for one in _contents(forgotten.directory))
     forgotten.root = CURRENT
     forgotten.start()
     until_healthy(cluster)
     until_level(cluster, BASE_FEATURE_LEVEL)
     assert payloads(forgotten, "t") == ["old", "written after the upgrade"]
+    for node in cluster:
+        until(lambda node=node: (read_identity(node.directory).holds_since_ns or 0) > stopped_ns)
     assert_understood(cluster)
 
 

@@ -5,8 +5,8 @@ read yet. See "Delay holds" in ``docs/design/delivery.md``.
 """
 
 import asyncio
-from contextlib import suppress
-from typing import Final
+import logging
+from typing import Final, NamedTuple
 
 from sprawl import jobs
 from sprawl.broker.claims.service import Claims
@@ -20,6 +20,16 @@ from sprawl.native_types import ReadRequest
 _INTERVAL_S: Final = 1.0
 # The steps of a partition in one round. They double from 1, so little is read that a limit keeps.
 _STEPS_MAX: Final = 1_024
+_BACKOFF_S_MAX: Final = 60.0
+
+_log: Final = logging.getLogger("sprawl.broker")
+
+
+class _Backoff(NamedTuple):
+    """The delay after a partition's last failed read, and the event loop time at which it ends."""
+
+    delay_s: float
+    until_s: float
 
 
 class HoldBackfill:
@@ -30,16 +40,45 @@ class HoldBackfill:
         self._claims: Final = claims
         self._disk_waits: Final = disk
         self._step_counts: Final[dict[Partition, int]] = {}
+        self._backoffs: dict[Partition, _Backoff] = {}
 
     async def run(self) -> None:
         """Serve the partitions whose limits wait about once a second, until cancelled."""
         await jobs.every("broker.hold-backfill", _INTERVAL_S, self._run_round)
 
     async def _run_round(self) -> None:
+        now_s = asyncio.get_running_loop().time()
         async for partition in paced(self._engine.partitions_to_backfill()):
-            # The disk or the bucket reports its own failure, and the other partitions can continue.
-            with suppress(Unavailable):
+            if (backoff := self._backoffs.get(partition)) and now_s < backoff.until_s:
+                continue
+            try:
                 await self._advance(partition)
+            except Unavailable as error:
+                self._back_off(partition, error)
+            else:
+                self._backoffs.pop(partition, None)
+        # A retry that is long overdue belongs to a partition whose limit no longer waits here.
+        self._backoffs = {
+            partition: backoff
+            for partition, backoff in self._backoffs.items()
+            if now_s < backoff.until_s + _BACKOFF_S_MAX
+        }
+
+    def _back_off(self, partition: Partition, error: Unavailable) -> None:
+        """Delay the next read of a partition, and log the first of its consecutive failures."""
+        if (last := self._backoffs.get(partition)) is None:
+            topic_id, number = partition
+            for _, name, _ in self._engine.topics_for_segment([topic_id]):
+                _log.warning(
+                    "retention of topic %s partition %d is blocked, because its oldest messages "
+                    "must be checked for delayed jobs and cannot be read: %s. Check the disk and "
+                    "the bucket, and restore any archived objects",
+                    name,
+                    number,
+                    error.detail,
+                )
+        delay_s = min(2 * (last.delay_s if last else _INTERVAL_S), _BACKOFF_S_MAX)
+        self._backoffs[partition] = _Backoff(delay_s, asyncio.get_running_loop().time() + delay_s)
 
     async def _advance(self, partition: Partition) -> None:
         count, page = self._step_counts.pop(partition, 1), None

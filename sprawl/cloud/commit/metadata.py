@@ -14,7 +14,7 @@ from sprawl.cloud.store.compatibility import require_known_fields, require_known
 from sprawl.cloud.store.layout import METADATA_KEY
 from sprawl.decoding import prepared
 from sprawl.errors import ObjectDamaged
-from sprawl.features import BASE_FEATURE_LEVEL
+from sprawl.features import IMPLIED_LEVEL
 from sprawl.limits import OBJECT_BYTES_MAX
 
 _VERSION: Final = 1
@@ -47,8 +47,8 @@ class BucketMetadata(msgspec.Struct, frozen=True):
     """Slot, topic id, partition and hidden offsets of each partition that has any."""
     recovery_point_ns: int | msgspec.UnsetType = msgspec.UNSET
     """Every message from before this time is uploaded. Absent if unknown, or before level 12."""
-    created_level: int = BASE_FEATURE_LEVEL
-    """Makes a node of 0.6.0 that is restored from the bucket keep the strict defaults."""
+    created_level: int = IMPLIED_LEVEL
+    """The feature level at which the cluster was created."""
 
 
 def encode_metadata(metadata: BucketMetadata) -> bytes:

@@ -52,6 +52,7 @@ class MetadataWriter:
         epoch: Callable[[], int | None],
         upload: Callable[[BucketMetadata, int], Awaitable[None]],
         broker_ids: Callable[[], dict[str, int]],
+        created_level: Callable[[], int],
     ) -> None:
         self._engine = log.engine
         self._log_store = log.store
@@ -60,6 +61,7 @@ class MetadataWriter:
         self._coordinator_epoch = epoch
         self._upload = upload
         self._broker_ids = broker_ids
+        self._created_level = created_level
         self._lock = asyncio.Lock()
         self._flush_lock = asyncio.Lock()
         self._flushes_count = 0
@@ -219,6 +221,7 @@ class MetadataWriter:
                 broker_ids=broker_ids,
                 mirror_gaps=state.mirror_gaps,
                 recovery_point_ns=recovery_point_ns or msgspec.UNSET,
+                created_level=self._created_level(),
             )
             await self._upload(metadata, epoch)
             self._uploaded_digest, self._has_uploaded = digest, True

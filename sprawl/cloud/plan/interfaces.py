@@ -7,7 +7,7 @@ from typing import Protocol
 
 from sprawl._native import Engine
 from sprawl.cloud.plan.permits import Epochs, Sequences
-from sprawl.features import SUPPORTED_FEATURE_LEVEL
+from sprawl.features import IMPLIED_LEVEL, SUPPORTED_FEATURE_LEVEL
 from sprawl.log.catalogue.segments import Catalogue
 from sprawl.log.cleanup.deletion import FindLostSpans
 from sprawl.log.index.corruption import CorruptRange
@@ -195,6 +195,8 @@ class Membership:
     """Must succeed before the first upload, if the tier was enabled on an existing cluster."""
     feature_level: Callable[[], int] = lambda: SUPPORTED_FEATURE_LEVEL
     """Returns the feature level of this node's data directory."""
+    created_level: Callable[[], int] = lambda: IMPLIED_LEVEL
+    """Returns the feature level at which the cluster was created, for the metadata object."""
     has_quorum: Callable[[], bool] = lambda: False
     """Returns whether the cluster has a quorum, which ``flush_metadata`` needs."""
     broker_ids: Callable[[], dict[str, int]] = dict

@@ -14,10 +14,10 @@ import xxhash
 
 from sprawl._native import SegmentManifest, __version__
 from sprawl.errors import BucketTooNew
-from sprawl.features import SUPPORTED_FEATURE_LEVEL
+from sprawl.features import IMPLIED_LEVEL, SUPPORTED_FEATURE_LEVEL
 from sprawl.log.checkpoint.kinds import kind_of
 
-UNMARKED_LEVEL: Final = 11
+UNMARKED_LEVEL: Final = IMPLIED_LEVEL
 """The level of a bucket whose marker has none, which is that of 0.5.0."""
 
 _MANIFEST_VERSION: Final = 3

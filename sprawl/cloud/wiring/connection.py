@@ -110,6 +110,7 @@ class Connection:
             epoch=self.epoch_if_may_write,
             upload=self._upload_metadata,
             broker_ids=self.membership.broker_ids,
+            created_level=self.membership.created_level,
         )
 
     def _create_session(self, cluster_id: str) -> None:

@@ -141,7 +141,7 @@ class BootHistory(Protocol):
 
     @property
     def holds_since_ns(self) -> int:
-        """The Unix time before which the cluster's messages may lack their retention holds, or 0."""
+        """The Unix time before which messages may lack their retention holds, or 0 if unset."""
 
     def record_cluster_origin(self, created_level: int, holds_since_ns: int) -> None:
         """Persist these two values of a cluster that the node joins or creates. Raises StartError."""

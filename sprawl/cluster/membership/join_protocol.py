@@ -69,7 +69,8 @@ class JoinResponse(Struct, frozen=True, array_like=True):
         base_level: The feature level that the code of a responder with a cluster assumes. 0 from
             version 0.6.0 and earlier.
         expected_count: With ``is_forming``, the number of nodes that the cluster waits for.
-        holds_since_ns: The Unix time before which messages may lack their retention holds, or 0.
+        holds_since_ns: The Unix time before which messages may lack their retention holds. 0 if
+            there are none, or the member does not know that time yet.
     """
 
     version: _Version

@@ -20,10 +20,9 @@ from typing import Final, Self
 
 from msgspec import Struct
 
-from sprawl.clock import SystemClock
 from sprawl.cluster.alone import is_alone
 from sprawl.errors import StartError
-from sprawl.features import BASE_FEATURE_LEVEL
+from sprawl.features import BASE_FEATURE_LEVEL, HOLDS_LEVEL
 from sprawl.limits import GOSSIP_SEEDS_MAX
 from sprawl.log.store.environment import FOLDER_NAME
 from sprawl.log.store.filesystem import require_writable, sync_folder
@@ -37,6 +36,7 @@ from sprawl.node.data.identity import (
     next_identity,
     read_identity,
     unusable_error,
+    with_holds_from_now,
     write_identity,
 )
 from sprawl.node.data.selection import (
@@ -53,6 +53,7 @@ _ANNOUNCED_BOOTS_MAX: Final = 16
 _BROKER_IDS_MAX: Final = 400
 # The entries that hold log or Raft state, which a resync archives.
 _ARCHIVED_NAMES: Final = (FOLDER_NAME, "copied", "log.damaged", "memory", "raft")
+_TIME_NS_MAX: Final = 2**63 - 1
 
 
 class Directory(Struct):
@@ -69,7 +70,7 @@ class Directory(Struct):
     warnings: tuple[str, ...]
     _lock: int
     had_older_rules: bool = False
-    """Whether this is the first boot after an upgrade of a cluster that is older than 0.6.0."""
+    """Whether this boot is part of the first upgrade of a cluster that is older than 0.6.0."""
 
     def raise_to_base_level(self) -> None:
         """Store the base level in an older directory. Call this before anything else changes it.
@@ -169,14 +170,24 @@ class Directory(Struct):
 
     @property
     def holds_since_ns(self) -> int:
-        """The Unix time before which messages may lack their retention holds, or 0."""
+        """The Unix time before which messages may lack their retention holds, or 0 if unset."""
         return self.identity.holds_since_ns or 0
+
+    @property
+    def backfill_before_ns(self) -> int:
+        """The Unix time before which a limit must read a message before it removes it.
+
+        That applies to every message while a member may still append some without holds.
+        """
+        return _TIME_NS_MAX if has_older_rules(self.identity) else self.holds_since_ns
+
+    def record_lowest_member_level(self, level: int) -> None:
+        """Store the current time as ``holds_since_ns`` once every member records holds."""
+        if level >= HOLDS_LEVEL and has_older_rules(self.identity):
+            self._save(with_holds_from_now(self.identity))
 
     def record_cluster_origin(self, created_level: int, holds_since_ns: int) -> None:
         """Store the history of the cluster that an empty node joins or bootstraps."""
-        if not holds_since_ns and created_level < BASE_FEATURE_LEVEL:
-            # Version 0.6.0 does not send that time.
-            holds_since_ns = SystemClock().now_ns()
         changed = replace(
             self.identity,
             created_level=min(created_level, self.feature_level),
@@ -246,7 +257,10 @@ def open_directory(
                 identity = next_identity(found, bind_port, node_id, version, make_id)
                 if found is None and has_seeds:
                     # The cluster that it will join may still be able to roll back.
-                    identity = replace(identity, feature_level=BASE_FEATURE_LEVEL)
+                    level = BASE_FEATURE_LEVEL
+                    identity = replace(identity, feature_level=level, created_level=level)
+                if is_alone(chosen):
+                    identity = with_holds_from_now(identity)
                 if found is not None and found.node_id != identity.node_id:
                     _reject_id_change(chosen, found.node_id)
                 warnings += _identity_differences(chosen, found, identity)
@@ -310,6 +324,7 @@ def new_directory(
     *,
     cluster_id: str,
     feature_level: int,
+    created_level: int,
 ) -> Directory:
     """Lock an empty or new directory to restore data into, without writing ``node.json``.
 
@@ -321,13 +336,12 @@ def new_directory(
             raise unusable_error(chosen, "it is not empty")
         chosen.mkdir(parents=True, exist_ok=True)
         fresh = next_identity(None, bind_port, node_id, version, make_id)
+        level = max(feature_level, BASE_FEATURE_LEVEL)
         identity = replace(
             fresh,
             cluster_id=cluster_id,
-            feature_level=max(feature_level, BASE_FEATURE_LEVEL),
-            created_level=BASE_FEATURE_LEVEL,
-            # A backup or a bucket does not tell which release has appended its messages.
-            holds_since_ns=SystemClock().now_ns(),
+            feature_level=level,
+            created_level=min(created_level, level),
         )
         return Directory(chosen, identity, True, (), _lock(chosen))
     except OSError as error:

@@ -21,14 +21,13 @@ from sprawl.cluster.broker_ids import derived_broker_id
 from sprawl.cluster.control.commands import BrokerId, NodeId
 from sprawl.decoding import prepared
 from sprawl.errors import StartError
-from sprawl.features import BASE_FEATURE_LEVEL, SUPPORTED_FEATURE_LEVEL
+from sprawl.features import BASE_FEATURE_LEVEL, HOLDS_LEVEL, IMPLIED_LEVEL, SUPPORTED_FEATURE_LEVEL
 from sprawl.limits import NODE_FILE_BYTES_MAX, NODE_ID_BYTES_MAX
 from sprawl.log.store.filesystem import sync_folder
 from sprawl.model import first_start, first_start_after
 
 FORMAT: Final = 3
 _FORMAT_WITHOUT_LEVEL: Final = 2
-_IMPLIED_LEVEL: Final = 11
 NODE_NAME: Final = "node.json"
 TEMPORARY_NAME: Final = "node.json.new"
 _CLUSTER_ID: Final = re.compile(r"(?:[0-9a-f]{32})?", re.ASCII)
@@ -62,12 +61,12 @@ class Identity:
     cluster. They apply if the node runs standalone or bootstraps a cluster.
 
     ``feature_level`` is the level that the node announces. Its data needs no higher one.
-    ``created_level`` is the level at which its cluster was created. It selects the defaults of
-    version 0.6.0 after a rollback.
+    ``created_level`` is the level at which its cluster was created. It tells whether the cluster
+    may have messages without retention holds, and selects the defaults of 0.6.0 after a rollback.
 
     ``has_authentication`` is true if the last boot had an auth file, and None if that boot used
     format 2. Messages from before the Unix time ``holds_since_ns`` may lack their retention holds.
-    It is None if the cluster has never had such messages.
+    It is None if the cluster has never had such messages, or while a member may still append them.
     """
 
     feature_level: int
@@ -81,7 +80,7 @@ class Identity:
     told_starts: tuple[int, ...] = ()
     resync: Resync | None = None
     broker_ids: dict[str, int] = field(default_factory=dict)
-    created_level: int = SUPPORTED_FEATURE_LEVEL
+    created_level: int = field(kw_only=True)
     has_authentication: bool | None = False
     holds_since_ns: int | None = None
 
@@ -163,10 +162,10 @@ def _identity_of(file: Path, fields: dict[str, object]) -> Identity:
 
 def _feature_level_of(file: Path, fields: dict[str, object]) -> int:
     if fields["format"] == _FORMAT_WITHOUT_LEVEL:
-        return _IMPLIED_LEVEL
+        return IMPLIED_LEVEL
     level = fields.get("feature_level")
-    if type(level) is not int or level <= _IMPLIED_LEVEL:
-        raise unusable_error(file, f"feature_level is not an integer above {_IMPLIED_LEVEL}")
+    if type(level) is not int or level <= IMPLIED_LEVEL:
+        raise unusable_error(file, f"feature_level is not an integer above {IMPLIED_LEVEL}")
     if level > SUPPORTED_FEATURE_LEVEL:
         raise unusable_error(
             file,
@@ -230,6 +229,7 @@ def next_identity(
             log_start=0,
             cluster_id=_new_cluster_id(),
             told_starts=(number,),
+            created_level=SUPPORTED_FEATURE_LEVEL,
         )
     return replace(
         at_base_level(found),
@@ -239,13 +239,19 @@ def next_identity(
         version=version,
         clean=False,
         cluster_id=found.cluster_id or _new_cluster_id(),
-        holds_since_ns=SystemClock().now_ns() if has_older_rules(found) else found.holds_since_ns,
     )
 
 
 def has_older_rules(stored: Identity) -> bool:
-    """Return True if a cluster began below the base level, and this version has not run here yet."""
-    return stored.created_level < BASE_FEATURE_LEVEL and stored.holds_since_ns is None
+    """Return True if a cluster began below level 12, and this node has not seen its upgrade end."""
+    return stored.created_level < HOLDS_LEVEL and stored.holds_since_ns is None
+
+
+def with_holds_from_now(identity: Identity) -> Identity:
+    """Return the identity of a node that has learned that every member records retention holds."""
+    if not has_older_rules(identity):
+        return identity
+    return replace(identity, holds_since_ns=SystemClock().now_ns())
 
 
 def at_base_level(identity: Identity) -> Identity:

@@ -77,6 +77,7 @@ def restore_directory(
             clock,
             broker_ids=broker_ids,
             feature_level=bucket.feature_level,
+            created_level=metadata.created_level,
             mode=mode,
             warn=warn,
         ) as (
@@ -110,12 +111,13 @@ def restoring(
     *,
     broker_ids: Mapping[str, int],
     feature_level: int,
+    created_level: int,
     mode: RestoreMode,
     warn: Callable[[str], None],
 ) -> Iterator[tuple[Path, Identity]]:
     """Create a data directory, and yield a folder in which to write its log, and its identity.
 
-    An empty ``node_id`` generates a new id. ``broker_ids`` and ``feature_level`` are those of the
+    An empty ``node_id`` generates a new id. ``broker_ids`` and the two levels are those of the
     original cluster. Raises StartError if ``path`` is not empty.
     """
     is_made = not Path(path).exists()
@@ -127,6 +129,7 @@ def restoring(
         lambda: node_id_of(os.urandom(16)),
         cluster_id=cluster_id,
         feature_level=feature_level,
+        created_level=created_level,
     )
     with directory:
         staging = directory.path / _STAGING_NAME

@@ -24,6 +24,7 @@ from sprawl.cluster.membership.joining.old_peers import (
     old_cluster_error,
 )
 from sprawl.cluster.membership.joining.seed_query import SeedResult, query_seed
+from sprawl.features import BASE_FEATURE_LEVEL
 from sprawl.node.data.identity import Identity
 from sprawl.node.network.peer_settings import (
     accepted_secrets,
@@ -58,7 +59,9 @@ async def reject_old_peers(settings: Settings, ports: Ports, path: Path, stored:
     old = [address for address, response in responses.items() if is_old_cluster(response)]
     old += (address for result in results for address in result.incompatible)
     if old:
-        raise old_cluster_error(min(old))
+        # An earlier start of this version may have raised the level, and then failed.
+        is_unchanged = stored.feature_level < BASE_FEATURE_LEVEL
+        raise old_cluster_error(min(old), is_data_unchanged=is_unchanged)
 
 
 async def _query(

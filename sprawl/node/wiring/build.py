@@ -128,7 +128,11 @@ def _wire_components(
             snapshot_bytes_per_second=settings.snapshot_rate,
             is_volatile=not settings.has_disk,
         )
-        replica_storage.backups.leader.feature_level = lambda: context.directory.feature_level
+        directory = context.directory
+        replica_storage.backups.leader.levels = lambda: (
+            directory.feature_level,
+            directory.created_level,
+        )
     predictor = build_predictor(context, storage, cloud)
     cluster: LazyCluster = LazyCluster(
         context,

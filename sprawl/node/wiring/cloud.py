@@ -72,6 +72,7 @@ def build_cloud_tier(
             # An empty node that may join a cluster must not claim a prefix; it adopts the cluster's.
             may_claim=lambda: not may_join or engine.head_lsn() > 0,
             feature_level=lambda: directory.feature_level,
+            created_level=lambda: directory.created_level,
             broker_ids=lambda: view.cluster.broker_ids,
             has_quorum=has_quorum,
         ),

@@ -239,8 +239,12 @@ class LazyCluster:
         return self._cluster
 
     def _publish_view(self, cluster: ClusterView) -> None:
+        lowest_level = min((member.feature_level for member in cluster.members), default=0)
+        # On a full disk, limits keep reading every message. The next view retries.
+        with suppress(StartError):
+            self._directory.record_lowest_member_level(lowest_level)
         # A node that has just joined has learned this time, and leads no slot before its first view.
-        self._engine.set_holds_since(self._directory.holds_since_ns)
+        self._engine.set_holds_since(self._directory.backfill_before_ns)
         self._view.set_cluster(cluster)
         node_id, stored = self._view.node_id, self._directory.identity.broker_ids
         if node_id in cluster.node_ids and stored.get(node_id) != cluster.broker_id(node_id):

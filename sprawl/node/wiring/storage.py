@@ -11,8 +11,6 @@ from msgspec import Struct
 
 from sprawl import limits
 from sprawl.cluster.alone import is_alone
-from sprawl.errors import StartError
-from sprawl.node.data.directory import Directory
 from sprawl.node.data.file_system import is_in_memory
 from sprawl.node.node_clock import NodeClock
 from sprawl.node.wiring.context import NodeContext
@@ -60,10 +58,9 @@ def open_storage(
         )
         # Recovery must already follow the level. A cluster later replaces it with its own.
         Replicas(engine).common_feature_level = directory.feature_level
-        engine.set_holds_since(directory.holds_since_ns)
+        engine.set_holds_since(directory.backfill_before_ns)
         return engine
 
-    _require_same_tier(directory, has_disk=settings.has_disk)
     is_new = not has_volatile(directory.path) and is_alone(directory.path)
     if not settings.has_disk and is_new and not (context.seeds or settings.process_group):
         # A memory-only node needs no replication log until its first peer joins.
@@ -165,24 +162,3 @@ def _open_log(
     )
     clock.save_lag = disk.checkpointer.save_clock_lag
     return Storage(engine, disk, location.boots.was_clean)
-
-
-def _require_same_tier(directory: Directory, *, has_disk: bool) -> None:
-    """Reject toggling the disk tier of a cluster member, because peers depend on its log."""
-    if is_alone(directory.path):
-        return
-    from sprawl.log.store.volatile import has_volatile, was_replica
-
-    if has_disk:
-        is_other, had = was_replica(directory.path), "without a disk tier"
-    else:
-        is_other = directory.identity.log_start > 0 and not has_volatile(directory.path)
-        had = "with a disk tier"
-    if is_other:
-        node_id = directory.identity.node_id
-        raise StartError(
-            f"this cluster member last ran {had}, and its peers depend on its data: "
-            f"restore that setting, or run sprawlctl cluster remove {node_id}, and start "
-            "it with an empty -diskStoragePath",
-            code="cannot_join",
-        )

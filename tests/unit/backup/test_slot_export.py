@@ -149,17 +149,17 @@ async def test_topic_purged_with_a_deleted_window_is_not_restored(source, tmp_pa
 
 async def test_a_backup_has_the_level_of_the_directory_after_its_last_record(source) -> None:
     server, level = BackupServer(source.engine, source.tier, None), BASE_FEATURE_LEVEL
-    server.leader.feature_level = lambda: level
+    server.leader.levels = lambda: (level, 11)
     for step in ("pause", "begin", "seal", "keep_alive"):
         await server.advance(BackupRequest(step, "session", node="n"))
     level += 1
     page = msgpack.decode(await server.advance(BackupRequest("entries", "session", node="n")))
-    assert dict(page[-2:]) == {LEVEL_STATE: b"%d" % level, CREATED_LEVEL_STATE: b"12"}
+    assert dict(page[-2:]) == {LEVEL_STATE: b"%d" % level, CREATED_LEVEL_STATE: b"11"}
     await server.advance(BackupRequest("abort", "session", node="n"))
 
 
 async def test_a_cluster_that_reports_no_level_is_not_backed_up(source, tmp_path, monkeypatch):
-    monkeypatch.setattr("sprawl.backup.slot_export.level_states", lambda _: {})
+    monkeypatch.setattr("sprawl.backup.slot_export.level_states", lambda *_: {})
     with pytest.raises(Conflict, match="the sprawlctl of its own version"):
         await restored(source, tmp_path / "backup")
     assert not (tmp_path / "backup/archive").exists()

@@ -15,10 +15,11 @@ from unittest.mock import ANY
 
 import pytest
 
+from sprawl.clock import SystemClock
 from sprawl.errors import StartError
 from sprawl.features import BASE_FEATURE_LEVEL, SUPPORTED_FEATURE_LEVEL
 from sprawl.model import start_of
-from sprawl.node.data.directory import Directory, inspect_directory, open_directory
+from sprawl.node.data.directory import Directory, inspect_directory, new_directory, open_directory
 
 
 def opened(path: Path, bind_port: int = 7946, node_id: str = "") -> Directory:
@@ -272,6 +273,50 @@ def test_format_2_is_raised_to_the_base_level_without_counting_a_boot(tmp_path: 
         directory.raise_to_base_level()
     raised = GOOD | {"format": 3, "feature_level": BASE_FEATURE_LEVEL}
     assert {name: identity(tmp_path)[name] for name in raised} == raised
+
+
+def test_a_new_directory_with_seeds_reopens_when_a_higher_level_is_supported(tmp_path, monkeypatch):
+    monkeypatch.setattr("sprawl.node.data.identity.SUPPORTED_FEATURE_LEVEL", BASE_FEATURE_LEVEL + 1)
+    for _ in range(2):
+        with open_directory(str(tmp_path), 7946, "n", "1", str, has_seeds=True) as directory:
+            directory.raise_to_base_level()
+            assert directory.feature_level == directory.created_level == BASE_FEATURE_LEVEL
+
+
+@pytest.mark.parametrize("base_level", [12, 13])
+@pytest.mark.parametrize("created_level", [11, 12])
+def test_only_a_restore_of_an_older_cluster_is_backfilled(
+    tmp_path, monkeypatch, base_level, created_level
+):
+    for name in ("identity.SUPPORTED", "identity.BASE", "directory.BASE"):
+        monkeypatch.setattr(f"sprawl.node.data.{name}_FEATURE_LEVEL", base_level)
+    levels = {"feature_level": 12, "created_level": created_level}
+    with new_directory(str(tmp_path), 7946, "n", "1", str, cluster_id="a" * 32, **levels) as new:
+        new.record_start(last_log_boot=True)
+    assert identity(tmp_path)["created_level"] == created_level
+    before_ns = SystemClock().now_ns()
+    with opened(tmp_path) as directory:
+        if created_level == 11:
+            assert before_ns <= directory.backfill_before_ns <= SystemClock().now_ns()
+        else:
+            assert directory.backfill_before_ns == 0
+
+
+def test_a_member_trusts_no_message_until_every_member_records_holds(tmp_path):
+    (tmp_path / "node.json").write_bytes(with_checksum(GOOD))
+    (tmp_path / "raft").mkdir()
+    with opened(tmp_path) as first:
+        first.record_start(last_log_boot=True)
+        first.record_lowest_member_level(11)
+        assert (first.holds_since_ns, first.backfill_before_ns) == (0, 2**63 - 1)
+    with opened(tmp_path) as second:
+        before_ns = SystemClock().now_ns()
+        second.record_lowest_member_level(12)
+        since_ns = second.backfill_before_ns
+        assert before_ns <= since_ns <= SystemClock().now_ns()
+    with opened(tmp_path) as third:
+        third.record_lowest_member_level(12)
+        assert third.holds_since_ns == third.backfill_before_ns == since_ns
 
 
 def test_clean_flag_is_set_only_between_graceful_stop_and_next_start(tmp_path: Path) -> None:

@@ -141,7 +141,7 @@ def restore(
     """
     from sprawl._native import __version__
     from sprawl.backup.archive import read_manifest
-    from sprawl.backup.feature_level import read_level
+    from sprawl.backup.feature_level import read_created_level, read_level
     from sprawl.backup.restore import restore_log
     from sprawl.cli.ctl.admin.bucket_commands import Source
     from sprawl.cloud.store.location import parse_location
@@ -179,6 +179,7 @@ def restore(
             clock,
             broker_ids=broker_ids,
             feature_level=read_level(directory, manifest),
+            created_level=read_created_level(directory, manifest),
             mode=target.mode,
             warn=_warn,
         ) as restored:

@@ -27,7 +27,7 @@ from sprawl.cluster.membership.joining.seed_query import query_seed
 from sprawl.cluster.membership.local_node import LocalNode
 from sprawl.cluster.membership.raft_group import RaftGroup
 from sprawl.errors import SprawlError, StartError, Unavailable
-from sprawl.features import BASE_FEATURE_LEVEL, SUPPORTED_FEATURE_LEVEL
+from sprawl.features import BASE_FEATURE_LEVEL, IMPLIED_LEVEL, SUPPORTED_FEATURE_LEVEL
 
 _log: Final = logging.getLogger("sprawl.cluster")
 
@@ -257,7 +257,7 @@ class Discovery:
             self.errors.record(seed, error.detail, asyncio.get_running_loop().time())
             return False
         self._node.boots.record_cluster_origin(
-            response.created_level or BASE_FEATURE_LEVEL, response.holds_since_ns
+            response.created_level or IMPLIED_LEVEL, response.holds_since_ns
         )
         ahead_ns = response.node_time_ns and response.node_time_ns - self._node_clock.reported_ns()
         await self._node_clock.synchronize(ahead_ns / SECOND_NS, has_data=False)

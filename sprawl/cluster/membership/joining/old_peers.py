@@ -33,12 +33,13 @@ def is_old_cluster(response: JoinResponse) -> bool:
     )
 
 
-def old_cluster_error(address: Address) -> StartError:
+def old_cluster_error(address: Address, *, is_data_unchanged: bool = False) -> StartError:
     """Return the error that stops a node because an old peer is running at ``address``."""
+    unchanged = "This node has not changed its data. " if is_data_unchanged else ""
     return StartError(
         f"the node at {format_address(*address)} runs version {BASE_RELEASE} or earlier, and its "
-        f"cluster is not finalized at feature level {BASE_FEATURE_LEVEL}. This node has not "
-        f"changed its data. Either run version {BASE_RELEASE} on every node and finalize with "
+        f"cluster is not finalized at feature level {BASE_FEATURE_LEVEL}. {unchanged}"
+        f"Either run version {BASE_RELEASE} on every node and finalize with "
         "`sprawlctl cluster upgrade`, or take a backup, stop all nodes and start them all with "
         "this version",
         code="cannot_join",

@@ -29,7 +29,8 @@ def start_unfinalized():
 
     def next_identity(found, *arguments):
         identity = original(found, *arguments)
-        return identity if found else replace(identity, feature_level=BASE_FEATURE_LEVEL)
+        level = BASE_FEATURE_LEVEL
+        return identity if found else replace(identity, feature_level=level, created_level=level)
 
     directory.next_identity = next_identity
     Discovery._take_newest_level = lambda _: None
