@@ -10,9 +10,11 @@ import pytest
 from sprawl.features import BASE_FEATURE_LEVEL, SUPPORTED_FEATURE_LEVEL
 from sprawl.node.data.identity import read_identity, write_identity
 from tests.cluster.backup_workload import bucket_options
+from tests.compat.builds import with_release
 from tests.compat.cases import CASES, read
 from tests.compat.deployment import start, unpack
 from tests.compat.old_logs import file_contents
+from tests.compat.versions import PREVIOUS, run_ctl_of
 from tests.support.api.backups import create_backup, move_to, sprawlctl
 from tests.support.api.calls import ask, store
 from tests.support.cloud.queries import settings_of
@@ -214,3 +216,23 @@ def test_a_fenced_copy_marks_only_its_fork(nodes, objects):
 
     until(lambda: len(levels()) == 2)
     assert levels() == {True: None, False: SUPPORTED_FEATURE_LEVEL}
+
+
+@pytest.mark.needs("older-revision")
+@with_release(PREVIOUS)
+def test_the_previous_release_restores_the_level_of_an_older_cluster(
+    release, nodes, objects, tmp_path
+):
+    node = unpack_old(nodes, tmp_path, "0.4.0/1-clean-cloud", "n0")
+    start([node])
+    store(node, "orders", "paid")
+    move_to("cloud", node, "orders")
+    create_backup(node, tmp_path / "new-backup")
+    assert node.stop() == 0
+    sources = {
+        "a": ("tier", "restore", "--keep-partial-transactions", *bucket_options(objects)),
+        "b": ("backup", "restore", tmp_path / "new-backup", *bucket_options(tmp_path / "other")),
+    }
+    for name, words in sources.items():
+        run_ctl_of(release, *words, "--take-over", "--path", tmp_path / name)
+        assert read_identity(tmp_path / name).created_level == 11
