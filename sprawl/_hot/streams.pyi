@@ -53,14 +53,12 @@ class Streams:
         wake: Callable[[], None],
         hurry: Callable[[], None],
         failed: Callable[[Exception], None],
-        may_overdraw: Callable[[], bool],
     ) -> None:
         """Create the multiplexer.
 
         ``accept(address, port, hops, table_epoch, stream)`` must set an incoming stream's sink.
         ``wake`` is called when output is queued, ``hurry`` when it should be flushed at once, and
-        ``failed`` with any exception from a sink. ``may_overdraw`` returns whether the peer accepts
-        data beyond a stream's credit.
+        ``failed`` with any exception from a sink.
         """
 
     @property

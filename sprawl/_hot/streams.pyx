@@ -161,7 +161,7 @@ cdef class Stream:
             data = self.backlog.popleft()
             size, allowed = len(data), self.credit
             # Small writes come from open-ended streams, whose readers may stall for a long time.
-            if size > max(allowed, WINDOW_BYTES // 2) and self.mux.may_overdraw():
+            if size > max(allowed, WINDOW_BYTES // 2):
                 allowed += OVERDRAFT_BYTES_MAX - self.mux.overdraft_bytes
             if size > allowed:
                 self.backlog.appendleft(data[allowed:])
@@ -192,7 +192,6 @@ cdef class Streams:
     cdef object wake
     cdef object hurry
     cdef object failed
-    cdef object may_overdraw
     cdef readonly Py_ssize_t overdraft_bytes
     cdef dict ours
     cdef dict theirs
@@ -201,8 +200,7 @@ cdef class Streams:
     cdef Py_ssize_t size
     cdef object frames
 
-    def __init__(self, accept, *, wake, hurry, failed, may_overdraw):
-        self.may_overdraw = may_overdraw
+    def __init__(self, accept, *, wake, hurry, failed):
         self.accept = accept
         self.wake = wake
         self.hurry = hurry

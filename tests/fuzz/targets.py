@@ -451,7 +451,6 @@ def forward(data: bytes) -> bool:
         wake=lambda: None,
         hurry=lambda: None,
         failed=failures.append,
-        may_overdraw=lambda: True,
     )
     with suppress(LinkBroken):
         streams.receive(data)

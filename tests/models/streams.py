@@ -162,7 +162,7 @@ class Stream:
     def _send_on(self) -> None:
         while self._backlog and self._credit > 0:
             data, allowed = self._backlog.popleft(), self._credit
-            if len(data) > FORWARD_WINDOW_BYTES // 2 and self._bundle.may_overdraw():
+            if len(data) > FORWARD_WINDOW_BYTES // 2:
                 allowed += FORWARD_OVERDRAFT_BYTES_MAX - self._bundle.overdraft_bytes
             if len(data) > allowed:
                 self._backlog.appendleft(data[allowed:])
@@ -199,13 +199,11 @@ class Streams:
         wake: Callable[[], None],
         hurry: Callable[[], None],
         failed: Callable[[Exception], None],
-        may_overdraw: Callable[[], bool],
     ) -> None:
         self._accept = accept
         self._wake = wake
         self._hurry = hurry
         self._failed = failed
-        self.may_overdraw = may_overdraw
         self._ours: dict[int, Stream] = {}
         self._theirs: dict[int, Stream] = {}
         self._number = 0

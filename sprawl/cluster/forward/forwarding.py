@@ -115,7 +115,6 @@ class Forwarding:
             wake=wake,
             hurry=hurry,
             failed=self._report_connection_error,
-            may_overdraw=lambda: True,
         )
         return streams
 

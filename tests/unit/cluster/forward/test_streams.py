@@ -43,8 +43,7 @@ class Sink:
 class Two:
     """Two connected multiplexers. ``deliver`` moves frames between them."""
 
-    def __init__(self, module: Any, *, may_overdraw: bool = False) -> None:
-        self._may_overdraw = lambda: may_overdraw
+    def __init__(self, module: Any) -> None:
         self.told: list[object] = []
         self.there: list[Any] = []
         self.one = self._streams(module, "one", self._reject)
@@ -57,7 +56,6 @@ class Two:
             wake=tell("wake"),
             hurry=tell("hurry"),
             failed=pytest.fail,
-            may_overdraw=self._may_overdraw,
         )
 
     def _reject(self, *_: object) -> None:
@@ -83,7 +81,7 @@ class Two:
 def play(module: Any, seed: int) -> list[object]:
     """Run a seeded random history against one implementation and return its trace."""
     rng = Random(seed)
-    two = Two(module, may_overdraw=seed % 3 > 0)
+    two = Two(module)
     here: list[Any] = []
     for _ in range(300):
         streams = here + two.there
@@ -119,7 +117,8 @@ def test_data_in_flight_is_limited_to_one_window() -> None:
     stream = two.open(0)
     two.deliver()
     two.there[0].pause()
-    stream.write(bytes(3 * FORWARD_WINDOW_BYTES))
+    for _ in range(6):
+        stream.write(bytes(FORWARD_WINDOW_BYTES // 2))
     two.deliver()
     fed = lambda: sum(len(t[2]) for t in two.told if isinstance(t, tuple) and t[1] == "fed")  # noqa: E731
     assert fed() == FORWARD_WINDOW_BYTES
@@ -135,7 +134,7 @@ def received_bytes(two):
 
 
 def test_large_request_and_response_do_not_wait_for_credit():
-    two, size = Two(compiled, may_overdraw=True), 4_000_000
+    two, size = Two(compiled), 4_000_000
     stream = two.open(0)
     stream.write(bytes(size))
     assert stream.backlog_bytes == 0
@@ -148,7 +147,7 @@ def test_large_request_and_response_do_not_wait_for_credit():
 
 
 def test_stalled_readers_share_one_overdraft_even_if_their_streams_end():
-    two, size = Two(compiled, may_overdraw=True), 3_000_000
+    two, size = Two(compiled), 3_000_000
     readers = [two.open(number) for number in range(5)]
     two.deliver()
     for reader, writer in zip(readers, two.there, strict=True):
@@ -170,7 +169,7 @@ def test_stalled_readers_share_one_overdraft_even_if_their_streams_end():
 
 
 def test_small_writes_never_overdraw():
-    two = Two(compiled, may_overdraw=True)
+    two = Two(compiled)
     stream = two.open(0)
     for _ in range(10):
         stream.write(bytes(100_000))
