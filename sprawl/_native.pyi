@@ -127,6 +127,9 @@ def decode_envelopes(
 def slot_of(name: str, partition: int) -> int:
     """Return the hash slot (0 to 4095) of a partition. The mapping never changes."""
 
+def murmur2(key: bytes) -> int:
+    """Compute the 32-bit Murmur2 hash with Kafka's seed."""
+
 def partition_of_key(key: bytes, partitions: int) -> int:
     """Return a key's partition out of ``partitions`` (at least 1). The mapping never changes."""
 

@@ -327,6 +327,11 @@ fn partition_of_key(key: &[u8], partitions: u32) -> PyResult<u32> {
 }
 
 #[pyfunction]
+fn murmur2(key: &[u8]) -> u32 {
+    sprawl_core::partitioner::murmur2(key)
+}
+
+#[pyfunction]
 fn topic_id_text(topic_id: u64) -> String {
     ids::topic_id_text(topic_id).iter().map(|&byte| char::from(byte)).collect()
 }
@@ -377,6 +382,7 @@ pub fn register(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_function(wrap_pyfunction!(decode_envelopes, module)?)?;
     module.add_function(wrap_pyfunction!(slot_of, module)?)?;
     module.add_function(wrap_pyfunction!(partition_of_key, module)?)?;
+    module.add_function(wrap_pyfunction!(murmur2, module)?)?;
     module.add_function(wrap_pyfunction!(topic_id_text, module)?)?;
     module.add_function(wrap_pyfunction!(topic_id_parse, module)?)?;
     module.add_function(wrap_pyfunction!(message_id, module)?)?;

@@ -15,6 +15,7 @@ __all__ = [
     "cursor_encode",
     "decode_batches",
     "encode_batch",
+    "murmur2",
     "topic_id_text",
 ]
 
@@ -25,6 +26,7 @@ IS_NATIVE: Final = find_spec("sprawl._native") is not None
 if TYPE_CHECKING or not IS_NATIVE:
     from sprawl.client.pure.collect import Collected, Collector, Delivery
     from sprawl.client.pure.cursor import cursor_decode, cursor_encode, topic_id_text
+    from sprawl.client.pure.murmur import murmur2
     from sprawl.client.pure.record_batch import decode_batches, encode_batch
 else:
     from sprawl._hot.collect import Collected, Collector, Delivery
@@ -33,5 +35,6 @@ else:
         cursor_encode,
         decode_batches,
         encode_batch,
+        murmur2,
         topic_id_text,
     )

@@ -37,7 +37,8 @@ impl Partitioner {
 }
 
 /// Computes the 32-bit Murmur2 hash with Kafka's seed.
-fn murmur2(key: &[u8]) -> u32 {
+#[must_use]
+pub fn murmur2(key: &[u8]) -> u32 {
     let multiply = |value: u32| value.wrapping_mul(0x5bd1_e995);
     let mut hash = 0x9747_b28c ^ key.len() as u32;
     for chunk in key.chunks(4) {
