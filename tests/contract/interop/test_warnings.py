@@ -90,6 +90,8 @@ def test_legacy_publish_rejects_a_delay(http, topic, field):
     unused = {f"unused{number}": 1 for number in range(10)}
     response = http.post("/publish", json={"topic": topic, "payload": "x"} | unused | field)
     assert response.status_code == 400 and "use Sprawl-Delay" in response.text
+    response = http.post("/publish", params=field, json={"topic": topic, "payload": "x"})
+    assert response.status_code == 400 and "use Sprawl-Delay" in response.text
 
 
 @pytest.mark.parametrize("route", ["/publish", "/subscribe"])

@@ -6,7 +6,7 @@ use crate::edge::rate_limits::Address;
 use crate::edge::read::encode::write_id;
 use crate::edge::request::exchange::Exchange;
 use crate::edge::request::publish_params::{
-    PublishOptions, check_legacy_headers, check_record, delay_values, level, parse_ttl_header, reject_dry_run,
+    PublishOptions, check_legacy_head, check_record, delay_values, level, parse_ttl_header, reject_dry_run,
 };
 use crate::edge::request::route::{BATCH, IMPORT, MESSAGES_JSON, NDJSON, is_media_type};
 use crate::edge::request::warnings::Warnings;
@@ -571,7 +571,7 @@ impl Edge {
         out: &mut Vec<u8>,
     ) -> Result<(), Problem> {
         reject_dry_run(exchange.head.query)?;
-        check_legacy_headers(exchange.head)?;
+        check_legacy_head(exchange.head)?;
         let legacy: LegacyPublish<'_> = parse_legacy(body)?;
         self.admit(Some(exchange.address), &legacy.topic, exchange.now_ns)?;
         let by_header = exchange.head.get(Known::SprawlDurability);

@@ -198,14 +198,18 @@ impl PublishOptions {
     }
 }
 
-/// Checks the headers of a legacy publish.
+/// Checks the headers and the query of a legacy publish.
 ///
 /// # Errors
-/// `invalid_header` for an unknown `Sprawl-*` header, or a delay.
-pub(crate) fn check_legacy_headers(head: &Head<'_>) -> Result<(), Problem> {
+/// `invalid_header` for an unknown `Sprawl-*` header or a delay header, and `invalid_parameter` for a
+/// delay in the query.
+pub(crate) fn check_legacy_head(head: &Head<'_>) -> Result<(), Problem> {
     reject_unknown_headers(head)?;
     if head.get(Known::SprawlDelay).or(head.get(Known::SprawlAt)).is_some() {
         return Err(Problem::new(Code::InvalidHeader, LEGACY_DELAY_DETAIL));
+    }
+    if query::pairs(head.query).flatten().any(|(name, _)| matches!(&*name, "delay" | "delay_s" | "at")) {
+        return Err(Problem::new(Code::InvalidParameter, LEGACY_DELAY_DETAIL));
     }
     Ok(())
 }
