@@ -125,29 +125,13 @@ def test_filter_results_survive_a_crash_and_count_once(nodes):
         assert (queue.stat("filtered"), diagnosis_of(queue)) == (30, code)
 
 
-def test_retention_below_an_unlimited_retry_warns(node):
-    topic = "later"
-    queue = make_queue(node, topic, max_attempts=0)
-    add(node, topic, 11)
-    queue.respond("nack", queue.take(10), delay_s=3_600)
+@pytest.mark.parametrize("attempts", [0, 3])
+def test_a_retry_that_limits_wait_for_causes_no_warning(node, attempts):
+    topic = f"attempts-{attempts}"
+    queue = make_queue(node, topic, max_attempts=attempts)
+    add(node, topic, 1)
     queue.respond("nack", queue.take(1), delay_s=14 * DAY_S)
-    assert not preview(node, topic, retention={"age_s": 15 * DAY_S})
-    assert not preview(node, topic, ttl_s=60)
-    assert f"{queue.name} (backlog 11) before" in preview(node, topic, retention={"age_s": DAY_S})
-    assert "as newer ones arrive" in preview(node, topic, retention={"count": 100})
-    assert diagnosis_of(queue) is None
-    done = ctl_at(node.url, "topic", "edit", topic, "--retention-age", "1d")
-    assert (done.returncode, done.stderr.count("before they are due")) == (0, 1)
-    assert diagnosis_of(queue) is None
-    queue.edit(hold_retention=True)
-    assert not preview(node, topic, retention={"age_s": 60})
-
-
-def test_only_a_retry_without_a_hold_causes_a_warning(node):
-    queue = make_queue(node, "bounded", max_attempts=3)
-    add(node, "bounded", 1)
-    queue.respond("nack", queue.take(1), delay_s=14 * DAY_S)
-    assert not preview(node, "bounded", retention={"age_s": DAY_S})
+    assert not preview(node, topic, retention={"age_s": DAY_S})
 
 
 def test_sprawlctl_asks_before_a_filter_discards_the_backlog(node):

@@ -168,7 +168,7 @@ async def _add_delay_effects(
         one.name
         for one in subscribers_by_id(broker.delivery, topic).values()
         if (one.config.hold_retention and one.name != released_hold)
-        or (one.config.max_attempts and broker.claims.holds_failures(one, topic))
+        or broker.claims.holds_failures(one, topic)
     }
     for name, backlog in (await backlogs.describe_subscriptions()).items():
         if backlog.messages and name not in held:

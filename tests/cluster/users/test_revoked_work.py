@@ -71,6 +71,24 @@ def test_a_readers_retry_beyond_the_retention_is_diagnosed(secured):
     assert call(None, "GET", path)["diagnosis"]["code"] == "delay_exceeds_retention"
 
 
+def test_a_limit_below_a_readers_retry_warns(secured):
+    call, path = secured.call, "subscriptions/later"
+    token = secured.admin.create(secured.node, "reader", read=["later"])
+    call(None, "PUT", "topics/later", partitions=1)
+    call(token, "PUT", path, topics=["later"], retry=[7_200])
+    call(None, "POST", "topics/later/messages", job=1)
+    (job,) = call(token, "POST", f"{path}:pull", wait_s=30)["messages"]
+    call(token, "POST", f"{path}:nack", ack_ids=[job["ack_id"]])
+
+    def preview(**retention):
+        response = call(None, "PUT", "topics/later?dry_run=true", retention=retention)
+        return " ".join(response.get("warnings", []))
+
+    assert not preview(age_s=86_400)
+    assert "later (backlog 1) before they are due" in preview(age_s=3_600)
+    assert "as newer ones arrive" in preview(count=100)
+
+
 def test_a_schedule_that_an_admin_has_edited_stops_with_its_owner(secured):
     call, path, body = secured.call, "schedules/edited", {"topic": "edited", "cron": "@yearly"}
     token = secured.admin.create(secured.node, "ann", publish=["edited"])
