@@ -100,7 +100,7 @@ def test_a_users_transaction_key_matches_only_resends_without_a_window(cluster):
     assert commit("mine", "a") == 201
     assert commit("mine", "a", Prefer="resend=60") == 200
     # An unusual header bypasses the fast path.
-    assert commit("mine", "a", Prefer="use-reserve, resend=60", **{"Sprawl-Other": "1"}) == 200
+    assert commit("mine", "a", Prefer="use-reserve, resend=60", **{"X-Sprawl-Other": "1"}) == 200
     assert [commit("mine", "a"), commit("mine", "b", Prefer="resend=60")] == [201, 201]
     # This call began after the first one committed, and its first attempt was lost.
     until(lambda: commit("mine", "a", Prefer="resend=1") == 201)

@@ -114,7 +114,7 @@ def test_the_keys_of_a_compacted_topic_move_only_by_force(cluster):
     for query in ("", "?dry_run=true"):
         for change in ({"partitions": 4}, {"partitioner": "xxh3"}):
             response = httpx.put(f"{node.url}/v1/topics/state{query}", json=change, timeout=60)
-            assert response.status_code == 409 and "pass force" in response.text
+            assert response.status_code == 409 and "?force=true" in response.text
     call(node, "PUT", "topics/state", partitions=2, partitioner="murmur2")
     assert ctl(node, "topic", "edit", "state", "--partitions=4", "--force").returncode == 0
     assert ask(node, "/v1/topics/state")["config"]["partitions"] == 4

@@ -15,7 +15,7 @@ pub const IMPORT_RECORDS_MAX: usize = 100_000;
 pub const IMPORT_OFFSETS_MAX: u64 = 64 * 1024 * 1024 * 1024 * 1024;
 /// Bytes that a compressed batch may inflate to.
 pub const INFLATED_BYTES_MAX: usize = 64 * 1024 * 1024;
-/// Highest compression ratio of a batch that older nodes and clients can read.
+/// Highest compression ratio of a batch that Sprawl compresses itself.
 pub const INFLATED_RATIO_MAX: usize = 100;
 /// Decompressed bytes of all batches in one request body. Decompression blocks the event loop.
 pub const BODY_INFLATED_BYTES_MAX: usize = 128 * 1024 * 1024;

@@ -160,7 +160,8 @@ async def reject_moved_compacted_keys(
     ):
         raise Conflict(
             f"changing {field} of compacted topic {name} moves keys, so their stored values would "
-            "survive later values and tombstones; pass force to change it anyway",
+            "survive later values and tombstones; to change it anyway, pass ?force=true, or "
+            "--force to `sprawlctl topic edit`",
             code="topic_conflict",
             location=f"/{field}",
         )

@@ -57,7 +57,7 @@ impl Progress {
         }
     }
 
-    /// Returns the append time and key hash of the oldest unsettled record of each key. With `has_claims`, a delayed
+    /// Returns the append time and key hash of the oldest unsettled record of each key. A delayed
     /// record that is leased without a claim has the time 0.
     pub(crate) fn unsettled_keys(&self) -> impl Iterator<Item = (i64, u64)> + '_ {
         let open = self.open.values().filter_map(|open| {

@@ -13,8 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// Format version of a progress record.
 const VERSION: u32 = 2;
-/// Adds delayed records and lists retries compactly. Older nodes reject it, so it is written only when
-/// needed.
+/// Adds delayed records and lists retries compactly. It is written only when needed.
 const VERSION_WITH_DELAYS: u32 = 3;
 /// Adds cancelled offsets, and is also written only when needed. Version 4 is a compressed record.
 const VERSION_WITH_CANCELLATIONS: u32 = 5;

@@ -167,7 +167,7 @@ impl Replication {
     }
 
     /// Proposes the start offsets that advanced here without a record, before this node became
-    /// leader or while the cluster had an older member.
+    /// leader or in a release before 0.3.0.
     pub(crate) fn propose_unrecorded_starts(
         &mut self,
         topics: &Topics,
