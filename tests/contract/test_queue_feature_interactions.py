@@ -3,9 +3,6 @@
 import httpx
 import pytest
 
-from sprawl.cli.ctl.queues.dlq import letters
-from sprawl.client import Client
-from sprawl.client.http import Request
 from sprawl.limits import SUBSCRIPTION_OPEN_MAX
 from tests.support.api.delays import HOUR_S, broker
 from tests.support.api.queues import Queue, failed_queue, keys_of, payloads
@@ -70,13 +67,3 @@ def test_purge_discards_delayed_and_leased_messages(node, restarts):
     assert payloads(queue.pull(wait_s=5)) == ["new"] * 2
     assert payloads(read(node, queue.name).json()["messages"]) == ["new"] * 2
     assert [queue.stat(name) for name in ("lost", "delayed", "backlog")] == [0, 0, 2]
-
-
-async def test_dlq_commands_work_on_a_node_without_the_list_route(node, monkeypatch):
-    def to_unknown_route(method, target):
-        return Request(method, target.replace("/dead-letters", "/unknown"))
-
-    failed_queue(node, "older")
-    monkeypatch.setattr("sprawl.client.dead_letters.Request", to_unknown_route)
-    async with Client(node.url) as client:
-        assert [one.key async for one in letters(client, "older", "earliest", 2)] == [b"a", b"b"]

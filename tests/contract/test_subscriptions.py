@@ -154,7 +154,7 @@ def test_nack_delay_survives_crash_and_config_update(start: Start) -> None:
     assert _texts(_pull(node, "work", wait_s=WAIT_S)) == ["soon"]
     assert time.monotonic() - given_back >= 3
     assert _pull(node, "work") == []
-    assert _stats(node, "work")["delayed"] == 2
+    assert _stats(node, "work")["waiting"] == 2
 
 
 def test_releasing_unprocessed_message_costs_no_attempt(start: Start) -> None:

@@ -2,6 +2,7 @@
 
 import asyncio
 import re
+import zlib
 from pathlib import Path
 
 import pytest
@@ -34,6 +35,7 @@ VALUES = {
     "RECEIPTS": RECEIPTS_HEADER.pack(NOW, 3_600) + msgpack.encode([[]]),
     "TRANSACTIONAL_ID": msgpack.encode(["id", *[None] * 12]),
     "OFFSET_HISTORY": msgpack.encode(ReplacedOffset(1, 0, 0, {})),
+    "HIDDEN_ROWS": zlib.compress(msgpack.encode([0, 1])),
     "START_OFFSET": bytes(8),
     "LOST_BATCH": bytes(16),
     "RELEASED_KEY": NOW.to_bytes(8, "little"),

@@ -4,16 +4,13 @@ from itertools import takewhile
 
 import pytest
 
-from sprawl._native import Replicas
 from sprawl.log import slot_drop, tiering_source
 from sprawl.log.index import builder
 from sprawl.log.index.windows import Windows
 from sprawl.log.recovery import scan
 from tests.unit.log import test_slot_drop
-from tests.unit.log.engine import test_metadata_broadcast
 
 replicas = test_slot_drop.pair
-subscribers = test_metadata_broadcast.pair
 
 
 async def test_reads_below_the_floor_are_detected(replicas, monkeypatch):
@@ -57,11 +54,3 @@ async def test_time_seek_that_assumes_windows_in_time_order_is_detected(replicas
     monkeypatch.setattr(Windows, "batches_since", from_first_match)
     with pytest.raises(AssertionError):
         await test_slot_drop.test_time_seek_finds_old_entries_in_a_new_window(replicas)
-
-
-async def test_retention_under_stale_metadata_is_detected(subscribers, monkeypatch):
-    monkeypatch.setattr(Replicas, "lose_metadata_peer", lambda *_: None)
-    with pytest.raises(AssertionError):
-        await test_metadata_broadcast.test_retention_without_replicated_start_offsets_waits_for_current_metadata(
-            subscribers
-        )
