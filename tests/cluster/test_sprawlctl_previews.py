@@ -174,6 +174,7 @@ def test_there_is_no_question_without_effects_or_with_yes(operator):
 
 def test_a_script_that_discards_stderr_does_not_hang_at_a_question(operator):
     operator.api("PUT", "topics/silent")
+    operator.api("PUT", "subscriptions/silent-first", topics=["silent"])
     operator.add_jobs("silent", 3)
     command = "subscription", "create", "silent", "silent"
     with operator.on_terminal(*command, stderr=subprocess.DEVNULL) as terminal:

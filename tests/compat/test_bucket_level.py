@@ -226,7 +226,8 @@ def test_the_previous_release_restores_the_level_of_an_older_cluster(
     node = unpack_old(nodes, tmp_path, "0.4.0/1-clean-cloud", "n0")
     start([node])
     store(node, "orders", "paid")
-    move_to("cloud", node, "orders")
+    # The frozen schedules and transactions can append at any time, so memory need not become empty.
+    sprawlctl("tier", "move", "orders", "--to", "cloud", "-n", node.url)
     create_backup(node, tmp_path / "new-backup")
     assert node.stop() == 0
     sources = {
