@@ -135,7 +135,7 @@ CASES = (
 
 
 JOURNAL_DIGESTS = FROZEN / "0.6.0/journals.json"
-"""What 0.6.0 computes from the Raft journals of each case, by case and directory."""
+"""The state that 0.6.0 computes from each Raft journal, by case and directory."""
 LARGE_LOG = FROZEN / "0.2.0/large-log.tar.xz"
 """A killed node with several windows, entries that span fragments, and commits in its journal."""
 

@@ -170,7 +170,7 @@ class SchedulePublisher:
         schedule.error = None
 
     def _revoke_schedules(self, user: str) -> None:
-        """Stop a removed user's schedules for good, before its name can be used again."""
+        """Stop a removed user's schedules permanently, before its name can be used again."""
         self._removed_users[user] = None
         if len(self._removed_users) > _REMOVED_USERS_MAX:
             self._removed_users.popitem(last=False)

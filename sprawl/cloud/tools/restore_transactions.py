@@ -18,7 +18,7 @@ from sprawl.cloud.store.transaction_index import (
 from sprawl.model import merge_ranges
 
 PartialTransactionPolicy = Literal["stop", "hide", "keep"]
-"""What a restore does with the transactions that it cannot prove complete."""
+"""A restore's treatment of the transactions that it cannot prove complete."""
 
 
 class OffsetCommit(NamedTuple):

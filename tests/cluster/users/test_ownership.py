@@ -1,4 +1,4 @@
-"""Who owns subscriptions and groups, and what depends on a restart or on a node's own auth file."""
+"""Ownership of subscriptions and groups, across restarts and with a node's own auth file."""
 
 import shutil
 from contextlib import closing

@@ -1,4 +1,4 @@
-"""What a revocation does to the jobs and schedules of a user."""
+"""The effects of a revocation on the jobs and schedules of a user."""
 
 from types import SimpleNamespace
 

@@ -2,7 +2,7 @@
 use crate::problem::{Code, Problem};
 
 /// A feature, as the level that introduced it. `sprawl/features.py` lists and describes them all.
-/// Those that the engine checks are associated constants of this type.
+/// Each feature that the engine checks is an associated constant of this type.
 #[derive(Clone, Copy)]
 pub struct Feature(pub u64);
 
