@@ -30,6 +30,7 @@ def _run(
         "PYTHONPATH": str(ROOT),
         "SPRAWL_REQUIRE": require,
         "SPRAWL_TESTS": "all",
+        "SPRAWL_TESTS_PART": "1/1",
         "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1",
     }
     return subprocess.run(command, check=False, capture_output=True, text=True, env=env, cwd=folder)

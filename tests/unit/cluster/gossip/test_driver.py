@@ -138,7 +138,7 @@ async def test_a_first_node_may_name_itself_as_its_seed(nodes: Nodes) -> None:
     first = nodes.start("n0")
     nodes.start("n1", seed(first))
     own = nodes.start("n2", ("localhost:1",))
-    await until(lambda: len(alive(first)) == 2)
+    await until(lambda: len(alive(first)) == 2 and own.seeds)  # A thread resolves the name.
     assert own.seeds == {("127.0.0.1", 1): ""}
     assert own.members() == (own.me,)
 
