@@ -1,6 +1,7 @@
 """Copy ACLs without granting anything that the source denies.
 
-Each pass reads both clusters, and changes nothing unless it has both lists.
+Each pass reads both clusters, and changes nothing unless it has both lists. A stale broker would
+lack a new denial or have a revoked grant, so all brokers of the source must return the same list.
 """
 
 import time
@@ -8,7 +9,7 @@ from collections.abc import Collection, Iterable
 from dataclasses import dataclass, field
 
 from sprawl.errors import NotAllowed, NotAvailable, SprawlError
-from sprawl.mirror.acls import ALL_USERS, Acl, create_acls, delete_acls, list_acls
+from sprawl.mirror.acls import ALL_USERS, Acl, create_acls, delete_acls, list_acls, list_agreed_acls
 from sprawl.mirror.freshness import Comparison
 from sprawl.mirror.kafka_cluster import KafkaCluster
 from sprawl.mirror.problems import Problems
@@ -38,7 +39,7 @@ class AclSync:
         started_s = time.monotonic()
         # Read this first. Otherwise a binding that another copier has just added would seem removed.
         history = await self._read_history()
-        wanted = await list_acls(self.source)
+        wanted = await list_agreed_acls(self.source)
         await self.source.fetch_metadata(())
         # If another cluster has taken the source's address, its lack of a binding means nothing.
         seen = self._seen.setdefault(cluster_id := self.source.cluster_id, set())
@@ -113,7 +114,7 @@ async def compare_acls(
     """
     wanted: set[Acl] = set()
     try:
-        wanted = await list_acls(source)
+        wanted = await list_agreed_acls(source)
         stored = await list_acls(listener) if wanted or is_strict else set()
     except SprawlError as error:
         if is_strict or not isinstance(error, NotAllowed | NotAvailable):

@@ -1,9 +1,10 @@
 """List, create and delete the ACL bindings of a cluster."""
 
 import hashlib
-from collections.abc import Collection
+from collections.abc import Collection, Iterator
+from contextlib import contextmanager
 from enum import IntEnum
-from typing import Final, NamedTuple
+from typing import Any, Final, NamedTuple
 
 import msgspec
 
@@ -15,6 +16,9 @@ from sprawl.security.acls import Operation, PatternType, Permission, ResourceTyp
 
 ALL_USERS: Final = "User:*"
 _ANY: Final = 1
+_MATCH_ALL: Final = dict.fromkeys(
+    ("resource_type_filter", "pattern_type_filter", "operation", "permission_type"), _ANY
+)
 _CHANGES_PER_REQUEST: Final = 500
 _PERMANENT_ERRORS: Final = (ErrorCode.invalid_request, ErrorCode.policy_violation)
 
@@ -54,19 +58,52 @@ class Acl(NamedTuple):
 
 
 async def list_acls(cluster: KafkaCluster) -> set[Acl]:
-    """Return every binding. Raise SprawlError, which is NotAvailable without an authorizer."""
-    fields = ("resource_type_filter", "pattern_type_filter", "operation", "permission_type")
+    """Return the bindings that one broker has. Only a Sprawl node's are always current.
+
+    Raises SprawlError, which is NotAvailable without an authorizer.
+    """
+    with _reading(cluster):
+        return _acls_of(await cluster.client.ask_any(apis.DESCRIBE_ACLS, _MATCH_ALL))
+
+
+async def list_agreed_acls(cluster: KafkaCluster) -> set[Acl]:
+    """Return the bindings if every broker has the same ones. Raise SprawlError otherwise."""
+
+    async def attempt() -> set[Acl] | SprawlError:
+        try:
+            responses = await cluster.client.ask_all(apis.DESCRIBE_ACLS, _MATCH_ALL)
+            first, *others = map(_acls_of, responses)
+        except SprawlError as error:
+            return error
+        if disputed := {acl for other in others for acl in first ^ other}:
+            cluster.client.change_broker()
+            return Unavailable(
+                f"only some of its brokers have {min(disputed)}, so one has stale metadata"
+            )
+        return first
+
+    with _reading(cluster):
+        result = await cluster.repeat(attempt, lambda it: isinstance(it, set) or not it.retryable)
+        if isinstance(result, SprawlError):
+            raise result
+    return result
+
+
+@contextmanager
+def _reading(cluster: KafkaCluster) -> Iterator[None]:
     try:
-        response = await cluster.client.ask_any(apis.DESCRIBE_ACLS, dict.fromkeys(fields, _ANY))
-        apis.checked(response)
+        yield
     except SprawlError as error:
         raise apis.in_context(error, f"cannot read the ACLs of {cluster.description}") from None
+
+
+def _acls_of(response: Any) -> set[Acl]:
     return {
         Acl(
             *(resource.resource_type, resource.resource_name, resource.pattern_type),
             *(one.principal, one.host, one.operation, one.permission_type),
         )
-        for resource in response.resources
+        for resource in apis.checked(response).resources
         for one in resource.acls
     }
 

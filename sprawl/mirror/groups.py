@@ -6,7 +6,7 @@ A broker lists the groups that it coordinates, so each listing also finds the cu
 import asyncio
 from collections import defaultdict
 from collections.abc import Collection, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Any, Final, NamedTuple
 
 from sprawl.concurrency import map_concurrently
@@ -100,6 +100,7 @@ class GroupReader:
 
     async def _read(self, expected: Collection[str]) -> GroupListing:
         listing, groups = GroupListing(), dict[str, Group]()
+        listed_by = defaultdict[str, list[Group]](list)
         coordinators = await self._find_coordinators()
 
         async def read_broker(address: Address) -> None:
@@ -111,8 +112,8 @@ class GroupReader:
                 return
             selected = [one for one in listed if self.selection.has_group(one.name)]
             await self._fetch_offsets(selected)
-            # A former coordinator may still list a group, but cannot return its offsets.
-            groups.update((it.name, it) for it in selected if not (it.error and it.name in groups))
+            for group in selected:
+                listed_by[group.name].append(group)
 
         async def read_unlisted(name: str) -> None:
             try:
@@ -127,6 +128,7 @@ class GroupReader:
                 await self._fetch_offsets([groups[name]])
 
         await asyncio.gather(*map(read_broker, list(self.cluster.client.brokers.values())))
+        groups |= {name: _select_current(found) for name, found in listed_by.items()}
         if not listing.error:
             unlisted = filter(self.selection.has_group, set(expected) - groups.keys())
             await map_concurrently(read_unlisted, sorted(unlisted))
@@ -265,6 +267,15 @@ def _is_unstable(result: Any) -> bool:
         for topic in result.topics
         for one in topic.partitions
     )
+
+
+def _select_current(found: Sequence[Group]) -> Group:
+    """Choose among the brokers that list a group. A former coordinator usually returns an error."""
+    first, *others = [one for one in found if not one.error] or found[:1]
+    if any(one.offsets != first.offsets for one in others):
+        error = Unavailable("two brokers act as its coordinator, so one has stale metadata")
+        return replace(first, offsets={}, error=error)
+    return first
 
 
 def _to_group(listed: Any, coordinator: Address) -> Group:

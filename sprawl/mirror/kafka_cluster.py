@@ -9,6 +9,7 @@ import time
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Any, Final, NamedTuple
 
 import msgspec
@@ -22,6 +23,7 @@ from sprawl.mirror.admin_client.connection import Address
 from sprawl.mirror.selection import Partition, Selection
 
 OFFSETS_TOPIC: Final = "__consumer_offsets"
+RETENTION_CONFIGS: Final = frozenset({"retention.ms", "retention.bytes"})
 _TOPIC_RESOURCE: Final = 2
 _TOPIC_CONFIG_SOURCE: Final = 1
 _TOPICS_PER_REQUEST: Final = 200
@@ -55,12 +57,14 @@ class Topic:
 class Configs:
     """A topic's effective configs, and the names of those that are set on the topic itself.
 
-    ``settings`` has the HTTP settings of a topic in Sprawl 0.6.0 or later.
+    ``settings`` has the HTTP settings of a topic in Sprawl 0.6.0 or later. ``disputed`` names the
+    configs for which the brokers have different values, which may include ``SETTINGS_CONFIG``.
     """
 
     values: dict[str, str]
     overrides: set[str]
     settings: dict[str, Any] | None = None
+    disputed: set[str] = field(default_factory=set)
 
 
 class Offsets(NamedTuple):
@@ -130,23 +134,34 @@ class KafkaCluster:
         return {name: found.get(name, Topic(name, unknown, error="not listed")) for name in names}
 
     async def describe_configs(self, topics: Sequence[Topic]) -> dict[str, Configs | str]:
-        """Return the configs of each topic. Raise SprawlError."""
-        configs: dict[str, Configs | str] = dict.fromkeys(
-            (topic.name for topic in topics), "cannot read its configs: the response omits them"
-        )
+        """Return the configs that one broker has for each topic. Raise SprawlError."""
+        configs: dict[str, Configs | str] = {}
         for part in split(topics, _TOPICS_PER_REQUEST):
-            resources = [
-                {
-                    "resource_type": _TOPIC_RESOURCE,
-                    "resource_name": one.name,
-                    "configuration_keys": [*DEFINITIONS, SETTINGS_CONFIG]
-                    if one.is_sprawl
-                    else None,
-                }
-                for one in part
-            ]
-            response = await self.client.ask_any(apis.DESCRIBE_CONFIGS, {"resources": resources})
-            configs |= {one.resource_name: _to_configs(one) for one in response.results}
+            response = await self.client.ask_any(apis.DESCRIBE_CONFIGS, _configs_request(part))
+            configs |= _configs_by_topic(part, response)
+        return configs
+
+    async def compare_configs(self, topics: Sequence[Topic]) -> dict[str, Configs | str]:
+        """Return each topic's configs, with those on which the brokers disagree."""
+
+        async def attempt(part: Sequence[Topic]) -> dict[str, Configs | str]:
+            try:
+                responses = await self.client.ask_all(apis.DESCRIBE_CONFIGS, _configs_request(part))
+            except SprawlError as error:
+                return {one.name: f"cannot read its configs: {error.detail}" for one in part}
+            views = [_configs_by_topic(part, response) for response in responses]
+            return {one.name: _merge_configs([it[one.name] for it in views]) for one in part}
+
+        def is_settled(found: dict[str, Configs | str]) -> bool:
+            # The brokers' own defaults may differ permanently.
+            return all(
+                isinstance(one, Configs) and one.disputed.isdisjoint(one.overrides)
+                for one in found.values()
+            )
+
+        configs: dict[str, Configs | str] = {}
+        for part in split(topics, _TOPICS_PER_REQUEST):
+            configs |= await self.repeat(partial(attempt, part), is_settled)
         return configs
 
     async def list_offsets(self, topics: Iterable[Topic]) -> dict[Partition, Offsets | str]:
@@ -247,6 +262,42 @@ def split[Item](items: Sequence[Item], size: int) -> Iterator[Sequence[Item]]:
 
 def _detail_of(result: Any) -> str | None:
     return error.detail if (error := apis.error_of(result)) else None
+
+
+def _configs_request(topics: Iterable[Topic]) -> dict[str, Any]:
+    resources = [
+        {
+            "resource_type": _TOPIC_RESOURCE,
+            "resource_name": one.name,
+            "configuration_keys": [*DEFINITIONS, SETTINGS_CONFIG] if one.is_sprawl else None,
+        }
+        for one in topics
+    ]
+    return {"resources": resources}
+
+
+def _configs_by_topic(topics: Iterable[Topic], response: Any) -> dict[str, Configs | str]:
+    found = {one.resource_name: _to_configs(one) for one in response.results}
+    omitted = "cannot read its configs: the response omits them"
+    return {one.name: found.get(one.name, omitted) for one in topics}
+
+
+def _merge_configs(views: Sequence[Configs | str]) -> Configs | str:
+    """Combine the brokers' responses for one topic. The highest retention limit applies."""
+    found = [one for one in views if isinstance(one, Configs)]
+    if len(found) < len(views):
+        return next(one for one in views if isinstance(one, str))
+    merged, *others = found
+    for other in others:
+        merged.disputed |= {name for name, _ in merged.values.items() ^ other.values.items()}
+        merged.overrides |= other.overrides
+        for name in RETENTION_CONFIGS & merged.values.keys() & other.values.keys():
+            limits = merged.values[name], other.values[name]
+            merged.values[name] = max(limits, key=lambda it: (it.startswith("-"), len(it), it))
+        if other.settings != merged.settings:
+            merged.disputed.add(SETTINGS_CONFIG)
+            merged.overrides.add(SETTINGS_CONFIG)
+    return merged
 
 
 def _to_configs(result: Any) -> Configs | str:

@@ -11,11 +11,9 @@ from sprawl.kafka.admin.config_definitions import DEFINITIONS, parse_config
 from sprawl.kafka.admin.topic_configs import overrides_of, to_settings
 from sprawl.kafka.rejection import Rejected
 from sprawl.limits import PARTITIONS_MAX, PAYLOAD_BYTES_MAX
-from sprawl.mirror.kafka_cluster import Configs, KafkaCluster, Topic
+from sprawl.mirror.kafka_cluster import RETENTION_CONFIGS, Configs, KafkaCluster, Topic
 from sprawl.mirror.target import Fields, Target, is_promoted
 
-# Always set, because the target may have its own default retention.
-_RETENTION: Final = frozenset({"retention.ms", "retention.bytes"})
 # Copied even if the topic inherits them from the source's brokers.
 _INHERITED: Final = frozenset(
     {
@@ -63,7 +61,10 @@ class TopicPlan:
 
 
 async def plan_topics(source: KafkaCluster, target: Target, topics: list[Topic]) -> list[TopicPlan]:
-    """Compare source topics with the target, without changing anything."""
+    """Compare source topics with the target, without changing anything.
+
+    An outdated retention limit would delete records, so a change is planned from all brokers.
+    """
     all_configs = await source.describe_configs(topics)
 
     async def plan_topic(topic: Topic) -> TopicPlan:
@@ -91,16 +92,40 @@ async def plan_topics(source: KafkaCluster, target: Target, topics: list[Topic])
         for plan in absent:
             if (plan.topic.name, plan.topic.identity.topic_id) in promoted:
                 plan.was_promoted_and_deleted, plan.settings, plan.error = True, None, None
+    changed = [one for one in plans if one.settings]
+    compared = await source.compare_configs([one.topic for one in changed])
+    for plan in changed:
+        _replan_settings(plan, compared[plan.topic.name], target)
     return plans
+
+
+def _replan_settings(plan: TopicPlan, configs: Configs | str, target: Target) -> None:
+    """Keep only the changes that every broker confirms. Records are copied meanwhile."""
+    plan.settings = None
+    if isinstance(configs, Configs) and (own := configs.disputed & configs.overrides):
+        configs = f"the source's brokers differ in {min(own)}, so one has stale metadata"
+    if isinstance(configs, Configs):
+        try:
+            _plan_settings(plan, configs, target)
+        except (SprawlError, Rejected) as error:
+            plan.error = str(error)
+    elif plan.existing is None:
+        plan.error = configs
+    else:
+        plan.warnings.append(f"its changes are not copied yet: {configs}")
 
 
 def _plan_settings(plan: TopicPlan, configs: Configs, target: Target) -> None:
     wanted, plan.warnings = select_configs(configs, target.replicas_count)
+    plan.warnings += [
+        f"the source's brokers have different defaults for {name}"
+        for name in sorted(configs.disputed & (RETENTION_CONFIGS | _INHERITED))
+    ]
     inherited = wanted.keys() - configs.overrides
     plan.inherited = {
         one: wanted[one] for one in inherited if wanted[one] != DEFINITIONS[one].default
     }
-    changes = _changed_configs(plan.existing, wanted, inherited)
+    changes = _changed_configs(plan.existing, wanted, inherited, configs.disputed)
     if plan.existing is None:
         changes["partitioner"] = "murmur2"
     if plan.existing is None or len(plan.topic.leaders) > len(plan.existing.partitions):
@@ -135,7 +160,8 @@ def select_configs(configs: Configs, replicas_count: int) -> tuple[dict[str, str
     selected, warnings = {}, []
     for name, text in sorted(configs.values.items()):
         is_inherited = name in _INHERITED and text != DEFINITIONS[name].default
-        if name in configs.overrides or name in _RETENTION or is_inherited:
+        # Retention is always set, because the target may have its own default.
+        if name in configs.overrides or name in RETENTION_CONFIGS or is_inherited:
             try:
                 selected[name] = parse_config(name, text)
             except Rejected as error:
@@ -166,22 +192,23 @@ def _find_conflict(topic: Topic, existing: TopicDetails | None, identity: Fields
 
 
 def _changed_configs(
-    existing: TopicDetails | None, wanted: dict[str, str], inherited: set[str]
+    existing: TopicDetails | None, wanted: dict[str, str], inherited: set[str], disputed: set[str]
 ) -> Fields:
-    """Return the settings for the configs that differ.
+    """Return the settings for the configs that differ. An existing topic keeps ``disputed`` ones.
 
     The target describes a retention limit as inherited if it has no hint and equals the node's
     default. Tools such as Terraform then see the same configs in both clusters.
     """
     unhinted = {
         name
-        for name in inherited & _RETENTION
+        for name in inherited & RETENTION_CONFIGS
         if wanted[name] == "-1"
         or (int(wanted[name]) > 0 and (name != "retention.ms" or wanted[name].endswith("000")))
     }
     current: dict[str, str] = {}
     changes: dict[str, str | None] = dict(wanted)
     if existing is not None:
+        unhinted -= disputed
         current, hints = (
             overrides_of(existing.config),
             existing.config.get("kafka", {}).get("hints", {}),
@@ -189,7 +216,7 @@ def _changed_configs(
         effective = dict.fromkeys(unhinted, "-1") | current
         changes = {
             name: wanted.get(name)
-            for name in current | wanted
+            for name in sorted((current | wanted).keys() - disputed)
             if effective.get(name) != wanted.get(name) or (name in unhinted and name in hints)
         }
     if not changes:

@@ -6,6 +6,7 @@ import ssl
 import time
 from collections import defaultdict
 from collections.abc import Collection, Mapping
+from contextlib import suppress
 from typing import Any, Final
 
 from sprawl.errors import InvalidRequest, NotAllowed, NotAvailable, SprawlError, Unavailable
@@ -23,6 +24,8 @@ _TIMEOUT_S: Final = 15
 _HEDGE_S: Final = 2
 # One broker gives a consistent view. It is changed regularly, in case it is cut off from the others.
 _PREFERENCE_S: Final = 30
+# A broker that is no longer listed is still asked for the list of brokers for this long.
+_FORMER_BROKER_S: Final = 300
 _IDLE_CONNECTIONS_MAX: Final = 16
 _DEFAULT_PORT: Final = 9092
 
@@ -38,6 +41,7 @@ class AdminClient:
             _parse_address(one) for one in config["bootstrap.servers"].split(",") if one
         ]
         self._idle: dict[Address, list[Connection]] = defaultdict(list)
+        self._listed_at_s: dict[Address, float] = {}
         self._preferred: Address | None = None
         self._preferred_since_s = 0.0
 
@@ -52,10 +56,24 @@ class AdminClient:
         fields = {"topics": topics, "allow_auto_topic_creation": False}
         metadata = await self.ask_any(apis.METADATA, fields)
         if not metadata.brokers:
-            self._preferred = None
+            self.change_broker()
             raise Unavailable("it lists no brokers")
-        self.brokers = {one.node_id: Address(one.host, one.port) for one in metadata.brokers}
+        self.brokers = _brokers_of(metadata)
+        self._listed_at_s |= dict.fromkeys(self.brokers.values(), time.monotonic())
         return metadata
+
+    async def ask_all(self, api: Api, fields: Mapping[str, Any]) -> list[Any]:
+        """Return the response of every broker. Each answers from its own copy of the metadata."""
+        brokers = await self._find_all_brokers()
+        results = await asyncio.gather(*(self._try_ask(one, api, fields) for one in brokers))
+        if errors := [one for one in results if isinstance(one, SprawlError)]:
+            self.change_broker()
+            raise min(errors, key=lambda error: error.retryable)
+        return results
+
+    def change_broker(self) -> None:
+        """Let any broker answer the next request, because the last one may be stale."""
+        self._preferred = None
 
     async def ask_any(self, api: Api, fields: Mapping[str, Any], *, is_write: bool = False) -> Any:
         """Return the first response of any broker. A write goes to one broker at a time."""
@@ -103,6 +121,22 @@ class AdminClient:
         except SprawlError as error:
             raise apis.in_context(error, f"broker {address}") from None
 
+    async def _find_all_brokers(self) -> set[Address]:
+        """A stale broker may list only itself, so also ask the known addresses that it omits."""
+        cluster_id = (await self.fetch_metadata(())).cluster_id
+        brokers, since_s = set(self.brokers.values()), time.monotonic() - _FORMER_BROKER_S
+        self._listed_at_s = {one: at_s for one, at_s in self._listed_at_s.items() if at_s > since_s}
+
+        async def add_listed_by(address: Address) -> None:
+            with suppress(SprawlError, TimeoutError):
+                async with asyncio.timeout(_HEDGE_S):
+                    metadata = await self.ask(address, apis.METADATA, {"topics": []})
+                if metadata.cluster_id == cluster_id:
+                    brokers.update(_brokers_of(metadata).values())
+
+        await asyncio.gather(*map(add_listed_by, {*self._bootstrap, *self._listed_at_s} - brokers))
+        return brokers
+
     async def _try_ask(self, address: Address, api: Api, fields: Mapping[str, Any]) -> Any:
         try:
             return await self.ask(address, api, fields)
@@ -137,6 +171,10 @@ class AdminClient:
     def _close_idle(self, address: Address) -> None:
         for connection in self._idle.pop(address, ()):
             connection.close()
+
+
+def _brokers_of(metadata: Any) -> dict[int, Address]:
+    return {one.node_id: Address(one.host, one.port) for one in metadata.brokers}
 
 
 def _parse_address(text: str) -> Address:

@@ -2,6 +2,7 @@
 
 import asyncio
 from contextlib import AsyncExitStack, asynccontextmanager
+from types import SimpleNamespace
 from uuid import UUID
 
 from sprawl.kafka.codec import Decoder, encode_response
@@ -20,6 +21,7 @@ class FakeBroker:
         self.cluster, self.port = cluster, 0
         self.groups, self.unlisted, self.overrides = {}, set(), {}
         self.in_transaction = set()
+        self.defaults, self.stale = {"retention.ms": "-1", "retention.bytes": "-1"}, None
         self.versions_max = {
             one.key: one.version_max for one in sorted(_APIS, key=lambda it: it.version_max)
         }
@@ -40,6 +42,12 @@ class FakeBroker:
                 writer.write(encode_response(key, version, number, fields))
         except asyncio.IncompleteReadError, ConnectionError:
             writer.close()
+
+    def freeze(self):
+        """Keep responding with the cluster's current ACLs and configs, until ``stale`` is reset."""
+        self.stale = SimpleNamespace(
+            acls=set(self.cluster.acls), configs=dict(self.cluster.configs)
+        )
 
     def disconnect(self):
         for writer in self.writers:
@@ -94,10 +102,19 @@ class FakeBroker:
 
     _on_describesharegroupoffsets = _on_offsetfetch
 
+    def _on_describeconfigs(self, request):
+        view = self.stale or self.cluster
+        configs = [
+            {"name": name, "value": value, "config_source": 1 if name in view.configs else 4}
+            for name, value in (self.defaults | view.configs).items()
+        ]
+        names = (one.resource_name for one in request.resources)
+        return {"results": [{"resource_name": name, "configs": configs} for name in names]}
+
     def _on_describeacls(self, _request):
         items = [
             {**one._asdict(), "pattern_type": one.resource_pattern_type}
-            for one in self.cluster.acls
+            for one in (self.stale or self.cluster).acls
         ]
         return {"resources": [{**one, "acls": [one]} for one in items]}
 
@@ -123,12 +140,12 @@ class FakeBroker:
 
 
 class FakeCluster:
-    """``topics`` maps a name to the leader of its only partition."""
+    """``topics`` maps a name to the leader of its only partition. All share ``configs``."""
 
     def __init__(self, brokers_count):
         self.brokers = [FakeBroker(self) for _ in range(brokers_count)]
         self.topics, self.acls, self.cluster_id, self.topic_id = {"t": 0}, set(), "east", 7
-        self.client = None
+        self.configs, self.client = {}, None
 
 
 @asynccontextmanager

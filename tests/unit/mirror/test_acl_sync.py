@@ -24,7 +24,7 @@ HR = acls("hr", "allow read topic hr", "allow read group hr")
 
 @pytest.fixture
 async def sides():
-    async with fake_cluster() as source, fake_cluster() as target:
+    async with fake_cluster(3) as source, fake_cluster() as target:
         source.acls |= SHOP | HR
         http, history = AsyncMock(list_promoted=AsyncMock(return_value=set())), set()
 
@@ -54,11 +54,49 @@ async def sides():
 )
 async def test_an_error_is_not_an_empty_list(sides, side, code):
     source, target, sync = sides
-    sides[side].brokers[0].overrides["DescribeAcls"] = {"error_code": code}
+    sides[side].brokers[-1].overrides["DescribeAcls"] = {"error_code": code}
     with pytest.raises(SprawlError, match="cannot read the ACLs"):
         await sync.sync()
     assert target.acls == SHOP | HR
     assert (await compare_acls(source.client, target.client, None, is_strict=True)).errors
+
+
+@pytest.mark.parametrize("lists_only_itself", [False, True])
+@pytest.mark.parametrize("number", range(3))
+async def test_a_stale_broker_neither_deletes_a_denial_nor_restores_a_grant(
+    sides, number, lists_only_itself
+):
+    source, target, sync = sides
+    stale = source.brokers[number]
+    stale.freeze()
+    earlier, stale.stale = stale.stale, None
+    source.acls = SHOP | acls("shop", "deny read topic shop.cards")
+    await sync.sync()
+    stale.stale = earlier
+    if lists_only_itself:
+        listed = [{"node_id": number, "host": "127.0.0.1", "port": stale.port}]
+        stale.overrides["Metadata"] = {"brokers": listed, "cluster_id": source.cluster_id}
+    # Each failure makes the client ask another broker first.
+    for _ in range(10):
+        with pytest.raises(SprawlError, match="one has stale metadata"):
+            await sync.sync()
+        assert target.acls == source.acls
+    assert (await compare_acls(source.client, target.client, None, is_strict=False)).errors
+    stale.stale, stale.overrides = None, {}
+    await sync.sync()
+    assert target.acls == source.acls
+
+
+async def test_nothing_is_deleted_while_the_only_current_broker_is_unreachable(sides):
+    source, target, sync = sides
+    for broker in source.brokers[:2]:
+        broker.freeze()
+        broker.stale.acls.clear()
+    source.brokers[2].server.close()
+    source.brokers[2].disconnect()
+    with pytest.raises(SprawlError, match="cannot read the ACLs"):
+        await sync.sync()
+    assert target.acls == SHOP | HR
 
 
 async def test_a_wiped_target_is_noticed_and_filled_again(sides):

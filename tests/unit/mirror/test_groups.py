@@ -194,3 +194,11 @@ async def test_an_offset_beyond_an_outdated_end_offset_is_not_current(source):
     assert assess([sync.comparison_of("id")], 600).current_for_s > 0
     await sync.sync({"t": topics["t"]._replace(listed_s=time.monotonic() - 601)})
     assert assess([sync.comparison_of("id")], 600).current_for_s == 0
+
+
+async def test_a_deposed_coordinator_does_not_move_an_offset(source):
+    source.brokers[1].groups["a"] = ("classic", 9)
+    group = (await read(source)).groups[0]
+    assert not group.offsets and "two brokers act as its coordinator" in group.obstacle
+    del source.brokers[0].groups["a"]
+    assert (await read(source)).groups[0].offsets[PARTITION].offset == 9
