@@ -43,6 +43,8 @@ def run_command(options: Namespace) -> int:
             f"{result.cpu_s:.1f} CPU s, trace {result.trace_hash}"
         )
         if result.kind:
+            output.mkdir(parents=True, exist_ok=True)
+            (output / "failure").write_text(result.failure)
             print(*result.failure.splitlines()[-_FAILURE_LINES_MAX:], sep="\n")
             bug = f" --bug {options.bug}" if options.bug else ""
             print(f"Replay it, with logs in {output}: {_COMMAND} {arguments}{bug} --shrink 300")
