@@ -8,7 +8,7 @@ from http.client import HTTPConnection
 import httpx
 
 from tests.accounting.context import Context
-from tests.accounting.kafka_client import KafkaClient
+from tests.accounting.kafka_client import Batch, KafkaClient
 from tests.accounting.model import Violation
 from tests.accounting.operations.faults import restart
 from tests.accounting.operations.publishing import publish
@@ -49,16 +49,28 @@ def reject_transaction(context: Context) -> None:
 @operation(3, Uses.USER | Uses.NODES)
 def abort_transaction(context: Context) -> None:
     """Publish behind an open transaction, which its producer or an admin then aborts."""
-    name, producer = context.step_id, KafkaClient(context, context.step_id)
+    producer, stored = KafkaClient(context, context.step_id), []
     producer.init_producer()
     for number in range(context.random.randint(2, 4)):
         topic = context.choose(context.model.live_topics)
         context.make_writable(topic)
-        producer.produce(producer.draft_batch(topic, skipped=3 * number, prefix="aborted"))
+        batch = producer.draft_batch(topic, skipped=3 * number, prefix="aborted")
+        stored.append((batch, producer.produce(batch)))
     publish(context)
     if context.choose([True, False]):
         producer.end_transaction(is_commit=False)
-        return
+    else:
+        _abort_as_admin(context, context.step_id)
+    _await_markers(producer, stored)
+
+
+def _await_markers(producer: KafkaClient, stored: list[tuple[Batch, int]]) -> None:
+    """Wait until the partitions have ended a transaction, which follows the response as in Kafka."""
+    for batch, offset in stored:
+        producer.read(batch.topic, batch.partition, offset)
+
+
+def _abort_as_admin(context: Context, name: str) -> None:
     if context.random.random() < 0.3:
         restart(context)
     # The transaction may have timed out.
@@ -112,7 +124,6 @@ def commit_kafka_transaction(context: Context) -> None:
     batch.topic.group_offsets[batch.partition] = offset
     for one in stored:
         producer.record(*one)
-    # As in Kafka, the partitions and the group apply a commit after its response.
+    # The group too applies a commit after its response.
     producer.fetch_offsets(batch.topic)
-    for batch, offset in stored:
-        producer.read(batch.topic, batch.partition, offset)
+    _await_markers(producer, stored)
