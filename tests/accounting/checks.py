@@ -183,15 +183,30 @@ def check_counters(model: Model, snapshot: Snapshot) -> Iterator[Violation]:
                 "counts",
             )
         if is_exact and stats["states"]["exact"]:
-            due = stats["backlog"] - sum(one.is_postponed for one in subscription.active)
-            if stats["due"] != due:
+            least, most = _due_bounds(model, subscription, stats["backlog"])
+            if not least <= stats["due"] <= most:
                 yield Violation(
-                    f"{subscription.name} has due={stats['due']}, expected {due}", "counts"
+                    f"{subscription.name} has due={stats['due']}, expected {least} to {most}",
+                    "counts",
                 )
         if "lost" in stats["estimated"]:
             yield Violation(
                 f"{subscription.name} lacks the counters of a partition leader", "counts"
             )
+
+
+def _due_bounds(model: Model, subscription: Subscription, backlog: int) -> tuple[int, int]:
+    """Return the part of an exact backlog that may be due.
+
+    The backlog can include messages that the model has as settled or removed, with their delays.
+    """
+    most = backlog - sum(one.is_postponed for one in subscription.active)
+    uncertain = sum(
+        one.is_postponed and (subscription.may_repeat(one) or model.may_reappear(one.message))
+        for one in subscription.deliveries.values()
+        if not one.is_active
+    )
+    return most - min(uncertain, max(0, backlog - len(subscription.active))), most
 
 
 def check_explanations(model: Model, snapshot: Snapshot) -> Iterator[Violation]:
