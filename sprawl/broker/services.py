@@ -35,6 +35,7 @@ from sprawl.broker.promotion import Promotion
 from sprawl.broker.replies import ReplyStore
 from sprawl.broker.reply_forwarder import ReplyForwarder
 from sprawl.broker.schedules.admin import ScheduleAdmin
+from sprawl.broker.schedules.authors import ScheduleAuthors
 from sprawl.broker.schedules.publisher import SchedulePublisher
 from sprawl.broker.search.cloud_scan import CloudKeyScan
 from sprawl.broker.search.key_search import MessageSearch
@@ -128,10 +129,15 @@ class BrokerServices(ABC):
         self.follower_commits: Final = slots.follower_commits
         self.mirror_history: Final = MirrorHistory(self.delivery.mirrors, slots)
         self.user_coordinator: Final = UserCoordinator(self.delivery.users, slots, peers, spawn)
+        self.schedules: Final = ScheduleAdmin(
+            engine, view, router, self.delivery, authenticator, self.wait_durable
+        )
         self.users: Final = (
             None
             if authenticator is None
-            else UserDirectory(authenticator, UserCache(authenticator, router, slots), router)
+            else UserDirectory(
+                authenticator, UserCache(authenticator, router, slots), router, self.schedules
+            )
         )
         self.topics: Final = TopicAdmin(
             engine, view, router, self.wait_propagated, partitions, tiers.disk, peers
@@ -166,11 +172,9 @@ class BrokerServices(ABC):
         )
         self.key_checks: Final = KeyChecks(self.settled_offsets, self.disk_waits, spawn)
         self.promotion: Final = Promotion(engine, self.disk_waits, self.delivery, router)
-        self.schedules: Final = ScheduleAdmin(
-            engine, view, router, self.delivery, authenticator, self.wait_durable
-        )
+        authors = self.users and ScheduleAuthors(self.delivery.schedules, self.users, view, peers)
         self.schedule_publisher: Final = SchedulePublisher(
-            self.delivery.schedules, view, router, authenticator, self.wait_durable, spawn
+            self.delivery.schedules, view, router, authors, self.wait_durable, spawn
         )
         self.activity: Final = ActivityRecorder(engine, view, self.delivery.metrics)
         self.transactions: Final = Transactions(

@@ -50,6 +50,7 @@ class ScheduleSummary(JsonRecord, frozen=True):
         published: Number of published occurrences.
         skipped: Number of missed occurrences that were not published.
         error: Why the next occurrence is not published.
+        owner: The credential whose rights it has, or None if it was written without one.
     """
 
     name: str
@@ -63,6 +64,7 @@ class ScheduleSummary(JsonRecord, frozen=True):
     published: int = 0
     skipped: int = 0
     error: str | None = None
+    owner: str | None = None
 
 
 class ScheduleDetails(ScheduleSummary, frozen=True):

@@ -56,7 +56,7 @@ class RuleAuthenticator:
     the verifiers of each user that can log in with SCRAM. The cluster's users can log in only
     while ``has_current_users`` is set. Until ``has_loaded_users`` is, neither can any credential to
     which a Deny among them could apply. ``principal_mapping`` is None without client certificates.
-    ``on_removal`` gets the name of each user that the auth file or the cluster has just deleted.
+    ``on_removal`` gets the name of each user that has just lost its last credential.
     """
 
     def __init__(
@@ -115,18 +115,25 @@ class RuleAuthenticator:
 
     def put_user(self, name: str, record: UserRecord | None) -> None:
         """Replace or remove one of the cluster's users. Call ``notify_change`` afterwards."""
+        had_user = self.has_user(name)
         self._cluster_index.remove(name)
         if record is not None:
             self._cluster_index.add(record)
         self.topic_quotas.put_user(name, record)
         if name == ALL_USERS:
             self.forwarding.add_shared(self.shared_acls)
-        elif record is None:
+        elif had_user:
             self._report_removal(name)
 
     def has_user(self, name: str) -> bool:
-        """Return True if the auth file or the cluster has a record with this name."""
-        return name in self.file_users or name in self.users
+        """Return True if the auth file or the cluster has a credential with this name."""
+        record = self.file_users.get(name) or self.users.get(name)
+        return record is not None and self.may_log_in(record)
+
+    def may_log_in(self, record: UserRecord) -> bool:
+        """Return True if a secret or a certificate selects a record, even one that has expired."""
+        is_stored = record != UserRecord(record.name) or record.name in self.file_users
+        return is_stored and (record.has_credential or self._is_mapped(record.name))
 
     def _report_removal(self, name: str) -> None:
         # A user that moves from the file to the cluster is in both for a while.

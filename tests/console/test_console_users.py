@@ -64,3 +64,22 @@ def test_the_usage_of_a_quota_is_shown(page, tmp_path):
         page.expect("2 of 5", "dd")
         page.click("Overview")
         page.expect("40% of partitions", ".badge")
+
+
+def test_a_schedule_shows_its_owner_and_only_that_user_gets_its_controls(page, tmp_path):
+    admin = Admin(tmp_path)
+    with Node(tmp_path, authFile=admin.file) as node:
+        token = admin.create(node, "shop", publish=["jobs"], read=["jobs"])
+        for name, author in {"nightly": admin.token, "own": token}.items():
+            body = {"topic": "jobs", "cron": "@yearly"}
+            assert send(node, author, "PUT", f"/v1/schedules/{name}", body).is_success
+        page.open(node, "schedules")
+        page.fill(token=token + ENTER)
+        page.wait(lambda: {"ops", "shop"} <= set(page.texts("td")))
+        page.click("nightly")
+        page.expect("ops", "dd")
+        assert "Edit" not in page.texts("button")
+        page.click("Schedules")
+        page.click("own")
+        page.expect("shop", "dd")
+        assert "Edit" in page.texts("button")

@@ -19,6 +19,7 @@ def test_schedules_are_created_listed_and_deleted(node):
         message = next(client.read(name))
         assert (message.data, client.explain(message.id).schedule) == (b"\xff", name)
         assert [(one.name, one.every_s) for one in schedules.list(name)] == [(name, 1)]
+        assert schedules.get(name).owner is None
         schedules.delete(name)
         with pytest.raises(NotFound):
             schedules.get(name)

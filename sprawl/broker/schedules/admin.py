@@ -6,7 +6,7 @@ contains the payload.
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Collection
 from heapq import nsmallest
 from operator import attrgetter
 from typing import Final
@@ -39,7 +39,15 @@ from sprawl.delivery.schedules.table import Schedule, ScheduleDefinition
 from sprawl.delivery.state.redrive_topics import reject_redrive_topic
 from sprawl.delivery.subscriptions.consumer import not_leader_error
 from sprawl.delivery.subscriptions.manager import Subscriptions
-from sprawl.errors import Conflict, InvalidRequest, NotAllowed, NotFound, TooLarge, Unavailable
+from sprawl.errors import (
+    Conflict,
+    InvalidRequest,
+    NotAllowed,
+    NotFound,
+    SprawlError,
+    TooLarge,
+    Unavailable,
+)
 from sprawl.limits import (
     KEY_BYTES_MAX,
     SCHEDULE_DEDUP_WINDOW_S_MIN,
@@ -107,6 +115,24 @@ class ScheduleAdmin:
         )
         pages = await asyncio.gather(*map(self._router.run, requests))
         return sorted((one for page in pages for one in page), key=attrgetter("name"))
+
+    async def require_revoked(self, users: Collection[str]) -> None:
+        """Raise Unavailable if creating one of these users could resume an earlier one's schedule."""
+        author = next(iter(users)) if len(users) == 1 else ""
+        try:
+            found = await self.find(author=author)
+        except SprawlError as error:
+            raise Unavailable(
+                f"cannot check whether a revoked user with the same name has schedules: {error.detail}",
+                retry_after_s=1,
+            ) from None
+        for one in found:
+            if (name := author or one.author) in users and not one.is_revoked:
+                raise Unavailable(
+                    f"schedule {one.name!r} of an earlier user named {name!r} would resume; retry "
+                    "once all nodes run and have the same auth file, or delete the schedule",
+                    retry_after_s=1,
+                )
 
     async def check_delete(self, caller: Caller, name: str) -> None:
         """Raise the error that deleting a schedule would, and change nothing."""
@@ -186,7 +212,7 @@ class ScheduleAdmin:
                 )
             await jobs.wait_for_event(known.is_resolved, left_s)
 
-    def serve_list(
+    async def serve_list(
         self, request: ListSchedules, principal: Principal | None
     ) -> list[ScheduleStatus]:
         """Return the first matching schedules that the caller may see."""
@@ -203,7 +229,10 @@ class ScheduleAdmin:
             and request.author in ("", one.definition.author_name)
             and _may_see(principal, one)
         )
-        found = (_status(self._table.by_name[name]) for name in nsmallest(request.limit, names))
+        found = [_status(self._table.by_name[name]) for name in nsmallest(request.limit, names)]
+        if any(one.is_revoked for one in found):
+            # The caller may create a user with that name, so a failover must not undo the mark.
+            await self._wait_durable()
         return [
             replace(one, config=replace(one.config, value=b"", key=None, headers={}))
             for one in found
@@ -258,7 +287,14 @@ def _check_message(name: str, config: ScheduleConfig) -> None:
 
 def _status(schedule: Schedule) -> ScheduleStatus:
     definition = schedule.definition
-    return ScheduleStatus(definition.name, definition.config, schedule.progress, schedule.error)
+    return ScheduleStatus(
+        definition.name,
+        definition.config,
+        schedule.progress,
+        schedule.error,
+        definition.author_name,
+        definition.is_revoked,
+    )
 
 
 def _require_lasting_credential(principal: Principal | None, topic: str) -> None:

@@ -7,39 +7,28 @@ That needs the same partition, so a change of the topic or key waits for ``Sched
 
 import asyncio
 import logging
-from collections import OrderedDict
 from collections.abc import Awaitable, Callable
-from contextlib import suppress
 from typing import Final
 
 from msgspec.structs import replace
 
-from sprawl import jobs
 from sprawl.broker.messages.publish import publish
 from sprawl.broker.node_view import NodeView
 from sprawl.broker.operations.requests.topics import DescribeTopic
 from sprawl.broker.operations.router import OperationRouter
-from sprawl.broker.pacing import paced
+from sprawl.broker.schedules.authors import AUTHOR_ERROR, ScheduleAuthors, author_rights
 from sprawl.broker.schedules.message import occurrence_record, schedule_clock_s
 from sprawl.delivery.push.endpoint import Spawn
 from sprawl.delivery.schedules.recurrence import occurrence_after, skip_missed
 from sprawl.delivery.schedules.table import Schedule, ScheduleDefinition, ScheduleTable
-from sprawl.errors import NotAllowed, SprawlError, Unavailable
+from sprawl.errors import NotAllowed, SprawlError
 from sprawl.security import rights
-from sprawl.security.authenticator import RuleAuthenticator
-from sprawl.security.fair_share import Owner
 
 # A sleep does not follow clock steps, so the clock is read at least this often.
 _SLEEP_S_MAX: Final = 15.0
 _RETRY_S: Final = 1.0
 _REJECTED_RETRY_S: Final = 5.0
 _PUBLISHES_AT_ONCE: Final = 256
-_AUTHOR_CHECK_PAUSE_FACTOR: Final = 20
-_REMOVED_USERS_MAX: Final = 10_000
-_AUTHOR_ERROR: Final = (
-    "the schedule's owner was revoked or may no longer publish to its topic; "
-    "write the schedule again as an admin, or as the owner with that right"
-)
 
 _log: Final = logging.getLogger("sprawl.delivery")
 
@@ -52,35 +41,27 @@ class SchedulePublisher:
         table: ScheduleTable,
         view: NodeView,
         router: OperationRouter,
-        authenticator: RuleAuthenticator | None,
+        authors: ScheduleAuthors | None,
         wait_durable: Callable[[], Awaitable[None]],
         spawn: Spawn,
     ) -> None:
         self._table: Final = table
         self._node_view: Final = view
         self._router: Final = router
-        self._authenticator: Final = authenticator
+        self._authors: Final = authors
         self._wait_durable: Final = wait_durable
         self._spawn: Final = spawn
         self._tasks: Final[dict[str, asyncio.Task[None]]] = {}
         # The next occurrence of each schedule that is waiting for it.
         self._sleeping: Final[dict[str, int]] = {}
-        self._rights_changed: Final = asyncio.Event()
-        # A slot that had no leader when a user was removed loads that user's schedules later.
-        self._removed_users: Final = OrderedDict[str, None]()
         self._author_check: asyncio.Task[None] | None = None
         self._limiter: Final = asyncio.Semaphore(_PUBLISHES_AT_ONCE)
 
     def start(self) -> None:
         """Run the loaded schedules, and follow later changes."""
         self._table.on_change = self._restart_task
-        if self._authenticator is not None:
-            self._authenticator.on_change(self._rights_changed.set)
-            self._authenticator.on_removal = self._revoke_schedules
-            check = jobs.on_event(
-                "broker.schedule-authors", self._rights_changed, self._mark_stopped
-            )
-            self._author_check = self._spawn("broker.schedule-authors", check)
+        if self._authors is not None:
+            self._author_check = self._spawn("broker.schedule-authors", self._authors.run())
         for name in self._table.by_name:
             self._restart_task(name)
 
@@ -88,8 +69,6 @@ class SchedulePublisher:
         """Stop publishing. The next leader of each slot continues."""
         self._table.on_change = lambda _: None
         self._sleeping.clear()
-        if self._authenticator is not None:
-            self._authenticator.on_removal = lambda _: None
         if self._author_check is not None:
             self._author_check.cancel()
         for task in self._tasks.values():
@@ -106,7 +85,8 @@ class SchedulePublisher:
         if (task := self._tasks.pop(name, None)) is not None:
             task.cancel()
         if (schedule := self._table.by_name.get(name)) is not None:
-            self._rights_changed.set()
+            if self._authors is not None:
+                self._authors.changed.set()
             self._tasks[name] = self._spawn("broker.schedule", self._run(schedule))
 
     async def _run(self, schedule: Schedule) -> None:
@@ -169,49 +149,13 @@ class SchedulePublisher:
         )
         schedule.error = None
 
-    def _revoke_schedules(self, user: str) -> None:
-        """Stop a removed user's schedules permanently, before its name can be used again."""
-        self._removed_users[user] = None
-        if len(self._removed_users) > _REMOVED_USERS_MAX:
-            self._removed_users.popitem(last=False)
-        if Owner("credential", user) in self._table.shares.counts:
-            for one in [it for it in self._table.by_name.values() if it.definition.author == user]:
-                self._revoke_author(one)
-
-    def _revoke_author(self, schedule: Schedule) -> None:
-        # The write fails if the slot has just moved, and its next leader then repeats it.
-        with suppress(SprawlError):
-            self._table.revoke_author(schedule)
-
-    async def _mark_stopped(self) -> None:
-        """Report a lost right at once, because a schedule's next occurrence may be weeks away."""
-        rules = self._authenticator
-        assert rules is not None
-        loop = asyncio.get_running_loop()
-        began_s = loop.time()
-        async for one in paced(tuple(self._table.by_name.values())):
-            if not (it := one.definition).author or one.progress.next_s is None:
-                continue
-            with suppress(Unavailable):
-                author = rules.current_rights(it.author, it.jwt_conditions, it.jwt_claims)
-                is_loaded = self._table.by_name.get(it.name) is one
-                if is_loaded and it.author in self._removed_users and not rules.has_user(it.author):
-                    self._revoke_author(one)
-                elif not rights.may_publish(author, it.config.topic):
-                    one.error = _AUTHOR_ERROR
-                elif one.error == _AUTHOR_ERROR:
-                    one.error = None
-        await asyncio.sleep(_AUTHOR_CHECK_PAUSE_FACTOR * (loop.time() - began_s))
-
     async def _check_author(self, definition: ScheduleDefinition) -> None:
         """Raise NotAllowed if the schedule's owner may no longer publish."""
-        if self._authenticator is None or not definition.author:
+        if self._authors is None or not definition.author:
             return
-        author = self._authenticator.current_rights(
-            definition.author, definition.jwt_conditions, definition.jwt_claims
-        )
+        author = author_rights(self._authors.rules, definition)
         if not rights.may_publish(author, definition.config.topic):
-            raise NotAllowed(_AUTHOR_ERROR)
+            raise NotAllowed(AUTHOR_ERROR)
         if not rights.may_auto_create(author, definition.config.topic):
             # This raises NotFound, where the publish would create the topic.
             await self._router.run(DescribeTopic(definition.config.topic))

@@ -8,6 +8,7 @@ from typing import Final, NamedTuple
 from sprawl.broker.operations.requests.users import UserWrite, WriteUsers
 from sprawl.broker.operations.router import OperationRouter
 from sprawl.broker.pacing import paced
+from sprawl.broker.schedules.admin import ScheduleAdmin
 from sprawl.broker.users.cache import UserCache
 from sprawl.delivery.state.users import digest_of, user_key
 from sprawl.errors import Conflict, TooLarge, Unavailable
@@ -32,10 +33,12 @@ class UserDirectory:
         authenticator: RuleAuthenticator,
         cache: UserCache,
         router: OperationRouter,
+        schedules: ScheduleAdmin,
     ) -> None:
         self.authenticator: Final = authenticator
         self.cache: Final = cache
         self._router: Final = router
+        self._schedules: Final = schedules
         # Concurrent edits of one user would keep failing each other's comparison.
         self._lock: Final = asyncio.Lock()
 
@@ -78,6 +81,9 @@ class UserDirectory:
 
         ``edit`` runs again after a concurrent change, and may raise to change nothing.
         """
+        # This can wait for a failover, so it must not hold the lock that a revocation needs.
+        if created := await self._find_created(names, edit):
+            await self._schedules.require_revoked(created)
         async with self._lock:
             deadline_s = time.monotonic() + PUBLISH_TIMEOUT_S
             while time.monotonic() < deadline_s:
@@ -85,6 +91,17 @@ class UserDirectory:
                 if (update := await self._try_write(names, edit)) is not None:
                     return update
         raise Unavailable("other requests keep changing the same users", retry_after_s=1)
+
+    async def _find_created(self, names: Collection[str], edit: Edit) -> set[str]:
+        """Return the names that nobody can log in with before ``edit``, but can afterwards."""
+        await self.refresh()
+        rules = self.authenticator
+        return {
+            name
+            async for name in paced(names)
+            if not rules.has_user(name)
+            and rules.may_log_in(edit(self.records.get(name) or UserRecord(name)))
+        }
 
     async def _try_write(self, names: Collection[str], edit: Edit) -> UserUpdate | None:
         before, after, writes, size = {}, {}, [], 0

@@ -56,6 +56,11 @@ class ScheduleDefinition(Struct, frozen=True, omit_defaults=True):
         """The author's name, even if it has been revoked."""
         return self.author.removeprefix(_REVOKED_PREFIX)
 
+    @property
+    def is_revoked(self) -> bool:
+        """Whether the schedule is stopped until it is written again."""
+        return self.author.startswith(_REVOKED_PREFIX)
+
 
 @dataclass(eq=False, slots=True)
 class Schedule:

@@ -32,10 +32,14 @@ class ScheduleRequest(Struct, forbid_unknown_fields=True):
 
 
 class ScheduleSummary(TypedDict):
-    """A schedule's times and progress. `error` says why the next occurrence is not published."""
+    """A schedule's times and progress. `error` says why the next occurrence is not published.
+
+    `owner` names the credential whose rights it has, and is null if it was written without one.
+    """
 
     name: str
     topic: TopicName
+    owner: str | None
     cron: NotRequired[str]
     timezone: NotRequired[str]
     every_s: NotRequired[Count]

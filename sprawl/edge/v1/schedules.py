@@ -118,6 +118,7 @@ def _summary(status: ScheduleStatus) -> dict[str, object]:
     return {
         "name": status.name,
         "topic": config.topic,
+        "owner": status.author or None,
         **({"every_s": config.every_s} if config.every_s else cron),
         "missed": config.missed,
         "next_at": None if progress.next_s is None else format_occurrence(progress.next_s),

@@ -59,13 +59,15 @@ def test_a_schedule_belongs_to_its_author(secured):
     path, body = "/v1/schedules/own", {"topic": "orders.own", "json": "HIDDEN", "cron": "@yearly"}
     forbidden = body | {"topic": "secret.pay"}
     assert secured.call("producer", "PUT", path, json=forbidden).status_code == 403
-    secured.ok("producer", "PUT", path, json=body)
+    assert secured.ok("producer", "PUT", path, json=body)["owner"] == "producer"
     assert secured.call("producer", "PUT", path, json=forbidden).status_code == 403
     assert secured.call("app", "PUT", path, json=body).status_code == 403
     assert secured.call("app", "DELETE", path).status_code == 403
     for role, may_see in {"producer": 1, "consumer": 1, "observer": 0, "outsider": 0}.items():
         assert secured.call(role, "GET", path).status_code == (200 if may_see else 403)
         assert len(secured.ok(role, "GET", "/v1/schedules?prefix=own")["schedules"]) == may_see
+    (listed,) = secured.ok("consumer", "GET", "/v1/schedules?prefix=own")["schedules"]
+    assert listed["owner"] == "producer"
     secured.ok("producer", "DELETE", path)
     assert not any("HIDDEN" in node.log.read_text() for node in secured.nodes)
 

@@ -10,12 +10,17 @@ from sprawl.limits import SLOTS_COUNT
 
 
 class ScheduleStatus(Struct, array_like=True, frozen=True):
-    """A schedule. ``error`` says why its next occurrence could not be published."""
+    """A schedule. ``error`` says why its next occurrence could not be published.
+
+    ``author`` is empty if authentication was off when it was written, or if the sender runs 0.6.0.
+    """
 
     name: str
     config: ScheduleConfig
     progress: ScheduleProgress
     error: str | None = None
+    author: str = ""
+    is_revoked: bool = False
 
 
 class PutSchedule(Operation[tuple[ScheduleStatus, bool]], tag=13, frozen=True):

@@ -163,7 +163,7 @@ def _value_field(data: bytes, is_json: bool) -> dict[str, object]:
 def _table_row(found: dict[str, object]) -> dict[str, object]:
     cron = found.get("cron")
     times = f"{cron} ({found['timezone']})" if cron else f"every {found['every_s']}s"
-    progress = {field: found[field] for field in ("next_at", "last_at", "error")}
+    progress = {field: found.get(field) for field in ("next_at", "last_at", "owner", "error")}
     return {"name": found["name"], "topic": found["topic"], "schedule": times, **progress}
 
 

@@ -11,6 +11,7 @@ import { formatDuration } from "./units.js";
  * @typedef {object} ScheduleSummary
  * @property {string} name
  * @property {string} topic
+ * @property {string | null} owner
  * @property {string} [cron]
  * @property {string} [timezone]
  * @property {number} [every_s]

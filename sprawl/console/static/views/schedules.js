@@ -38,6 +38,7 @@ const COLUMNS = [
   ["Next", timeUntilNext, "", "next_at"],
   ["State", stateBadge, "", "error"],
   ["Topic", ({ topic }) => html`<a href=${link("topics", topic)}>${topic}</a>`, "clip", "topic"],
+  ["Owner", ({ owner }) => owner ?? NONE, "clip", "owner"],
   ["Repeats", describeRecurrence, "clip"],
   ["Published", (one) => count(one.published), "number", "published"],
   ["Last message", (one) => ago(one.last_at), "number muted", "last_at"],
@@ -49,13 +50,14 @@ export function Schedules({ query }) {
   const load = (/** @type {AbortSignal} */ signal) =>
     loadSortedPage(({ limit, page }) => list("schedules", { prefix: query.q, limit, page }, signal), query, 50);
   const resource = useResource(load, [query], 4000);
+  const columns = COLUMNS.filter(([title]) => title !== "Owner" || caller.authentication);
   return html`
     <${Header} title="Schedules">
       <${Search} label="Filter by prefix" value=${query.q} />
       ${(admin || caller.publish.length > 0) && html`<${CreateSchedule} />`}
     <//>
     <${Card}>
-      <${SortedTable} columns=${COLUMNS} resource=${resource} query=${query}>
+      <${SortedTable} columns=${columns} resource=${resource} query=${query}>
         <${Empty} title=${query.q ? "No matching schedules" : "No schedules yet"}>
           ${query.q ? `No name starts with “${query.q}”.` : "A schedule publishes a message at recurring times."}
         <//>
@@ -65,6 +67,7 @@ export function Schedules({ query }) {
 
 /** @param {Schedule} schedule */
 function details(schedule) {
+  const owner = schedule.owner ? [["Owner", schedule.owner]] : [];
   return html`
     ${schedule.error && html`<${Notice} tone="bad">The next message cannot be published: ${schedule.error}<//>`}
     <${Stats} items=${[
@@ -74,7 +77,7 @@ function details(schedule) {
     ]} />
     <${Card} title="Settings" actions=${html`<a class="button" href=${link("topics", schedule.topic)}>Open topic</a>`}>
       <${SettingsList} settings=${SCHEDULE_SETTINGS} config=${schedule}
-        extra=${[["Next message, local time", schedule.next_at && time(schedule.next_at).slice(0, 19)]]} />
+        extra=${[["Next message, local time", schedule.next_at && time(schedule.next_at).slice(0, 19)], ...owner]} />
     <//>`;
 }
 
@@ -83,11 +86,11 @@ export function SchedulePage({ name }) {
   /** @type {Resource<Schedule>} */
   const resource = useResource((/** @type {AbortSignal} */ signal) => loadSchedule(name, signal), [name], POLL_MS);
   const { data: schedule, reload } = resource;
-  const { publish } = useRights();
+  const { admin, caller, publish } = useRights();
   const remove = () => request("DELETE", schedulePath(name)).then(() => navigate(link("schedules")));
   return html`
     <${Header} section="schedules" title=${name} badge=${schedule && stateBadge(schedule)}>
-      ${schedule && publish(schedule.topic) && html`
+      ${schedule && (admin || (schedule.owner === caller.name && publish(schedule.topic))) && html`
         <${EditSchedule} schedule=${schedule} reload=${reload} />
         <${DialogButton} danger label="Delete" title="Delete schedule" confirmName=${name} action=${remove}
           preview=${() => [{ method: "DELETE", path: schedulePath(name) }]}>
