@@ -61,6 +61,21 @@ def test_states_follow_a_message_through_its_life(node, client, topic):
     assert state_of(client, first, topic).state == "acknowledged"
 
 
+def test_a_job_that_an_earlier_filter_rejected_is_not_called_acknowledged(node, client, topic):
+    queue = Queue(node, topic, filter={"headers": {"kind": "mail"}})
+    rejected = client.publish(topic, "job", headers={"kind": "sms"}).id
+    client.publish(topic, "job", headers={"kind": "mail"})
+    queue.respond("ack", queue.pull())
+    assert state_of(client, rejected, topic).state == "filtered"
+    client.subscriptions().edit(topic, headers={"kind": "sms"})
+    found = state_of(client, rejected, topic)
+    assert (found.state, "filtered out" in found.reason) == ("unknown", True)
+
+    later = client.publish(topic, "job", headers={"kind": "sms"}).id
+    queue.respond("ack", queue.pull())
+    assert state_of(client, later, topic).state == "acknowledged"
+
+
 @pytest.mark.medium
 @pytest.mark.parametrize("outcome", ["cancelled", "skipped"])
 def test_the_outcome_of_a_copy_outlasts_its_removal(node, client, topic, outcome):

@@ -232,10 +232,11 @@ def describe_state(live: LiveSubscription, state: MessageState) -> DeliveryStatu
         reason = "the subscription is paused"
     elif state.name in {"unread", "ready"} and live.is_throttled:
         reason = f"the subscription is at its max_rate of {live.config.max_rate:g}/s"
+    elif name == "acknowledged" and state.cause == "unknown" and live.positioned is not None:
+        others = "skipped by the start position or a seek" if may_be_skipped else "dropped"
+        return DeliveryStatus("unknown", f"{reason}, filtered out or {others}")
     elif name == "acknowledged" and may_be_skipped:
         reason += ", or skipped by the start position or a seek"
-        if state.cause == "unknown" and live.positioned is not None:
-            return DeliveryStatus("unknown", reason)
     elif name == "acknowledged" and live.config.on_full == "drop_oldest":
         reason += ", or dropped by on_full"
     elif state.detail and name != "acknowledged":
