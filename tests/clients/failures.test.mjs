@@ -107,23 +107,23 @@ test("publish takes no key from a conflicting option or a received message", asy
   }
 });
 
-test("a lossy reply, and a late or second settlement, cause only warnings", async (context) => {
+test("a late or second settlement causes only a warning", async (context) => {
   const { mock } = context.mock.method(console, "warn", () => {});
   const client = connect(context);
   let last;
   const handler = (job) => {
     last = job;
-    if (job.text === "mean") return { count: 0, mean: NaN };
+    if (job.text === "once") return 1;
     job.term("first");
     assert.throws(() => job.nack({ delay: 5 }), /did you mean "delayMs"/);
     job.nack({ delayMs: 5_000 });
   };
   client.worker("warnings", handler, { topics: ["warnings"], onError: null }).run();
   await assert.rejects(client.request("warnings", "twice"), /Terminated: first/);
-  assert.deepEqual(await client.request("warnings", "mean"), { count: 0, mean: null });
+  assert.equal(await client.request("warnings", "once"), 1);
   last.nack();
   const log = mock.calls.map((call) => call.arguments[0]).join();
-  assert.match(log, /already called.*NaN.*already ended/);
+  assert.match(log, /already called.*already ended/);
 });
 
 test("an invalid argument is rejected before any request", async (context) => {
@@ -226,11 +226,14 @@ test("a handler's result or error reaches the requester intact, or fails the req
     [() => Promise.reject(Object.assign(new Error("odd"), { name: 7 })), /Error: odd/],
   ];
   const handler = (job) => cases[job.text]?.[0](job) ?? { at: new Date(0), list: [1] };
-  client.worker("results", handler, { topics: ["results"], strictReplies: true, onError() {} }).run();
+  client.worker("results", handler, { topics: ["results"], onError() {} }).run();
   for (const [index, [, message]] of cases.entries()) {
     await assert.rejects(client.request("results", `${index}`), { code: "handler_failed", message });
   }
   assert.deepEqual(await client.request("results", "valid"), { at: new Date(0).toJSON(), list: [1] });
+
+  client.worker("lossy", () => ({ total: NaN }), { topics: ["lossy"], strictReplies: false }).run();
+  assert.deepEqual(await client.request("lossy", ""), { total: null });
 });
 
 test("a job whose ack was stale does not run again in the same worker", async (context) => {

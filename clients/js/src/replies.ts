@@ -9,7 +9,6 @@ import { SprawlError } from "./errors.js";
 import { randomHex } from "./message.js";
 import type { WireMessage } from "./message.js";
 import { typeName } from "./options.js";
-import { warnOnce } from "./reporting.js";
 import { sha256 } from "./sha256.js";
 
 /** Its value is `TOPIC/ID`. A copy of the message in another topic is not a request. */
@@ -87,18 +86,16 @@ export async function receiveReply(
   }
 }
 
-/** Copies a result. If JSON loses part of it, this warns, or throws if `isStrict`. */
+/** Copies a result. With `isStrict`, this throws if JSON would lose part of it. */
 function toJson(result: unknown, isStrict: boolean): unknown {
   const check = (key: string, value: unknown) => {
     const type = typeName(value);
     const isLossy = typeof value === "number" ? !Number.isFinite(value) : LOSSY_TYPES.test(type);
     if (!isLossy) return value;
     const what = `the handler returned ${type === "Number" ? value : type}`;
-    if (isStrict) throw new TypeError(`${what}${key ? ` in "${key}"` : ""}, which JSON cannot represent`);
-    warnOnce(`${what}, which JSON cannot represent; set strictReplies to fail such requests`);
-    return value;
+    throw new TypeError(`${what}${key ? ` in "${key}"` : ""}, which JSON cannot represent`);
   };
-  return JSON.parse(JSON.stringify(result, check) ?? "null");
+  return JSON.parse(JSON.stringify(result, isStrict ? check : undefined) ?? "null");
 }
 
 function repliesPath(topic: string): string {

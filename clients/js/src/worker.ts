@@ -31,7 +31,7 @@ export interface WorkerOptions extends Omit<SubscriptionSetup, "topics"> {
   outageTimeoutMs?: number;
   /** Identifies the worker in listings. In Node.js, the default is `HOST:PID`. */
   workerName?: string;
-  /** Fail a request, instead of warning, if JSON would lose part of the handler's result. */
+  /** Fail a request if JSON would lose part of the handler's result. The default is true. */
   strictReplies?: boolean;
   /** Receives the errors that do not stop the worker. The default is `console.error`. */
   onError?: (error: unknown, job?: Job) => void;
@@ -99,7 +99,7 @@ export class Worker {
     this.#drainTimeoutMs = checkRange("drainTimeoutMs", options.drainTimeoutMs ?? 25_000, 0);
     this.#options = options;
     this.#onEnd = onEnd;
-    this.#runner = new JobRunner(caller, handler, timeoutMs, !!options.strictReplies, this.#report, options);
+    this.#runner = new JobRunner(caller, handler, timeoutMs, options.strictReplies ?? true, this.#report, options);
     const reportOutage = outageReporter(this.#report);
     this.#context = {
       caller,
