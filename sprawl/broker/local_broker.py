@@ -16,6 +16,7 @@ from sprawl.broker.operation_table.row import Execution
 from sprawl.broker.operation_table.rows import OPERATIONS
 from sprawl.broker.operations.requests.base import Caller, Operation
 from sprawl.broker.services import BrokerServices
+from sprawl.broker.subscriptions.admin import locate_delays
 from sprawl.broker.subscriptions.cursor_check import rewind_cursor
 from sprawl.broker.topics.creation_audit import audit_auto_created_topics
 from sprawl.broker.topics.partitioner_warnings import log_partitioner_mismatches
@@ -124,6 +125,10 @@ class LocalBroker(BrokerServices):
         Returns the rejected ones. Raises Unavailable or Timeout.
         """
         return await self.dead_letter_writer.flush(live)
+
+    async def locate_delays(self, live: LiveSubscription) -> None:
+        """Find the restored delayed messages of the local partitions, before a seek skips them."""
+        await locate_delays(self.disk_waits, live)
 
     async def inspect_message(self, live: LiveSubscription, request: Inspect) -> MessageState:
         """Return the delivery state of a message in a local partition. Raises Unavailable."""

@@ -254,7 +254,7 @@ def _expected_states(
         return states | {"dead_lettered"}
     if copies:
         return states
-    if delivery.may_lack_cause or not delivery.has_cause:
+    if not delivery.has_cause:
         states |= {"unknown"}
     if delivery.has_cause and not letters:
         return states | {delivery.state}

@@ -200,8 +200,6 @@ class Delivery:
     """The reason of its last nack, if the broker has stored it."""
     has_cause: bool = False
     """Whether the broker has stored why it is settled."""
-    may_lack_cause: bool = False
-    """Whether a seek has passed it while a backlog or a delayed message may not have been in memory."""
     holds_key: bool = False
     """Whether its lease was granted under key order, which has applied ever since."""
     may_be_rewound: bool = False
@@ -282,8 +280,6 @@ class Subscription:
     lost: LostCount = field(default_factory=LostCount)
     was_reloaded: bool = False
     """Whether its progress may have been restored since it was last drained."""
-    unloaded_delays: list[Message] = field(default_factory=list)
-    """The delayed messages that may not have been read since a restore, even after a drain."""
     has_unknown_leases: bool = False
     """Whether the response to a pull may have been lost."""
 
@@ -409,15 +405,6 @@ class Subscription:
         delivery.may_be_rewound = False
         delivery.lease, delivery.follows_removed, delivery.is_promoted = None, False, False
         self.lost.excuse_uncounted()
-        may_be_in_range = (
-            self.config.get("fair", False)
-            or self.was_reloaded
-            or any(
-                delivery.message is one or delivery.message.follows(one)
-                for one in self.unloaded_delays
-            )
-        )
-        delivery.may_lack_cause = is_skipped and (delivery.may_lack_cause or may_be_in_range)
         if delivery.state == "cancelled":
             # A seek back counts it again if it has expired.
             self.lost.most += delivery.message.removed_by == "ttl"
@@ -435,15 +422,7 @@ class Subscription:
             self.lost.most += delivery.message.removed_by == "ttl"
 
     def finish_replay(self) -> None:
-        """Record that a drain has read the restored progress, except for the delayed messages.
-
-        Those are read only shortly before they are due.
-        """
-        self.unloaded_delays = [
-            one.message
-            for one in self.active
-            if one.is_postponed and (self.was_reloaded or one.message in self.unloaded_delays)
-        ]
+        """Record that a drain has read the restored progress."""
         self.was_reloaded = False
         for one in self.deliveries.values():
             one.follows_removed = False

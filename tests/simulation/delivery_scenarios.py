@@ -226,7 +226,29 @@ def seek_keeps_acks_of_lost_leases(nodes: SimulatedNodes, _: Path) -> None:
     assert states() == ["skipped", "acknowledged"] * 12, f"after the seek, the jobs are {states()}"
 
 
+def seek_skips_restored_delays(nodes: SimulatedNodes, _: Path, node_count: int = 3) -> None:
+    """A seek after a restart tells the pending delayed jobs from the finished ones among them."""
+    queue = _Queue(nodes, node_count, order="none")
+    queue.ack(queue.pull(4 * len(_PARTITIONS)))
+    receipts = [
+        queue.call("POST", f"{_TOPIC}/messages?partition={at}", content="m", headers=headers)
+        for at in _PARTITIONS
+        for headers in ({"Sprawl-Delay": "7200"}, {"Sprawl-Delay": "1"}, {}) * 2
+    ]
+    queue.ack(queue.pull(4 * len(_PARTITIONS)))
+    queue.call("POST", "/store/tiers", {"topic": "orders", "tier": "disk"})
+    for node in queue.deployment.running:
+        queue.deployment.stop(node, is_graceful=False)
+    queue.deployment.start_stopped()
+    queue.call("POST", f"{_SUBSCRIPTION}:seek", {"from": "latest"})
+    paths = (f"/v1/messages/{one['id']}:explain" for one in receipts)
+    states = [queue.call("GET", path)["subscriptions"][0]["state"] for path in paths]
+    expected = ["skipped", "acknowledged", "acknowledged"] * 2 * len(_PARTITIONS)
+    assert states == expected, f"after the seek, the jobs are {states}"
+
+
 DELIVERY_SCENARIOS: Final = {
+    "one_node_skips_restored_delays": partial(seek_skips_restored_delays, node_count=1),
     "restart_keeps_progress": partial(restarts_keep_progress, node_count=1),
     "ordered_key_has_one_rate": partial(key_has_one_rate, order="key"),
 } | {
@@ -235,6 +257,6 @@ DELIVERY_SCENARIOS: Final = {
         *(restarts_keep_progress, lease_expiry_wakes_a_pull, stream_credit_spans_leaders),
         *(transfer_keeps_new_leases, readded_topic_starts_again, retention_hold_follows_acks),
         *(key_order_keeps_leases, key_has_one_rate, failover_adds_one_burst),
-        seek_keeps_acks_of_lost_leases,
+        *(seek_keeps_acks_of_lost_leases, seek_skips_restored_delays),
     )
 }

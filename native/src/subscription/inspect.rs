@@ -1,6 +1,6 @@
 //! Bindings that look up, list and count the delivery states of messages.
 use super::Subscription;
-use crate::named_tuples::{DeliverySummary, ListedRecord, ListingStep, RecordState};
+use crate::named_tuples::{DeliverySummary, ListedRecord, ListingStep, ReadRequest, RecordState};
 use crate::reader::{Page, read_request};
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
@@ -87,6 +87,12 @@ impl Subscription {
             is_complete: !step.is_partial,
             previews,
         })
+    }
+
+    fn locate_delays(&self, page: Option<&Page>) -> (bool, Option<ReadRequest>) {
+        let inner = self.engine.get().lock();
+        let step = self.lock().subscription.locate_delays(&inner.edge.log, page.map(|page| &page.inner));
+        step.map_or_else(|want| (false, Some(read_request(&want))), |is_done| (is_done, None))
     }
 
     fn summarize(

@@ -1,12 +1,17 @@
-"""Reject a seek that would skip a message whose dead letter cannot be stored."""
+"""Prepare a seek, and reject one that would skip a message whose dead letter cannot be stored."""
 
 from typing import Final
 
 from sprawl._native import message_id_parse
 from sprawl.broker.services import BrokerServices
-from sprawl.broker.subscriptions.admin import flush_dead_letters, skipped_letter_error
+from sprawl.broker.subscriptions.admin import (
+    flush_dead_letters,
+    locate_delays,
+    skipped_letter_error,
+)
 from sprawl.delivery.rpc.messages import RejectedLetter
 from sprawl.delivery.subscriptions.positions import Offsets
+from sprawl.delivery.subscriptions.remote_shards import remote_shards_of
 from sprawl.delivery.transactions.records import TopicPartition
 from sprawl.errors import Unavailable
 
@@ -20,6 +25,8 @@ async def prepare_seek(broker: BrokerServices, name: str, start: str | Offsets) 
     Conflict for any other seek of its partition, and Unavailable if the position is unknown.
     """
     delivery = broker.delivery
+    if start != "earliest" and remote_shards_of(live := delivery.table.get(name)) is None:
+        await locate_delays(broker.disk_waits, live)
     rejected = await flush_dead_letters(delivery, name, () if isinstance(start, str) else start)
     if not rejected or not isinstance(start, str) or start == "earliest":
         return

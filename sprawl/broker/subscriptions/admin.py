@@ -3,12 +3,18 @@
 These functions append to the log. Wait for ``DiskWaits.synced`` before reporting success.
 """
 
+import asyncio
+from contextlib import suppress
+
 from sprawl._native import message_id_parse
+from sprawl.broker.disk_waits import DiskWaits
 from sprawl.delivery.rpc.messages import RejectedLetter
 from sprawl.delivery.subscriptions.consumer import changed_error
+from sprawl.delivery.subscriptions.live import LiveSubscription
 from sprawl.delivery.subscriptions.manager import Subscriptions
 from sprawl.delivery.subscriptions.positions import Offsets
-from sprawl.errors import Conflict
+from sprawl.errors import Conflict, Unavailable
+from sprawl.limits import SHARD_READ_WAIT_S
 
 
 async def flush_dead_letters(
@@ -42,6 +48,24 @@ def skipped_letter_error(letter: RejectedLetter) -> Conflict:
         "raise that topic's limits or change dead_letter",
         code="subscription_conflict",
     )
+
+
+async def locate_delays(disk: DiskWaits, live: LiveSubscription) -> None:
+    """Find the restored delayed messages of the local partitions, before a seek skips them.
+
+    This only serves ``explain``, so it gives up if the log is too long or cannot be read.
+    """
+    page = None
+    with suppress(TimeoutError, Unavailable):
+        async with asyncio.timeout(SHARD_READ_WAIT_S):
+            while not live.is_closed:
+                is_done, want = live.native.locate_delays(page)
+                if is_done:
+                    return
+                if want is None:
+                    await asyncio.sleep(0)
+                else:
+                    page = await disk.page(want)
 
 
 async def seek_subscription(delivery: Subscriptions, name: str, start: str | Offsets) -> None:

@@ -214,6 +214,8 @@ class LocalShards:
         if isinstance(request, Query):
             slots = int.from_bytes(address.slots, "little")
             return Response(data=encode(await self._query(slots, request)))
+        if isinstance(request, Seek):
+            await self._broker.locate_delays(await self._await_shard(address))
         live, response = await self._await_shard(address), Response()
         live.directive = address.directive or live.directive
         delivery, native = self._delivery, live.native

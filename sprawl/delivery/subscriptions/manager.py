@@ -129,6 +129,9 @@ class Broker(Protocol):
     async def flush_dead_letters(self, live: LiveSubscription) -> list[RejectedLetter]:
         """Store pending dead letters and return the rejected ones. Raises Unavailable or Timeout."""
 
+    async def locate_delays(self, live: LiveSubscription) -> None:
+        """Find the restored delayed messages of the local partitions, before a seek skips them."""
+
     async def inspect_message(self, live: LiveSubscription, request: Inspect) -> MessageState:
         """Return the state of a message in a local partition. Raises Unavailable."""
 

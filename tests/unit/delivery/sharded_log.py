@@ -75,6 +75,9 @@ class Host:
         while engine.synced_mark < mark:
             await asyncio.sleep(0)
 
+    async def locate_delays(self, live: LiveSubscription) -> None:
+        assert live.native.locate_delays(None) == (True, None)
+
     async def flush_dead_letters(self, live: LiveSubscription):
         for topic_id, partition, offset, *_ in live.native.dead(100):
             self.letters.append(offset)

@@ -2,9 +2,11 @@
 //! an ack stores nothing.
 //!
 //! The offsets of a backlog that is not in memory are unknown, so its range applies to the records of its key.
+//! Restored delayed records have no such property, so a seek first reads the log to locate them.
 
 use super::page_format::EntryId;
 use super::{Progress, Saved};
+use crate::delivery::due_index::Due;
 use std::collections::BTreeMap;
 use std::ops::Range;
 
@@ -64,6 +66,9 @@ pub(super) struct Settlements {
     pub backlogs: BTreeMap<(u64, u64), (u64, Settlement)>,
     /// A lower bound for the ends of those.
     first_backlog_end: u64,
+    /// The delayed records that were found below `located_to`, in the part of the schedule that is not loaded.
+    located_delays: Vec<Due>,
+    located_to: u64,
 }
 
 impl Settlements {
@@ -168,6 +173,9 @@ impl Progress {
 
     /// Removes the ranges that end at or below `start_offset`.
     pub(super) fn forget_settlements_below(&mut self, start_offset: u64) {
+        if self.schedule.as_ref().is_none_or(|schedule| schedule.unloaded().is_empty()) {
+            self.settlements.located_delays = Vec::new();
+        }
         while let Some((&first, _)) =
             self.settlements.ranges.first_key_value().filter(|(_, (end, _))| *end <= start_offset)
         {
@@ -200,12 +208,30 @@ impl Progress {
     /// Sets the cause of all unsettled records below `end`, which the caller settles next.
     pub(crate) fn record_unsettled_below(&mut self, end: u64, cause: Settlement) {
         let unread_from = self.unread_from();
-        let unlocated = self.first_unlocated().min(self.record_backlogs_below(end, cause));
+        let inferred_from = if self.infers_keys() { self.next } else { u64::MAX };
+        let unlocated = inferred_from.min(self.record_backlogs_below(end, cause));
         self.record_unknown(unlocated..unread_from.min(end));
+        for range in self.unlocated_delays().collect::<Vec<_>>() {
+            self.record_unknown(range.start..range.end.min(end));
+        }
         for run in self.located_below(end).chunk_by(|one, next| one + 1 == *next) {
             self.record_settlement(run[0]..run[0] + run.len() as u64, cause);
         }
         self.record_unread(unread_from..end, cause);
+        (self.settlements.located_delays, self.settlements.located_to) = (Vec::new(), 0);
+    }
+
+    /// Iterates over the ranges that may contain pending delayed records whose offsets are unknown.
+    pub(crate) fn unlocated_delays(&self) -> impl Iterator<Item = Range<u64>> + '_ {
+        let unloaded = self.schedule.iter().flat_map(|schedule| schedule.unloaded());
+        let rest = unloaded.map(|range| range.start.max(self.settlements.located_to)..range.end);
+        rest.filter(|range| !range.is_empty())
+    }
+
+    /// Registers the delayed records of the first of [`Progress::unlocated_delays`], up to offset `to`.
+    pub(crate) fn locate_delays(&mut self, found: Vec<Due>, to: u64) {
+        self.settlements.located_delays.extend(found);
+        self.settlements.located_to = to;
     }
 
     /// Sets the cause of a range that was never scanned. It omits the records that are settled already, which a
@@ -272,8 +298,12 @@ impl Progress {
         let queues = self.keys.queues.by_first().range(..(end, 0));
         let held = queues.filter_map(|(_, key)| self.keys.queues.get(*key)).flat_map(|queue| &queue.held);
         let restored = self.resumed.listed.range(self.next..).filter(|(_, saved)| **saved != Saved::Settled);
-        let scheduled =
-            self.schedule.iter().flat_map(|it| it.loaded_from(0).filter(|due| !it.is_acked(due.offset)));
+        let located =
+            self.settlements.located_delays.iter().filter(|due| self.is_delayed(due.offset, due.ns));
+        let scheduled = self.schedule.iter().flat_map(|schedule| {
+            let pending = schedule.loaded_from(0).chain(located.clone().copied());
+            pending.filter(|due| !schedule.is_acked(due.offset))
+        });
         let mut offsets: Vec<u64> =
             (self.open.range(..end).chain(&self.keys.early).map(|(offset, _)| *offset))
                 .chain(restored.map(|(offset, _)| *offset))
@@ -282,12 +312,7 @@ impl Progress {
                 .filter(|offset| *offset < end)
                 .collect();
         offsets.sort_unstable();
+        offsets.dedup();
         offsets
-    }
-
-    /// Returns a lower bound for the unsettled records that are known neither by offset nor by key.
-    fn first_unlocated(&self) -> u64 {
-        let unloaded = self.schedule.iter().filter_map(|schedule| Some(schedule.next_unloaded()?.start));
-        unloaded.fold(if self.infers_keys() { self.next } else { u64::MAX }, u64::min)
     }
 }

@@ -90,6 +90,34 @@ impl Subscription {
     }
 }
 
+impl Source {
+    /// Returns the first stable batch at or after `offset`, and the offset at which to continue if there is none.
+    ///
+    /// # Errors
+    /// The page to read, if the offset is neither in memory nor in `page`.
+    pub(super) fn batch_at<'a>(
+        &self,
+        log: &'a Log,
+        offset: u64,
+        page: Option<&'a Page>,
+    ) -> Result<(Option<Batch<'a>>, u64), Want> {
+        let (partition, (topic_id, number)) = (log.partition(self.handle), self.id());
+        let (batch, end) = if !log.storage.disk.has_disk() || offset >= partition.memory_start() {
+            let batch = log.partitions().committed_batches(self.handle, offset, &log.storage.memory).next();
+            (batch, partition.last_stable_offset())
+        } else if let Some(page) = page.filter(|page| page.covers(topic_id, number, offset)) {
+            if let Some((_, end)) = page.gap_at(offset) {
+                return Ok((None, end));
+            }
+            (page.batches(offset).next(), page.gap_after(offset).unwrap_or(page.end()))
+        } else {
+            let end = partition.memory_start();
+            return Err(Want { topic_id, partition: number, offset, since_ns: 0, end, records: 0 });
+        };
+        Ok((batch.filter(|batch| batch.base < partition.last_stable_offset()), end))
+    }
+}
+
 impl Lister<'_> {
     fn must_stop(&self) -> bool {
         self.step.want.is_some()
@@ -125,23 +153,13 @@ impl Lister<'_> {
 
     /// Lists the first batch at or after `offset`, or requests its page. Returns the next offset.
     fn read_at(&mut self, source: &Source, offset: u64, page: Option<&Page>) -> u64 {
-        let (log, (topic_id, number)) = (self.log, source.id());
-        let partition = log.partition(source.handle);
-        let (batch, end) = if !log.storage.disk.has_disk() || offset >= partition.memory_start() {
-            let batch = log.partitions().committed_batches(source.handle, offset, &log.storage.memory).next();
-            (batch, partition.last_stable_offset())
-        } else if let Some(page) = page.filter(|page| page.covers(topic_id, number, offset)) {
-            if let Some((_, end)) = page.gap_at(offset) {
-                return end;
+        match source.batch_at(self.log, offset, page) {
+            Ok((batch, end)) => batch.map_or(end, |it| self.list_batch(source, &it, offset)).max(offset + 1),
+            Err(want) => {
+                self.step.want = Some(want);
+                offset
             }
-            (page.batches(offset).next(), page.gap_after(offset).unwrap_or(page.end()))
-        } else {
-            let end = partition.memory_start();
-            self.step.want = Some(Want { topic_id, partition: number, offset, since_ns: 0, end, records: 0 });
-            return offset;
-        };
-        let batch = batch.filter(|batch| batch.base < partition.last_stable_offset());
-        batch.map_or(end, |batch| self.list_batch(source, &batch, offset)).max(offset + 1)
+        }
     }
 
     fn list_batch(&mut self, source: &Source, batch: &Batch<'_>, from: u64) -> u64 {

@@ -3,13 +3,60 @@
 use super::local_partition::{Source, Unwritten};
 use super::requests_and_stats::Position;
 use super::{Subscription, has_pattern};
-use crate::cursor;
+use crate::delivery::due_index::Due;
 use crate::edge::read::divergence;
+use crate::edge::read::page::{Page, Want};
+use crate::envelope::ENVELOPE_LEN;
 use crate::ids::topic_id_text;
+use crate::limits::READ_SCAN_BYTES_MAX;
 use crate::log::{Log, Start};
 use crate::problem::{Code, Problem};
+use crate::{batch, cursor, delay};
+use std::sync::Arc;
 
 impl Subscription {
+    /// Takes a step in finding the restored delayed records that were not read again yet, so that a seek can
+    /// record which ones it skips. `page` is the one that the previous step wanted. Returns `true` at the end.
+    ///
+    /// # Errors
+    /// The page that the next step needs.
+    pub fn locate_delays(&mut self, log: &Log, page: Option<&Arc<Page>>) -> Result<bool, Want> {
+        let (mut scanned_bytes, mut inflated) = (0, Vec::new());
+        for source in self.sources.iter_mut().filter(|it| !log.topics().is_deleted(it.topic, it.topic_id)) {
+            let partition = log.partition(source.handle);
+            let page = page.filter(|page| page.partition_id() == source.id());
+            let page = page.map(|page| Arc::clone(page).committed(partition));
+            loop {
+                let Some(range) = source.progress.unlocated_delays().next() else { break };
+                let from = range.start.max(partition.retained_start);
+                // A new leader shows its last records only once they are committed.
+                if from >= range.end.min(partition.last_stable_offset()) {
+                    if from < range.end {
+                        break;
+                    }
+                    source.progress.locate_delays(Vec::new(), range.end);
+                    continue;
+                }
+                if scanned_bytes >= READ_SCAN_BYTES_MAX {
+                    return Ok(false);
+                }
+                let (batch, mut to) = source.batch_at(log, from, page.as_deref())?;
+                let mut found = Vec::new();
+                if let Some(batch) = batch {
+                    for record in batch::records(batch.bytes, &mut inflated).into_iter().flatten().flatten() {
+                        let offset = record.offset as u64;
+                        let due_ns = delay::due_ns(record.headers, batch.envelope.append_ns);
+                        found.extend(due_ns.filter(|_| range.contains(&offset)).map(|ns| Due { ns, offset }));
+                    }
+                    scanned_bytes += ENVELOPE_LEN + batch.bytes.len();
+                    to = batch.end();
+                }
+                source.progress.locate_delays(found, to.clamp(from + 1, range.end));
+            }
+        }
+        Ok(true)
+    }
+
     /// Moves all partitions to `start`, discarding open records and invalidating their ack ids.
     /// Redriven messages are not replayed, and only a seek to the end discards them.
     ///

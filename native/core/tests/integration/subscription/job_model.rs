@@ -210,6 +210,7 @@ impl Model {
     }
 
     fn seek(&mut self, next: usize) {
+        while !self.queue.0.subscription.locate_delays(&self.queue.0.log, None).unwrap() {}
         self.queue.0.subscription.seek(&mut self.queue.0.log, Start::Offset(next as u64)).unwrap();
         for (offset, job) in self.jobs.iter_mut().enumerate().filter(|(_, job)| job.state != State::Cancelled)
         {
@@ -311,8 +312,7 @@ impl Model {
                 }
                 State::Dead => found.name == "dead",
                 State::Cancelled => found.name == "cancelled",
-                // A seek cannot tell the jobs in a range that is not loaded from the settled ones.
-                State::Settled(cause) => [Some(cause), Some(Settlement::Unknown)].contains(&found.settlement),
+                State::Settled(cause) => found.settlement == Some(cause),
                 _ => !matches!(found.name, "leased" | "dead" | "cancelled" | "settled"),
             };
             assert!(is_right, "{offset} is {found:?}, not {job:?}");
