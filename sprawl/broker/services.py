@@ -136,7 +136,10 @@ class BrokerServices(ABC):
             None
             if authenticator is None
             else UserDirectory(
-                authenticator, UserCache(authenticator, router, slots), router, self.schedules
+                authenticator,
+                UserCache(authenticator, router, slots),
+                router,
+                self.schedules.require_revoked,
             )
         )
         self.topics: Final = TopicAdmin(
@@ -172,7 +175,11 @@ class BrokerServices(ABC):
         )
         self.key_checks: Final = KeyChecks(self.settled_offsets, self.disk_waits, spawn)
         self.promotion: Final = Promotion(engine, self.disk_waits, self.delivery, router)
-        authors = self.users and ScheduleAuthors(self.delivery.schedules, self.users, view, peers)
+        authors = (
+            None
+            if self.users is None
+            else ScheduleAuthors(self.delivery.schedules, self.users, view, peers)
+        )
         self.schedule_publisher: Final = SchedulePublisher(
             self.delivery.schedules, view, router, authors, self.wait_durable, spawn
         )

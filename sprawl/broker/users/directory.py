@@ -2,13 +2,12 @@
 
 import asyncio
 import time
-from collections.abc import Collection, Mapping
+from collections.abc import Awaitable, Callable, Collection, Mapping
 from typing import Final, NamedTuple
 
 from sprawl.broker.operations.requests.users import UserWrite, WriteUsers
 from sprawl.broker.operations.router import OperationRouter
 from sprawl.broker.pacing import paced
-from sprawl.broker.schedules.admin import ScheduleAdmin
 from sprawl.broker.users.cache import UserCache
 from sprawl.delivery.state.users import digest_of, user_key
 from sprawl.errors import Conflict, TooLarge, Unavailable
@@ -26,19 +25,22 @@ class UserUpdate(NamedTuple):
 
 
 class UserDirectory:
-    """The cluster's users. Callers check rights and write audit records."""
+    """The cluster's users. Callers check rights and write audit records.
+
+    ``check_new_names`` raises an error if users with those names must not be created yet.
+    """
 
     def __init__(
         self,
         authenticator: RuleAuthenticator,
         cache: UserCache,
         router: OperationRouter,
-        schedules: ScheduleAdmin,
+        check_new_names: Callable[[Collection[str]], Awaitable[None]],
     ) -> None:
         self.authenticator: Final = authenticator
         self.cache: Final = cache
         self._router: Final = router
-        self._schedules: Final = schedules
+        self._check_new_names: Final = check_new_names
         # Concurrent edits of one user would keep failing each other's comparison.
         self._lock: Final = asyncio.Lock()
 
@@ -83,7 +85,7 @@ class UserDirectory:
         """
         # This can wait for a failover, so it must not hold the lock that a revocation needs.
         if created := await self._find_created(names, edit):
-            await self._schedules.require_revoked(created)
+            await self._check_new_names(created)
         async with self._lock:
             deadline_s = time.monotonic() + PUBLISH_TIMEOUT_S
             while time.monotonic() < deadline_s:
