@@ -178,7 +178,9 @@ class BrokerServices(ABC):
         authors = (
             None
             if self.users is None
-            else ScheduleAuthors(self.delivery.schedules, self.users, view, peers)
+            else ScheduleAuthors(
+                self.delivery.schedules, self.users.authenticator, self.users.refresh, view, peers
+            )
         )
         self.schedule_publisher: Final = SchedulePublisher(
             self.delivery.schedules, view, router, authors, self.wait_durable, spawn

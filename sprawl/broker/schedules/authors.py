@@ -5,6 +5,7 @@ the schedule as revoked once the user is gone, and the cluster creates no such u
 """
 
 import asyncio
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import Final
 
@@ -12,7 +13,6 @@ from sprawl import jobs
 from sprawl.broker.node_view import NodeView
 from sprawl.broker.pacing import paced
 from sprawl.broker.peers import Peers
-from sprawl.broker.users.directory import UserDirectory
 from sprawl.delivery.schedules.table import Schedule, ScheduleDefinition, ScheduleTable
 from sprawl.errors import SprawlError, Unavailable
 from sprawl.security import rights
@@ -39,13 +39,18 @@ class ScheduleAuthors:
     """Follows the users for the schedules in ``table``. Set ``changed`` when it gains one."""
 
     def __init__(
-        self, table: ScheduleTable, users: UserDirectory, view: NodeView, peers: Peers | None
+        self,
+        table: ScheduleTable,
+        rules: RuleAuthenticator,
+        refresh_users: Callable[[], Awaitable[None]],
+        view: NodeView,
+        peers: Peers | None,
     ) -> None:
         self._table: Final = table
-        self._users: Final = users
+        self._refresh_users: Final = refresh_users
         self._view: Final = view
         self._peers: Final = peers
-        self.rules: Final = users.authenticator
+        self.rules: Final = rules
         self.changed: Final = asyncio.Event()
         # The schedules whose author is missing, and the time at which that was first seen.
         self._orphaned_at_s: dict[Schedule, float] = {}
@@ -117,7 +122,7 @@ class ScheduleAuthors:
         if not (due := [one for one, at_s in self._orphaned_at_s.items() if at_s <= latest_s]):
             return
         with suppress(SprawlError):
-            await self._users.refresh()
+            await self._refresh_users()
             async for one in paced(due):
                 if self._is_orphan(one.definition):
                     self._revoke(one)
