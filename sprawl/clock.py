@@ -1,4 +1,4 @@
-"""Injectable clocks and time formatting.
+"""Injectable clocks, delays and time formatting.
 
 Only the composition root and the CLI read the system clock directly; other code receives a
 ``Clock``. Timestamps use RFC 3339. Durations use Go's ``time.Duration`` format, as the legacy API
@@ -7,6 +7,7 @@ and its settings do.
 
 import sys
 import time
+from collections.abc import Iterator
 from datetime import UTC, datetime
 from typing import Final, Protocol
 from weakref import WeakKeyDictionary
@@ -68,6 +69,14 @@ def until_next_tick(interval_s: float) -> float:
     now_s = loop.time()
     elapsed_s = now_s - _first_tick_s.setdefault(loop, now_s)
     return 1.5 * interval_s - (elapsed_s + interval_s / 2) % interval_s
+
+
+def backoff[T: (int, float)](first: T, maximum: T) -> Iterator[T]:
+    """Yield pauses without end: ``first``, and then twice the previous one, up to ``maximum``."""
+    pause = first
+    while True:
+        yield pause
+        pause = min(2 * pause, maximum)
 
 
 def rfc3339(unix_ns: int) -> str:

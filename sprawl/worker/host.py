@@ -22,7 +22,7 @@ from typing import Any, Final, cast
 
 import orjson
 
-from sprawl.clock import SECOND_NS, Clock
+from sprawl.clock import SECOND_NS, Clock, backoff
 from sprawl.errors import (
     REGISTRY,
     BadAnswer,
@@ -305,7 +305,7 @@ class Worker:
 
     async def _supervise(self) -> None:
         """Start the process on demand, with backoff between restarts, until stopped."""
-        backoff_s = WORKER_RESTART_S_MIN
+        pauses_s = backoff(WORKER_RESTART_S_MIN, WORKER_RESTART_S_MAX)
         while True:
             await self._is_needed.wait()
             if self._closing.is_set():
@@ -318,10 +318,10 @@ class Worker:
             if self._closing.is_set():
                 return
             if self._clock.monotonic_ns() - began_ns >= WORKER_STABLE_S * SECOND_NS:
-                backoff_s = WORKER_RESTART_S_MIN
+                pauses_s = backoff(WORKER_RESTART_S_MIN, WORKER_RESTART_S_MAX)
+            pause_s = next(pauses_s) * self._rng.uniform(0.5, 1)
             with contextlib.suppress(TimeoutError):
-                await asyncio.wait_for(self._closing.wait(), backoff_s * self._rng.uniform(0.5, 1))
-            backoff_s = min(2 * backoff_s, WORKER_RESTART_S_MAX)
+                await asyncio.wait_for(self._closing.wait(), pause_s)
 
     async def _run_process(self) -> None:
         parent_socket, child_socket = socket.socketpair()

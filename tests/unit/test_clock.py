@@ -1,14 +1,19 @@
 """Clocks and time formatting."""
 
+from itertools import islice
 from unittest.mock import Mock
 
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from sprawl.clock import SECOND_NS, go_duration, rfc3339, until_next_tick
+from sprawl.clock import SECOND_NS, backoff, go_duration, rfc3339, until_next_tick
 from sprawl.units import parse_nanoseconds
 from tests.support.fakes.clock import ManualClock
+
+
+def test_backoff_doubles_up_to_its_maximum():
+    assert list(islice(backoff(0.5, 3), 5)) == [0.5, 1, 2, 3, 3]
 
 
 @pytest.mark.parametrize(

@@ -11,6 +11,7 @@ from msgspec.structs import replace
 from sprawl.broker.operations.requests.transactions import Participants, WriteMarkers
 from sprawl.broker.operations.router import OperationRouter
 from sprawl.broker.transactions.served_slots import ServedSlots
+from sprawl.clock import backoff
 from sprawl.delivery.groups.offsets import slot_of_group
 from sprawl.delivery.transactions.records import TransactionRecord, slot_of_producer
 from sprawl.delivery.transactions.state_machine import marker_of
@@ -42,12 +43,11 @@ class MarkerSender:
         """
         own_slot = slot_of_producer(record.producer.producer_id)
         remaining = {one.slot for one in record.partitions} | set(map(slot_of_group, record.groups))
-        pause_s = _RETRY_S_MIN
         if not is_retry and self._has_follower_among(own_slot, remaining):
             remaining -= await self._send_early(record, remaining, wait_decided)
             is_retry = True
         await wait_decided()
-        while True:
+        for pause_s in backoff(_RETRY_S_MIN, _RETRY_S_MAX):
             if remaining and own_slot in self._slots:
                 requests = self._requests(record, remaining, is_retry=is_retry)
                 for done in await asyncio.gather(*map(self._run, requests.values())):
@@ -56,7 +56,6 @@ class MarkerSender:
             if not remaining:
                 return
             await asyncio.sleep(pause_s)
-            pause_s = min(2 * pause_s, _RETRY_S_MAX)
 
     def _has_follower_among(self, own_slot: int, slots: set[int]) -> bool:
         """Return whether a leader of ``slots`` can confirm a commit in ``own_slot``."""

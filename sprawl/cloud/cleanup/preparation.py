@@ -7,6 +7,7 @@ from typing import Final
 
 from sprawl import jobs
 from sprawl._native import topic_id_text
+from sprawl.clock import backoff
 from sprawl.cloud.cleanup.progress import PassProgress
 from sprawl.cloud.cleanup.restorable_ends import RestorableEnds
 from sprawl.cloud.plan.interfaces import LocalLog
@@ -97,12 +98,12 @@ class Preparation:
     async def _wait_until_restorable(self) -> None:
         """Wait until a restore would hide none of the records that are about to replace others."""
         point_ns = await self.restorable_ends.note_ends(self._led_compacted_partitions())
-        pause_s = _POLL_S
-        while not await self.restorable_ends.advance_point(point_ns):
+        for pause_s in backoff(_POLL_S, _POINT_POLL_S_MAX):
+            if await self.restorable_ends.advance_point(point_ns):
+                return
             await self._wait(
                 "waiting for earlier transactions to end and move to the bucket", pause_s
             )
-            pause_s = min(2 * pause_s, _POINT_POLL_S_MAX)
 
     def _led_compacted_partitions(self) -> list[CompactedPartition]:
         engine = self._local_log.engine

@@ -32,7 +32,7 @@ from urllib3.exceptions import HTTPError, MaxRetryError, NewConnectionError, Pro
 from urllib3.response import BaseHTTPResponse
 
 from sprawl import _native
-from sprawl.clock import SECOND_NS, Clock
+from sprawl.clock import SECOND_NS, Clock, backoff
 from sprawl.cloud.store.layout import ROOT_PREFIX
 from sprawl.cloud.store.location import StoreLocation
 from sprawl.cloud.store.objects import (
@@ -533,7 +533,7 @@ class S3Store:
 
         ``what`` names the operation in error messages.
         """
-        pause_s = STORE_RETRY_S_MIN
+        pauses_s = backoff(STORE_RETRY_S_MIN, STORE_RETRY_S_MAX)
         why: SprawlError | None = None
         while True:
             if deadline.has_passed:
@@ -566,8 +566,7 @@ class S3Store:
             if not retries:
                 raise why
             _log.debug("retrying: %s", why.detail)
-            self._sleep(min(deadline.left_s, pause_s * self._rng.uniform(0.5, 1)))
-            pause_s = min(2 * pause_s, STORE_RETRY_S_MAX)
+            self._sleep(min(deadline.left_s, next(pauses_s) * self._rng.uniform(0.5, 1)))
 
     def _translate_error(self, what: str, error: Exception) -> tuple[SprawlError, bool]:
         """Translate a client exception into a SprawlError and whether it is retryable."""

@@ -11,6 +11,7 @@ from typing import Final
 
 import msgspec
 
+from sprawl.clock import backoff
 from sprawl.node.process.group_settings import VARIABLE, GroupMember
 
 _log: Final = logging.getLogger("sprawl.node")
@@ -38,7 +39,8 @@ class Supervisor:
         return max(await asyncio.gather(*map(self._keep_running, self._members)))
 
     async def _keep_running(self, member: GroupMember) -> int:
-        clock, pause_s, status = asyncio.get_running_loop().time, _RESTART_S_MIN, 0
+        clock, status = asyncio.get_running_loop().time, 0
+        pauses_s = backoff(2 * _RESTART_S_MIN, _RESTART_S_MAX)
         startup_end_s = clock() + _STARTUP_S
         while not self._stopping.is_set():
             started_s = clock()
@@ -49,8 +51,9 @@ class Supervisor:
                 _log.error("process %d failed to start; stopping the others", member.index)
                 self._stop()
                 break
-            is_repeated = clock() - started_s < _RESTART_S_MAX
-            pause_s = min(2 * pause_s, _RESTART_S_MAX) if is_repeated else _RESTART_S_MIN
+            if clock() - started_s >= _RESTART_S_MAX:
+                pauses_s = backoff(_RESTART_S_MIN, _RESTART_S_MAX)
+            pause_s = next(pauses_s)
             cause = f"status {status}" if status >= 0 else f"signal {-status}"
             _log.warning(
                 "process %d ended with %s; restarting in %g s", member.index, cause, pause_s

@@ -36,6 +36,7 @@ from sprawl.client.encryption import Encryption
 from sprawl.client.http import Request
 from sprawl.client.pool import Pool
 from sprawl.client.problem import error_of
+from sprawl.clock import backoff
 from sprawl.errors import BadAnswer, ConnectionFailed, SprawlError, Timeout
 
 RETRIES_MAX: Final = 5
@@ -215,14 +216,13 @@ class _Job:
 
     async def _send_with_retries(self, pool: Pool, request: Request) -> dict[str, object]:
         """Send a request to one node with retries. Raise the last error if all attempts fail."""
-        for retry in range(RETRIES_MAX + 1):
+        for retry, pause_s in enumerate(backoff(BACKOFF_S, BACKOFF_S_MAX)):
             try:
                 return await _send_request(pool, request)
             except SprawlError as error:
                 if retry == RETRIES_MAX or not _is_retryable(error):
                     raise
-                is_slow = isinstance(error, Timeout)
-                wait_s = min(BACKOFF_S * 2**retry, BACKOFF_S_MAX) * (2 if is_slow else 1)
+                wait_s = 2 * pause_s if isinstance(error, Timeout) else pause_s
                 if error.retry_after_s is not None:
                     wait_s = float(error.retry_after_s)
                 output.print_stderr(_format_retry_notice(error, wait_s, retry + 1))

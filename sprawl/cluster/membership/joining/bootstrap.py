@@ -6,13 +6,14 @@ share a host name. A node does not bootstrap once it has seen a cluster, or whil
 uses it as a seed. A node with user data never joins another cluster.
 """
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
+import msgspec
 from msgspec import Struct
 
-from sprawl.clock import SECOND_NS
+from sprawl.clock import SECOND_NS, backoff
 from sprawl.cluster.membership.join_protocol import JoinResponse
 from sprawl.limits import MEMBERS_COUNT_MAX, REPLICAS_WANTED_COUNT
 
@@ -48,7 +49,9 @@ Decision = Serve | JoinVia | Abort
 
 class _Seed(Struct):
     query_at_ns: int
-    backoff_ns: int = _BACKOFF_NS_MIN
+    pauses_ns: Iterator[int] = msgspec.field(
+        default_factory=lambda: backoff(_BACKOFF_NS_MIN, _BACKOFF_NS_MAX)
+    )
     is_in_flight: bool = False
     is_self: bool = False
     is_caller: bool = False
@@ -273,8 +276,7 @@ class Bootstrap:
     def _schedule_query(self, name: str) -> None:
         seed = self._seed_states[name]
         seed.is_in_flight = False
-        seed.query_at_ns = self.now_ns + seed.backoff_ns
-        seed.backoff_ns = min(2 * seed.backoff_ns, _BACKOFF_NS_MAX)
+        seed.query_at_ns = self.now_ns + next(seed.pauses_ns)
 
     def _decide(self) -> Decision | None:
         for name, seed in self._seed_states.items():
