@@ -1,35 +1,26 @@
 //! Times as text: RFC 3339 with milliseconds for JSON, IMF-fixdate (RFC 9110, section 5.6.7) for the `Date` header.
 
-/// Days since 1970-01-01 of a civil date (Hinnant, "chrono-Compatible Low-Level Date Algorithms").
-fn days_from_civil(year: i64, month: i64, day: i64) -> i64 {
-    let year = if month <= 2 { year - 1 } else { year };
-    let era = year.div_euclid(400);
-    let of_era = year.rem_euclid(400);
-    let of_year = (153 * (month + if month > 2 { -3 } else { 9 }) + 2) / 5 + day - 1;
-    era * 146_097 + of_era * 365 + of_era / 4 - of_era / 100 + of_year - 719_468
+use chrono::{DateTime, Datelike, NaiveDate, NaiveDateTime, Timelike};
+
+/// Converts seconds since the Unix epoch, which the callers limit to the years 1 to 9999.
+fn utc(second: i64) -> NaiveDateTime {
+    DateTime::from_timestamp_secs(second).unwrap_or_default().naive_utc()
 }
 
-fn civil_from_days(days: i64) -> (i64, u8, u8) {
-    let z = days + 719_468;
-    let era = z.div_euclid(146_097);
-    let of_era = z.rem_euclid(146_097);
-    let year = (of_era - of_era / 1460 + of_era / 36_524 - of_era / 146_096) / 365;
-    let of_year = of_era - (365 * year + year / 4 - year / 100);
-    let shifted = (5 * of_year + 2) / 153;
-    let day = of_year - (153 * shifted + 2) / 5 + 1;
-    let month = if shifted < 10 { shifted + 3 } else { shifted - 9 };
-    let year = year + era * 400 + i64::from(month <= 2);
-    (year, u8::try_from(month).unwrap_or(1), u8::try_from(day).unwrap_or(1))
-}
-
-fn two(out: &mut [u8], value: u8) {
-    out[0] = b'0' + value / 10 % 10;
-    out[1] = b'0' + value % 10;
+/// Fills `out` with the decimal digits of `value`, which must fit. chrono's formatters are not used, because a read
+/// may format a different second for every message.
+#[inline]
+fn write_digits(out: &mut [u8], mut value: u32) {
+    for digit in out[1..].iter_mut().rev() {
+        *digit = b'0' + (value % 10) as u8;
+        value /= 10;
+    }
+    out[0] = b'0' + value as u8;
 }
 
 /// Formats timestamps and caches the text of the most recent second.
 pub struct Clock {
-    second: i64,
+    second_start_ms: i64,
     text: [u8; 24],
     date_second: i64,
     date: [u8; 29],
@@ -37,7 +28,8 @@ pub struct Clock {
 
 impl Default for Clock {
     fn default() -> Self {
-        let mut clock = Self { second: -1, text: [0; 24], date_second: -1, date: [0; 29] };
+        let (text, date) = (*b"0000-00-00T00:00:00.000Z", *b"Thu, 00 Jan 0000 00:00:00 GMT");
+        let mut clock = Self { second_start_ms: -1000, text, date_second: -1, date };
         clock.timestamp(0);
         clock.date(0);
         clock
@@ -48,56 +40,40 @@ impl Clock {
     /// `2026-11-23T12:34:56.789Z` for milliseconds since the Unix epoch. Years outside 1 to 9999 are clamped.
     pub fn timestamp(&mut self, ms: i64) -> &[u8; 24] {
         let ms = ms.clamp(-62_135_596_800_000, 253_402_300_799_999);
-        let second = ms.div_euclid(1000);
-        if second != self.second {
-            self.second = second;
-            let (year, month, day) = civil_from_days(second.div_euclid(86_400));
-            let of_day = second.rem_euclid(86_400);
-            let year = u16::try_from(year).unwrap_or(0);
-            let text = &mut self.text;
-            two(&mut text[0..2], u8::try_from(year / 100).unwrap_or(0));
-            two(&mut text[2..4], u8::try_from(year % 100).unwrap_or(0));
-            text[4] = b'-';
-            two(&mut text[5..7], month);
-            text[7] = b'-';
-            two(&mut text[8..10], day);
-            text[10] = b'T';
-            two(&mut text[11..13], u8::try_from(of_day / 3600).unwrap_or(0));
-            text[13] = b':';
-            two(&mut text[14..16], u8::try_from(of_day / 60 % 60).unwrap_or(0));
-            text[16] = b':';
-            two(&mut text[17..19], u8::try_from(of_day % 60).unwrap_or(0));
-            text[19] = b'.';
-            text[23] = b'Z';
+        if !(0..1000).contains(&(ms - self.second_start_ms)) {
+            self.set_second(ms.div_euclid(1000));
         }
-        let part = u16::try_from(ms.rem_euclid(1000)).unwrap_or(0);
-        self.text[20] = b'0' + u8::try_from(part / 100).unwrap_or(0);
-        two(&mut self.text[21..23], u8::try_from(part % 100).unwrap_or(0));
+        write_digits(&mut self.text[20..23], (ms - self.second_start_ms) as u32);
         &self.text
+    }
+
+    fn set_second(&mut self, second: i64) {
+        self.second_start_ms = second * 1000;
+        let (time, text) = (utc(second), &mut self.text);
+        write_digits(&mut text[0..4], time.year() as u32);
+        write_digits(&mut text[5..7], time.month());
+        write_digits(&mut text[8..10], time.day());
+        write_digits(&mut text[11..13], time.hour());
+        write_digits(&mut text[14..16], time.minute());
+        write_digits(&mut text[17..19], time.second());
     }
 
     /// `Mon, 23 Nov 2026 12:34:56 GMT` for nanoseconds since the Unix epoch.
     pub fn date(&mut self, ns: i64) -> &[u8; 29] {
-        const DAYS: [&[u8; 3]; 7] = [b"Thu", b"Fri", b"Sat", b"Sun", b"Mon", b"Tue", b"Wed"];
+        const DAYS: [&[u8; 3]; 7] = [b"Mon", b"Tue", b"Wed", b"Thu", b"Fri", b"Sat", b"Sun"];
         const MONTHS: [&[u8; 3]; 12] =
             [b"Jan", b"Feb", b"Mar", b"Apr", b"May", b"Jun", b"Jul", b"Aug", b"Sep", b"Oct", b"Nov", b"Dec"];
         let second = ns.div_euclid(1_000_000_000).clamp(0, 253_402_300_799);
         if second != self.date_second {
             self.date_second = second;
-            let days = second / 86_400;
-            let (year, month, day) = civil_from_days(days);
-            let of_day = second % 86_400;
-            let year = u16::try_from(year).unwrap_or(0);
-            let date = &mut self.date;
-            date.copy_from_slice(b"Thu, 00 Jan 0000 00:00:00 GMT");
-            date[0..3].copy_from_slice(DAYS[usize::try_from(days % 7).unwrap_or(0)]);
-            two(&mut date[5..7], day);
-            date[8..11].copy_from_slice(MONTHS[usize::from(month) - 1]);
-            two(&mut date[12..14], u8::try_from(year / 100).unwrap_or(0));
-            two(&mut date[14..16], u8::try_from(year % 100).unwrap_or(0));
-            two(&mut date[17..19], u8::try_from(of_day / 3600).unwrap_or(0));
-            two(&mut date[20..22], u8::try_from(of_day / 60 % 60).unwrap_or(0));
-            two(&mut date[23..25], u8::try_from(of_day % 60).unwrap_or(0));
+            let (time, date) = (utc(second), &mut self.date);
+            date[0..3].copy_from_slice(DAYS[time.weekday().num_days_from_monday() as usize]);
+            write_digits(&mut date[5..7], time.day());
+            date[8..11].copy_from_slice(MONTHS[time.month0() as usize]);
+            write_digits(&mut date[12..16], time.year() as u32);
+            write_digits(&mut date[17..19], time.hour());
+            write_digits(&mut date[20..22], time.minute());
+            write_digits(&mut date[23..25], time.second());
         }
         &self.date
     }
@@ -139,10 +115,8 @@ pub fn parse_rfc3339(text: &str) -> Option<i64> {
 fn parse_date(date: &[u8]) -> Option<i64> {
     let [year @ .., b'-', m1, m2, b'-', d1, d2] = date else { return None };
     let (month, day) = (digits(&[*m1, *m2])?, digits(&[*d1, *d2])?);
-    let days = days_from_civil(digits(year)?, month, day);
-    // A date that does not exist, such as 30 February, converts back to a different one.
-    let (_, real_month, real_day) = civil_from_days(days);
-    (i64::from(real_month) == month && i64::from(real_day) == day).then_some(days)
+    let date = NaiveDate::from_ymd_opt(digits(year)? as i32, month as u32, day as u32)?;
+    Some(date.to_epoch_days().into())
 }
 
 /// Parses `HH:MM[:SS[.fraction]]` and a zone into seconds and nanoseconds from midnight UTC.
