@@ -4,19 +4,20 @@ Only the properties that describe the connection are used, so that an applicatio
 and its group id or isolation level cannot affect the copy. Errors never include a secret.
 """
 
+import io
 import re
 from pathlib import Path
 from typing import Final
 
+import javaproperties
+
 from sprawl.errors import InvalidRequest
 from sprawl.mirror.key_stores import KeyStore, parse_key_store
-from sprawl.text import clean_path, clean_value, decode_file
+from sprawl.text import clean_path, clean_value
 
 _FILE_BYTES_MAX: Final = 4 << 20
 _ADDRESS: Final = r"(\w+://)?[\w.:\[\]-]+:\d+"
 _ADDRESSES: Final = re.compile(rf"{_ADDRESS}( *, *{_ADDRESS})*,?")
-_PROPERTY: Final = re.compile(r"([^\s=:]*)\s*[=:]?\s*(.*)")
-_ESCAPE: Final = re.compile(r"\\(u[0-9a-fA-F]{4}|.)")
 _JAAS_OPTION: Final = re.compile(
     r"""([\w.-]+)\s*=\s*(?:"((?:[^"\\]|\\.)*)"|'((?:[^'\\]|\\.)*)'|([^\s;]+))"""
 )
@@ -32,7 +33,7 @@ _JAVA_ONLY_PREFIXES: Final = (
     *("sasl.oauthbearer.jwt.", "sasl.oauthbearer.header.", "sasl.oauthbearer.scope.claim."),
 )
 # Java has none of these properties, and librdkafka's files have no escapes.
-_LITERAL_NAMES: Final = {"sasl.username", "sasl.password", "sasl.oauthbearer.client.secret"}
+_LITERAL_LINE: Final = re.compile(r"sasl\.(username|password|oauthbearer\.client\.secret)[\s=:]")
 _ALIASES: Final = {"metadata.broker.list": "bootstrap.servers", "sasl.mechanisms": "sasl.mechanism"}
 _PASSWORD_OPTIONS: Final = {"username": "sasl.username", "password": "sasl.password"}
 _LOGIN_MODULES: Final = {
@@ -54,46 +55,33 @@ _LOGIN_MODULES: Final = {
 def load_client_config(arguments: tuple[str, ...]) -> dict[str, str]:
     """Merge properties files and lists of ``HOST:PORT``. Raise InvalidRequest."""
     properties: dict[str, str] = {}
-    for argument in arguments:
-        if _ADDRESSES.fullmatch(addresses := clean_value(argument)):
-            properties["bootstrap.servers"] = addresses
-            continue
-        data = _read_file(argument, "the client properties")
-        try:
-            text = decode_file(data)
-        except UnicodeDecodeError:
-            text = decode_file(data.decode("latin-1").encode())  # Java's default
-        properties |= _parse_properties(text)
-    if not properties.get("bootstrap.servers"):
+    try:
+        for argument in arguments:
+            if _ADDRESSES.fullmatch(addresses := clean_value(argument)):
+                properties["bootstrap.servers"] = addresses
+            else:
+                properties |= _read_properties(argument)
+        if not properties.get("bootstrap.servers"):
+            raise InvalidRequest(
+                "the client properties lack bootstrap.servers; add it, or repeat the option with HOST:PORT"
+            )
+        return _translate(properties)
+    except javaproperties.InvalidUEscapeError:
+        # The library's error quotes the value, which may be a password.
         raise InvalidRequest(
-            "the client properties lack bootstrap.servers; add it, or repeat the option with HOST:PORT"
-        )
-    return _translate(properties)
+            r"the client properties have \u without four hex digits; double the backslash"
+        ) from None
 
 
-def _parse_properties(text: str) -> dict[str, str]:
-    properties = {}
-    lines = (line.strip() for line in text.split("\n"))
-    for line in lines:
-        if line.startswith(("#", "!")) or not (match := _PROPERTY.fullmatch(line)):
-            continue
-        name, value = match.groups()
-        if name not in _LITERAL_NAMES:
-            while (len(value) - len(value.rstrip("\\"))) % 2:
-                value = value[:-1] + next(lines, "")
-            value = _unescape(value)
-        properties[_ALIASES.get(name, name)] = value
-    return properties
-
-
-def _unescape(text: str) -> str:
-    def replace(match: re.Match[str]) -> str:
-        if len(code := match[1]) > 1:
-            return chr(int(code[1:], 16))
-        return {"n": "\n", "r": "\r", "t": "\t", "f": "\f"}.get(code, code)
-
-    # The round trip joins surrogate pairs.
-    return _ESCAPE.sub(replace, text).encode("utf-16", "surrogatepass").decode("utf-16", "replace")
+def _read_properties(path: str) -> dict[str, str]:
+    try:
+        text = _read_file(path, "the client properties").decode("utf-8-sig")
+    except UnicodeDecodeError:
+        raise InvalidRequest(f"{path} is not valid UTF-8; save it as UTF-8") from None
+    lines = map(str.strip, io.StringIO(text, newline=None))
+    escaped = (line.replace("\\", "\\\\") if _LITERAL_LINE.match(line) else line for line in lines)
+    pairs = javaproperties.loads("\n".join(escaped), object_pairs_hook=list)
+    return {_ALIASES.get(name, name): value for name, value in pairs}
 
 
 def _translate(properties: dict[str, str]) -> dict[str, str]:
@@ -129,7 +117,9 @@ def _translate_jaas(text: str) -> dict[str, str]:
     if module is None or module[1] not in _LOGIN_MODULES:
         found = f"uses {module[1]}" if module else "does not start with a login module"
         raise InvalidRequest(f"sasl.jaas.config {found}; use one of {', '.join(_LOGIN_MODULES)}")
-    options = {name: _unescape("".join(value)) for name, *value in _JAAS_OPTION.findall(text)}
+    options = {
+        name: javaproperties.unescape("".join(value)) for name, *value in _JAAS_OPTION.findall(text)
+    }
     if options.get("tokenauth", "").lower() == "true":
         raise InvalidRequest("sasl.jaas.config uses a delegation token; use a password instead")
     names = _LOGIN_MODULES[module[1]]

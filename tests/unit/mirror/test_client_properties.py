@@ -32,7 +32,7 @@ def load(tmp_path):
     return load
 
 
-@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "latin-1"])
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig"])
 @pytest.mark.parametrize("line_end", ["\n", " \r\n"])
 def test_java_properties(load, encoding, line_end):
     assert load(JAVA.replace("\n", line_end), encoding) == {
@@ -45,10 +45,16 @@ def test_java_properties(load, encoding, line_end):
     }
 
 
+@pytest.mark.parametrize("encoding", ["utf-16", "latin-1"])
+def test_other_encodings_are_rejected(load, encoding):
+    with pytest.raises(InvalidRequest, match="save it as UTF-8"):
+        load(JAVA, encoding)
+
+
 def test_librdkafka_passwords_have_no_escapes(load):
-    assert load("sasl.password=a\\n#=\\\nsasl.mechanisms=PLAIN") == {
+    assert load("sasl.password=a\\u\\n#=\\\nsasl.mechanisms=PLAIN") == {
         "bootstrap.servers": "a:1,[::1]:2",
-        "sasl.password": "a\\n#=\\",
+        "sasl.password": "a\\u\\n#=\\",
         "sasl.mechanism": "PLAIN",
     }
 
@@ -69,6 +75,7 @@ def test_oauth_client_credentials(load):
         ("sasl.jaas.config=a.IAMLoginModule required key=hunter2;", "uses IAMLoginModule"),
         ("sasl.jaas.config=password=hunter2", "does not start with a login module"),
         ("ssl.truststore.location=missing.jks", "cannot read ssl.truststore.location missing.jks"),
+        (r"ssl.key.password=\uhunter2", "without four hex digits"),
         ("ssl.keystore.key=hunter2", "not JKS, PKCS12 or PEM"),
     ],
 )
