@@ -2,14 +2,12 @@
 
 import re
 import ssl
-import tempfile
 from pathlib import Path
 from typing import Final
 
-from sprawl.text import decode_file
-
 _FILE_BYTES_MAX: Final = 4 << 20
 _BLOCK: Final = re.compile(r"-----BEGIN ([A-Z0-9 ]+)-----(.*?)-----END \1-----", re.DOTALL)
+_MISMATCH_REASONS: Final = {"KEY_VALUES_MISMATCH", "KEY_TYPE_MISMATCH", "NO_CERTIFICATE_ASSIGNED"}
 
 
 class PemError(ValueError):
@@ -27,7 +25,8 @@ def read_pem(path: str, label: str) -> str:
         raise PemError(f"cannot read {label.lower()} file {path}: {error.strerror}") from None
     if len(data) > _FILE_BYTES_MAX:
         raise PemError(f"{path} is larger than {_FILE_BYTES_MAX} bytes")
-    return parse_pem(decode_file(data, "replace"), label, path)
+    # Like OpenSSL, ignore the text between the blocks, whatever its encoding.
+    return parse_pem(data.decode("utf-8-sig", "replace"), label, path)
 
 
 def parse_pem(text: str, label: str, source: str) -> str:
@@ -44,7 +43,9 @@ def parse_pem(text: str, label: str, source: str) -> str:
                 )
             lines += [f"-----BEGIN {name}-----", *body.split(), f"-----END {name}-----"]
     if not lines:
-        raise PemError(f"{source} contains no {label.lower()} in PEM format")
+        raise PemError(
+            f"{source} contains no {label.lower()} in PEM format; save it as PEM text in UTF-8"
+        )
     return "\n".join(lines) + "\n"
 
 
@@ -63,32 +64,18 @@ def load_authorities(context: ssl.SSLContext, path: str) -> None:
 
 def load_key_pair(context: ssl.SSLContext, cert_path: str, key_path: str) -> str:
     """Load a certificate chain and its private key into ``context``, and return the chain."""
-    chain, key = read_pem(cert_path, "CERTIFICATE"), read_pem(key_path, "PRIVATE KEY")
+    chain = read_pem(cert_path, "CERTIFICATE")
+    read_pem(key_path, "PRIVATE KEY")  # OpenSSL's errors name neither the file nor the cause.
     try:
-        try:
-            context.load_cert_chain(cert_path, key_path, password="")
-        except ssl.SSLError as error:
-            if _is_mismatch(error):
-                raise
-            # OpenSSL rejects UTF-16 and indented files, and Python loads keys only from a path.
-            # The normalized copy has mode 0600 and no directory entry.
-            with (
-                tempfile.TemporaryFile(buffering=0) as chain_copy,
-                tempfile.TemporaryFile(buffering=0) as key_copy,
-            ):
-                for copy, text in ((chain_copy, chain), (key_copy, key)):
-                    copy.write(text.encode())
-                    copy.seek(0)
-                context.load_cert_chain(
-                    f"/dev/fd/{chain_copy.fileno()}", f"/dev/fd/{key_copy.fileno()}"
-                )
+        context.load_cert_chain(cert_path, key_path, password="")
     except OSError as error:
-        if _is_mismatch(error):
+        if getattr(error, "reason", None) in _MISMATCH_REASONS:
             raise PemError(
                 f"key {key_path} does not match the first certificate in {cert_path}"
             ) from None
         raise PemError(
-            f"cannot load certificate {cert_path} with key {key_path}: {describe(error)}"
+            f"cannot load certificate {cert_path} with key {key_path}: {describe(error)}; "
+            "the files must be PEM text in UTF-8, with their line breaks and without indentation"
         ) from None
     return chain
 
@@ -98,8 +85,3 @@ def describe(error: OSError) -> str:
     return re.sub(r"^\[.*?\] | \(_ssl\.c:\d+\)$", "", str(error)).replace(
         "PEM lib", "corrupt PEM data"
     )
-
-
-def _is_mismatch(error: OSError) -> bool:
-    reasons = {"KEY_VALUES_MISMATCH", "KEY_TYPE_MISMATCH", "NO_CERTIFICATE_ASSIGNED"}
-    return getattr(error, "reason", None) in reasons

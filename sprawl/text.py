@@ -4,7 +4,6 @@ A shell that sources an env file with CRLF line endings keeps the carriage retur
 ``docker run --env-file`` keeps quotes and trailing spaces. Never apply this to message payloads.
 """
 
-import codecs
 import os.path
 import re
 from collections.abc import Mapping
@@ -19,13 +18,6 @@ BOOLEANS: Final[Mapping[str, bool]] = {
 TRACEBACK_SEPARATOR: Final = "\n\nTraceback:\n"
 """Precedes the traceback in a reason. The JavaScript client and the console use the same text."""
 _TIME_REGEX: Final = re.compile(r"(?:@|time:)?(\d{4}-\d\d-\d\d.*)", re.ASCII | re.IGNORECASE)
-
-
-def decode_file(data: bytes, errors: str = "strict") -> str:
-    """Decode UTF-8, or UTF-16 with a byte order mark, and normalize line endings to LF."""
-    is_utf16 = data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
-    text = data.decode("utf-16" if is_utf16 else "utf-8-sig", errors)
-    return text.replace("\r\n", "\n").replace("\r", "\n")
 
 
 def is_quoted(text: str) -> bool:

@@ -16,7 +16,7 @@ from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey, X25519PublicKey
 
 from sprawl.errors import InvalidRequest
-from sprawl.text import clean_path, decode_file
+from sprawl.text import clean_path
 
 KEY_ID_BYTES: Final = 8
 
@@ -46,7 +46,10 @@ def load_keys(source: str | bytes | os.PathLike[str]) -> list[X25519PrivateKey |
     if len(blocks) != max(text.count("-----BEGIN"), text.count("-----END")):
         raise _invalid(source, "contains an incomplete PEM block")
     if not blocks:
-        raise _invalid(source, "contains no PEM key; create one with `sprawlctl key generate`")
+        raise _invalid(
+            source,
+            "contains no PEM key; save it as UTF-8, or create one with `sprawlctl key generate`",
+        )
     keys = []
     for number, (label, body) in enumerate(blocks, 1):
         if "ENCRYPTED" in label:
@@ -91,7 +94,7 @@ def _is_inline(source: object) -> bool:
 
 def _read(source: str | bytes | os.PathLike[str]) -> str:
     if isinstance(source, bytes):
-        return decode_file(source, "replace")
+        return source.decode("utf-8-sig", "replace")
     if _is_inline(source):
         return os.fspath(source)
     try:
@@ -101,7 +104,7 @@ def _read(source: str | bytes | os.PathLike[str]) -> str:
         raise _invalid(source, f"cannot be read: {error.strerror}") from None
     if len(data) > _FILE_BYTES_MAX:
         raise _invalid(source, f"exceeds the limit of {_FILE_BYTES_MAX} bytes")
-    return decode_file(data, "replace")
+    return data.decode("utf-8-sig", "replace")
 
 
 def _invalid(source: object, problem: str) -> InvalidRequest:

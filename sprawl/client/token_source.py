@@ -112,13 +112,15 @@ def clean_token(text: str) -> str:
 
 def _read_file(path: Path) -> str:
     try:
-        with path.open("rb") as file:
-            data = file.read(_FILE_BYTES_MAX + 1)
+        with path.open(encoding="utf-8-sig") as file:
+            text = file.read(_FILE_BYTES_MAX + 1)
     except OSError as error:
         raise _invalid(f"cannot read the token file {path}: {error.strerror}") from None
-    if len(data) > _FILE_BYTES_MAX:
+    except UnicodeDecodeError:
+        raise _invalid(f"the token file {path} is not valid UTF-8; save it as UTF-8") from None
+    if len(text) > _FILE_BYTES_MAX:
         raise _invalid(f"the token file {path} is larger than {_FILE_BYTES_MAX} bytes")
-    if not (token := clean_token(data.decode("utf-8-sig", "replace"))):
+    if not (token := clean_token(text)):
         raise _invalid(f"the token file {path} is empty")
     return token
 

@@ -15,8 +15,6 @@ from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric.types import PrivateKeyTypes
 from cryptography.hazmat.primitives.serialization import Encoding, pkcs12
 
-from sprawl.text import decode_file
-
 _PEM_BLOCK: Final = re.compile(r"-----BEGIN ([A-Z0-9 ]+)-----(.*?)-----END \1-----", re.DOTALL)
 _JKS_MAGIC_AND_VERSION: Final = bytes.fromhex("feedfeed00000002")
 _JKS_KEY_ENTRY: Final = 1
@@ -36,12 +34,14 @@ def parse_key_store(data: bytes, store_password: str, key_password: str | None) 
     """Parse a store, without its key if ``key_password`` is None. Raise ValueError."""
     if data.startswith(_JKS_MAGIC_AND_VERSION):
         return _parse_jks(io.BytesIO(data[8:]), key_password)
-    if blocks := _PEM_BLOCK.findall(decode_file(data, "replace")):
+    if blocks := _PEM_BLOCK.findall(data.decode("utf-8-sig", "replace")):
         return _parse_pem(blocks, key_password)
     try:
         key, own, others = pkcs12.load_key_and_certificates(data, store_password.encode() or None)
     except ValueError:
-        raise ValueError("the password is wrong, or the format is not JKS, PKCS12 or PEM") from None
+        raise ValueError(
+            "the password is wrong, or the format is not JKS, PKCS12 or PEM saved as UTF-8"
+        ) from None
     chain = "".join(_encode_certificate(one) for one in (own, *others) if one)
     return KeyStore(_encode_key(key) if key else "", chain, chain)
 

@@ -5,6 +5,7 @@ has the files that nodes reload while running. The admin Secret is for users. Us
 are validated and then copied, so that a bad edit never reaches a node.
 """
 
+import io
 import secrets
 import ssl
 from collections.abc import Mapping
@@ -23,7 +24,7 @@ from sprawl.operator.model import MANAGER, Cluster, ReconcileError
 from sprawl.pem import PemError, parse_pem, read_pem
 from sprawl.security.authority import KeyPair, create_authority, issue, renew_authority
 from sprawl.security.rules import generate_token, hash_token, parse_rules
-from sprawl.text import clean_secret, decode_file
+from sprawl.text import clean_secret
 from sprawl.tls import client_context
 
 Secrets = Mapping[str, Mapping[str, bytes]]
@@ -46,7 +47,7 @@ def input_names(cluster: Cluster) -> list[str]:
 def desired_secrets(cluster: Cluster, found: Secrets, now: datetime) -> dict[str, dict[str, str]]:
     """Return the generated Secrets in the order in which to store them."""
     operator, node, admin = (
-        {key: decode_file(value, "replace") for key, value in found[name].items()}
+        {key: decode_secret(name, key, value) for key, value in found[name].items()}
         for name in (cluster.operator_secret, cluster.node_secret, cluster.admin_secret)
     )
     # The cluster secret is stored twice, so that deleting one Secret does not partition the nodes.
@@ -91,6 +92,15 @@ def cloud_digest(cluster: Cluster, found: Secrets) -> str:
     return hash_token("\n".join([cluster.uid, *keys]))[:16]
 
 
+def decode_secret(name: str, key: str, value: bytes) -> str:
+    """Return a value of a Secret as text with LF line ends. Raises ReconcileError."""
+    try:
+        return io.TextIOWrapper(io.BytesIO(value), "utf-8-sig").read()
+    except UnicodeDecodeError:
+        detail = f"{key} in Secret {name} is not valid UTF-8; save it as UTF-8"
+        raise ReconcileError("InvalidSecret", detail) from None
+
+
 def dns_names(certificate: x509.Certificate) -> list[str]:
     """Return the DNS names that a certificate covers."""
     try:
@@ -107,7 +117,7 @@ def _existing_or_new_token(data: Mapping[str, str]) -> str:
 def _require_secret_value(found: Secrets, name: str, key: str) -> str:
     if key not in found[name]:
         raise ReconcileError("InvalidSecret", f"Secret {name} is missing or has no key {key}")
-    return decode_file(found[name][key], "replace")
+    return decode_secret(name, key, found[name][key])
 
 
 def _auth_file(cluster: Cluster, found: Secrets, tokens: Mapping[str, str]) -> str:
@@ -191,6 +201,9 @@ def _supplied_certificate(found: Secrets, name: str) -> dict[str, str]:
     keys = ["tls.crt", "tls.key", *(["ca.crt"] if found[name].get("ca.crt") else [])]
     files = {key: _require_secret_value(found, name, key) for key in keys}
     try:
+        # cryptography accepts indented PEM, which the nodes' OpenSSL rejects.
+        files["tls.crt"] = parse_pem(files["tls.crt"], "CERTIFICATE", name)
+        files["tls.key"] = parse_pem(files["tls.key"], "PRIVATE KEY", name)
         certificate = x509.load_pem_x509_certificate(files["tls.crt"].encode())
         key = load_pem_private_key(files["tls.key"].encode(), None)
         if "ca.crt" in files:

@@ -9,13 +9,14 @@ from urllib.parse import quote
 from msgspec import structs
 
 from sprawl.operator import manifests
+from sprawl.operator.credentials import decode_secret
 from sprawl.operator.kube import Kube
 from sprawl.operator.model import Cluster, Json
 from sprawl.operator.status import emit_event
 from sprawl.security.principal import Quotas
 from sprawl.security.rules import generate_token, hash_token, token_id
 from sprawl.security.users import Rights
-from sprawl.text import clean_secret, decode_file
+from sprawl.text import clean_secret
 
 Request = Callable[[str, str, Json | None], Awaitable[Json | None]]
 """Sends a method, a path and a body to a node. Returns None if the user does not exist."""
@@ -75,7 +76,9 @@ async def _apply_secret(kube: Kube, cluster: Cluster, resource: Json, user: str)
     found = await kube.get("Secret", name) or {"metadata": {}}
     # The Secret of a deleted resource with the same name has a revoked token.
     if any(one["uid"] == metadata["uid"] for one in found["metadata"].get("ownerReferences", ())):
-        token = decode_file(base64.b64decode(found.get("data", {}).get("token", "")), "replace")
+        token = decode_secret(
+            name, "token", base64.b64decode(found.get("data", {}).get("token", ""))
+        )
     token = clean_secret(token) or generate_token()
     data = {"username": user, "token": token, "url": cluster.url}
     if ca := (await kube.secret(cluster.admin_secret)).get("ca.crt"):

@@ -19,7 +19,6 @@ from sprawl.limits import SETTINGS_FILE_BYTES_MAX
 from sprawl.metrics.capacity import Capacity
 from sprawl.predictor.advice import Advisor
 from sprawl.predictor.thresholds import Thresholds, Value
-from sprawl.text import decode_file
 
 _log: Final = logging.getLogger("sprawl.predictor")
 _MEGABYTE: Final = 1_000_000
@@ -59,9 +58,11 @@ class Scaling:
         except OSError as error:
             raise Unavailable(f"{self._file} cannot be read: {error.strerror}") from error
         try:
-            fields = orjson.loads(decode_file(data))
+            fields = orjson.loads(data.decode("utf-8-sig"))
         except (orjson.JSONDecodeError, UnicodeDecodeError) as error:
-            raise InvalidRequest(f"{self._file}: {error}", code="bad_json") from error
+            raise InvalidRequest(
+                f"{self._file}: {error}; save it as JSON in UTF-8", code="bad_json"
+            ) from error
         if not isinstance(fields, dict):
             raise InvalidRequest(f"{self._file} must contain a JSON object", code="bad_json")
         for name in self.thresholds.apply_file(fields, self._now_ns()):

@@ -28,7 +28,6 @@ from sprawl.security.rules import (
 from sprawl.security.scram import derive_verifiers
 from sprawl.security.topic_quotas import check_measurable
 from sprawl.security.users import record_of_rule
-from sprawl.text import decode_file
 
 FILE_BYTES_MAX: Final = 4 * MIB
 
@@ -47,17 +46,14 @@ _HEADER: Final = """\
 def read_text(path: Path) -> str:
     """Read the file, resolving symbolic links on each call. Raises SettingsError."""
     try:
-        with path.open("rb") as file:
-            data = file.read(FILE_BYTES_MAX + 1)
+        # Bytes in another encoding are harmless in comments. The parser rejects them elsewhere.
+        with path.open(encoding="utf-8-sig", errors="surrogateescape") as file:
+            text = file.read(FILE_BYTES_MAX + 1)
     except OSError as error:
         raise SettingsError(f"cannot read auth file {path}: {error.strerror}") from error
-    if len(data) > FILE_BYTES_MAX:
+    if len(text) > FILE_BYTES_MAX:
         raise SettingsError(f"auth file {path} exceeds {FILE_BYTES_MAX} bytes")
-    try:
-        # Bytes in another encoding are harmless in comments. The parser rejects them elsewhere.
-        return decode_file(data, "surrogateescape")
-    except UnicodeDecodeError as error:
-        raise SettingsError(f"auth file {path} is not valid text; save it as UTF-8") from error
+    return text
 
 
 def parse_text(path: Path, text: str) -> dict[int, Rule]:

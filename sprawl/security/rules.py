@@ -208,9 +208,12 @@ def _register_placeholders(principal: Principal, used: dict[tuple[str, str], str
 
 def _split(line: str) -> list[str]:
     """Split a line into words, allowing quotes, a comment, and spaces around ``=`` and ``,``."""
+    # Concatenated files can have a byte order mark on any line, and an edit keeps it.
     line = _RULE_TOKEN_PATTERN.sub(
         lambda match: match[1] or match[2] or " ", line.lstrip(BYTE_ORDER_MARK)
     )
+    if re.search("[\0\udc80-\udcff]", line):
+        raise ValueError("the text is not valid UTF-8; save the file as UTF-8")
     return shlex.split(line) if "'" in line or '"' in line else line.split()
 
 

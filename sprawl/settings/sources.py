@@ -4,6 +4,7 @@ Flag syntax follows Go's ``flag`` package. Invalid input raises a one-line ``Set
 suggests the closest match for an unknown name.
 """
 
+import io
 import re
 from collections import Counter
 from collections.abc import Callable, Iterable, Mapping
@@ -16,7 +17,7 @@ from sprawl.errors import SettingsError
 from sprawl.limits import SETTINGS_FILE_BYTES_MAX
 from sprawl.settings.kinds import NOT_A_BOOLEAN, Setting, Value, invalid_setting
 from sprawl.settings.table import FOREIGN, TABLE, Origin, Settings
-from sprawl.text import BOOLEANS, BYTE_ORDER_MARK, decode_file, is_quoted
+from sprawl.text import BOOLEANS, BYTE_ORDER_MARK, is_quoted
 
 _COMMANDS: Final[Mapping[str, str]] = {
     "h": "help",
@@ -230,27 +231,17 @@ def _read_entries(path: str, read: Callable[[str], bytes]) -> list[tuple[Setting
             f"settings file {path}: larger than settings_file_bytes_max {SETTINGS_FILE_BYTES_MAX}"
         )
     try:
-        text = decode_file(data)
-        document = tomllib.loads(text)
+        document = tomllib.loads(io.TextIOWrapper(io.BytesIO(data), "utf-8-sig").read())
     except UnicodeDecodeError as error:
         raise SettingsError(
             f"settings file {path}: invalid text at byte {error.start}; save it as UTF-8"
         ) from error
     except ValueError as error:
-        raise SettingsError(f"settings file {path}: {_explain_toml_error(error, text)}") from error
+        raise SettingsError(
+            f"settings file {path}: {error}; the format is TOML, so set each key once, "
+            "and quote text and units: key = '7d'"
+        ) from error
     return [_entry(path, key, value) for key, value in document.items()]
-
-
-def _explain_toml_error(error: ValueError, text: str) -> str:
-    """Name a repeated key, or give advice on syntax. Never quote a value, which may be a secret."""
-    if not str(error).startswith("Cannot overwrite a value"):
-        return f"{error}; the format is TOML, so quote text and units: key = '7d'"
-    first_lines: dict[str, int] = {}
-    for number, line in enumerate(text.split("\n"), 1):
-        key = line.partition("=")[0].strip(" \t\"'")
-        if key in _SETTING_BY_KEY and first_lines.setdefault(key, number) != number:
-            return f"{key} is set twice, on lines {first_lines[key]} and {number}; remove one"
-    return f"{error}; a key is set twice, so remove one"
 
 
 def _entry(path: str, key: str, value: object) -> tuple[Setting, str]:

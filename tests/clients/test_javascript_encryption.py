@@ -327,13 +327,14 @@ def test_keys_load_in_common_encodings_and_errors_do_not_quote_them(javascript):
         const envelope = await encryption.encrypt("x");
         for (const source of [
           privateKeys.replaceAll("\n", "\\n"),
-          Buffer.from("\ufeff" + privateKeys.replaceAll("\n", "\r\n"), "utf16le"),
+          Buffer.from("\ufeff" + privateKeys.replaceAll("\n", "\r\n")),
           pem("x25519") + privateKeys,
           [pem("x25519"), Buffer.from(privateKeys)],
         ]) await new Encryption({ privateKeys: source }).decrypt(envelope);
         for (const [cause, options] of Object.entries({
           "needs recipients": {},
           "not its path": { recipients: "billing.pub" },
+          "UTF-8": { privateKeys: Buffer.from("\ufeff" + privateKeys, "utf16le") },
           "no public key": { recipients: privateKeys },
           "no private key": { privateKeys: recipients },
           "incomplete": { privateKeys: privateKeys.slice(0, -10) },

@@ -76,11 +76,14 @@ def test_a_single_payload_is_stored_byte_for_byte(topic):
     assert (message["payload"], message["headers"]) == ("\ufeffa\r\n", {"name": {"base64": "/w=="}})
 
 
-@pytest.mark.parametrize("encoding", ["utf-8", "utf-16-le", "utf-16-be", "utf-32-le", "utf-32-be"])
+@pytest.mark.parametrize(
+    ("saved_as", "encoding"),
+    [("utf-8-sig", None), ("utf-8-sig", "UTF8"), ("utf-16", "utf-16"), ("utf-32", "utf-32")],
+)
 @pytest.mark.parametrize("size", [1, 3, 1_000])
-def test_splitting_is_independent_of_encoding_and_chunks(encoding, size):
-    data = "\ufeffé\r\n\na\r\r\n\ufeffb\n12345\r\n12345\rtoo long\n end ".encode(encoding)
-    splitter = LineSplitter(5)
+def test_splitting_is_independent_of_encoding_and_chunks(saved_as, encoding, size):
+    data = "é\r\n\na\r\r\n\ufeffb\n12345\r\n12345\rtoo long\n end ".encode(saved_as)
+    splitter = LineSplitter(5, encoding=encoding)
     chunks = [data[at : at + size] for at in range(0, len(data), size)]
     lines = [line for chunk in [*chunks, b""] for line in splitter.feed(chunk)]
     assert lines == ["é".encode(), b"", b"a\r", "\ufeffb".encode(), b"12345", None, b" end "]

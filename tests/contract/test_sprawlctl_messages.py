@@ -128,7 +128,9 @@ def test_lines_override_options_and_invalid_ones_are_skipped(ctl, client, topic)
         '{"payload":"y","key":"own"}',
     ]
     stdin = "\r".join(lines).encode("utf-16")
-    done = ctl("pub", topic, "--ndjson", "--key=k", "-H", "a=flag", stdin=stdin)
+    done = ctl(
+        "pub", topic, "--ndjson", "--encoding=utf-16", "--key=k", "-H", "a=flag", stdin=stdin
+    )
     assert (done.status, re.findall(r"line (\d) was not", done.err)) == (1, ["3", "4"])
     assert contents(client, topic) == [
         (b"k", b"null", [(b"a", b"line")], "application/json", False),
@@ -138,7 +140,7 @@ def test_lines_override_options_and_invalid_ones_are_skipped(ctl, client, topic)
 
 
 def test_an_event_file_needs_lines(ctl, client, topic):
-    events = b'{"id":1}\r{"id":2}\r'
+    events = b'{"id":1}\r\n{"id":2}\r\n'
     done = ctl("pub", topic, "--ndjson", stdin=events)
     assert (done.status, done.err.count("\n"), "use --lines" in done.err) == (1, 1, True)
     assert ctl("pub", topic, "--lines", stdin=events).err == ""
@@ -164,16 +166,32 @@ def test_pub_warns_about_a_batch(ctl, topic, payload, advice):
 @pytest.mark.parametrize(
     ("data", "expected"),
     [
-        (b"a\r\rbc\rdef\rg\r\nh", [b"a", b"", b"bc", b"def", b"g", b"h"]),
-        (b"a\rb", [b"a", b"b"]),
+        (b"\xe9\0\n\xff\xfe", [b"\xe9\0", b"\xff\xfe"]),
         (b"a\rb\nc\rd", [b"a\rb", b"c\rd"]),
         (b"too long\r\na\rb", [None, b"a\rb"]),
     ],
 )
-def test_cr_ends_lines_only_in_input_without_lf(data, expected, size):
+def test_lines_keep_a_lone_cr_and_bytes_that_are_not_utf8(data, expected, size):
     splitter = LineSplitter(5)
     chunks = [data[at : at + size] for at in range(0, len(data), size)]
     assert [line for chunk in [*chunks, b""] for line in splitter.feed(chunk)] == expected
+
+
+@pytest.mark.parametrize(
+    ("stdin", "options", "remedy"),
+    [
+        ("a\n".encode("utf-16"), ["--lines"], "--encoding utf-16"),
+        ("\ufeffa\n".encode("utf-32-be"), ["--lines"], "save it as UTF-8"),
+        ("{}\n".encode("utf-16"), ["--ndjson"], "--encoding utf-16"),
+        ("a,b\n1,2\n".encode("utf-16"), ["--csv"], "--encoding utf-16"),
+        ("a\n".encode("utf-32"), ["--lines", "--encoding=utf-16"], "another encoding"),
+        ("é\n".encode("utf-8-sig"), ["--lines", "--encoding=cp1252"], "another encoding"),
+        (b"a\rb\r", ["--lines"], "convert them with tr"),
+    ],
+)
+def test_input_that_would_be_misread_is_rejected(ctl, topic, stdin, options, remedy):
+    done = ctl("pub", topic, *options, stdin=stdin)
+    assert done.status == 1 and remedy in done.err and "nothing was published" in done.err
 
 
 def test_sub_explains_a_missing_topic_and_an_empty_read(ctl, client, topic):

@@ -160,7 +160,7 @@ def test_only_corrected_rows_are_published_again(ctl, topic):
     publish = partial(ctl, "pub", topic, "--csv")
     for _ in range(2):
         assert "skipped 2" in publish(stdin=b"a,b\n1,x\n2\n3,x\ntotal\n").err
-    assert publish(stdin="a,b\r\n1,x\r\n2,x\r\n3,x".encode("utf-16")).status == 0
+    assert publish(stdin="a,b\r\n1,x\r\n2,x\r\n3,x".encode("utf-8-sig")).status == 0
     assert [json.loads(row)["a"] for row in stored(ctl, topic)] == ["1", "3", "2"]
 
 

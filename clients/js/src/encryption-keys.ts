@@ -22,8 +22,7 @@ export function parseKeys(sources: KeySource | readonly KeySource[], kind: "publ
 function toText(source: KeySource): string {
   if (typeof source === "string") return source;
   if (!ArrayBuffer.isView(source)) throw new TypeError("a key must be PEM text, as a string or a Uint8Array");
-  // Windows PowerShell writes UTF-16 with a byte order mark.
-  return new TextDecoder(source[0] === 0xff ? "utf-16le" : "utf-8").decode(source);
+  return new TextDecoder().decode(source);
 }
 
 function parseBlocks(text: string): { kind: string; raw: Uint8Array }[] {
@@ -31,7 +30,7 @@ function parseBlocks(text: string): { kind: string; raw: Uint8Array }[] {
   if ((text.match(/-----(BEGIN|END)/g)?.length ?? 0) !== 2 * blocks.length) {
     throw invalid("the key text contains an incomplete PEM block");
   }
-  if (!blocks.length) throw invalid("the key text contains no PEM key; pass a key file's contents, not its path");
+  if (!blocks.length) throw invalid("the key text contains no PEM key; pass a UTF-8 key file's contents, not its path");
   return blocks.map(([, label = "", body = ""], index) => {
     if (label.includes("ENCRYPTED")) {
       throw invalid("the key text is password-protected; decrypt it with `openssl pkey`");

@@ -2,6 +2,7 @@
 
 import os
 import sys
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
@@ -29,7 +30,7 @@ from sprawl.cli.ctl.common.target import (
 from sprawl.client.address import parse_all
 from sprawl.errors import InvalidRequest, NotFound
 from sprawl.http_proxy import parse_proxy
-from sprawl.text import clean_value, decode_file
+from sprawl.text import clean_value
 
 
 @click.group()
@@ -138,9 +139,10 @@ def delete(name: str, yes: bool, dry_run: bool, output: str) -> None:
 def _read_token() -> str:
     if sys.stdin.isatty():
         return str(click.prompt("Token", hide_input=True, err=True))
-    if token := decode_file(sys.stdin.buffer.read(), "replace").strip():
-        return token
-    raise click.UsageError("--token - found no token on standard input")
+    with suppress(UnicodeDecodeError):
+        if token := sys.stdin.buffer.read().decode("utf-8-sig").strip():
+            return token
+    raise click.UsageError("--token - found no token on standard input; pass it as UTF-8 text")
 
 
 def _validated(nodes: tuple[str, ...], description: str, fields: dict[str, str]) -> SavedContext:

@@ -12,7 +12,6 @@ from pathlib import Path
 from typing import Final
 
 from sprawl.errors import InvalidRequest
-from sprawl.text import decode_file
 
 _SECRET_NAME_REGEX: Final = re.compile(r"[A-Za-z0-9_-][A-Za-z0-9_.-]{0,127}", re.ASCII)
 _SIGNING_KEY_PREFIX: Final = "whsec_"
@@ -33,11 +32,13 @@ def read_secrets(folder: str, name: str) -> tuple[bytes, ...]:
         raise _secret_error(name, "it is not the name of a file: letters, digits and _ - . inside")
     path = Path(folder, name)
     try:
-        with path.open("rb") as file:
-            text = decode_file(file.read(_FILE_BYTES_MAX), "replace")
+        with path.open(encoding="utf-8-sig") as file:
+            text = file.read(_FILE_BYTES_MAX)
         mode = path.stat().st_mode
     except OSError as error:
         raise _secret_error(name, f"its file cannot be read: {error.strerror}") from error
+    except UnicodeDecodeError:
+        raise _secret_error(name, "its file is not valid UTF-8; save it as UTF-8") from None
     if mode & _OTHER_USERS_MODE_BITS:
         raise _secret_error(name, "its file is accessible to all users; run chmod o= on it")
     secrets = tuple(_decode_secret(name, line) for line in text.split())

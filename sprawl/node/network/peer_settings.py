@@ -19,7 +19,7 @@ import psutil
 from sprawl.errors import SettingsError, StartError
 from sprawl.limits import CLUSTER_SECRET_BYTES_MIN
 from sprawl.settings import Settings
-from sprawl.text import BYTE_ORDER_MARK, decode_file
+from sprawl.text import BYTE_ORDER_MARK
 
 if TYPE_CHECKING:
     from sprawl.security import Certificates
@@ -52,23 +52,18 @@ def advertised_host(settings: Settings, bound: socket.socket) -> str:
 def cluster_secrets(settings: Settings) -> tuple[bytes, ...]:
     """Return the cluster secrets, signing secret first. Each line holds one, to allow rotation."""
     lines = settings.cluster_secret.splitlines()
-    if settings.cluster_secret_file:
+    if path := settings.cluster_secret_file:
         try:
-            data = Path(settings.cluster_secret_file).read_bytes()
-            text = decode_file(data)
-        except (OSError, UnicodeDecodeError) as error:
-            raise StartError(
-                f"cannot read the cluster secret: {error}", code="directory_unreadable"
-            ) from error
-        if not text.strip():
-            raise StartError(
-                f"{settings.cluster_secret_file} holds no cluster secret",
-                code="directory_unreadable",
-            )
-        if data.startswith(BOM_UTF8) and text.splitlines()[0].strip():
-            # A peer of 0.6.0 signs with the secret with its mark; see ``accepted_secrets``.
-            text = BYTE_ORDER_MARK + text
-        lines += text.splitlines()
+            # A byte order mark stays part of the first secret; see ``accepted_secrets``.
+            text = Path(path).read_text("utf-8")
+        except OSError as error:
+            raise _unreadable(f"cannot read the cluster secret: {error}") from error
+        except UnicodeDecodeError:
+            raise _unreadable(f"{path} is not valid UTF-8; save it as UTF-8") from None
+        found = [line for line in text.splitlines() if line.removeprefix(BYTE_ORDER_MARK).strip()]
+        if not found:
+            raise _unreadable(f"{path} holds no cluster secret")
+        lines += found
     secrets = dict.fromkeys(line.strip() for line in lines)
     return tuple(secret.encode() for secret in secrets if secret)
 
@@ -175,6 +170,10 @@ def cluster_certificates(settings: Settings) -> Certificates | None:
     from sprawl.security import Certificates
 
     return Certificates(Path(settings.cluster_tls_dir))
+
+
+def _unreadable(detail: str) -> StartError:
+    return StartError(detail, code="directory_unreadable")
 
 
 def _resolve(name: str, family: int) -> str:

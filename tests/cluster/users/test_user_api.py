@@ -197,7 +197,9 @@ def test_an_imported_user_takes_over_when_its_line_is_removed(node, admin, token
     token = create_token(admin.file, Principal("legacy", read=("a",)), with_scram=True)
     until(lambda: source() == "file")
     copy = admin.file.with_name("copy.conf")
-    copy.write_text(admin.file.read_text() + 'certificate "A B" monitor\njwt a=b admin\n', "utf-16")
+    copy.write_text(
+        admin.file.read_text() + 'certificate "A B" monitor\njwt a=b admin\n', "utf-8-sig"
+    )
     for result in ("imported", "unchanged"):
         rows = json.loads(token_command("import", copy, "-o", "json"))
         assert [one["result"] for one in rows] == ["skipped", result, result, "skipped"]

@@ -27,9 +27,9 @@ def parse(text, size=1 << 20, encoding=None, **options):
     ("text", "options"),
     [
         (SHEET.rstrip(), {}),
-        (SHEET.replace("\n", "\r\n").encode("utf-8-sig"), {"encoding": "cp1252"}),
+        (SHEET.replace("\n", "\r\n").encode("utf-8-sig"), {}),
         (SHEET.replace("\n", "\r"), {}),
-        (SHEET.replace(",", "\t").encode("utf-16"), {}),
+        (SHEET.replace(",", "\t").encode("utf-16"), {"encoding": "utf-16"}),
         (SHEET.replace(",", ";").encode("cp1252"), {"encoding": "cp1252"}),
         (SHEET.replace(",", ", "), {}),
         ("sep=:\n" + SHEET.replace(",", ":"), {}),

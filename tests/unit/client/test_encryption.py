@@ -103,7 +103,7 @@ def test_a_missing_library_names_the_extra(monkeypatch):
         ALICE.encryption()
 
 
-@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig"])
 @pytest.mark.parametrize("newline", ["\r\n", "  \n\n\t", " ", "\\n"])
 def test_keys_load_as_editors_and_environment_files_save_them(tmp_path, encoding, newline):
     text = "# keys\n" + (BOB.private + ALICE.private).decode().replace("\n", newline)
@@ -122,6 +122,7 @@ def test_keys_load_as_editors_and_environment_files_save_them(tmp_path, encoding
             "no public key": {"recipients": ALICE.private.decode()},
             "no private key": {"private_keys": ALICE.public},
             "incomplete": {"private_keys": BOB.private + ALICE.private[:-20]},
+            "save it as UTF-8": {"private_keys": ALICE.private.decode().encode("utf-16")},
             "no PEM key": {"private_keys": ALICE.private.decode().splitlines()[1]},
             "block 2": {"private_keys": ALICE.private + to_pem(Ed25519PrivateKey.generate())},
             "no valid X25519": {"recipients": to_pem(X25519PublicKey.from_public_bytes(bytes(32)))},

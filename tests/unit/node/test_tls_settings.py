@@ -65,16 +65,29 @@ def test_bad_setting_names_the_cause(ca, tmp_path, flags, error):
     "save",
     [
         lambda text: text.encode("utf-8-sig"),
-        lambda text: text.replace("\n", "\r\n").encode("utf-16"),
-        lambda text: text.replace("\n", "\r").strip().encode(),
-        lambda text: text.replace("\n", " ").encode(),
-        lambda text: textwrap.indent(f"# Zürich\n{text}", "  ").encode("latin-1"),
+        lambda text: text.replace("\n", "\r\n").strip().encode(),
+        lambda text: f"# Zürich\n{text}".encode("latin-1"),
     ],
 )
-def test_files_load_however_they_were_saved(tmp_path, save):
+def test_files_load_as_editors_save_them(tmp_path, save):
     for path in tmp_path.iterdir():
         path.write_bytes(save(path.read_text()))
     assert len(certificate(f"{PAIR} -tlsClientCA=ca.crt").context.get_ca_certs()) == 1
+
+
+@pytest.mark.parametrize(
+    "save",
+    [
+        lambda text: text.encode("utf-16"),
+        lambda text: text.replace("\n", " ").encode(),
+        lambda text: textwrap.indent(text, "  ").encode(),
+    ],
+)
+@pytest.mark.parametrize("name", ["a.crt", "a.key"])
+def test_a_file_that_openssl_cannot_read_is_rejected_with_the_remedy(tmp_path, name, save):
+    (tmp_path / name).write_bytes(save((tmp_path / name).read_text()))
+    with pytest.raises(SettingsError, match=f"{name}.*PEM text in UTF-8"):
+        certificate(PAIR)
 
 
 @pytest.mark.parametrize(("age_days", "error"), [(40, "expired at"), (-2, "not valid until")])

@@ -1,12 +1,13 @@
 """Generation, renewal and validation of a cluster's Secrets."""
 
+import textwrap
 from collections import defaultdict
 from datetime import UTC, datetime, timedelta
 
 import pytest
 from cryptography.x509 import load_pem_x509_certificate
 
-from sprawl.operator.credentials import desired_secrets
+from sprawl.operator.credentials import decode_secret, desired_secrets
 from sprawl.operator.model import Cluster, ReconcileError
 
 
@@ -44,6 +45,21 @@ def test_cluster_secret_survives_the_deletion_of_one_secret(deleted):
         generate(first | {deleted: {}})[deleted]["cluster.secret"]
         == first[deleted]["cluster.secret"]
     )
+
+
+def test_supplied_certificate_reaches_the_nodes_without_indentation():
+    pair = generate({})["c-node"]
+    indented = {key: "\ufeff" + textwrap.indent(text, "  ") for key, text in pair.items()}
+    copied = generate({"mine": indented}, supplied="tls")["c-node"]
+    assert (copied["server-tls.crt"], copied["server-tls.key"]) == (
+        pair["tls.crt"],
+        pair["tls.key"],
+    )
+
+
+def test_secret_in_utf16_is_rejected():
+    with pytest.raises(ReconcileError, match=r"token in Secret mine .* save it as UTF-8"):
+        decode_secret("mine", "token", "abc".encode("utf-16"))
 
 
 def test_invalid_supplied_secret_is_rejected():

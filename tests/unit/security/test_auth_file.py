@@ -41,7 +41,7 @@ def token(file, capsys):
     [
         RULE.line().encode(),
         f"# it's ours\r\n\r\n  {LINE} # don't\r\n".encode("utf-8-sig"),
-        f"{LINE}\r\n".encode("utf-16"),
+        f"# first file\n\ufeff{LINE}\r".encode(),
         f"# café\n{LINE}".encode("cp1252"),
         LINE.replace(" ", "\t\xa0").encode(),
         LINE.replace("=", " = ").replace(",", ", ").encode(),
@@ -51,6 +51,13 @@ def token(file, capsys):
 def test_equivalent_spellings_give_the_same_rule(file, data):
     file.write_bytes(data)
     assert read_rules(file) == [RULE]
+
+
+@pytest.mark.parametrize("encoding", ["utf-16", "utf-16-le", "cp1252"])
+def test_rules_in_another_encoding_are_rejected(file, encoding):
+    file.write_text("# users\ncertificate Zoë monitor\n", encoding)
+    with pytest.raises(SettingsError, match="save the file as UTF-8"):
+        read_rules(file)
 
 
 @pytest.mark.parametrize(

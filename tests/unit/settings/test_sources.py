@@ -261,15 +261,13 @@ def test_no_repeated_flag_is_dropped_silently(last: str) -> None:
 @pytest.mark.parametrize(
     ("file", "expected"),
     [
-        (b"httpPort = 1\n# httpPort = 2\nhttpPort = 3", "httpPort is set twice, on lines 1 and 3"),
-        (b"seeds = [\r\n'a:1']\r\n 'seeds'=[\r\n]\r\n", "seeds is set twice, on lines 1 and 3"),
-        (b"clusterSecret = 'hunter2'\n" * 2, "clusterSecret is set twice, on lines 1 and 2"),
-        (b"unknown = 1\n" * 2, "a key is set twice"),
+        (b"httpPort = 1\n# httpPort = 2\nhttpPort = 3\n", "line 3"),
+        (b"clusterSecret = 'hunter2'\n" * 2, "line 2"),
     ],
 )
-def test_a_repeated_key_is_named(file: bytes, expected: str) -> None:
+def test_a_repeated_key_is_located(file: bytes, expected: str) -> None:
     detail = error_for("-settings=s.toml", file=file).detail
-    assert expected in detail and "quote" not in detail and "hunter2" not in detail
+    assert expected in detail and "set each key once" in detail and "hunter2" not in detail
 
 
 def test_a_key_in_two_spellings_causes_a_warning() -> None:

@@ -8,7 +8,7 @@ import sys
 import pytest
 
 from sprawl.delivery.push.secret import read_secrets
-from sprawl.errors import SettingsError
+from sprawl.errors import InvalidRequest, SettingsError, StartError
 from sprawl.node.network.peer_settings import accepted_secrets, cluster_secrets
 from sprawl.predictor.scaling import Scaling
 from sprawl.settings import TABLE, load, parse_flags
@@ -144,11 +144,11 @@ def test_a_shell_can_source_a_crlf_env_file(tmp_path):
     assert 'dataDir = "/srv/x"' in output
 
 
-@pytest.fixture(params=["utf-8", "utf-16-le", "utf-16-be"])
-def save(request, tmp_path):
-    def write(*lines):
+@pytest.fixture
+def save(tmp_path):
+    def write(*lines, encoding="utf-8"):
         path = tmp_path / "file"
-        path.write_bytes(("\ufeff" + "\r\n".join((*lines, ""))).encode(request.param))
+        path.write_bytes(("\ufeff" + "\r\n".join((*lines, ""))).encode(encoding))
         path.chmod(0o600)
         return path
 
@@ -183,6 +183,18 @@ async def test_a_thresholds_file_saved_on_windows(save):
     scaling = Scaling({}, "default", file=path, reload_s=1, now_ns=lambda: 0)
     await scaling.reload()
     assert scaling.thresholds.number("cpu_scale_up_threshold") == 66
+
+
+async def test_files_in_utf16_are_rejected_with_the_remedy(save):
+    path = save("text", encoding="utf-16-le")
+    with pytest.raises(SettingsError, match="save it as UTF-8"):
+        load(parse_flags([f"-settings={path}"]), {})
+    with pytest.raises(StartError, match="save it as UTF-8"):
+        cluster_secrets(read(f"-clusterSecretFile={path}"))
+    with pytest.raises(InvalidRequest, match="save it as UTF-8"):
+        read_secrets(str(path.parent), path.name)
+    with pytest.raises(InvalidRequest, match="save it as JSON in UTF-8"):
+        await Scaling({}, "default", file=path, reload_s=1, now_ns=lambda: 0).reload()
 
 
 def test_a_disk_size_of_zero_sets_no_limit_and_no_upload_threshold():

@@ -18,7 +18,6 @@ from sprawl.cli.ctl.common.escapes import escape_line
 from sprawl.cli.ctl.common.output import print_stderr
 from sprawl.decoding import prepared
 from sprawl.errors import NotFound
-from sprawl.text import decode_file
 
 _NAME_REGEX: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,63}")
 
@@ -71,10 +70,10 @@ def load_context(name: str) -> SavedContext:
     """Read a context. Raise NotFound if it does not exist, and ClickException if it is invalid."""
     path = require_context(name)
     with _file_errors("read", path):
-        data, mode = path.read_bytes(), path.stat().st_mode
+        text, mode = path.read_text("utf-8-sig"), path.stat().st_mode
     try:
-        context = msgspec.json.decode(decode_file(data), type=prepared(SavedContext))
-    except (msgspec.DecodeError, UnicodeDecodeError) as error:
+        context = msgspec.json.decode(text, type=prepared(SavedContext))
+    except msgspec.DecodeError as error:
         detail = f"{path} is not a valid context: {error}; correct or delete it"
         raise click.ClickException(escape_line(detail)) from None
     if context.token and mode & 0o077:
@@ -103,7 +102,7 @@ def selected_name() -> str | None:
     if not os.path.lexists(path):
         return None
     with _file_errors("read", path):
-        return decode_file(path.read_bytes(), "replace").strip() or None
+        return path.read_text("utf-8-sig").strip() or None
 
 
 def select_context(name: str | None) -> None:
@@ -143,4 +142,7 @@ def _file_errors(action: str, path: Path) -> Iterator[None]:
         yield
     except OSError as error:
         detail = f"cannot {action} {path}: {error.strerror}"
+        raise click.ClickException(escape_line(detail)) from None
+    except UnicodeDecodeError:
+        detail = f"{path} is not valid UTF-8; save it as UTF-8"
         raise click.ClickException(escape_line(detail)) from None

@@ -105,10 +105,10 @@ class CsvParser(LineParser):
             raise InputError("line 1 contains NUL bytes; for UTF-16, use --encoding utf-16-le")
         try:
             # Concatenated files can have a byte order mark on any line.
-            return line.decode().removeprefix("\ufeff") + "\n"
+            return line.decode("utf-8-sig") + "\n"
         except UnicodeDecodeError as error:
             raise InputError(
-                f"line {number} is not valid UTF-8 (byte {line[error.start]:#x}); "
+                f"line {number} is not valid UTF-8 (byte {error.object[error.start]:#x}); "
                 'save the file as "CSV UTF-8", or name its encoding, as in --encoding cp1252'
             ) from None
 

@@ -1,43 +1,41 @@
-"""Split a byte stream into lines, whatever its byte order mark and line ends."""
+"""Split a byte stream into lines as its chunks arrive."""
 
 import codecs
+import io
 from typing import Final
 
-# UTF-32 comes first, because its little-endian mark starts with that of UTF-16.
-_ENCODING_BY_BOM: Final = {
-    codecs.BOM_UTF32_LE: "utf-32-le",
-    codecs.BOM_UTF32_BE: "utf-32-be",
-    codecs.BOM_UTF16_LE: "utf-16-le",
-    codecs.BOM_UTF16_BE: "utf-16-be",
-    codecs.BOM_UTF8: None,
-}
+from sprawl.cli.ctl.messages.line_parsers import InputError
+
+_MARKS: Final = tuple(
+    "\ufeff".encode(name) for name in ("utf-8", "utf-16-le", "utf-16-be", "utf-32-le", "utf-32-be")
+)
 
 
 class LineSplitter:
-    """Removes line ends and a leading byte order mark.
+    """Removes line ends and a leading byte order mark. A lone CR ends a line if ``splits_at_cr``.
 
-    A lone CR ends a line if ``splits_at_cr`` is set, or if the input has no LF where its first line
-    could end. Input marked as UTF-16 or UTF-32 is converted to UTF-8, as is unmarked input if
-    ``encoding`` is set. All other bytes are preserved.
+    Input in ``encoding`` is converted to UTF-8. Without an encoding, all other bytes are preserved.
     """
 
     def __init__(
         self, line_bytes_max: int, *, splits_at_cr: bool = False, encoding: str | None = None
     ) -> None:
-        self._encoding = encoding
-        # None until the first LF, the end of the input or the line limit.
-        self._splits_at_cr: bool | None = splits_at_cr or None
-        self._ended_with_cr = False
+        name = codecs.lookup(encoding or "utf-8").name
+        name = "utf-8-sig" if name == "utf-8" else name
+        decoder = codecs.getincrementaldecoder(name)("strict" if encoding else "surrogateescape")
+        self._decoder = io.IncrementalNewlineDecoder(decoder, True) if splits_at_cr else decoder
+        # Some codecs accept any bytes, so they would misread the input that follows such a mark.
+        own = [mark for mark in _MARKS if not mark.decode(name, "replace")]
+        self._foreign_marks = tuple(m for m in _MARKS if not any(o.startswith(m) for o in own))
         self._line_bytes_max = line_bytes_max
-        # The first bytes of the input, or None once the encoding is known.
-        self._possible_bom: bytes | None = b""
-        self._decoder: codecs.IncrementalDecoder | None = None
+        self._first_bytes = b""
+        self._has_line_end = False
         self._partial_line = bytearray()
 
     @property
     def has_partial_line(self) -> bool:
         """Whether an unterminated line is buffered."""
-        return bool(self._partial_line or self._possible_bom)
+        return bool(self._partial_line)
 
     def feed(self, chunk: bytes) -> list[bytes | None]:
         """Return the lines that ``chunk`` completes, with None for each oversize line.
@@ -46,45 +44,23 @@ class LineSplitter:
 
         Raises:
             UnicodeError: The input is not valid in its encoding.
+            InputError: CR is the input's only line end, and ``splits_at_cr`` is not set.
         """
-        *lines, rest = self._convert_cr(self._decode(chunk), is_final=not chunk).split(b"\n")
+        self._first_bytes += chunk[: 4 - len(self._first_bytes)]
+        if self._first_bytes.startswith(self._foreign_marks):
+            raise UnicodeError("it starts with the byte order mark of another encoding")
+        text = self._decoder.decode(chunk, final=not chunk)
+        *lines, rest = text.encode(errors="surrogateescape").split(b"\n")
         if lines:
             lines[0] = bytes(self._partial_line) + lines[0]
             self._partial_line.clear()
+            self._has_line_end = True
         lines = [line.removesuffix(b"\r") for line in lines]
         # Two extra bytes keep a truncated line over the limit even if it ends in CR.
         self._partial_line += rest[: self._line_bytes_max + 2 - len(self._partial_line)]
         if not chunk and self._partial_line:
+            if not self._has_line_end and b"\r" in self._partial_line:
+                raise InputError(r"the input's lines end in CR; convert them with tr '\r' '\n'")
             lines.append(bytes(self._partial_line))
             self._partial_line.clear()
         return [line if len(line) <= self._line_bytes_max else None for line in lines]
-
-    def _convert_cr(self, data: bytes, *, is_final: bool) -> bytes:
-        """Replace CR line ends with LF."""
-        if self._splits_at_cr is None:
-            remaining = self._line_bytes_max + 2 - len(self._partial_line)
-            if b"\n" in data[:remaining]:
-                self._splits_at_cr = False
-            elif is_final or len(data) >= remaining:
-                data = bytes(self._partial_line) + data
-                self._partial_line.clear()
-                self._splits_at_cr = b"\r" in data[: self._line_bytes_max + 1]
-        if not self._splits_at_cr or not data:
-            return data
-        # A CRLF may be divided between two chunks.
-        start = int(self._ended_with_cr and data.startswith(b"\n"))
-        self._ended_with_cr = data.endswith(b"\r")
-        return data[start:].replace(b"\r\n", b"\n").replace(b"\r", b"\n")
-
-    def _decode(self, chunk: bytes) -> bytes:
-        is_final = not chunk
-        if self._possible_bom is not None:
-            chunk = self._possible_bom = self._possible_bom + chunk
-            if not is_final and any(mark.startswith(chunk) for mark in _ENCODING_BY_BOM):
-                return b""
-            self._possible_bom = None
-            mark = next(filter(chunk.startswith, _ENCODING_BY_BOM), b"")
-            chunk = chunk.removeprefix(mark)
-            if encoding := _ENCODING_BY_BOM.get(mark, self._encoding):
-                self._decoder = codecs.getincrementaldecoder(encoding)()
-        return chunk if self._decoder is None else self._decoder.decode(chunk, is_final).encode()

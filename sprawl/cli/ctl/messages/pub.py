@@ -78,7 +78,7 @@ def _check_payload_argument(topic: str, payload: str | None, line_flag: str | No
 
 def _parse_encoding(name: str) -> str:
     try:
-        "a".encode(name)
+        "a".encode(name, "replace")
     except LookupError, UnicodeError:
         raise click.BadParameter(f"{name!r} is not a text encoding, such as cp1252") from None
     return name
@@ -137,7 +137,7 @@ def _parse_encoding(name: str) -> str:
     "--encoding",
     type=_parse_encoding,
     metavar="NAME",
-    help="Convert lines from this encoding, such as cp1252, to UTF-8.",
+    help="Convert lines from this encoding, such as cp1252 or utf-16, to UTF-8.",
 )
 @click.option(
     "--import-id", metavar="NAME", help="Name the import, so that piped input can resume."

@@ -10,6 +10,7 @@ import os
 import select
 import signal
 from contextlib import suppress
+from functools import partial
 from typing import Final
 
 from sprawl.cli.ctl.common import exits
@@ -54,9 +55,10 @@ class LinePublisher:
         self._extended = extended
         self._topic = topic
         self._parser = parser
-        self._splitter = LineSplitter(
-            parser.line_bytes_max, splits_at_cr=parser.splits_at_cr, encoding=encoding
+        self._create_splitter = partial(
+            LineSplitter, parser.line_bytes_max, splits_at_cr=parser.splits_at_cr, encoding=encoding
         )
+        self._splitter = self._create_splitter()
         self._printer = ReceiptPrinter(form)
         self._progress = Progress(topic, is_dry_run=is_dry_run)
         self._is_quiet = form is None
@@ -120,7 +122,7 @@ class LinePublisher:
 
     async def _publish_input(self, descriptor: int) -> None:
         if self._resumable is not None:
-            await self._resumable.open(descriptor, self._splitter)
+            await self._resumable.open(descriptor, self._create_splitter())
             if not self._resumable.can_resume:
                 self._resumable = None
         while await self._wait_readable(descriptor):
@@ -152,8 +154,8 @@ class LinePublisher:
             lines = self._splitter.feed(chunk)
         except UnicodeError as error:
             raise InputError(
-                f"input after line {self._parser.lines_count} does not match its byte order mark "
-                f"or --encoding: {error}"
+                f"cannot decode the input after line {self._parser.lines_count}: {error}; "
+                "save it as UTF-8, or name its encoding, as in --encoding utf-16"
             ) from error
         if self._resumable is not None:
             self._resumable.add_lines(lines)

@@ -10,7 +10,6 @@ import stat
 import time
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
-from copy import deepcopy
 from functools import reduce
 from itertools import islice
 from operator import xor
@@ -85,7 +84,7 @@ class ResumableImport:
         return self._store is not None
 
     async def open(self, descriptor: int, splitter: LineSplitter) -> None:
-        """Load the checkpoint of an earlier run. ``splitter`` is unused so far, and stays so."""
+        """Load the checkpoint of an earlier run. ``splitter`` must be new, and is used up."""
         with suppress(NotFound):
             self._topic = await self._client.topics().get(self._topic.name)
         status = os.fstat(descriptor)
@@ -97,9 +96,7 @@ class ResumableImport:
             if not self._import_id:
                 if found and found.is_finished and self._repeats_finished:
                     found = None
-                found = _select_checkpoint(
-                    store, found, _read_lines(descriptor, deepcopy(splitter))
-                )
+                found = _select_checkpoint(store, found, _read_lines(descriptor, splitter))
         except OSError as error:
             self.close()
             if self._import_id:
@@ -254,7 +251,7 @@ def _describe_failure(error: OSError) -> str:
 def _read_lines(descriptor: int, splitter: LineSplitter) -> Iterator[bytes | None]:
     """Yield a file's lines without moving its position."""
     position = os.lseek(descriptor, 0, os.SEEK_CUR)
-    with suppress(UnicodeError):  # The import reports it.
+    with suppress(UnicodeError, InputError):  # The import reports it.
         while chunk := os.pread(descriptor, _READ_BYTES, position):
             position += len(chunk)
             yield from splitter.feed(chunk)

@@ -27,7 +27,7 @@ from sprawl.security.principal import Principal, Quotas
 from sprawl.security.redaction import TOKEN
 from sprawl.security.rules import QUOTA_MAX, hash_token, parse_time
 from sprawl.security.users import TOKEN_HASH_PREFIX
-from sprawl.text import bare_time, clean_path, clean_secret, clean_value, decode_file
+from sprawl.text import bare_time, clean_path, clean_secret, clean_value
 from sprawl.units import parse_seconds
 
 _PASSWORD_BYTES_MAX: Final = 4_096
@@ -88,8 +88,8 @@ def _read_password(
     with file:
         data = file.read(_PASSWORD_BYTES_MAX + 1)
     with suppress(UnicodeDecodeError):
-        password = clean_secret(decode_file(data))
-        if password and "\n" not in password and len(data) <= _PASSWORD_BYTES_MAX:
+        password = clean_secret(data.decode("utf-8-sig"))
+        if password and not set(password) & {"\r", "\n"} and len(data) <= _PASSWORD_BYTES_MAX:
             return password
     raise click.BadParameter(f"expected one line of UTF-8 with 1 to {_PASSWORD_BYTES_MAX} bytes")
 
