@@ -3,6 +3,7 @@ mod acks;
 mod dead_letters;
 mod inspect;
 pub mod progress_records;
+mod settled;
 
 pub use acks::ForwardedAcks;
 pub use dead_letters::{DeadLetterBatch, DeadLetterCopier, DeadLetterStep};

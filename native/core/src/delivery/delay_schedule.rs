@@ -5,6 +5,7 @@
 //! ranges, however many records are pending. After a restore, those ranges are read again.
 
 use super::due_index::{Due, DueIndex};
+use super::offset_bitmap::OffsetBitmap;
 use crate::leb128;
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -25,6 +26,8 @@ pub(super) struct Schedule {
     /// Restored ranges that are still to be read, and the number of pending records in them.
     unloaded: Vec<Range<u64>>,
     unloaded_count: u64,
+    /// The offsets of those records, as far as a search for retention has found them.
+    located: OffsetBitmap,
     /// Whether that number may include purged records.
     is_purged: bool,
     /// No record in `unloaded` is due before this time.
@@ -62,6 +65,18 @@ impl Schedule {
     /// Returns the restored ranges that are still to be read.
     pub fn unloaded(&self) -> &[Range<u64>] {
         &self.unloaded
+    }
+
+    /// Notes the offset of a pending record, unless it is loaded.
+    pub fn locate(&mut self, offset: u64) {
+        if self.unloaded.iter().any(|range| range.contains(&offset)) {
+            self.located.insert(offset);
+        }
+    }
+
+    /// Iterates over the offsets at or above `from` that were located, and are not loaded yet.
+    pub fn located_from(&self, from: u64) -> impl Iterator<Item = Range<u64>> + '_ {
+        self.located.ranges_from(from)
     }
 
     /// Returns a lower bound for the pending offsets; `None` if there are none.
@@ -158,6 +173,7 @@ impl Schedule {
             self.trim_ranges(|start| start == offset);
             return true;
         }
+        self.located.remove(offset);
         let is_unloaded = self.unloaded.iter().any(|range| range.contains(&offset));
         self.unloaded_count = self.unloaded_count.saturating_sub(is_unloaded.into());
         is_unloaded
@@ -216,6 +232,7 @@ impl Schedule {
             *range = range.start.max(kept.start)..range.end.min(kept.end);
             range.start < range.end
         });
+        self.located.remove_below(self.unloaded.first().map_or(u64::MAX, |range| range.start));
         if !self.unloaded.is_empty() {
             return 0;
         }

@@ -13,6 +13,7 @@ mod due_index;
 mod filter_history;
 pub mod key_rates;
 mod lease_record;
+mod offset_bitmap;
 pub mod progress;
 mod ready_queue;
 pub mod record_read;

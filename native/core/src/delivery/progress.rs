@@ -25,6 +25,7 @@
 mod age;
 mod attempt_counts;
 mod attempts;
+mod backlog_offsets;
 mod by_state;
 mod cancellation;
 mod compression;
@@ -57,6 +58,7 @@ mod rescan;
 mod settled_ranges;
 mod settlements;
 mod turns;
+mod unlocated;
 mod unread_delays;
 mod upcoming;
 
@@ -91,6 +93,7 @@ use replay::{Origin, Resumed, Saved};
 use settlements::Settlements;
 use std::collections::BTreeSet;
 use std::ops::AddAssign;
+use unlocated::Search;
 
 /// Largest seek count; it then wraps to 0.
 pub const SEEKS_MAX: u32 = (1 << 24) - 1;
@@ -151,6 +154,7 @@ pub struct Progress {
     /// The stored progress, if it could not be decoded.
     invalid: Option<Box<[u8]>>,
     pub(super) resumed: Resumed,
+    search: Search,
     /// Target of a seek by time in Unix nanoseconds, until it is resolved to an offset; otherwise
     /// 0.
     pub since_ns: i64,
@@ -211,6 +215,7 @@ impl Progress {
             recovery: None,
             invalid: None,
             resumed: Resumed::default(),
+            search: Search::default(),
             since_ns: 0,
             seeks: 0,
             totals: Totals::default(),

@@ -33,6 +33,7 @@ mod retention_hold;
 mod scan;
 mod seek;
 mod summary;
+mod unlocated;
 
 pub use super::shard_scope::PartitionId;
 pub use lag::Lag;
@@ -45,6 +46,7 @@ pub use requests_and_stats::{
     AckAction, AckError, Counts, Dead, PartitionStats, Position, PullRequest, Pulled, RecordKind, Unsaved,
 };
 pub use summary::{Blocker, ConsumerLeases, Summary};
+pub use unlocated::LocateStep;
 
 use super::filter_history::filter_id;
 use super::key_rates::KeyRates;

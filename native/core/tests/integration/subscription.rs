@@ -10,6 +10,7 @@ mod key_rates;
 mod large_queues;
 mod paged_model;
 mod queue_model;
+mod settled_ranges;
 
 use proptest::prelude::*;
 use sprawl_core::cursor::Entry;

@@ -61,6 +61,11 @@ impl Progress {
         self.update_filtered(block, bits | (1 << (offset - block)));
     }
 
+    /// Returns `true` if a filter is known to have rejected a record.
+    pub(crate) fn was_filtered(&self, offset: u64) -> bool {
+        self.filtered.bits(block_of(offset)) >> (offset % BLOCK_LEN) & 1 == 1
+    }
+
     fn update_filtered(&mut self, block: u64, bits: u64) {
         if self.filtered.bits(block) != bits {
             self.filtered.set_bits(block, bits);

@@ -3,6 +3,7 @@
 //! Retention, a TTL, compaction or corruption can remove any record before the replay reads it.
 
 use super::page_format::{read_delta, read_u64, write_delta};
+use crate::delivery::offset_bitmap::OffsetBitmap;
 use crate::leb128;
 use std::collections::BTreeMap;
 
@@ -22,6 +23,8 @@ pub(super) struct HeldRange {
 pub(super) struct HeldRanges {
     by_key: BTreeMap<u64, HeldRange>,
     count: u64,
+    /// The offsets of the records, as far as a search for retention has found them.
+    pub located: OffsetBitmap,
     /// Whether the counts may include purged records.
     pub is_purged: bool,
 }
@@ -47,6 +50,7 @@ impl HeldRanges {
 
     /// Stops counting a record that was found or cancelled, if it is in a range.
     pub fn uncount(&mut self, offset: u64, key: u64) {
+        self.located.remove(offset);
         if let Some(range) = self.by_key.get_mut(&key).filter(|it| it.first <= offset && it.count > 0) {
             range.count -= 1;
             self.count -= 1;

@@ -159,6 +159,7 @@ impl KeyOrder {
             queue.is_blocked = is_ordered;
             (queue.held.pop_front().expect("the key has a held record"), queue.is_stored)
         });
+        self.queues.offsets.located.remove(offset);
         if is_ordered {
             self.blockers.insert(key, offset);
             self.anchors.remove(&key);
@@ -190,6 +191,7 @@ impl KeyOrder {
                 }
             });
         }
+        self.queues.offsets.located.remove_below(start_offset);
         keys
     }
 
@@ -268,6 +270,7 @@ impl Progress {
             (None, Some(rest)) => rest.count = rest.count.saturating_sub(1),
             (None, None) => {}
         });
+        self.keys.queues.offsets.located.remove(offset);
         self.unblock(key);
     }
 }

@@ -3,8 +3,10 @@
 //! With key order, a key has a queue while records are held behind its *blocker*, the oldest open
 //! record. With fair delivery, every undelivered record is in the queue of its key.
 
+use super::backlog_offsets::BacklogOffsets;
 use hashbrown::HashMap;
 use std::collections::{BTreeSet, VecDeque};
+use std::ops::Range;
 
 /// A record that was never delivered.
 #[derive(Clone, Copy, Debug)]
@@ -85,6 +87,7 @@ struct Indexed {
     /// Records of the backlog that are behind a blocker.
     blocked: u64,
     delayed: u64,
+    has_overflow: bool,
     is_purged: bool,
     is_truncated: bool,
 }
@@ -108,11 +111,13 @@ impl KeyQueue {
         self.held.binary_search_by_key(&offset, |held| held.offset).ok()
     }
 
-    fn push(&mut self, record: Held) {
+    /// Appends a record to the backlog. Returns `false` if it has joined the overflow.
+    fn push(&mut self, record: Held) -> bool {
         match &mut self.overflow {
             Some(rest) => (rest.last, rest.count) = (record.offset, rest.count + 1),
             None => self.held.push_back(record),
         }
+        self.overflow.is_none()
     }
 
     fn is_needed(&self) -> bool {
@@ -140,6 +145,7 @@ impl KeyQueue {
             trimmable: self.held.len().saturating_sub(1),
             blocked: backlog.filter(|_| self.is_blocked).map_or(0, |backlog| backlog.count),
             delayed: self.delayed.len() as u64,
+            has_overflow: self.overflow.is_some(),
             is_purged: self.overflow.is_some_and(|rest| rest.is_purged),
             is_truncated: self.overflow.is_some_and(|rest| rest.is_truncated),
         }
@@ -168,6 +174,9 @@ pub(super) struct KeyQueues {
     delayed_count: u64,
     trimmable_count: usize,
     purged_count: usize,
+    overflow_count: usize,
+    /// A caller that adds or removes records in [`KeyQueues::update`] must also change this index.
+    pub offsets: BacklogOffsets,
     /// The keys whose stored backlog has changed; `None` while the progress has no pages.
     pub changed: Option<BTreeSet<u64>>,
 }
@@ -211,13 +220,14 @@ impl KeyQueues {
             !queue.held.is_empty() && queue.is_blocked == is_blocked && (queue.is_stored || !is_stored)
         };
         let Some(queue) = self.queues.get_mut(&key).filter(keeps_position) else {
-            return self.update(key, |queue| {
+            let is_held = self.update(key, |queue| {
                 queue.is_blocked = is_blocked;
                 queue.is_stored |= is_stored;
-                queue.push(record);
+                queue.push(record)
             });
+            return self.offsets.insert(record.offset, is_held);
         };
-        queue.push(record);
+        self.offsets.insert(record.offset, queue.push(record));
         self.backlog_count += 1;
         self.blocked_count += u64::from(is_blocked);
         self.trimmable_count += usize::from(queue.overflow.is_none());
@@ -249,9 +259,40 @@ impl KeyQueues {
         self.delayed_count = self.delayed_count - before.delayed + after.delayed;
         self.trimmable_count = self.trimmable_count - before.trimmable + after.trimmable;
         self.purged_count = self.purged_count - usize::from(before.is_purged) + usize::from(after.is_purged);
+        if before.has_overflow != after.has_overflow {
+            self.count_overflow(after.has_overflow);
+        }
         if let Some(changed) = self.changed.as_mut().filter(|_| stored(before) != stored(after)) {
             changed.insert(key);
         }
+    }
+
+    fn count_overflow(&mut self, is_added: bool) {
+        if is_added {
+            self.overflow_count += 1;
+            return;
+        }
+        self.overflow_count -= 1;
+        if self.overflow_count == 0 {
+            self.offsets.unlocated = 0..0;
+        }
+        // A rescan does not report the records that are gone.
+        self.offsets.located.remove_below(self.first_offset());
+    }
+
+    /// Returns the lowest offset of any backlog; [`u64::MAX`] if there is none.
+    fn first_offset(&self) -> u64 {
+        self.by_first.first().map_or(u64::MAX, |(offset, _)| *offset)
+    }
+
+    /// Iterates over the known offsets at or above `from` of all backlogs, as ascending ranges.
+    pub fn located_from(&self, from: u64) -> impl Iterator<Item = Range<u64>> + '_ {
+        self.offsets.located.ranges_from(from.max(self.first_offset()))
+    }
+
+    /// Returns a range that covers the other records of all backlogs.
+    pub fn unlocated(&self) -> Range<u64> {
+        self.offsets.unlocated.start.max(self.first_offset())..self.offsets.unlocated.end
     }
 
     /// Returns the keys that may have evicted records below `end`.

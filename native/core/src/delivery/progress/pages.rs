@@ -354,9 +354,8 @@ impl Progress {
             Change::Cancelled(offset, false) => self.cancelled.remove(offset),
             Change::Promoted(offset, true) => _ = self.promoted.insert(offset),
             Change::Promoted(offset, false) => _ = self.promoted.remove(&offset),
-            Change::Backlog(key, backlog) => self.keys.queues.update(key, |queue| {
-                queue.is_stored = true;
-                queue.overflow = backlog.map(|Backlog { first, last, count }| Overflow {
+            Change::Backlog(key, backlog) => {
+                let overflow = backlog.map(|Backlog { first, last, count }| Overflow {
                     from: first,
                     last,
                     count,
@@ -365,7 +364,11 @@ impl Progress {
                     is_purged: self.resumed.held.is_purged,
                     is_truncated: false,
                 });
-            }),
+                self.keys.queues.update(key, |queue| (queue.is_stored, queue.overflow) = (true, overflow));
+                if let Some(rest) = overflow {
+                    self.keys.queues.offsets.add_unlocated(rest.from..rest.last.saturating_add(1));
+                }
+            }
         }
     }
 
@@ -387,6 +390,8 @@ impl Progress {
         self.cancelled.split_off(end).into_iter().for_each(|offset| self.pages.note_cancelled(offset));
 
         self.promoted.split_off(&end).into_iter().for_each(|offset| self.pages.note_promoted(offset));
+        let unlocated = &mut self.keys.queues.offsets.unlocated;
+        unlocated.end = unlocated.end.min(end);
         let is_cut =
             |key: &u64| self.keys.queues.stored_backlog(*key).is_some_and(|backlog| backlog.last >= end);
         for key in self.keys.queues.stored_keys().iter().copied().filter(is_cut).collect::<Vec<_>>() {

@@ -330,7 +330,8 @@ impl Progress {
     }
 
     /// Returns the first offset that was never scanned, not even before a restore.
-    pub(crate) fn unread_from(&self) -> u64 {
+    #[must_use]
+    pub fn unread_from(&self) -> u64 {
         self.next.max(self.resumed.end)
     }
 

@@ -43,7 +43,7 @@ impl Rescan {
         let len = 1 + budget / (lengths.len() - kept);
         self.trimmed_len = len;
         for &(_, key) in &lengths[kept..] {
-            queues.update(key, |queue| {
+            let evicted = queues.update(key, |queue| {
                 let backlog = queue.backlog().expect("the key has held records");
                 queue.overflow = Some(Overflow {
                     from: queue.held[len].offset,
@@ -54,9 +54,13 @@ impl Rescan {
                     is_purged: queue.overflow.is_some_and(|rest| rest.is_purged),
                     is_truncated: queue.overflow.is_some_and(|rest| rest.is_truncated),
                 });
-                queue.held.truncate(len);
+                let evicted = queue.held.split_off(len);
                 queue.held.shrink_to_fit();
+                evicted
             });
+            for held in evicted {
+                queues.offsets.evict(held.offset);
+            }
         }
     }
 
@@ -178,11 +182,25 @@ impl Progress {
                 queue.held.push_back(Held { offset, append_ns });
             }
         });
+        let located = &mut self.keys.queues.offsets.located;
+        if is_held {
+            located.insert(offset);
+        } else {
+            located.remove(offset);
+        }
         self.keys.rescan.end_overflow_if_passed(&mut self.keys.queues, key);
         self.unblock_finished();
         self.unblock(key);
         self.keys.rescan.trim_queues(&mut self.keys.queues, policy);
         is_held
+    }
+
+    /// Notes that a rescan has passed over a record without a delay, which will not be delivered.
+    pub(crate) fn skip_rescanned(&mut self, offset: u64, key: u64) {
+        let overflow = self.keys.queues.get(key).and_then(|queue| queue.overflow);
+        if overflow.is_some_and(|rest| rest.is_loading && (rest.from..=rest.last).contains(&offset)) {
+            self.keys.queues.offsets.located.remove(offset);
+        }
     }
 
     /// Advances the rescan to `to`. Returns the number of evicted records that turned out to be gone.

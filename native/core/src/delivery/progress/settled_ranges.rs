@@ -1,60 +1,100 @@
 //! Finds the offset ranges that a subscription no longer needs, for retention.
 
-use super::Progress;
-use super::by_state::QUEUES_MAX;
+use super::{Progress, Saved};
+use crate::offset_set::OffsetSet;
 use std::ops::Range;
+
+/// The unsettled records per state that one step of [`Progress::unrecorded_ranges`] visits.
+const STEP_RECORDS_MAX: usize = 8_192;
+/// The steps that one call takes. Several subscriptions share them.
+const STEPS_MAX: usize = 8;
 
 impl Progress {
     /// Returns the sorted ranges at or above `from` in which every record is settled, and the offset at
     /// which to continue if there may be more. It visits about `count_max` unsettled records per state.
     ///
-    /// A record counts as unsettled if only the log shows its state.
+    /// A record counts as unsettled while only the log shows its state: see `unlocated`.
     #[must_use]
     pub fn settled_ranges(&self, from: u64, count_max: usize) -> (Vec<Range<u64>>, Option<u64>) {
-        let located_end = self.located_end();
-        let mut end = located_end;
-        let mut needed: Vec<Range<u64>> = Vec::new();
-        let mut add = |offsets: &mut dyn Iterator<Item = u64>| {
-            for (count, offset) in offsets.enumerate() {
-                if offset >= end || count >= count_max.max(1) {
-                    end = end.min(offset);
+        let known_end =
+            if self.is_invalid() || self.awaits_scan() { self.kept_from() } else { self.unread_from() };
+        let mut end = known_end;
+        let mut needed: Vec<Range<u64>> = self.unlocated_ranges().collect();
+        let mut add = |ranges: &mut dyn Iterator<Item = Range<u64>>| {
+            for (count, range) in ranges.enumerate() {
+                if range.start >= end || count >= count_max.max(1) {
+                    end = end.min(range.start);
                     break;
                 }
-                needed.push(offset..offset + 1);
+                needed.push(range);
             }
         };
-        add(&mut self.open.range(from..).map(|(offset, _)| *offset));
-        add(&mut self.keys.early.range(from..).map(|(offset, _)| *offset));
-        add(&mut self.resumed.listed.range(from..).map(|(offset, _)| *offset));
-        add(&mut self.parked.iter_from(from).map(|(due, _)| due.offset));
-        add(&mut self.schedule.iter().flat_map(|it| it.loaded_from(from)).map(|due| due.offset));
-        let queues = || self.keys.queues.iter().take(QUEUES_MAX).map(|(_, queue)| queue);
-        for queue in queues() {
-            let first = queue.held.partition_point(|held| held.offset < from);
-            add(&mut queue.held.range(first..).map(|held| held.offset));
+        let single = |offset: u64| offset..offset + 1;
+        let listed = self.resumed.listed.range(from.max(self.next)..);
+        add(&mut listed.filter(|(_, saved)| **saved != Saved::Settled).map(|(offset, _)| single(*offset)));
+        add(&mut self.resumed.held.located.ranges_from(from.max(self.next)));
+        add(&mut self.open.range(from..).map(|(offset, _)| single(*offset)));
+        add(&mut self.keys.early.range(from..).map(|(offset, _)| single(*offset)));
+        add(&mut self.keys.queues.located_from(from));
+        add(&mut self.parked.iter_from(from).map(|(due, _)| single(due.offset)));
+        if let Some(schedule) = &self.schedule {
+            add(&mut schedule.loaded_from(from).map(|due| single(due.offset)));
+            add(&mut schedule.located_from(from));
         }
-        needed.extend(queues().filter_map(|queue| queue.overflow).map(|rest| rest.from..rest.last + 1));
-        needed.extend(self.schedule.iter().flat_map(|it| it.unloaded()).cloned());
-        needed.push(end..u64::MAX);
-        needed.sort_unstable_by_key(|range| range.start);
-        let (mut settled, mut at) = (Vec::new(), from);
-        for range in needed {
-            if at < range.start {
-                settled.push(at..range.start);
-            }
-            at = at.max(range.end);
-        }
-        (settled, (end < located_end).then_some(end))
+        // This sort merges the parts, which are sorted already.
+        needed.sort_by_key(|range| range.start);
+        (subtract(std::slice::from_ref(&(from..end)), needed), (end < known_end).then_some(end))
     }
 
-    /// Returns the offset below which memory lists every unsettled record, or a range that contains it.
-    fn located_end(&self) -> u64 {
-        if self.is_invalid() || self.infers_keys() || self.since_ns != 0 {
-            return self.kept_from();
+    /// Returns the sorted ranges of `offsets` that acknowledged retention can add to the `recorded` ones:
+    /// those that `all` have settled, and that one of `workers` has received. Also returns the offset at which
+    /// to continue if there may be more.
+    #[must_use]
+    pub fn unrecorded_ranges(
+        all: &[&Self],
+        workers: &[&Self],
+        mut offsets: Range<u64>,
+        recorded: &OffsetSet,
+    ) -> (Vec<Range<u64>>, Option<u64>) {
+        offsets.end = all.iter().map(|it| it.unread_from()).fold(offsets.end, u64::min);
+        let mut found = Vec::new();
+        for _ in 0..STEPS_MAX.div_ceil(all.len().max(1)) {
+            if offsets.is_empty() || found.len() >= STEP_RECORDS_MAX {
+                break;
+            }
+            let (mut ranges, mut end) = (Vec::from([offsets.clone()]), offsets.end);
+            for progress in all {
+                let (settled, more) = progress.settled_ranges(offsets.start, STEP_RECORDS_MAX);
+                ranges = subtract(&ranges, subtract(std::slice::from_ref(&offsets), settled));
+                end = end.min(more.unwrap_or(end));
+            }
+            ranges = subtract(&ranges, recorded.within(offsets.start..end));
+            if let (Some(first), Some(last)) = (ranges.first(), ranges.last()) {
+                let (unmatched, more) =
+                    Self::unmatched_ranges(workers, first.start..last.end, recorded, STEP_RECORDS_MAX);
+                end = end.min(more.unwrap_or(end));
+                found.extend(subtract(&ranges, unmatched.into_iter().chain(std::iter::once(end..u64::MAX))));
+            }
+            offsets.start = end;
         }
-        let queues = &self.keys.queues;
-        let unvisited = queues.by_first().first().filter(|_| queues.len() > QUEUES_MAX);
-        let rescanned = self.keys.anchors.values().copied();
-        rescanned.chain(unvisited.map(|(offset, _)| *offset)).fold(self.next, u64::min)
+        (found, (!offsets.is_empty()).then_some(offsets.start))
     }
+}
+
+/// Returns the parts of sorted, disjoint `ranges` outside `others`, which are sorted by their start.
+fn subtract(ranges: &[Range<u64>], others: impl IntoIterator<Item = Range<u64>>) -> Vec<Range<u64>> {
+    let (mut others, mut rest, mut at) = (others.into_iter().peekable(), Vec::new(), 0);
+    for range in ranges {
+        at = at.max(range.start);
+        while let Some(other) = others.next_if(|other| other.start < range.end) {
+            if at < other.start {
+                rest.push(at..other.start);
+            }
+            at = at.max(other.end);
+        }
+        if at < range.end {
+            rest.push(at..range.end);
+        }
+    }
+    rest
 }

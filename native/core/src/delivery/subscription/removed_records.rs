@@ -135,11 +135,12 @@ impl Subscription {
     }
 
     /// Returns `true` if restored delayed records in these partitions are about to be due. They count as
-    /// delayed until a pull or [`Subscription::reconcile`] has read them again.
+    /// delayed until a pull or [`Subscription::reconcile`] has read them again. Also returns `true` if retention
+    /// waits for such a scan.
     #[must_use]
     pub fn needs_reload(&self, partitions: Range<usize>, now_ns: i64) -> bool {
-        self.indexes(partitions)
-            .any(|at| self.sources[at as usize].progress.needs_reload(&self.policy, now_ns))
+        let mut all = self.indexes(partitions).map(|at| &self.sources[at as usize].progress);
+        all.any(|it| it.needs_reload(&self.policy, now_ns) || it.delays_retention())
     }
 
     fn indexes(&self, partitions: Range<usize>) -> Range<u32> {

@@ -105,6 +105,9 @@ enum Step {
     /// Free the expired records.
     Sweep,
     Seek,
+    /// Search for the records that are known only by a range, as retention does.
+    Locate,
+    Promote(usize),
 }
 
 fn step() -> impl Strategy<Value = Step> {
@@ -117,6 +120,8 @@ fn step() -> impl Strategy<Value = Step> {
         4 => any::<usize>().prop_map(Step::Cancel),
         6 => (1..20i64).prop_map(Step::Wait),
         10 => Just(Step::Write),
+        4 => Just(Step::Locate),
+        1 => any::<usize>().prop_map(Step::Promote),
         5 => any::<bool>().prop_map(Step::Failover),
         2 => Just(Step::Crash),
         3 => options().prop_map(Step::Edit),
@@ -384,6 +389,8 @@ impl Model {
             Step::Cancel(which) => self.cancel(which),
             Step::Wait(seconds) => _ = self.queue.wait(seconds),
             Step::Write => _ = self.write(),
+            Step::Locate => self.locate(),
+            Step::Promote(which) => self.promote(which),
             Step::Failover(is_complete) => {
                 let [_, torn] = self.write();
                 if !is_complete {
@@ -427,6 +434,30 @@ impl Model {
         let kept_from = Progress::decode(&self.queue.state()).unwrap().kept_from() as usize;
         let is_kept = |(at, it): (usize, &Message)| at >= kept_from || it.expiry_ns <= self.queue.0.now_ns;
         assert!(self.unsettled().all(is_kept), "retention may remove an unsettled record");
+        let settled = self.queue.settled(3);
+        let is_kept =
+            |(at, it): (usize, &Message)| !settled.contains(&at) || it.expiry_ns <= self.queue.0.now_ns;
+        assert!(self.unsettled().all(is_kept), "an unsettled record is in {settled:?}");
+    }
+
+    /// Checks that a search leaves no settled record that the subscription has scanned outside the ranges.
+    fn locate(&mut self) {
+        self.queue.locate();
+        let (settled, end) = (self.queue.settled(5), self.queue.progress().unread_from() as usize);
+        for (at, message) in self.messages.iter().enumerate().take(end).skip(self.start_offset) {
+            let is_finished = message.is_settled && message.expiry_ns > self.queue.0.now_ns;
+            assert!(!is_finished || settled.contains(&at), "{at} is kept: {message:?}");
+        }
+    }
+
+    fn promote(&mut self, which: usize) {
+        let now_ns = self.queue.0.now_ns;
+        let is_pending = |it: &Message| !it.was_delivered && it.due_ns > now_ns && it.expiry_ns > now_ns;
+        let pending: Vec<_> = self.unsettled().filter(|(_, it)| is_pending(it)).map(|(at, _)| at).collect();
+        let Some(&offset) = pending.get(which % pending.len().max(1)) else { return };
+        let (id, message) = (self.queue.partition_id(), &mut self.messages[offset]);
+        assert!(self.queue.0.subscription.promote(id, offset as u64, message.delayed_until_ns, now_ns));
+        message.due_ns = now_ns;
     }
 
     fn drain(&mut self) {

@@ -40,7 +40,7 @@ impl Scan<'_> {
         page: Option<&Page>,
         end: u64,
     ) -> bool {
-        let mut scratch = Vec::new();
+        let (mut scratch, settled) = (Vec::new(), self.log.storage.settled_offsets(self.source.handle));
         for batch in batches.take_while(|batch| batch.base < end) {
             let Some(from) = self.source.progress.rescan_from() else { break };
             if batch.end() <= from {
@@ -55,19 +55,20 @@ impl Scan<'_> {
             for record in batch::records(batch.bytes, &mut scratch).expect("stored batches were verified") {
                 let record = record.expect("stored batches were verified");
                 let offset = u64::try_from(record.offset).unwrap_or_default();
-                if !(from..end).contains(&offset)
-                    || delay::due_ns(record.headers, info.append_ns).is_some()
-                    || self.is_expired(&info, &record)
-                {
+                if !(from..end).contains(&offset) || delay::due_ns(record.headers, info.append_ns).is_some() {
                     continue;
                 }
                 let key = key_hash(&record);
-                if self.filter.takes(&record) {
+                let is_removed = self.is_expired(&info, &record) || settled.contains(offset);
+                if !is_removed && self.filter.takes(&record) {
                     count += usize::from(self.source.progress.offer_rescanned(self.policy, offset, key));
-                } else if self.source.progress.is_in_overflow(offset, key) {
+                    continue;
+                }
+                if !is_removed && self.source.progress.is_in_overflow(offset, key) {
                     // The filter may have changed while the record was held.
                     self.note_filtered(offset);
                 }
+                self.source.progress.skip_rescanned(offset, key);
             }
             self.index_ahead(&batch, page, count);
             self.lost += self.source.progress.advance_rescan(batch.end().min(end));

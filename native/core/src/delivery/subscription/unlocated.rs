@@ -1,0 +1,90 @@
+//! Reads the ranges in which only the log shows the unsettled records, for retention.
+//!
+//! The caller reads the pages separately from those of pulls, so that a slow or failing read delays no consumer.
+
+use super::scan::key_hash;
+use super::{PartitionId, Subscription};
+use crate::edge::read::page::{Page, Want};
+use crate::envelope::ENVELOPE_LEN;
+use crate::limits::READ_SCAN_BYTES_MAX;
+use crate::log::Log;
+use crate::{batch, delay};
+use std::sync::Arc;
+
+/// The result of [`Subscription::locate_unsettled`].
+#[derive(Clone, Copy, Debug)]
+pub enum LocateStep {
+    /// The offset of every scanned, unsettled record is known.
+    Done,
+    /// The scan budget ran out. The next step can use the same page.
+    More,
+    /// The next step needs this page.
+    Read(Want),
+    /// The search waits for a commit, or for a scan that [`Subscription::reconcile`] runs.
+    Waiting,
+    /// The progress is invalid, so any record may be unsettled until a seek.
+    Invalid,
+}
+
+impl Subscription {
+    /// Takes one step of bounded cost in the search for the unsettled records of a partition that are known
+    /// only by a range. `page` is the one that an earlier step wanted.
+    pub fn locate_unsettled(&mut self, log: &Log, id: PartitionId, page: Option<&Arc<Page>>) -> LocateStep {
+        let source = self.by_partition_id.get(&id).map(|at| &mut self.sources[*at as usize]);
+        let Some(source) = source.filter(|it| !log.topics().is_deleted(it.topic, it.topic_id)) else {
+            return LocateStep::Done;
+        };
+        let (handle, filter) = (source.handle, source.filter(log, &self.patterns, &self.filter));
+        let (progress, partition) = (&mut source.progress, log.partition(handle));
+        if progress.is_invalid() {
+            return LocateStep::Invalid;
+        }
+        let (stable_end, settled) = (partition.last_stable_offset(), log.storage.settled_offsets(handle));
+        let page = page.map(|page| Arc::clone(page).committed(partition));
+        let (mut scratch, mut scanned_bytes) = (Vec::new(), 0);
+        while let Some(from) = progress.continue_search().filter(|_| !progress.awaits_scan()) {
+            if scanned_bytes >= READ_SCAN_BYTES_MAX {
+                return LocateStep::More;
+            }
+            scanned_bytes += ENVELOPE_LEN;
+            let skipped = settled.within(from..u64::MAX).next().filter(|range| range.start == from);
+            let skipped_end = skipped.map_or(from, |range| range.end).max(partition.start_offset());
+            if from < skipped_end {
+                progress.advance_search(from..skipped_end, false);
+                continue;
+            }
+            let (batch, end) = if from >= stable_end {
+                // A new leader shows its last records only once they are committed.
+                return LocateStep::Waiting;
+            } else if !log.storage.disk.has_disk() || from >= partition.memory_start() {
+                (log.partitions().committed_batches(handle, from, &log.storage.memory).next(), stable_end)
+            } else if let Some(page) = page.as_ref().filter(|page| page.covers(id.0, id.1, from)) {
+                if let Some((_, end)) = page.gap_at(from) {
+                    progress.advance_search(from..end, true);
+                    continue;
+                }
+                (page.batches(from).next(), page.gap_after(from).unwrap_or(page.end()))
+            } else {
+                let ((topic_id, number), end) = (id, partition.memory_start());
+                let want = Want { topic_id, partition: number, offset: from, since_ns: 0, end, records: 0 };
+                return LocateStep::Read(want);
+            };
+            let Some(batch) = batch else {
+                progress.advance_search(from..end, false);
+                continue;
+            };
+            for record in batch::records(batch.bytes, &mut scratch).expect("stored batches were verified") {
+                let record = record.expect("stored batches were verified");
+                let offset = u64::try_from(record.offset).unwrap_or_default();
+                // Delivery takes a record that an earlier filter rejected if the current one matches it.
+                if offset >= from && (filter.takes(&record) || !progress.was_filtered(offset)) {
+                    let due_ns = delay::due_ns(record.headers, batch.envelope.append_ns);
+                    progress.locate(offset, key_hash(&record), due_ns);
+                }
+            }
+            scanned_bytes += batch.bytes.len().max(scratch.len());
+            progress.advance_search(from..batch.end().max(from + 1), false);
+        }
+        if progress.awaits_scan() { LocateStep::Waiting } else { LocateStep::Done }
+    }
+}
