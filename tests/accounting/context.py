@@ -427,7 +427,7 @@ class Context:
         self.log(f"{subscription.name}: {verb} {delivery.message.payload} is {result}")
         if result == "ok" or (was_retried and not self._is_pending(subscription, lease)):
             subscription.settle(delivery, verb)
-            delivery.has_cause = not subscription.may_repeat(delivery)
+            delivery.has_cause = True
             if verb == "nack" and result == "ok":
                 delivery.next_attempt = lease.attempt + 1
                 delivery.last_error = reason

@@ -191,8 +191,6 @@ class Delivery:
     is_copy: bool = False
     state: State = "pending"
     lease: Lease | None = None
-    follows_removed: bool = False
-    """Whether an earlier keyed message of its partition was removed while it was pending."""
     is_promoted: bool = False
     next_attempt: int | None = None
     """The attempt number of its next lease, if that is certain."""
@@ -339,15 +337,8 @@ class Subscription:
         return 0 < self.config["max_attempts"] <= lease.attempt
 
     def may_repeat(self, delivery: Delivery) -> bool:
-        """Whether a settled message may be delivered again.
-
-        Progress stores no keys. If a pending message is removed before a restore has read its key,
-        all later keyed messages count as unsettled (docs/design/delivery.md, "Persistence").
-        """
-        is_settled = delivery.state in {"acknowledged", "dead_lettered"}
-        return is_settled and (
-            delivery.may_be_rewound or (self.was_reloaded and delivery.follows_removed)
-        )
+        """Whether a settled message may be delivered again, because a seek has moved back over it."""
+        return delivery.may_be_rewound and delivery.state == "acknowledged"
 
     def may_be_uncounted(self, delivery: Delivery) -> bool:
         """Whether a pending message may be held by key order, which progress does not store."""
@@ -403,7 +394,7 @@ class Subscription:
         delivery.precedes_start &= is_skipped
         delivery.holds_delay &= delivery.state == "pending"
         delivery.may_be_rewound = False
-        delivery.lease, delivery.follows_removed, delivery.is_promoted = None, False, False
+        delivery.lease, delivery.is_promoted = None, False
         self.lost.excuse_uncounted()
         if delivery.state == "cancelled":
             # A seek back counts it again if it has expired.
@@ -424,8 +415,6 @@ class Subscription:
     def finish_replay(self) -> None:
         """Record that a drain has read the restored progress."""
         self.was_reloaded = False
-        for one in self.deliveries.values():
-            one.follows_removed = False
 
     def redrive(self, letter: DeadLetter) -> None:
         assert letter.id is not None
@@ -520,12 +509,6 @@ class Model:
                 subscription.lost.most += message.batch_gaps
             if subscription.may_repeat(delivery):
                 subscription.lost.add(cause, is_certain=False)
-            if message.ordering_key is not None and (
-                delivery.state == "pending" or subscription.was_reloaded
-            ):
-                for later in subscription.deliveries.values():
-                    if later.message.ordering_key is not None and not later.is_copy:
-                        later.follows_removed |= later.message.follows(message)
             if delivery.state == "pending" and delivery.lease is None:
                 subscription.lose(delivery)
 
