@@ -183,9 +183,7 @@ def retry_all(context: Context) -> None:
     """End an hour's backoff of some messages. Those published with a delay must stay delayed."""
     subscription = context.choose([one for one in context.model.subscriptions if one.active])
     for one in context.pull(subscription, context.random.randint(1, 8)):
-        # Without a last attempt, a delay makes a dead letter of a message that a limit has reached.
-        may_end = not subscription.config["max_attempts"] and one.message.topic.has_had_limit
-        context.settle(subscription, one, "nack", delay_s=0 if may_end else 3_600)
+        context.settle(subscription, one, "nack", delay_s=3_600)
     if context.random.random() < 0.3:
         restart_nodes(context, is_graceful=context.choose([True, False]))
     context.log(str(context.client.call("POST", f"{subscription.path}:retry", {})))

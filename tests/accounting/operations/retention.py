@@ -21,6 +21,8 @@ _TTL_S = 2
 # Limits spare a delayed message for ten minutes after it is due. This leaves time for the step.
 _DELAY_GRACE_S = 420
 _ACKNOWLEDGED_RETENTION_S = 1.5
+# A limit still ends unlimited retries for 3 s after it was lifted (docs/reference/subscriptions.md).
+_LAST_RETRY_S = 3.2
 
 
 @operation(2, Uses.USER | Uses.CONVERGED)
@@ -93,6 +95,10 @@ def lower_retention(context: Context) -> None:
             [one for one in excess if not any(one is it or one.follows(it) for it in delayed)],
         )
     context.configure_topic(topic, retention={name: None})
+    if any(one.delay_s or one.has_failed for one in topic.messages) and any(
+        one.reads(topic) and not one.config["max_attempts"] for one in model.subscriptions
+    ):
+        context.sleep(_LAST_RETRY_S)
     # Only a drain makes `lost` exact, and a later seek or purge would excuse a wrong count.
     _use_subscriptions(context, topic, _read_statistics, edit, Context.drain)
 
