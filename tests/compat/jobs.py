@@ -9,6 +9,7 @@ import httpx
 
 from tests.compat.cases import DEADLINE_S, call, pull, read
 from tests.compat.deployment import assert_matches
+from tests.support.api.calls import retry_unavailable
 from tests.support.polling import until
 
 _RUNNER = "/v1/subscriptions/runner"
@@ -125,11 +126,13 @@ def _states(node, expected):
 
 def _state(node, job, receipt):
     """Return a job's state. From level 12 on, an upload omits a job that is settled."""
-    if _STATES[job] == "cancelled":
-        response = httpx.get(f"{node.url}/v1/messages/{receipt['id']}:explain", timeout=60)
-        if response.json().get("code") == "message_not_found":
-            return "cancelled"
-    return _explain(node, receipt)["state"]
+    url = f"{node.url}/v1/messages/{receipt['id']}:explain"
+    response = retry_unavailable(lambda: httpx.get(url, timeout=60))
+    if _STATES[job] == "cancelled" and response.json().get("code") == "message_not_found":
+        return "cancelled"
+    assert response.is_success, response.text
+    (status,) = response.json()["subscriptions"]
+    return status["state"]
 
 
 def check_idempotency_keys(node, expected, *, has_released_keys):
