@@ -86,7 +86,7 @@ COUNTERS: Final[Mapping[str, tuple[str, str]]] = {
     "dedup_lookups": ("idempotency keys that were looked up on disk", ""),
     "dedup_false_positives": ("disk lookups of idempotency keys that found nothing", ""),
     "dedup_job_id_evictions": (
-        "ids of unsettled jobs that were forgotten for lack of capacity",
+        "job ids in the form of older clients' keys that were evicted for lack of capacity",
         "",
     ),
     "partitioner_mismatches": (

@@ -28,7 +28,10 @@ pub use codec::Codec;
 pub use compact::remove_records;
 pub use control::{ControlRecord, clear_transactional_bit, encode_gap, encode_skip, skip_start};
 pub use dead_letters::{BROKER_HEADERS_BYTES_MAX, is_copy};
-pub use dedup_hashes::{Keyed, content_hash, is_generated_key, key_hash, keyed, record_hash};
+pub use dedup_hashes::{
+    EVICTABLE_DELAY_S, Keyed, content_hash, is_generated_key, job_delay_s, key_hash, keyed,
+    may_enclose_job_id, record_hash,
+};
 pub use erase::erase_records;
 pub use error::BatchError;
 pub use header::{HEADER_LEN, Header, stamp};

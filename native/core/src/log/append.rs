@@ -229,7 +229,7 @@ impl Log {
         let search = self.find_original(handle, &query, now_ns)?;
         let content = content_hash(record, true);
         let original = search.duplicate(content, || content_hash(record, false)).map_err(conflict)?;
-        let keyed = Keyed { delta: 0, key: query.hash, content, job_delay_s: None };
+        let keyed = Keyed { delta: 0, key: query.hash, content, job_delay_s: batch::job_delay_s(key, || 0) };
         Ok(original.map_or(KeyUse::New((keyed, search.is_reused)), KeyUse::Duplicate))
     }
 

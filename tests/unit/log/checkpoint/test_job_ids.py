@@ -141,18 +141,48 @@ async def test_a_cleaned_window_keeps_its_job_ids_until_they_are_settled(directo
     assert await storage.tier.stop()
 
 
-async def test_at_capacity_the_jobs_that_were_due_first_lose_their_ids(directory: Path) -> None:
+async def publish_for_a_day(storage: Storage, topic: str, keys: list[str]) -> int:
+    """Publish jobs that nobody takes, and return how many were stored."""
+    lines = (orjson.dumps({"payload": "a", "idempotency_key": key}) for key in keys)
+    results = (storage.engine.publish_json(topic, line, storage.now_ns)[0] for line in lines)
+    count = sum(b'"offset"' in result for result in results)
+    await storage.publish("other", 1)
+    await storage.tier.evict_memory()
+    await wait(storage, DAY)
+    return count
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize("remedy", ["settle", "no-window"])
+async def test_at_capacity_a_topic_keeps_its_ids_and_rejects_new_ones(
+    directory: Path, remedy: str
+) -> None:
     storage = opened(directory)
-    await put(storage, "delayed", delay_s=30 * 86_400)
-    for turn in range(8):
-        for number in range(80):
-            line = orjson.dumps({"payload": "a", "idempotency_key": f"{turn}-{number}"})
-            assert b"offset" in storage.engine.publish_json("jobs", line, storage.now_ns)[0]
-        await storage.publish("other", 1)
-        await storage.tier.evict_memory()
-        await wait(storage, DAY)
+    for turn in range(100):
+        if not await publish_for_a_day(storage, "jobs", [f"{turn}-{at}" for at in range(80)]):
+            break
+    assert gauge(storage, "dedup_job_ids") == 1_778
+    assert gauge(storage, "dedup_capacity_used_percent") == 88
+    storage = await crashed(storage)
+    assert await put(storage, "0-0") == {"duplicate": True, "offset": 0}
+    assert "1778 job ids since its oldest unsettled message" in str(await put(storage, "new"))
+    assert await publish_for_a_day(storage, "smaller", ["new"]) == 1
+    if remedy == "no-window":
+        storage.engine.topic_put("jobs", {"dedup_window_s": 0})
+    settle_below(storage, 2_000 if remedy == "settle" else 0)
+    assert await publish_for_a_day(storage, "jobs", ["new"]) == 1
+    assert await storage.tier.stop()
+
+
+@pytest.mark.medium
+async def test_the_keys_of_old_clients_are_evicted_and_displace_no_job_id(directory: Path) -> None:
+    storage = opened(directory)
+    await put(storage, "oldest")
+    for turn in range(30):
+        keys = [f"abcdef{turn:018}{at:x}" for at in range(80)]
+        assert await publish_for_a_day(storage, "jobs", keys) == len(keys)
     evicted = storage.engine.stats()["counters"]["dedup_job_id_evictions"]
-    assert (gauge(storage, "dedup_job_ids"), evicted) == (481, 160)
-    for key, is_kept in (("delayed", True), ("7-0", True), ("0-0", False)):
+    assert (gauge(storage, "dedup_job_ids"), evicted) == (481, 1_920)
+    for key, is_kept in (("oldest", True), (keys[0], True), (f"abcdef{0:018}0", False)):
         assert (await put(storage, key))["duplicate"] == is_kept
     assert await storage.tier.stop()

@@ -3,9 +3,13 @@
 //! The driver reports each partition's *settled offset*, below which all of its subscriptions have
 //! settled every message. Keys from that offset on are kept, and all keys while it is unknown. This
 //! only decides what to remember: a publish that matches such a key waits for a check of its job.
+//!
+//! Job ids count towards their topic's capacity for keys, and are never evicted. The exception is
+//! [evictable](EVICTABLE_DELAY_S) ones, which have their own limit and cause no rejection.
 
 use super::checks::PartitionId;
 use super::indexed::IndexedKeys;
+use crate::batch::EVICTABLE_DELAY_S;
 use crate::disk::KeyEntry;
 use crate::log::Log;
 use crate::log::clock::seconds;
@@ -15,8 +19,6 @@ use std::ops::Bound;
 
 /// Seconds for which a report that a partition has no subscription also covers later messages.
 const UNSUBSCRIBED_S: u64 = 3;
-/// Jobs whose delays are within the same power of 2 to this exponent share a group.
-const DELAY_CLASS_BITS: u32 = 5;
 /// Seconds by which the sweep may lag behind the expiry of a key.
 const SWEEP_LAG_S: u64 = 60;
 
@@ -54,17 +56,57 @@ pub struct JobIdsCheckpoint {
     pub partitions: Vec<(PartitionId, u64)>,
 }
 
+/// Fingerprints whose groups are removed once all of their jobs are settled.
+struct JobIdTable {
+    /// A group's expiry time is its last append time. It only orders eviction.
+    indexed: IndexedKeys,
+    /// By group number, the last offset in each partition.
+    last_offsets: HashMap<u16, HashMap<u32, u64>>,
+}
+
+impl JobIdTable {
+    fn new() -> Self {
+        Self { indexed: IndexedKeys::new(), last_offsets: HashMap::new() }
+    }
+
+    fn insert(&mut self, (source, handle): (u64, u32), entry: &KeyEntry) {
+        let group = self.indexed.insert(source, entry, 0, entry.append_ns.max(1));
+        let last = self.last_offsets.entry(group).or_default().entry(handle).or_default();
+        *last = entry.offset.max(*last);
+    }
+
+    /// Removes the oldest groups until at most `count_max` keys are left. Returns the number removed.
+    fn evict(&mut self, count_max: usize) -> usize {
+        let count_before = self.indexed.count();
+        while self.indexed.count() > count_max {
+            let group = self.indexed.first_to_expire().expect("the keys are in a group");
+            self.last_offsets.remove(&group);
+            self.indexed.remove_group(group);
+        }
+        count_before - self.indexed.count()
+    }
+
+    fn remove_settled(&mut self, settled: &SettledOffsets) {
+        self.last_offsets.retain(|group, last_offsets| {
+            last_offsets.retain(|handle, last| *last >= settled.get(*handle));
+            if last_offsets.is_empty() {
+                self.indexed.remove_group(*group);
+            }
+            !last_offsets.is_empty()
+        });
+        self.indexed.purge_removed();
+    }
+}
+
 /// The fingerprints of the job ids that are indexed on disk.
 pub struct JobIds {
     /// Whether the driver reports settled offsets and runs key checks.
     pub is_enabled: bool,
-    /// Job ids that were dropped for lack of capacity, although their jobs may be unsettled.
+    /// Evictable ids that were dropped for lack of capacity, although their jobs may be unsettled.
     pub evicted_count: u64,
-    /// A group's expiry time is the time at which its last job is due. It only orders eviction.
-    pub(super) indexed: IndexedKeys,
+    kept: JobIdTable,
+    evictable: JobIdTable,
     pub(super) settled: SettledOffsets,
-    /// By group number, the last offset in each partition.
-    last_offsets: HashMap<u16, HashMap<u32, u64>>,
     /// The partition that the driver was asked about last.
     last_reported: u32,
     /// During recovery, `since_ns` and `listed_before_ns` of the checkpoint, and its partitions.
@@ -76,32 +118,42 @@ impl JobIds {
         Self {
             is_enabled: false,
             evicted_count: 0,
-            indexed: IndexedKeys::new(),
+            kept: JobIdTable::new(),
+            evictable: JobIdTable::new(),
             settled: SettledOffsets::default(),
-            last_offsets: HashMap::new(),
             last_reported: 0,
             restored: None,
         }
     }
 
+    /// Returns the ids that count towards the capacity for keys.
+    pub(super) fn kept(&self) -> &IndexedKeys {
+        &self.kept.indexed
+    }
+
+    /// Returns all fingerprints. Search them with a time of 0, because they do not expire.
+    pub(super) fn tables(&self) -> impl Iterator<Item = &IndexedKeys> {
+        [&self.kept.indexed, &self.evictable.indexed].into_iter()
+    }
+
     /// Returns the number of job ids.
     #[must_use]
     pub fn count(&self) -> usize {
-        self.indexed.count()
+        self.tables().map(IndexedKeys::count).sum()
     }
 
     /// Returns the append time of the oldest key that is needed.
     pub(super) fn oldest_ns(&self) -> Option<i64> {
-        self.indexed.oldest_ns(None).into_iter().chain(self.restored.as_ref().map(|it| it.0)).min()
+        let indexed = self.tables().filter_map(|keys| keys.oldest_ns(None));
+        indexed.chain(self.restored.as_ref().map(|it| it.0)).min()
     }
 
-    /// Adds a key if its job may be unsettled, and returns whether it did. Beyond `count_max`, evicts
-    /// the jobs that were due first.
+    /// Adds a key if its job may be unsettled, and returns whether it did.
     pub(super) fn insert(
         &mut self,
         (source, handle): (u64, u32),
         entry: &KeyEntry,
-        count_max: usize,
+        evictable_max: usize,
         now_ns: i64,
     ) -> bool {
         let Some(delay_s) = entry.job_delay_s.filter(|_| self.is_enabled) else { return false };
@@ -111,15 +163,11 @@ impl JobIds {
         if was_dropped || !self.settled.may_be_unsettled(handle, entry.offset, now_ns) {
             return false;
         }
-        let class_s = 1 << (delay_s.max(1).ilog2() / DELAY_CLASS_BITS * DELAY_CLASS_BITS);
-        let due_ns = entry.append_ns.saturating_add(seconds(delay_s.into()));
-        let group = self.indexed.insert(source, entry, seconds(class_s), due_ns);
-        let last = self.last_offsets.entry(group).or_default().entry(handle).or_default();
-        *last = entry.offset.max(*last);
-        while self.count() > count_max {
-            let group = self.indexed.first_to_expire().expect("the keys are in a group");
-            self.last_offsets.remove(&group);
-            self.evicted_count += self.indexed.remove_group(group) as u64;
+        if delay_s == EVICTABLE_DELAY_S {
+            self.evictable.insert((source, handle), entry);
+            self.evicted_count += self.evictable.evict(evictable_max) as u64;
+        } else {
+            self.kept.insert((source, handle), entry);
         }
         true
     }
@@ -127,20 +175,16 @@ impl JobIds {
     /// Removes the groups whose jobs are all settled.
     pub(super) fn remove_settled(&mut self) {
         self.restored = None;
-        self.last_offsets.retain(|group, last_offsets| {
-            last_offsets.retain(|handle, last| *last >= self.settled.get(*handle));
-            if last_offsets.is_empty() {
-                self.indexed.remove_group(*group);
-            }
-            !last_offsets.is_empty()
-        });
-        self.indexed.purge_removed();
+        self.kept.remove_settled(&self.settled);
+        self.evictable.remove_settled(&self.settled);
     }
 
     /// Forgets purged or dropped partitions.
     pub(super) fn forget(&mut self, handles: &HashSet<u32>) {
         self.settled.0.retain(|handle, _| !handles.contains(handle));
-        for last_offsets in self.last_offsets.values_mut() {
+        for last_offsets in
+            self.kept.last_offsets.values_mut().chain(self.evictable.last_offsets.values_mut())
+        {
             last_offsets.retain(|handle, _| !handles.contains(handle));
         }
     }
@@ -172,11 +216,13 @@ impl Log {
         partitions
     }
 
-    /// Records a partition's settled offset. `None` means that it has no subscription.
+    /// Records a partition's settled offset. `None` means that it has no subscription. A topic
+    /// without a deduplication window needs no job ids either.
     pub fn set_settled_offset(&mut self, (topic_id, number): PartitionId, offset: Option<u64>, now_ns: i64) {
         let Some(handle) = self.storage.topics.find_partition(topic_id, number) else { return };
         let partition = &self.storage.partitions[handle];
-        let settled = match offset {
+        let deduplicates = self.storage.topics.get(partition.topic).dedup_window_s() > 0;
+        let settled = match offset.filter(|_| deduplicates) {
             Some(offset) => {
                 Settled { offset: offset.max(partition.start_offset()), unsubscribed_until_ns: 0 }
             }

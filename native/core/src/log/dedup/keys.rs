@@ -39,6 +39,8 @@ pub struct DedupEntry {
     pub until_ns: i64,
     /// Whether the entry outlives its expiry while its message may be unsettled.
     pub may_be_job: bool,
+    /// Whether a full table may drop it at its expiry all the same.
+    pub is_evictable: bool,
 }
 
 impl DedupEntry {
@@ -58,7 +60,7 @@ pub struct Keys {
     /// By partition handle, the table hash and offset of the expired keys that are kept for their
     /// jobs, oldest first. It also has stale items.
     overdue: HashMap<u32, VecDeque<(u64, u64)>>,
-    /// Expired keys are kept only while the table is smaller than this, so they reject no publish.
+    /// Expired evictable keys are kept only while the table is smaller than this, so they reject no publish.
     overdue_below: usize,
     /// Keys that were removed for that reason, although their jobs may be unsettled.
     pub evicted_count: u64,
@@ -248,7 +250,7 @@ impl Keys {
             let is_same = |e: &DedupEntry| e.until_ns == until && table_hash(seed, e.key) == hash;
             let Some(&entry) = self.tables[table_of(hash)].find(hash, is_same) else { continue };
             let is_needed = entry.may_be_job && settled.may_be_unsettled(entry.handle, entry.offset, now_ns);
-            if is_needed && self.count < self.overdue_below {
+            if is_needed && (!entry.is_evictable || self.count < self.overdue_below) {
                 self.overdue.entry(entry.handle).or_default().push_back((hash, entry.offset));
             } else {
                 self.evicted_count += u64::from(is_needed);
@@ -321,6 +323,7 @@ mod tests {
             append_ms: 0,
             until_ns,
             may_be_job: false,
+            is_evictable: false,
         }
     }
 
@@ -355,6 +358,21 @@ mod tests {
         // Downtime does not revive expired keys.
         keys.extend_by_downtime(20, 1_000);
         assert_eq!((keys.len(), keys.count_of(9), keys.find(again.key, 0, 20)), (1, 1, None));
+    }
+
+    #[test]
+    fn a_full_table_keeps_the_expired_job_ids_that_are_not_evictable() {
+        let mut keys = Keys::new(0);
+        let job =
+            |number, is_evictable| DedupEntry { may_be_job: true, is_evictable, ..entry(number, number, 10) };
+        keys.insert(job(1, false));
+        keys.insert(job(2, true));
+        keys.expire(20, 9, &mut SettledOffsets::default());
+        assert_eq!(
+            [1, 2].map(|number| keys.find(entry(number, 0, 0).key, 0, 20)),
+            [Some(job(1, false)), None]
+        );
+        assert_eq!(keys.evicted_count, 1);
     }
 
     #[test]

@@ -25,6 +25,7 @@ use super::memory::MemoryTier;
 use super::storage::Storage;
 use super::topics::config::Config;
 use crate::arena::Slice;
+use crate::batch::EVICTABLE_DELAY_S;
 use crate::disk::{KEY_ENTRY_LEN, KeyEntry};
 use crate::limits::WINDOW_BYTES_MAX;
 use crate::problem::{Code, Problem};
@@ -42,8 +43,8 @@ use std::collections::VecDeque;
 /// deadlines of the clients.
 pub const RETRY_WINDOW_S: u64 = 120;
 
-/// Job ids may use this fraction of the capacity for keys, in addition to it.
-const JOB_IDS_SHARE: usize = 4;
+/// Evictable job ids may use this fraction of the capacity for keys, in addition to it.
+const EVICTABLE_SHARE: usize = 4;
 
 /// Publishes prepare for checks this many seconds before a key expires, because sweeps can be late.
 const EXPIRY_NOTICE_S: u64 = 10;
@@ -179,12 +180,14 @@ impl Deduplicator {
     /// Returns the bytes allocated for keys and fingerprints.
     #[must_use]
     pub fn bytes(&self) -> usize {
-        self.keys.bytes() + self.indexed.bytes() + self.job_ids.indexed.bytes()
+        self.keys.bytes()
+            + self.indexed.bytes()
+            + self.job_ids.tables().map(IndexedKeys::bytes).sum::<usize>()
     }
 
     /// Returns whether any keys of a topic are on disk only.
     pub(crate) fn has_indexed_keys_of(&self, topic_id: u64) -> bool {
-        self.indexed.count_of(topic_id) + self.job_ids.indexed.count_of(topic_id) > 0
+        self.indexed.count_of(topic_id) > 0 || self.job_ids.tables().any(|keys| keys.count_of(topic_id) > 0)
     }
 
     fn has_keys_of(&self, topic_id: u64) -> bool {
@@ -195,7 +198,7 @@ impl Deduplicator {
     fn has_keys_before(&self, topic_id: u64, time_ns: i64) -> bool {
         let is_before = |keys: &IndexedKeys| keys.oldest_ns(Some(topic_id)).is_some_and(|it| it < time_ns);
         is_before(&self.indexed)
-            || is_before(&self.job_ids.indexed)
+            || self.job_ids.tables().any(is_before)
             || self.keys.has_key_before(topic_id, millis(time_ns))
     }
 
@@ -203,7 +206,8 @@ impl Deduplicator {
     #[must_use]
     pub fn needs_entry(&self, entry: &KeyEntry, now_ns: i64) -> bool {
         self.indexed.may_contain(entry.topic_id, entry.key, now_ns)
-            || (entry.job_delay_s.is_some() && self.job_ids.indexed.may_contain(entry.topic_id, entry.key, 0))
+            || (entry.job_delay_s.is_some()
+                && self.job_ids.tables().any(|keys| keys.may_contain(entry.topic_id, entry.key, 0)))
     }
 
     /// Removes slightly more than `count` expired keys, before `count` keys are added.
@@ -220,13 +224,18 @@ impl Deduplicator {
     /// Returns the capacity in use, in fingerprints.
     fn used(&self) -> usize {
         let in_memory = self.keys.len() + self.excess_producers.count() * KEYS_PER_PRODUCER;
-        in_memory * FINGERPRINTS_PER_KEY + self.indexed.count()
+        in_memory * FINGERPRINTS_PER_KEY + self.indexed.count() + self.job_ids.kept().count()
+    }
+
+    /// Returns the disk space in use, in keys. A job id within its window counts twice.
+    fn used_on_disk(&self) -> usize {
+        self.key_count() + self.job_ids.kept().count()
     }
 
     /// Returns the percentage in use of the memory or the disk space for keys, whichever is higher.
     #[must_use]
     pub fn used_percent(&self) -> usize {
-        (self.used() * 100 / self.capacity.max(1)).max(self.key_count() * 100 / self.disk_capacity.max(1))
+        (self.used() * 100 / self.capacity.max(1)).max(self.used_on_disk() * 100 / self.disk_capacity.max(1))
     }
 
     /// Limits the disk space for unexpired keys, which deleting messages does not free.
@@ -237,7 +246,7 @@ impl Deduplicator {
     /// Checks that a topic may add `count` keys. Replicated and recovered keys bypass this.
     ///
     /// # Errors
-    /// `too_many_requests` if the topic has used up its share. Unexpired keys are never evicted.
+    /// `too_many_requests` if the topic has used up its share. Unexpired keys and job ids are not evicted.
     pub(super) fn reserve(&mut self, scope: KeyScope, count: usize, now_ns: i64) -> Result<(), Problem> {
         if count == 0 {
             return Ok(());
@@ -246,23 +255,24 @@ impl Deduplicator {
         let (in_memory, indexed) =
             (self.keys.count_of(scope.topic_id), self.indexed.count_of(scope.topic_id));
         let producers = self.excess_producers.count_of(scope.topic_id);
+        let job_ids = self.job_ids.kept().count_of(scope.topic_id);
         // The limit applies to the last of the keys, as if they were published one by one.
         let fits = |key_cost: usize, used: usize, capacity: usize| {
             let added = (count - 1) * key_cost;
             let free = capacity.saturating_sub(used + added);
-            (in_memory + producers * KEYS_PER_PRODUCER) * key_cost + indexed + added
+            (in_memory + producers * KEYS_PER_PRODUCER) * key_cost + indexed + job_ids + added
                 < free.saturating_mul(FREE_CAPACITY_FACTOR)
         };
         let resource = if !fits(FINGERPRINTS_PER_KEY, self.used(), self.capacity) {
             "memory"
-        } else if !fits(1, self.key_count(), self.disk_capacity) {
+        } else if !fits(1, self.used_on_disk(), self.disk_capacity) {
             "log space"
         } else {
             return Ok(());
         };
         self.rejected_count += 1;
         let detail = format!(
-            "the topic has used up its share of this node's {resource} for deduplication, with {} idempotency keys and {producers} short-lived producer ids; retry later, lower its dedup_window_s, or reuse producers",
+            "the topic has used up its share of this node's {resource} for deduplication, with {} idempotency keys, {job_ids} job ids since its oldest unsettled message, and {producers} short-lived producer ids; retry later, lower its dedup_window_s, let its subscriptions catch up, or reuse producers",
             in_memory + indexed
         );
         Err(Problem::new(Code::TooManyRequests, detail))
@@ -291,11 +301,13 @@ impl Deduplicator {
         let find = |keys: &IndexedKeys, now_ns| {
             (keys.count() > 0).then(|| keys.candidates(topic_id, key, now_ns)).flatten()
         };
-        let (recent, jobs) = (find(&self.indexed, now_ns), find(&self.job_ids.indexed, 0));
-        if recent.is_none() && jobs.is_none() {
+        let recent = find(&self.indexed, now_ns);
+        let mut jobs = self.job_ids.tables().filter_map(|keys| find(keys, 0)).peekable();
+        let may_be_job = jobs.peek().is_some();
+        if recent.is_none() && !may_be_job {
             return None;
         }
-        let (window_ns, may_be_job) = (recent.as_ref().map_or(0, |it| it.window_ns), jobs.is_some());
+        let window_ns = recent.as_ref().map_or(0, |it| it.window_ns);
         let mut sources: Vec<u64> = recent.into_iter().chain(jobs).flat_map(|it| it.sources).collect();
         sources.sort_unstable();
         sources.dedup();
@@ -331,7 +343,18 @@ impl Deduplicator {
         let known = newest.map(|&KeyEntry { content, offset, append_ns, job_delay_s, .. }| {
             let until_ns = clock.downtime.kept_until(append_ns, append_ns + window_ns);
             let (append_ms, may_be_job) = (millis(append_ns), is_job && job_delay_s.is_some());
-            DedupEntry { key, topic_id, handle, content, offset, append_ms, until_ns, may_be_job }
+            let is_evictable = job_delay_s == Some(EVICTABLE_DELAY_S);
+            DedupEntry {
+                key,
+                topic_id,
+                handle,
+                content,
+                offset,
+                append_ms,
+                until_ns,
+                may_be_job,
+                is_evictable,
+            }
         });
         Ok(known.filter(|known| known.until_ns > now_ns || known.may_be_job))
     }
@@ -477,9 +500,9 @@ impl Storage {
         if is_unexpired {
             dedup.indexed.insert(source, entry, window_ns + extra_ns, until_ns + extra_ns);
         }
-        let jobs_max = dedup.capacity.min(dedup.disk_capacity) / JOB_IDS_SHARE;
-        let is_job =
-            topic.dedup_window_s() > 0 && dedup.job_ids.insert((source, handle), entry, jobs_max, now_ns);
+        let evictable_max = dedup.capacity.min(dedup.disk_capacity) / EVICTABLE_SHARE;
+        let is_job = topic.dedup_window_s() > 0
+            && dedup.job_ids.insert((source, handle), entry, evictable_max, now_ns);
         if is_unexpired || is_job {
             dedup.lookups.invalidate((entry.topic_id, entry.key));
             dedup.may_need_checks |= is_job;

@@ -6,7 +6,7 @@
 use super::checks::{Check, PartitionId};
 use super::keys::DedupEntry;
 use super::{Blocked, RETRY_WINDOW_S};
-use crate::batch::{self, Keyed, is_generated_key};
+use crate::batch::{self, EVICTABLE_DELAY_S, Keyed, is_generated_key};
 use crate::log::clock::{millis, seconds};
 use crate::log::topics::earlier_layouts::{EarlierLayouts, Layout};
 use crate::log::{Log, NewRecord, Options};
@@ -349,7 +349,9 @@ impl Log {
                 return conflict(format!("record {delta} repeats an idempotency key of its batch"));
             }
             let content = batch::record_hash(&record, true);
-            batch.keys.push(Keyed { delta: delta as u32, key: query.hash, content, job_delay_s: None });
+            // Only the index needs the real delay.
+            let job_delay_s = batch::job_delay_s(key, || 0);
+            batch.keys.push(Keyed { delta: delta as u32, key: query.hash, content, job_delay_s });
             // Continue after a blocked search, so that all keys are requested at once.
             let Ok(search) = self.find_original(handle, &query, now_ns).map_err(|it| blocked = Some(it))
             else {
@@ -388,7 +390,7 @@ impl Log {
         base: u64,
         append_ns: i64,
     ) {
-        let (Keyed { key, content, .. }, offset) = (keyed, base + u64::from(keyed.delta));
+        let (Keyed { key, content, job_delay_s, .. }, offset) = (keyed, base + u64::from(keyed.delta));
         let partition = &self.storage.partitions[handle];
         let topic = self.storage.topics.get(partition.topic);
         let entry = DedupEntry {
@@ -399,7 +401,10 @@ impl Log {
             offset,
             append_ms: millis(append_ns),
             until_ns: append_ns + seconds(topic.key_retention_s()),
-            may_be_job: self.storage.dedup.job_ids.is_enabled && topic.dedup_window_s() > 0,
+            may_be_job: job_delay_s.is_some()
+                && self.storage.dedup.job_ids.is_enabled
+                && topic.dedup_window_s() > 0,
+            is_evictable: job_delay_s == Some(EVICTABLE_DELAY_S),
         };
         if is_reused {
             self.storage.dedup.checks.invalidate((topic.id, partition.number), key);

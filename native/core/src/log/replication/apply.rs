@@ -13,7 +13,7 @@
 
 use super::replicas::Undo;
 use super::start_offsets::StartOffset;
-use crate::batch::{self, Header, Keyed};
+use crate::batch::{self, EVICTABLE_DELAY_S, Header, Keyed};
 use crate::disk::{TransactionEntry, verify_all};
 use crate::envelope::{ENVELOPE_LEN, Envelope, KIND_BATCH, KIND_TOPICS, KIND_TRUNCATION, is_local};
 use crate::limits::{CLOCK_STEP_S_MAX, KEY_BYTES_MAX};
@@ -164,9 +164,18 @@ impl Log {
             let may_be_job = job_delay_s.is_some()
                 && self.storage.dedup.job_ids.is_enabled
                 && self.storage.topics.get(topic).dedup_window_s() > 0;
-            let topic_id = envelope.topic_id;
-            let known =
-                DedupEntry { key, topic_id, handle, content, offset, append_ms, until_ns, may_be_job };
+            let (topic_id, is_evictable) = (envelope.topic_id, job_delay_s == Some(EVICTABLE_DELAY_S));
+            let known = DedupEntry {
+                key,
+                topic_id,
+                handle,
+                content,
+                offset,
+                append_ms,
+                until_ns,
+                may_be_job,
+                is_evictable,
+            };
             self.storage.dedup.keys.restore(known, self.storage.clock.now_ns());
         }
         if let Some(entry) = transactional {
