@@ -249,6 +249,16 @@ def test_an_id_is_taken_until_the_last_active_subscription_starts_its_job(cluste
     assert send(node, topic, "job").status_code == 201
 
 
+def test_a_subscription_stops_counting_when_its_last_worker_has_left(cluster):
+    node, topic = cluster[-1], "abandoned"
+    call(node, "PUT", f"topics/{topic}", dedup_window_s=1)
+    fast, left = Queue(node, topic, topics=[topic]), Queue(node, "left", topics=[topic], lease_s=1)
+    assert left.pull() == []
+    assert send(node, topic, "job").status_code == 201
+    fast.respond("ack", fast.take(1))
+    until(lambda: send(node, topic, "job").status_code == 201)
+
+
 @pytest.mark.parametrize("end", ["seek", "purge", "ttl", "new-topic", "new-subscription"])
 def test_a_job_that_will_never_run_frees_its_id(cluster, end):
     node, topic = cluster[-1], f"ended-{end}"

@@ -7,7 +7,6 @@ needed only for a key that is published again.
 
 import asyncio
 import logging
-from collections import defaultdict
 from functools import partial
 from typing import Final
 
@@ -24,7 +23,7 @@ from sprawl.broker.operations.requests.idempotency_keys import (
     FoundKeys,
     InspectJobs,
 )
-from sprawl.broker.operations.requests.subscriptions import DeliveryState, DescribeSubscription
+from sprawl.broker.operations.requests.subscriptions import DeliveryState
 from sprawl.broker.topics.subscribers import subscribers_of
 from sprawl.delivery.push.endpoint import Spawn
 from sprawl.delivery.rpc.messages import Inspect
@@ -82,9 +81,11 @@ class KeyChecks:
     async def inspect_jobs(self, operation: InspectJobs) -> list[DeliveryState | None]:
         """Return the states of messages in a subscription that this node owns. Raises Unavailable.
 
-        Unlike an explanation, this never searches the dead letters.
+        A job that waits for any reason is ``waiting`` if the subscription is active, and otherwise
+        ``blocked``. Unlike an explanation, this never searches the dead letters.
         """
-        engine, live = self._engine, self._offsets.delivery.table.get(operation.subscription)
+        engine, delivery = self._engine, self._offsets.delivery
+        live = delivery.table.get(operation.subscription)
 
         async def inspect(offset: int) -> DeliveryState | None:
             request = Inspect(*operation.partition, offset)
@@ -98,7 +99,10 @@ class KeyChecks:
                 raise not_leader_error()
             return None if state.name == "expired" else describe_state(live, state).state
 
-        return await asyncio.gather(*map(inspect, operation.offsets))
+        states = await asyncio.gather(*map(inspect, operation.offsets))
+        is_active = not live.is_paused and delivery.workers.has_consumer(live)
+        waiting: DeliveryState = "waiting" if is_active else "blocked"
+        return [waiting if state in _WAITING_STATES else state for state in states]
 
     async def _waiting_offsets(self, partition: Partition, offsets: list[int]) -> set[int]:
         """Return those of a partition's ``offsets`` whose jobs still wait in a subscription.
@@ -111,7 +115,8 @@ class KeyChecks:
         subscribers = await subscribers_of(self._offsets.delivery, topic)
         settled_below = self._offsets.local_offset(partition) or 0
         offsets = [one for one in offsets if one >= settled_below]
-        waiting: defaultdict[str, set[int]] = defaultdict(set)
+        waiting: set[int] = set()
+        blocked: set[int] = set()
         started: set[int] = set()
         for subscriber in subscribers:
             for at in range(0, len(offsets), _JOBS_AT_ONCE):
@@ -120,20 +125,13 @@ class KeyChecks:
                 )
                 states = await self._offsets.router.run(operation)
                 for offset, state in zip(operation.offsets, states, strict=True):
-                    if state in _WAITING_STATES:
-                        waiting[subscriber.name].add(offset)
+                    if state == "waiting":
+                        waiting.add(offset)
+                    elif state in _WAITING_STATES:
+                        blocked.add(offset)
                     elif state in _STARTED_STATES:
                         started.add(offset)
-        taken: set[int] = set()
-        for name, found in waiting.items():
-            counts_all = not found.isdisjoint(started) and await self._is_active(name)
-            taken |= found if counts_all else found - started
-        return taken
-
-    async def _is_active(self, subscription: str) -> bool:
-        """Return True if a subscription has a consumer and is not paused."""
-        found = await self._offsets.router.run(DescribeSubscription(subscription))
-        return found.consumers > 0 and not found.is_paused
+        return waiting | (blocked - started)
 
     def _begin_round(self) -> None:
         for check in self._engine.begin_key_checks():

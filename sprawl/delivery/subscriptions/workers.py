@@ -1,6 +1,6 @@
 """The workers that have used this node's subscriptions, and the consumer ids of their leases.
 
-The table is in memory and serves only reports. Delivery does not depend on its entries.
+The table is in memory, and serves reports and key checks. Delivery does not depend on its entries.
 """
 
 import zlib
@@ -9,6 +9,7 @@ from collections.abc import Callable, Collection
 from dataclasses import dataclass, field
 from typing import Final
 
+from sprawl.clock import SECOND_NS
 from sprawl.delivery.subscriptions.consumer import PullOptions
 from sprawl.delivery.subscriptions.live import LiveSubscription
 from sprawl.limits import SUBSCRIPTION_WORKERS_MAX, WORKER_NAME_LENGTH_MAX, WORKERS_MAX
@@ -54,6 +55,12 @@ class Worker:
             last = self._last_options = limits, options
         return last[1]
 
+    def may_hold_leases(self, default_lease_ns: int, now_ns: int) -> bool:
+        """Return whether a lease that began with the worker's last request would still be valid."""
+        last = self._last_options
+        lease_ns = default_lease_ns if last is None else last[0].lease_ns
+        return max(self.seen_ns + lease_ns, self.extended_until_ns) > now_ns
+
     def add_consumer(self, live: LiveSubscription, consumer: int) -> None:
         """Attribute a consumer to this worker, and forget old ones in amortized constant time."""
         known, kept = self.other_consumers, _ENDED_CONSUMERS_KEPT
@@ -87,6 +94,15 @@ class WorkerTable:
         """Return the known workers of a subscription."""
         workers = self._by_subscription.get(live.number)
         return () if workers is None else workers.values()
+
+    def has_consumer(self, live: LiveSubscription) -> bool:
+        """Return whether a consumer is connected or may be busy, without counting any leases."""
+        if live.consumers_count or live.connections:
+            return True
+        now_ns, lease_ns = self._now_ns(), int(live.config.lease_s * SECOND_NS)
+        if live.config.push is not None:
+            return live.touched_ns + lease_ns > now_ns
+        return any(worker.may_hold_leases(lease_ns, now_ns) for worker in self.of(live))
 
     def by_consumer(self, live: LiveSubscription) -> dict[int, Worker]:
         """Return the known workers of a subscription by each of their consumer ids."""
