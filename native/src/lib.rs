@@ -18,6 +18,7 @@ mod dispatcher;
 mod engine;
 mod errors;
 mod index_summary;
+mod job_id_index;
 mod journal;
 mod kafka;
 mod kafka_list_offsets;
@@ -72,6 +73,8 @@ mod _native {
     #[pymodule_export]
     use super::engine::{Engine, KeySearch, LogRecovery, LogTimestamps, LogTransactions};
     #[pymodule_export]
+    use super::job_id_index::JobIdIndex;
+    #[pymodule_export]
     use super::journal::{CommitWriter, JournalFile};
     #[pymodule_export]
     use super::kafka::{KafkaConnection, KafkaEpochSearch, KafkaFetch, KafkaFetchResponse};
@@ -105,7 +108,7 @@ mod _native {
     use super::snapshots::SlotSnapshots;
     #[pymodule_export]
     use super::subscription::progress_records::{
-        bundle_progress, progress_lacks_pages, progress_page_numbers, write_progress,
+        bundle_progress, progress_kept_from, progress_lacks_pages, progress_page_numbers, write_progress,
     };
     #[pymodule_export]
     use super::subscription::{AckSeal, PartitionStats, SlotSet, Subscription};

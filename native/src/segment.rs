@@ -326,6 +326,10 @@ impl SegmentManifest {
         py.detach(|| self.inner.time_spans(footer))
     }
 
+    fn groups_with_job_ids(&self, py: Python<'_>, footer: &[u8]) -> Vec<u64> {
+        py.detach(|| self.inner.groups_with_job_ids(footer))
+    }
+
     #[pyo3(signature = (topic_id, partition, offset, since_ns = 0))]
     fn row_groups(&self, topic_id: u64, partition: u16, offset: u64, since_ns: i64) -> Vec<(u64, u64, u64)> {
         let groups = self.inner.row_groups(&Seek { topic_id, partition, offset, since_ns, end: u64::MAX });

@@ -110,7 +110,8 @@ def test_mirrors(nodes, tmp_path, count):
 def test_restore_from_the_bucket(nodes, tmp_path, count):
     steps = [
         *(op.commit_transaction, op.move_to_cloud, op.purge_topic, op.abort_transaction),
-        *(op.compact, op.lower_retention, op.delete_topic, op.publish, op.restore_bucket),
+        *(op.compact, op.lower_retention, op.delete_topic, op.publish, op.publish_delayed),
+        op.restore_bucket,
     ]
     run(nodes, count, tmp_path / "bucket", 1, steps)
 

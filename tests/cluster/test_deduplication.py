@@ -16,8 +16,10 @@ from tests.support.api.jobs import assert_consecutive, cancel, occurrences
 from tests.support.api.keyed_publishes import FORMATS, as_duplicates, json_batch
 from tests.support.api.queues import Queue
 from tests.support.api.tiers import metric, to_disk
+from tests.support.cloud.tier import restored, settings_of, to_cloud
 from tests.support.nodes.cluster import Nodes
 from tests.support.nodes.sharded import slot_rows, start_sharded
+from tests.support.nodes.sprawlctl import ctl_tier
 from tests.support.polling import until
 
 __all__ = ["release"]  # fixture
@@ -299,9 +301,79 @@ def test_a_restored_backup_keeps_its_job_ids(nodes, tmp_path):
     Queue(node, "jobs")
     first = send(node, "jobs", "job", Sprawl_Delay="86400").json()["id"]
     create_backup(node, tmp_path / "backup")
-    restored = restore_and_start(nodes.make("restored"), tmp_path / "backup")
-    assert metric(restored, "sprawl_dedup_job_ids") == 1
-    assert send(restored, "jobs", "job", Sprawl_Delay="86400").json()["id"] == first
+    node = restore_and_start(nodes.make("restored"), tmp_path / "backup")
+    assert metric(node, "sprawl_dedup_job_ids") == 1
+    assert send(node, "jobs", "job", Sprawl_Delay="86400").json()["id"] == first
+
+
+def test_a_restore_from_the_bucket_keeps_the_ids_of_waiting_jobs(nodes, cluster, tmp_path):
+    cloud = settings_of(f"file://{tmp_path}/objects", "jobs")
+    members = (
+        [nodes.start("n0", **cloud)] if len(cluster) == 1 else start_sharded(nodes, 4, **cloud)
+    )
+    node = members[0]
+    for topic, count in (("jobs", 1), ("mail.eu", 4), ("unread", 1)):
+        call(node, "PUT", f"topics/{topic}", partitions=count, dedup_window_s=1)
+    queue = Queue(node, "jobs", topics=["jobs"])
+    Queue(node, "mail", topics=["mail.*"])
+    ids = {key: send(node, "jobs", key).json()["id"] for key in ("done", "failed")}
+    done, failed = queue.take(2)
+    queue.respond("ack", [done])
+    queue.respond("nack", [failed], delay_s=3600)
+    ids["delayed"] = send(node, "jobs", "delayed", Sprawl_Delay="3600").json()["id"]
+    for key in ("waiting", "507f1f77bcf86cd799439011remind", GENERATED_KEYS[0]):
+        ids[key] = send(node, "jobs", key, traceparent=TRACES[0]).json()["id"]
+    mail = json_batch(node, "mail.eu", KEYS)
+    json_batch(node, "unread", KEYS)
+    for topic in ("jobs", "mail.eu", "unread"):
+        to_cloud(node, topic)
+    for one in members:
+        one.kill()
+    node = nodes.make("restored", **cloud)
+    restored(cloud, node.directory, node.bind_port)
+    node.start()
+    assert metric(node, "sprawl_dedup_job_ids") == 4 + len(KEYS)
+    outlast_window(node, "jobs")
+    for _ in range(2):
+        for key in ids.keys() - {"done", GENERATED_KEYS[0]}:
+            delay = {"Sprawl_Delay": "3600"} if key == "delayed" else {}
+            assert send(node, "jobs", key, **delay).json()["id"] == ids[key]
+            assert send(node, "jobs", key, "other").status_code == 409
+        assert json_batch(node, "mail.eu", KEYS) == as_duplicates(mail)
+        node.kill()
+        node.start()
+    assert send(node, "jobs", "done").status_code == 201
+    queue.node = node
+    queue.respond("ack", queue.take(4))
+    assert send(node, "jobs", "waiting").status_code == 201
+
+
+@pytest.mark.medium
+def test_a_restore_downloads_only_row_groups_with_the_ids_of_waiting_jobs(nodes, tmp_path):
+    cloud = settings_of(f"file://{tmp_path}/objects", "jobs")
+    node = nodes.start("n0", **cloud)
+    queue = Queue(node, "jobs")
+
+    def upload_and_corrupt():
+        earlier = set(tmp_path.rglob("*.parquet"))
+        to_cloud(node, "jobs")
+        (path,) = set(tmp_path.rglob("*.parquet")) - earlier
+        with path.open("r+b") as segment:
+            segment.seek(8)
+            segment.write(b"corrupt")
+
+    send(node, "jobs", "done")
+    queue.respond("ack", queue.take(1))
+    upload_and_corrupt()
+    httpx.post(f"{node.url}/v1/topics/jobs/messages", content="no key").raise_for_status()
+    upload_and_corrupt()
+    json_batch(node, "jobs", GENERATED_KEYS)
+    upload_and_corrupt()
+    restored(cloud, tmp_path / "restored", node.bind_port)
+    send(node, "jobs", "waiting")
+    upload_and_corrupt()
+    failed = ctl_tier(cloud, "restore", "--take-over", "--path", str(tmp_path / "failed"))
+    assert (failed.returncode, "cannot read its job ids" in failed.stderr) == (1, True)
 
 
 def test_the_brokers_own_records_wait_for_the_checks_of_earlier_partitions(cluster):

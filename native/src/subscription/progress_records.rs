@@ -105,6 +105,12 @@ pub fn bundle_progress<'py>(
     PyBytes::new(py, &progress::bundle(record, pages.iter().map(|(number, page)| (*number, &**page))))
 }
 
+/// Returns the first offset that stored progress may not have settled, or 0 if it is invalid.
+#[pyfunction]
+pub fn progress_kept_from(progress: &[u8]) -> u64 {
+    progress::Progress::decode(progress).map_or(0, |progress| progress.kept_from())
+}
+
 /// Returns `true` if progress names a page that is not bundled with it.
 #[pyfunction]
 pub fn progress_lacks_pages(progress: &[u8]) -> bool {

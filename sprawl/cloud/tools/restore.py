@@ -1,15 +1,15 @@
 """Rebuild a log's metadata from a bucket, so that a node can serve the messages stored there.
 
-The restore writes topics, log start offsets, upload watermarks and manifests. It reads no messages
-and ignores incomplete builds. Offsets and slot sequences resume well above the restored values,
-because consumers may have seen numbers that were never uploaded.
+The restore writes topics, log start offsets, upload watermarks and manifests. It reads messages only
+for the ids of unsettled jobs, and ignores incomplete builds. Offsets and slot sequences resume well
+above the restored values, because consumers may have seen numbers that were never uploaded.
 
 The bucket is not modified. Unless it is a rehearsal, the restored log takes it over when a node starts.
 """
 
 import hashlib
 import struct
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from typing import Final
 
@@ -34,6 +34,7 @@ from sprawl.cloud.tools.listing import (
     list_segments,
 )
 from sprawl.cloud.tools.progress import NO_PROGRESS, Progress
+from sprawl.cloud.tools.restore_job_ids import JobIdSegments
 from sprawl.cloud.tools.restore_offsets import read_offset_history, rewind_offsets
 from sprawl.cloud.tools.restore_receipts import merge_receipts, without_lost_receipts
 from sprawl.cloud.tools.restore_segments import read_segments
@@ -60,6 +61,7 @@ from sprawl.log.checkpoint.records import (
     subscription_states,
     topic_states,
 )
+from sprawl.log.checkpoint.time_index import PartitionId
 from sprawl.log.checkpoint.transactions import hidden_offset_states
 from sprawl.log.recovery.lost_entries import corruption_state
 from sprawl.log.recovery.restore import RESTORED_STATE
@@ -73,6 +75,9 @@ _PUT_BYTES_MAX: Final = 8 * MIB
 _LOST_LSN: Final = 1
 # The window end recorded for restored segments. It precedes all future appends.
 _RESTORED_WINDOW_END_LSN: Final = 0
+
+FindUnsettled = Callable[[LogStore, Mapping[PartitionId, str]], Mapping[PartitionId, int]]
+"""Maps partitions, given with their topics' names, to the first offset that may be unsettled."""
 
 
 @dataclass(slots=True)
@@ -117,6 +122,7 @@ def restore_states(
     fault: Fault,
     *,
     now_ns: int,
+    find_unsettled: FindUnsettled,
     takes_over: bool = True,
     partial_transactions: PartialTransactionPolicy = "stop",
     progress: Progress = NO_PROGRESS,
@@ -148,14 +154,15 @@ def restore_states(
         is_finished=topics.__contains__,
         reports_lone_files=True,
     )
-    time_index = TimeIndexBuilder()
-    for cover, manifest, parts, spans in read_segments(bucket, segments, skip, progress):
+    time_index, job_ids = TimeIndexBuilder(), JobIdSegments()
+    for cover, manifest, parts, spans, groups in read_segments(bucket, segments, skip, progress):
         time_index.add(manifest, spans)
         if cover not in topics:
             unfinished.add(cover)
         elif totals.add(cover, manifest):
             _add_to_summary(found, manifest)
             states.put_parts(parts)
+            job_ids.add(manifest, groups)
         else:
             skip(manifest.key, "the manifests of its build contradict each other")
     for pages in time_index.states(totals.ends):
@@ -188,7 +195,14 @@ def restore_states(
     hidden_ids = {topic_id.to_bytes(8, "big") for topic_id, _ in totals.hidden.ranges}
     compacted = (one for key, one in restored.items() if key in hidden_ids and one.is_compacted)
     found.hidden_in_compacted = tuple(sorted(one.name.decode() for one in compacted))
+    states.flush()
     _skip_offsets(store, states, restored, ends, totals, now_ns)
+    names = {int.from_bytes(key): one.name.decode() for key, one in restored.items()}
+    unsettled = find_unsettled(
+        store, {one: names[one[0]] for one in job_ids.partitions if one[0] in names}
+    )
+    for job_id_states in job_ids.states(bucket, unsettled, totals.hidden.ranges, fault, progress):
+        states.put(job_id_states)
     states.put(
         {
             WATERMARK_STATE + _SLOT_KEY_STRUCT.pack(s): encode_counter(last)
@@ -397,7 +411,6 @@ def _skip_offsets(
     now_ns: int,
 ) -> None:
     """Make every partition continue above the offsets of the messages that were not uploaded."""
-    states.flush()
     assigned = {(topic_id, number): end for topic_id, number, _, end in totals.metadata.offsets}
     for key, topic in topics.items():
         topic_id, age_ns = int.from_bytes(key, "big"), now_ns - topic.created_ns

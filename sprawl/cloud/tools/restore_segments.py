@@ -31,6 +31,7 @@ class ValidSegment(NamedTuple):
     manifest: SegmentManifest
     parts: list[Record]
     spans: list[RowGroupSpan]
+    groups_with_job_ids: list[int]
 
 
 def read_segments(
@@ -76,7 +77,8 @@ def _read_segment(bucket: Bucket, segment: ListedSegment) -> ValidSegment | tupl
     except SprawlError:
         # Nodes read without the footer, and index these offsets when they first search them.
         footer = b""
-    return ValidSegment(segment.build, manifest, _split(manifest), manifest.time_spans(footer))
+    spans, groups = manifest.time_spans(footer), manifest.groups_with_job_ids(footer)
+    return ValidSegment(segment.build, manifest, _split(manifest), spans, groups)
 
 
 def _split(manifest: SegmentManifest) -> list[Record]:

@@ -24,12 +24,13 @@ _CHECK_INTERVAL_NS: Final = 2 * SECOND_NS
 # An outdated record only makes recovery read more, unless it lacks a partition or an older key.
 _REFRESH_INTERVAL_NS: Final = 300 * SECOND_NS
 
+ALL_JOB_IDS_STATE: Final = {_JOB_IDS_STATE: _HEADER.pack(_VERSION, 0, 0)}
+"""The record that makes a restored node load all job ids."""
+
 
 def backup_job_ids_state(engine: Engine, now_ns: int) -> dict[bytes, bytes]:
-    """Return the record that makes a restored node load all job ids. It is the same on every node."""
-    if engine.job_ids_checkpoint(now_ns) is None:
-        return {}
-    return {_JOB_IDS_STATE: _HEADER.pack(_VERSION, 0, 0)}
+    """Return the record for a backup, which is the same on every node."""
+    return {} if engine.job_ids_checkpoint(now_ns) is None else ALL_JOB_IDS_STATE
 
 
 def restore_job_ids(engine: Engine, store: StateStore) -> None:

@@ -33,6 +33,7 @@ from sprawl.node.data.directory import new_directory
 from sprawl.node.data.identity import NODE_NAME, Identity
 from sprawl.node.data.restored import RESTORED_USERS_NAME
 from sprawl.node.data.selection import LOCK_NAME
+from sprawl.node.data.unsettled_offsets import find_unsettled_offsets
 
 _STAGING_NAME: Final = "restoring"
 
@@ -92,6 +93,7 @@ def restore_directory(
             identity.boot_counter,
             fault,
             now_ns=clock.now_ns(),
+            find_unsettled=find_unsettled_offsets,
             takes_over=not mode.is_rehearsal,
             partial_transactions=partial_transactions,
             progress=progress,

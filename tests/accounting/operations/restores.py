@@ -9,7 +9,7 @@ from typing import Any
 from tests.accounting import backups
 from tests.accounting.context import Context, NotApplicable
 from tests.accounting.convergence import Checker, converge
-from tests.accounting.model import Model
+from tests.accounting.model import Message, Model
 from tests.accounting.operations.jobs import settle
 from tests.accounting.operations.nodes import require_all_nodes
 from tests.accounting.operations.publishing import publish, resend
@@ -89,15 +89,26 @@ def _restored_model(source: Model, *, is_from_bucket: bool) -> Model:
         for one in subscription.leased:
             subscription.has_unknown_leases = True
             subscription.release(one)
-    for message in model.messages if is_from_bucket else ():
-        message.request = None
+    if is_from_bucket:
+        for message in set(model.messages).difference(_waiting_jobs(model)):
+            message.request = None
     return model
+
+
+def _waiting_jobs(model: Model) -> list[Message]:
+    """Return the stored messages that a subscription has not settled."""
+    pending = (one for each in model.subscriptions for one in each.active if not one.is_copy)
+    messages = dict.fromkeys(one.message for one in pending)
+    return [one for one in messages if one.removable_by is None and one.removed_by is None]
 
 
 def _check_user(context: Context, before: VisibleState) -> None:
     client, model, checker = context.client, context.model, Checker()
     checker.check(context)
     converge(lambda: differences(before, read_visible_state(client, model), "state"))
+    for message in _waiting_jobs(model):
+        if message.request is not None:
+            context.resend(message, "Q5")
     for subscription in [one for one in model.subscriptions if one.has_unknown_leases]:
         # A seek ends the leases that the model cannot settle, except those of redriven copies.
         if any(one.is_copy for one in subscription.active):

@@ -16,6 +16,7 @@ pub mod extent;
 mod index_check;
 mod index_entries;
 mod index_keys;
+mod job_id_index;
 mod journal;
 pub mod rewrite;
 pub mod scan;
@@ -37,6 +38,7 @@ pub use index_entries::{
     ExpiryEntry, PartitionEntries, PartitionEntry, SlotEntries, SlotEntry, expiry_entries,
 };
 pub use index_keys::{Key, Section};
+pub use job_id_index::{JobIdIndex, job_ids_in};
 pub use journal::{PAGE_LEN as JOURNAL_PAGE_LEN, RECORD_HEADER_LEN as JOURNAL_RECORD_HEADER_LEN};
 pub use journal::{begun as journal_begun, read as journal_read, record as journal_record};
 pub use slot_bits::{SlotBits, has_slot};

@@ -13,6 +13,7 @@ mod checksums;
 mod column_chunks;
 mod columns;
 mod expiry_runs;
+mod footer_statistics;
 mod manifest;
 mod manifest_parts;
 mod manifest_trim;
@@ -22,18 +23,17 @@ mod removal;
 mod schema;
 #[cfg(test)]
 mod tests;
-mod time_spans;
 mod value_column;
 mod write;
 mod writer_properties;
 
 pub use checksums::{DigestAlgorithm, FileDigest, crc32c};
+pub use footer_statistics::RowGroupSpan;
 pub use manifest::{Cover, Group, Located, Manifest, PartitionRange, Seek};
 pub use manifest_parts::SlotParts;
 pub use manifest_trim::PartitionEnds;
 pub use read::{ColdPage, page};
 pub use removal::{GroupUsage, Removal, Removals};
-pub use time_spans::RowGroupSpan;
 pub use write::merge::{Merge, MergeTarget};
 pub use write::rewrite::{ObsoleteOffsets, rewrite};
 pub use write::{Bounds, Segment, Segments, Topic, UploadContext, build, build_replicated};

@@ -187,8 +187,8 @@ def restore(
 ) -> None:
     """Create a node's data directory from a bucket.
 
-    No messages are downloaded. All messages from before the printed recovery point are restored,
-    and later ones if they were uploaded.
+    All messages from before the printed recovery point are restored, and later ones if they were
+    uploaded. Only unsettled messages with job ids are downloaded.
     """
     from sprawl.cli.ctl.admin.bucket_commands import Source, show_restored
 

@@ -1,10 +1,13 @@
-//! Reads the largest record timestamps of a segment from the statistics in its footer.
-use parquet::file::metadata::ParquetMetaDataReader;
+//! Reads the statistics in a segment's footer: the largest record timestamps, and where job ids may be.
+use parquet::file::metadata::{
+    ColumnChunkMetaData, ParquetMetaData, ParquetMetaDataReader, RowGroupMetaData,
+};
 use parquet::file::statistics::Statistics;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::schema::Index;
 use super::{Manifest, SegmentError};
+use crate::batch::may_enclose_job_id;
 
 /// The length and magic number after a footer's metadata.
 const TAIL_LEN: usize = 8;
@@ -33,11 +36,26 @@ impl Manifest {
         spans
     }
 
-    fn timestamp_bounds(&self, footer: &[u8]) -> Result<Vec<i64>, SegmentError> {
+    /// Returns the first byte of each row group that may have job ids. Without an intact footer, all may.
+    #[must_use]
+    pub fn groups_with_job_ids(&self, footer: &[u8]) -> Vec<u64> {
+        let metadata = self.decode_footer(footer).ok();
+        let described = metadata.as_ref().map_or(&[][..], ParquetMetaData::row_groups);
+        let groups = self.groups.iter();
+        let groups =
+            groups.filter(|group| described.get(group.ordinal as usize).is_none_or(may_have_job_ids));
+        groups.map(|group| group.at).collect()
+    }
+
+    fn decode_footer(&self, footer: &[u8]) -> Result<ParquetMetaData, SegmentError> {
         if footer.len() < TAIL_LEN || xxh3_64(footer) != self.footer_sum {
             return Err(SegmentError::new("footer checksum mismatch"));
         }
-        let metadata = ParquetMetaDataReader::decode_metadata(&footer[..footer.len() - TAIL_LEN])?;
+        Ok(ParquetMetaDataReader::decode_metadata(&footer[..footer.len() - TAIL_LEN])?)
+    }
+
+    fn timestamp_bounds(&self, footer: &[u8]) -> Result<Vec<i64>, SegmentError> {
+        let metadata = self.decode_footer(footer)?;
         let bounds = metadata.row_groups().iter().map(|group| {
             match group.columns().get(Index::CreateTime as usize)?.statistics()? {
                 Statistics::Int64(values) => values.max_opt().copied(),
@@ -45,5 +63,17 @@ impl Manifest {
             }
         });
         Ok(bounds.map(|bound_ms| bound_ms.unwrap_or(i64::MAX)).collect())
+    }
+}
+
+fn may_have_job_ids(group: &RowGroupMetaData) -> bool {
+    let Some(keys) =
+        group.columns().get(Index::IdempotencyKey as usize).and_then(ColumnChunkMetaData::statistics)
+    else {
+        return true;
+    };
+    match keys.min_bytes_opt().zip(keys.max_bytes_opt()) {
+        Some((first, last)) => may_enclose_job_id(first, last),
+        None => keys.null_count_opt() != Some(group.num_rows() as u64),
     }
 }

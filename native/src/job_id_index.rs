@@ -1,0 +1,36 @@
+//! Binds the index of job ids that a restore from the bucket builds on several threads.
+use crate::disk::corrupt;
+use pyo3::prelude::*;
+use sprawl_core::disk;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+#[pyclass(frozen, module = "sprawl._native")]
+pub struct JobIdIndex {
+    inner: Mutex<disk::JobIdIndex>,
+}
+
+impl JobIdIndex {
+    fn lock(&self) -> MutexGuard<'_, disk::JobIdIndex> {
+        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[pymethods]
+impl JobIdIndex {
+    #[new]
+    fn new(evictable_max: usize) -> Self {
+        Self { inner: Mutex::new(disk::JobIdIndex::new(evictable_max)) }
+    }
+
+    fn __len__(&self) -> usize {
+        self.lock().count()
+    }
+
+    fn add(&self, py: Python<'_>, page: &[u8]) -> PyResult<()> {
+        py.detach(|| disk::job_ids_in(page).map(|entries| self.lock().add(entries))).map_err(corrupt)
+    }
+
+    fn take_values(&self, py: Python<'_>) -> Vec<Vec<u8>> {
+        py.detach(|| self.lock().take_values())
+    }
+}
