@@ -433,6 +433,8 @@ class Context:
                 delivery.last_error = reason
             return
         delivery.last_error = None
+        # The first attempt may have taken effect.
+        delivery.message.has_failed |= was_retried and verb != "ack"
         self.observe_elections()
         is_removable = delivery.message.removable_by and not delivery.is_copy
         is_excused = was_retried or is_removable or not self.model.is_valid(lease, time.time())
