@@ -344,6 +344,7 @@ def test_bucket_alone_restores_the_uploaded_messages(case, expected, nodes, tmp_
         transactions.check_open_cannot_commit([node], expected["transactions"])
         jobs.check_pending(node, expected["jobs"])
     if case.has_queues:
+        queues.check_idempotency_keys(node, expected["queues"])
         queues.check_pending(node, expected["queues"])
     if case.has_users:
         mirrors.check_messages(node, expected["mirrors"])
