@@ -170,6 +170,9 @@ def _is_up_to_date(offsets: list[tuple[str, int, int]], prefix: Path, since_ns: 
             for span in SegmentManifest(path.read_bytes()).partitions:
                 partition = topic_id_text(span.partition_id[0]), span.partition_id[1]
                 ends[partition] = max(ends.get(partition, 0), span.last + 1)
-    return decode_metadata(file.read_bytes()).transaction_recovery_point_ns > since_ns and all(
+    metadata = decode_metadata(file.read_bytes())
+    # The checkpoints of redrives are messages too, but no response has their offsets.
+    point_ns = min(metadata.transaction_recovery_point_ns, metadata.recovery_point_ns or 0)
+    return point_ns > since_ns and all(
         offset < ends.get((topic_id, partition), 0) for topic_id, partition, offset in offsets
     )
