@@ -1998,6 +1998,42 @@ class Engine:
     def delay_hold(self, partition_id: tuple[int, int]) -> int | None:
         """Return the offset from which delayed messages suspend a partition's limits, if any."""
 
+    def first_delay_from(self, partition_id: tuple[int, int], offset: int) -> int | None:
+        """Return what ``delay_hold`` becomes once the messages below ``offset`` are settled."""
+
+    def count_messages(
+        self, partition_id: tuple[int, int], ranges: Sequence[tuple[int, int]], cloud_error: int
+    ) -> tuple[int, int]:
+        """Return a lower and an upper bound for the visible messages in sorted, disjoint ranges.
+
+        ``cloud_error`` bounds the error of the cloud tier's total; see ``estimated_cloud_start``.
+        """
+
+    def estimated_cloud_start(self, partition_id: tuple[int, int]) -> int | None:
+        """Return the log start offset if it may be inside a cloud segment that has empty offsets."""
+
+    def find_cut(
+        self,
+        partition_id: tuple[int, int],
+        limits: tuple[int, int, bool, int],
+        at_ns: int,
+        cloud_error: int,
+        *,
+        spans: Sequence[CloudSpan] = ...,
+        stored: tuple[Sequence[tuple[int, int, int, int]], TtlIndex] | None = None,
+    ) -> tuple[int, int, Literal["cloud", "disk"] | None, int, int, int] | None:
+        """Find the log start offset that one limit calls for at a time, if nothing is held.
+
+        ``limits`` has the age, the size, whether that is a minimum, and the count. Returns the bounds
+        of the offset, the tier whose data from the lower bound on would narrow them, the cutoff time,
+        and the excess records and bytes. ``spans`` or ``stored`` has that data.
+        """
+
+    def timestamp_cutoff_at(
+        self, partition_id: tuple[int, int], age_s: int, at_ns: int
+    ) -> tuple[int, int, int] | None:
+        """Like ``LogTimestamps.cutoff``, for any age limit and time."""
+
     def set_holds_since(self, since_ns: int) -> None:
         """Make the limits wait for ``backfill_holds`` at messages from before a time. 0 means none."""
 
@@ -2036,7 +2072,7 @@ class Engine:
     def offset_of_newest(
         self, partition_id: tuple[int, int], count: int, jumps: Sequence[tuple[int, int]]
     ) -> int:
-        """Return the highest offset that ``count`` records follow outside ``jumps``, or else 0."""
+        """Return the highest offset that ``count`` records follow outside ``jumps``, or the start."""
 
     def batch_sizes(
         self, partition_id: tuple[int, int], offset: int, count_max: int
@@ -2990,6 +3026,17 @@ class Subscription:
     def first_failure(self, partition_id: tuple[int, int]) -> int | None:
         """Return a lower bound for a local partition's unsettled messages that have failed, if any."""
 
+    def count_attempted(
+        self, partition_id: tuple[int, int], start: int, end: int
+    ) -> tuple[int, int, int]:
+        """Return the leases in a range of a local partition, and the bounds of its other failed messages."""
+
+    def promoted_count(self, partition_id: tuple[int, int], start: int) -> int:
+        """Return an upper bound for a local partition's promoted messages from an offset on."""
+
+    def kept_from_without(self, partition_id: tuple[int, int], cancelled: int) -> int | None:
+        """Return what ``kept_from`` becomes once a message is cancelled, and a pull has passed it."""
+
     def last_retry_ns(self, partition_id: tuple[int, int], now_ns: int) -> int:
         """Return an upper bound for the due times of a local partition's retries, or ``now_ns``."""
 
@@ -3440,7 +3487,7 @@ class RemoteReads:
         """Limit a page that was just loaded to committed records. None if its slot has left."""
 
     def count_committed(self, key: _PartitionKey, offset: int) -> int | None:
-        """Count the offsets from ``offset`` to the last stable offset that are not hidden."""
+        """Estimate the messages from ``offset`` to the last stable offset."""
 
     def have_ttls(self, keys: Sequence[_PartitionKey]) -> list[bool]:
         """Return whether each local partition has messages that will expire."""

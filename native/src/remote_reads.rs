@@ -230,10 +230,8 @@ impl RemoteReads {
 
     fn count_committed(&self, key: Key, offset: u64) -> Option<u64> {
         self.with_log(|log| {
-            let local = log.partition(local(log, key)?);
-            let end = local.last_stable_offset();
-            let start = offset.max(local.start_offset()).min(end);
-            Some((end - start).saturating_sub(local.hidden_count(start..end)))
+            let handle = local(log, key)?;
+            Some(log.message_offsets(handle, 0).estimate(offset..log.partition(handle).last_stable_offset()))
         })
     }
 

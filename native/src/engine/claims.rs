@@ -17,6 +17,14 @@ impl Engine {
         self.held_from(partition_id, HoldCause::Delay)
     }
 
+    fn first_delay_from(&self, partition_id: (u64, u16), offset: u64) -> Option<u64> {
+        let log = &self.lock().edge.log;
+        let handle = log.topics().find_partition(partition_id.0, partition_id.1)?;
+        Some(log.first_delay_from(handle, offset))
+            .filter(|held| *held != u64::MAX)
+            .map(|held| held.max(offset))
+    }
+
     fn failure_hold(&self, partition_id: (u64, u16)) -> Option<u64> {
         self.held_from(partition_id, HoldCause::Failure)
     }
@@ -74,7 +82,7 @@ impl Engine {
     fn offset_of_newest(&self, partition_id: (u64, u16), count: u64, jumps: Vec<(u64, u64)>) -> u64 {
         let log = &self.lock().edge.log;
         let handle = log.topics().find_partition(partition_id.0, partition_id.1);
-        handle.map_or(0, |handle| log.offset_of_newest(handle, count, &jumps))
+        handle.map_or(0, |handle| log.message_offsets(handle, 0).likely_offset_of_newest(count, &jumps))
     }
 
     fn batch_sizes(

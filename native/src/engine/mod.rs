@@ -14,6 +14,7 @@ mod leadership;
 mod messages;
 mod mirrors;
 mod recovery;
+mod removal;
 mod requests;
 mod retention;
 mod settled;

@@ -10,7 +10,7 @@ use pyo3::prelude::*;
 use sprawl_core::log::{OverLimitPartition, StoredBatch, Tier};
 
 /// Base offset, records, length, append time.
-type PyStored = (u64, u32, u32, i64);
+pub(super) type PyStored = (u64, u32, u32, i64);
 
 /// Topic id, topic name, and partition numbers with their start offsets.
 type PyAcknowledged = (u64, String, Vec<(u16, u64)>);
@@ -171,7 +171,7 @@ impl Engine {
 }
 
 /// Converts one partition's batch tuples. `end_lsn` is unused and left at 0.
-fn stored_of((topic_id, partition): (u64, u16), batches: Vec<PyStored>) -> Vec<StoredBatch> {
+pub(super) fn stored_of((topic_id, partition): (u64, u16), batches: Vec<PyStored>) -> Vec<StoredBatch> {
     let stored = |(base, records, length, append_ns)| StoredBatch {
         topic_id,
         partition,

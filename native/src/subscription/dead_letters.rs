@@ -136,6 +136,22 @@ impl Subscription {
         (offset != u64::MAX).then_some(offset)
     }
 
+    fn count_attempted(&self, partition_id: (u64, u16), start: u64, end: u64) -> (u64, u64, u64) {
+        let state = self.lock();
+        let found = state.subscription.progress_in(partition_id).map(|it| it.count_attempted(start..end));
+        let (leased, failed) = found.unwrap_or_default();
+        (leased, failed.least, failed.most)
+    }
+
+    fn promoted_count(&self, partition_id: (u64, u16), start: u64) -> u64 {
+        self.lock().subscription.progress_in(partition_id).map_or(0, |it| it.promoted_count(start))
+    }
+
+    fn kept_from_without(&self, partition_id: (u64, u16), cancelled: u64) -> Option<u64> {
+        let inner = self.engine.get().lock();
+        self.lock().subscription.kept_from_without(&inner.edge.log, partition_id, cancelled)
+    }
+
     fn last_retry_ns(&self, partition_id: (u64, u16), now_ns: i64) -> i64 {
         self.lock().subscription.progress_in(partition_id).map_or(now_ns, |it| it.last_retry_ns(now_ns))
     }

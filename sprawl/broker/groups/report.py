@@ -8,7 +8,7 @@ from typing import Final, Literal
 from msgspec import Struct
 from msgspec.structs import replace
 
-from sprawl.broker.engine import Engine, TopicInfo
+from sprawl.broker.engine import Engine, PartitionInfo, TopicInfo
 from sprawl.broker.pacing import paced
 from sprawl.broker.topics.retention import Retention
 from sprawl.broker.topics.stats import current_topic, partition_keys
@@ -37,7 +37,7 @@ class PartitionBounds(Struct, frozen=True):
     newest_ns: int | None
     retention: Retention
     committed_counts: dict[int, int] | None = None
-    """With transactions, the number of stable offsets that are not hidden, by a group's offset."""
+    """The number of stable messages from a group's offset on, unless every offset has one."""
 
     def has_lost_tail_after(self, offset: int) -> bool:
         """Return True if a restore or a crash has probably skipped offsets after ``offset``."""
@@ -89,12 +89,7 @@ class PartitionReport(Struct, frozen=True):
             return None
         known = bounds[self.topic][self.partition]
         offsets = max(0, known.end - max(known.start, offset))
-        if known.committed_counts is not None:
-            offsets = known.committed_counts.get(offset, offsets)
-        empty = known.end - known.start - known.records
-        if offsets > known.records and empty >= _LOST_TAIL_OFFSETS:
-            offsets %= _LOST_TAIL_OFFSETS
-        return min(offsets, known.records)
+        return min((known.committed_counts or {}).get(offset, offsets), known.records)
 
 
 class GroupReport(Struct, frozen=True, kw_only=True):
@@ -240,10 +235,15 @@ def _partition_bounds(topic: TopicInfo | None) -> list[PartitionBounds]:
             one["records"],
             one["newest_ns"],
             retention,
-            {} if "last_stable_offset" in one else None,
+            None if _is_dense(one) else {},
         )
         for key, one in zip(keys, topic["partitions"], strict=True)
     ]
+
+
+def _is_dense(partition: PartitionInfo) -> bool:
+    offsets = partition["high_offset"] - partition["low_offset"]
+    return offsets == partition["records"] and "last_stable_offset" not in partition
 
 
 async def _count_committed(

@@ -137,9 +137,9 @@ class Partitions:
     async def count_committed(
         self, starts: Iterable[tuple[Key, int]]
     ) -> dict[tuple[Key, int], int]:
-        """Count the committed records from each offset on, in partitions that have transactions.
+        """Estimate the committed messages from each offset on.
 
-        Expired and compacted records count too. A partition without a reachable leader is omitted.
+        A partition without a reachable leader is omitted.
         """
         found: dict[tuple[Key, int], int] = {}
 

@@ -1,9 +1,13 @@
 //! Finds the unsettled records that have failed, so that retention limits can wait for them.
 
 use super::{Attempts, Progress, Status};
+use crate::log::Bounds;
+use std::ops::Range;
 
 /// Parked records that one search visits.
 const PARKED_MAX: usize = 4_096;
+/// Unsettled records that one count visits.
+const COUNTED_MAX: usize = 65_536;
 /// How long a report of exceeded limits is valid. The driver repeats it unless the limits were raised.
 const OVER_LIMIT_VALID_NS: i64 = 3_000_000_000;
 
@@ -51,6 +55,21 @@ impl Progress {
                 .map(|it| it.1.0.offset),
         ];
         firsts.into_iter().flatten().fold(u64::MAX, u64::min)
+    }
+
+    /// Counts the leased records in `offsets`, and the other unsettled ones that have failed.
+    #[must_use]
+    pub fn count_attempted(&self, offsets: Range<u64>) -> (u64, Bounds) {
+        let early = self.keys.early.range(offsets.clone()).map(|(at, it)| (*at, it.status, it.attempts));
+        let mut records = early.chain(self.statuses(offsets));
+        let (mut leased, mut failed) = (0, 0);
+        for (_, status, attempts) in records.by_ref().take(COUNTED_MAX) {
+            let is_leased = matches!(status, Status::InFlight { .. });
+            leased += u64::from(is_leased);
+            failed += u64::from(!is_leased && is_failed(status, attempts));
+        }
+        let unvisited = records.next().map_or(0, |_| self.unsettled_count() + self.parked.len());
+        (leased, Bounds { least: failed, most: failed + unvisited as u64 })
     }
 
     /// Returns `true` if the record at `offset` is unsettled and has failed.

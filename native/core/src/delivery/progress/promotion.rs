@@ -47,6 +47,12 @@ impl Progress {
         !self.promoted.is_empty() && self.promoted.contains(&offset)
     }
 
+    /// Returns an upper bound for the promoted records from offset `from` on.
+    #[must_use]
+    pub fn promoted_count(&self, from: u64) -> u64 {
+        self.promoted.range(from.max(self.kept_from())..).count() as u64
+    }
+
     fn end_retry_delay(&mut self, offset: u64, now_ns: i64) -> bool {
         if let Some((due, _)) = self.parked.get(offset) {
             let is_waiting = Status::of_parked(due).is_waiting_at(now_ns);

@@ -1,11 +1,15 @@
 //! Keeps retention from deleting records that a subscription has not durably settled.
 
+use super::Subscription;
 use super::local_partition::Source;
 use crate::delivery::shard_scope::PartitionId;
 use crate::limits::PULL_PARTITIONS_MAX;
 use crate::log::Log;
 use crate::log::WritePosition;
 use std::collections::{BTreeMap, HashMap};
+
+/// The unsettled records per state that a search for the next needed one visits.
+const SEARCHED_MAX: usize = 1_000;
 
 /// Retention floors that are not yet applied to the log, by topic id and partition.
 ///
@@ -71,5 +75,26 @@ impl RetentionHold {
             source.held = floor;
         }
         true
+    }
+}
+
+impl Subscription {
+    /// Returns the first offset that a partition's progress would need once a pull has passed the cancelled
+    /// records, if the one at `cancelled` were among them.
+    #[must_use]
+    pub fn kept_from_without(&self, log: &Log, partition_id: PartitionId, cancelled: u64) -> Option<u64> {
+        let source = &self.sources[*self.by_partition_id.get(&partition_id)? as usize];
+        let partition = log.partition(source.handle);
+        let mut offset = source.progress.kept_from().max(partition.start_offset());
+        let (settled, _) = source.progress.settled_ranges(offset, SEARCHED_MAX);
+        loop {
+            let after_settled = settled.iter().find(|range| range.contains(&offset)).map(|range| range.end);
+            let next = after_settled.unwrap_or(offset + u64::from(offset == cancelled));
+            let next = source.skip_cancelled(log, partition.hidden_until(next));
+            if next == offset {
+                return Some(offset);
+            }
+            offset = next;
+        }
     }
 }

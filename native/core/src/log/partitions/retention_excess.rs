@@ -3,6 +3,7 @@
 use super::expiry_schedule::Expiring;
 
 /// The amount by which a partition exceeds its retention limits.
+#[derive(Clone, Copy)]
 pub(crate) struct Excess {
     /// Remove batches appended before this time, ns since the Unix epoch.
     pub before_ns: i64,

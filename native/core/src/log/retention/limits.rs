@@ -2,15 +2,90 @@
 
 use super::Retention;
 use super::plan::Plan;
-use crate::log::clock::seconds;
+use crate::log::clock::{LogClock, seconds};
 use crate::log::partitions::retention_excess::Excess;
 use crate::log::replication::Replication;
 use crate::log::storage::Storage;
-use crate::log::topics::config::CleanupPolicy;
+use crate::log::topics::config::{CleanupPolicy, Config};
 
 /// A partition whose byte limit is a minimum always exceeds it by part of a batch. An excess up to
 /// this fraction of the limit is ignored, so that maintenance does not examine it on every run.
 pub(super) const MINIMUM_SLACK_SHARE: u64 = 16;
+
+/// The age, size and count limits of a partition. A limit of 0 is off.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Limits {
+    /// The age limit.
+    pub age_s: u64,
+    /// The size limit.
+    pub bytes_max: u64,
+    /// Whether the size limit keeps at least its size, as in Kafka, instead of at most.
+    pub is_bytes_minimum: bool,
+    /// The count limit.
+    pub count_max: u64,
+}
+
+impl Limits {
+    /// Returns the limits that a topic's settings put into effect.
+    #[inline]
+    pub(super) fn of(config: &Config) -> Self {
+        if config.cleanup_policy == CleanupPolicy::Compact {
+            return Self::default();
+        }
+        Self {
+            age_s: config.retention_age_s,
+            bytes_max: config.retention_bytes,
+            is_bytes_minimum: config.kafka.as_ref().is_some_and(|kafka| kafka.is_retention_minimum),
+            count_max: config.retention_count,
+        }
+    }
+
+    /// Returns `true` if no limit is set.
+    pub(super) fn is_none(self) -> bool {
+        self.age_s == 0 && self.bytes_max == 0 && self.count_max == 0
+    }
+
+    /// Returns the append time before which batches exceed the age limit, if there is one.
+    #[inline]
+    pub(super) fn cutoff_ns(self, now_ns: i64, clock: &LogClock) -> Option<i64> {
+        (self.age_s > 0).then(|| clock.downtime.kept_since(now_ns, seconds(self.age_s)))
+    }
+
+    /// Computes how far a partition exceeds the limits, if its records from `end` on are held.
+    ///
+    /// The count and byte limits exclude records that may have just expired and records that are
+    /// not yet visible. The latter could be truncated, so they must not displace acknowledged
+    /// records. For the same reason, the count limit excludes aborted and unstable records.
+    #[inline]
+    pub(super) fn excess(self, handle: u32, end: u64, now_ns: i64, storage: &Storage) -> Excess {
+        let partition = &storage.partitions[handle];
+        let before_ns = self.cutoff_ns(now_ns, &storage.clock).unwrap_or(i64::MIN);
+        let mut excess = Excess { before_ns, end, ..Excess::default() };
+        if self.bytes_max == 0 && self.count_max == 0 {
+            return excess;
+        }
+        let ending = storage.partitions.expiry.expiring_this_second(
+            handle,
+            partition.cloud.as_ref().map_or(0, |cloud| cloud.number),
+            now_ns,
+        );
+        let over = |have: u64, bound: u64| if bound > 0 { have.saturating_sub(bound) } else { 0 };
+        let bytes = partition.bytes.saturating_sub(partition.hidden_bytes);
+        excess.bytes = over(bytes.saturating_sub(ending.bytes), self.bytes_max);
+        excess.is_bytes_maximum = self.is_bytes_minimum;
+        if excess.is_bytes_maximum && excess.bytes <= self.bytes_max / MINIMUM_SLACK_SHARE {
+            excess.bytes = 0;
+        }
+        let mut records = storage.partitions.visible_records(handle).saturating_sub(ending.records);
+        if self.count_max > 0 && partition.has_transactions() {
+            let last_stable = partition.last_stable_offset();
+            let aborted = storage.partitions.aborted_count(handle, 0..last_stable);
+            records = records.saturating_sub(aborted + (partition.visible - last_stable));
+        }
+        excess.records = over(records, self.count_max);
+        excess
+    }
+}
 
 /// A partition whose oldest data on disk or in the cloud exceeds its retention limits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -123,11 +198,7 @@ impl Retention {
         }
     }
 
-    /// Computes how far a partition exceeds its retention limits.
-    ///
-    /// The count and byte limits exclude records that may have just expired and records that are
-    /// not yet visible. The latter could be truncated, so they must not displace acknowledged
-    /// records. For the same reason, the count limit excludes aborted and unstable records.
+    /// Computes how far a partition exceeds its own limits, up to its first hold.
     pub(super) fn excess_over_limits(
         &self,
         handle: u32,
@@ -149,38 +220,15 @@ impl Retention {
         } else {
             0
         };
-        if end <= partition.retained_start || config.cleanup_policy == CleanupPolicy::Compact {
+        if end <= partition.retained_start {
             return Excess::default();
         }
-        let age = config.retention_age_s;
-        let mut excess = Excess { end, ..Excess::default() };
-        if age > 0 {
-            excess.before_ns = storage.clock.downtime.kept_since(now_ns, seconds(age));
+        let mut limits = Limits::of(config);
+        if storage.partitions.expiry.is_behind(now_ns) {
+            // Expired records still inflate the totals.
+            (limits.bytes_max, limits.count_max) = (0, 0);
         }
-        if (config.retention_bytes > 0 || config.retention_count > 0)
-            && !storage.partitions.expiry.is_behind(now_ns)
-        {
-            let ending = storage.partitions.expiry.expiring_this_second(
-                handle,
-                partition.cloud.as_ref().map_or(0, |cloud| cloud.number),
-                now_ns,
-            );
-            let over = |have: u64, bound: u64| if bound > 0 { have.saturating_sub(bound) } else { 0 };
-            let bytes = partition.bytes.saturating_sub(partition.hidden_bytes);
-            excess.bytes = over(bytes.saturating_sub(ending.bytes), config.retention_bytes);
-            excess.is_bytes_maximum = config.kafka.as_ref().is_some_and(|kafka| kafka.is_retention_minimum);
-            if excess.is_bytes_maximum && excess.bytes <= config.retention_bytes / MINIMUM_SLACK_SHARE {
-                excess.bytes = 0;
-            }
-            let mut records = storage.partitions.visible_records(handle).saturating_sub(ending.records);
-            if config.retention_count > 0 && partition.has_transactions() {
-                let last_stable = partition.last_stable_offset();
-                let aborted = storage.partitions.aborted_count(handle, 0..last_stable);
-                records = records.saturating_sub(aborted + (partition.visible - last_stable));
-            }
-            excess.records = over(records, config.retention_count);
-        }
-        excess
+        limits.excess(handle, end, now_ns, storage)
     }
 
     /// Returns how far a led partition exceeds its limits, or `None` unless this node should

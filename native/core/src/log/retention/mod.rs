@@ -4,10 +4,12 @@
 //! replicated partition's leader instead proposes a start offset (`plan`), and every replica removes
 //! the records once it commits. Start with `limits`.
 //!
-//! `limits` measures the excess, and `acknowledged` applies a start offset from subscriptions.
+//! `limits` measures the excess, `plan` finds the offset that removes it, and `cut` runs both for
+//! previews. `acknowledged` applies a start offset from subscriptions.
 
 mod acknowledged;
 pub(super) mod compaction;
+pub(super) mod cut;
 pub(super) mod holds;
 pub(super) mod limits;
 pub(super) mod plan;
@@ -18,8 +20,8 @@ mod topic_set;
 
 use super::partitions::Partitions;
 use super::partitions::cloud_range::CloudRange;
-use super::partitions::expiry_schedule::Expiring;
 use super::partitions::partition::Tier;
+use super::partitions::retention_excess::Excess;
 use super::partitions::stored_batch::{StoredBatch, TtlIndex};
 use super::replication::Replication;
 use super::replication::start_offsets::StartOffset;
@@ -46,6 +48,13 @@ pub struct Retention {
     overdue_from: (u32, usize),
 }
 
+/// Returns the start offset that removes `excess` from a partition without evicted records.
+#[inline]
+fn start_in_memory(handle: u32, excess: Excess, storage: &Storage) -> u64 {
+    let Storage { partitions, topics, memory, .. } = storage;
+    partitions.plan_in_memory(handle, partitions[handle].retained_start, excess, usize::MAX, topics, memory)
+}
+
 impl Retention {
     /// Removes what a partition no longer retains from memory. The leader of a replicated partition
     /// then proposes the next start offset.
@@ -62,15 +71,8 @@ impl Retention {
         }
         loop {
             let partition = &storage.partitions[handle];
-            let start = storage
-                .partitions
-                .plan_in_memory(
-                    handle,
-                    self.excess(handle, now_ns, storage, replication),
-                    &storage.topics,
-                    &storage.memory,
-                )
-                .max(partition.start_offset());
+            let excess = self.excess(handle, now_ns, storage, replication);
+            let start = start_in_memory(handle, excess, storage).max(partition.start_offset());
             if start == partition.retained_start {
                 break;
             }
@@ -80,7 +82,7 @@ impl Retention {
             }
         }
         if let Some(excess) = self.excess_to_propose(handle, now_ns, storage, replication) {
-            let start = storage.partitions.plan_in_memory(handle, excess, &storage.topics, &storage.memory);
+            let start = start_in_memory(handle, excess, storage);
             replication.propose_start_lazily(handle, start, &storage.topics, &storage.partitions);
         }
     }
@@ -141,26 +143,8 @@ impl Retention {
             storage.partitions.counters.retired_records +=
                 storage.trim_disk(handle, batch, ttls, batch.base, replication);
             let excess = self.excess(handle, storage.clock.now_ns(), storage, replication);
-            let partition = &storage.partitions[handle];
-            let usage =
-                storage.partitions.usage_of(handle, batch, ttls, partition.retained_start, &storage.topics);
-            let is_newest = usage.records >= storage.partitions.visible_records(handle);
-            let live = Expiring { records: usage.records, bytes: usage.bytes };
-            let to = if excess.takes(batch.append_ns, live, is_newest) {
-                batch.end()
-            } else if excess.records > 0 {
-                storage.partitions.stored_offset_after(
-                    handle,
-                    batch,
-                    ttls,
-                    partition.retained_start,
-                    excess.records,
-                    &storage.topics,
-                )
-            } else {
-                partition.retained_start
-            };
-            let to = to.min(excess.end);
+            let plan = Plan::new(storage.partitions[handle].retained_start);
+            let to = plan.after_batch(handle, batch, ttls, excess, storage).offset;
             storage.partitions.counters.retired_records +=
                 storage.trim_disk(handle, batch, ttls, to, replication);
             storage.partitions[handle].on_disk.raise_oldest(batch.append_ns);
@@ -191,9 +175,7 @@ impl Retention {
                 continue;
             };
             let excess = self.excess(handle, storage.clock.now_ns(), storage, replication);
-            let held = storage.partitions.live_from(handle, range, start_offset);
-            let is_newest = held.records >= storage.partitions.visible_records(handle);
-            let to = range.start_after(start_offset, held, &excess, is_newest);
+            let to = Plan::new(start_offset).after_range(handle, range, excess, &storage.partitions).offset;
             storage.partitions.counters.retired_records +=
                 storage.trim_cloud_range(handle, range, to, replication);
             storage.partitions.notify_if_trimmed(handle, start_offset);

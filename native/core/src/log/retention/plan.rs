@@ -1,6 +1,7 @@
 //! Computes the start offset that retention calls for, without removing anything.
 //!
-//! The leader of a replicated partition proposes the result; see [`super::start_offsets`].
+//! The leader of a replicated partition proposes the result, a single node applies it, and `cut`
+//! reports it to previews.
 
 use super::Retention;
 use crate::envelope::ENVELOPE_LEN;
@@ -20,15 +21,91 @@ pub(super) struct Plan {
     /// The local start offset when the walk began. The totals are invalid once it changes.
     pub(super) retained_start: u64,
     /// The proposed start offset.
-    offset: u64,
+    pub(super) offset: u64,
     /// The readable data between the two.
     removed: Expiring,
+    /// The aborted records in `removed`, which a count limit ignores.
+    aborted: u64,
 }
 
 impl Plan {
     /// Creates a plan that removes nothing yet.
     pub(crate) fn new(retained_start: u64) -> Self {
-        Self { retained_start, offset: retained_start, removed: Expiring::default() }
+        Self { retained_start, offset: retained_start, removed: Expiring::default(), aborted: 0 }
+    }
+
+    /// Returns the number of removed records that count towards a count limit.
+    pub(super) fn committed_records(&self) -> u64 {
+        self.removed.records.saturating_sub(self.aborted)
+    }
+
+    /// Returns the part of a partition's excess that the plan leaves.
+    pub(super) fn rest_of(&self, mut excess: Excess) -> Excess {
+        excess.subtract(Expiring { records: self.committed_records(), bytes: self.removed.bytes });
+        excess
+    }
+
+    /// Returns whether no visible record follows the plan and the next `size`.
+    pub(super) fn is_newest(&self, handle: u32, size: Expiring, partitions: &Partitions) -> bool {
+        self.removed.records + size.records >= partitions.visible_records(handle)
+    }
+
+    /// Moves the plan to offset `to`. `size` is that of the whole batch or range, which is exact whenever
+    /// the walk continues.
+    pub(super) fn extended(mut self, handle: u32, to: u64, size: Expiring, partitions: &Partitions) -> Self {
+        if to > self.offset {
+            self.aborted += partitions.aborted_count(handle, self.offset..to);
+            self.offset = to;
+            self.removed.records += size.records;
+            self.removed.bytes += size.bytes;
+        }
+        self
+    }
+
+    /// Extends the plan over the part of the next disk batch that `rest` takes.
+    pub(super) fn after_batch(
+        self,
+        handle: u32,
+        batch: &StoredBatch,
+        ttls: &TtlIndex,
+        mut rest: Excess,
+        storage: &Storage,
+    ) -> Self {
+        let (partitions, topics, from) = (&storage.partitions, &storage.topics, self.offset.max(batch.base));
+        if rest.is_none() || batch.end() <= self.offset {
+            return self;
+        }
+        // Records that are missing from the index count toward the excess, so they go first.
+        let unlisted = (from - self.offset).saturating_sub(partitions.expiry.unreadable_count(handle));
+        rest.subtract(Expiring { records: unlisted, bytes: 0 });
+        let usage = partitions.usage_of(handle, batch, ttls, from, topics);
+        let size = Expiring { records: unlisted + usage.records, bytes: usage.bytes };
+        let records = usage.records.saturating_sub(partitions.aborted_count(handle, from..batch.end()));
+        let is_newest = self.is_newest(handle, size, partitions);
+        let to = if rest.takes(batch.append_ns, Expiring { records, ..size }, is_newest) {
+            batch.end()
+        } else if rest.records > 0 {
+            partitions.stored_offset_after(handle, batch, ttls, from, rest.records, topics)
+        } else {
+            from
+        };
+        self.extended(handle, to.min(rest.end), size, partitions)
+    }
+
+    /// Extends the plan over the part of the next cloud range that `rest` takes.
+    pub(super) fn after_range(
+        self,
+        handle: u32,
+        range: &CloudRange,
+        rest: Excess,
+        partitions: &Partitions,
+    ) -> Self {
+        if range.end <= self.offset {
+            return self;
+        }
+        let size = partitions.live_from(handle, range, self.offset);
+        let to = range.start_after(self.offset, size, &rest, self.is_newest(handle, size, partitions));
+        self.extended(handle, to.min(partitions[handle].cloud_end()), size, partitions)
     }
 }
 
@@ -48,7 +125,7 @@ impl Retention {
         replication: &mut Replication,
     ) -> bool {
         batches.iter().all(|batch| {
-            let Some((mut plan, mut excess)) = self.resume_plan(handle, storage, replication) else {
+            let Some((plan, rest)) = self.resume_plan(handle, storage, replication) else {
                 return false;
             };
             if batch.end() <= plan.offset {
@@ -61,32 +138,8 @@ impl Retention {
             if plan.offset == plan.retained_start {
                 partition.on_disk.raise_oldest(batch.append_ns);
             }
-            if excess.is_none() {
-                return false;
-            }
-            // Records that are missing from the index count toward the excess, so they go first.
-            let from = plan.offset.max(batch.base);
-            let unlisted =
-                (from - plan.offset).saturating_sub(storage.partitions.expiry.unreadable_count(handle));
-            excess.subtract(Expiring { records: unlisted, bytes: 0 });
-            plan.removed.records += unlisted;
-            let usage = storage.partitions.usage_of(handle, batch, ttls, from, &storage.topics);
-            let is_newest =
-                plan.removed.records + usage.records >= storage.partitions.visible_records(handle);
-            let removed = Expiring { records: usage.records, bytes: usage.bytes };
-            let to = if excess.takes(batch.append_ns, removed, is_newest) {
-                batch.end()
-            } else {
-                storage.partitions.stored_offset_after(
-                    handle,
-                    batch,
-                    ttls,
-                    from,
-                    excess.records,
-                    &storage.topics,
-                )
-            };
-            self.extend_plan(handle, plan, to.min(excess.end), removed, storage, replication) >= batch.end()
+            let plan = plan.after_batch(handle, batch, ttls, rest, storage);
+            self.propose(handle, plan, storage, replication) >= batch.end()
         })
     }
 
@@ -100,7 +153,7 @@ impl Retention {
         replication: &mut Replication,
     ) -> bool {
         ranges.iter().all(|range| {
-            let Some((plan, excess)) = self.resume_plan(handle, storage, replication) else { return false };
+            let Some((plan, rest)) = self.resume_plan(handle, storage, replication) else { return false };
             if range.end <= plan.offset {
                 return true;
             }
@@ -109,10 +162,8 @@ impl Retention {
                 cloud.held.raise_oldest(range.oldest_ns);
             }
             let cloud_end = cloud.end;
-            let held = storage.partitions.live_from(handle, range, plan.offset);
-            let is_newest = plan.removed.records + held.records >= storage.partitions.visible_records(handle);
-            let to = range.start_after(plan.offset, held, &excess, is_newest).min(cloud_end);
-            (range.end..cloud_end).contains(&self.extend_plan(handle, plan, to, held, storage, replication))
+            let plan = plan.after_range(handle, range, rest, &storage.partitions);
+            (range.end..cloud_end).contains(&self.propose(handle, plan, storage, replication))
         })
     }
 
@@ -124,47 +175,47 @@ impl Retention {
         replication: &Replication,
     ) -> Option<(Plan, Excess)> {
         let plan = *self.plans.get(&handle)?;
-        let mut excess = self.excess_over_limits(handle, storage.clock.now_ns(), storage, replication);
-        excess.subtract(plan.removed);
+        let excess = self.excess_over_limits(handle, storage.clock.now_ns(), storage, replication);
         (plan.retained_start == storage.partitions[handle].retained_start
             && replication.decides_start(handle, &storage.partitions))
-        .then_some((plan, excess))
+        .then_some((plan, plan.rest_of(excess)))
     }
 
-    /// Proposes the start offset `to` and returns the plan's new offset. `removed` is the size of
-    /// the whole batch or range, which is exact whenever the walk continues.
-    fn extend_plan(
+    /// Proposes the offset of a plan if it has advanced, and returns that offset.
+    fn propose(
         &mut self,
         handle: u32,
-        mut plan: Plan,
-        to: u64,
-        removed: Expiring,
+        plan: Plan,
         storage: &mut Storage,
         replication: &mut Replication,
     ) -> u64 {
-        if to > plan.offset {
-            plan.offset = to;
-            plan.removed.records += removed.records;
-            plan.removed.bytes += removed.bytes;
-            self.plans.insert(handle, plan);
-            replication.propose_start(handle, to, &storage.topics, &storage.partitions, &mut storage.disk);
+        if self.plans.insert(handle, plan).is_some_and(|previous| previous.offset < plan.offset) {
+            replication.propose_start(
+                handle,
+                plan.offset,
+                &storage.topics,
+                &storage.partitions,
+                &mut storage.disk,
+            );
         }
         plan.offset
     }
 }
 
 impl Partitions {
-    /// Returns the start offset that removes `excess` from a partition without evicted records.
+    /// Returns the start offset that removes `excess` from the first `count_max` in-memory batches of a
+    /// partition that has no evicted records from offset `from` on.
     pub(super) fn plan_in_memory(
         &self,
         handle: u32,
+        from: u64,
         mut excess: Excess,
+        count_max: usize,
         topics: &Topics,
         memory: &MemoryTier,
     ) -> u64 {
-        let partition = &self[handle];
-        let mut start = partition.retained_start;
-        for (at, entry) in (0..).map_while(|at| Some((at, partition.index.get(at)?))) {
+        let (partition, mut start) = (&self[handle], from);
+        for (at, entry) in (0..count_max).map_while(|at| Some((at, partition.index.get(at)?))) {
             if excess.is_none() || start >= excess.end {
                 break;
             }
@@ -173,16 +224,18 @@ impl Partitions {
             let live = self
                 .unexpired(handle, &envelope, &bytes[ENVELOPE_LEN..total], &(start..u64::MAX), topics)
                 .live;
-            let live = Expiring { records: live, bytes: total as u64 };
+            let end = entry.base + u64::from(envelope.records_count);
+            let is_aborted = envelope.is_transactional() && partition.is_aborted(end - 1);
+            let live = Expiring { records: if is_aborted { 0 } else { live }, bytes: total as u64 };
             if !excess.takes(envelope.append_ns, live, is_newest) {
                 if excess.records > 0 {
                     start = self.offset_after(handle, entry, start, excess.records, topics, memory);
                 }
                 break;
             }
-            start = entry.base + u64::from(envelope.records_count);
+            start = end;
             excess.subtract(live);
         }
-        start.min(excess.end).max(partition.retained_start)
+        start.min(excess.end).max(from)
     }
 }

@@ -1,8 +1,8 @@
 //! Retention by record time. `sprawl/broker/timestamps/retention.py` finds the offsets.
 
-use crate::log::Log;
 use crate::log::clock::{millis, seconds};
-use crate::log::topics::config::CleanupPolicy;
+use crate::log::topics::config::Config;
+use crate::log::{Limits, Log};
 
 /// The timestamps below which a partition's records exceed its age limit.
 pub struct TimestampCutoff {
@@ -30,24 +30,28 @@ impl Log {
     /// Returns `None` unless a partition expires by record time, and has records that this node may remove.
     #[must_use]
     pub fn timestamp_cutoff(&self, handle: u32) -> Option<TimestampCutoff> {
-        let (partition, clock) = (self.partition(handle), &self.storage.clock);
+        let partition = self.partition(handle);
         let topic = self.topics().get(partition.topic);
-        let config = topic.config.as_deref().filter(|_| topic.deleted_ns == 0)?;
-        // A mirror follows the start offset of its source, which may keep records for longer.
-        if !self.uses_record_time(partition.topic)
-            || topic.active_mirror().is_some()
-            || config.is_in_promotion_grace(clock.now_ns())
-            || config.retention_age_s == 0
-            || config.cleanup_policy == CleanupPolicy::Compact
-            || partition.start_offset() >= self.removable_end(handle).min(self.first_held(handle))
-        {
+        let config = topic.config.as_deref().filter(|it| it.uses_record_time && topic.deleted_ns == 0)?;
+        if partition.start_offset() >= self.removable_end(handle).min(self.first_held(handle)) {
             return None;
         }
-        let age_ns = seconds(config.retention_age_s);
-        let plain_ns = clock.now_ns().saturating_sub(age_ns);
-        let cutoff_ns = clock
-            .downtime
-            .kept_since(clock.now_ns(), age_ns)
+        self.timestamp_cutoff_at(handle, Limits::of(config).age_s, self.now_ns())
+    }
+
+    /// Returns the cutoff of an age limit by record time, or `None` if it would not apply to the partition.
+    #[must_use]
+    pub fn timestamp_cutoff_at(&self, handle: u32, age_s: u64, now_ns: i64) -> Option<TimestampCutoff> {
+        let (topic, clock) = (self.topics().get(self.partition(handle).topic), &self.storage.clock);
+        let config = Config { retention_age_s: age_s, ..topic.config() };
+        // A mirror follows the start offset of its source, which may keep records for longer.
+        if topic.active_mirror().is_some() || config.is_in_promotion_grace(now_ns) {
+            return None;
+        }
+        let age_ns = seconds(age_s);
+        let plain_ns = now_ns.saturating_sub(age_ns);
+        let cutoff_ns = Limits { age_s, ..Limits::default() }
+            .cutoff_ns(now_ns, clock)?
             .min(plain_ns.saturating_sub(clock.ahead_of_wall_ns));
         let downtime_ns = clock.downtime.spans().iter().map(|(start_ns, end_ns)| end_ns - start_ns).sum();
         Some(TimestampCutoff {

@@ -3,7 +3,7 @@
 //! A partition can have a marker every 100 ms for years. Recent runs of hidden offsets are listed
 //! exactly. Older ones are merged into spans that keep only their number.
 
-use crate::log::LOST_TAIL_OFFSETS;
+use crate::log::{Bounds, LOST_TAIL_OFFSETS};
 use std::ops::Range;
 
 /// When a partition has more spans, the older half is merged in pairs.
@@ -154,6 +154,19 @@ impl HiddenOffsets {
     pub fn count(&self, offsets: Range<u64>) -> u64 {
         let within =
             |span: &Span| span.count_below(offsets.end).saturating_sub(span.count_below(offsets.start));
+        self.overlapping(&offsets).iter().map(within).sum()
+    }
+
+    /// Returns the bounds of [`HiddenOffsets::count`].
+    pub fn bounds(&self, offsets: Range<u64>) -> Bounds {
+        let within = |span: &Span| {
+            let width = span.end.min(offsets.end).saturating_sub(span.start.max(offsets.start));
+            if span.is_skip() {
+                return Bounds::exactly(width);
+            }
+            let outside = span.end - span.start - width;
+            Bounds { least: span.count.saturating_sub(outside), most: span.count.min(width) }
+        };
         self.overlapping(&offsets).iter().map(within).sum()
     }
 

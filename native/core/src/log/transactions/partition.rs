@@ -7,6 +7,7 @@ use super::aborted::AbortedRanges;
 use super::state::{ProducerState, TransactionState};
 use crate::disk::TransactionEntry;
 use crate::envelope::Envelope;
+use crate::log::Bounds;
 use crate::log::clock::millis;
 use crate::log::partitions::partition::Partition;
 use hashbrown::HashMap;
@@ -206,6 +207,11 @@ impl Partition {
     #[must_use]
     pub fn hidden_count(&self, offsets: Range<u64>) -> u64 {
         self.transactions.as_ref().map_or(0, |it| it.committed.hidden.count(offsets))
+    }
+
+    /// Returns the bounds of [`Partition::hidden_count`].
+    pub(crate) fn hidden_bounds(&self, offsets: Range<u64>) -> Bounds {
+        self.transactions.as_ref().map_or_else(Bounds::default, |it| it.committed.hidden.bounds(offsets))
     }
 
     /// Returns whether [`Partition::hidden_count`] is exact for all ranges from `offset` on.

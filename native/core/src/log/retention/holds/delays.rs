@@ -8,11 +8,10 @@
 //! A second list of steps holds the records that have failed, until their retry or their dead letter.
 
 use crate::batch;
-use crate::log::Log;
 use crate::log::clock::{LogClock, seconds};
-use crate::log::topics::config::CleanupPolicy;
 use crate::log::topics::internal::{IN_SLOT, key_in_slot};
 use crate::log::topics::record_kinds::DELAY_HOLD;
+use crate::log::{Limits, Log};
 use std::collections::BTreeMap;
 use std::ops::{Bound, Range};
 
@@ -258,7 +257,8 @@ impl Log {
     }
 
     /// Returns a lower bound for the pending delayed records from offset `from` on, or [`u64::MAX`].
-    pub(crate) fn first_delay_from(&self, handle: u32, from: u64) -> u64 {
+    #[must_use]
+    pub fn first_delay_from(&self, handle: u32, from: u64) -> u64 {
         let holds = self.retention.delays.by_partition.get(&self.hold_key(handle));
         let (epoch, _) = self.epoch_and_end(handle);
         let is_past_all = holds
@@ -319,10 +319,7 @@ impl Log {
     /// Returns whether this node decides what a partition's age, size or count limit removes.
     pub(super) fn applies_limits(&self, handle: u32) -> bool {
         let topic = self.storage.topics.get(self.storage.partitions[handle].topic);
-        let has_limit = topic.config.as_deref().is_some_and(|it| {
-            it.cleanup_policy != CleanupPolicy::Compact
-                && (it.retention_age_s > 0 || it.retention_bytes > 0 || it.retention_count > 0)
-        });
+        let has_limit = topic.config.as_deref().is_some_and(|config| !Limits::of(config).is_none());
         has_limit && topic.deleted_ns == 0 && self.removable_end(handle) > 0
     }
 

@@ -3,8 +3,7 @@
 //! `sprawl/broker/claims/excess.py` finds the offsets for the age and size limits from the batch sizes, and
 //! the offset jumps that the count limit must ignore.
 
-use crate::log::Log;
-use crate::log::clock::seconds;
+use crate::log::{Limits, Log};
 
 /// The limits of a led partition.
 #[derive(Clone, Copy, Debug)]
@@ -24,40 +23,13 @@ impl Log {
     #[must_use]
     pub fn partition_limits(&self, handle: u32) -> Option<PartitionLimits> {
         let (topic, clock) = (self.topics().get(self.partition(handle).topic), &self.storage.clock);
-        let config = topic.config.as_deref().filter(|_| self.applies_limits(handle))?;
-        let age_s = config.retention_age_s;
+        let limits = Limits::of(topic.config.as_deref().filter(|_| self.applies_limits(handle))?);
         Some(PartitionLimits {
-            count_max: config.retention_count,
-            bytes_max: config.retention_bytes,
-            cutoff_ns: if age_s > 0 { clock.downtime.kept_since(clock.now_ns(), seconds(age_s)) } else { 0 },
+            count_max: limits.count_max,
+            bytes_max: limits.bytes_max,
+            cutoff_ns: limits.cutoff_ns(clock.now_ns(), clock).unwrap_or(0),
             end: self.removable_end(handle),
         })
-    }
-
-    /// Returns the highest offset from which a partition has `count` records, or 0 if it has fewer.
-    /// `jumps` are disjoint ranges without records, such as those that a recovery has skipped.
-    #[must_use]
-    pub fn offset_of_newest(&self, handle: u32, count: u64, jumps: &[(u64, u64)]) -> u64 {
-        if self.storage.partitions.readable(handle) <= count {
-            return 0;
-        }
-        let partition = self.partition(handle);
-        let end = partition.last_stable_offset();
-        // Markers and aborted records do not count either.
-        let unhidden_count = |from: u64, to: u64| {
-            let from = from.min(to);
-            (to - from).saturating_sub(partition.hidden_count(from..to))
-        };
-        let has_enough = |from: u64| {
-            let jumped = jumps.iter().map(|&(first, to)| unhidden_count(first.max(from), to.min(end)));
-            unhidden_count(from, end).saturating_sub(jumped.sum::<u64>()) >= count
-        };
-        let (mut low, mut high) = (0, end);
-        while low < high {
-            let middle = high - (high - low) / 2;
-            (low, high) = if has_enough(middle) { (middle, high) } else { (low, middle - 1) };
-        }
-        low
     }
 
     /// Returns the end offset, size and append time of up to `count_max` committed batches that end after
