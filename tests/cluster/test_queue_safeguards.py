@@ -24,6 +24,7 @@ from tests.support.programs.terminal import sprawlctl_on_terminal
 
 DAY_S = 86_400
 TENANT = {"headers": {"tenant": "7"}}
+HELD = "no delay or retry or transaction holds them"
 
 pytestmark = pytest.mark.medium
 
@@ -67,10 +68,9 @@ def preview(node, topic, **changes):
 def test_retention_waits_for_a_pending_delay(node):
     make_queue(node, "awaited", {"partitions": 1})
     add(node, "awaited", 10, delay_s=14 * DAY_S)
-    assert not preview(node, "awaited", retention={"age_s": DAY_S, "count": 100})
-    assert "(backlog 10) if they are still unread when the pending delays" in preview(
-        node, "awaited", retention={"count": 4}
-    )
+    assert not preview(node, "awaited", retention={"count": 100})
+    for limit in ({"count": 4}, {"age_s": DAY_S}):
+        assert preview(node, "awaited", retention=limit).endswith(HELD)
 
 
 def test_header_names_match_in_any_case_and_values_exactly(node):
@@ -126,12 +126,12 @@ def test_filter_results_survive_a_crash_and_count_once(nodes):
 
 
 @pytest.mark.parametrize("attempts", [0, 3])
-def test_a_retry_that_limits_wait_for_causes_no_warning(node, attempts):
+def test_a_preview_says_that_limits_wait_for_a_retry(node, attempts):
     topic = f"attempts-{attempts}"
     queue = make_queue(node, topic, max_attempts=attempts)
     add(node, topic, 1)
     queue.respond("nack", queue.take(1), delay_s=14 * DAY_S)
-    assert not preview(node, topic, retention={"age_s": DAY_S})
+    assert preview(node, topic, retention={"age_s": DAY_S}).endswith(HELD)
 
 
 def test_sprawlctl_asks_before_a_filter_discards_the_backlog(node):
@@ -146,17 +146,19 @@ def test_sprawlctl_asks_before_a_filter_discards_the_backlog(node):
         assert queue.stat("config")["filter"] == expected
 
 
-def test_every_limit_warns_only_while_it_threatens_a_backlog(node):
+def test_every_limit_names_a_subscription_only_while_it_threatens_its_backlog(node):
     queue = make_queue(node, "limits", {"partitions": 1}, **{"from": "latest"})
-    add(node, "limits", 20)
+    for _ in range(2):
+        publish_lines(node, "limits", [{"payload": "job"}] * 10)
     limits = [{"retention": {name: 5}} for name in ("age_s", "count", "bytes")]
     changes = [*limits, {"cleanup_policy": "compact"}, {"compaction": True}]
     for change in changes:
-        assert "(backlog 20)" in preview(node, "limits", **change)
-    assert not preview(node, "limits", retention={"age_s": DAY_S, "count": 20, "bytes": 10**6})
-    assert "start position" in preview(node, "limits", retention={"acknowledged": True})
+        assert f"of subscription {queue.name}" in preview(node, "limits", **change)
+    assert not preview(node, "limits", retention={"count": 20, "bytes": 10**6})
+    assert not preview(node, "limits", retention={"acknowledged": True})
     queue.respond("ack", queue.take(20))
-    assert not any(preview(node, "limits", **change) for change in changes)
+    assert not any("unread" in preview(node, "limits", **change) for change in changes)
+    assert "deletes up to 20 stored" in preview(node, "limits", retention={"acknowledged": True})
 
 
 @pytest.mark.parametrize(
@@ -214,7 +216,7 @@ def test_a_retry_beyond_the_retention_is_held(node):
 @pytest.mark.parametrize(
     ("change", "warning"),
     [
-        ({"hold_retention": False}, "retention count of 5 messages deletes 15"),
+        ({"hold_retention": False}, "retention count of 5 messages then deletes up to 15"),
         ({"filter": TENANT}, "filter skips up to 20 unread"),
         ({"on_full": "drop_oldest", "max_in_flight": 3, "order": "none"}, "drops up to 17"),
         ({"idle_expiry_s": 600}, "idle_expiry_s"),

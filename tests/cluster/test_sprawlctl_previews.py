@@ -106,7 +106,7 @@ def test_a_count_limit_names_the_kafka_group_that_loses_records(operator, on_ter
         consumer.commit(offsets=[TopicPartition(topic, 0, 10)], asynchronous=False)
     operator.check(
         ("topic", "edit", topic, "--retention-count", "5"),
-        f"count of 5 messages deletes 85 unread messages of consumer group {group} (backlog 90)",
+        f"count of 5 messages deletes 85 unread messages of consumer group {group}",
         lambda: operator.api("GET", f"topics/{topic}")["messages"] == 5,
         on_terminal=on_terminal,
     )
@@ -164,7 +164,7 @@ def test_there_is_no_question_without_effects_or_with_yes(operator):
     operator.add_jobs("quiet", 3)
     for command in (
         ("subscription", "create", "quiet", "quiet", "--from", "earliest"),
-        ("topic", "edit", "quiet", "--retention-age", "7d"),
+        ("topic", "edit", "quiet", "--retention-count", "100"),
         ("subscription", "seek", "quiet", "latest", "--yes"),
     ):
         with operator.on_terminal(*command) as terminal:

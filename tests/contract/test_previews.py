@@ -336,19 +336,23 @@ def test_counts_follow_acknowledgements_filters_and_holds(world):
         f"the purge removes 2 unread messages of subscription {name}",
     ]
     assert preview("POST", f"subscriptions/{name}:seek", **{"from": "earliest"}) == [
-        f"the seek delivers up to 2 earlier messages to subscription {name} again"
+        f"the seek delivers up to 2 earlier messages to subscription {name} again",
+        f"the seek ends 3 leases of subscription {name} and their acks become stale",
+        f"the seek delivers 3 leased messages to subscription {name} again as attempt 1",
     ]
     assert preview("PUT", f"topics/{name}", retention={"age_s": 7})[0].startswith(
         "the retention age of 7s deletes 3 unread messages"
     )
-    assert (
-        "size of 10 bytes deletes about 3"
-        in preview("PUT", f"topics/{name}", retention={"bytes": 10})[0]
-    )
+    assert preview("PUT", f"topics/{name}", retention={"bytes": 10}) == [
+        f"the retention size of 10 bytes deletes 4 stored messages of topic {name} now",
+        f"the retention size of 10 bytes deletes 2 unread messages of subscription {name} now",
+    ]
     (expiry,) = preview("PATCH", f"subscriptions/{name}", idle_expiry_s=5)
     assert expiry.endswith("after 5s without a consumer even though it has 3 unread messages")
     world.ok("PATCH", "subscriptions/NAME", hold_retention=True)
-    assert preview("PUT", f"topics/{name}", retention={"count": 1}) == []
+    assert preview("PUT", f"topics/{name}", retention={"count": 1}) == [
+        f"the retention count of 1 message deletes 1 stored message of topic {name} now"
+    ]
     beyond = world.post(f"subscriptions/{name}:seek?dry_run=true", json={"from": "offset:99"})
     assert beyond.json()["code"] == "offset_out_of_range"
 

@@ -20,6 +20,7 @@ from sprawl.broker.operations.requests.groups import FindOffsetLookups
 from sprawl.broker.operations.requests.idempotency_keys import CheckCancelled
 from sprawl.broker.operations.requests.messages import FindAppendTimes, FindOffsets, PutReply
 from sprawl.broker.operations.requests.mirrors import RememberPromotion
+from sprawl.broker.operations.requests.previews import Move, PartitionChange, PreviewChanges
 from sprawl.broker.operations.requests.topics import ExchangeStoredBytes, ReservePartitions
 from sprawl.broker.operations.requests.users import (
     GetUsersVersion,
@@ -247,6 +248,14 @@ def _operations() -> dict[str, Mapping[str, bytes]]:
         ExchangeStoredBytes("node-b", {"shop": 1 << 40}),
         FindAppendTimes([(TopicPartition(77, 1, 9), 5)]),
         FindOffsets([(TopicPartition(77, 1, 9), 1_700_000_000_000)]),
+        PreviewChanges(
+            [
+                PartitionChange(
+                    TopicPartition(77, 1, 9), (Move("subscription", "billing", "seek", 5),)
+                )
+            ],
+            {"retention": {"count": 10}},
+        ),
         FindOffsetLookups(TopicPartition(77, 1, 9), [("billing", "10.0.0.9")]),
         ReservePartitions("orders", 12),
         RememberPromotion("orders", "east", "t1", "shop"),

@@ -99,12 +99,12 @@ class Excess:
 
     def __init__(self, engine: Engine) -> None:
         self._engine: Final = engine
-        self._lookups: LogLookups | None = None
+        self.lookups: LogLookups | None = None
         self._by_partition: Final[dict[Partition, BatchBoundaries]] = {}
 
     def use_disk(self, lookups: LogLookups) -> None:
         """Set the source of the batches that were evicted from memory."""
-        self._lookups = lookups
+        self.lookups = lookups
 
     async def find_end(self, partition: Partition, start: int) -> int:
         """Return an offset below which a led partition exceeds its limits. Raises LogDamaged.
@@ -142,9 +142,9 @@ class Excess:
 
     async def _read(self, partition: Partition, offset: int) -> list[BatchSize]:
         batches = self._engine.batch_sizes(partition, offset, _STEP_BATCHES)
-        if batches is None and self._lookups is not None:
+        if batches is None and self.lookups is not None:
             memory_start = self._memory_start(partition, offset)
-            sealed = await self._lookups.batch_sizes(*partition, offset, _STEP_BATCHES)
+            sealed = await self.lookups.batch_sizes(*partition, offset, _STEP_BATCHES)
             # Skipped offsets can lie between the last sealed batch and the first one in memory.
             return sealed or ([(memory_start, 0, 0)] if memory_start > offset else [])
         await asyncio.sleep(0)

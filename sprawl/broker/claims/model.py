@@ -24,7 +24,7 @@ class Claim(Struct, frozen=True, array_like=True):
     - ``release_start``: the offset from which a subscription's acknowledgements can cause a removal.
       None for a claim that can only delay one.
     - ``holds_retention``: whether it also suspends the topic's age, size and count limits.
-    - ``is_bound``: whether ``count`` may include messages that a subscription has settled.
+    - ``is_bound``: whether ``count`` may be too high.
     """
 
     kind: Literal["subscription", "group", "delay", "failure", "transaction", "unmatched"]
@@ -79,6 +79,14 @@ class PartitionClaims(Struct, frozen=True, array_like=True):
     def removable_end(self) -> int:
         """The log start offset that acknowledged retention calls for."""
         return max(self.start, min(self.settled_end, self.needed_from("group", "unmatched")))
+
+    def held_from(self, *, includes_temporary: bool) -> int:
+        """Return the first offset that the age, size and count limits must keep, or else ``end``.
+
+        The holds of delays, failures and transactions are temporary.
+        """
+        holds = (one for one in self.claims if includes_temporary or one.kind == "subscription")
+        return min([self.end, *(one.offset or 0 for one in holds if one.holds_retention)])
 
     def needed_from(self, *kinds: str) -> int:
         """Return the first offset that a claim of these kinds may need, or else ``end``."""

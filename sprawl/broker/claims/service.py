@@ -13,6 +13,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from sprawl._native import Subscription, slot_of
+from sprawl.broker.claims.counts import Backlog, Messages
 from sprawl.broker.claims.excess import Excess
 from sprawl.broker.claims.groups import GroupOffsets, slowest_groups
 from sprawl.broker.claims.model import (
@@ -26,6 +27,7 @@ from sprawl.broker.claims.release import may_hold_failures, releases_messages
 from sprawl.broker.disk_waits import DiskWaits
 from sprawl.broker.engine import Engine
 from sprawl.broker.messages.lookup import topic_name
+from sprawl.broker.operations.requests.previews import Move
 from sprawl.broker.pacing import paced
 from sprawl.broker.topics.subscribers import subscribers_by_id
 from sprawl.delivery.groups.offsets import Groups
@@ -36,16 +38,16 @@ from sprawl.delivery.state.records import Partition
 from sprawl.delivery.subscriptions.consumer import not_leader_error
 from sprawl.delivery.subscriptions.live import LiveSubscription
 from sprawl.delivery.subscriptions.manager import Subscriptions
-from sprawl.errors import SprawlError
+from sprawl.errors import SprawlError, Unavailable
 from sprawl.limits import SHARD_LEADER_WAIT_S
 from sprawl.model import ALL_SLOTS, Slots, slots_of
 from sprawl.security.authenticator import RuleAuthenticator
 
-# Groups per partition and coordinator that ``of_topic`` lists.
-_LISTED_GROUPS_MAX: Final = 100
-# Unsettled messages per state that ``of_topic`` visits in a partition. The rest are estimated.
+LISTED_GROUPS_MAX: Final = 100
+"""The groups per partition and coordinator that a report lists."""
+# The unmatched ranges that ``of_topic`` counts in a partition.
 _COUNTED_MESSAGES_MAX: Final = 1_000
-# ``of_topic`` waits this many times, for this long, until subscriptions have loaded their progress.
+# A report waits this many times, for this long, until subscriptions have loaded their progress.
 _LOAD_POLLS_MAX: Final = 10
 _LOAD_POLL_S: Final = 0.05
 
@@ -69,45 +71,77 @@ class Claims:
         self._rules: Final = rules
         delivery.scheduler.failure_holds = self
 
-    def local(self, partition: Partition) -> PartitionClaims:
-        """Return all claims on a led partition except those of groups."""
+    def local(self, partition: Partition, moves: Sequence[Move] = ()) -> PartitionClaims:
+        """Return all claims on a led partition except those of groups, as they are after ``moves``."""
         topic = topic_name(self._engine, partition[0])
         if topic is None or (bounds := self._engine.partition_bounds(partition)) is None:
             return PartitionClaims(partition, 0, 0, [])
         (start, stable_offset, end), table, claims = bounds, self._delivery.table, []
-        workers = []
+        workers, moved = [], {one.name: one for one in moves if one.kind == "subscription"}
         for number, one in subscribers_by_id(self._delivery, topic).items():
-            live, release_start = table.find(number), None
+            live, release_start, move = table.find(number), None, moved.get(one.name)
+            if move is not None and move.action == "leave":
+                continue
             if live is None or (offset := live.native.kept_from(partition)) is None:
                 table.request_shard(number)
                 offset = None
             elif self.releases(one, topic):
                 release_start = live.native.start_position(partition)
                 workers.append(live.native)
-            holds = one.config.hold_retention
-            claims.append(Claim("subscription", one.name, offset, 0, release_start, holds))
+            claim = Claim(
+                "subscription", one.name, offset, 0, release_start, one.config.hold_retention
+            )
+            claims.append(
+                claim if move is None or live is None else _moved(claim, move, live, partition)
+            )
         if stable_offset < end:
             claims.append(Claim("transaction", "", stable_offset, holds_retention=True))
         found = PartitionClaims(partition, start, end, claims)
         if (offset := _first_unmatched(found, workers)) is not None:
             claims.append(Claim("unmatched", "", offset))
-        held = self._engine.delay_hold(partition)
-        if held is not None and (offset := max(held, found.settled_end)) < end:
-            claims.append(Claim("delay", "", offset, holds_retention=True))
-        held = self._engine.failure_hold(partition)
-        if held is not None and (offset := self._first_failure(partition, topic)) is not None:
+        held = self._engine.first_delay_from(partition, found.settled_end)
+        if held is not None and held < end:
+            claims.append(Claim("delay", "", held, holds_retention=True))
+        if (held := self._engine.failure_hold(partition)) is not None and (
+            offset := self._first_failure(partition, topic, moved)
+        ) is not None:
             claims.append(Claim("failure", "", max(held, offset), holds_retention=True))
         return found
 
-    def _first_failure(self, partition: Partition, topic: str) -> int | None:
+    async def load(self, partitions: Iterable[Partition]) -> None:
+        """Wait briefly until the subscriptions of led partitions have loaded their progress."""
+        pending = list(partitions)
+        for _ in range(_LOAD_POLLS_MAX):
+            pending = [
+                one
+                async for one in paced(pending)
+                if any(claim.offset is None for claim in self.local(one).claims)
+            ]
+            if not pending:
+                return
+            await asyncio.sleep(_LOAD_POLL_S)
+
+    async def load_subscription(self, number: int, partition: Partition) -> LiveSubscription:
+        """Return a subscription with its progress in a led partition. Raises Unavailable."""
+        for _ in range(_LOAD_POLLS_MAX):
+            if (live := self._delivery.table.find(number)) and live.native.serves(partition):
+                return live
+            self._delivery.table.request_shard(number)
+            await asyncio.sleep(_LOAD_POLL_S)
+        raise Unavailable("the subscription's progress is not loaded yet", retry_after_s=1)
+
+    def _first_failure(
+        self, partition: Partition, topic: str, moved: Mapping[str, Move]
+    ) -> int | None:
         """Return a lower bound for the messages that limits must keep for a retry or a dead letter."""
         offsets = []
         # Rights decide only whether a hold is stored. A later change of them must not release it.
-        for number in subscribers_by_id(self._delivery, topic):
+        for number, one in subscribers_by_id(self._delivery, topic).items():
             live = self._delivery.table.find(number)
             if live is None or not live.native.serves(partition):
                 return 0
-            if (offset := live.native.first_failure(partition)) is not None:
+            offset = live.native.first_failure(partition)
+            if offset is not None and not _may_end_failure(moved.get(one.name), offset):
                 offsets.append(offset)
         return min(offsets, default=None)
 
@@ -150,10 +184,9 @@ class Claims:
 
         This affects only subscriptions without ``max_attempts``, whose holds would never end.
         """
-        held = (one for one in found.claims if one.kind == "subscription" and one.holds_retention)
-        end = min([end, *(one.offset or 0 for one in held)])
+        end = min(end, found.held_from(includes_temporary=False))
         topic = topic_name(self._engine, found.partition[0])
-        for live in filter(None, self._loaded_subscriptions(found.partition).values()):
+        for live in filter(None, self.loaded_subscriptions(found.partition).values()):
             if topic and not live.config.max_attempts and self.holds_failures(live, topic):
                 live.native.set_over_limit(found.partition, end, live.now_ns())
 
@@ -214,7 +247,7 @@ class Claims:
         self, partition: Partition, first: int, end: int, count_max: int
     ) -> tuple[list[Range], int | None]:
         """Like ``removable_ranges``, for all that the subscriptions have settled below ``end``."""
-        subscriptions = self._loaded_subscriptions(partition)
+        subscriptions = self.loaded_subscriptions(partition)
         if first >= end or not subscriptions or None in subscriptions.values():
             return [], None
         ranges, next_offset = [(first, end)], end
@@ -228,27 +261,22 @@ class Claims:
         """Make the current progress of the partitions' subscriptions durable. Raises Timeout."""
         writes = set()
         async for one in paced(found):
-            for live in filter(None, self._loaded_subscriptions(one.partition).values()):
+            for live in filter(None, self.loaded_subscriptions(one.partition).values()):
                 live.native.mark_dirty(one.partition)
                 writes.add(self._delivery.writer.write_soon(live))
         for written in writes:
             await asyncio.shield(written)
         await self._disk_waits.synced(self._engine.mark())
 
-    async def of_topic(
-        self, name: str, below: Mapping[int, int] | None = None
-    ) -> list[PartitionClaims]:
-        """Return the claims on each partition of a topic, with their counts. Raises Unavailable.
-
-        ``below`` limits the counts to the messages below an offset, by partition.
-        """
+    async def of_topic(self, name: str) -> list[PartitionClaims]:
+        """Return the claims on each partition of a topic, with their counts. Raises Unavailable."""
         if (known := self._engine.topic_id_and_partitions(name)) is None:
             return []
         topic_id, slots = known[0], {number: slot_of(name, number) for number in range(known[1])}
 
         def query(led: Slots) -> FindClaims:
             numbers = (number for number, slot in slots.items() if led >> slot & 1)
-            return FindClaims(topic_id, {one: (below or {}).get(one) for one in numbers})
+            return FindClaims(topic_id, dict.fromkeys(numbers))
 
         responses = await self._ask_leaders(
             slots_of(slots.values()),
@@ -303,12 +331,9 @@ class Claims:
 
     async def _serve_claims(self, query: FindClaims) -> list[PartitionClaims]:
         partitions = [(query.topic_id, number) for number in query.count_below]
-        for _ in range(_LOAD_POLLS_MAX):
-            found = [self.local(one) async for one in paced(partitions)]
-            if all(claim.offset is not None for one in found for claim in one.claims):
-                break
-            await asyncio.sleep(_LOAD_POLL_S)
-        found = await self.with_groups(found, _LISTED_GROUPS_MAX)
+        await self.load(partitions)
+        found = [self.local(one) async for one in paced(partitions)]
+        found = await self.with_groups(found, LISTED_GROUPS_MAX)
         return [
             self._with_counts(one, query.count_below[one.partition[1]])
             async for one in paced(found)
@@ -316,7 +341,9 @@ class Claims:
 
     def _with_counts(self, found: PartitionClaims, below: int | None) -> PartitionClaims:
         end = found.end if below is None else min(below, found.end)
-        subscriptions = self._loaded_subscriptions(found.partition)
+        subscriptions = self.loaded_subscriptions(found.partition)
+        messages = Messages(self._engine, found.partition)
+        stable = found.start, found.needed_from("transaction")
 
         def with_count(claim: Claim) -> Claim:
             first = max(claim.offset or 0, found.start)
@@ -326,30 +353,21 @@ class Claims:
                 )
                 return replace(claim, count=sum(stop - start for start, stop in ranges))
             live = subscriptions.get(claim.name) if claim.kind == "subscription" else None
-            if live is None or first >= end:
-                return replace(claim, count=max(end - first, 0))
-            settled, _ = live.native.settled_ranges(found.partition, first, _COUNTED_MESSAGES_MAX)
-
-            def count_below(stop: int) -> int:
-                known = intersect_ranges(settled, [(first, stop)])
-                return stop - first - sum(b - a for a, b in known)
-
-            # The ranges omit some settled messages, such as cancelled ones that no pull has reached.
-            backlog, is_exact = live.native.backlog_in(found.partition) or (0, False)
-            if is_exact and end == found.end:
-                return replace(claim, count=backlog)
-            is_bound = not is_exact or backlog != count_below(found.end)
-            return replace(claim, count=count_below(end), is_bound=is_bound)
+            if live is None:
+                count = messages.count((first, end))
+            else:
+                count = Backlog.of_subscription(messages, live, stable).count(first, end)
+            return replace(claim, count=count.most, is_bound=not count.is_exact)
 
         return replace(found, claims=[with_count(one) for one in found.claims])
 
     def _workers(self, found: PartitionClaims) -> list[Subscription]:
         """Return the loaded subscriptions whose claims can cause a removal."""
         names = {one.name for one in found.claims if one.release_start is not None}
-        loaded = self._loaded_subscriptions(found.partition)
+        loaded = self.loaded_subscriptions(found.partition)
         return [live.native for name in names if (live := loaded.get(name)) is not None]
 
-    def _loaded_subscriptions(self, partition: Partition) -> dict[str, LiveSubscription | None]:
+    def loaded_subscriptions(self, partition: Partition) -> dict[str, LiveSubscription | None]:
         """Return a partition's subscriptions by name, with None for one whose progress is not here."""
         topic, found = topic_name(self._engine, partition[0]), {}
         for number, one in subscribers_by_id(self._delivery, topic).items() if topic else ():
@@ -358,6 +376,24 @@ class Claims:
             # A subscription that was deleted and created again briefly has two ids.
             found[one.name] = live if is_loaded and one.name not in found else None
         return found
+
+
+def _moved(claim: Claim, move: Move, live: LiveSubscription, partition: Partition) -> Claim:
+    """Return a subscription's claim after a move, or one that keeps less."""
+    claim = replace(claim, holds_retention=claim.holds_retention and not move.ends_hold)
+    if claim.offset is None or move.action == "stay":
+        return claim
+    if move.action == "cancel":
+        return replace(claim, offset=live.native.kept_from_without(partition, move.offset))
+    release_start = None if claim.release_start is None else min(claim.release_start, move.offset)
+    return replace(claim, offset=move.offset, release_start=release_start)
+
+
+def _may_end_failure(move: Move | None, offset: int) -> bool:
+    """Return whether a move can end the retries of the failed message at ``offset``."""
+    if move is None or move.action == "stay":
+        return False
+    return move.action != "cancel" or move.offset == offset
 
 
 def _first_unmatched(found: PartitionClaims, workers: list[Subscription]) -> int | None:

@@ -2,35 +2,45 @@
 
 from collections.abc import Mapping
 
+from sprawl._native import slot_of
 from sprawl.broker.effects.model import Count, Effects, Subject
+from sprawl.broker.effects.partitions import Outcomes, preview_moves
+from sprawl.broker.effects.removals import Removals
 from sprawl.broker.groups.access import may_describe_group
-from sprawl.broker.groups.report import Bounds, fetch_bounds, report_group
+from sprawl.broker.groups.report import report_group
+from sprawl.broker.operations.requests.previews import END, Bounds, Move
 from sprawl.broker.services import BrokerServices
-from sprawl.errors import Unavailable
+from sprawl.delivery.transactions.records import TopicPartition
 from sprawl.security.principal import Principal
 
 _Offsets = Mapping[tuple[str, int], int]
 
 
-def preview_group_reset(name: str, previous: _Offsets, new: _Offsets, bounds: Bounds) -> Effects:
+async def preview_group_reset(
+    broker: BrokerServices,
+    principal: Principal | None,
+    name: str,
+    previous: _Offsets,
+    new: _Offsets,
+) -> Effects:
     """Return the effects of moving a group's offsets, which are keyed by (topic, partition)."""
-    skipped = repeated = 0
-    qualifier = ""
-    for (topic, number), offset in new.items():
-        known, before = bounds[topic][number], previous.get((topic, number))
-        distance = offset - min(max(before or 0, known.start), known.end)
-        # Without a commit, the consumers' own settings decide where they would have started.
-        if distance and (before is None or known.records != known.end - known.start):
-            qualifier = "up to"
-        skipped += min(max(distance, 0), known.records)
-        repeated += min(max(-distance, 0), known.records)
     effects, subject = Effects(), Subject("consumer_group", name)
-    if count := Count(skipped, qualifier):
-        text = f"the reset skips {count.of('unread message')} of {subject}"
-        effects.add(subject.effect("skip", text, count))
-    if count := Count(repeated, qualifier):
-        text = f"the reset delivers {count.of('earlier message')} to {subject} again"
-        effects.add(subject.effect("redeliver", text, count))
+    async with effects.computing("consumer_group", str(subject), name):
+        moves = {
+            at: Move("group", name, "seek", new[at], max(previous.get(at, 0), 0)) for at in new
+        }
+        outcomes = await _preview(broker, moves)
+        skipped = outcomes.moved.skipped
+        if not previous.keys() >= new.keys():
+            # Without a commit, the consumers' own settings decide where they would have started.
+            skipped = Bounds(0, skipped.most)
+        if count := Count.within(skipped):
+            text = f"the reset skips {count.of('unread message')} of {subject}"
+            effects.add(subject.effect("skip", text, count))
+        if count := Count.within(outcomes.moved.repeated):
+            text = f"the reset delivers {count.of('earlier message')} to {subject} again"
+            effects.add(subject.effect("redeliver", text, count))
+        await Removals(broker, principal, effects).add(outcomes)
     return effects
 
 
@@ -52,10 +62,23 @@ async def preview_group_delete(
     partitions = Count(len(report.partitions)).of("partition")
     effects.add(subject.effect("delete", f"{subject} loses its offsets in {partitions}"))
     async with effects.computing("consumer_group", f"the lag of {subject}", name):
-        lag = report.lag(await fetch_bounds(broker.engine, broker.partitions, [report]))
-        if lag is None:
-            raise Unavailable("a partition leader does not respond")
-        if count := Count(lag):
+        moves = {
+            (one.topic, one.partition): Move("group", name, "leave", END, one.position or 0)
+            for one in report.partitions
+        }
+        outcomes = await _preview(broker, moves)
+        if count := Count.within(outcomes.moved.skipped):
             text = f"{subject} skips {count.of('unread message')} if it restarts from latest"
             effects.add(subject.effect("skip", text, count))
+        await Removals(broker, principal, effects).add(outcomes)
     return effects
+
+
+async def _preview(broker: BrokerServices, moves: Mapping[tuple[str, int], Move]) -> Outcomes:
+    """Preview a move in each (topic, partition) that exists. Raises Unavailable."""
+    found = (
+        (TopicPartition(known[0], number, slot_of(topic, number)), move)
+        for (topic, number), move in moves.items()
+        if (known := broker.engine.topic_id_and_partitions(topic)) and number < known[1]
+    )
+    return await preview_moves(broker, found)

@@ -4,15 +4,23 @@ import asyncio
 from collections.abc import Mapping, Sequence
 from typing import Final
 
+from sprawl._native import slot_of
 from sprawl.broker.dead_letters.redrive_ledger import JobSpec, Selection
 from sprawl.broker.effects.model import Count, Effects, Subject
+from sprawl.broker.effects.partitions import preview_changes
+from sprawl.broker.effects.removals import Removals
+from sprawl.broker.messages.lookup import parse_message_id, topic_name
 from sprawl.broker.messages.read import read_partition
+from sprawl.broker.operations.requests.previews import Move, PartitionChange
 from sprawl.broker.operations.requests.subscriptions import CancelResult, ExplainDelivery
 from sprawl.broker.operations.requests.transactions import TransactionDescription
 from sprawl.broker.services import BrokerServices
+from sprawl.broker.topics.retention import Retention
 from sprawl.broker.topics.stats import current_topic
 from sprawl.delivery.subscriptions.live import LiveSubscription
+from sprawl.delivery.transactions.records import TopicPartition
 from sprawl.errors import Unavailable
+from sprawl.security.principal import Principal
 
 _PAGES_READ_MAX: Final = 40
 _CANCEL_RESULT_BY_STATE: Final[Mapping[str, CancelResult]] = {
@@ -42,6 +50,24 @@ def cancel_effects(results: Mapping[str, CancelResult]) -> Effects:
     )
 
 
+async def preview_released_holds(
+    broker: BrokerServices, principal: Principal | None, message_id: str, names: Sequence[str]
+) -> Effects:
+    """Return what a topic's limits remove once these subscriptions no longer need a message."""
+    effects, position = Effects(), parse_message_id(message_id)
+    if position is None or (name := topic_name(broker.engine, position[0])) is None:
+        return effects
+    topic, (topic_id, number, offset) = broker.engine.topic_get(name), position
+    # Acknowledged retention removes only the message itself, and what was settled before.
+    if topic is not None and any(Retention.of(topic["config"])._replace(is_acknowledged=False)):
+        async with effects.computing("topic", "the retention of its topic"):
+            moves = tuple(Move("subscription", one, "cancel", offset) for one in names)
+            target = TopicPartition(topic_id, number, slot_of(name, number))
+            outcomes = await preview_changes(broker, [PartitionChange(target, moves)])
+            await Removals(broker, principal, effects).add(outcomes)
+    return effects
+
+
 def preview_abort(transaction: TransactionDescription) -> Effects:
     """Return the effects of aborting a transaction."""
     if transaction.state != "Ongoing":
@@ -60,13 +86,13 @@ async def preview_dead_letter_purge(
     """Return the effects of purging a subscription's dead letters in ``topics``."""
     effects, subject = Effects(), Subject("subscription", live.name)
     async with effects.computing("subscription", f"the dead letters of {subject}", live.name):
-        count, qualifier = None, ""
+        count, is_exact = None, True
         if spec.filter != Selection() or len(topics) < len(live.dead_letter_topics):
             count = await _count_matching_letters(broker, live, spec.filter, topics)
-            qualifier = "up to" if count is None else ""
+            is_exact = count is not None
         if count is None and (count := await broker.dead_letter_depth.measure(live)) is None:
             raise Unavailable("the dead letters are still being counted")
-        if purged := Count(min(count, spec.limit or count), qualifier):
+        if purged := Count(min(count, spec.limit or count), is_exact):
             text = f"the purge removes {purged.of('dead letter')} of {subject}"
             effects.add(subject.effect("delete", text, purged))
     return effects

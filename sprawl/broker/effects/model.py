@@ -4,10 +4,12 @@ import asyncio
 import logging
 from collections.abc import AsyncIterator, Iterable, Iterator
 from contextlib import asynccontextmanager
-from typing import Final, Literal
+from typing import Final, Literal, Self
 
 from msgspec import Struct
 
+from sprawl.broker.operations.requests.previews import Bounds
+from sprawl.delivery.state.config import SubscriptionConfig
 from sprawl.errors import SprawlError
 
 EffectKind = Literal["delete", "skip", "redeliver", "stop", "unknown"]
@@ -38,7 +40,7 @@ class Effect(Struct, frozen=True):
             comma-separated list.
         name: The name of the resource, or None if the caller may not see it.
         messages: The number of affected messages, or None if it is unknown or does not apply.
-            ``text`` says whether it is an estimate or an upper bound.
+            ``text`` says "up to" if it is an upper bound.
     """
 
     kind: EffectKind
@@ -49,10 +51,15 @@ class Effect(Struct, frozen=True):
 
 
 class Count(Struct, frozen=True):
-    """A number of things, which is false if it is 0. ``qualifier`` is empty if it is exact."""
+    """A number of things, which is false if it is 0. Unless it is exact, it is an upper bound."""
 
     value: int
-    qualifier: str = ""
+    is_exact: bool = True
+
+    @classmethod
+    def within(cls, bounds: Bounds) -> Self:
+        """Return the count that is known to be within ``bounds``."""
+        return cls(bounds.most, bounds.is_exact)
 
     def __bool__(self) -> bool:
         return self.value > 0
@@ -60,10 +67,10 @@ class Count(Struct, frozen=True):
     def of(self, noun: str) -> str:
         """Format the count with its unit.
 
-        >>> Count(1).of("message"), Count(85, "up to").of("unread message")
+        >>> Count(1).of("message"), Count(85, is_exact=False).of("unread message")
         ('1 message', 'up to 85 unread messages')
         """
-        return f"{self.qualifier} {self.value} {noun}{'s' * (self.value != 1)}".lstrip()
+        return f"{'' if self.is_exact else 'up to '}{self.value} {noun}{'s' * (self.value != 1)}"
 
 
 class Subject(Struct, frozen=True):
@@ -79,6 +86,11 @@ class Subject(Struct, frozen=True):
     def effect(self, kind: EffectKind, text: str, count: Count | None = None) -> Effect:
         """Return an effect on this resource."""
         return Effect(kind, self.resource, text, self.name, None if count is None else count.value)
+
+
+def subscription_subject(name: str | None, config: SubscriptionConfig) -> Subject:
+    """Return a subscription as the subject of an effect."""
+    return Subject("subscription" if config.push is None else "webhook", name)
 
 
 class Effects:

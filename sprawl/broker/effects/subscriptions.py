@@ -1,41 +1,32 @@
 """The effects of creating, editing, moving and deleting a subscription. They run on its owner."""
 
-import asyncio
-from collections.abc import Iterator, Mapping
-from typing import Final, NamedTuple
+from collections import defaultdict
+from collections.abc import Iterable, Iterator
+from typing import Final
 
-from sprawl.broker.effects.backlogs import (
-    TopicBacklogs,
-    complete_stats,
-    require_listed_backlog,
-    subscription_subject,
-)
-from sprawl.broker.effects.model import Count, Effect, Effects, Subject
-from sprawl.broker.effects.retention import add_retention_effects
+from msgspec.structs import replace
+
+from sprawl._native import slot_of
+from sprawl.broker.effects.model import Count, Effect, Effects, Subject, subscription_subject
+from sprawl.broker.effects.partitions import Outcomes, preview_moves
+from sprawl.broker.effects.removals import Removals
+from sprawl.broker.messages.lookup import topic_name
+from sprawl.broker.operations.requests.previews import Bounds, Move, MoveOutcome
 from sprawl.broker.pacing import paced
 from sprawl.broker.services import BrokerServices
 from sprawl.broker.topics.names import reads_topic, subscribed_names
-from sprawl.broker.topics.retention import Retention
-from sprawl.broker.topics.stats import current_topic
-from sprawl.delivery.rpc.stats import SubscriptionStats
+from sprawl.delivery.rpc.stats import PartitionSummary, SubscriptionStats
 from sprawl.delivery.state.config import SubscriptionConfig
 from sprawl.delivery.state.redrive_topics import is_redrive_topic
+from sprawl.delivery.subscriptions.live import LiveSubscription
 from sprawl.delivery.subscriptions.positions import Offsets, Positions
 from sprawl.delivery.transactions.records import TopicPartition
-from sprawl.errors import Expired, InvalidRequest
-from sprawl.security import rights
+from sprawl.errors import Expired, InvalidRequest, Unavailable
 from sprawl.security.principal import Principal
 from sprawl.units import format_seconds
 
 _TOPICS_COUNTED_MAX: Final = 100
 _INVALID_POSITION: Final = InvalidRequest, Expired
-
-
-class _Targets(NamedTuple):
-    """The next offset by (topic id, partition). A search by time gives an estimate."""
-
-    offsets: Mapping[tuple[int, int], int]
-    is_estimate: bool
 
 
 async def preview_subscription_put(
@@ -62,21 +53,19 @@ async def preview_subscription_put(
         async with effects.computing(subject.resource, str(subject), name, _INVALID_POSITION):
             if positions is None:
                 positions = await broker.delivery.positions.resolve_all(name, config, config.start)
-            targets = await _find_targets(broker, positions)
-            await _add_start_effects(broker, principal, name, old, config, targets, effects)
+            await _add_start_effects(Removals(broker, principal, effects), subject, old, positions)
     if old is not None and old.push is not None and config.push is None:
         webhook = subscription_subject(name, old)
         effects.add(webhook.effect("stop", f"{webhook} stops sending messages to its URL"))
-    if old is not None and _may_discard(old, config):
+    if live is not None and _may_discard(live.config, config):
         async with effects.computing(subject.resource, str(subject), name):
-            stats = await complete_stats(broker, name)
-            effects.add(*_edit_effects(subject, old, config, stats))
-            if old.hold_retention and not config.hold_retention:
-                await _add_released_hold_effects(broker, principal, name, stats, effects)
+            await _add_edit_effects(Removals(broker, principal, effects), live, config)
     return effects
 
 
-async def preview_subscription_delete(broker: BrokerServices, name: str) -> Effects:
+async def preview_subscription_delete(
+    broker: BrokerServices, principal: Principal | None, name: str
+) -> Effects:
     """Return the effects of deleting a subscription."""
     effects, live = Effects(), broker.delivery.table.by_name.get(name)
     if live is None:
@@ -85,180 +74,217 @@ async def preview_subscription_delete(broker: BrokerServices, name: str) -> Effe
         return effects
     subject = subscription_subject(name, live.config)
     async with effects.computing(subject.resource, f"the backlog of {subject}", name):
-        stats = await complete_stats(broker, name)
-        if count := Count(stats.backlog, _backlog_qualifier(live.config, stats)):
+        move = Move("subscription", name, "leave", subscription_id=live.number)
+        outcomes = await _preview_in(broker, await _partitions_with_backlog(broker, live), move)
+        if count := Count.within(outcomes.moved.skipped):
             text = f"{subject} never delivers its {count.of('unread message')}"
             effects.add(subject.effect("skip", text, count))
+        await Removals(broker, principal, effects).add(outcomes)
     if live.config.push is not None:
         effects.add(subject.effect("stop", f"{subject} stops sending messages to its URL"))
     return effects
 
 
 async def preview_subscription_seek(
-    broker: BrokerServices, name: str, start: str | Offsets
+    broker: BrokerServices, principal: Principal | None, name: str, start: str | Offsets
 ) -> Effects:
     """Return the effects of a seek. Raises NotFound, InvalidRequest or Expired, as the seek does."""
-    effects, config = Effects(), broker.delivery.table.get(name).config
-    subject = subscription_subject(name, config)
+    effects, live = Effects(), broker.delivery.table.get(name)
+    subject = subscription_subject(name, live.config)
     async with effects.computing(subject.resource, str(subject), name, _INVALID_POSITION):
-        # In this order, `latest` is not below the end in the statistics.
-        stats = await complete_stats(broker, name)
-        positions = await broker.delivery.positions.resolve_all(name, config, start)
-        targets = await _find_targets(broker, positions)
-        require_listed_backlog(stats)
-        effects.add(*_seek_effects(subject, config, stats, targets, is_to_end=start == "latest"))
+        stats = await _complete_stats(broker, live)
+        positions = await broker.delivery.positions.resolve_all(name, live.config, start)
+        move = Move("subscription", name, "seek", subscription_id=live.number)
+        moves = [
+            (target, replace(move, offset=offset))
+            for target, offset in (await _find_offsets(broker, positions)).items()
+            # Only a seek to the end moves the redriven copies. A deleted topic has no name.
+            if (topic := topic_name(broker.engine, target.topic_id))
+            and (start == "latest" or not is_redrive_topic(topic))
+        ]
+        outcomes = await preview_moves(broker, moves)
+        effects.add(*_seek_effects(subject, stats, outcomes.moved))
+        await Removals(broker, principal, effects).add(outcomes)
     return effects
 
 
 def _seek_effects(
-    subject: Subject,
-    config: SubscriptionConfig,
-    stats: SubscriptionStats,
-    targets: _Targets,
-    *,
-    is_to_end: bool,
+    subject: Subject, stats: SubscriptionStats, moved: MoveOutcome
 ) -> Iterator[Effect]:
-    skipped = repeated = 0
-    qualifier = _backlog_qualifier(config, stats) or ("about" if targets.is_estimate else "")
-    for one in stats.partitions:
-        target = targets.offsets.get((one.topic_id, one.partition))
-        if target is None or (is_redrive_topic(one.topic) and not is_to_end):
-            continue
-        passed = one.backlog if target >= one.end else min(max(target - one.floor, 0), one.backlog)
-        if one.floor < target < one.end and one.backlog < one.end - one.floor:
-            qualifier = "up to"
-        skipped += passed
-        repeated += max(one.end - target - (one.backlog - passed), 0)
-    if count := Count(skipped, qualifier):
+    if count := Count.within(moved.skipped):
         text = f"the seek skips {count.of('unread message')} of {subject}"
-        if not_due := min(stats.backlog - stats.due, skipped):
-            bound = "" if stats.states.is_exact else "about "
-            bound = "up to " if skipped < stats.backlog else bound
-            text += f" including {bound}{not_due} not due yet"
+        if not_due := min(stats.backlog - stats.due, count.value):
+            bound = "" if count.is_exact and count.value == stats.backlog else "up to "
+            text += (
+                f" including {f'{bound}{not_due}' if stats.states.is_exact else 'some'} not due yet"
+            )
         yield subject.effect("skip", text, count)
-    if count := Count(repeated, "up to"):
+    if count := Count.within(moved.repeated):
         text = f"the seek delivers {count.of('earlier message')} to {subject} again"
         yield subject.effect("redeliver", text, count)
-    if len(stats.partitions) < stats.partitions_count and not is_to_end:
-        yield subject.effect("unknown", f"the seek may deliver more messages to {subject} again")
+    if count := Count.within(moved.leases):
+        text = f"the seek ends {count.of('lease')} of {subject} and their acks become stale"
+        yield subject.effect("stop", text, count)
+    if count := Count.within(moved.repeated_leases):
+        text = f"the seek delivers {count.of('leased message')} to {subject} again as attempt 1"
+        yield subject.effect("redeliver", text, count)
+    if count := Count.within(moved.retries):
+        text = f"the seek delivers {count.of('failed message')} to {subject} at once as attempt 1"
+        yield subject.effect("redeliver", text, count)
+    if count := Count.within(moved.promotions):
+        text = f"the seek delays {count.of('promoted message')} of {subject} again"
+        yield subject.effect("stop", text, count)
 
 
-async def _find_targets(broker: BrokerServices, positions: Positions) -> _Targets:
-    """Return the offsets of positions, including those that are still a time."""
-    offsets = {partition: offset for _, (partition, offset, _) in positions}
-    queries = {
-        (TopicPartition(*partition, slot), abs(since_ns) // 1_000_000): partition
-        for slot, (partition, _, since_ns) in positions
-        if since_ns
-    }
-    for query, offset in (await broker.time_lookup.find_offsets(queries)).items():
-        offsets[queries[query]] = offset
-    return _Targets(offsets, is_estimate=bool(queries))
+async def _find_offsets(broker: BrokerServices, positions: Positions) -> dict[TopicPartition, int]:
+    """Return the offsets of positions, including those that are still a time. Raises Unavailable."""
+    offsets, by_record_time = {}, {}
+    by_append_time: defaultdict[int, list[TopicPartition]] = defaultdict(list)
+    for slot, (partition, offset, since_ns) in positions:
+        offsets[target := TopicPartition(*partition, slot)] = offset
+        if since_ns < 0:
+            by_record_time[target, -since_ns // 1_000_000] = target
+        elif since_ns:
+            by_append_time[since_ns].append(target)
+    for query, offset in (await broker.time_lookup.find_offsets(by_record_time)).items():
+        offsets[by_record_time[query]] = offset
+    for since_ns, targets in by_append_time.items():
+        assert broker.partitions is not None, "only a node with a disk tier searches by time"
+        found = await broker.partitions.offsets(
+            ((one.topic_id, one.partition) for one in targets), since_ns
+        )
+        offsets |= {one: found[one.topic_id, one.partition].at_time for one in targets}
+    return offsets
 
 
 async def _add_start_effects(
-    broker: BrokerServices,
-    principal: Principal | None,
-    name: str,
-    old: SubscriptionConfig | None,
-    new: SubscriptionConfig,
-    targets: _Targets,
-    effects: Effects,
+    removals: Removals, subject: Subject, old: SubscriptionConfig | None, positions: Positions
 ) -> None:
     """Add the stored messages that lie before the start position, in each added topic."""
-    subject = subscription_subject(name, new)
-    ids = sorted({topic_id for (topic_id, _), offset in targets.offsets.items() if offset})
-    added: dict[str, int] = {}
-    async for number in paced(ids):
-        ((_, topic, _),) = broker.engine.topics_for_segment([number])
+    broker, offsets = removals.broker, await _find_offsets(removals.broker, positions)
+    added: dict[int, str] = {}
+    async for number in paced(sorted({one.topic_id for one, offset in offsets.items() if offset})):
+        topic = topic_name(broker.engine, number)
         if topic and not (is_redrive_topic(topic) or (old and _reads(old, topic))):
-            added[topic] = number
-        if len(added) > _TOPICS_COUNTED_MAX:
-            break
-    names = sorted(added)[:_TOPICS_COUNTED_MAX]
-    lookups = (current_topic(broker.engine, broker.partitions, one) for one in names)
-    for found in filter(None, await asyncio.gather(*lookups)):
-        skipped, topic = 0, found["name"]
-        for one in found["partitions"]:
-            target = targets.offsets.get((added[topic], one["partition"]), 0)
-            skipped += min(max(target - one["low_offset"], 0), one["records"])
-        if count := Count(skipped, "about" if targets.is_estimate else ""):
-            where = f"topic {topic}" if rights.may_describe(principal, topic) else "a topic"
+            if len(added) == _TOPICS_COUNTED_MAX:
+                other = f"the other topics of {subject}"
+                removals.effects.add_unknown(subject.resource, other, subject.name)
+                break
+            added[number] = topic
+    moves = (
+        (one, Move("subscription", subject.name or "", "start", offset))
+        for one, offset in offsets.items()
+        if offset and one.topic_id in added
+    )
+    skipped: defaultdict[str, Bounds] = defaultdict(Bounds)
+    for number, outcome in (await preview_moves(broker, moves)).by_partition:
+        skipped[added[number]] += outcome.moved.skipped
+    for topic in sorted(skipped):
+        if count := Count.within(skipped[topic]):
+            where = removals.topic_subject(topic, is_named=False)
             text = (
                 f"{subject} skips {count.of('stored message')} of {where}; "
                 "start from earliest to receive them"
             )
-            effects.add(subject.effect("skip", text, count))
-    if len(added) > _TOPICS_COUNTED_MAX:
-        effects.add_unknown(subject.resource, f"the other topics of {subject}", name)
+            removals.effects.add(subject.effect("skip", text, count))
 
 
-def _may_discard(old: SubscriptionConfig, new: SubscriptionConfig) -> bool:
-    return bool(
-        (old.hold_retention and not new.hold_retention)
-        or set(new.headers) - set(old.headers)
-        or set(old.topics) - set(new.topics)
-        or (new.idle_expiry_s and not 0 < old.idle_expiry_s <= new.idle_expiry_s)
-        or (_backlog_max(new) and not 0 < _backlog_max(old) <= _backlog_max(new))
-    )
+async def _add_edit_effects(
+    removals: Removals, live: LiveSubscription, new: SubscriptionConfig
+) -> None:
+    """Add an effect for each changed setting that discards part of the backlog or releases it."""
+    broker, old, subject = removals.broker, live.config, subscription_subject(live.name, new)
+    partitions = await _partitions_with_backlog(broker, live)
+    kept = [one for one in partitions if is_redrive_topic(one.topic) or _reads(new, one.topic)]
+    move = Move("subscription", live.name, "leave", subscription_id=live.number)
+    left = await _preview_in(broker, set(partitions) - set(kept), move)
+    if _discards_unread(old, new):
+        backlogs = [
+            one.moved.skipped for _, one in (await _preview_in(broker, kept, move)).by_partition
+        ]
+        removals.effects.add(*_discard_effects(subject, old, new, backlogs))
+    if count := Count.within(left.moved.skipped):
+        text = f"{subject} skips {count.of('unread message')} of the topics that it no longer reads"
+        removals.effects.add(subject.effect("skip", text, count))
+    await removals.add(left)
+    if _discards_unread(old, new) or old.hold_retention > new.hold_retention:
+        action = "discard" if _discards_unread(old, new) else "stay"
+        move = replace(move, action=action, ends_hold=not new.hold_retention)
+        await removals.add(await _preview_in(broker, kept, move))
 
 
-def _edit_effects(
-    subject: Subject, old: SubscriptionConfig, new: SubscriptionConfig, stats: SubscriptionStats
+def _discard_effects(
+    subject: Subject, old: SubscriptionConfig, new: SubscriptionConfig, backlogs: list[Bounds]
 ) -> Iterator[Effect]:
-    """Yield an effect for each changed setting that discards part of the backlog."""
-    if stats.backlog and set(new.headers) - set(old.headers):
-        count = Count(stats.backlog, "up to")
-        text = f"the new filter skips {count.of('unread message')} of {subject}"
-        yield subject.effect("skip", text, count)
-    if stats.backlog and new.idle_expiry_s and not 0 < old.idle_expiry_s <= new.idle_expiry_s:
-        count = Count(stats.backlog, _backlog_qualifier(old, stats))
+    if not (count := Count.within(sum(backlogs, Bounds()))):
+        return
+    if _adds_filter(old, new):
+        filtered = Count(count.value, is_exact=False)
+        text = f"the new filter skips {filtered.of('unread message')} of {subject}"
+        yield subject.effect("skip", text, filtered)
+    if _expires_sooner(old, new):
         text = (
             f"idle_expiry_s deletes {subject} after {format_seconds(new.idle_expiry_s)} without "
             f"a consumer even though it has {count.of('unread message')}"
         )
         yield subject.effect("stop", text, count)
-    kept = _backlog_max(new)
-    drops_more = kept and not 0 < _backlog_max(old) <= kept
-    if drops_more or set(old.topics) - set(new.topics):
-        require_listed_backlog(stats)
-    excess = sum(max(one.backlog - kept, 0) for one in stats.partitions) if drops_more else 0
-    if count := Count(excess, "up to"):
-        text = f"drop_oldest drops {count.of('unread message')} at the next pull"
-        yield subject.effect("skip", text, count)
-    removed = sum(
-        one.backlog
-        for one in stats.partitions
-        if one.backlog and not is_redrive_topic(one.topic) and not _reads(new, one.topic)
+    excess = sum(max(one.most - _backlog_max(new), 0) for one in backlogs)
+    if _drops_more(old, new) and (dropped := Count(excess, is_exact=False)):
+        text = f"drop_oldest drops {dropped.of('unread message')} at the next pull"
+        yield subject.effect("skip", text, dropped)
+
+
+async def _preview_in(
+    broker: BrokerServices, partitions: Iterable[PartitionSummary], move: Move
+) -> Outcomes:
+    targets = (
+        TopicPartition(one.topic_id, one.partition, slot_of(one.topic, one.partition))
+        for one in sorted(partitions, key=lambda one: (one.topic, one.partition))
     )
-    if count := Count(removed, _backlog_qualifier(old, stats)):
-        text = f"{subject} skips {count.of('unread message')} of the topics that it no longer reads"
-        yield subject.effect("skip", text, count)
+    return await preview_moves(broker, ((one, move) for one in targets))
 
 
-async def _add_released_hold_effects(
-    broker: BrokerServices,
-    principal: Principal | None,
-    name: str,
-    stats: SubscriptionStats,
-    effects: Effects,
-) -> None:
-    require_listed_backlog(stats)
-    for topic_name in sorted({one.topic for one in stats.partitions if one.backlog}):
-        topic = await current_topic(broker.engine, broker.partitions, topic_name)
-        if topic is not None and any(limits := Retention.of(topic["config"])):
-            backlogs = TopicBacklogs(broker, principal, topic, effects)
-            await backlogs.load()
-            await add_retention_effects(broker, backlogs, limits, effects, released_hold=name)
+async def _partitions_with_backlog(
+    broker: BrokerServices, live: LiveSubscription
+) -> list[PartitionSummary]:
+    """Return the partitions that may have unread messages. Raises Unavailable if there are too many."""
+    stats = await _complete_stats(broker, live)
+    if sum(one.backlog for one in stats.partitions) < stats.backlog:
+        raise Unavailable("the backlog is in too many partitions")
+    return [one for one in stats.partitions if one.backlog or not stats.is_counted]
+
+
+async def _complete_stats(broker: BrokerServices, live: LiveSubscription) -> SubscriptionStats:
+    """Return the statistics of an owned subscription. Raises Unavailable."""
+    stats = await broker.delivery.stats(live)
+    if not stats.is_whole:
+        raise Unavailable("a partition leader does not respond", retry_after_s=1)
+    return stats
+
+
+def _may_discard(old: SubscriptionConfig, new: SubscriptionConfig) -> bool:
+    removes_topics = bool(set(old.topics) - set(new.topics))
+    return removes_topics or old.hold_retention > new.hold_retention or _discards_unread(old, new)
+
+
+def _discards_unread(old: SubscriptionConfig, new: SubscriptionConfig) -> bool:
+    return _adds_filter(old, new) or _expires_sooner(old, new) or _drops_more(old, new)
+
+
+def _adds_filter(old: SubscriptionConfig, new: SubscriptionConfig) -> bool:
+    return bool(set(new.headers) - set(old.headers))
+
+
+def _expires_sooner(old: SubscriptionConfig, new: SubscriptionConfig) -> bool:
+    return bool(new.idle_expiry_s) and not 0 < old.idle_expiry_s <= new.idle_expiry_s
+
+
+def _drops_more(old: SubscriptionConfig, new: SubscriptionConfig) -> bool:
+    return bool(_backlog_max(new)) and not 0 < _backlog_max(old) <= _backlog_max(new)
 
 
 def _reads(config: SubscriptionConfig, topic: str) -> bool:
     return reads_topic(config, subscribed_names(topic))
-
-
-def _backlog_qualifier(config: SubscriptionConfig, stats: SubscriptionStats) -> str:
-    """A backlog includes the messages that the filter has not examined yet."""
-    return "up to" if config.headers or not stats.is_counted else ""
 
 
 def _backlog_max(config: SubscriptionConfig) -> int:

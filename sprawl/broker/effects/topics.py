@@ -4,16 +4,19 @@ import logging
 from collections.abc import Mapping, Sequence
 from typing import Final
 
-from sprawl.broker.effects.backlogs import TopicBacklogs
 from sprawl.broker.effects.model import Count, Effect, Effects, Subject
-from sprawl.broker.effects.retention import add_retention_effects
+from sprawl.broker.effects.partitions import preview_changes, topic_partitions
+from sprawl.broker.effects.removals import Removals, describe_cause
 from sprawl.broker.effects.schedules import add_topic_schedule_effects
+from sprawl.broker.engine import TopicInfo
+from sprawl.broker.operations.requests.previews import END, PartitionChange
 from sprawl.broker.services import BrokerServices
+from sprawl.broker.topics.config import find_key_moving_setting
 from sprawl.broker.topics.retention import Retention
-from sprawl.broker.topics.stats import current_topic, refresh_summaries, refresh_topic
+from sprawl.broker.topics.stats import refresh_summaries, refresh_topic
+from sprawl.broker.topics.subscribers import subscribers_of
 from sprawl.errors import Unavailable
 from sprawl.limits import TOPICS_PAGE_MAX
-from sprawl.security import rights
 from sprawl.security.principal import Principal
 
 _log: Final = logging.getLogger(__name__)
@@ -26,18 +29,37 @@ async def preview_topic_edit(
     effects = Effects()
     if (topic := broker.engine.topic_get(name)) is None:
         return effects
-    limits = Retention.of(topic["config"], changes).stricter_than(Retention.of(topic["config"]))
-    if not any(limits):
-        return effects
-    async with effects.computing("topic", f"the consumers of topic {name}", name):
-        topic = await refresh_topic(broker.engine, broker.partitions, topic)
-        if any(one["records"] for one in topic["partitions"]):
-            backlogs = TopicBacklogs(broker, principal, topic, effects)
-            await backlogs.load()
-            if limits.is_acknowledged:
-                _add_acknowledged_retention_effects(backlogs, effects)
-            await add_retention_effects(broker, backlogs, limits, effects)
+    retention = Retention.of(topic["config"], changes)
+    if any(retention.stricter_than(Retention.of(topic["config"]))):
+        async with effects.computing("topic", f"the consumers of topic {name}", name):
+            partitions = [PartitionChange(one) for one in topic_partitions(broker, name)]
+            outcomes = await preview_changes(broker, partitions, changes)
+            await Removals(broker, principal, effects).add(outcomes, retention=retention)
+    if (setting := find_key_moving_setting(broker.engine, topic, changes)) is not None:
+        async with effects.computing("topic", f"the keys of topic {name}", name):
+            topic = await refresh_topic(broker.engine, broker.partitions, topic)
+            if any(one["records"] for one in topic["partitions"]):
+                effects.add(_moved_keys_effect(topic, setting, retention))
     return effects
+
+
+async def find_removing_limit(
+    broker: BrokerServices, name: str, changes: Mapping[str, object]
+) -> str:
+    """Describe a limit in ``changes`` that would remove stored messages of a topic, or return "".
+
+    Messages count whether or not they were read or are held, and an age limit looks ahead.
+    Acknowledged retention does not count, because it removes only what consumers have settled.
+    """
+    if (topic := broker.engine.topic_get(name)) is None:
+        return ""
+    limits = Retention.of(topic["config"], changes).removing_stored(Retention.of(topic["config"]))
+    if not any(limits):
+        return ""
+    partitions = [PartitionChange(one) for one in topic_partitions(broker, name)]
+    outcomes = await preview_changes(broker, partitions, changes, is_worst_case=True)
+    removals = (one for _, outcome in outcomes.by_partition for one in outcome.removals)
+    return next((describe_cause(one.cause, limits) for one in removals), "")
 
 
 async def preview_topic_purge(
@@ -45,7 +67,7 @@ async def preview_topic_purge(
 ) -> Effects:
     """Return the effects of purging each partition up to its offset in ``below``, or entirely."""
     effects = Effects()
-    await _add_removal_effects(broker, principal, name, below, "the purge", effects)
+    await _add_purged(Removals(broker, principal, effects), name, below, "the purge")
     return effects
 
 
@@ -63,12 +85,11 @@ async def preview_topic_delete(
 ) -> Effects:
     """Return the effects of deleting a topic."""
     effects = Effects()
-    backlogs = await _add_removal_effects(broker, principal, name, None, "the deletion", effects)
-    if backlogs is not None:
-        for subscription in (
-            one for one, it in backlogs.subscriptions.items() if name in it.topics
-        ):
-            subject = backlogs.subject_of(subscription)
+    removals = Removals(broker, principal, effects)
+    await _add_purged(removals, name, None, "the deletion")
+    for one in await subscribers_of(broker.delivery, name):
+        if name in one.config.topics:
+            subject = removals.subscription_subject(one.name, one.config)
             text = f"{subject} receives nothing from topic {name} until the topic exists again"
             effects.add(subject.effect("stop", text))
     await add_topic_schedule_effects(broker, principal, name, effects)
@@ -114,41 +135,25 @@ def log_effects(topic: str, effects: Effects) -> None:
         _log.warning("topic %s was changed: %s", topic, "; ".join(effects.texts))
 
 
-async def _add_removal_effects(
-    broker: BrokerServices,
-    principal: Principal | None,
-    name: str,
-    below: Sequence[int] | None,
-    cause: str,
-    effects: Effects,
-) -> TopicBacklogs | None:
-    """Add the stored and the unread messages that go. Return the backlogs, if they are known."""
-    async with effects.computing("topic", f"the consumers of topic {name}", name):
-        if (topic := await current_topic(broker.engine, broker.partitions, name)) is None:
-            return None
-        partitions = topic["partitions"]
-        ends = [one["high_offset"] for one in partitions] if below is None else below
-        pairs = zip(partitions, ends, strict=False)
-        if total := sum(min(max(end - one["low_offset"], 0), one["records"]) for one, end in pairs):
-            count = Count(total) if rights.may_describe(principal, name) else None
-            messages = "messages" if count is None else count.of("message")
-            text = f"{cause} removes {messages} of topic {name}"
-            effects.add(Subject("topic", name).effect("delete", text, count))
-        backlogs = TopicBacklogs(broker, principal, topic, effects)
-        await backlogs.load()
-        for one in await backlogs.count(None if below is None else dict(enumerate(below))):
-            text = f"{cause} removes {one.count.of('unread message')} of {one.subject}"
-            effects.add(one.subject.effect("delete", text, one.count))
-        return backlogs
-    return None
+async def _add_purged(
+    removals: Removals, name: str, below: Sequence[int] | None, request: str
+) -> None:
+    """Add the stored and the unread messages below an offset in each partition, or all of them."""
+    async with removals.effects.computing("topic", f"the consumers of topic {name}", name):
+        partitions = topic_partitions(removals.broker, name)
+        pairs = zip(partitions, [END] * len(partitions) if below is None else below, strict=False)
+        changes = [PartitionChange(one, purges_below=end) for one, end in pairs if end]
+        await removals.add(await preview_changes(removals.broker, changes), request=request)
 
 
-def _add_acknowledged_retention_effects(backlogs: TopicBacklogs, effects: Effects) -> None:
-    if not backlogs.subscriptions:
-        return
-    if all(one.start != "earliest" or one.headers for one in backlogs.subscriptions.values()):
-        text = (
-            "acknowledged retention also deletes any message that every subscription has skipped "
-            "because of its start position or its filter"
-        )
-        effects.add(Subject("topic", backlogs.topic["name"]).effect("delete", text))
+def _moved_keys_effect(topic: TopicInfo, setting: str, retention: Retention) -> Effect:
+    subject = Subject("topic", topic["name"])
+    # A subscription with key order waits for the old partitions of a topic that has grown.
+    readers = "readers and consumer groups" if setting == "partitions" else "consumers"
+    text = (
+        f"changing {setting} moves the keys of {subject}: {readers} can get a key's new messages "
+        "before its stored ones"
+    )
+    if retention.compacts:
+        text += " and stored values survive later values and tombstones"
+    return subject.effect("stop", text)

@@ -6,7 +6,6 @@ from functools import partial
 from typing import Any, Final, NamedTuple
 
 from sprawl.broker.diagnosis.workers import count_consumers
-from sprawl.broker.effects.backlogs import describe_backlog
 from sprawl.broker.effects.model import Effects
 from sprawl.broker.effects.subscriptions import (
     preview_subscription_delete,
@@ -218,7 +217,7 @@ async def _describe(
 async def _preview_delete(it: Execution, op: requests.DeleteSubscription) -> Effects:
     if it.broker.delivery.table.invalid.find(op.subscription) is None:
         it.broker.delivery.table.get(op.subscription)
-    return await preview_subscription_delete(it.broker, op.subscription)
+    return await preview_subscription_delete(it.broker, it.principal, op.subscription)
 
 
 async def _delete(it: Execution, op: requests.DeleteSubscription) -> None:
@@ -232,7 +231,7 @@ async def _delete(it: Execution, op: requests.DeleteSubscription) -> None:
 async def _preview_seek(it: Execution, op: requests.SeekSubscription) -> Effects:
     if isinstance(op.start, str) and op.subscription in it.broker.delivery:
         await _check_cursor(it.broker, op.start)
-    return await preview_subscription_seek(it.broker, op.subscription, op.start)
+    return await preview_subscription_seek(it.broker, it.principal, op.subscription, op.start)
 
 
 async def _seek(it: Execution, op: requests.SeekSubscription) -> None:
@@ -316,10 +315,5 @@ ROWS: Final[tuple[Row[Any], ...]] = (
         requests.ResumeSubscription,
         handler=partial(_pause, is_paused=False),
         audit=Audit("resume", "POST", f"{PATH}:resume"),
-    ),
-    Row(
-        requests.DescribeBacklog,
-        BY_SUBSCRIPTION,
-        lambda it, op: describe_backlog(it.broker, op),
     ),
 )

@@ -8,9 +8,9 @@ from msgspec.structs import replace
 
 from sprawl._native import slot_of
 from sprawl.broker.effects.model import Effects
-from sprawl.broker.effects.retention import find_removing_limit
 from sprawl.broker.effects.topics import (
     blocked_purge_effect,
+    find_removing_limit,
     log_effects,
     preview_topic_delete,
     preview_topic_edit,
@@ -20,7 +20,9 @@ from sprawl.broker.engine import Engine, TopicInfo
 from sprawl.broker.operation_table.row import Audit, Execution, Row
 from sprawl.broker.operations.requests import topics as requests
 from sprawl.broker.operations.requests.mirrors import RememberPromotion
+from sprawl.broker.operations.requests.previews import PreviewChanges
 from sprawl.broker.operations.routing import BY_TOPIC, COORDINATOR, Route
+from sprawl.broker.removal.outcomes import preview_changes
 from sprawl.broker.services import BrokerServices
 from sprawl.broker.topics.admin import PurgePlan
 from sprawl.broker.topics.lookup import describe_topic, find_topic, list_topics
@@ -193,6 +195,11 @@ ROWS: Final[tuple[Row[Any], ...]] = (
         preview=_preview_purge,
         audit=Audit("purge_topic", "POST", f"{_PATH}:purge"),
         audit_fields=lambda op: body_fields({"topic_id": op.topic_id, "below": op.below}),
+    ),
+    Row(
+        PreviewChanges,
+        Route(lambda op, _: op.changes[0].target.slot),
+        lambda it, op: preview_changes(it.broker, op),
     ),
     Row(
         RememberPromotion,

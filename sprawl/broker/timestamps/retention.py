@@ -31,6 +31,17 @@ class _Check(NamedTuple):
     due_ms: int = 0
 
 
+class ExpiredPrefix(NamedTuple):
+    """The ``offset`` below which all records are older than ``cutoff_ms``.
+
+    ``kept_ms`` is the timestamp of the record there, if any, or None if the search is unfinished.
+    """
+
+    offset: int
+    kept_ms: int | None
+    cutoff_ms: int
+
+
 class RecordTimeRetention:
     """Raises the start offset of each led partition past its leading expired records."""
 
@@ -56,20 +67,14 @@ class RecordTimeRetention:
         partition = self._native.partition(partition_id)
         if partition is None or (limit := self._native.cutoff(partition_id)) is None:
             return
-        age_ms, clock_cutoff_ms, cutoff_ms = limit
-        delay_ms = min(age_ms // _DELAY_SHARE, _DELAY_MS_MAX)
+        age_ms, clock_cutoff_ms, _ = limit
         last = self._checks[partition_id]
         if clock_cutoff_ms <= 0:
             return
         if partition.start == last.start and clock_cutoff_ms <= last.due_ms:
             return
-        # Records count even if their TTL has ended, because that may be due to a wrong clock.
-        search = replace(self._open_search(partition_id), now_ns=lambda: 0)
-        if clock_cutoff_ms - cutoff_ms > delay_ms:
-            # Downtime may have been a jump of the clock. Newer records prove that the time has passed.
-            largest_ms, _ = await search.find_largest()
-            cutoff_ms = min(clock_cutoff_ms, max(cutoff_ms, largest_ms - age_ms))
-        kept, kept_ms = await _find_first_kept(search, max(0, cutoff_ms))
+        search = _including_expired(self._open_search(partition_id))
+        kept, kept_ms, cutoff_ms = await find_expired_end(search, limit)
         offset = partition.start
         if (offset, kept) != (last.start, last.gap_end):
             # A consumer in the gap before the kept record has missed nothing, and must stay in range.
@@ -77,15 +82,30 @@ class RecordTimeRetention:
         if offset > partition.start:
             self._native.remove_older_than(partition_id, offset, cutoff_ms)
             search.disk_waits.schedule_tick()
-        due_ms = 0 if kept_ms is None else max(kept_ms, clock_cutoff_ms + delay_ms)
+        due_ms = 0 if kept_ms is None else max(kept_ms, clock_cutoff_ms + _check_delay_ms(age_ms))
         self._checks[partition_id] = _Check(offset, kept, due_ms)
 
 
-async def _find_first_kept(search: TimeSearch, cutoff_ms: int) -> tuple[int, int | None]:
-    """Return the offset below which all records are older than ``cutoff_ms``.
+async def find_expired_end(search: TimeSearch, cutoffs: tuple[int, int, int]) -> ExpiredPrefix:
+    """Find the records that exceed an age limit, given its ``LogTimestamps.cutoff``. Raises Unavailable."""
+    (age_ms, clock_cutoff_ms, cutoff_ms), search = cutoffs, _including_expired(search)
+    if clock_cutoff_ms - cutoff_ms > _check_delay_ms(age_ms):
+        # Downtime may have been a jump of the clock. Newer records prove that the time has passed.
+        largest_ms, _ = await search.find_largest()
+        cutoff_ms = min(clock_cutoff_ms, max(cutoff_ms, largest_ms - age_ms))
+    return ExpiredPrefix(*await _find_first_kept(search, max(0, cutoff_ms)), cutoff_ms)
 
-    Also return the timestamp of the record there, if any, or None if the search should continue soon.
-    """
+
+def _check_delay_ms(age_ms: int) -> int:
+    return min(age_ms // _DELAY_SHARE, _DELAY_MS_MAX)
+
+
+def _including_expired(search: TimeSearch) -> TimeSearch:
+    """Make records count even if their TTL has ended, because that may be due to a wrong clock."""
+    return replace(search, now_ns=lambda: 0)
+
+
+async def _find_first_kept(search: TimeSearch, cutoff_ms: int) -> tuple[int, int | None]:
     budget = ScanBudget()
     async for leaf in search.index.by_offset(*search.offsets, NO_TIMESTAMP):
         if leaf.bound_ms == NO_TIMESTAMP:

@@ -9,8 +9,9 @@ from collections.abc import Mapping, Sequence
 from itertools import takewhile
 from typing import Final, Literal
 
-from sprawl.broker.engine import Engine
+from sprawl.broker.engine import Engine, TopicInfo
 from sprawl.broker.topics.names import check_topic_name
+from sprawl.broker.topics.retention import Retention
 from sprawl.broker.topics.stats import partition_keys, refresh_topic
 from sprawl.cluster.reads.partitions import Partitions
 from sprawl.configs.topic import TOPIC_SETTINGS
@@ -134,26 +135,35 @@ def requests_compaction(config: Mapping[str, object]) -> bool:
     return bool(config.get("compaction")) or config.get("cleanup_policy", "delete") != "delete"
 
 
+def find_key_moving_setting(
+    engine: Engine, topic: TopicInfo, changes: Mapping[str, object]
+) -> str | None:
+    """Return the setting in ``changes`` that sends a topic's keys to other partitions, if any.
+
+    A mirror follows its source, so it has none.
+    """
+    if engine.mirror_topic(topic["name"]):
+        return None
+    old_count, partitioner = len(topic["partitions"]), topic["config"]["partitioner"]
+    count = changes.get("partitions", old_count)
+    assert isinstance(count, int)
+    if count > old_count:
+        return "partitions"
+    is_changed = changes.get("partitioner", partitioner) != partitioner
+    return "partitioner" if count > 1 and is_changed else None
+
+
 async def reject_moved_compacted_keys(
     engine: Engine, partitions: Partitions | None, name: str, changes: Mapping[str, object]
 ) -> None:
     """Raise Conflict if a change would move the keys of a compacted topic that has messages.
 
-    A mirror follows its source, so it is exempt. Raises Unavailable if a partition has no leader.
+    Raises Unavailable if a partition has no leader.
     """
-    if (topic := engine.topic_get(name)) is None or engine.mirror_topic(name):
+    topic = engine.topic_get(name)
+    if topic is None or (field := find_key_moving_setting(engine, topic, changes)) is None:
         return
-    current, old_count = topic["config"], len(topic["partitions"])
-    count = changes.get("partitions", old_count)
-    assert isinstance(count, int)
-    if count > old_count:
-        field = "partitions"
-    elif count > 1 and changes.get("partitioner", current["partitioner"]) != current["partitioner"]:
-        field = "partitioner"
-    else:
-        return
-    sets_policy = "cleanup_policy" in changes or "compaction" in changes
-    if not requests_compaction(changes if sets_policy else current):
+    if not Retention.of(topic["config"], changes).compacts:
         return
     if any(
         one["records"] for one in (await refresh_topic(engine, partitions, topic))["partitions"]

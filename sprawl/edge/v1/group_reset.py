@@ -179,7 +179,9 @@ async def _plan_changes(
             }
         )
     new = {(one["topic"], one["partition"]): one["offset"] for one in changes}
-    return changes, preview_group_reset(call.path["group"], previous, new, bounds)
+    return changes, await preview_group_reset(
+        call.broker, call.principal, call.path["group"], previous, new
+    )
 
 
 async def _fetch_bounds(call: Call, partitions: Collection[_Partition]) -> Bounds:

@@ -9,7 +9,7 @@ from msgspec import UNSET
 from starlette.responses import Response
 
 from sprawl.broker.dead_letters.headers import origin_of
-from sprawl.broker.effects.messages import cancel_effects, predict_cancel
+from sprawl.broker.effects.messages import cancel_effects, predict_cancel, preview_released_holds
 from sprawl.broker.explain.message import expiry_of
 from sprawl.broker.messages.lookup import FoundMessage
 from sprawl.broker.operations.requests.subscriptions import DeliveryStatus, ExplainDelivery
@@ -167,6 +167,7 @@ async def explain_delivery(call: Call) -> Response:
 async def cancel(call: Call) -> Response:
     """Cancel a message in all of its subscriptions or in one, and report where it was too late."""
     message_id, names = await _authorize_change(call, decode(call.body, CancelRequest), "cancel")
+    released = await preview_released_holds(call.broker, call.principal, message_id, names)
     if is_dry_run(call):
         results = await predict_cancel(call.broker, message_id, names)
     else:
@@ -181,7 +182,9 @@ async def cancel(call: Call) -> Response:
             for name, result in results.items()
         ],
     }
-    return effects_response(call, cancel_effects(results), document)
+    if effects := cancel_effects(results):
+        effects.add(*released)
+    return effects_response(call, effects, document)
 
 
 async def promote(call: Call) -> Response:

@@ -48,6 +48,8 @@ if TYPE_CHECKING:
 INTERNAL_ID_MAX: Final = 3
 _FIRST_OFFSETS_CACHED: Final = 4_096
 _READ_HINTS_MAX: Final = 4_096
+# A search by time narrows its range to about this many offsets, and then reads their entries.
+_TIME_SEARCH_OFFSETS: Final = 128
 _BATCH_KEY: Final = struct.Struct(">QBQHQ")
 _PARTITION_KEY_STRUCT: Final = struct.Struct(">QH")
 _OFFSET_KEY_STRUCT: Final = struct.Struct(">Q")
@@ -288,9 +290,24 @@ class Windows(WindowList):
         for window in self.candidates([(topic_id, partition)], first.first_lsn):
             if window.newest_ns < since_ns:
                 continue
-            for found in self._iter_batches(window, topic_id, partition, 0):
+            offset = self._offset_before_time(window, topic_id, partition, since_ns)
+            for found in self._iter_batches(window, topic_id, partition, offset):
                 if found.append_ns >= since_ns:
                     yield found
+
+    def _offset_before_time(
+        self, window: Window, topic_id: int, partition: int, since_ns: int
+    ) -> int:
+        """Return an offset shortly before a partition's first batch from ``since_ns`` on in a window."""
+        offset, step, is_growing = 0, _TIME_SEARCH_OFFSETS, True
+        while window.oldest_ns < since_ns and step >= _TIME_SEARCH_OFFSETS:
+            found = next(self._iter_batches(window, topic_id, partition, offset + step, 1), None)
+            if found is not None and found.append_ns < since_ns:
+                offset = found.end
+            else:
+                is_growing = False
+            step = 2 * step if is_growing else step // 2
+        return offset
 
     def find_key(self, key: str, below_lsn: int) -> KeyMatches | None:
         """Search the windows that start below ``below_lsn``, newest first, for an idempotency key.

@@ -5,18 +5,19 @@ from functools import partial
 from itertools import islice
 from typing import Final, NamedTuple
 
-from sprawl._native import Replicas, find_key_entries, key_hash
+from sprawl._native import Replicas, TtlIndex, find_key_entries, key_hash
 from sprawl.log.checkpoint.key_search import find_checkpoint_values
 from sprawl.log.checkpoint.kinds import DISK_ONLY_KINDS
 from sprawl.log.checkpoint.publisher_ids import find_publisher_id, publisher_ids_since_ns
 from sprawl.log.checkpoint.records import load_subscriptions, slot_state_prefix
 from sprawl.log.checkpoint.time_index import PartitionId, find_obsolete_pages
 from sprawl.log.index.slot_entries import EntryCorrupted, Envelopes, read_stream
-from sprawl.log.index.windows import KeyMatches
+from sprawl.log.index.windows import BatchSummary, KeyMatches
 from sprawl.log.open_log import OpenLog
 from sprawl.log.recovery.lost_entries import unidentified_loss_end_lsn
 from sprawl.log.repair.batches import BatchRepair
 from sprawl.log.store.payloads import Pruned
+from sprawl.native_types import CloudSpan
 
 # How many transaction markers a search for the next message passes.
 _SKIPPED_BATCHES_MAX: Final = 16
@@ -24,6 +25,9 @@ _END_OF_TIME_NS: Final = (1 << 63) - 1
 
 BatchSize = tuple[int, int, int]
 """The offset after some records, their size, and their latest append time. A gap has size 0."""
+
+StoredBatches = tuple[list[BatchSummary], TtlIndex]
+"""Consecutive batches of a partition on disk, and their TTLs."""
 
 
 class MessageTimes(NamedTuple):
@@ -138,6 +142,51 @@ class LogLookups:
         """
         find = partial(self._find_batch_sizes, topic_id, partition, offset, count_max)
         return await self._index_repair.run(find)
+
+    async def stored_batches(
+        self, topic_id: int, partition: int, offset: int, count_max: int
+    ) -> StoredBatches | None:
+        """Return the next batches on disk that end after ``offset``, or None if there are none."""
+
+        def find() -> StoredBatches | None:
+            found = list(islice(self._windows.batches(topic_id, partition, offset), count_max))
+            if not found:
+                return None
+            return [one.summary for one in found], self._windows.ttls_of(topic_id, partition, found)
+
+        return await self._index_repair.run(find)
+
+    async def cloud_spans(
+        self, topic_id: int, partition: int, offset: int, count_max: int
+    ) -> list[CloudSpan]:
+        """Return a partition's next spans in the cloud tier, from ``offset`` on."""
+        find = partial(self._locator.cloud_spans, topic_id, partition, offset, count_max)
+        return await self._run_in_pool(find) if self._locator.has_cloud else []
+
+    async def cloud_error(self, topic_id: int, partition: int, start: int) -> int:
+        """Bound the error of an estimate of the records from offset ``start`` to the end of its segment."""
+        found = await self._run_in_pool(
+            partial(self._locator.cloud_range_at, topic_id, partition, start)
+        )
+        if found is None:
+            return 0
+        empty_count = found.last + 1 - found.first - found.records
+        return min(empty_count, found.records, start - found.first)
+
+    async def first_since(
+        self, topic_id: int, partition: int, offset: int, since_ns: int, *, is_in_cloud: bool
+    ) -> int | None:
+        """Return where the first batch or cloud range from ``offset`` on that reaches a time begins."""
+        if is_in_cloud:
+            find = partial(self._locator.find_cloud_range, topic_id, partition, offset, since_ns)
+            found = await self._run_in_pool(find)
+            return None if found is None else found.first
+
+        def find_on_disk() -> int | None:
+            batches = self._windows.batches_since(topic_id, partition, since_ns)
+            return next((one.base for one in batches), None)
+
+        return await self._index_repair.run(find_on_disk)
 
     def _find_batch_sizes(
         self, topic_id: int, partition: int, offset: int, count_max: int

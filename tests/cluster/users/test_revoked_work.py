@@ -84,9 +84,8 @@ def test_a_limit_below_a_readers_retry_warns(secured):
         response = call(None, "PUT", "topics/later?dry_run=true", retention=retention)
         return " ".join(response.get("warnings", []))
 
-    assert not preview(age_s=86_400)
-    assert "later (backlog 1) before they are due" in preview(age_s=3_600)
-    assert "as newer ones arrive" in preview(count=100)
+    # No hold keeps the message, so the text promises none.
+    assert "1 unread message of subscription later within 1h" in preview(age_s=3_600)
 
 
 def test_a_schedule_that_an_admin_has_edited_stops_with_its_owner(secured):

@@ -45,19 +45,6 @@ class DeliveryStatus(Struct, array_like=True, frozen=True):
     redriven: bool = False
 
 
-class TopicBacklog(Struct, array_like=True, frozen=True):
-    """A subscription's unsettled messages in one topic. A time is 0 if there is none.
-
-    ``spans`` has, by partition, the number of offsets from the first unsettled message on.
-    """
-
-    messages: int
-    spans: dict[int, int]
-    oldest_ns: int
-    last_due_ns: int
-    has_all_due_times: bool
-
-
 class AckCommand(NamedTuple):
     """An action on leased messages.
 
@@ -189,13 +176,6 @@ class ExplainDelivery(Operation[DeliveryStatus], tag=8, frozen=True):
 
     subscription: str
     message_id: str
-
-
-class DescribeBacklog(Operation[TopicBacklog], tag=42, frozen=True):
-    """Describe a subscription's backlog in one topic."""
-
-    subscription: str
-    topic_id: int
 
 
 class CancelDelivery(Operation[CancelResult], tag=12, frozen=True):

@@ -1,0 +1,188 @@
+"""Describe the messages that a change removes from topics, as one caller may see them."""
+
+from collections import defaultdict
+from collections.abc import Iterator, Mapping
+from contextlib import suppress
+from dataclasses import dataclass, field
+from typing import NamedTuple, get_args
+
+from sprawl.broker.effects.model import Count, Effect, Effects, Subject, subscription_subject
+from sprawl.broker.effects.partitions import Outcomes
+from sprawl.broker.messages.lookup import topic_name
+from sprawl.broker.operations.requests.base import Caller
+from sprawl.broker.operations.requests.groups import ListGroups
+from sprawl.broker.operations.requests.previews import Bounds, Cause, PartitionOutcome, Stage
+from sprawl.broker.services import BrokerServices
+from sprawl.broker.topics.retention import Retention
+from sprawl.broker.topics.subscribers import subscribers_of
+from sprawl.delivery.groups.offsets import slot_of_group
+from sprawl.delivery.state.config import SubscriptionConfig
+from sprawl.errors import SprawlError
+from sprawl.security import rights
+from sprawl.security.principal import Principal
+from sprawl.units import format_bytes, format_seconds
+
+
+@dataclass(slots=True)
+class _Total:
+    """The removals of one cause and stage, in all partitions of a topic."""
+
+    stored: Bounds = field(default_factory=Bounds)
+    unread: defaultdict[tuple[str, str], Bounds] = field(
+        default_factory=lambda: defaultdict(Bounds)
+    )
+    excess_bytes: int = 0
+
+
+class Removals(NamedTuple):
+    """Adds the removals in outcomes to ``effects``."""
+
+    broker: BrokerServices
+    principal: Principal | None
+    effects: Effects
+
+    async def add(
+        self, outcomes: Outcomes, *, retention: Retention | None = None, request: str = ""
+    ) -> None:
+        """Add the effects in each topic. ``request`` names a purge or a deletion.
+
+        ``retention`` has the new settings of an edited topic. Without it, the removals follow from
+        another change, and their texts say so.
+        """
+        by_topic: defaultdict[int, list[PartitionOutcome]] = defaultdict(list)
+        for topic_id, one in outcomes.by_partition:
+            if one.removals or one.unknown:
+                by_topic[topic_id].append(one)
+        for topic_id, found in by_topic.items():
+            name = topic_name(self.broker.engine, topic_id)
+            if name is not None and (topic := self.broker.engine.topic_get(name)) is not None:
+                limits = Retention.of(topic["config"]) if retention is None else retention
+                subject = self.topic_subject(name, is_named=retention is not None or bool(request))
+                words = _Words(subject, limits, request, is_edit=retention is not None)
+                await self._add_topic(name, found, words)
+
+    def topic_subject(self, name: str, *, is_named: bool) -> Subject:
+        """Return a topic, without its name unless the request has it or the caller may see it."""
+        is_visible = is_named or rights.may_describe(self.principal, name)
+        return Subject("topic", name if is_visible else None)
+
+    def subscription_subject(self, name: str, config: SubscriptionConfig) -> Subject:
+        """Return a subscription, without its name if the caller may not see it."""
+        is_visible = rights.may_describe_subscription(self.principal, name, config.topics)
+        return subscription_subject(name if is_visible else None, config)
+
+    async def _add_topic(self, name: str, found: list[PartitionOutcome], words: _Words) -> None:
+        subjects = {
+            ("subscription", one.name): self.subscription_subject(one.name, one.config)
+            for one in await subscribers_of(self.broker.delivery, name)
+        }
+        for unknown in {one for outcome in found for one in outcome.unknown} - {None}:
+            if (subject := subjects.get(("subscription", unknown or ""))) is not None:
+                self.effects.add_unknown(subject.resource, str(subject), subject.name)
+        if any(None in one.unknown for one in found):
+            self.effects.add_unknown("consumer_group", "consumer groups")
+        totals = _sum_removals(found)
+        for kind, group in {one for total in totals.values() for one in total.unread}:
+            if kind == "group":
+                subjects[kind, group] = await self._group_subject(group)
+        may_count = rights.may_describe(self.principal, name)
+        for (cause, stage), total in totals.items():
+            self.effects.add(*words.describe(cause, stage, total, subjects, may_count=may_count))
+
+    async def _group_subject(self, name: str) -> Subject:
+        """Ask the group's coordinator whether the caller may see it, which depends on all its topics."""
+        is_visible = rights.is_admin(self.principal)
+        if not is_visible:
+            request = ListGroups(slot_of_group(name), name, "", 1)
+            with suppress(SprawlError):
+                page = await self.broker.operations.run(request, Caller(self.principal, ""))
+                is_visible = any(one.name == name for one in page.groups)
+        return Subject("consumer_group", name if is_visible else None)
+
+
+def describe_cause(cause: Cause, limits: Retention) -> str:
+    """Return the name of a setting that removes messages, with its value."""
+    match cause:
+        case "age":
+            return f"the retention age of {format_seconds(limits.age_s)}"
+        case "count":
+            return f"the retention count of {Count(limits.count_max).of('message')}"
+        case "size":
+            return f"the retention size of {format_bytes(limits.bytes_max)}"
+        case "acknowledged":
+            return "acknowledged retention"
+        case _:
+            return cause
+
+
+def _sum_removals(found: list[PartitionOutcome]) -> dict[tuple[Cause, Stage], _Total]:
+    totals: defaultdict[tuple[Cause, Stage], _Total] = defaultdict(_Total)
+    removals = (one for outcome in found for one in outcome.removals)
+    for one in sorted(removals, key=lambda one: (get_args(Stage).index(one.stage), one.cause)):
+        total = totals[one.cause, one.stage]
+        total.stored += one.stored
+        total.excess_bytes += one.excess_bytes
+        for kind, name, count in one.unread:
+            total.unread[kind, name] += count
+    return totals
+
+
+class _Words(NamedTuple):
+    """Builds the texts for one topic."""
+
+    topic: Subject
+    limits: Retention
+    request: str
+    is_edit: bool
+
+    def describe(
+        self,
+        cause: Cause,
+        stage: Stage,
+        total: _Total,
+        subjects: Mapping[tuple[str, str], Subject],
+        *,
+        may_count: bool,
+    ) -> Iterator[Effect]:
+        """Yield the effect on the topic, unless a consumer's has its figure, and those on consumers."""
+        action, when = self._action(cause, total), self._when(cause, stage)
+        is_repeated = cause != "request" and total.stored in total.unread.values()
+        if (count := Count.within(total.stored)) and not is_repeated:
+            noun = "message" if cause == "request" else "stored message"
+            messages = count.of(noun) if may_count else f"{noun}s"
+            text = f"{action} {messages} of {self.topic}{when}"
+            yield self.topic.effect("delete", text, count if may_count else None)
+        where = "" if self.is_edit or self.request else f" in {self.topic}"
+        condition = " unless they are read first" if stage == "aged" else ""
+        for consumer, bounds in sorted(
+            total.unread.items(), key=lambda one: (-one[1].most, one[0])
+        ):
+            if (subject := subjects.get(consumer)) is not None:
+                count = Count.within(bounds)
+                text = f"{action} {count.of('unread message')} of {subject}{where}{when}{condition}"
+                yield subject.effect("delete", text, count)
+
+    def _action(self, cause: Cause, total: _Total) -> str:
+        if cause == "request":
+            return f"{self.request} removes"
+        limit = describe_cause(cause, self.limits)
+        if total.excess_bytes and not total.stored.is_exact:
+            limit += f" is exceeded by {format_bytes(total.excess_bytes)} and"
+        return f"{limit} deletes" if self.is_edit else f"{limit} then deletes"
+
+    def _when(self, cause: Cause, stage: Stage) -> str:
+        match cause, stage:
+            case "request", _:
+                return ""
+            case "compaction", _:
+                return " if a later one has the same key"
+            case "acknowledged", _:
+                return " that every consumer has settled or skipped"
+            case _, "postponed":
+                return " once no delay or retry or transaction holds them"
+            case _, "aged_postponed":
+                return " once they are that old and no delay or retry or transaction holds them"
+            case _, "aged":
+                return f" within {format_seconds(self.limits.age_s)}"
+            case _:
+                return " now" if self.is_edit else ""

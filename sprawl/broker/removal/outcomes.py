@@ -1,0 +1,242 @@
+"""Serve ``PreviewChanges``: count what a change removes from each partition, skips and repeats."""
+
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass, field
+from typing import Literal, NamedTuple
+
+from msgspec.structs import replace
+
+from sprawl.broker.claims.counts import Backlog, Messages
+from sprawl.broker.claims.model import PartitionClaims
+from sprawl.broker.claims.service import LISTED_GROUPS_MAX, Claims
+from sprawl.broker.messages.lookup import topic_name
+from sprawl.broker.operations.requests.previews import (
+    Bounds,
+    Move,
+    MoveOutcome,
+    PartitionChange,
+    PartitionOutcome,
+    PreviewChanges,
+    Removal,
+)
+from sprawl.broker.pacing import paced
+from sprawl.broker.removal.cuts import Cut, Cuts
+from sprawl.broker.removal.rule import RemovalRule, RemovedRange, State
+from sprawl.broker.services import BrokerServices
+from sprawl.broker.topics.retention import Retention
+from sprawl.delivery.subscriptions.consumer import not_leader_error
+from sprawl.delivery.subscriptions.live import LiveSubscription
+
+_Consumer = tuple[Literal["subscription", "group"], str]
+
+
+class _Settings(NamedTuple):
+    """A topic's retention before and after the change."""
+
+    before: Retention
+    after: Retention
+    is_worst_case: bool
+
+
+@dataclass(slots=True)
+class _Partition:
+    """A partition during a preview, which first finds its ``ranges`` and then counts them."""
+
+    change: PartitionChange
+    messages: Messages
+    before: State
+    after: State
+    moved: MoveOutcome = field(default_factory=MoveOutcome)
+    ranges: list[RemovedRange] = field(default_factory=list)
+
+    @property
+    def releases_settled(self) -> bool:
+        """Whether the change can make acknowledged retention remove more."""
+        is_new = not self.before.retention.is_acknowledged
+        is_relevant = is_new or bool(self.moved.skipped.most)
+        is_on = self.after.retention.is_acknowledged and self.after.claims.release_start is not None
+        return is_on and is_relevant
+
+
+async def preview_changes(
+    broker: BrokerServices, request: PreviewChanges
+) -> list[PartitionOutcome]:
+    """Return the outcome of each change. Raises Unavailable."""
+    engine, claims = broker.engine, broker.claims
+    if not all(engine.leads_all or engine.leads_slot(one.target.slot) for one in request.changes):
+        raise not_leader_error()
+    cuts = Cuts(engine, broker.timestamps, claims.excess.lookups)
+    topic_ids = {one.target.topic_id for one in request.changes}
+    settings = {number: _read_settings(broker, request, number) for number in topic_ids}
+    changes = [(one, settings[one.target.topic_id]) for one in request.changes]
+    await claims.load(_id_of(one) for one, it in changes if _needs_claims(one, it))
+    partitions = [await _find_ranges(broker, cuts, one, it) async for one, it in paced(changes)]
+    # Groups hold no limit, so they are asked only if something goes.
+    affected = [one for one in partitions if one.ranges or one.releases_settled]
+    if not request.is_worst_case:
+        found = await claims.with_groups([one.after.claims for one in affected], LISTED_GROUPS_MAX)
+        for one, with_groups in zip(affected, found, strict=True):
+            one.after = one.after._replace(claims=with_groups)
+    return [_count_outcome(claims, one) async for one in paced(partitions)]
+
+
+def _id_of(change: PartitionChange) -> tuple[int, int]:
+    return change.target.topic_id, change.target.partition
+
+
+def _read_settings(broker: BrokerServices, request: PreviewChanges, topic_id: int) -> _Settings:
+    name = topic_name(broker.engine, topic_id)
+    if name is None or (topic := broker.engine.topic_get(name)) is None:
+        return _Settings(Retention(), Retention(), request.is_worst_case)
+    old, new = Retention.of(topic["config"]), Retention.of(topic["config"], request.settings)
+    if request.is_worst_case:
+        old, new = Retention(), new.removing_stored(old)
+    return _Settings(old, new, request.is_worst_case)
+
+
+def _needs_claims(change: PartitionChange, settings: _Settings) -> bool:
+    is_new = any(one.action == "start" for one in change.moves)
+    is_relevant = bool(change.purges_below) or (any(settings.after) and not is_new)
+    return is_relevant and not settings.is_worst_case
+
+
+async def _find_ranges(
+    broker: BrokerServices, cuts: Cuts, change: PartitionChange, settings: _Settings
+) -> _Partition:
+    partition = _id_of(change)
+    messages = await cuts.open_messages(partition)
+    moved = await _find_moved(broker.claims, messages, change.moves[0]) if change.moves else None
+    if _needs_claims(change, settings):
+        old = broker.claims.local(partition)
+        new = broker.claims.local(partition, change.moves) if change.moves else old
+    else:
+        start, _, end = broker.engine.partition_bounds(partition) or (0, 0, 0)
+        old = new = PartitionClaims(partition, start, end, [])
+    before, after = State(settings.before, old), State(settings.after, new)
+    found = _Partition(change, messages, before, after, moved or MoveOutcome())
+    if change.purges_below:
+        cut = Cut(Bounds.exactly(change.purges_below))
+        found.ranges = [RemovedRange("request", "now", Bounds(), cut, is_certain=True)]
+    elif any(after.retention):
+        rule = RemovalRule(cuts, messages, broker.view.now_ns(), settings.is_worst_case)
+        ages = not settings.is_worst_case and all(one.action != "cancel" for one in change.moves)
+        found.ranges = await rule.compare(before, after, ages=ages)
+    found.ranges = [one for one in found.ranges if _count(Backlog.whole(messages), one).most]
+    return found
+
+
+async def _find_moved(claims: Claims, messages: Messages, move: Move) -> MoveOutcome:
+    """Count what a move skips and repeats for its own consumer. Raises Unavailable."""
+    if move.action not in {"start", "seek", "leave"}:
+        return MoveOutcome()
+    if move.kind == "group" or move.action == "start":
+        skipped = messages.count((move.previous, move.offset))
+        return MoveOutcome(skipped, messages.count((move.offset, move.previous)))
+    live = await claims.load_subscription(move.subscription_id, messages.partition)
+    start, end, _ = messages.engine.partition_bounds(messages.partition) or (0, 0, 0)
+    backlog = Backlog.of_subscription(messages, live, (start, end))
+    if move.action == "leave":
+        return MoveOutcome(backlog.count(0, end))
+    return _count_seek(live, backlog, min(max(move.offset, start), end), end)
+
+
+def _count_seek(live: LiveSubscription, backlog: Backlog, offset: int, end: int) -> MoveOutcome:
+    native, partition, skipped = live.native, backlog.messages.partition, backlog.count(0, offset)
+    unread = backlog.count(offset, end).least
+    # Even an estimated backlog is not more than the number of unsettled offsets.
+    estimate, _ = native.backlog_in(partition) or (0, False)
+    first = min([offset, *(start for start, _ in backlog.ranges[:1])])
+    unsettled = max(estimate - (offset - first), 0)
+    repeated = min(backlog.messages.count((offset, end)).most - unread, end - offset - unsettled)
+    repeated_leases, *retries = native.count_attempted(partition, offset, max(offset, end))
+    return MoveOutcome(
+        skipped=skipped,
+        # A seek passes the cancelled and the released messages.
+        repeated=Bounds(0, max(repeated, 0)),
+        leases=Bounds.exactly(native.count_attempted(partition, 0, offset)[0] + repeated_leases),
+        repeated_leases=Bounds.exactly(repeated_leases),
+        retries=Bounds(*retries),
+        promotions=Bounds(0, native.promoted_count(partition, offset)),
+    )
+
+
+def _count_outcome(claims: Claims, found: _Partition) -> PartitionOutcome:
+    after, is_affected = found.after.claims, bool(found.ranges) or found.releases_settled
+    # A subscription of unknown position can hold a removal, or be its victim.
+    unknown: list[str | None] = [
+        one.name
+        for one in after.claims
+        if one.offset is None and (is_affected or one.holds_retention)
+    ]
+    if not is_affected:
+        return PartitionOutcome([], found.moved, unknown)
+    if (
+        not after.has_all_groups
+        or sum(one.kind == "group" for one in after.claims) >= LISTED_GROUPS_MAX
+    ):
+        unknown.append(None)
+    backlogs = dict(_backlogs(claims, found))
+    # A pull applies a cancellation, a filter or `drop_oldest`, and settles messages as it goes.
+    is_certain = all(one.action not in {"cancel", "discard"} for one in found.change.moves)
+    removals = []
+    for one in found.ranges:
+        removed = one._replace(is_certain=one.is_certain and is_certain)
+        counts = ((*consumer, _count(backlog, removed)) for consumer, backlog in backlogs.items())
+        unread = [it for it in counts if it[2].most]
+        # Every message reaches an age limit, which matters only if it is unread or nothing records reads.
+        is_routine = one.stage.startswith("aged") and bool(backlogs or found.change.moves)
+        stored = Bounds() if is_routine else _count(Backlog.whole(found.messages), removed)
+        removals.append(Removal(one.cause, one.stage, stored, unread, one.cut.excess_bytes))
+    if found.releases_settled and (count := _count_released(found, backlogs)):
+        removals.append(Removal("acknowledged", "now", Bounds(0, count), []))
+    return PartitionOutcome(removals, found.moved, unknown)
+
+
+def _backlogs(claims: Claims, found: _Partition) -> Iterator[tuple[_Consumer, Backlog]]:
+    """Yield what each consumer has not read after the change."""
+    after, messages = found.after.claims, found.messages
+    stable = after.start, after.needed_from("transaction")
+    moves: dict[tuple[str, str], Move] = {(one.kind, one.name): one for one in found.change.moves}
+    loaded = claims.loaded_subscriptions(after.partition)
+    for claim in after.claims:
+        move = moves.get((claim.kind, claim.name))
+        if claim.offset is None or (move is not None and move.action == "leave"):
+            continue
+        if claim.kind == "group":
+            offset = claim.offset if move is None else move.offset
+            yield ("group", claim.name), Backlog(messages, [(offset, after.end)])
+        elif claim.kind == "subscription" and (live := loaded.get(claim.name)) is not None:
+            backlog = Backlog.of_subscription(messages, live, stable)
+            if move is not None and move.action == "seek":
+                backlog = Backlog(messages, [(move.offset, stable[1])], is_contiguous=False)
+            elif move is not None and move.action == "cancel":
+                backlog = backlog.without(move.offset)
+            yield ("subscription", claim.name), backlog
+
+
+def _count(backlog: Backlog, removed: RemovedRange) -> Bounds:
+    """Count the messages of a backlog that a removal takes."""
+    start, end = removed.start, removed.cut.offset
+    counted = backlog.count(start.least, end.most)
+    if not (start.is_exact and end.is_exact):
+        counted = replace(counted, least=backlog.count(start.most, end.least).least)
+    if removed.cut.messages_max is not None:
+        counted = counted.at_most(removed.cut.messages_max)
+    return counted if removed.is_certain else Bounds(0, counted.most)
+
+
+def _count_released(found: _Partition, backlogs: Mapping[_Consumer, Backlog]) -> int:
+    """Return an upper bound for the messages that acknowledged retention removes after the change."""
+    after, messages = found.after.claims, found.messages
+    groups = (it.ranges[0][0] for (kind, _), it in backlogs.items() if kind == "group")
+    start, end = after.release_start or 0, min([after.needed_from("transaction"), *groups])
+    needed = [
+        messages.count((max(it.ranges[0][0], start), end)).least
+        if any(
+            one.action == "seek" and (one.kind, one.name) == consumer for one in found.change.moves
+        )
+        else it.count(start, end).least
+        for consumer, it in backlogs.items()
+    ]
+    count = messages.count((start, end)).most - max(needed, default=0)
+    return min(count, found.moved.skipped.most) if found.before.retention.is_acknowledged else count
