@@ -1,12 +1,13 @@
 """The HTTP client of one user."""
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any
 
 import httpx
 
+from tests.accounting.announced import Announcements
 from tests.accounting.deployment import Deployment
-from tests.accounting.model import Violation
+from tests.accounting.model import Model, Violation
 from tests.accounting.scheduler import Scheduler
 from tests.support.nodes.process import NodeProcess
 
@@ -19,6 +20,7 @@ class Client:
         token: Replaces the deployment's token.
         node: Gets every request. It is a restored node outside the cluster.
         allows_gaps: Whether a read may report gaps, as after a restore from the bucket.
+        announcements: Compares the effects in each response with the changes of ``models``.
     """
 
     deployment: Deployment
@@ -26,6 +28,8 @@ class Client:
     token: str | None = None
     node: NodeProcess | None = None
     allows_gaps: bool = False
+    announcements: Announcements = field(default_factory=Announcements)
+    models: list[Model] = field(default_factory=list)
 
     @property
     def was_retried(self) -> bool:
@@ -35,11 +39,19 @@ class Client:
         return 0 if self.node else self.deployment.epoch()
 
     def call(self, method: str, path: str, body: object = None, **options: Any) -> Any:
-        self.scheduler.pause()
-        return self.deployment.call(method, path, body, **self._complete(options))
+        self._pause()
+        if method == "DELETE":
+            options["headers"] = {"Prefer": "return=representation"} | options.get("headers", {})
+        found = self.deployment.call(method, path, body, **self._complete(options))
+        if isinstance(found, dict) and found.get("dry_run") is False:
+            request, is_complete = f"{method} {path} {body}", not self.was_retried
+            self.announcements.record(
+                request, found["effects"], self.models, is_complete=is_complete
+            )
+        return found
 
     def request(self, method: str, path: str, **options: Any) -> httpx.Response:
-        self.scheduler.pause()
+        self._pause()
         return self.deployment.request(method, path, **self._complete(options))
 
     def read_all(self, path: str) -> list[dict[str, Any]]:
@@ -60,6 +72,10 @@ class Client:
             if page["up_to_date"]:
                 return messages
             start = f"cursor:{page['cursor']}"
+
+    def _pause(self) -> None:
+        self.announcements.check_progress()
+        self.scheduler.pause()
 
     def _complete(self, options: dict[str, Any]) -> dict[str, Any]:
         headers = {"Authorization": f"Bearer {self.token}"} if self.token else {}

@@ -10,6 +10,7 @@ from typing import Any
 
 from sprawl.client.replies import REPLY_HEADER, ReplyAddress
 from sprawl.limits import BATCH_RECORDS_MAX
+from tests.accounting.announced import Announcements
 from tests.accounting.checks import PENDING_STATES
 from tests.accounting.client import Client
 from tests.accounting.deployment import Deployment
@@ -54,10 +55,17 @@ class Context:
     """The index of the current step's description in ``steps``."""
     restored_client: Client | None = None
     """Replaces ``client`` while a restored node is checked."""
+    announcements: Announcements = field(default_factory=Announcements, repr=False)
 
     @property
     def client(self) -> Client:
-        return self.restored_client or Client(self.deployment, self.scheduler, self.user.token)
+        return self.restored_client or Client(
+            self.deployment,
+            self.scheduler,
+            self.user.token,
+            announcements=self.announcements,
+            models=self.models,
+        )
 
     @property
     def admin(self) -> Client:
@@ -87,6 +95,7 @@ class Context:
         self.steps[self.step] += f"\n      {detail}"
 
     def sleep(self, seconds: float) -> None:
+        self.announcements.check_progress()
         self.scheduler.pause(seconds)
 
     def record_crash(self, *, keeps_leases: bool = False) -> None:

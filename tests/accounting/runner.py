@@ -184,6 +184,7 @@ class Runner:
         except NotApplicable:
             context.steps[context.step] += ": not applicable"
             return
+        context.announcements.check()
         applied.append(call)
         if is_overlapped and call.entry.uses & Uses.CONSUMER:
             context.observe()

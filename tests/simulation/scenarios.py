@@ -20,6 +20,7 @@ from tests.simulation.direct_pull_scenarios import DIRECT_PULL_SCENARIOS
 from tests.simulation.guarantee_scenarios import GUARANTEE_SCENARIOS
 from tests.simulation.membership_scenarios import MEMBERSHIP_SCENARIOS
 from tests.simulation.nodes import SimulatedNodes
+from tests.simulation.preview_scenarios import PREVIEW_SCENARIOS
 from tests.simulation.replication_scenarios import REPLICATION_SCENARIOS
 from tests.simulation.restore_scenarios import RESTORE_SCENARIOS
 from tests.simulation.transaction_scenarios import TRANSACTION_SCENARIOS
@@ -164,4 +165,4 @@ SCENARIOS: Final = {
 }
 SCENARIOS.update(DIRECT_PULL_SCENARIOS)
 SCENARIOS.update(CLOUD_SCENARIOS | DELIVERY_SCENARIOS | GUARANTEE_SCENARIOS | TRANSACTION_SCENARIOS)
-SCENARIOS.update(REPLICATION_SCENARIOS)
+SCENARIOS.update(PREVIEW_SCENARIOS | REPLICATION_SCENARIOS)

@@ -46,6 +46,7 @@ from tests.accounting.operations.jobs import (
     retry_all,
     settle,
 )
+from tests.accounting.operations.limits import exceed_limit
 from tests.accounting.operations.mirrors import create_mirror, import_records
 from tests.accounting.operations.nodes import (
     decommission,

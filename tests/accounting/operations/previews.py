@@ -2,17 +2,13 @@
 
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
-from typing import Any
 
 from tests.accounting import visible_state
+from tests.accounting.announced import Effect
 from tests.accounting.context import Context
 from tests.accounting.convergence import converge
 from tests.accounting.model import Delivery, Message, Subscription, Topic, Violation
 from tests.accounting.operations.registry import Uses, operation
-
-Effect = dict[str, Any]
-
-_QUALIFIERS = ("up to", "about", "at least")
 
 
 @dataclass(frozen=True)
@@ -116,20 +112,13 @@ def _check_effects(context: Context, change: _Change, effects: list[Effect]) -> 
     """Check that no loss is omitted or understated, and that a count without a qualifier is exact."""
     if any(one["kind"] == "unknown" for one in effects):
         return
+    kind = "delete" if change.path.startswith("/v1/topics/") else "skip"
     for subscription, lost in change.losses.items():
         if not _is_exact(context, subscription):
             continue
-        named = [
-            one
-            for one in effects
-            if one["name"] == subscription.name and one["kind"] in {"delete", "skip"}
-        ]
+        named = [one for one in effects if one["name"] == subscription.name and one["kind"] == kind]
         count = sum(one["messages"] or 0 for one in named)
-        if any(map(_is_estimate, named)):
-            is_correct = count >= len(lost) or not all("up to" in one["text"] for one in named)
-        else:
-            is_correct = count == len(lost)
-        if not is_correct:
+        if count < len(lost) or (count > len(lost) and not any(map(_is_estimate, named))):
             detail = f"{subscription.name} would lose {[one.message.payload for one in lost]}"
             raise Violation(f"{detail}, but {change.path} predicts {effects}", "preview")
 
@@ -145,4 +134,4 @@ def _is_exact(context: Context, subscription: Subscription) -> bool:
 
 
 def _is_estimate(effect: Effect) -> bool:
-    return effect["kind"] == "unknown" or any(one in effect["text"] for one in _QUALIFIERS)
+    return effect["kind"] == "unknown" or "up to" in effect["text"]
