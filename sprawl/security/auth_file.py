@@ -22,6 +22,7 @@ from sprawl.security.rules import (
     Rule,
     check_rule,
     generate_token,
+    generate_user_id,
     hash_token,
     parse_rules,
 )
@@ -122,7 +123,7 @@ def rotate_token(
         if expires_at_s is not None:
             principal = replace(principal, expires_at_s=expires_at_s or None)
         verifiers = derive_verifiers(password or token) if uses_scram else ()
-        rules = [Rule("token", principal, token and hash_token(token), verifiers)]
+        rules = [Rule("token", principal, token and hash_token(token), verifiers, old.user_id)]
         if overlap_end_s is not None and old.sha256:
             overlap_end_s = int(min(overlap_end_s, old.principal.expires_at_s or overlap_end_s))
             previous = replace(principal, name=name + PREVIOUS_SUFFIX, expires_at_s=overlap_end_s)
@@ -142,6 +143,7 @@ def replace_private(path: Path, data: bytes) -> None:
 
 
 def _add_rule(path: Path, rule: Rule) -> None:
+    rule = replace(rule, user_id=generate_user_id())
     try:
         check_rule(rule)
         check_measurable(record_of_rule(rule))

@@ -46,6 +46,7 @@ if TYPE_CHECKING:
 
 TICKET_CHARS_MAX: Final = 4096
 """Half of a proxy's usual request line limit, which leaves space for the path and a cursor."""
+_USER_ID_CLAIM: Final = "$user_id"
 
 
 class RuleAuthenticator:
@@ -101,6 +102,7 @@ class RuleAuthenticator:
             (index.reserve if rule.kind == "jwt" else index.add)(record_of_rule(rule))
         self.indexes = index, self._cluster_index
         self._jwt_rules = {rule.name: rule for rule in rules if rule.kind == "jwt"}
+        self._user_ids = {rule.name: rule.user_id for rule in rules if rule.kind == "token"}
         removed = self.file_users.keys() - index.records.keys()
         self.file_users = index.records
         self.scram_users: Mapping[str, tuple[Verifier, ...]] = ChainMap(
@@ -134,6 +136,15 @@ class RuleAuthenticator:
         """Return True if a secret or a certificate selects a record, even one that has expired."""
         is_stored = record != UserRecord(record.name) or record.name in self.file_users
         return is_stored and (record.has_credential or self._is_mapped(record.name))
+
+    def identifying_claims(self, name: str) -> ClaimValues:
+        """Return the claims that tell a token of the auth file from later ones with its name."""
+        return ((_USER_ID_CLAIM, self._user_ids[name]),) if name in self._user_ids else ()
+
+    def is_replaced(self, name: str, claims: ClaimValues | None) -> bool:
+        """Return True if the auth file has created a user anew since it had these claims."""
+        current = self._user_ids.get(name)
+        return bool(current and claims and dict(claims).get(_USER_ID_CLAIM) != current)
 
     def _report_removal(self, name: str) -> None:
         # A user that moves from the file to the cluster is in both for a while.
@@ -306,7 +317,7 @@ class RuleAuthenticator:
         if user == ANONYMOUS_USER:
             return self.authenticate_anonymous() or ANONYMOUS
         if not user.startswith(JWT_PREFIX):
-            record = self._active_user(user)
+            record = None if self.is_replaced(user, jwt_claims) else self._active_user(user)
             return ANONYMOUS if record is None else self._principal(record, record)
         subject = user.removeprefix(JWT_PREFIX)
         granted = [

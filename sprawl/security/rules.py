@@ -9,7 +9,7 @@ import re
 import secrets
 import shlex
 from collections.abc import Iterable, Iterator
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, dataclass, replace
 from datetime import UTC, datetime
 from typing import Final
 
@@ -48,6 +48,7 @@ _TOKEN_NAME: Final = re.compile(r"\w[\w.@+-]*")
 _SCRAM_USER_NAME: Final = re.compile(r"(?!cert:|jwt:)\w[\w.@+/:=,-]*(?<![=,])")
 _TOPIC_PATTERN: Final = re.compile(r"(?:(?:[\w~-]+|\*)\.)*(?:[\w~-]+\*?|\*|>)", re.ASCII)
 _SUBSCRIPTION_PATTERN: Final = re.compile(r"[\w~.*:/@+-]+", re.ASCII)
+_USER_ID_COMMENT: Final = re.compile(r"\s# id=([0-9a-f]{16})\b")
 _SECRET_LIKE_PATTERN: Final = re.compile(r"[A-Za-z0-9_-]{40,}")
 # A quoted string, a comment, or a separator with the spaces around it.
 _RULE_TOKEN_PATTERN: Final = re.compile(
@@ -60,12 +61,14 @@ class Rule:
     """The rights of one token, certificate name or JWT claim.
 
     A token has a ``sha256``, SCRAM ``verifiers`` or both. A chosen password has only verifiers.
+    ``user_id`` tells a new user from a rotated one. It is in a comment, which every release accepts.
     """
 
     kind: str
     principal: Principal
     sha256: str = ""
     verifiers: tuple[Verifier, ...] = ()
+    user_id: str = ""
 
     @property
     def name(self) -> str:
@@ -95,12 +98,19 @@ class Rule:
         """Format the rule. Credentials come last, so a truncated line cannot lose a restriction."""
         verifiers = [f"{one.mechanism.lower()}={one.format()}" for one in self.verifiers]
         digest = [f"sha256={self.sha256}"] if self.sha256 else []
-        return " ".join([self.kind, shlex.quote(self.name), *self.options(), *verifiers, *digest])
+        comment = [f"# id={self.user_id}"] if self.user_id else []
+        words = self.kind, shlex.quote(self.name), *self.options(), *verifiers, *digest, *comment
+        return " ".join(words)
 
 
 def generate_token() -> str:
     """Return a new token with 256 random bits."""
     return TOKEN_PREFIX + secrets.token_urlsafe(32)
+
+
+def generate_user_id() -> str:
+    """Return a new ``Rule.user_id``."""
+    return secrets.token_hex(8)
 
 
 def hash_token(token: str) -> str:
@@ -115,7 +125,8 @@ def token_id(sha256: str) -> str:
 
 def rules_digest(rules: Iterable[Rule], *settings: str) -> str:
     """Return a short digest that ignores comments, spacing and the order of rules."""
-    return hash_token("\n".join([*sorted(rule.line() for rule in rules), *settings]))[:16]
+    lines = sorted(replace(rule, user_id="").line() for rule in rules)
+    return hash_token("\n".join([*lines, *settings]))[:16]
 
 
 def parse_rules(text: str) -> dict[int, Rule]:
@@ -128,7 +139,7 @@ def parse_rules(text: str) -> dict[int, Rule]:
         try:
             if not (words := _split(line)):
                 continue
-            rule = rules[number] = _parse_rule(words)
+            rule = rules[number] = _parse_rule(words, _find_user_id(line))
             if (first := names.setdefault((rule.kind, rule.name), number)) != number:
                 raise ValueError(f"{rule.kind} {rule.name!r} is already defined on line {first}")
             if rule.sha256 and (first := hashes.setdefault(rule.sha256, number)) != number:
@@ -217,7 +228,11 @@ def _split(line: str) -> list[str]:
     return shlex.split(line) if "'" in line or '"' in line else line.split()
 
 
-def _parse_rule(words: list[str]) -> Rule:
+def _find_user_id(line: str) -> str:
+    return found[1] if (found := _USER_ID_COMMENT.search(line)) else ""
+
+
+def _parse_rule(words: list[str], user_id: str) -> Rule:
     kind = words[0].lower()
     if kind not in KINDS or len(words) < 2:
         raise ValueError("expected token NAME, certificate NAME or jwt CLAIM=VALUE")
@@ -252,7 +267,7 @@ def _parse_rule(words: list[str]) -> Rule:
         quotas=Quotas(**quotas),
         expires_at_s=parse_time(options["expires"]) if "expires" in options else None,
     )
-    rule = Rule(kind, principal, sha256, verifiers)
+    rule = Rule(kind, principal, sha256, verifiers, user_id)
     check_rule(rule)
     return rule
 

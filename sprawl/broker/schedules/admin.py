@@ -174,10 +174,10 @@ class ScheduleAdmin:
             if principal is not None:
                 check_schedule_quotas(self._table, principal, name, config)
             author = principal or rights.ANONYMOUS
-        now_s = int(schedule_clock_s(self._node_view))
-        schedule = self._table.put(
-            name, config, author.name, now_s, author.jwt_conditions, author.jwt_claims
-        )
+        now_s, claims = int(schedule_clock_s(self._node_view)), author.jwt_claims
+        if not claims and self._authenticator is not None:
+            claims = self._authenticator.identifying_claims(author.name)
+        schedule = self._table.put(name, config, author.name, now_s, author.jwt_conditions, claims)
         await self._wait_durable()
         return _status(schedule), known is None
 

@@ -1,7 +1,8 @@
 """Check the rights of the schedules' authors, and stop those of revoked users permanently.
 
 A schedule names its author, and a later user can have the same name. The slot's leader therefore marks
-the schedule as revoked once the user is gone, and the cluster creates no such user before that.
+the schedule as revoked once the user is gone, and the cluster creates no such user before that. An
+auth file can lose and regain a name in one change, so a schedule also has the id of its author's line.
 """
 
 import asyncio
@@ -86,6 +87,7 @@ class ScheduleAuthors:
             if (definition := one.definition).author:
                 with suppress(Unavailable):
                     self._update_error(one)
+                    self._identify_author(one)
                     if self._is_orphan(definition):
                         orphans.append(one)
         pause_s = _PAUSE_FACTOR * (loop.time() - began_s)
@@ -106,11 +108,21 @@ class ScheduleAuthors:
         elif schedule.error == AUTHOR_ERROR:
             schedule.error = None
 
+    def _identify_author(self, schedule: Schedule) -> None:
+        """Add the id that an earlier release, or a leader with an older auth file, has omitted."""
+        definition = schedule.definition
+        if definition.jwt_claims or self._table.by_name.get(definition.name) is not schedule:
+            return
+        if claims := self.rules.identifying_claims(definition.author):
+            with suppress(SprawlError):
+                self._table.identify_author(schedule, claims)
+
     def _is_orphan(self, definition: ScheduleDefinition) -> bool:
         """Return True if this node does not know the user that wrote a schedule."""
         if definition.is_revoked or definition.author.startswith(JWT_PREFIX):
             return False
-        return not self.rules.has_user(definition.author)
+        is_replaced = self.rules.is_replaced(definition.author, definition.jwt_claims)
+        return is_replaced or not self.rules.has_user(definition.author)
 
     async def _revoke_orphans(self, now_s: float) -> None:
         """Act on the removals that this node has missed, unless it may only lack a new user."""

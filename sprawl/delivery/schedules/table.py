@@ -37,6 +37,7 @@ class ScheduleDefinition(Struct, frozen=True, omit_defaults=True):
 
     ``secret`` stays the same when the schedule is replaced. ``author`` names the credential whose
     rights it has, and is empty if authentication was off. The JWT fields are from its principal.
+    For a token of the auth file, ``jwt_claims`` has the id of its line instead.
     """
 
     name: str
@@ -153,8 +154,14 @@ class ScheduleTable:
     def revoke_author(self, schedule: Schedule) -> None:
         """Keep a schedule from getting the rights of a later credential with its author's name."""
         old = schedule.definition
-        definition = replace(old, author=_REVOKED_PREFIX + old.author)
-        self._write(old.name, json.encode(definition), json.encode(schedule.progress))
+        self._redefine(schedule, replace(old, author=_REVOKED_PREFIX + old.author))
+
+    def identify_author(self, schedule: Schedule, claims: ClaimValues) -> None:
+        """Store the claims that tell a schedule's author from later users with its name."""
+        self._redefine(schedule, replace(schedule.definition, jwt_claims=claims))
+
+    def _redefine(self, schedule: Schedule, definition: ScheduleDefinition) -> None:
+        self._write(definition.name, json.encode(definition), json.encode(schedule.progress))
         self._add(definition, schedule.progress)
 
     def advance(self, schedule: Schedule, progress: ScheduleProgress) -> None:

@@ -1,6 +1,7 @@
 """A new user never resumes the schedules of an earlier one that had its name."""
 
 import json
+import re
 from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path
@@ -8,7 +9,7 @@ from typing import Final
 
 import pytest
 
-from sprawl.security.auth_file import create_token, revoke_token
+from sprawl.security.auth_file import create_token, revoke_token, rotate_token
 from sprawl.security.principal import Principal
 from sprawl.security.rules import hash_token
 from tests.support.api.calls import retry_unavailable
@@ -71,6 +72,27 @@ def test_a_line_that_was_deleted_while_the_node_was_stopped(nodes: Nodes, admin:
     assert " ann " in run_ctl("schedule", "ls", *options).stdout
     shown = run_ctl("schedule", "show", "report", "-o", "json", *options).stdout
     assert json.loads(shown)["owner"] == "ann"
+
+
+@pytest.mark.parametrize("has_id", [True, False])
+def test_a_stopped_node_tells_a_new_token_from_a_rotated_one(
+    nodes: Nodes, admin: Admin, has_id: bool
+) -> None:
+    token = create_token(admin.file, ANN)
+    if not has_id:
+        admin.file.write_text(re.sub(r" # id=\w+", "", admin.file.read_text()))
+    run_schedule(admin, node := nodes.start("n", **admin.settings()), token)
+    node.stop()
+    rotate_token(admin.file, "ann", overlap_end_s=None)
+    node.start()
+    published = admin.call(node, "GET", PATH)["published"]
+    until(lambda: admin.call(node, "GET", PATH)["published"] > published)
+
+    node.stop()
+    revoke_token(admin.file, "ann")
+    token = create_token(admin.file, ANN)
+    node.start()
+    check_stopped(admin, node, token)
 
 
 def test_a_user_whose_password_was_deleted_with_kafkas_api(nodes: Nodes, admin: Admin) -> None:
