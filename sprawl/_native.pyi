@@ -3510,6 +3510,12 @@ def bundle_progress(record: bytes, pages: dict[int, bytes]) -> bytes:
     The progress from ``states`` and ``snapshot`` is already complete.
     """
 
+def progress_kept_from(progress: bytes) -> int:
+    """Return the first offset that stored progress may not have settled, or 0 if it is invalid.
+
+    The progress needs no pages.
+    """
+
 def progress_lacks_pages(progress: bytes) -> bool:
     """Return True if progress names a page that is not bundled with it."""
 
@@ -3577,6 +3583,18 @@ class SegmentMerge:
         self, output: int, data: Sequence[bytes], yield_point: Callable[[], None] | None = None
     ) -> tuple[bytes, Slice]:
         """Return an output's manifest and file, given the bytes of its ``downloads``."""
+
+@final
+class JobIdIndex:
+    """Collects job ids on any thread. It ignores evictable ones after the first ``evictable_max``."""
+
+    def __new__(cls, evictable_max: int) -> JobIdIndex: ...
+    def __len__(self) -> int: ...
+    def add(self, page: bytes) -> None:
+        """Add the job ids in a result of ``SegmentManifest.page``. Raises LogDamaged."""
+
+    def take_values(self) -> list[bytes]:
+        """Remove the ids, and return them as sorted values of index section 6."""
 
 @final
 class SegmentManifest:
@@ -3671,6 +3689,9 @@ class SegmentManifest:
 
         ``footer`` is the file from ``footer_at`` on. If it is corrupt, the timestamps are 2**63 - 1.
         """
+
+    def groups_with_job_ids(self, footer: bytes) -> list[int]:
+        """Return the first byte of each row group that may have job ids, or all if it is corrupt."""
 
     def row_groups(
         self, topic_id: int, partition: int, offset: int, since_ns: int = 0
