@@ -3218,6 +3218,9 @@ class Subscription:
     ) -> ListingStep:
         """List the unsettled messages from ``start`` on, within the scan budget of one pull."""
 
+    def locate_delays(self, page: Page | None) -> tuple[bool, ReadRequest | None]:
+        """Search for restored delayed messages. Return whether that is done, and a needed page."""
+
     def summarize(
         self,
         partitions: tuple[int, int],
