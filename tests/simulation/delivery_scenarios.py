@@ -247,6 +247,20 @@ def seek_skips_restored_delays(nodes: SimulatedNodes, _: Path, node_count: int =
     assert states == expected, f"after the seek, the jobs are {states}"
 
 
+def readded_topic_keeps_dead_letters(nodes: SimulatedNodes, _: Path) -> None:
+    """``explain`` finds a job's dead letter after its topic was removed, added and read again."""
+    queue = _Queue(nodes, 1, order="none")
+    failed = queue.pull(4 * len(_PARTITIONS))[0]
+    queue.call("POST", f"{_SUBSCRIPTION}:term", {"ack_ids": [failed["ack_id"]]})
+    until(lambda: queue.call("GET", _SUBSCRIPTION)["dead_letters"])
+    for topics in (["other"], ["orders"]):
+        queue.call("PATCH", _SUBSCRIPTION, {"topics": topics})
+    queue.call("POST", f"{_SUBSCRIPTION}:seek", {"from": "earliest"})
+    queue.ack(queue.pull(4 * len(_PARTITIONS)))
+    (found,) = queue.call("GET", f"/v1/messages/{failed['id']}:explain")["subscriptions"]
+    assert found["dead_letter"], f"the job is {found}"
+
+
 DELIVERY_SCENARIOS: Final = {
     "one_node_skips_restored_delays": partial(seek_skips_restored_delays, node_count=1),
     "restart_keeps_progress": partial(restarts_keep_progress, node_count=1),
@@ -258,5 +272,6 @@ DELIVERY_SCENARIOS: Final = {
         *(transfer_keeps_new_leases, readded_topic_starts_again, retention_hold_follows_acks),
         *(key_order_keeps_leases, key_has_one_rate, failover_adds_one_burst),
         *(seek_keeps_acks_of_lost_leases, seek_skips_restored_delays),
+        readded_topic_keeps_dead_letters,
     )
 }

@@ -107,12 +107,8 @@ class DeliveryExplainer(Struct, frozen=True):
             )
 
     def _may_have_dead_letter(self, state: MessageState) -> bool:
-        # A topic that an edit has removed and added again has lost its count of dead letters.
-        positioned = self.live.positioned
-        added_ns = 0 if positioned is None or positioned.skipped_all else positioned.at_ns
-        return state.has_dead_letters or (
-            state.append_ns < added_ns and state.cause in _CAUSE_EXPLANATIONS
-        )
+        # The partitions of a topic that an edit has removed and added again count from zero.
+        return state.has_dead_letters or self.live.removed_totals.dead_letters > 0
 
     async def _inspect_message(self, message_id: str) -> MessageState:
         if (position := parse_message_id(message_id)) is None:
