@@ -2,6 +2,7 @@
 
 import json
 import mmap
+import random
 import shutil
 import socket
 import time
@@ -306,6 +307,35 @@ def vanished_upload_is_a_gap(nodes: SimulatedNodes, folder: Path) -> None:
         shutil.rmtree(prefix / "_sprawl/inventory", ignore_errors=True)
 
 
+def lost_checkpoints_keep_earlier_redrives(nodes: SimulatedNodes, folder: Path) -> None:
+    """A redrive that is not in the bucket does not undo the record of one that is."""
+    deployment, path = Deployment(nodes, 1, folder / "bucket", 0), "/v1/subscriptions/work"
+    deployment.call("PUT", "/v1/topics/orders", {"partitions": 1})
+    deployment.call("PUT", path, {"topics": ["orders"], "from": "earliest"})
+
+    def settle(verb: str) -> None:
+        (found,) = deployment.call("POST", f"{path}:pull", {"wait_s": 5})["messages"]
+        deployment.call("POST", f"{path}:{verb}", {"ack_ids": [found["ack_id"]]})
+
+    def fail_and_redrive(text: str) -> None:
+        _publish(deployment, text)
+        settle("term")
+        deployment.call("POST", f"{path}:redrive", {})
+        settle("ack")
+
+    # The segment has so many live bytes that it is not rewritten without the old checkpoints.
+    fail_and_redrive(random.randbytes(20_000).hex())
+    _upload(deployment)
+    fail_and_redrive("lost")
+    # The next metadata object has the start offset of the new checkpoints.
+    time.sleep(35)
+    deployment.nodes[0].kill()
+    node, _ = _restore(deployment, "restored", "tier", "restore")
+    node.start()
+    listed = ask(node, f"{path}/dead-letters?from=earliest")["messages"]
+    assert not listed, f"the restored node lists {[one['id'] for one in listed]}"
+
+
 def forced_removal_reuses_no_id(nodes: SimulatedNodes, _: Path) -> None:
     """The survivor of three nodes continues above the offsets that only the other two had."""
     deployment = Deployment(nodes, 3, None, 0)
@@ -430,5 +460,6 @@ RESTORE_SCENARIOS: Final = (
     original_survives_a_takeover,
     leaders_upload_at_different_times,
     vanished_upload_is_a_gap,
+    lost_checkpoints_keep_earlier_redrives,
     forced_removal_reuses_no_id,
 )

@@ -8,6 +8,7 @@ The bucket is not modified. Unless it is a rehearsal, the restored log takes it 
 """
 
 import hashlib
+import re
 import struct
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass
@@ -70,6 +71,7 @@ from sprawl.log.store.log_store import LogStore
 from sprawl.log.store.state_store import encode_counter
 
 _SLOT_KEY_STRUCT: Final = struct.Struct(">H")
+_REDRIVE_CHECKPOINTS_REGEX: Final = re.compile(rb"~redrive\.\w+\.state")
 _PUT_BYTES_MAX: Final = 8 * MIB
 # An LSN after every lost batch and before the first new one.
 _LOST_LSN: Final = 1
@@ -277,6 +279,8 @@ class _UploadedRanges:
         """End offset of each partition."""
         self.starts: Final[dict[tuple[int, int], int]] = {}
         """First offset of each partition."""
+        self.last_starts: Final[dict[tuple[int, int], int]] = {}
+        """First offset of each partition in its last segment."""
         self.known_partitions: Final[set[tuple[int, int]]] = set()
         """The partitions that had a segment when the metadata object was written."""
         self.covered: Final[dict[int, int]] = {}
@@ -314,6 +318,7 @@ class _UploadedRanges:
             if span.slot not in self._newer_slots:
                 self.known_partitions.add(place)
             self.starts[place] = min(self.starts.get(place, span.first), span.first)
+            self.last_starts[place] = max(self.last_starts.get(place, 0), span.first)
             self.ends[place] = max(self.ends.get(place, 0), span.last + 1)
         return True
 
@@ -378,6 +383,11 @@ def _restore_metadata(
     starts |= dict.fromkeys(starts if found.skipped_objects else totals.known_partitions, 0)
     for topic_id, partition, start, _ in metadata.offsets:
         starts[topic_id, partition] = max(start, starts.get((topic_id, partition), 0))
+    # The checkpoints that have replaced a subscription's uploaded ones may be lost.
+    for key, topic in topics.items():
+        place = int.from_bytes(key, "big"), 0
+        if _REDRIVE_CHECKPOINTS_REGEX.fullmatch(topic.name) and place in totals.last_starts:
+            starts[place] = min(starts[place], totals.last_starts[place])
     states.put(start_offset_states((*place, start) for place, start in starts.items()))
     ends = starts | {place: max(end, starts.get(place, 0)) for place, end in totals.ends.items()}
     states.put(hidden_offset_states(metadata.mirror_gaps, ends))
