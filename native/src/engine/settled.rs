@@ -56,31 +56,38 @@ impl Engine {
         settled.of(partition_id.0, partition_id.1).within(first..end).map(|it| (it.start, it.end)).collect()
     }
 
-    fn settled_bytes(&self, value: View, ttl_index: &TtlIndex) -> PyResult<(u64, u64, u64)> {
+    fn settled_bytes(&self, value: View, ttl_index: &TtlIndex) -> PyResult<(u64, u64, u64, u64)> {
         let entries = PartitionEntries::open(&value).map_err(|corruption| to_py(corruption.into()))?;
         let storage = &self.lock().edge.log.storage;
-        let (mut live, mut settled, mut total) = (0, 0, 0);
+        let (mut live, mut settled, mut total, mut estimated) = (0, 0, 0, 0);
         for batch in (0..entries.len()).map(|at| StoredBatch::of_entry(0, &entries.get(at))) {
             total += u64::from(batch.length);
             if Storage::is_kept_with_window(batch.topic_id)
                 || storage.partitions.is_needed(batch.topic_id, batch.partition, batch.end(), &storage.topics)
             {
-                let bytes = storage.settled_part(&batch, &ttl_index.inner).map_or(0, |part| part.bytes);
-                settled += u64::from(bytes);
-                live += u64::from(batch.length - bytes);
+                let gain = storage.settled_part(&batch, &ttl_index.inner).map(|part| part.bytes);
+                let left = u64::from(batch.length - gain.unwrap_or(0));
+                settled += u64::from(batch.length) - left;
+                live += left;
+                estimated += if gain.is_some() { left } else { 0 };
             }
         }
-        Ok((live, settled, total))
+        Ok((live, settled, total, estimated))
     }
 
-    fn settled_batches(&self, value: View, ttl_index: &TtlIndex) -> PyResult<Vec<PySettled>> {
+    fn settled_batches(
+        &self,
+        value: View,
+        ttl_index: &TtlIndex,
+        only_evicted: bool,
+    ) -> PyResult<Vec<PySettled>> {
         let entries = PartitionEntries::open(&value).map_err(|corruption| to_py(corruption.into()))?;
         let storage = &self.lock().edge.log.storage;
         let found = (0..entries.len()).map(|at| entries.get(at)).filter_map(|it| {
             let part = storage.settled_part(&StoredBatch::of_entry(0, &it), &ttl_index.inner)?;
             let offsets = part.offsets.iter().map(|range| (range.start, range.end)).collect();
             let entry = (it.topic_id, it.partition, it.base, it.records, it.lsn_rel, it.length);
-            part.is_evicted.then_some((entry, part.bytes, offsets))
+            (part.is_evicted || !only_evicted).then_some((entry, part.bytes, offsets))
         });
         Ok(found.collect())
     }

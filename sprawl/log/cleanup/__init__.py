@@ -3,5 +3,6 @@
 Start with ``maintenance``, which runs the jobs in order. ``retention`` raises log start offsets,
 ``deletion`` deletes the oldest window, and ``cleaning`` shrinks a window that is mostly obsolete.
 ``disk_limit`` measures usage and rejects publishes. ``reclaim`` frees the space of dropped slots.
-``erasure`` rewrites a window without any removed record, for a full compaction.
+``erasure`` rewrites a window without any removed record, for a full compaction. ``settled``
+and ``settled_samples`` measure the settled records of a window.
 """

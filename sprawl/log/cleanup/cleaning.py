@@ -44,6 +44,7 @@ from sprawl.log.cleanup.settled import (
     measure_usage,
     shorten_batches,
 )
+from sprawl.log.cleanup.settled_samples import SettledSamples
 from sprawl.log.index.builder import build_live_index, prune_state_key, stale_index_keys
 from sprawl.log.index.summaries import load_summary
 from sprawl.log.index.window_list import WindowGroup
@@ -299,6 +300,7 @@ class _CleaningPlanner:
         self._payloads: Final = store.payloads
         self._windows: Final = windows
         self._engine: Final = engine
+        self._samples: Final = SettledSamples(store.payloads, windows, engine)
         # The windows whose batches shrank less than estimated: that estimate, and the real size.
         self._real_sizes: Final[dict[int, tuple[int, int]]] = {}
 
@@ -322,6 +324,21 @@ class _CleaningPlanner:
             live_bytes + CLEANED_RUN_BYTES * runs_count <= bytes_max
             and stored_bytes - live_bytes >= CLEANED_BYTES_MIN
         )
+
+    def seems_worthwhile(self, window: Window, usage: WindowUsage) -> bool:
+        """Estimate whether to rewrite a window. It is sampled if the sizes of its records decide."""
+
+        def is_worthwhile(excess_bytes: int) -> bool:
+            has_settled = usage.settled_bytes + usage.estimated_bytes > 0
+            live_bytes = usage.live_bytes - excess_bytes
+            return self.is_worthwhile(live_bytes, 0, usage.stored_bytes, has_settled=has_settled)
+
+        if is_worthwhile(0):
+            return True
+        if not is_worthwhile(usage.estimated_bytes):
+            return False
+        self._samples.update(window, usage)
+        return is_worthwhile(self._samples.excess_bytes(window))
 
     def has_settled_in_memory(self, window: Window) -> bool:
         """Return whether cleaning a window may depend on evicting it. Raises IndexCorrupted."""
@@ -354,7 +371,8 @@ class _CleaningPlanner:
 
         estimate = sum(remaining.values())
         known = self._real_sizes.get(window.first_lsn)
-        if not is_worthwhile(known[1] if known and known[0] == estimate else estimate):
+        sampled = estimate - self._samples.excess_bytes(window)
+        if not is_worthwhile(known[1] if known and known[0] == estimate else sampled):
             return None
         replaced, resized = {}, []
         try:
@@ -370,6 +388,7 @@ class _CleaningPlanner:
             self._real_sizes[window.first_lsn] = estimate, live_bytes
             return None
         self._real_sizes.pop(window.first_lsn, None)
+        self._samples.forget(window)
         kept = merge_adjacent((lsn, lsn + length) for lsn, length in lengths.items())
         return Reclaimable(window, kept, replaced, resized)
 
@@ -489,11 +508,9 @@ class _ReclaimableScan:
         usage = WindowUsage()
         for value in self._read_section(window, Section.PARTITIONS):
             usage = usage.plus(measure_usage(self._engine, [value], ttls))
-            if usage.live_bytes > bytes_max:
+            if usage.live_bytes - usage.estimated_bytes > bytes_max:
                 return False
-        return self._planner.is_worthwhile(
-            usage.live_bytes, 0, usage.stored_bytes, has_settled=usage.settled_bytes > 0
-        )
+        return self._planner.seems_worthwhile(window, usage)
 
 
 def skip_expired_batches(windows: Windows, engine: Engine, window: Window) -> None:

@@ -100,7 +100,7 @@ class BatchDiscarder:
             self._index_bytes_read += len(value)
             ranges, size = engine.discardable_ranges(value)
             offsets |= {partition: range(start, end) for partition, start, end in ranges}
-            live, settled, stored = engine.settled_bytes(value, TtlIndex([]))
+            live, settled, stored, _ = engine.settled_bytes(value, TtlIndex([]))
             discardable_bytes += size
             kept_bytes += live + settled - size
             stored_bytes += stored

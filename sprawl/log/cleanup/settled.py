@@ -13,11 +13,15 @@ from sprawl.native_types import ResizedBatch
 
 
 class WindowUsage(NamedTuple):
-    """The size of a window's batches. The rest of ``stored_bytes`` is obsolete for other reasons."""
+    """The size of a window's batches. The rest of ``stored_bytes`` is obsolete for other reasons.
+
+    ``estimated_bytes`` is the part of ``live_bytes`` that assumes a batch's records to be equally large.
+    """
 
     live_bytes: int = 0
     settled_bytes: int = 0
     stored_bytes: int = 0
+    estimated_bytes: int = 0
 
     def plus(self, other: WindowUsage) -> WindowUsage:
         """Return the sum of both."""
@@ -25,7 +29,7 @@ class WindowUsage(NamedTuple):
 
 
 class SettledBatch(NamedTuple):
-    """An evicted batch, the offsets to remove from it, and its estimated size without them."""
+    """A batch, the offsets to remove from it, and its estimated size without them."""
 
     lsn: int
     size: ResizedBatch
@@ -40,8 +44,10 @@ def measure_usage(engine: Engine, values: Iterable[bytes], ttls: TtlIndex) -> Wi
     return usage
 
 
-def find_settled_batches(windows: Windows, engine: Engine, window: Window) -> list[SettledBatch]:
-    """List a window's evicted batches that have settled records."""
+def find_settled_batches(
+    windows: Windows, engine: Engine, window: Window, *, only_evicted: bool = True
+) -> list[SettledBatch]:
+    """List a window's batches that have settled records. Only evicted ones can be changed."""
     if not engine.settled_version():
         return []
     ttls = windows.ttls(window)
@@ -53,7 +59,7 @@ def find_settled_batches(windows: Windows, engine: Engine, window: Window) -> li
         )
         for value in windows.partition_values(window)
         for (topic_id, partition, base, records, lsn, length), gain, offsets in (
-            engine.settled_batches(value, ttls)
+            engine.settled_batches(value, ttls, only_evicted)
         )
     ]
 

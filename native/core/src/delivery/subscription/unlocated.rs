@@ -34,15 +34,15 @@ impl Subscription {
         let Some(source) = source.filter(|it| !log.topics().is_deleted(it.topic, it.topic_id)) else {
             return LocateStep::Done;
         };
-        let (handle, filter) = (source.handle, source.filter(log, &self.patterns, &self.filter));
-        let (progress, partition) = (&mut source.progress, log.partition(handle));
-        if progress.is_invalid() {
+        if source.progress.is_invalid() {
             return LocateStep::Invalid;
         }
-        let (stable_end, settled) = (partition.last_stable_offset(), log.storage.settled_offsets(handle));
+        let (partition, settled) = (log.partition(source.handle), log.storage.settled_offsets(source.handle));
+        let filter = source.filter(log, &self.patterns, &self.filter);
+        let page = page.filter(|page| page.partition_id() == id);
         let page = page.map(|page| Arc::clone(page).committed(partition));
         let (mut scratch, mut scanned_bytes) = (Vec::new(), 0);
-        while let Some(from) = progress.continue_search().filter(|_| !progress.awaits_scan()) {
+        while let Some(from) = source.progress.continue_search().filter(|_| !source.progress.awaits_scan()) {
             if scanned_bytes >= READ_SCAN_BYTES_MAX {
                 return LocateStep::More;
             }
@@ -50,29 +50,23 @@ impl Subscription {
             let skipped = settled.within(from..u64::MAX).next().filter(|range| range.start == from);
             let skipped_end = skipped.map_or(from, |range| range.end).max(partition.start_offset());
             if from < skipped_end {
-                progress.advance_search(from..skipped_end, false);
+                source.progress.advance_search(from..skipped_end, false);
                 continue;
             }
-            let (batch, end) = if from >= stable_end {
+            if from >= partition.last_stable_offset() {
                 // A new leader shows its last records only once they are committed.
                 return LocateStep::Waiting;
-            } else if !log.storage.disk.has_disk() || from >= partition.memory_start() {
-                (log.partitions().committed_batches(handle, from, &log.storage.memory).next(), stable_end)
-            } else if let Some(page) = page.as_ref().filter(|page| page.covers(id.0, id.1, from)) {
-                if let Some((_, end)) = page.gap_at(from) {
-                    progress.advance_search(from..end, true);
+            }
+            let batch = match source.batch_at(log, from, page.as_deref()) {
+                Ok((Some(batch), _)) => batch,
+                Ok((None, end)) => {
+                    let is_corrupt = page.as_ref().is_some_and(|page| page.gap_at(from).is_some());
+                    source.progress.advance_search(from..end, is_corrupt);
                     continue;
                 }
-                (page.batches(from).next(), page.gap_after(from).unwrap_or(page.end()))
-            } else {
-                let ((topic_id, number), end) = (id, partition.memory_start());
-                let want = Want { topic_id, partition: number, offset: from, since_ns: 0, end, records: 0 };
-                return LocateStep::Read(want);
+                Err(want) => return LocateStep::Read(want),
             };
-            let Some(batch) = batch else {
-                progress.advance_search(from..end, false);
-                continue;
-            };
+            let progress = &mut source.progress;
             for record in batch::records(batch.bytes, &mut scratch).expect("stored batches were verified") {
                 let record = record.expect("stored batches were verified");
                 let offset = u64::try_from(record.offset).unwrap_or_default();
@@ -85,6 +79,6 @@ impl Subscription {
             scanned_bytes += batch.bytes.len().max(scratch.len());
             progress.advance_search(from..batch.end().max(from + 1), false);
         }
-        if progress.awaits_scan() { LocateStep::Waiting } else { LocateStep::Done }
+        if source.progress.awaits_scan() { LocateStep::Waiting } else { LocateStep::Done }
     }
 }
