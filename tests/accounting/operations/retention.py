@@ -191,7 +191,10 @@ def _erasable(model: Model) -> list[Message]:
         one
         for topic in model.live_topics
         for one in topic.messages
-        if one.removed_by in {"purge", "retention"} and not (one.was_dead_lettered or one.is_hole)
+        if one.removed_by in {"purge", "retention"}
+        and not (one.was_dead_lettered or one.is_hole)
+        # An interrupted transaction can leave an aborted copy in another partition.
+        and (one.key is not None or one.has_idempotency_key or one.removed_by == "purge")
     ]
 
 

@@ -107,15 +107,18 @@ def commit_kafka_transaction(context: Context) -> None:
     """Commit records with a group's offset, or let a new producer fence the transaction."""
     producer, stored = KafkaClient(context, context.step_id), []
     producer.init_producer()
+    is_fenced = context.random.random() < 0.25
+    # The model gives the numbers of aborted payloads to later messages.
+    prefix = "aborted" if is_fenced else "m"
     for number in range(context.random.randint(1, 3)):
         topic = context.choose(context.model.live_topics)
         context.make_writable(topic)
-        batch = producer.draft_batch(topic, suffix=f".{context.step}.{number}")
+        batch = producer.draft_batch(topic, prefix=prefix, suffix=f".{context.step}.{number}")
         stored.append((batch, producer.produce(batch)))
     batch, offset = stored[0]
     batch.topic.has_had_group = True
     producer.commit_offset_in_transaction(batch.topic, batch.partition, offset)
-    if context.random.random() < 0.25:
+    if is_fenced:
         context.log("fenced")
         KafkaClient(context, context.step_id).init_producer()
         producer.expect_fenced()
