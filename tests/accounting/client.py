@@ -39,7 +39,7 @@ class Client:
         return 0 if self.node else self.deployment.epoch()
 
     def call(self, method: str, path: str, body: object = None, **options: Any) -> Any:
-        self._pause()
+        self.scheduler.pause()
         if method == "DELETE":
             options["headers"] = {"Prefer": "return=representation"} | options.get("headers", {})
         found = self.deployment.call(method, path, body, **self._complete(options))
@@ -51,7 +51,7 @@ class Client:
         return found
 
     def request(self, method: str, path: str, **options: Any) -> httpx.Response:
-        self._pause()
+        self.scheduler.pause()
         return self.deployment.request(method, path, **self._complete(options))
 
     def read_all(self, path: str) -> list[dict[str, Any]]:
@@ -72,10 +72,6 @@ class Client:
             if page["up_to_date"]:
                 return messages
             start = f"cursor:{page['cursor']}"
-
-    def _pause(self) -> None:
-        self.announcements.check_progress()
-        self.scheduler.pause()
 
     def _complete(self, options: dict[str, Any]) -> dict[str, Any]:
         headers = {"Authorization": f"Bearer {self.token}"} if self.token else {}

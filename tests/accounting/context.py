@@ -57,6 +57,9 @@ class Context:
     """Replaces ``client`` while a restored node is checked."""
     announcements: Announcements = field(default_factory=Announcements, repr=False)
 
+    def __post_init__(self) -> None:
+        self.scheduler.before_pause = self.announcements.check_progress
+
     @property
     def client(self) -> Client:
         return self.restored_client or Client(
@@ -95,7 +98,6 @@ class Context:
         self.steps[self.step] += f"\n      {detail}"
 
     def sleep(self, seconds: float) -> None:
-        self.announcements.check_progress()
         self.scheduler.pause(seconds)
 
     def record_crash(self, *, keeps_leases: bool = False) -> None:

@@ -23,6 +23,8 @@ class Scheduler:
     """Runs one task at a time, and switches only when that task calls ``pause``."""
 
     def __init__(self) -> None:
+        self.before_pause: Callable[[], None] = lambda: None
+        """Sees the state that a task leaves, before another task can change it."""
         self._parent: greenlet | None = None
 
     def run(self, tasks: Sequence[Task], rng: random.Random) -> None:
@@ -55,6 +57,7 @@ class Scheduler:
 
     def pause(self, seconds: float = 0) -> None:
         """Let other tasks run, for at least ``seconds``."""
+        self.before_pause()
         if self._parent is not None:
             self._parent.switch(time.monotonic() + seconds)
         elif seconds:
