@@ -6,6 +6,7 @@ from itertools import islice
 from typing import Final, NamedTuple
 
 from sprawl._native import Replicas, TtlIndex, find_key_entries, key_hash
+from sprawl.limits import RETIRE_LOOKUP_BYTES
 from sprawl.log.checkpoint.key_search import find_checkpoint_values
 from sprawl.log.checkpoint.kinds import DISK_ONLY_KINDS
 from sprawl.log.checkpoint.publisher_ids import find_publisher_id, publisher_ids_since_ns
@@ -149,8 +150,8 @@ class LogLookups:
         """Return the next batches on disk that end after ``offset``, or None if there are none."""
 
         def find() -> StoredBatches | None:
-            found = list(islice(self._windows.batches(topic_id, partition, offset), count_max))
-            if not found:
+            batches = self._windows.batches(topic_id, partition, offset, RETIRE_LOOKUP_BYTES)
+            if not (found := list(islice(batches, count_max))):
                 return None
             return [one.summary for one in found], self._windows.ttls_of(topic_id, partition, found)
 
