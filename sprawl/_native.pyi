@@ -2015,7 +2015,7 @@ class Engine:
     def find_cut(
         self,
         partition_id: tuple[int, int],
-        limits: tuple[int, int, bool, int],
+        limits: tuple[int, int, bool, int, bool],
         at_ns: int,
         cloud_error: int,
         *,
@@ -2024,14 +2024,16 @@ class Engine:
     ) -> tuple[int, int, Literal["cloud", "disk"] | None, int, int, int] | None:
         """Find the log start offset that one limit calls for at a time, if nothing is held.
 
-        ``limits`` has the age, the size, whether that is a minimum, and the count. Returns the bounds
-        of the offset, the tier whose data from the lower bound on would narrow them, the cutoff time,
-        and the excess records and bytes. ``spans`` or ``stored`` has that data.
+        ``limits`` has the age, the size, whether that is a minimum, the count, and whether that includes
+        unstable records. Returns the bounds of the offset, the tier whose data from the lower bound on
+        would narrow them, the cutoff time, and the excess records and bytes. ``spans`` or ``stored`` has
+        that data.
         """
 
-    def timestamp_cutoff_at(
-        self, partition_id: tuple[int, int], age_s: int, at_ns: int
-    ) -> tuple[int, int, int] | None:
+    def defers_record_time(self, partition_id: tuple[int, int], age_s: int, at_ns: int) -> bool:
+        """Return whether a mirror or its promotion suspends an age limit by record time."""
+
+    def timestamp_cutoff_at(self, age_s: int, at_ns: int) -> tuple[int, int, int] | None:
         """Like ``LogTimestamps.cutoff``, for any age limit and time."""
 
     def set_holds_since(self, since_ns: int) -> None:

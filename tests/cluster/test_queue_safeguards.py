@@ -131,7 +131,7 @@ def test_a_preview_says_that_limits_wait_for_a_retry(node, attempts):
     queue = make_queue(node, topic, max_attempts=attempts)
     add(node, topic, 1)
     queue.respond("nack", queue.take(1), delay_s=14 * DAY_S)
-    assert preview(node, topic, retention={"age_s": DAY_S}).endswith(HELD)
+    assert HELD in preview(node, topic, retention={"age_s": DAY_S})
 
 
 def test_sprawlctl_asks_before_a_filter_discards_the_backlog(node):

@@ -152,3 +152,44 @@ def test_changes_that_take_effect_later_have_a_preview(node):
     for setting, value in (("partitions", 4), ("partitioner", "xxh3")):
         (text,) = apply(node, "PUT", "topics/later", **{setting: value})
         assert text.startswith(f"changing {setting} moves the keys of topic later")
+
+
+def test_a_lower_age_reports_what_the_old_one_would_have_removed_later(node):
+    call(node, "PUT", "topics/sooner", retention={"age_s": 3_600})
+    Queue(node, "sooner", topics=["sooner"])
+    add(node, "sooner", 3)
+    time.sleep(1.1)
+    (text,) = apply(node, "PUT", "topics/sooner", retention={"age_s": 3_599})
+    assert "deletes 3 unread messages of subscription sooner within" in text
+
+
+def test_a_seek_back_ignores_the_leases_of_purged_messages(node):
+    queue = Queue(node, "purged", order="none")
+    add(node, "purged", 20)
+    queue.respond("ack", queue.take(20)[10:])
+    call(node, "POST", "topics/purged:purge", below=[10])
+    texts = apply(node, "POST", "subscriptions/purged:seek", **{"from": "earliest"})
+    assert texts[0] == "the seek delivers up to 10 earlier messages to subscription purged again"
+
+
+def test_a_count_limit_reports_the_messages_behind_an_open_transaction(node):
+    Queue(node, "unstable")
+    config = {"bootstrap.servers": address(node), "transactional.id": "open", "log_level": 0}
+    producer = Producer(config)
+    producer.init_transactions(TIMEOUT_S)
+    producer.begin_transaction()
+    producer.produce("unstable", "open")
+    assert producer.flush(TIMEOUT_S) == 0
+    add(node, "unstable", 99)
+    assert "deletes up to 90 " in apply(node, "PUT", "topics/unstable", retention={"count": 10})[0]
+    producer.commit_transaction(TIMEOUT_S)
+    await_stored(node, "unstable", 10)
+
+
+def test_a_limit_reports_that_it_ends_unlimited_retries(node):
+    queue = Queue(node, "endless", order="none", max_attempts=0)
+    add(node, "endless", 5)
+    queue.respond("nack", queue.take(1), delay_s=DAY_S)
+    assert apply(node, "PUT", "topics/endless", retention={"count": 1})[-1] == (
+        "subscription endless dead-letters each message beyond the limit at its next failure"
+    )

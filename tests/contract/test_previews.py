@@ -310,6 +310,22 @@ def test_effects_name_only_what_the_caller_may_see(world):
 
 
 @pytest.mark.medium
+def test_a_worker_learns_no_backlog_of_a_subscription_that_it_may_not_see(world):
+    name = world.name
+    world.ok("PUT", "topics/NAME", retention={"count": 1})
+    world.ok("PUT", "subscriptions/hidden", topics=[name, "hidden"])
+    token = world.admin.create(world.node, name, read=[name], publish=[name], subscriptions=[name])
+    world.ok(
+        "PUT", "subscriptions/NAME", topics=[name], hold_retention=True, **{"from": "earliest"}
+    )
+    for _ in range(5):
+        world.post(f"topics/{name}/messages", content="job").raise_for_status()
+    response = world.delete(f"subscriptions/{name}?dry_run=true", headers=bearer(token))
+    assert "hidden" not in response.text
+    assert summary(response)[-1] == ("delete", "subscription", None)
+
+
+@pytest.mark.medium
 def test_only_the_author_may_preview_deleting_a_schedule(world):
     author = world.add_schedule()
     other = world.admin.create(world.node, "other", publish=[world.name], read=[world.name])

@@ -7,8 +7,8 @@ use crate::ttl_index::TtlIndex;
 use pyo3::prelude::*;
 use sprawl_core::log::{self as core, Bounds, EvictedData, Limits, Tier};
 
-/// The age in seconds, the size, whether the size is a minimum, and the count.
-type PyLimits = (u64, u64, bool, u64);
+/// The age in seconds, the size, whether it is a minimum, the count, and whether that includes unstable records.
+type PyLimits = (u64, u64, bool, u64, bool);
 /// The bounds of the offset, the tier to look up, the cutoff time, and the excess records and bytes.
 type PyCut = (u64, u64, Option<&'static str>, i64, u64, u64);
 
@@ -48,7 +48,7 @@ impl Engine {
         spans: Vec<CloudSpan>,
         stored: Option<(Vec<PyStored>, Py<TtlIndex>)>,
     ) -> Option<PyCut> {
-        let (age_s, bytes_max, is_bytes_minimum, count_max) = limits;
+        let (age_s, bytes_max, is_bytes_minimum, count_max, counts_unstable) = limits;
         let ranges: Vec<_> = spans.into_iter().map(|span| cloud_range(&from_range(span))).collect();
         let ((batches, index), no_ttls) = (stored.unzip(), core::TtlIndex::default());
         let batches = stored_of(partition_id, batches.unwrap_or_default());
@@ -56,22 +56,21 @@ impl Engine {
         let log = &mut self.lock().edge.log;
         let handle = log.topics().find_partition(partition_id.0, partition_id.1)?;
         log.expire(log.now_ns());
-        let limits = Limits { age_s, bytes_max, is_bytes_minimum, count_max };
+        let limits = Limits { age_s, bytes_max, is_bytes_minimum, count_max, counts_unstable };
         let evicted = EvictedData { ranges: &ranges, batches: &batches, ttls, cloud_error };
         let cut = log.find_cut(handle, limits, at_ns, evicted);
         let lookup = cut.lookup.map(|tier| if tier == Tier::Cloud { "cloud" } else { "disk" });
         Some((cut.offset.least, cut.offset.most, lookup, cut.before_ns, cut.records, cut.bytes))
     }
 
-    fn timestamp_cutoff_at(
-        &self,
-        partition_id: (u64, u16),
-        age_s: u64,
-        at_ns: i64,
-    ) -> Option<(i64, i64, i64)> {
+    fn defers_record_time(&self, partition_id: (u64, u16), age_s: u64, at_ns: i64) -> bool {
         let log = &self.lock().edge.log;
-        let handle = log.topics().find_partition(partition_id.0, partition_id.1)?;
-        let cutoff = log.timestamp_cutoff_at(handle, age_s, at_ns)?;
+        let handle = log.topics().find_partition(partition_id.0, partition_id.1);
+        handle.is_some_and(|handle| log.defers_record_time(handle, age_s, at_ns))
+    }
+
+    fn timestamp_cutoff_at(&self, age_s: u64, at_ns: i64) -> Option<(i64, i64, i64)> {
+        let cutoff = self.lock().edge.log.timestamp_cutoff_at(age_s, at_ns)?;
         Some((cutoff.age_ms, cutoff.cutoff_ms, cutoff.safe_cutoff_ms))
     }
 }

@@ -24,7 +24,7 @@ class Claim(Struct, frozen=True, array_like=True):
     - ``release_start``: the offset from which a subscription's acknowledgements can cause a removal.
       None for a claim that can only delay one.
     - ``holds_retention``: whether it also suspends the topic's age, size and count limits.
-    - ``is_bound``: whether ``count`` may be too high.
+    - ``is_bound``: whether ``count`` may be too high. Only the previews of 0.6.0 read it.
     """
 
     kind: Literal["subscription", "group", "delay", "failure", "transaction", "unmatched"]

@@ -110,12 +110,14 @@ class Claims:
 
     async def load(self, partitions: Iterable[Partition]) -> None:
         """Wait briefly until the subscriptions of led partitions have loaded their progress."""
-        pending = list(partitions)
+        pending, invalid = list(partitions), self._delivery.table.invalid
         for _ in range(_LOAD_POLLS_MAX):
             pending = [
                 one
                 async for one in paced(pending)
-                if any(claim.offset is None for claim in self.local(one).claims)
+                if any(
+                    it.offset is None and not invalid.find(it.name) for it in self.local(one).claims
+                )
             ]
             if not pending:
                 return

@@ -58,8 +58,15 @@ class Removals(NamedTuple):
             if name is not None and (topic := self.broker.engine.topic_get(name)) is not None:
                 limits = Retention.of(topic["config"]) if retention is None else retention
                 subject = self.topic_subject(name, is_named=retention is not None or bool(request))
-                words = _Words(subject, limits, request, is_edit=retention is not None)
-                await self._add_topic(name, found, words)
+                may_count = rights.may_describe(self.principal, name)
+                is_edit = retention is not None
+                shown = (
+                    limits
+                    if is_edit or rights.may_describe_configs(self.principal, [name])
+                    else None
+                )
+                describer = _Describer(subject, shown, request, is_edit, may_count)
+                await self._add_topic(name, found, describer)
 
     def topic_subject(self, name: str, *, is_named: bool) -> Subject:
         """Return a topic, without its name unless the request has it or the caller may see it."""
@@ -71,7 +78,9 @@ class Removals(NamedTuple):
         is_visible = rights.may_describe_subscription(self.principal, name, config.topics)
         return subscription_subject(name if is_visible else None, config)
 
-    async def _add_topic(self, name: str, found: list[PartitionOutcome], words: _Words) -> None:
+    async def _add_topic(
+        self, name: str, found: list[PartitionOutcome], describer: _Describer
+    ) -> None:
         subjects = {
             ("subscription", one.name): self.subscription_subject(one.name, one.config)
             for one in await subscribers_of(self.broker.delivery, name)
@@ -85,9 +94,12 @@ class Removals(NamedTuple):
         for kind, group in {one for total in totals.values() for one in total.unread}:
             if kind == "group":
                 subjects[kind, group] = await self._group_subject(group)
-        may_count = rights.may_describe(self.principal, name)
         for (cause, stage), total in totals.items():
-            self.effects.add(*words.describe(cause, stage, total, subjects, may_count=may_count))
+            self.effects.add(*describer.describe(cause, stage, total, subjects))
+        for retrying in sorted({one for outcome in found for one in outcome.ended_retries}):
+            if (subject := subjects.get(("subscription", retrying))) is not None:
+                text = f"{subject} dead-letters each message beyond the limit at its next failure"
+                self.effects.add(subject.effect("stop", text))
 
     async def _group_subject(self, name: str) -> Subject:
         """Ask the group's coordinator whether the caller may see it, which depends on all its topics."""
@@ -100,8 +112,12 @@ class Removals(NamedTuple):
         return Subject("consumer_group", name if is_visible else None)
 
 
-def describe_cause(cause: Cause, limits: Retention) -> str:
-    """Return the name of a setting that removes messages, with its value."""
+def describe_cause(cause: Cause, limits: Retention | None) -> str:
+    """Return the name of a setting that removes messages, with its value if there are ``limits``."""
+    if cause == "acknowledged":
+        return "acknowledged retention"
+    if limits is None:
+        return cause if cause == "compaction" else f"the retention {cause}"
     match cause:
         case "age":
             return f"the retention age of {format_seconds(limits.age_s)}"
@@ -109,8 +125,6 @@ def describe_cause(cause: Cause, limits: Retention) -> str:
             return f"the retention count of {Count(limits.count_max).of('message')}"
         case "size":
             return f"the retention size of {format_bytes(limits.bytes_max)}"
-        case "acknowledged":
-            return "acknowledged retention"
         case _:
             return cause
 
@@ -127,13 +141,14 @@ def _sum_removals(found: list[PartitionOutcome]) -> dict[tuple[Cause, Stage], _T
     return totals
 
 
-class _Words(NamedTuple):
-    """Builds the texts for one topic."""
+class _Describer(NamedTuple):
+    """Builds the effects in one topic. ``limits`` is None if the caller may not see its settings."""
 
     topic: Subject
-    limits: Retention
+    limits: Retention | None
     request: str
     is_edit: bool
+    may_count: bool
 
     def describe(
         self,
@@ -141,32 +156,34 @@ class _Words(NamedTuple):
         stage: Stage,
         total: _Total,
         subjects: Mapping[tuple[str, str], Subject],
-        *,
-        may_count: bool,
     ) -> Iterator[Effect]:
         """Yield the effect on the topic, unless a consumer's has its figure, and those on consumers."""
         action, when = self._action(cause, total), self._when(cause, stage)
         is_repeated = cause != "request" and total.stored in total.unread.values()
         if (count := Count.within(total.stored)) and not is_repeated:
             noun = "message" if cause == "request" else "stored message"
-            messages = count.of(noun) if may_count else f"{noun}s"
-            text = f"{action} {messages} of {self.topic}{when}"
-            yield self.topic.effect("delete", text, count if may_count else None)
-        where = "" if self.is_edit or self.request else f" in {self.topic}"
+            messages = count.of(noun) if self.may_count else f"{noun}s"
+            # Settled messages do not wait for a delay or a retry.
+            text = f"{action} {messages} of {self.topic}{' now or' * (stage == 'postponed')}{when}"
+            yield self.topic.effect("delete", text, count if self.may_count else None)
+        is_direct = self.is_edit or bool(self.request)
+        where = "" if is_direct else f" in {self.topic}"
         condition = " unless they are read first" if stage == "aged" else ""
         for consumer, bounds in sorted(
             total.unread.items(), key=lambda one: (-one[1].most, one[0])
         ):
             if (subject := subjects.get(consumer)) is not None:
-                count = Count.within(bounds)
-                text = f"{action} {count.of('unread message')} of {subject}{where}{when}{condition}"
-                yield subject.effect("delete", text, count)
+                # Only the manager of a topic learns the backlogs of consumers that it may not see.
+                unread = Count.within(bounds) if is_direct or subject.name else None
+                messages = "unread messages" if unread is None else unread.of("unread message")
+                text = f"{action} {messages} of {subject}{where}{when}{condition}"
+                yield subject.effect("delete", text, unread)
 
     def _action(self, cause: Cause, total: _Total) -> str:
         if cause == "request":
             return f"{self.request} removes"
         limit = describe_cause(cause, self.limits)
-        if total.excess_bytes and not total.stored.is_exact:
+        if total.excess_bytes and self.may_count and not total.stored.is_exact:
             limit += f" is exceeded by {format_bytes(total.excess_bytes)} and"
         return f"{limit} deletes" if self.is_edit else f"{limit} then deletes"
 
@@ -183,6 +200,8 @@ class _Words(NamedTuple):
             case _, "aged_postponed":
                 return " once they are that old and no delay or retry or transaction holds them"
             case _, "aged":
-                return f" within {format_seconds(self.limits.age_s)}"
+                return (
+                    f" within {format_seconds(self.limits.age_s) if self.limits else 'that time'}"
+                )
             case _:
                 return " now" if self.is_edit else ""

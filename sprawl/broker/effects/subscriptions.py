@@ -75,8 +75,9 @@ async def preview_subscription_delete(
     subject = subscription_subject(name, live.config)
     async with effects.computing(subject.resource, f"the backlog of {subject}", name):
         move = Move("subscription", name, "leave", subscription_id=live.number)
-        outcomes = await _preview_in(broker, await _partitions_with_backlog(broker, live), move)
-        if count := Count.within(outcomes.moved.skipped):
+        partitions, unlisted = await _find_backlog(broker, live, subject, effects)
+        outcomes = await _preview_in(broker, partitions, move)
+        if count := Count.within(outcomes.moved.skipped + unlisted):
             text = f"{subject} never delivers its {count.of('unread message')}"
             effects.add(subject.effect("skip", text, count))
         await Removals(broker, principal, effects).add(outcomes)
@@ -194,7 +195,7 @@ async def _add_edit_effects(
 ) -> None:
     """Add an effect for each changed setting that discards part of the backlog or releases it."""
     broker, old, subject = removals.broker, live.config, subscription_subject(live.name, new)
-    partitions = await _partitions_with_backlog(broker, live)
+    partitions, unlisted = await _find_backlog(broker, live, subject, removals.effects)
     kept = [one for one in partitions if is_redrive_topic(one.topic) or _reads(new, one.topic)]
     move = Move("subscription", live.name, "leave", subscription_id=live.number)
     left = await _preview_in(broker, set(partitions) - set(kept), move)
@@ -202,8 +203,8 @@ async def _add_edit_effects(
         backlogs = [
             one.moved.skipped for _, one in (await _preview_in(broker, kept, move)).by_partition
         ]
-        removals.effects.add(*_discard_effects(subject, old, new, backlogs))
-    if count := Count.within(left.moved.skipped):
+        removals.effects.add(*_discard_effects(subject, old, new, [*backlogs, unlisted]))
+    if set(old.topics) - set(new.topics) and (count := Count.within(left.moved.skipped + unlisted)):
         text = f"{subject} skips {count.of('unread message')} of the topics that it no longer reads"
         removals.effects.add(subject.effect("skip", text, count))
     await removals.add(left)
@@ -244,14 +245,15 @@ async def _preview_in(
     return await preview_moves(broker, ((one, move) for one in targets))
 
 
-async def _partitions_with_backlog(
-    broker: BrokerServices, live: LiveSubscription
-) -> list[PartitionSummary]:
-    """Return the partitions that may have unread messages. Raises Unavailable if there are too many."""
+async def _find_backlog(
+    broker: BrokerServices, live: LiveSubscription, subject: Subject, effects: Effects
+) -> tuple[list[PartitionSummary], Bounds]:
+    """Return the partitions that may have unread messages, and the backlog of any that are not listed."""
     stats = await _complete_stats(broker, live)
-    if sum(one.backlog for one in stats.partitions) < stats.backlog:
-        raise Unavailable("the backlog is in too many partitions")
-    return [one for one in stats.partitions if one.backlog or not stats.is_counted]
+    if unlisted := stats.backlog - sum(one.backlog for one in stats.partitions):
+        effects.add_unknown(subject.resource, f"the other partitions of {subject}", live.name)
+    listed = [one for one in stats.partitions if one.backlog or not stats.is_counted]
+    return listed, Bounds(0, unlisted)
 
 
 async def _complete_stats(broker: BrokerServices, live: LiveSubscription) -> SubscriptionStats:

@@ -89,7 +89,11 @@ class PartitionReport(Struct, frozen=True):
             return None
         known = bounds[self.topic][self.partition]
         offsets = max(0, known.end - max(known.start, offset))
-        return min((known.committed_counts or {}).get(offset, offsets), known.records)
+        count = (known.committed_counts or {}).get(offset, offsets)
+        if count > known.records and known.end - known.start - known.records >= _LOST_TAIL_OFFSETS:
+            # A leader of 0.6.0 includes the offsets that a crash has skipped.
+            count %= _LOST_TAIL_OFFSETS
+        return min(count, known.records)
 
 
 class GroupReport(Struct, frozen=True, kw_only=True):

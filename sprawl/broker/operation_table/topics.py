@@ -22,7 +22,7 @@ from sprawl.broker.operations.requests import topics as requests
 from sprawl.broker.operations.requests.mirrors import RememberPromotion
 from sprawl.broker.operations.requests.previews import PreviewChanges
 from sprawl.broker.operations.routing import BY_TOPIC, COORDINATOR, Route
-from sprawl.broker.removal.outcomes import preview_changes
+from sprawl.broker.removal.outcomes import find_outcomes
 from sprawl.broker.services import BrokerServices
 from sprawl.broker.topics.admin import PurgePlan
 from sprawl.broker.topics.lookup import describe_topic, find_topic, list_topics
@@ -199,7 +199,7 @@ ROWS: Final[tuple[Row[Any], ...]] = (
     Row(
         PreviewChanges,
         Route(lambda op, _: op.changes[0].target.slot),
-        lambda it, op: preview_changes(it.broker, op),
+        lambda it, op: find_outcomes(it.broker, op),
     ),
     Row(
         RememberPromotion,

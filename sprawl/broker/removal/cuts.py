@@ -1,6 +1,6 @@
 """Find how far one retention limit reaches into a led partition, if nothing is held.
 
-The engine applies the limit as it does in earnest. This module reads the indexes that it asks for.
+The engine runs the code that enforces the limit. This module reads the indexes that it asks for.
 """
 
 from typing import Final, NamedTuple
@@ -44,13 +44,34 @@ class Cuts(NamedTuple):
             return Messages(self.engine, partition)
         return Messages(self.engine, partition, await self.lookups.cloud_error(*partition, start))
 
-    async def find(self, messages: Messages, retention: Retention, limit: Limit, at_ns: int) -> Cut:
-        """Return the cut of one of the limits in ``retention``, at a time."""
-        cut = await self._find_by_index(messages, retention, limit, at_ns)
-        if limit != "age" or not retention.uses_record_time:
-            return cut
-        partition = messages.partition
-        if (cutoffs := self.engine.timestamp_cutoff_at(partition, retention.age_s, at_ns)) is None:
+    async def find(
+        self,
+        messages: Messages,
+        retention: Retention,
+        limit: Limit,
+        at_ns: int,
+        *,
+        is_eventual: bool = False,
+    ) -> Cut:
+        """Return the cut of one of the limits in ``retention``, at a time.
+
+        With ``is_eventual``, open transactions count as committed, and a promotion's grace period as over.
+        """
+        limits = (
+            retention.age_s * (limit == "age"),
+            retention.bytes_max * (limit == "size"),
+            retention.is_bytes_minimum,
+            retention.count_max * (limit == "count"),
+            is_eventual,
+        )
+        cut, partition = (
+            await self._find_by_index(messages, limit, limits, at_ns),
+            messages.partition,
+        )
+        age_s = retention.age_s * (limit == "age" and retention.uses_record_time)
+        if (cutoffs := self.engine.timestamp_cutoff_at(age_s, at_ns)) is None or (
+            not is_eventual and self.engine.defers_record_time(partition, age_s, at_ns)
+        ):
             return cut
         search = self.timestamps.open_search(partition)
         expired = await find_expired_end(search, cutoffs)
@@ -58,15 +79,9 @@ class Cuts(NamedTuple):
         return Cut(Bounds(max(cut.offset.least, expired.offset), max(cut.offset.most, most)))
 
     async def _find_by_index(
-        self, messages: Messages, retention: Retention, limit: Limit, at_ns: int
+        self, messages: Messages, limit: Limit, limits: tuple[int, int, bool, int, bool], at_ns: int
     ) -> Cut:
         partition, error, lookups = messages.partition, messages.cloud_error, self.lookups
-        limits = (
-            retention.age_s * (limit == "age"),
-            retention.bytes_max * (limit == "size"),
-            retention.is_bytes_minimum,
-            retention.count_max * (limit == "count"),
-        )
         if (found := self.engine.find_cut(partition, limits, at_ns, error)) is None:
             return Cut()
         least, most, tier, before_ns, _, _ = found

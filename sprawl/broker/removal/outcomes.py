@@ -24,6 +24,7 @@ from sprawl.broker.removal.cuts import Cut, Cuts
 from sprawl.broker.removal.rule import RemovalRule, RemovedRange, State
 from sprawl.broker.services import BrokerServices
 from sprawl.broker.topics.retention import Retention
+from sprawl.broker.topics.subscribers import subscribers_by_id
 from sprawl.delivery.subscriptions.consumer import not_leader_error
 from sprawl.delivery.subscriptions.live import LiveSubscription
 
@@ -43,11 +44,21 @@ class _Partition:
     """A partition during a preview, which first finds its ``ranges`` and then counts them."""
 
     change: PartitionChange
-    messages: Messages
+    rule: RemovalRule
     before: State
     after: State
+    needs_claims: bool = False
     moved: MoveOutcome = field(default_factory=MoveOutcome)
     ranges: list[RemovedRange] = field(default_factory=list)
+
+    def has_action(self, *actions: str) -> bool:
+        """Return whether one of the change's moves has one of these actions."""
+        return any(one.action in actions for one in self.change.moves)
+
+    @property
+    def messages(self) -> Messages:
+        """The partition's messages."""
+        return self.rule.messages
 
     @property
     def releases_settled(self) -> bool:
@@ -58,9 +69,7 @@ class _Partition:
         return is_on and is_relevant
 
 
-async def preview_changes(
-    broker: BrokerServices, request: PreviewChanges
-) -> list[PartitionOutcome]:
+async def find_outcomes(broker: BrokerServices, request: PreviewChanges) -> list[PartitionOutcome]:
     """Return the outcome of each change. Raises Unavailable."""
     engine, claims = broker.engine, broker.claims
     if not all(engine.leads_all or engine.leads_slot(one.target.slot) for one in request.changes):
@@ -68,9 +77,13 @@ async def preview_changes(
     cuts = Cuts(engine, broker.timestamps, claims.excess.lookups)
     topic_ids = {one.target.topic_id for one in request.changes}
     settings = {number: _read_settings(broker, request, number) for number in topic_ids}
-    changes = [(one, settings[one.target.topic_id]) for one in request.changes]
-    await claims.load(_id_of(one) for one, it in changes if _needs_claims(one, it))
-    partitions = [await _find_ranges(broker, cuts, one, it) async for one, it in paced(changes)]
+    partitions = [
+        await _open_partition(broker, cuts, one, settings[one.target.topic_id])
+        async for one in paced(request.changes)
+    ]
+    await claims.load(one.messages.partition for one in partitions if one.needs_claims)
+    async for one in paced(partitions):
+        await _find_ranges(claims, one)
     # Groups hold no limit, so they are asked only if something goes.
     affected = [one for one in partitions if one.ranges or one.releases_settled]
     if not request.is_worst_case:
@@ -78,10 +91,6 @@ async def preview_changes(
         for one, with_groups in zip(affected, found, strict=True):
             one.after = one.after._replace(claims=with_groups)
     return [_count_outcome(claims, one) async for one in paced(partitions)]
-
-
-def _id_of(change: PartitionChange) -> tuple[int, int]:
-    return change.target.topic_id, change.target.partition
 
 
 def _read_settings(broker: BrokerServices, request: PreviewChanges, topic_id: int) -> _Settings:
@@ -94,35 +103,54 @@ def _read_settings(broker: BrokerServices, request: PreviewChanges, topic_id: in
     return _Settings(old, new, request.is_worst_case)
 
 
-def _needs_claims(change: PartitionChange, settings: _Settings) -> bool:
-    is_new = any(one.action == "start" for one in change.moves)
-    is_relevant = bool(change.purges_below) or (any(settings.after) and not is_new)
-    return is_relevant and not settings.is_worst_case
-
-
-async def _find_ranges(
+async def _open_partition(
     broker: BrokerServices, cuts: Cuts, change: PartitionChange, settings: _Settings
 ) -> _Partition:
-    partition = _id_of(change)
+    """Return a partition without claims, and decide whether they matter."""
+    partition = change.target.topic_id, change.target.partition
     messages = await cuts.open_messages(partition)
-    moved = await _find_moved(broker.claims, messages, change.moves[0]) if change.moves else None
-    if _needs_claims(change, settings):
-        old = broker.claims.local(partition)
-        new = broker.claims.local(partition, change.moves) if change.moves else old
-    else:
-        start, _, end = broker.engine.partition_bounds(partition) or (0, 0, 0)
-        old = new = PartitionClaims(partition, start, end, [])
-    before, after = State(settings.before, old), State(settings.after, new)
-    found = _Partition(change, messages, before, after, moved or MoveOutcome())
+    rule = RemovalRule(cuts, messages, broker.view.now_ns(), settings.is_worst_case)
+    start, _, end = broker.engine.partition_bounds(partition) or (0, 0, 0)
+    unclaimed = PartitionClaims(partition, start, end, [])
+    found = _Partition(
+        change, rule, State(settings.before, unclaimed), State(settings.after, unclaimed)
+    )
+    if found.has_action("cancel"):
+        # Cancellations are frequent, and matter only if the partition exceeds a limit.
+        unlimited = State(Retention(compacts=not _ends_hold(broker, change)), unclaimed)
+        found.needs_claims = bool(await rule.compare(unlimited, found.after, ages=False))
+    elif not (settings.is_worst_case or found.has_action("start")):
+        found.needs_claims = bool(change.purges_below) or any(settings.after)
+    return found
+
+
+def _ends_hold(broker: BrokerServices, change: PartitionChange) -> bool:
+    """Return whether a change moves a subscription that has ``hold_retention``."""
+    topic, names = (
+        topic_name(broker.engine, change.target.topic_id),
+        {one.name for one in change.moves},
+    )
+    subscribers = subscribers_by_id(broker.delivery, topic).values() if topic else ()
+    return any(one.config.hold_retention and one.name in names for one in subscribers)
+
+
+async def _find_ranges(claims: Claims, found: _Partition) -> None:
+    change, messages, is_worst_case = found.change, found.messages, found.rule.is_worst_case
+    if change.moves:
+        found.moved = await _find_moved(claims, messages, change.moves[0])
+    if found.needs_claims:
+        before = claims.local(messages.partition)
+        after = claims.local(messages.partition, change.moves) if change.moves else before
+        found.before = found.before._replace(claims=before)
+        found.after = found.after._replace(claims=after)
+    ranges = []
     if change.purges_below:
         cut = Cut(Bounds.exactly(change.purges_below))
-        found.ranges = [RemovedRange("request", "now", Bounds(), cut, is_certain=True)]
-    elif any(after.retention):
-        rule = RemovalRule(cuts, messages, broker.view.now_ns(), settings.is_worst_case)
-        ages = not settings.is_worst_case and all(one.action != "cancel" for one in change.moves)
-        found.ranges = await rule.compare(before, after, ages=ages)
-    found.ranges = [one for one in found.ranges if _count(Backlog.whole(messages), one).most]
-    return found
+        ranges = [RemovedRange("request", "now", Bounds(), cut, is_certain=True)]
+    elif found.needs_claims or is_worst_case:
+        ages = not (is_worst_case or found.has_action("cancel"))
+        ranges = await found.rule.compare(found.before, found.after, ages=ages)
+    found.ranges = [one for one in ranges if _count(Backlog.whole(messages), one).most]
 
 
 async def _find_moved(claims: Claims, messages: Messages, move: Move) -> MoveOutcome:
@@ -143,10 +171,9 @@ async def _find_moved(claims: Claims, messages: Messages, move: Move) -> MoveOut
 def _count_seek(live: LiveSubscription, backlog: Backlog, offset: int, end: int) -> MoveOutcome:
     native, partition, skipped = live.native, backlog.messages.partition, backlog.count(0, offset)
     unread = backlog.count(offset, end).least
-    # Even an estimated backlog is not more than the number of unsettled offsets.
+    # An estimated backlog is at most the number of unsettled offsets, including removed ones.
     estimate, _ = native.backlog_in(partition) or (0, False)
-    first = min([offset, *(start for start, _ in backlog.ranges[:1])])
-    unsettled = max(estimate - (offset - first), 0)
+    unsettled = max(estimate - max(offset - (native.kept_from(partition) or 0), 0), 0)
     repeated = min(backlog.messages.count((offset, end)).most - unread, end - offset - unsettled)
     repeated_leases, *retries = native.count_attempted(partition, offset, max(offset, end))
     return MoveOutcome(
@@ -162,7 +189,7 @@ def _count_seek(live: LiveSubscription, backlog: Backlog, offset: int, end: int)
 
 def _count_outcome(claims: Claims, found: _Partition) -> PartitionOutcome:
     after, is_affected = found.after.claims, bool(found.ranges) or found.releases_settled
-    # A subscription of unknown position can hold a removal, or be its victim.
+    # A subscription of unknown position can hold a removal, or lose messages to it.
     unknown: list[str | None] = [
         one.name
         for one in after.claims
@@ -177,7 +204,7 @@ def _count_outcome(claims: Claims, found: _Partition) -> PartitionOutcome:
         unknown.append(None)
     backlogs = dict(_backlogs(claims, found))
     # A pull applies a cancellation, a filter or `drop_oldest`, and settles messages as it goes.
-    is_certain = all(one.action not in {"cancel", "discard"} for one in found.change.moves)
+    is_certain = not found.has_action("cancel", "discard")
     removals = []
     for one in found.ranges:
         removed = one._replace(is_certain=one.is_certain and is_certain)
@@ -189,7 +216,21 @@ def _count_outcome(claims: Claims, found: _Partition) -> PartitionOutcome:
         removals.append(Removal(one.cause, one.stage, stored, unread, one.cut.excess_bytes))
     if found.releases_settled and (count := _count_released(found, backlogs)):
         removals.append(Removal("acknowledged", "now", Bounds(0, count), []))
-    return PartitionOutcome(removals, found.moved, unknown)
+    return PartitionOutcome(removals, found.moved, unknown, _ended_retries(claims, found))
+
+
+def _ended_retries(claims: Claims, found: _Partition) -> list[str]:
+    """Return the subscriptions without ``max_attempts`` whose failed messages come to exceed a limit."""
+    ends = (one.cut.offset.most for one in found.ranges if one.stage == "postponed")
+    end, partition = max(ends, default=0), found.messages.partition
+    return [
+        name
+        for name, live in claims.loaded_subscriptions(partition).items()
+        if live is not None
+        and not live.config.max_attempts
+        and (offset := live.native.first_failure(partition)) is not None
+        and offset < end
+    ]
 
 
 def _backlogs(claims: Claims, found: _Partition) -> Iterator[tuple[_Consumer, Backlog]]:

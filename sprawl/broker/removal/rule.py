@@ -57,7 +57,10 @@ class RemovalRule(NamedTuple):
         if not state.has(limit) or held <= state.claims.start:
             return Cut()
         at_ns = self.now_ns + (LOSS_WARNING_S if self.is_worst_case else ahead_s) * SECOND_NS
-        cut = await self.cuts.find(self.messages, state.retention, limit, at_ns)
+        is_eventual = self.is_worst_case or stage != "now"
+        cut = await self.cuts.find(
+            self.messages, state.retention, limit, at_ns, is_eventual=is_eventual
+        )
         offset = Bounds(0, held) if self.is_worst_case and cut.excess_bytes else cut.offset
         return cut._replace(offset=offset.at_most(held))
 
@@ -68,6 +71,8 @@ class RemovalRule(NamedTuple):
         """
         found: list[RemovedRange] = []
         end = after.claims.start
+        # A lower age limit also matters for the messages that the old one would have removed later.
+        is_age_lowered = bool(after.retention.stricter_than(before.retention).age_s)
         for stage in _STAGES if ages else _STAGES[:-1]:
             ahead_s = after.retention.age_s if stage == "aged" else 0
             cuts = [
@@ -77,11 +82,13 @@ class RemovalRule(NamedTuple):
             for cut, limit in sorted(cuts, key=lambda one: -one[0].offset.most):
                 if cut.offset.most <= end:
                     continue
-                old = (await self.find_cut(before, limit, stage, ahead_s)).offset
+                old = (
+                    await self.find_cut(before, limit, stage, 0 if is_age_lowered else ahead_s)
+                ).offset
                 if old.least < cut.offset.most:
                     # An earlier range has reported its upper bound, which may include these.
                     is_clear = not found or found[-1].cut.offset.is_exact
-                    is_held = cut.offset.most > after.held_from("now")
+                    is_held = stage == "postponed" or cut.offset.most > after.held_from("now")
                     when = "aged_postponed" if is_held and stage == "aged" else stage
                     found.append(
                         RemovedRange(limit, when, old.at_least(end), cut, is_clear and not is_held)

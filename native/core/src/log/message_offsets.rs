@@ -2,7 +2,7 @@
 //!
 //! The log knows how many messages each tier has, and where the hidden offsets are: transaction markers,
 //! aborted records and skipped ranges. It does not know where TTLs, compaction or a crash have left offsets
-//! empty. A count is therefore a pair of [`Bounds`], which are equal if the range has no such doubt.
+//! empty. A count is therefore a pair of [`Bounds`], which are equal unless the range may have such offsets.
 
 use super::{LOST_TAIL_OFFSETS, Log, Partition};
 use std::ops::Range;
@@ -107,17 +107,22 @@ impl MessageOffsets<'_> {
         first_offset_where(self.readable.clone(), |end| self.count(0..end).most >= count)
     }
 
-    /// Returns an upper bound for the offset at which the newest `count` stable messages begin.
+    /// Returns an upper bound for the offset at which the newest `count` messages below `end` begin.
     #[must_use]
-    pub fn offset_of_newest(&self, count: u64) -> u64 {
-        self.last_start_where(|offsets| self.count(offsets).most >= count)
+    pub fn offset_of_newest(&self, count: u64, end: u64) -> u64 {
+        self.last_start_where(end, |offsets| self.count(offsets).most >= count)
     }
 
-    /// Like [`Self::offset_of_newest`], with estimates for hidden offsets instead of bounds. `jumps` are
-    /// disjoint ranges that the caller knows to be empty.
+    /// Like [`Self::offset_of_newest`] for the stable messages, with estimates for hidden offsets instead of
+    /// bounds. `jumps` are disjoint ranges that the caller knows to be empty. Returns the first offset if
+    /// there are at most `count` messages.
     #[must_use]
     pub fn likely_offset_of_newest(&self, count: u64, jumps: &[(u64, u64)]) -> u64 {
-        self.last_start_where(|Range { start, end }| {
+        let stable_end = self.partition.last_stable_offset();
+        if self.count(0..stable_end).most <= count {
+            return self.readable.start;
+        }
+        self.last_start_where(stable_end, |Range { start, end }| {
             let jumped = jumps.iter().map(|&(from, to)| self.unhidden_estimate(from.max(start)..to.min(end)));
             let unhidden = self.unhidden_estimate(start..end).saturating_sub(jumped.sum());
             unhidden.min(self.count(start..end).most) >= count
@@ -131,10 +136,10 @@ impl MessageOffsets<'_> {
         cloud.messages.least == cloud.offsets.end - cloud.offsets.start
     }
 
-    /// Returns the highest offset whose range up to the last stable offset `has_enough`, or else the first.
-    fn last_start_where(&self, has_enough: impl Fn(Range<u64>) -> bool) -> u64 {
-        let stable = self.readable.start..self.partition.last_stable_offset().max(self.readable.start);
-        first_offset_where(stable.clone(), |start| !has_enough(start + 1..stable.end))
+    /// Returns the highest offset whose range up to `end` `has_enough`, or else the first.
+    fn last_start_where(&self, end: u64, has_enough: impl Fn(Range<u64>) -> bool) -> u64 {
+        let Range { start, .. } = self.readable;
+        first_offset_where(start..end.max(start), |start| !has_enough(start + 1..end))
     }
 
     /// Splits the readable part of `offsets` by tier.

@@ -109,11 +109,13 @@ class PartitionOutcome(Struct, array_like=True, frozen=True):
     """The consequences of a ``PartitionChange``. ``moved`` describes its first move.
 
     ``unknown`` lists the subscriptions whose progress is not loaded, and None for missing groups.
+    ``ended_retries`` lists those whose unlimited retries a limit ends.
     """
 
     removals: list[Removal] = []
     moved: MoveOutcome = MoveOutcome()
     unknown: list[str | None] = []
+    ended_retries: list[str] = []
 
 
 class PreviewChanges(Operation[list[PartitionOutcome]], tag=47, frozen=True):

@@ -6,8 +6,6 @@ use std::ops::Range;
 
 /// Parked records that one search visits.
 const PARKED_MAX: usize = 4_096;
-/// Unsettled records that one count visits.
-const COUNTED_MAX: usize = 65_536;
 /// How long a report of exceeded limits is valid. The driver repeats it unless the limits were raised.
 const OVER_LIMIT_VALID_NS: i64 = 3_000_000_000;
 
@@ -63,12 +61,14 @@ impl Progress {
         let early = self.keys.early.range(offsets.clone()).map(|(at, it)| (*at, it.status, it.attempts));
         let mut records = early.chain(self.statuses(offsets));
         let (mut leased, mut failed) = (0, 0);
-        for (_, status, attempts) in records.by_ref().take(COUNTED_MAX) {
+        // The parked records come last, and none of them is leased.
+        let unparked_max = self.unsettled_count() + self.keys.early.len() + self.resumed.listed.len();
+        for (_, status, attempts) in records.by_ref().take(unparked_max + PARKED_MAX) {
             let is_leased = matches!(status, Status::InFlight { .. });
             leased += u64::from(is_leased);
             failed += u64::from(!is_leased && is_failed(status, attempts));
         }
-        let unvisited = records.next().map_or(0, |_| self.unsettled_count() + self.parked.len());
+        let unvisited = records.next().map_or(0, |_| self.parked.len());
         (leased, Bounds { least: failed, most: failed + unvisited as u64 })
     }
 

@@ -90,7 +90,7 @@ impl Log {
 
     fn cut_by_count(&self, handle: u32, limits: Limits, excess: Excess, evicted: EvictedData<'_>) -> Found {
         let messages = self.message_offsets(handle, evicted.cloud_error);
-        let most = messages.offset_of_newest(limits.count_max);
+        let most = messages.offset_of_newest(limits.count_max, limits.counted_end(self.partition(handle)));
         let least = messages.offset_after(excess.records).min(most);
         // In a segment with empty offsets, the limit can keep more than its count.
         let is_certain = least >= self.partition(handle).cloud_end() || messages.is_cloud_dense();
@@ -110,8 +110,8 @@ impl Log {
             let size = Expiring { records: totals.records, bytes: totals.bytes };
             let (rest, passed) = (plan.rest_of(excess), plan.extended(handle, end, size, partitions));
             let is_newest = plan.is_newest(handle, size, partitions);
-            let is_too_large = size.bytes <= rest.bytes && !is_newest;
-            if !(is_too_large || rest.records > 0 && passed.committed_records() <= excess.records) {
+            let is_within_excess = size.bytes <= rest.bytes && !is_newest;
+            if !(is_within_excess || rest.records > 0 && passed.committed_records() <= excess.records) {
                 return self.walk_tier(handle, plan, (tier, end), excess, evicted);
             }
             plan = passed;

@@ -3,6 +3,7 @@
 use super::Retention;
 use super::plan::Plan;
 use crate::log::clock::{LogClock, seconds};
+use crate::log::partitions::partition::Partition;
 use crate::log::partitions::retention_excess::Excess;
 use crate::log::replication::Replication;
 use crate::log::storage::Storage;
@@ -23,6 +24,9 @@ pub struct Limits {
     pub is_bytes_minimum: bool,
     /// The count limit.
     pub count_max: u64,
+    /// Whether the count includes the records from the last stable offset on, as it does once their
+    /// transactions have committed.
+    pub counts_unstable: bool,
 }
 
 impl Limits {
@@ -37,6 +41,7 @@ impl Limits {
             bytes_max: config.retention_bytes,
             is_bytes_minimum: config.kafka.as_ref().is_some_and(|kafka| kafka.is_retention_minimum),
             count_max: config.retention_count,
+            counts_unstable: false,
         }
     }
 
@@ -49,6 +54,11 @@ impl Limits {
     #[inline]
     pub(super) fn cutoff_ns(self, now_ns: i64, clock: &LogClock) -> Option<i64> {
         (self.age_s > 0).then(|| clock.downtime.kept_since(now_ns, seconds(self.age_s)))
+    }
+
+    /// Returns the offset below which records count towards the count limit.
+    pub(super) fn counted_end(self, partition: &Partition) -> u64 {
+        if self.counts_unstable { partition.visible } else { partition.last_stable_offset() }
     }
 
     /// Computes how far a partition exceeds the limits, if its records from `end` on are held.
@@ -72,15 +82,16 @@ impl Limits {
         let over = |have: u64, bound: u64| if bound > 0 { have.saturating_sub(bound) } else { 0 };
         let bytes = partition.bytes.saturating_sub(partition.hidden_bytes);
         excess.bytes = over(bytes.saturating_sub(ending.bytes), self.bytes_max);
+        // To keep at least a size is to remove at most the excess.
         excess.is_bytes_maximum = self.is_bytes_minimum;
         if excess.is_bytes_maximum && excess.bytes <= self.bytes_max / MINIMUM_SLACK_SHARE {
             excess.bytes = 0;
         }
         let mut records = storage.partitions.visible_records(handle).saturating_sub(ending.records);
         if self.count_max > 0 && partition.has_transactions() {
-            let last_stable = partition.last_stable_offset();
-            let aborted = storage.partitions.aborted_count(handle, 0..last_stable);
-            records = records.saturating_sub(aborted + (partition.visible - last_stable));
+            let counted_end = self.counted_end(partition);
+            let aborted = storage.partitions.aborted_count(handle, 0..counted_end);
+            records = records.saturating_sub(aborted + (partition.visible - counted_end));
         }
         excess.records = over(records, self.count_max);
         excess

@@ -33,21 +33,28 @@ impl Log {
         let partition = self.partition(handle);
         let topic = self.topics().get(partition.topic);
         let config = topic.config.as_deref().filter(|it| it.uses_record_time && topic.deleted_ns == 0)?;
-        if partition.start_offset() >= self.removable_end(handle).min(self.first_held(handle)) {
+        let (age_s, now_ns) = (Limits::of(config).age_s, self.now_ns());
+        if partition.start_offset() >= self.removable_end(handle).min(self.first_held(handle))
+            || self.defers_record_time(handle, age_s, now_ns)
+        {
             return None;
         }
-        self.timestamp_cutoff_at(handle, Limits::of(config).age_s, self.now_ns())
+        self.timestamp_cutoff_at(age_s, now_ns)
     }
 
-    /// Returns the cutoff of an age limit by record time, or `None` if it would not apply to the partition.
+    /// Returns whether a partition is a mirror or was promoted recently, so that an age limit by record time
+    /// does not apply yet. A mirror follows the start offset of its source, which may keep records for longer.
     #[must_use]
-    pub fn timestamp_cutoff_at(&self, handle: u32, age_s: u64, now_ns: i64) -> Option<TimestampCutoff> {
-        let (topic, clock) = (self.topics().get(self.partition(handle).topic), &self.storage.clock);
-        let config = Config { retention_age_s: age_s, ..topic.config() };
-        // A mirror follows the start offset of its source, which may keep records for longer.
-        if topic.active_mirror().is_some() || config.is_in_promotion_grace(now_ns) {
-            return None;
-        }
+    pub fn defers_record_time(&self, handle: u32, age_s: u64, now_ns: i64) -> bool {
+        let topic = self.topics().get(self.partition(handle).topic);
+        topic.active_mirror().is_some()
+            || Config { retention_age_s: age_s, ..topic.config() }.is_in_promotion_grace(now_ns)
+    }
+
+    /// Returns the cutoff of an age limit by record time, or `None` if `age_s` is 0.
+    #[must_use]
+    pub fn timestamp_cutoff_at(&self, age_s: u64, now_ns: i64) -> Option<TimestampCutoff> {
+        let clock = &self.storage.clock;
         let age_ns = seconds(age_s);
         let plain_ns = now_ns.saturating_sub(age_ns);
         let cutoff_ns = Limits { age_s, ..Limits::default() }
