@@ -1589,16 +1589,16 @@ class Engine:
     ) -> list[tuple[int, int]]:
         """Return a partition's settled ranges within the offsets ``[first, end)``."""
 
-    def settled_bytes(self, value: _Buffer, ttl_index: TtlIndex) -> tuple[int, int, int]:
+    def settled_bytes(self, value: _Buffer, ttl_index: TtlIndex) -> tuple[int, int, int, int]:
         """Estimate the live bytes, the settled bytes and the total size of an index value's batches.
 
-        Raises LogDamaged.
+        Also returns the part of the live bytes that is in partly settled batches. Raises LogDamaged.
         """
 
     def settled_batches(
-        self, value: _Buffer, ttl_index: TtlIndex
+        self, value: _Buffer, ttl_index: TtlIndex, only_evicted: bool
     ) -> list[tuple[tuple[int, int, int, int, int, int], int, list[tuple[int, int]]]]:
-        """List the evicted batches of an index value that have settled records.
+        """List the batches of an index value that have settled records.
 
         Each is an entry of ``all_entries``, the estimated gain, and the offsets to remove. The gain
         is the batch's length only if no record stays. Raises LogDamaged.
@@ -3080,6 +3080,29 @@ class Subscription:
         """Return the settled offset ranges at or above ``first``, and where to continue, if needed.
 
         It visits about ``count_max`` unsettled messages per state. A remote partition has none.
+        """
+
+    def locate_unsettled(
+        self, partition_id: tuple[int, int], page: Page | None
+    ) -> tuple[Literal["done", "reading", "waiting", "invalid"], ReadRequest | None]:
+        """Take a step in finding the unsettled messages that the progress knows only by a range.
+
+        Until it is done, ``settled_ranges`` omits those ranges. Also returns the page that the next
+        step needs, if any. The search waits for a commit, a seek by time, or a replay of old progress.
+        """
+
+    @staticmethod
+    def unrecorded_ranges(
+        workers: Sequence[Subscription],
+        others: Sequence[Subscription],
+        partition_id: tuple[int, int],
+        first: int,
+        end: int,
+    ) -> tuple[list[tuple[int, int]], int | None]:
+        """Return the ranges that all have settled and a worker has received, except recorded ones.
+
+        After about 65,536 unsettled messages or 8,192 ranges, it also returns the offset at which to
+        continue. Each subscription must be passed only once.
         """
 
     def cancel(

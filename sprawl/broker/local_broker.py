@@ -76,6 +76,7 @@ class LocalBroker(BrokerServices):
             self._spawn("broker.group-expiry", group_expiry.run()),
             self._spawn("broker.dead-letter-depth", self.dead_letter_depth.run(self.delivery)),
             self._spawn("broker.acknowledged-retention", retention.run()),
+            self._spawn("broker.unsettled-offsets", self.claims.locator.run()),
             self._spawn("broker.delay-holds", DelayHolds(self.engine, self.claims).run()),
             self._spawn("broker.hold-backfill", backfill.run()),
             self._spawn("broker.job-ids", self.settled_offsets.run()),

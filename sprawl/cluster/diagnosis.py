@@ -99,6 +99,7 @@ PROBLEMS: Final[Mapping[str, tuple[Severity, str]]] = {
     "replica_lagging": ("warning", "If it does not catch up, check the node's disk and network."),
     "disk_nearly_full": ("warning", _FREE_SPACE),
     "disk_filling": ("warning", "Find the topics and a retention limit with: sprawlctl capacity"),
+    "finished_jobs_kept": ("warning", "Remove the cause before the topic fills the disk."),
     "bucket_index_large": (
         "warning",
         "Uploads cannot free the index. Raise -diskMaxSize to at least four times its size.",

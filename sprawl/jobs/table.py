@@ -60,6 +60,7 @@ JOBS: Final[Mapping[str, Job]] = {
     "broker.revocations": Job(RETRY_EXPECTED, "aborts the transactions of revoked credentials"),
     "broker.time-index": Job(RETRY, "indexes record timestamps"),
     "broker.topic-quotas": Job(RETRY, "measures the usage of storage quotas"),
+    "broker.unsettled-offsets": Job(RETRY, "finds the waiting jobs in the log, for retention"),
     "broker.transaction-space": Job(RETRY, "aborts transactions that keep the log full"),
     "broker.transactions": Job(RETRY, "ends orphaned transactions and deletes expired ids"),
     "cloud.audit": Job(RETRY, "looks for missing and archived segments"),

@@ -142,6 +142,30 @@ def test_an_unreadable_subscription_holds_all_topics_until_it_is_deleted(nodes, 
     until(lambda: "subscription_invalid" not in ctl(nodes.all[-1], "doctor").stdout)
 
 
+def test_doctor_reports_the_finished_jobs_that_invalid_progress_keeps(nodes, count):
+    node = nodes.start("n0")
+    Queue(node, "healthy")
+    stuck = Queue(node, "stuck")
+    call(node, "PUT", "topics/stuck", retention={"acknowledged": True})
+    for payload in "ab":
+        jobs.publish(node, "stuck", payload)
+    stuck.respond("ack", stuck.take(2)[1:])
+    with stored_records(node) as records:
+        prefix = b"p" + config_key_of(records, "stuck")[4:]
+        records.update({key: GARBAGE for key in records if key.startswith(prefix, 3)})
+    restart_and_grow(nodes, count)
+
+    def report(status):
+        printed = ctl(nodes.all[-1], "doctor").stdout
+        return re.search(rf"retention +{status}", printed) and printed
+
+    printed = until(lambda: report("warning"), interval_s=2)
+    assert "the finished jobs of topic stuck partition 0 cannot be removed" in printed
+    assert "progress is invalid; replace it with: sprawlctl subscription seek" in printed
+    stuck.call("seek", **{"from": "latest"})
+    until(lambda: payloads(node, "stuck") == [] and report("ok"), interval_s=1)
+
+
 def test_a_transaction_with_an_invalid_record_stays_open_until_an_admin_aborts_it(nodes, count):
     node = nodes.start("n0")
     Queue(node, "healthy")

@@ -65,13 +65,7 @@ def test_one_node_frees_finished_jobs_between_pending_ones(nodes):
     assert set(jobs.pending) <= set(jobs.read())
     jobs.run(2 * DISK_MIB * MIB, pending_count=10)
     jobs.finish_pending()
-
-    def is_empty():
-        # An idle worker's pulls reread the ranges that had delayed jobs before the crash.
-        assert call(node, "POST", "subscriptions/jobs:pull", wait_s=0).json()["messages"] == []
-        return not message_count(node, "jobs")
-
-    until(is_empty, "the last jobs are removed")
+    until(lambda: not message_count(node, "jobs"), "the last jobs are removed")
     until_small(node, jobs)
 
 
@@ -84,6 +78,40 @@ def test_every_replica_of_four_nodes_frees_its_space(nodes):
     until_settled(cluster)
     for node in cluster:
         assert set(jobs.pending) <= set(jobs.read(node))
+    jobs.finish_pending()
+
+
+@pytest.mark.parametrize("count", [1, 4])
+def test_finished_jobs_are_freed_while_thousands_of_tenants_wait(nodes, count):
+    settings = limits(DISK_MIB)
+    cluster = [nodes.start("a", **settings)] if count == 1 else start_sharded(nodes, 4, **settings)
+    jobs = ScatteredJobs(cluster[0], order="key", fair=True)
+    jobs.add_waiting_tenants(4_200)
+    jobs.run(3 * DISK_MIB * MIB // 2, pending_count=10)
+
+    # This subscription keeps the next jobs until the restart, after which nothing pulls.
+    subscribe(jobs.node, "jobs", name="idle")
+    jobs.run(DISK_MIB * MIB // 2, pending_count=100)
+    crash(*cluster)
+    if count > 1:
+        until_settled(cluster)
+    call(jobs.node, "DELETE", "subscriptions/idle")
+    for node in cluster:
+        until_small(node, jobs)
+    assert set(jobs.pending) <= set(jobs.read())
+    stats = ask(jobs.node, "/v1/subscriptions/jobs")
+    assert (stats["backlog"], stats["lost"]) == (len(jobs.pending), 0)
+
+
+def test_a_limit_removes_the_jobs_that_finished_between_delays_before_a_restart(nodes):
+    node = nodes.start("a", **limits(DISK_MIB))
+    jobs = ScatteredJobs(node)
+    put(node, "jobs", retention={"acknowledged": False})
+    jobs.run(16 * MIB, pending_count=100)
+    crash(node)
+    assert log_bytes(node) > 16 * MIB
+    put(node, "jobs", retention={"count": 10})
+    until_small(node, jobs)
     jobs.finish_pending()
 
 
@@ -115,9 +143,6 @@ def test_a_bucket_gets_only_the_pending_jobs(nodes, cloud):
     to_cloud(node, "jobs")
 
     def is_small():
-        # The crash can precede the settled ranges of the last jobs. Those that lie between delayed
-        # ones count as settled again only after a pull has reread them.
-        assert call(node, "POST", "subscriptions/jobs:pull", wait_s=0).json()["messages"] == []
         sprawlctl("tier", "compact", "-n", node.url)
         return tiers(node)["cloud"]["bytes"] <= 2 * jobs.live_bytes
 
@@ -249,12 +274,7 @@ def test_jobs_that_were_settled_at_level_11_are_removed_after_the_upgrade(releas
         jobs.run(12 * MIB, pending_count=2)
         assert len(jobs.read()) == jobs.published_bytes // JOB_BYTES
 
-    def is_removed():
-        # As after any restart, a pull must reread the ranges between delayed jobs.
-        assert call(node, "POST", "subscriptions/jobs:pull", wait_s=0).json()["messages"] == []
-        return log_bytes(node) <= WINDOW_BYTES
-
-    until(is_removed, "the finished jobs have left the log")
+    until(lambda: log_bytes(node) <= WINDOW_BYTES, "the finished jobs have left the log")
     jobs.finish_pending()
 
 

@@ -23,6 +23,7 @@ from tests.simulation.nodes import SimulatedNodes
 from tests.simulation.preview_scenarios import PREVIEW_SCENARIOS
 from tests.simulation.replication_scenarios import REPLICATION_SCENARIOS
 from tests.simulation.restore_scenarios import RESTORE_SCENARIOS
+from tests.simulation.space_scenarios import SPACE_SCENARIOS
 from tests.simulation.transaction_scenarios import TRANSACTION_SCENARIOS
 from tests.support.api.calls import ask, payloads
 from tests.support.kafka.nodes import connect
@@ -165,4 +166,4 @@ SCENARIOS: Final = {
 }
 SCENARIOS.update(DIRECT_PULL_SCENARIOS)
 SCENARIOS.update(CLOUD_SCENARIOS | DELIVERY_SCENARIOS | GUARANTEE_SCENARIOS | TRANSACTION_SCENARIOS)
-SCENARIOS.update(PREVIEW_SCENARIOS | REPLICATION_SCENARIOS)
+SCENARIOS.update(PREVIEW_SCENARIOS | REPLICATION_SCENARIOS | SPACE_SCENARIOS)

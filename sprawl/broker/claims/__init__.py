@@ -6,5 +6,6 @@ an open transaction needs. Acknowledged retention, job ids, previews and ``docto
 Start with ``model``. ``service`` collects the claims on a partition's leader, ``groups`` has those
 of a group coordinator, and ``release`` decides whose acknowledgements can cause a removal.
 ``acknowledged`` and ``delays`` are the jobs that remove what no claim needs. ``excess`` finds
-the messages behind a hold that exceed a limit.
+the messages behind a hold that exceed a limit, and ``locator`` the unsettled ones that only the log
+shows. ``blocked`` reports the partitions from which nothing can be removed.
 """

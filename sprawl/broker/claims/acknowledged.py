@@ -8,11 +8,13 @@ a failover cannot return to a removed message.
 import asyncio
 from collections.abc import Iterable
 from dataclasses import dataclass
+from itertools import chain
 from typing import Final
 
 from msgspec.structs import replace
 
 from sprawl import jobs
+from sprawl.broker.claims.blocked import Cause
 from sprawl.broker.claims.model import PartitionClaims, Range, intersect_ranges
 from sprawl.broker.claims.service import Claims
 from sprawl.broker.engine import Engine
@@ -22,25 +24,29 @@ from sprawl.delivery.state.records import Partition
 _INTERVAL_S: Final = 1.0
 # Longer than the registry takes to apply a committed subscription.
 _CONFIRM_DELAY_S: Final = 0.25
-# The unsettled messages that one step of a search visits.
-_STEP_MESSAGES_MAX: Final = 8_192
-# A partition without new messages or new settled ranges is searched at least once in this many rounds.
-_IDLE_ROUNDS_MAX: Final = 16
+# The steps of a search in one round, and how many of them may find ranges. A step passes up to 65,536
+# unsettled messages, and finds about 8,192 ranges at most.
+_STEPS_MAX: Final = 8
+_FINDING_STEPS_MAX: Final = 2
+# The newest offsets, which are searched in every round that follows an append.
+_NEWEST_OFFSETS: Final = 131_072
+# The longest pause after a sweep that found nothing, as a multiple of the rounds that it took.
+_IDLE_FACTOR_MAX: Final = 16
 _FORGET_ROUNDS: Final = 600
+
+type _Findings = list[list[Range]]
+"""The unrecorded ranges that the steps of a round have found, in ascending order."""
 
 
 @dataclass(slots=True)
-class _Search:
-    """The position of the search for a partition's settled ranges.
+class _Sweep:
+    """A search for a partition's settled ranges that passes all its unsettled messages in turn."""
 
-    Each round takes one step through the older unsettled messages, and one through the newest.
-    """
-
-    first: int = 0
-    newest: int = 0
-    partition_end: int = 0
-    idle_rounds: int = 0
+    position: int = 0
+    rounds: int = 0
+    idle_factor: int = 0
     due_round: int = 0
+    partition_end: int = 0
 
 
 class AcknowledgedRetention:
@@ -50,7 +56,7 @@ class AcknowledgedRetention:
         self._engine: Final = engine
         self._claims: Final = claims
         self._round = 0
-        self._searches: dict[Partition, _Search] = {}
+        self._sweeps: dict[Partition, _Sweep] = {}
 
     async def run(self) -> None:
         """Remove settled messages about once a second, until cancelled."""
@@ -58,96 +64,114 @@ class AcknowledgedRetention:
 
     async def _remove_settled(self) -> None:
         self._begin_round()
-        starts = await self._find_candidates(
+        candidates, causes = await self._find_candidates(
             (topic_id, number)
             for topic_id, name, partitions in self._engine.acknowledged_partitions()
             if self._claims.has_subscriptions(name)
             for number, _ in partitions
         )
         found, durable = [], {}
-        async for one in paced(await self._collect_claims(starts)):
-            ranges = self._removable_ranges(one, starts[one.partition])
-            if not self._has_new_ranges(one.partition, ranges):
-                ranges = []
-            elif search := self._searches.get(one.partition):
-                search.idle_rounds, search.due_round = 0, self._round
-            if max(one.start, one.needed_from("group")) < one.settled_end:
+        async for one in paced(await self._collect_claims(candidates)):
+            group_offset = one.needed_from("group")
+            findings = [it for it in candidates[one.partition] if it[0][0] < group_offset]
+            if findings and (sweep := self._sweeps.get(one.partition)):
+                sweep.idle_factor, sweep.due_round = 0, self._round
+            if not one.has_all_groups:
+                causes[one.partition] = causes[one.partition] or Cause.GROUPS_UNKNOWN
+            if max(one.start, group_offset) < one.settled_end:
                 # A group's commit reaches only its coordinator.
                 self._engine.revisit_acknowledged(one.partition[0])
-            if ranges or one.removable_end > one.start:
+            if findings or one.removable_end > one.start:
                 found.append(one)
-                durable[one.partition] = one.removable_end, ranges
+                durable[one.partition] = one, findings
+        self._claims.blocked.update(causes)
         if not found:
             return
         await self._claims.persist(found)
         await asyncio.sleep(_CONFIRM_DELAY_S)
         # A seek, a new subscription or a group may need the messages again.
         async for one in paced(await self._collect_claims(durable)):
-            end, ranges = durable[one.partition]
-            end = min(end, one.removable_end, self._claims.local(one.partition).settled_end)
-            if ranges:
-                current = self._removable_ranges(one, starts[one.partition])
-                # The next round raises the log start offset past the others.
-                above = intersect_ranges(current, [(one.removable_end, one.end)])
-                ranges = intersect_ranges(ranges, above)
+            before, findings = durable[one.partition]
+            end = min(before.removable_end, one.removable_end)
+            end = min(end, self._claims.local(one.partition).settled_end)
+            ranges = [*chain.from_iterable(self._confirm(one, it) for it in findings)]
+            ranges = intersect_ranges(ranges, [(0, before.needed_from("group"))])
             self._engine.remove_acknowledged(one.partition, end, ranges)
 
     def _begin_round(self) -> None:
         self._round += 1
         if self._round % _FORGET_ROUNDS == 0:
             oldest = self._round - _FORGET_ROUNDS
-            self._searches = {
-                key: it for key, it in self._searches.items() if it.due_round > oldest
-            }
+            self._sweeps = {key: it for key, it in self._sweeps.items() if it.due_round > oldest}
 
-    async def _find_candidates(self, partitions: Iterable[Partition]) -> dict[Partition, list[int]]:
+    async def _find_candidates(
+        self, partitions: Iterable[Partition]
+    ) -> tuple[dict[Partition, _Findings], dict[Partition, Cause | None]]:
         """Return the partitions with messages to remove unless a group needs them.
 
-        Each has the offsets at which this round searches for settled ranges.
+        Also returns, for all partitions, what keeps their settled messages from being found.
         """
-        candidates = {}
+        candidates, causes = {}, {}
         async for partition in paced(partitions):
-            one = self._claims.local(partition)
-            starts = self._advance_search(replace(one, has_all_groups=True))
-            if starts or one.settled_end > one.start:
-                candidates[partition] = starts
-            if starts or (partition in self._searches and self._searches[partition].first):
+            one = replace(self._claims.local(partition), has_all_groups=True)
+            findings: _Findings = []
+            cause = None if one.is_complete else Cause.NOT_LOADED
+            if cause is None and one.release_start is not None and one.removable_end < one.end:
+                cause = self._claims.locate_unsettled(partition)
+                findings = await self._search(one, is_complete=cause is None)
+            else:
+                self._sweeps.pop(partition, None)
+            causes[partition] = cause
+            if findings or one.settled_end > one.start:
+                candidates[partition] = findings
+            if (
+                findings
+                or cause
+                or (partition in self._sweeps and self._sweeps[partition].position)
+            ):
                 # The search is unfinished, or a group may still need what it has found.
                 self._engine.revisit_acknowledged(partition[0])
-        return candidates
+        return candidates, causes
 
-    def _advance_search(self, found: PartitionClaims) -> list[int]:
-        """Take the next steps of a search, and return their offsets if they found new ranges."""
-        search = self._searches.get(found.partition) or _Search()
-        if search.due_round > self._round and search.partition_end == found.end:
-            return []
-        starts = [search.first]
-        ranges, more = self._claims.removable_ranges(found, search.first, _STEP_MESSAGES_MAX)
-        if more is not None:
-            starts.append(max(more, search.newest))
-            ranges += self._claims.removable_ranges(found, starts[-1], _STEP_MESSAGES_MAX)[0]
-        ranges = intersect_ranges(ranges, [(found.removable_end, found.end)])
-        if not ranges and more is None and not search.first:
-            self._searches.pop(found.partition, None)
-            return []
-        search.first, search.partition_end = more or 0, found.end
-        search.newest = max(search.newest, ranges[-1][0] if ranges else 0)
-        if more is None:
-            search.idle_rounds = min(2 * search.idle_rounds + 1, _IDLE_ROUNDS_MAX)
-        search.due_round = self._round + (search.idle_rounds if more is None else 0)
-        self._searches[found.partition] = search
-        return starts if self._has_new_ranges(found.partition, ranges) else []
+    async def _search(self, found: PartitionClaims, *, is_complete: bool) -> _Findings:
+        """Continue a partition's sweep if it is due, and search its newest messages."""
+        sweep = self._sweeps.setdefault(found.partition, _Sweep())
+        findings: _Findings = []
+        searched_end: int | None = 0
+        if sweep.due_round <= self._round:
+            findings, searched_end = await self._take_steps(found, sweep.position)
+            sweep.position, sweep.rounds = searched_end or 0, sweep.rounds + 1
+            sweep.due_round = self._round
+            if searched_end is None:
+                if is_complete:
+                    sweep.due_round += sweep.idle_factor * sweep.rounds
+                    sweep.idle_factor = min(2 * sweep.idle_factor + 1, _IDLE_FACTOR_MAX)
+                sweep.rounds = 0
+        if searched_end is not None and sweep.partition_end != found.end:
+            first = max(searched_end, found.end - _NEWEST_OFFSETS)
+            findings += (await self._take_steps(found, first))[0]
+        sweep.partition_end = found.end
+        return findings
+
+    async def _take_steps(self, found: PartitionClaims, first: int) -> tuple[_Findings, int | None]:
+        """Search from ``first`` on. Also returns the offset at which to continue, if any."""
+        findings: _Findings = []
+        async for _ in paced(range(_STEPS_MAX)):
+            ranges, more = self._claims.removable_ranges(found, first)
+            if ranges:
+                findings.append(ranges)
+            if more is None:
+                return findings, None
+            first = more
+            if len(findings) == _FINDING_STEPS_MAX:
+                break
+        return findings, first
 
     async def _collect_claims(self, partitions: Iterable[Partition]) -> list[PartitionClaims]:
         local = [self._claims.local(one) async for one in paced(partitions)]
         return await self._claims.with_groups(local)
 
-    def _removable_ranges(self, found: PartitionClaims, starts: list[int]) -> list[Range]:
-        ranges: list[Range] = []
-        for start in starts:
-            first = max(start, ranges[-1][1]) if ranges else start
-            ranges += self._claims.removable_ranges(found, first, _STEP_MESSAGES_MAX)[0]
-        return ranges
-
-    def _has_new_ranges(self, partition: Partition, ranges: list[Range]) -> bool:
-        return bool(ranges) and self._engine.has_unrecorded_offsets(partition, ranges)
+    def _confirm(self, found: PartitionClaims, ranges: list[Range]) -> list[Range]:
+        """Return the part of one step's ranges that is still removable."""
+        current, _ = self._claims.removable_ranges(found, ranges[0][0])
+        return ranges if current == ranges else intersect_ranges(ranges, current)

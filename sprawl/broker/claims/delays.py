@@ -65,6 +65,8 @@ class DelayHolds:
             if not self._resumes_limits(step):
                 end = await self._claims.excess.find_end(partition, step.found.start)
                 self._claims.end_unlimited_retries(step.found, end)
+                if end > step.found.start:
+                    self._claims.locate_unsettled(partition)
                 step = self._find_settled(partition, self._next_offsets.pop(partition, 0), end)
             if step.next_offset is not None:
                 self._next_offsets[partition] = step.next_offset

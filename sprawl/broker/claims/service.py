@@ -13,16 +13,12 @@ from typing import Final
 from msgspec.structs import replace
 
 from sprawl._native import Subscription, slot_of
+from sprawl.broker.claims.blocked import BlockedPartitions, Cause
 from sprawl.broker.claims.counts import Backlog, Messages
 from sprawl.broker.claims.excess import Excess
 from sprawl.broker.claims.groups import GroupOffsets, slowest_groups
-from sprawl.broker.claims.model import (
-    Claim,
-    PartitionClaims,
-    Range,
-    intersect_ranges,
-    subtract_ranges,
-)
+from sprawl.broker.claims.locator import UnsettledLocator
+from sprawl.broker.claims.model import Claim, PartitionClaims, Range, intersect_ranges
 from sprawl.broker.claims.release import may_hold_failures, releases_messages
 from sprawl.broker.disk_waits import DiskWaits
 from sprawl.broker.engine import Engine
@@ -64,6 +60,8 @@ class Claims:
         rules: RuleAuthenticator | None,
     ) -> None:
         self.excess: Final = Excess(engine)
+        self.locator: Final = UnsettledLocator(disk)
+        self.blocked: Final = BlockedPartitions()
         self._engine: Final = engine
         self._delivery: Final = delivery
         self._groups: Final = groups
@@ -225,30 +223,39 @@ class Claims:
 
         return [add_groups(one) async for one in paced(found)]
 
-    def removable_ranges(
-        self, found: PartitionClaims, first: int, count_max: int
-    ) -> tuple[list[Range], int | None]:
-        """Return the released ranges at or above ``first`` that no claim needs, in order.
+    def locate_unsettled(self, partition: Partition) -> Cause | None:
+        """Have the log read where only it shows what is settled, and return why that is unfinished."""
+        loaded = self.loaded_subscriptions(partition).values()
+        return self.locator.request(partition, filter(None, loaded))
 
-        ``found`` is a result of ``with_groups``. The search ends after about ``count_max`` unsettled
-        messages, and then also returns the offset at which to continue.
+    def removable_ranges(
+        self, found: PartitionClaims, first: int
+    ) -> tuple[list[Range], int | None]:
+        """Return the unrecorded, released ranges at or above ``first`` that no claim needs, in order.
+
+        ``found`` is a result of ``with_groups``. The search has a bounded cost, and also returns the
+        offset at which to continue, if any. It omits what the log start offset can pass.
         """
-        if (release_start := found.release_start) is None:
+        loaded = self.loaded_subscriptions(found.partition)
+        if (release_start := found.release_start) is None or None in loaded.values():
             return [], None
-        first = max(first, found.start, release_start)
-        end = found.needed_from("group", "transaction")
-        ranges, next_offset = self.settled_ranges(found.partition, first, end, count_max)
-        if not ranges:
-            return ranges, next_offset
-        unmatched, more = Subscription.unmatched_ranges(
-            self._workers(found), found.partition, ranges[0][0], ranges[-1][1], count_max
+        names = {one.name for one in found.claims if one.release_start is not None}
+        natives = {name: live.native for name, live in loaded.items() if live is not None}
+        return Subscription.unrecorded_ranges(
+            [native for name, native in natives.items() if name in names],
+            [native for name, native in natives.items() if name not in names],
+            found.partition,
+            max(first, found.removable_end, release_start),
+            found.needed_from("group", "transaction"),
         )
-        return subtract_ranges(ranges, unmatched, more or end), more or next_offset
 
     def settled_ranges(
         self, partition: Partition, first: int, end: int, count_max: int
     ) -> tuple[list[Range], int | None]:
-        """Like ``removable_ranges``, for all that the subscriptions have settled below ``end``."""
+        """Return the ranges from ``first`` up to ``end`` that all subscriptions have settled.
+
+        After about ``count_max`` unsettled messages, it also returns the offset at which to continue.
+        """
         subscriptions = self.loaded_subscriptions(partition)
         if first >= end or not subscriptions or None in subscriptions.values():
             return [], None

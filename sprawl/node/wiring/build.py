@@ -197,6 +197,7 @@ def _wire_components(
     register_limits(broker, engine, disk, caps, settings)
     cluster.limit_warnings = broker.limits.warnings
     cluster.invalid_subscription = broker.delivery.table.invalid.first_name
+    cluster.describe_kept_jobs = broker.claims.blocked.describe
     cluster.capacity = None if predictor is None else predictor.capacity
     clock.peers = ClusterClocks(view, cluster)
     clock.on_step += broker.delivery.scheduler.follow_clock, broker.schedule_publisher.follow_clock

@@ -81,8 +81,9 @@ class LazyCluster:
 
         settings, view, directory = context.settings, context.view, context.directory
         self.limit_warnings: Callable[[], tuple[LimitWarning, ...]] = tuple
-        self.invalid_subscription: Callable[[], str] = str
         """Returns the limits that this node has nearly reached. Set once the broker exists."""
+        self.invalid_subscription: Callable[[], str] = str
+        self.describe_kept_jobs: Callable[[], str] = str
         self.capacity: CapacityMonitor | None = None
         self.has_discarded_commit = False
         self.serve_compaction: Callable[[bytes], bytes] | None = None
@@ -410,6 +411,8 @@ class LazyCluster:
         problems = {} if self._cloud is None else dict(self._cloud.problems())
         if self._storage is not None and (detail := self._storage.describe_large_catalogue()):
             problems["bucket_index_large"] = detail
+        if detail := self.describe_kept_jobs():
+            problems["finished_jobs_kept"] = detail
         if self.has_discarded_commit and self._view.uptime_s() < _DISCARDED_COMMIT_WARNING_S:
             problems["commit_discarded"] = (
                 "the last commit before the node's restart was incomplete or corrupt, "

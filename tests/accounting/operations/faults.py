@@ -25,11 +25,16 @@ def kill_all(context: Context) -> None:
 @operation(1.5, Uses.NODES, Needs.CLUSTER)
 def fail_over(context: Context) -> None:
     """Stop or kill the leader of a partition. The next steps run without it."""
+    stop_leader(context)
+
+
+def stop_leader(context: Context, topic: str | None = None) -> None:
+    """Stop or kill the leader of one partition of a topic, by default of a random one."""
     deployment = context.deployment
     if not deployment.is_cluster or deployment.stopped:
         raise NotApplicable
-    topic = context.choose(context.model.live_topics)
-    partition = context.choose(deployment.call("GET", f"/v1/topics/{topic.name}")["partitions"])
+    topic = topic or context.choose(context.model.live_topics).name
+    partition = context.choose(deployment.call("GET", f"/v1/topics/{topic}")["partitions"])
     node = context.choose([one for one in deployment.nodes if one.name == partition["leader"]])
     is_graceful = context.choose([True, False])
     context.log(f"{'SIGTERM' if is_graceful else 'SIGKILL'} {node.name}")

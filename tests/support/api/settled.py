@@ -4,6 +4,7 @@ import json
 import random
 import time
 from base64 import b64encode
+from itertools import batched
 
 import httpx
 
@@ -54,7 +55,19 @@ class ScatteredJobs:
 
     @property
     def live_bytes(self):
-        return len(self.pending) * JOB_BYTES
+        return sum(map(len, self.pending))
+
+    def add_waiting_tenants(self, count):
+        """Give each of ``count`` keys a job that awaits a retry, and one that waits behind it."""
+        with httpx.Client(base_url=f"{self.node.url}/v1/", timeout=60) as http:
+            for tenants in batched(range(count), JOBS_PER_REQUEST, strict=False):
+                jobs = [
+                    {"payload": f"{kind} tenant {tenant}", "key": str(tenant)}
+                    for tenant in tenants
+                    for kind in ("retry", "blocked")
+                ]
+                self._publish(http, jobs)
+                self._process(http, len(tenants))
 
     def run(self, size_bytes, pending_count, **fields):
         """Publish and process jobs. Of those that stay, half are delayed and half await a retry."""
@@ -90,7 +103,7 @@ class ScatteredJobs:
             assert "id" in receipt, (self.published_bytes, receipt)
             if not job["payload"].startswith("done"):
                 self.pending[job["payload"]] = receipt["id"]
-        self.published_bytes += len(jobs) * JOB_BYTES
+        self.published_bytes += sum(len(job["payload"]) for job in jobs)
 
     def _process(self, http, count):
         messages = self._pull(http, count)

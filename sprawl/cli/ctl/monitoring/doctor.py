@@ -30,6 +30,7 @@ from sprawl.units import approximate_duration
 
 _PATHS: Final = {"node": "/v1/node", "topics": "/v1/topics", "store": "/store"}
 _TOPIC_ID: Final = re.compile(r"topic id ([a-z2-7]{13})")
+_KEPT_JOBS_CODE: Final = "finished_jobs_kept"
 _CERTIFICATE_WARNING_S: Final = 14 * 86_400
 # Ordinary transactions delay uploads too. A stuck one is also an ``old_transaction``.
 # ``disk_filling`` is a projection, which a bulk load or a benchmark also causes.
@@ -40,8 +41,9 @@ _CERTIFICATE_WARNING_S: Final = 14 * 86_400
 # ``commit_discarded`` is normal after a power failure.
 # ``corrupt_batch_omitted`` can last as long as its topic, and a restart waits for this command.
 # ``transaction_discarded`` lasts until a restart.
+# ``finished_jobs_kept`` is a warning of the ``retention`` check.
 _ADVISORY_CODES: Final = TENANT_PROBLEMS.union(
-    ("transaction_discarded",),
+    ("transaction_discarded", _KEPT_JOBS_CODE),
     ("uploads_blocked", "disk_filling", "cloud_tier_pending", "auth_files_differ"),
     ("bucket_rule_harmful", "commit_discarded", "corrupt_batch_omitted", "bucket_index_large"),
 )
@@ -223,9 +225,12 @@ class _Report:
         try:
             self._consumers[kind] = await fetch_warnings(client, kind)
         except SprawlError as error:
-            self._add_check_result(url, check, "unknown", error.detail)
+            status, detail = "unknown", error.detail
         else:
-            self._add_check_result(url, check, *self._consumers[kind].summarize())
+            status, detail = self._consumers[kind].summarize()
+        if kind == "topic" and any(one.code == _KEPT_JOBS_CODE for one in self._problems.values()):
+            status, detail = "warning", "; ".join(filter(None, (_KEPT_JOBS_CODE, detail)))
+        self._add_check_result(url, check, status, detail)
 
     async def check_mirrors(self, url: str, client: Client) -> None:
         # A stopped copier is no broker fault either. Other checks report a failed node.
