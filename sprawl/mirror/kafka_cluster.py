@@ -144,24 +144,29 @@ class KafkaCluster:
     async def compare_configs(self, topics: Sequence[Topic]) -> dict[str, Configs | str]:
         """Return each topic's configs, with those on which the brokers disagree."""
 
-        async def attempt(part: Sequence[Topic]) -> dict[str, Configs | str]:
+        async def attempt(part: Sequence[Topic]) -> dict[str, Configs | str] | SprawlError:
             try:
                 responses = await self.client.ask_all(apis.DESCRIBE_CONFIGS, _configs_request(part))
             except SprawlError as error:
-                return {one.name: f"cannot read its configs: {error.detail}" for one in part}
+                return error
             views = [_configs_by_topic(part, response) for response in responses]
             return {one.name: _merge_configs([it[one.name] for it in views]) for one in part}
 
-        def is_settled(found: dict[str, Configs | str]) -> bool:
+        def is_settled(found: dict[str, Configs | str] | SprawlError) -> bool:
             # The brokers' own defaults may differ permanently.
-            return all(
+            return isinstance(found, dict) and all(
                 isinstance(one, Configs) and one.disputed.isdisjoint(one.overrides)
                 for one in found.values()
             )
 
         configs: dict[str, Configs | str] = {}
         for part in split(topics, _TOPICS_PER_REQUEST):
-            configs |= await self.repeat(partial(attempt, part), is_settled)
+            found = await self.repeat(partial(attempt, part), is_settled)
+            if isinstance(found, SprawlError):
+                # Each further request would wait for the same broker's timeout.
+                detail = f"cannot read its configs: {found.detail}"
+                return {one.name: configs.get(one.name, detail) for one in topics}
+            configs |= found
         return configs
 
     async def list_offsets(self, topics: Iterable[Topic]) -> dict[Partition, Offsets | str]:

@@ -31,6 +31,8 @@ _COPIED_SETTINGS: Final = (
     "retention.count",
 )
 _OMITTED_SETTINGS: Final = ("retention.acknowledged", "durability")
+# A stale broker can only report too few partitions, so these fields need no confirmation.
+_UNCONFIRMED_FIELDS: Final = frozenset({"partitions", "mirror"})
 _SETTINGS: Final = {one.name: one for one in TOPIC_SETTINGS}
 
 
@@ -39,6 +41,7 @@ class TopicPlan:
     """The changes for a source topic. ``settings`` is the body of a PUT, if one is needed.
 
     ``inherited`` has the defaults of the source's brokers that the target must store in the topic.
+    ``deferral`` is the reason why a change is missing from ``settings``.
     """
 
     topic: Topic
@@ -46,6 +49,7 @@ class TopicPlan:
     settings: Fields | None = None
     age_limit_ms: int = -1
     error: str | None = None
+    deferral: str | None = None
     warnings: list[str] = field(default_factory=list)
     inherited: dict[str, str] = field(default_factory=dict)
     was_promoted_and_deleted: bool = False
@@ -63,7 +67,7 @@ class TopicPlan:
 async def plan_topics(source: KafkaCluster, target: Target, topics: list[Topic]) -> list[TopicPlan]:
     """Compare source topics with the target, without changing anything.
 
-    An outdated retention limit would delete records, so a change is planned from all brokers.
+    An outdated retention limit would delete records, so every source broker must confirm a change.
     """
     all_configs = await source.describe_configs(topics)
 
@@ -92,7 +96,7 @@ async def plan_topics(source: KafkaCluster, target: Target, topics: list[Topic])
         for plan in absent:
             if (plan.topic.name, plan.topic.identity.topic_id) in promoted:
                 plan.was_promoted_and_deleted, plan.settings, plan.error = True, None, None
-    changed = [one for one in plans if one.settings]
+    changed = [one for one in plans if one.settings and one.settings.keys() - _UNCONFIRMED_FIELDS]
     compared = await source.compare_configs([one.topic for one in changed])
     for plan in changed:
         _replan_settings(plan, compared[plan.topic.name], target)
@@ -100,8 +104,8 @@ async def plan_topics(source: KafkaCluster, target: Target, topics: list[Topic])
 
 
 def _replan_settings(plan: TopicPlan, configs: Configs | str, target: Target) -> None:
-    """Keep only the changes that every broker confirms. Records are copied meanwhile."""
-    plan.settings = None
+    """Defer the config changes that a broker does not confirm. Records are copied meanwhile."""
+    proposed, plan.settings = plan.settings or {}, None
     if isinstance(configs, Configs) and (own := configs.disputed & configs.overrides):
         configs = f"the source's brokers differ in {min(own)}, so one has stale metadata"
     if isinstance(configs, Configs):
@@ -110,9 +114,12 @@ def _replan_settings(plan: TopicPlan, configs: Configs | str, target: Target) ->
         except (SprawlError, Rejected) as error:
             plan.error = str(error)
     elif plan.existing is None:
-        plan.error = configs
+        plan.error = plan.deferral = configs
     else:
-        plan.warnings.append(f"its changes are not copied yet: {configs}")
+        plan.deferral = f"its config changes are not copied yet: {configs}"
+        plan.warnings.append(plan.deferral)
+        if "partitions" in proposed:
+            plan.settings = {name: proposed[name] for name in _UNCONFIRMED_FIELDS}
 
 
 def _plan_settings(plan: TopicPlan, configs: Configs, target: Target) -> None:

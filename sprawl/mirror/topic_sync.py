@@ -160,7 +160,10 @@ class TopicSync:
             if state.partition not in offsets and state.partition.topic in copied:
                 state.source_error = "the source does not list this partition"
             self.problems.update(str(state.partition), state.error)
-        self.comparison.succeed(started_s)
+        if deferred := next((one for one in plans if one.deferral), None):
+            self.comparison.fail(f"topic {deferred.topic.name}: {deferred.deferral}")
+        else:
+            self.comparison.succeed(started_s)
 
     def forget_topic(self, name: str) -> None:
         """Stop copying a topic that is no longer a mirror, until it is compared again."""

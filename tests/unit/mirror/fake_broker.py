@@ -69,7 +69,10 @@ class FakeBroker:
             {
                 "name": name,
                 "topic_id": UUID(int=cluster.topic_id),
-                "partitions": [{"leader_id": cluster.topics[name]}],
+                "partitions": [
+                    {"partition_index": number, "leader_id": cluster.topics[name]}
+                    for number in range(cluster.partitions_count)
+                ],
             }
             for name in names
         ]
@@ -140,12 +143,12 @@ class FakeBroker:
 
 
 class FakeCluster:
-    """``topics`` maps a name to the leader of its only partition. All share ``configs``."""
+    """``topics`` maps a name to the leader of its partitions. All share ``configs``."""
 
     def __init__(self, brokers_count):
         self.brokers = [FakeBroker(self) for _ in range(brokers_count)]
         self.topics, self.acls, self.cluster_id, self.topic_id = {"t": 0}, set(), "east", 7
-        self.configs, self.client = {}, None
+        self.configs, self.client, self.partitions_count = {}, None, 1
 
 
 @asynccontextmanager

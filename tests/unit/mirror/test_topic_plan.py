@@ -5,10 +5,14 @@ from contextlib import aclosing
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
+from unittest.mock import AsyncMock, patch
 
 import pytest
 
-from sprawl.mirror.selection import Selection
+from sprawl.errors import Unavailable
+from sprawl.mirror.copier import Copier
+from sprawl.mirror.kafka_cluster import Identity, Topic
+from sprawl.mirror.selection import Partition, Selection
 from sprawl.mirror.target import Target
 from sprawl.mirror.topic_plan import TopicPlan, plan_topics
 from sprawl.testing import Node
@@ -92,3 +96,44 @@ async def test_different_broker_defaults_keep_the_longest_and_block_no_other_cha
     assert age_limit_s(plan) == 604_800
     assert plan.warnings == ["the source's brokers have different defaults for retention.ms"]
     assert (await sides.copy()).settings is None
+
+
+@pytest.mark.parametrize("is_reachable", [True, False])
+async def test_a_deferred_config_fails_the_comparison_and_blocks_no_new_partition(
+    sides: Sides, is_reachable: bool
+) -> None:
+    source, lagging = sides.source, sides.source.brokers[2]
+    source.configs["retention.ms"] = HOUR_MS
+    name = (await sides.copy()).topic.name
+    sync = Copier(source.client, sides.target, Selection(), print).topics
+
+    async def compare() -> tuple[int, int]:
+        # Without offsets, no transfer starts.
+        offsets = {Partition(name, number): "no leader" for number in range(2)}
+        with patch.object(source.client, "list_offsets", return_value=offsets):
+            await sync.sync()
+        copy = await sides.target.find_topic(name)
+        assert copy is not None
+        return len(copy.partitions), copy.config["retention"]["age_s"]
+
+    assert (await compare(), sync.comparison.error) == ((1, 3_600), None)
+    lagging.freeze()
+    source.configs["retention.ms"], source.partitions_count = WEEK_MS, 2
+    admin = source.client.client
+    ask_all = admin.ask_all if is_reachable else AsyncMock(side_effect=Unavailable("timed out"))
+    with patch.object(admin, "ask_all", ask_all):
+        assert await compare() == (2, 3_600)
+    assert f"topic {name}: its config changes are not copied yet" in str(sync.comparison.error)
+    lagging.stale = None
+    assert (await compare(), sync.comparison.error) == ((2, 604_800), None)
+
+
+async def test_a_hung_broker_delays_the_comparison_of_many_topics_once() -> None:
+    topics = [Topic(f"t{number}", Identity("east", "")) for number in range(500)]
+    async with fake_cluster() as source:
+        with patch.object(
+            source.client.client, "ask_all", side_effect=Unavailable("timed out")
+        ) as ask_all:
+            compared = await source.client.compare_configs(topics)
+    assert compared == {one.name: "cannot read its configs: timed out" for one in topics}
+    assert ask_all.call_count == 1
