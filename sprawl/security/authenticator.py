@@ -57,7 +57,8 @@ class RuleAuthenticator:
     the verifiers of each user that can log in with SCRAM. The cluster's users can log in only
     while ``has_current_users`` is set. Until ``has_loaded_users`` is, neither can any credential to
     which a Deny among them could apply. ``principal_mapping`` is None without client certificates.
-    ``on_removal`` gets the name of each user that has just lost its last credential.
+    ``on_removal`` gets the name of each user that has just lost its last credential. During that
+    call, ``is_replaced`` still compares with the id of the removed line.
     """
 
     def __init__(
@@ -102,7 +103,6 @@ class RuleAuthenticator:
             (index.reserve if rule.kind == "jwt" else index.add)(record_of_rule(rule))
         self.indexes = index, self._cluster_index
         self._jwt_rules = {rule.name: rule for rule in rules if rule.kind == "jwt"}
-        self._user_ids = {rule.name: rule.user_id for rule in rules if rule.kind == "token"}
         removed = self.file_users.keys() - index.records.keys()
         self.file_users = index.records
         self.scram_users: Mapping[str, tuple[Verifier, ...]] = ChainMap(
@@ -113,6 +113,7 @@ class RuleAuthenticator:
         self.digest = rules_digest(rules, *issuer)
         for name in removed:
             self._report_removal(name)
+        self._user_ids = {rule.name: rule.user_id for rule in rules if rule.kind == "token"}
         self.notify_change()
 
     def put_user(self, name: str, record: UserRecord | None) -> None:
@@ -126,6 +127,10 @@ class RuleAuthenticator:
             self.forwarding.add_shared(self.shared_acls)
         elif had_user:
             self._report_removal(name)
+
+    def has_record(self, name: str) -> bool:
+        """Return True if the auth file or the cluster has this name, even without a credential."""
+        return name in self.file_users or name in self.users
 
     def has_user(self, name: str) -> bool:
         """Return True if the auth file or the cluster has a credential with this name."""
@@ -216,7 +221,7 @@ class RuleAuthenticator:
         """
         mapping, user = self._principal_mapping, CERTIFICATE_PREFIX + name
         mapped = mapping.map_subject(subject) if mapping is not None and subject else None
-        if user not in self.file_users and user not in self.users:
+        if not self.has_record(user):
             return self._resolve_principal(Identity("subject", mapped)) if mapped else None
         principal = self._resolve_principal(Identity("certificate", name))
         if principal is None or mapped is None or mapped not in self.users:
@@ -390,7 +395,8 @@ class RuleAuthenticator:
             expires_at_s = min(secret.expires_at_s, record.expires_at_s or math.inf)
             principal = replace(principal, expires_at_s=expires_at_s)
         if record.name in self.file_users:
-            principal = replace(principal, name=self._name_after_rotation(record))
+            name = self._name_after_rotation(record)
+            principal = replace(principal, name=name, jwt_claims=self.identifying_claims(name))
             return with_denials(principal, self.shared_acls)
         if (defaults := self.users.get(ALL_USERS)) is not None:
             principal = replace(principal, quotas=record.quotas.with_defaults(defaults.quotas))

@@ -61,7 +61,10 @@ class Principal:
     fetch: tuple[str, ...] = ()
     """Patterns of further topics that it may read directly, but not through a subscription or group."""
     jwt_claims: ClaimValues = ()
-    """The claims of its JWT, other than `sub`, that the patterns of its rules refer to."""
+    """The claims of its JWT, other than `sub`, that the patterns of its rules refer to.
+
+    A token of the auth file has the id of its line instead, as the authenticating node knows it.
+    """
     acls: tuple[AclSet, ...] = ()
     """The Kafka ACLs that add to or deny the rights above.
 

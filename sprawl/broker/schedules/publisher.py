@@ -16,7 +16,7 @@ from sprawl.broker.messages.publish import publish
 from sprawl.broker.node_view import NodeView
 from sprawl.broker.operations.requests.topics import DescribeTopic
 from sprawl.broker.operations.router import OperationRouter
-from sprawl.broker.schedules.authors import AUTHOR_ERROR, ScheduleAuthors, author_rights
+from sprawl.broker.schedules.authors import OWNER_ERROR, ScheduleAuthors, owner_rights
 from sprawl.broker.schedules.message import occurrence_record, schedule_clock_s
 from sprawl.delivery.push.endpoint import Spawn
 from sprawl.delivery.schedules.recurrence import occurrence_after, skip_missed
@@ -41,27 +41,27 @@ class SchedulePublisher:
         table: ScheduleTable,
         view: NodeView,
         router: OperationRouter,
-        authors: ScheduleAuthors | None,
+        owners: ScheduleAuthors | None,
         wait_durable: Callable[[], Awaitable[None]],
         spawn: Spawn,
     ) -> None:
         self._table: Final = table
         self._node_view: Final = view
         self._router: Final = router
-        self._authors: Final = authors
+        self._owners: Final = owners
         self._wait_durable: Final = wait_durable
         self._spawn: Final = spawn
         self._tasks: Final[dict[str, asyncio.Task[None]]] = {}
         # The next occurrence of each schedule that is waiting for it.
         self._sleeping: Final[dict[str, int]] = {}
-        self._author_check: asyncio.Task[None] | None = None
+        self._owner_check: asyncio.Task[None] | None = None
         self._limiter: Final = asyncio.Semaphore(_PUBLISHES_AT_ONCE)
 
     def start(self) -> None:
         """Run the loaded schedules, and follow later changes."""
         self._table.on_change = self._restart_task
-        if self._authors is not None:
-            self._author_check = self._spawn("broker.schedule-authors", self._authors.run())
+        if self._owners is not None:
+            self._owner_check = self._spawn("broker.schedule-authors", self._owners.run())
         for name in self._table.by_name:
             self._restart_task(name)
 
@@ -69,8 +69,8 @@ class SchedulePublisher:
         """Stop publishing. The next leader of each slot continues."""
         self._table.on_change = lambda _: None
         self._sleeping.clear()
-        if self._author_check is not None:
-            self._author_check.cancel()
+        if self._owner_check is not None:
+            self._owner_check.cancel()
         for task in self._tasks.values():
             task.cancel()
 
@@ -85,8 +85,8 @@ class SchedulePublisher:
         if (task := self._tasks.pop(name, None)) is not None:
             task.cancel()
         if (schedule := self._table.by_name.get(name)) is not None:
-            if self._authors is not None:
-                self._authors.changed.set()
+            if self._owners is not None:
+                self._owners.changed.set()
             self._tasks[name] = self._spawn("broker.schedule", self._run(schedule))
 
     async def _run(self, schedule: Schedule) -> None:
@@ -131,7 +131,7 @@ class SchedulePublisher:
         async with self._limiter:
             # A failover must find this definition, and must not return to an older occurrence.
             await self._wait_durable()
-            await self._check_author(definition)
+            await self._check_owner(definition)
             record = occurrence_record(definition, due_s)
             was_resolved = schedule.is_resolved.is_set()
             schedule.is_resolved.clear()
@@ -149,13 +149,13 @@ class SchedulePublisher:
         )
         schedule.error = None
 
-    async def _check_author(self, definition: ScheduleDefinition) -> None:
+    async def _check_owner(self, definition: ScheduleDefinition) -> None:
         """Raise NotAllowed if the schedule's owner may no longer publish."""
-        if self._authors is None or not definition.author:
+        if self._owners is None or not definition.author:
             return
-        author = author_rights(self._authors.rules, definition)
-        if not rights.may_publish(author, definition.config.topic):
-            raise NotAllowed(AUTHOR_ERROR)
-        if not rights.may_auto_create(author, definition.config.topic):
+        owner = owner_rights(self._owners.rules, definition)
+        if not rights.may_publish(owner, definition.config.topic):
+            raise NotAllowed(OWNER_ERROR)
+        if not rights.may_auto_create(owner, definition.config.topic):
             # This raises NotFound, where the publish would create the topic.
             await self._router.run(DescribeTopic(definition.config.topic))

@@ -55,8 +55,9 @@ def require_authentication(settings: Settings, directory: Path) -> None:
     if not (settings.auth_file or settings.disable_authentication):
         raise StartError(
             f"the data in {directory} was restored from a cluster with users, and without "
-            "-authFile any client could read it. Create an auth file with sprawlctl secure init, "
-            "or start once with -disableAuthentication",
+            "-authFile any client could read it. Pass the original cluster's auth file. A new one "
+            "from sprawlctl secure init stops the schedules of the original file's users until "
+            "they are written again. To allow any client, start once with -disableAuthentication",
             location="SPRAWL_AUTH_FILE",
         )
     marker.unlink()

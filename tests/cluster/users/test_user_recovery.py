@@ -32,7 +32,7 @@ def test_users_survive_a_crash_and_a_restore(nodes, tmp_path, source):
         done = ctl_tier(cloud, "restore", "--take-over", *target)
     assert "restored users: kept, recent\n" in done.stderr
     auth_file = restored.settings.pop("SPRAWL_AUTH_FILE")
-    with pytest.raises(StartFailed, match="restored from a cluster with users"):
+    with pytest.raises(StartFailed, match=r"with users.*original cluster's auth file"):
         restored.start()
     restored.settings["SPRAWL_AUTH_FILE"] = auth_file
     restored.start()

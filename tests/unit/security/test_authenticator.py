@@ -58,7 +58,8 @@ def env(tmp_path):
 
 def test_kinds_of_credentials_do_not_share_rules(env):
     env.use(f"{RULES['token']} admin\ncertificate bob monitor")
-    assert env.auth.authenticate_token("secret") == Principal("ada", admin=True)
+    ada = Principal("ada", admin=True, jwt_claims=(("$user_id", ""),))
+    assert env.auth.authenticate_token("secret") == ada
     assert env.auth.authenticate_certificate("bob") == Principal("cert:bob", monitor=True)
     assert env.auth.authenticate_certificate("ada") is None
     assert not env.login().admin
