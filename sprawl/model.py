@@ -14,6 +14,11 @@ Level = Literal["memory", "disk", "quorum", "quorum-disk"]
 COORDINATOR_SLOT: Final = 0
 """The leader of this slot is the coordinator, which runs cluster-wide tasks."""
 
+REDRIVE_TOPIC_PREFIX: Final = "~redrive."
+"""The start of the names of a subscription's two private topics."""
+REDRIVE_CHECKPOINTS_SUFFIX: Final = ".state"
+"""The end of the name of the private topic that has a subscription's redrive checkpoints."""
+
 TENANT_PROBLEMS: Final = frozenset(
     {
         "client_certificate_expiring",

@@ -16,8 +16,6 @@ from sprawl.cloud.store.layout import LIVE_TOPICS_KEY
 from sprawl.cloud.store.prefix import Prefix
 from sprawl.limits import CLOUD_RENEWAL_AGE_S
 
-_PRIVATE_PREFIX: Final = b"~redrive."
-
 
 class LiveTopics(NamedTuple):
     """The topics that are neither deleted nor private."""
@@ -35,7 +33,7 @@ def find_live_topics(topics: Mapping[bytes, Topic], metadata: BucketMetadata) ->
     live = {
         int.from_bytes(key, "big"): topic
         for key, topic in topics.items()
-        if not topic.is_deleted and not topic.name.startswith(_PRIVATE_PREFIX)
+        if not topic.is_deleted and not topic.is_private
     }
     starts = {(topic_id, number): start for topic_id, number, start, _ in metadata.offsets}
     for topic_id, topic in live.items():

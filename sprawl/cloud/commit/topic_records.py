@@ -8,10 +8,11 @@ from typing import Final, NamedTuple
 from sprawl.cloud.commit.metadata import BucketMetadata
 from sprawl.cloud.store.compatibility import too_new_error
 from sprawl.errors import ObjectDamaged
+from sprawl.model import REDRIVE_CHECKPOINTS_SUFFIX, REDRIVE_TOPIC_PREFIX
 
-# The fixed part of a topic record (docs/design/formats.md): version, flags, partitions, creation
-# and deletion time.
-_RECORD_HEADER_STRUCT: Final = struct.Struct("<B2xBI52xqq")
+# The fixed part of a topic record (docs/design/formats.md): version, flags, partitions,
+# deduplication window, creation and deletion time.
+_RECORD_HEADER_STRUCT: Final = struct.Struct("<B2xBI36xQ8xqq")
 _RECORD_VERSION: Final = 2
 _DELETED_NS_STRUCT: Final = struct.Struct("<q")
 _COUNT_BYTES: Final = 2
@@ -50,6 +51,16 @@ class Topic(NamedTuple):
     purged_below: tuple[int, ...] = ()
     """The offset below which each partition was purged."""
     is_active_mirror: bool = False
+    dedup_window_s: int = 0
+
+    @property
+    def is_private(self) -> bool:
+        """Whether the topic belongs to a subscription's redrives."""
+        return self.name.startswith(REDRIVE_TOPIC_PREFIX.encode())
+
+    @property
+    def has_redrive_checkpoints(self) -> bool:
+        return self.is_private and self.name.endswith(REDRIVE_CHECKPOINTS_SUFFIX.encode())
 
 
 def latest_topics(
@@ -91,7 +102,7 @@ def parse_topic_record(record: bytes) -> Topic:
     """Decode a record of ``$sys.topics``. Raises BucketTooNew or ObjectDamaged."""
     if record and record[0] > _RECORD_VERSION:
         raise too_new_error("a topic record", f"format version {record[0]}")
-    (version, flags, partitions, created_ns, deleted_ns), rest = _unpack_prefix(
+    (version, flags, partitions, dedup_window_s, created_ns, deleted_ns), rest = _unpack_prefix(
         _RECORD_HEADER_STRUCT, record
     )
     if version != _RECORD_VERSION:
@@ -133,6 +144,7 @@ def parse_topic_record(record: bytes) -> Topic:
         is_compacted,
         purged_below,
         is_active_mirror,
+        dedup_window_s,
     )
 
 

@@ -8,7 +8,6 @@ The bucket is not modified. Unless it is a rehearsal, the restored log takes it 
 """
 
 import hashlib
-import re
 import struct
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass
@@ -71,7 +70,6 @@ from sprawl.log.store.log_store import LogStore
 from sprawl.log.store.state_store import encode_counter
 
 _SLOT_KEY_STRUCT: Final = struct.Struct(">H")
-_REDRIVE_CHECKPOINTS_REGEX: Final = re.compile(rb"~redrive\.\w+\.state")
 _PUT_BYTES_MAX: Final = 8 * MIB
 # An LSN after every lost batch and before the first new one.
 _LOST_LSN: Final = 1
@@ -125,6 +123,7 @@ def restore_states(
     *,
     now_ns: int,
     find_unsettled: FindUnsettled,
+    warn: Callable[[str], None],
     takes_over: bool = True,
     partial_transactions: PartialTransactionPolicy = "stop",
     progress: Progress = NO_PROGRESS,
@@ -199,12 +198,21 @@ def restore_states(
     found.hidden_in_compacted = tuple(sorted(one.name.decode() for one in compacted))
     states.flush()
     _skip_offsets(store, states, restored, ends, totals, now_ns)
-    names = {int.from_bytes(key): one.name.decode() for key, one in restored.items()}
+    # A topic without a deduplication window has no job ids.
+    names = {
+        int.from_bytes(key): it.name.decode() for key, it in restored.items() if it.dedup_window_s
+    }
     unsettled = find_unsettled(
         store, {one: names[one[0]] for one in job_ids.partitions if one[0] in names}
     )
     for job_id_states in job_ids.states(bucket, unsettled, totals.hidden.ranges, fault, progress):
         states.put(job_id_states)
+    if archived := job_ids.archived_keys:
+        warn(
+            f"cannot read the job ids in {len(archived)} archived segments, such as {min(archived)}, "
+            "so a waiting job in them is stored twice if it is published again. To keep those ids, "
+            "retrieve the segments from the archive, and restore again"
+        )
     states.put(
         {
             WATERMARK_STATE + _SLOT_KEY_STRUCT.pack(s): encode_counter(last)
@@ -386,7 +394,7 @@ def _restore_metadata(
     # The checkpoints that have replaced a subscription's uploaded ones may be lost.
     for key, topic in topics.items():
         place = int.from_bytes(key, "big"), 0
-        if _REDRIVE_CHECKPOINTS_REGEX.fullmatch(topic.name) and place in totals.last_starts:
+        if topic.has_redrive_checkpoints and place in totals.last_starts:
             starts[place] = min(starts[place], totals.last_starts[place])
     states.put(start_offset_states((*place, start) for place, start in starts.items()))
     ends = starts | {place: max(end, starts.get(place, 0)) for place, end in totals.ends.items()}

@@ -6,7 +6,7 @@ subscription has not settled all of it, and its statistics do not rule out job i
 
 from array import array
 from collections import defaultdict
-from collections.abc import Collection, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from functools import partial
 from typing import Final, NamedTuple
 
@@ -30,7 +30,7 @@ _CHECKPOINT_IDS_MIN: Final = 1 << 18
 # Every message of a client up to 0.6.0 has an evictable id, so a backlog of them could fill the disk.
 _EVICTABLE_IDS_MAX: Final = 1 << 22
 _PAGE_BYTES: Final = 4 * MIB
-_UNREADABLE_ERRORS: Final = (LogDamaged, ObjectArchived, ObjectDamaged, ObjectNotFound)
+_UNREADABLE_ERRORS: Final = (LogDamaged, ObjectDamaged, ObjectNotFound)
 
 
 class _Segment(NamedTuple):
@@ -47,9 +47,10 @@ class _RowGroup(NamedTuple):
 
 
 class JobIdSegments:
-    """The restored segments that may have job ids."""
+    """The restored segments that may have job ids. ``states`` skips those in ``archived_keys``."""
 
     def __init__(self) -> None:
+        self.archived_keys: Final[set[str]] = set()
         self._segments: Final[list[_Segment]] = []
         # For each of a partition's segments, its index and its last offset.
         self._fields: Final = defaultdict[PartitionId, "array[int]"](partial(array, "q"))
@@ -96,6 +97,8 @@ class JobIdSegments:
         ):
             try:
                 result.result()
+            except ObjectArchived:
+                self.archived_keys.add(group.manifest.key)
             except _UNREADABLE_ERRORS as error:
                 fault(group.manifest.key, f"cannot read its job ids: {error.detail}")
             if len(index) >= _CHECKPOINT_IDS_MIN:
@@ -132,20 +135,25 @@ def _find_groups(
             yield _RowGroup(manifest, start, length, requests)
 
 
+def _read_or_trashed(read: Callable[[str], bytes], key: str) -> bytes:
+    try:
+        return read(key)
+    except ObjectNotFound:
+        # A running cluster may have merged the segment since it was listed.
+        return read(trash_key(key))
+
+
 def _read_manifest(bucket: Bucket, segment: _Segment) -> SegmentManifest:
     key = manifest_key(segment.key)
-    return parse_manifest(key, bucket.read(key))
+    return parse_manifest(key, _read_or_trashed(bucket.read, key))
 
 
 def _index_group(
     bucket: Bucket, index: JobIdIndex, hidden: Mapping[PartitionId, Ranges], group: _RowGroup
 ) -> None:
     manifest = group.manifest
-    try:
-        data = bucket.read_range(manifest.key, group.start, group.length)
-    except ObjectNotFound:
-        # A running cluster may have merged the segment since it was listed.
-        data = bucket.read_range(trash_key(manifest.key), group.start, group.length)
+    read_group = partial(bucket.read_range, start=group.start, length=group.length)
+    data = _read_or_trashed(read_group, manifest.key)
     for read in group.reads:
         ranges, rest = hidden.get(read.partition_id), read
         while rest.offset < rest.end and (

@@ -8,8 +8,9 @@ import re
 from typing import Final, NamedTuple
 
 from sprawl.errors import InvalidRequest
+from sprawl.model import REDRIVE_CHECKPOINTS_SUFFIX, REDRIVE_TOPIC_PREFIX
 
-_REDRIVE_TOPIC_REGEX: Final = re.compile(r"~redrive\.[0-9a-fA-F]{19}")
+_REDRIVE_TOPIC_REGEX: Final = re.compile(re.escape(REDRIVE_TOPIC_PREFIX) + "[0-9a-fA-F]{19}")
 
 
 class RedriveTopics(NamedTuple):
@@ -21,8 +22,8 @@ class RedriveTopics(NamedTuple):
 
 def redrive_topics(slot: int, subscription_id: int) -> RedriveTopics:
     """Return the topic names for the subscription with this owner slot and id."""
-    copies = f"~redrive.{slot:03x}{subscription_id:016x}"
-    return RedriveTopics(copies, f"{copies}.state")
+    copies = f"{REDRIVE_TOPIC_PREFIX}{slot:03x}{subscription_id:016x}"
+    return RedriveTopics(copies, copies + REDRIVE_CHECKPOINTS_SUFFIX)
 
 
 def is_redrive_topic(name: str) -> bool:

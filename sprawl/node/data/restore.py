@@ -94,6 +94,7 @@ def restore_directory(
             fault,
             now_ns=clock.now_ns(),
             find_unsettled=find_unsettled_offsets,
+            warn=warn,
             takes_over=not mode.is_rehearsal,
             partial_transactions=partial_transactions,
             progress=progress,
