@@ -9,10 +9,14 @@ import uuid
 from functools import partial
 from unittest.mock import patch
 
+import msgspec
 import pytest
 
-from sprawl.cli.ctl.messages import import_search, pub_lines
+from sprawl._native import may_be_generated_key
+from sprawl.cli.ctl.messages import import_search, pub_lines, resumable_import
+from sprawl.cli.ctl.messages.import_checkpoints import Checkpoint
 from sprawl.client import partition_sender
+from sprawl.client.sync import Client
 from sprawl.errors import Closed, SprawlError
 from tests.support.programs.in_process_ctl import sprawlctl
 
@@ -52,6 +56,11 @@ def topic():
 def stored(ctl, topic):
     done = ctl("sub", topic, "--from=earliest", "-e", "-o=json")
     return [message["payload"] for message in json.loads(done.out)]
+
+
+def stored_keys(node, topic):
+    with Client(node.url) as client:
+        return [one.idempotency_key for one in client.read(topic, from_="earliest", follow=False)]
 
 
 def losing_responses(after_count):
@@ -141,6 +150,41 @@ def test_an_import_stops_instead_of_risking_duplicates(ctl, topic, search, windo
     assert done.status == 0
     assert "lines 1 to 2 may be stored twice" in done.err
     assert stored(ctl, topic)[-3:] == ["a", "b", "c"]
+
+
+def test_an_import_that_cannot_search_stops_after_partitions_were_added(ctl, topic):
+    assert ctl("topic", "create", topic, "--partitions=2").status == 0
+    publish = partial(ctl, "pub", topic, "--lines", "-q", stdin=b"a\nb\n")
+    with losing_responses(0):
+        assert publish().status
+    with patch.object(import_search, "_discard_stored", return_value=False):
+        assert ctl("topic", "edit", topic, "--partitions=3").status == 0
+        assert "partitions have changed" in publish().err
+    assert publish().status == 0
+    assert sorted(stored(ctl, topic)) == ["a", "b"]
+
+
+def test_the_keys_of_an_import_are_not_job_ids(ctl, node, topic):
+    assert ctl("pub", topic, "--lines", stdin="\n".join(PAYLOADS).encode()).status == 0
+    keys = stored_keys(node, topic)
+    assert [int(key[24:], 36) for key in keys] == list(range(1, len(PAYLOADS) + 1))
+    assert all(map(may_be_generated_key, keys))
+
+
+def test_a_checkpoint_of_version_0_6_0_resumes_with_its_keys(ctl, node, topic, tmp_path):
+    prefix = "aB3-_aB3-_aB3-_x"
+    publish = partial(ctl, "pub", topic, "--lines", "-q", stdin=b"a\nb\n")
+    with (
+        losing_responses(0),
+        patch.object(resumable_import, "Checkpoint", partial(Checkpoint, prefix)),
+    ):
+        assert publish().status
+    (path,) = tmp_path.rglob("checkpoint")
+    fields = msgspec.msgpack.decode(path.read_bytes())
+    del fields["layout"]
+    path.write_bytes(msgspec.msgpack.encode(fields))
+    assert publish().status == 0
+    assert stored_keys(node, topic) == [f"{prefix}.1", f"{prefix}.2"]
 
 
 def test_a_stopped_import_continues_with_read_permission(ctl, topic):

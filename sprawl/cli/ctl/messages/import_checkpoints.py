@@ -7,8 +7,8 @@ the import runs. The topic id is empty until the first publish has created the t
 import fcntl
 import hashlib
 import os
-import secrets
 import shutil
+import string
 import time
 from collections.abc import Iterator
 from contextlib import suppress
@@ -20,18 +20,23 @@ import msgspec
 from sprawl import portable
 from sprawl.atomic_files import write_atomically
 from sprawl.cli.ctl.messages.line_parsers import InputError
+from sprawl.client._generated_keys import new_key_prefix
+from sprawl.client.topics import TopicDetails
 from sprawl.decoding import prepared
 
 _FILE_NAME: Final = "checkpoint"
 _RETENTION_S: Final = 30 * 86_400
 # A changed or copied file is compared with this many of the latest imports.
 _RECENT_IMPORTS_COUNT: Final = 64
+# Versions up to 0.6.0 wrote a shorter prefix, whose keys are job ids.
+_JOB_ID_PREFIX_CHARS: Final = 16
+_BASE_36_DIGITS: Final = string.digits + string.ascii_lowercase
 
 
 class Checkpoint(msgspec.Struct):
     """The progress of an import. Lines up to ``last_line`` are published unless they are listed."""
 
-    key_prefix: str = msgspec.field(default_factory=lambda: secrets.token_urlsafe(12))
+    key_prefix: str = msgspec.field(default_factory=new_key_prefix)
     last_line: int = 0
     digest: int = 0
     """The XOR of ``hash_line`` up to ``last_line``, except for the rejected lines."""
@@ -44,6 +49,23 @@ class Checkpoint(msgspec.Struct):
     sent_s: float = 0
     """When the oldest unconfirmed record was sent."""
     is_finished: bool = False
+    layout: tuple[int, str] = (1, "")
+    """The topic's ``layout_of`` before the oldest unconfirmed record was sent."""
+
+    @property
+    def has_generated_keys(self) -> bool:
+        """Whether the keys have the form that nodes do not keep as job ids."""
+        return len(self.key_prefix) != _JOB_ID_PREFIX_CHARS
+
+    def key_of(self, number: int) -> str:
+        """Return the idempotency key of the record that starts at a line."""
+        if not self.has_generated_keys:
+            return f"{self.key_prefix}.{number}"
+        counter = ""
+        while number:
+            number, digit = divmod(number, len(_BASE_36_DIGITS))
+            counter = _BASE_36_DIGITS[digit] + counter
+        return self.key_prefix + counter
 
     def without_rejected_end(self) -> Checkpoint:
         """Return a copy that ends before the last rejected lines, so that the user may delete them."""
@@ -52,6 +74,12 @@ class Checkpoint(msgspec.Struct):
             last_line -= 1
         rejected = {number for number in self.rejected_lines if number < last_line}
         return msgspec.structs.replace(self, last_line=last_line, rejected_lines=rejected)
+
+
+def layout_of(topic: TopicDetails) -> tuple[int, str]:
+    """Return the partition count and partitioner. A missing topic counts as one partition."""
+    count = len(topic.partitions)
+    return (count, topic.config.get("partitioner", "")) if count > 1 else (1, "")
 
 
 def hash_line(number: int, line: bytes | None) -> int:

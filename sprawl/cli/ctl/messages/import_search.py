@@ -6,7 +6,7 @@ from contextlib import aclosing
 from typing import Final
 
 from sprawl.cli.ctl.common import output
-from sprawl.cli.ctl.messages.import_checkpoints import Checkpoint
+from sprawl.cli.ctl.messages.import_checkpoints import Checkpoint, layout_of
 from sprawl.cli.ctl.messages.line_parsers import InputError
 from sprawl.client import Client, Outgoing, bounds
 from sprawl.client.topics import TopicDetails
@@ -45,12 +45,18 @@ async def find_stored_lines(
         stored.update(line for line, one in messages.items() if line < newest.get(one.key, 0))
     age_s = time.time() - checkpoint.sent_s
     is_late = age_s + _PUBLISH_S_MAX >= topic.config.get("dedup_window_s", 0)
-    if problem and is_late and (unknown := messages.keys() - stored):
+    # A node looks for a generated key in its former partition only briefly after such a change.
+    has_moved = checkpoint.has_generated_keys and checkpoint.layout != layout_of(topic)
+    if problem and (is_late or has_moved) and (unknown := messages.keys() - stored):
         lines = f"lines {min(unknown)} to {max(unknown)}"
         if not allows_duplicates:
+            reason = (
+                "the topic's deduplication window does not cover sending them again"
+                if is_late
+                else "the topic's partitions have changed since"
+            )
             raise InputError(
-                f"{lines} may already be stored, and the topic's deduplication window does not cover "
-                f"sending them again. They cannot be looked up: {problem}. "
+                f"{lines} may already be stored, and {reason}. They cannot be looked up: {problem}. "
                 "Use --allow-duplicates to send them anyway"
             )
         output.print_stderr(f"warning: {lines} may be stored twice: {problem}")

@@ -20,7 +20,12 @@ from msgspec.structs import replace
 
 from sprawl.cli.ctl.common import output
 from sprawl.cli.ctl.messages.extended_records import ExtendedDelivery
-from sprawl.cli.ctl.messages.import_checkpoints import Checkpoint, CheckpointStore, hash_line
+from sprawl.cli.ctl.messages.import_checkpoints import (
+    Checkpoint,
+    CheckpointStore,
+    hash_line,
+    layout_of,
+)
 from sprawl.cli.ctl.messages.import_search import find_stored_lines
 from sprawl.cli.ctl.messages.line_parsers import InputError, InputRecord
 from sprawl.cli.ctl.messages.line_splitter import LineSplitter
@@ -85,8 +90,7 @@ class ResumableImport:
 
     async def open(self, descriptor: int, splitter: LineSplitter) -> None:
         """Load the checkpoint of an earlier run. ``splitter`` must be new, and is used up."""
-        with suppress(NotFound):
-            self._topic = await self._client.topics().get(self._topic.name)
+        await self._describe_topic()
         status = os.fstat(descriptor)
         name = self._import_id or (status.st_ino, status.st_size, status.st_mtime_ns)
         try:
@@ -145,7 +149,10 @@ class ResumableImport:
         if checkpoint.unconfirmed_lines:
             waiting = await self._omit_stored(waiting)
         if not checkpoint.unconfirmed_lines:
-            checkpoint.sent_s = time.time()
+            if checkpoint.last_line and not self._topic.topic_id:
+                # An earlier chunk may have created the topic.
+                await self._describe_topic()
+            checkpoint.sent_s, checkpoint.layout = time.time(), layout_of(self._topic)
         checkpoint.last_line = max(checkpoint.last_line, records[-1].last_line if records else 0)
         for number, line_hash in self._hashes.items():
             if number <= checkpoint.last_line:
@@ -197,13 +204,14 @@ class ResumableImport:
         checkpoint.is_finished = not (checkpoint.rejected_lines or checkpoint.unconfirmed_lines)
         self._save()
 
-    def _key_of(self, number: int) -> str:
-        return f"{self._checkpoint.key_prefix}.{number}"
+    async def _describe_topic(self) -> None:
+        with suppress(NotFound):
+            self._topic = await self._client.topics().get(self._topic.name)
 
     def _add_key(self, number: int, parsed: Outgoing | str) -> Outgoing | str:
         if isinstance(parsed, str) or parsed.idempotency_key is not None:
             return parsed
-        return replace(parsed, idempotency_key=self._key_of(number))
+        return replace(parsed, idempotency_key=self._checkpoint.key_of(number))
 
     async def _omit_stored(self, records: list[InputRecord]) -> list[InputRecord]:
         checkpoint = self._checkpoint
@@ -221,7 +229,7 @@ class ResumableImport:
         )
         checkpoint.unconfirmed_lines = messages.keys() - stored
         self._resent_lines = {
-            n for n, one in messages.items() if one.idempotency_key == self._key_of(n)
+            n for n, one in messages.items() if one.idempotency_key == checkpoint.key_of(n)
         }
         self.omitted_count += len(stored)
         return [record for record in records if record.first_line not in stored]
