@@ -83,7 +83,7 @@ def test_the_end_of_a_hold_names_the_other_subscriptions(node, name, method, act
 
 def test_cancelling_the_job_that_a_limit_waits_for_reports_the_others(node):
     call(node, "PUT", "topics/awaited", retention={"count": 10})
-    Queue(node, "awaited", topics=["awaited"])
+    queue = Queue(node, "awaited", topics=["awaited"])
     for name in ("early", "late"):
         add(node, "awaited", 1, delay_s=DAY_S, idempotency_key=name)
     add(node, "awaited", 98)
@@ -92,6 +92,8 @@ def test_cancelling_the_job_that_a_limit_waits_for_reports_the_others(node):
         "the retention count of 10 messages then deletes up to 89 unread messages of "
         "subscription awaited in topic awaited"
     )
+    # The hold ends once a pull has passed the cancelled jobs.
+    queue.take(1)
     await_stored(node, "awaited", 10)
 
 

@@ -315,9 +315,10 @@ def test_a_worker_learns_no_backlog_of_a_subscription_that_it_may_not_see(world)
     world.ok("PUT", "topics/NAME", retention={"count": 1})
     world.ok("PUT", "subscriptions/hidden", topics=[name, "hidden"])
     token = world.admin.create(world.node, name, read=[name], publish=[name], subscriptions=[name])
-    world.ok(
-        "PUT", "subscriptions/NAME", topics=[name], hold_retention=True, **{"from": "earliest"}
-    )
+    world.ok("PUT", "subscriptions/NAME", topics=[name], retry=[3_600], **{"from": "earliest"})
+    world.post(f"topics/{name}/messages", content="failing").raise_for_status()
+    (job,) = world.ok("POST", "subscriptions/NAME:pull")["messages"]
+    world.ok("POST", "subscriptions/NAME:nack", ack_ids=[job["ack_id"]])
     for _ in range(5):
         world.post(f"topics/{name}/messages", content="job").raise_for_status()
     response = world.delete(f"subscriptions/{name}?dry_run=true", headers=bearer(token))
