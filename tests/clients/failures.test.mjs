@@ -236,6 +236,25 @@ test("a handler's result or error reaches the requester intact, or fails the req
   assert.deepEqual(await client.request("lossy", ""), { total: null });
 });
 
+test("a publish rejects a value of which JSON would lose a part", async (context) => {
+  const client = connect(context);
+  const cases = [
+    [new Map([["a", 1]]), "Map at json;"],
+    [{ order: { tags: new Set() } }, "Set at json.order.tags;"],
+    [{ items: [{ price: 1 }, { price: NaN }] }, "NaN at json.items[1].price;"],
+    [[1, undefined], "undefined at json[1];"],
+    [{ total: { toJSON: () => Infinity } }, "Infinity at json.total;"],
+    [() => 1, "Function at json;"],
+  ];
+  for (const [json, text] of cases) {
+    const isNamed = (error) => error instanceof TypeError && error.message.includes(text);
+    await assert.rejects(client.publish("lossless", { json }), isNamed);
+  }
+  const tags = Object.assign(new Set(["a"]), { toJSON: () => ["a"] });
+  const json = { at: new Date(0), absent: undefined, none: null, tags, bare: Object.create(null) };
+  assert.equal((await client.publish("lossless", { json })).duplicate, false);
+});
+
 test("a job whose ack was stale does not run again in the same worker", async (context) => {
   let isFirst = true;
   const names = new Set();

@@ -2,6 +2,7 @@ import { asResend, segment } from "./caller.js";
 import type { Caller } from "./caller.js";
 import { badAnswer, SprawlError } from "./errors.js";
 import type { Problem } from "./errors.js";
+import { findLoss } from "./json.js";
 import { randomHex } from "./message.js";
 import { headersToObject } from "./options.js";
 import { warnOnce } from "./reporting.js";
@@ -96,7 +97,7 @@ export function toFields(given: Publishable, options?: MessageOptions): MessageF
   }
   return {
     data: data instanceof Uint8Array ? new Uint8Array(data) : data,
-    json: json === undefined ? undefined : JSON.stringify(json),
+    json: json === undefined ? undefined : encodeJson(json),
     key: toJsonValue(key),
     headers: toJsonValue(headersToObject(headers)),
     ttlS: ttlMs === undefined ? undefined : Math.ceil(ttlMs / 1000),
@@ -104,6 +105,13 @@ export function toFields(given: Publishable, options?: MessageOptions): MessageF
     at: at instanceof Date ? at.toISOString() : toJsonValue(at),
     idempotencyKey: toJsonValue(idempotencyKey),
   };
+}
+
+function encodeJson(json: unknown): string {
+  const text = JSON.stringify(json);
+  const loss = findLoss(json, false);
+  if (loss) throw new TypeError(`JSON cannot represent the ${loss.what} at json${loss.path}; convert it first`);
+  return text;
 }
 
 function withOptions(message: Outgoing, options?: MessageOptions): Outgoing {

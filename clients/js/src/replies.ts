@@ -6,9 +6,9 @@ import { OUTAGE_MS_MAX, segment } from "./caller.js";
 import type { Caller } from "./caller.js";
 import { decryptReply, encryptReply } from "./encrypted-messages.js";
 import { SprawlError } from "./errors.js";
+import { findLoss } from "./json.js";
 import { randomHex } from "./message.js";
 import type { WireMessage } from "./message.js";
-import { typeName } from "./options.js";
 import { sha256 } from "./sha256.js";
 
 /** Its value is `TOPIC/ID`. A copy of the message in another topic is not a request. */
@@ -16,8 +16,6 @@ export const REPLY_HEADER = "sprawl-reply-to";
 
 const POLL_S = 2;
 const REPLY_BYTES_MAX = 1024 * 1024;
-const LOSSY_TYPES =
-  /(Map|Set|Function|Generator|Iterator|\d\w*Array|ArrayBuffer|Stream)$|^(Symbol|Promise|Error|RegExp|DataView|Blob|File|Headers|Response)$/;
 
 export interface Reply {
   json?: unknown;
@@ -88,14 +86,12 @@ export async function receiveReply(
 
 /** Copies a result. With `isStrict`, this throws if JSON would lose part of it. */
 function toJson(result: unknown, isStrict: boolean): unknown {
-  const check = (key: string, value: unknown) => {
-    const type = typeName(value);
-    const isLossy = typeof value === "number" ? !Number.isFinite(value) : LOSSY_TYPES.test(type);
-    if (!isLossy) return value;
-    const what = `the handler returned ${type === "Number" ? value : type}`;
-    throw new TypeError(`${what}${key ? ` in "${key}"` : ""}, which JSON cannot represent`);
-  };
-  return JSON.parse(JSON.stringify(result, isStrict ? check : undefined) ?? "null");
+  const text = JSON.stringify(result) ?? "null";
+  // A handler may return the results of calls that have none.
+  const loss = isStrict ? findLoss(result, true) : undefined;
+  if (!loss) return JSON.parse(text);
+  const place = loss.path && ` in "${loss.path.replace(/^\./, "")}"`;
+  throw new TypeError(`the handler returned ${loss.what}${place}, which JSON cannot represent`);
 }
 
 function repliesPath(topic: string): string {
