@@ -22,6 +22,7 @@ from sprawl.broker.operations.requests.idempotency_keys import (
     FoundKey,
     FoundKeys,
     InspectJobs,
+    JobState,
 )
 from sprawl.broker.operations.requests.subscriptions import DeliveryState
 from sprawl.broker.topics.subscribers import subscribers_of
@@ -78,11 +79,10 @@ class KeyChecks:
         offsets = list(range(first, first + operation.count))
         return not await self._waiting_offsets(partition, offsets)
 
-    async def inspect_jobs(self, operation: InspectJobs) -> list[DeliveryState | None]:
+    async def inspect_jobs(self, operation: InspectJobs) -> list[JobState | None]:
         """Return the states of messages in a subscription that this node owns. Raises Unavailable.
 
-        A job that waits for any reason is ``waiting`` if the subscription is active, and otherwise
-        ``blocked``. Unlike an explanation, this never searches the dead letters.
+        Unlike an explanation, this never searches the dead letters.
         """
         engine, delivery = self._engine, self._offsets.delivery
         live = delivery.table.get(operation.subscription)
@@ -101,8 +101,8 @@ class KeyChecks:
 
         states = await asyncio.gather(*map(inspect, operation.offsets))
         is_active = not live.is_paused and delivery.workers.has_consumer(live)
-        waiting: DeliveryState = "waiting" if is_active else "blocked"
-        return [waiting if state in _WAITING_STATES else state for state in states]
+        marked = _WAITING_STATES if is_active and operation.marks_active else frozenset()
+        return ["waiting_in_active" if state in marked else state for state in states]
 
     async def _waiting_offsets(self, partition: Partition, offsets: list[int]) -> set[int]:
         """Return those of a partition's ``offsets`` whose jobs still wait in a subscription.
@@ -121,11 +121,11 @@ class KeyChecks:
         for subscriber in subscribers:
             for at in range(0, len(offsets), _JOBS_AT_ONCE):
                 operation = InspectJobs(
-                    subscriber.name, partition, offsets[at : at + _JOBS_AT_ONCE]
+                    subscriber.name, partition, offsets[at : at + _JOBS_AT_ONCE], marks_active=True
                 )
                 states = await self._offsets.router.run(operation)
                 for offset, state in zip(operation.offsets, states, strict=True):
-                    if state == "waiting":
+                    if state == "waiting_in_active":
                         waiting.add(offset)
                     elif state in _WAITING_STATES:
                         blocked.add(offset)

@@ -1,6 +1,6 @@
 """Operations that ask a partition's leader about idempotency keys and their jobs."""
 
-from typing import Annotated
+from typing import Annotated, Literal
 
 from msgspec import Meta, Struct
 
@@ -14,6 +14,10 @@ _Offset = Annotated[int, Meta(ge=0, le=2**63 - 1)]
 
 FoundKey = tuple[_Offset, _Offset, _Offset, Annotated[int, Meta(ge=0)], bool]
 """A key's index, its message's offset, append time in ms and content hash, and whether it is taken."""
+
+
+JobState = DeliveryState | Literal["waiting_in_active"]
+"""A job's state in a subscription."""
 
 
 class FoundKeys(Struct, array_like=True, frozen=True):
@@ -51,9 +55,14 @@ class FindSettledOffsets(Operation[list[_Offset | None]], tag=95, frozen=True):
     partitions: list[_Partition]
 
 
-class InspectJobs(Operation[list[DeliveryState | None]], tag=96, frozen=True):
-    """Return the states of a partition's messages in a subscription, or None for a removed one."""
+class InspectJobs(Operation[list[JobState | None]], tag=96, frozen=True):
+    """Return the states of a partition's messages in a subscription, or None for a removed one.
+
+    With ``marks_active``, a job that waits for any reason in an active subscription is
+    ``waiting_in_active``. An owner that ignores the field thus counts as inactive.
+    """
 
     subscription: str
     partition: _Partition
     offsets: list[_Offset]
+    marks_active: bool = False
