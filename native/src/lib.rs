@@ -71,7 +71,7 @@ mod _native {
     #[pymodule_export]
     use super::dispatcher::Dispatcher;
     #[pymodule_export]
-    use super::engine::{Engine, KeySearch, LogRecovery, LogTimestamps, LogTransactions};
+    use super::engine::{Engine, JobIdReload, KeySearch, LogRecovery, LogTimestamps, LogTransactions};
     #[pymodule_export]
     use super::job_id_index::JobIdIndex;
     #[pymodule_export]

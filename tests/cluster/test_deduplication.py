@@ -439,6 +439,61 @@ def test_replicas_forget_the_ids_of_settled_jobs(nodes, cluster):
     assert not any(receipt.is_duplicate for receipt in json_batch(node, "jobs", KEYS))
 
 
+@pytest.mark.long
+@pytest.mark.parametrize(("count", "acknowledged"), [(1, False), (1, True), (4, False), (4, True)])
+def test_waiting_jobs_do_not_keep_the_ids_of_finished_ones(nodes, tmp_path, count, acknowledged):
+    settings = {"SPRAWL_STORAGE_MEMORY_TO_DISK_AGE": "1", "SPRAWL_STORAGE_DISK_MAX_SIZE": "64MiB"}
+    if count == 1:
+        members = [nodes.make("n0", **settings)]
+        members[0].program = "few-keys"
+        members[0].start()
+    else:
+        members = start_sharded(nodes, count, "few-keys", **settings)
+    node, copies, waiting = members[0], min(3, count), {}
+    retention = {"acknowledged": acknowledged}
+    call(node, "PUT", "topics/jobs", partitions=1, dedup_window_s=1, retention=retention)
+    queue = Queue(node, "jobs", topics=["jobs"])
+
+    def count_ids(name="sprawl_dedup_job_ids"):
+        return [metric(one, name) for one in members]
+
+    def assert_only_waiting_ids_are_kept(node):
+        # Recovery can find an id both in a checkpoint and in a window's index.
+        until(lambda: max(count_ids()) <= 4 * len(waiting))
+        for key, message_id in waiting.items():
+            delay = {"Sprawl_Delay": "2592000"} if key.startswith("delayed") else {}
+            assert send(node, "jobs", key, **delay).json()["id"] == message_id
+
+    # A job id within its window counts twice, so the third turn fits only without the earlier ids.
+    for turn in range(3):
+        for at in range(3):
+            json_batch(node, "jobs", [f"{turn}-{at}-{number}" for number in range(1_000)])
+            if at == 0:
+                key = f"delayed-{turn}"
+                waiting[key] = send(node, "jobs", key, Sprawl_Delay="2592000").json()["id"]
+            elif at == 1:
+                key = f"failed-{turn}"
+                waiting[key] = send(node, "jobs", key).json()["id"]
+        until(lambda: sum(count_ids()) >= 3_000 * copies)
+        for size in (1_000, 1_000, 1, 1_000):
+            if size == 1:
+                queue.respond("nack", queue.take(size), delay_s=3_600)
+            else:
+                queue.respond("ack", queue.take(size))
+        until(lambda: max(count_ids()) <= 2 * len(waiting))
+    assert max(count_ids("sprawl_dedup_capacity_used_percent")) > 70
+    create_backup(node, tmp_path / "backup")
+    leader = ask(node, "/v1/topics/jobs")["partitions"][0]["leader"]
+    lost = next(one for one in members if count == 1 or leader in {one.name, one.node_id})
+    lost.kill()
+    lost.start()
+    assert_only_waiting_ids_are_kept(node)
+    for one in members:
+        one.kill()
+    members = [restore_and_start(nodes.make("restored"), tmp_path / "backup")]
+    assert_only_waiting_ids_are_kept(members[0])
+
+
 @pytest.mark.medium
 def test_a_node_without_a_disk_keeps_the_ids_of_waiting_jobs(nodes):
     node = nodes.start("n0", SPRAWL_STORAGE_DISK_ENABLED="false")

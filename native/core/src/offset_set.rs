@@ -76,6 +76,20 @@ impl OffsetSet {
         self.start_by_end.insert(offsets.end, offsets.start);
     }
 
+    /// Removes `offsets` from the set.
+    pub fn remove(&mut self, offsets: Range<u64>) {
+        if offsets.is_empty() {
+            return;
+        }
+        while let Some((&end, &start)) =
+            self.start_by_end.range(offsets.start + 1..).next().filter(|(_, start)| **start < offsets.end)
+        {
+            self.start_by_end.remove(&end);
+            self.insert(start..offsets.start);
+            self.insert(offsets.end..end);
+        }
+    }
+
     /// Removes the ranges that end at or below `offset`.
     pub fn remove_ranges_below(&mut self, offset: u64) {
         while let Some(first) = self.start_by_end.first_entry().filter(|first| *first.key() <= offset) {
@@ -120,6 +134,10 @@ mod tests {
             prop_assert_eq!(set.end(), model.last().map_or(0, |last| last + 1));
             let all: Vec<_> = set.within(0..u64::MAX).collect();
             prop_assert!(all.array_windows().all(|[one, next]| one.end < next.start));
+            let mut rest = set;
+            rest.remove(from..to);
+            let expected = model.iter().copied().filter(|at| !(from..to).contains(at));
+            prop_assert!(rest.within(0..u64::MAX).flatten().eq(expected));
         }
     }
 }

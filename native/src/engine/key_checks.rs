@@ -3,7 +3,7 @@ use super::Engine;
 use crate::errors::to_py;
 use pyo3::prelude::*;
 use pyo3::types::PyBytes;
-use sprawl_core::log::{JobIdsCheckpoint, Original};
+use sprawl_core::log::{JobIdsCheckpoint, Original, SettledReport};
 use sprawl_core::problem::{Code, Problem};
 
 type PartitionId = (u64, u16);
@@ -13,6 +13,8 @@ type PyCheck<'py> = (u64, PartitionId, i64, Bound<'py, PyBytes>);
 type PyFoundKey = (usize, u64, i64, u64, bool);
 /// The keys that were found, each with whether its job decides, and whether the partition is drained.
 type PyFoundKeys = (Vec<(PyFoundKey, bool)>, bool);
+/// The fields of a [`SettledReport`].
+type PyReport = (u64, Vec<(u64, u64)>, Option<u64>);
 /// The fields of a [`JobIdsCheckpoint`].
 type PyCheckpoint = (i64, i64, Vec<(PartitionId, u64)>);
 
@@ -82,12 +84,16 @@ impl Engine {
         }))
     }
 
-    fn partitions_with_job_ids(&self, count_max: usize) -> Vec<PartitionId> {
+    fn partitions_with_job_ids(&self, count_max: usize) -> Vec<(PartitionId, u64)> {
         self.lock().edge.log.partitions_with_job_ids(count_max)
     }
 
-    fn set_settled_offset(&self, partition: PartitionId, offset: Option<u64>, now_ns: i64) {
-        self.lock().edge.log.set_settled_offset(partition, offset, now_ns);
+    fn report_settled(&self, partition: PartitionId, report: Option<PyReport>, now_ns: i64) {
+        let report = report.map(|(offset, ranges, next_offset)| {
+            let ranges = ranges.into_iter().map(|(start, end)| start..end).collect();
+            SettledReport { offset, ranges, next_offset }
+        });
+        self.lock().edge.log.report_settled(partition, report.as_ref(), now_ns);
     }
 
     fn job_ids_checkpoint(&self, now_ns: i64) -> Option<PyCheckpoint> {

@@ -38,8 +38,44 @@ impl KeySearch {
     }
 }
 
+#[pyclass(frozen, module = "sprawl._native")]
+pub struct JobIdReload {
+    inner: Mutex<log::JobIdReload>,
+}
+
+impl JobIdReload {
+    fn lock(&self) -> MutexGuard<'_, log::JobIdReload> {
+        self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[pymethods]
+impl JobIdReload {
+    fn sources(&self) -> Vec<u64> {
+        self.lock().sources()
+    }
+
+    fn read(&self, py: Python<'_>, source: u64, value: View) -> PyResult<()> {
+        let value: &[u8] = &value;
+        let read = || {
+            let mut reload = self.lock();
+            disk::key_entries(value).map(|entries| entries.for_each(|entry| reload.add(source, &entry)))
+        };
+        py.detach(read).map_err(|corruption| to_py(corruption.into()))
+    }
+}
+
 #[pymethods]
 impl Engine {
+    fn begin_job_id_reload(&self, now_ns: i64) -> Option<JobIdReload> {
+        let reload = self.lock().edge.log.begin_job_id_reload(now_ns)?;
+        Some(JobIdReload { inner: Mutex::new(reload) })
+    }
+
+    fn finish_job_id_reload(&self, reload: &JobIdReload) {
+        self.lock().edge.log.storage.dedup.job_ids.finish_reload(&reload.lock());
+    }
+
     fn index_keys(&self, source: u64, value: View, now_ns: i64) -> PyResult<()> {
         let entries = disk::key_entries(&value).map_err(|corruption| to_py(corruption.into()))?;
         let storage = &mut self.lock().edge.log.storage;

@@ -27,7 +27,7 @@ mod topics;
 mod transactions;
 mod windows;
 
-pub use keys::KeySearch;
+pub use keys::{JobIdReload, KeySearch};
 pub use recovery::LogRecovery;
 pub use timestamps::LogTimestamps;
 pub use transactions::LogTransactions;

@@ -1,13 +1,14 @@
-"""Tell the engine how far the subscriptions of each partition with job ids have settled it.
+"""Tell the engine which messages the subscriptions have settled, in each partition with job ids.
 
 Every replica keeps job ids, but only the leader has the progress of subscriptions, so replicas ask it.
-An offset that is late or missing only keeps ids for longer.
+A report that is late or missing only keeps ids for longer.
 """
 
 import asyncio
 from collections import defaultdict
 from contextlib import suppress
-from typing import Final
+from itertools import zip_longest
+from typing import Final, NamedTuple
 
 from msgspec import Struct
 
@@ -17,7 +18,7 @@ from sprawl.broker.claims.service import Claims
 from sprawl.broker.engine import Engine
 from sprawl.broker.messages.lookup import topic_name
 from sprawl.broker.node_view import NodeView
-from sprawl.broker.operations.requests.idempotency_keys import FindSettledOffsets
+from sprawl.broker.operations.requests.idempotency_keys import FindSettledOffsets, SettledRanges
 from sprawl.broker.operations.router import OperationRouter
 from sprawl.broker.pacing import paced
 from sprawl.delivery.state.records import Partition
@@ -26,6 +27,17 @@ from sprawl.errors import SprawlError
 
 _INTERVAL_S: Final = 2.0
 _PARTITIONS_PER_ROUND: Final = 1024
+# The unsettled messages that one request visits, and the least that it visits in each partition.
+_VISITED_MAX: Final = 8_192
+_VISITED_PER_PARTITION_MIN: Final = 16
+
+type _Report = int | SettledRanges | None
+
+
+class _Request(NamedTuple):
+    slot: int
+    partition: Partition
+    ranges_from: int
 
 
 class SettledOffsets(Struct, frozen=True):
@@ -41,34 +53,55 @@ class SettledOffsets(Struct, frozen=True):
         """Update the offsets of some partitions every two seconds, until cancelled."""
         await jobs.every("broker.job-ids", _INTERVAL_S, self._update)
 
-    async def serve(self, operation: FindSettledOffsets) -> list[int | None]:
-        """Return the settled offsets of partitions that this node leads."""
-        return [self.local_offset(one) async for one in paced(operation.partitions)]
+    async def serve(self, operation: FindSettledOffsets) -> list[_Report]:
+        """Return the settled offsets of partitions that this node leads, with the requested ranges."""
+        partitions = operation.partitions
+        count_max = max(_VISITED_PER_PARTITION_MIN, _VISITED_MAX // max(1, len(partitions)))
+        requests = zip_longest(partitions, operation.ranges_from[: len(partitions)])
+        return [self._report(one, first, count_max) async for one, first in paced(requests)]
 
     def local_offset(self, partition: Partition) -> int | None:
         """Return None unless the partition has subscriptions, and all have their progress here."""
         return self.claims.local(partition).settled_offset
+
+    def _report(self, partition: Partition, first: int | None, count_max: int) -> _Report:
+        found = self.claims.local(partition)
+        if (offset := found.settled_offset) is None or first is None or offset >= found.end:
+            return offset
+        # After a restart or in a long backlog, only the log may show which messages are unsettled.
+        self.claims.locate_unsettled(partition)
+        first, end = max(first, offset), found.needed_from("transaction")
+        return SettledRanges(offset, *self.claims.settled_ranges(partition, first, end, count_max))
 
     async def _update(self) -> None:
         engine = self.engine
         # A new node may not know every subscription yet.
         if not engine.has_all_metadata:
             return
-        by_leader: defaultdict[str | None, list[tuple[int, Partition]]] = defaultdict(list)
-        async for partition in paced(engine.partitions_with_job_ids(_PARTITIONS_PER_ROUND)):
+        by_leader: defaultdict[str | None, list[_Request]] = defaultdict(list)
+        async for partition, first in paced(engine.partitions_with_job_ids(_PARTITIONS_PER_ROUND)):
             if (topic := topic_name(engine, partition[0])) is None:
                 continue
             if self.claims.has_subscriptions(topic):
                 slot = slot_of(topic, partition[1])
-                by_leader[self.view.cluster.slots([slot])[0].leader].append((slot, partition))
+                leader = self.view.cluster.slots([slot])[0].leader
+                by_leader[leader].append(_Request(slot, partition, first))
             else:
-                engine.set_settled_offset(partition, None, self.view.now_ns())
+                engine.report_settled(partition, None, self.view.now_ns())
         await asyncio.gather(*map(self._ask_leader, by_leader.values()))
 
-    async def _ask_leader(self, located: list[tuple[int, Partition]]) -> None:
-        partitions = [partition for _, partition in located]
+    async def _ask_leader(self, requests: list[_Request]) -> None:
+        partitions = [one.partition for one in requests]
+        operation = FindSettledOffsets(
+            requests[0].slot, partitions, [one.ranges_from for one in requests]
+        )
         with suppress(SprawlError):
-            offsets = await self.router.run(FindSettledOffsets(located[0][0], partitions))
-            for partition, offset in zip(partitions, offsets, strict=True):
+            reports = await self.router.run(operation)
+            async for partition, report in paced(zip(partitions, reports, strict=True)):
                 # Without an offset, the engine still applies the log start offset.
-                self.engine.set_settled_offset(partition, offset or 0, self.view.now_ns())
+                fields = (
+                    (report.offset, report.ranges, report.next_offset)
+                    if isinstance(report, SettledRanges)
+                    else (report or 0, [], None)
+                )
+                self.engine.report_settled(partition, fields, self.view.now_ns())

@@ -1,12 +1,14 @@
 """Write the engine's changing state to state records while the node runs."""
 
 import asyncio
+import logging
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from typing import Final
 
 from sprawl._native import Engine
 from sprawl.clock import SECOND_NS
+from sprawl.errors import LogDamaged
 from sprawl.limits import (
     ABORTED_RANGES_TRIM_S,
     LOG_DELETES_MAX,
@@ -30,6 +32,10 @@ from sprawl.log.index.windows import Window
 from sprawl.log.store.committer import Committer
 from sprawl.log.store.log_store import LogStore
 from sprawl.log.store.read_pool import RunInPool
+
+_log: Final = logging.getLogger("sprawl.log")
+# The groups of job ids that one round of maintenance reads again.
+_RELOADS_MAX: Final = 8
 
 
 class Checkpointer:
@@ -168,6 +174,7 @@ class Checkpointer:
 
     async def expire_dedup_states(self) -> None:
         """Delete expired deduplication checkpoints, and the expired keys of older ones."""
+        await self._reload_job_ids()
         self._job_ids.submit(self._now_ns())
         self._key_sources.forget_checkpoints(self._dedup_since_ns())
         await self._dedup_expiry.run(self._now_ns())
@@ -187,6 +194,18 @@ class Checkpointer:
             partial(excess_publisher_id_keys, self._store.state, bytes_max)
         ):
             await self._committer.put_states({}, names)
+
+    async def _reload_job_ids(self) -> None:
+        """Free the ids of settled jobs that share a group with unsettled ones."""
+        for _ in range(_RELOADS_MAX):
+            if (reload := self._engine.begin_job_id_reload(self._now_ns())) is None:
+                return
+            try:
+                await self._run_in_pool(partial(self._key_sources.reload, reload))
+            except LogDamaged as error:
+                _log.warning("cannot free the ids of settled jobs: %s", error.detail)
+            else:
+                self._engine.finish_job_id_reload(reload)
 
     def _dedup_since_ns(self) -> int:
         return self._engine.remembered_since(self._now_ns())

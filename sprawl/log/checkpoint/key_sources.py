@@ -7,12 +7,12 @@ ranges gets a source above all positions.
 """
 
 import logging
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
-from itertools import count, groupby
+from itertools import chain, count, groupby
 from typing import Final
 
-from sprawl._native import Engine, KeySearch, key_hash_range
+from sprawl._native import Engine, JobIdReload, KeySearch, key_hash_range
 from sprawl.errors import LogDamaged
 from sprawl.log.checkpoint.records import dedup_state_of, dedup_state_prefix
 from sprawl.log.index.windows import IndexCorrupted, Window, Windows
@@ -34,7 +34,7 @@ class _SortedRange:
 
 
 class KeySources:
-    """The sources of one log. Only ``search`` may run on another thread."""
+    """The sources of one log. Only ``search`` and ``reload`` may run on another thread."""
 
     def __init__(self, engine: Engine, store: LogStore) -> None:
         self._engine: Final = engine
@@ -94,6 +94,18 @@ class KeySources:
                 corrupt[source] = error.window if isinstance(error, IndexCorrupted) else None
         return corrupt
 
+    def reload(self, reload: JobIdReload) -> None:
+        """Give ``reload`` every value of its sources. Blocks, and raises LogDamaged."""
+        for source in reload.sources():
+            # The index comes first, as in a search.
+            if source < _FIRST_CHECKPOINT_SOURCE:
+                with self._store.index.view() as index:
+                    for name in index.keys(section_key(source, Section.KEYS)):
+                        reload.read(source, _value_of(index, name))
+            with self._store.state.view() as states:
+                for name in chain.from_iterable(self._checkpoint_ranges(source, states)):
+                    reload.read(source, _value_of(states, name))
+
     def _search_index(self, search: KeySearch, first_lsn: int, windows: Windows) -> None:
         try:
             with self._store.index.view() as index:
@@ -106,18 +118,29 @@ class KeySources:
 
     def _search_checkpoints(self, search: KeySearch, source: int) -> None:
         with self._store.state.view() as states:
-            if (found := self._ranges.get(source)) is not None:
-                # Dropping a slot and trimming delete single records.
-                _search_sorted(search, source, states, list(filter(states.has, found.names)))
-            elif source < _FIRST_CHECKPOINT_SOURCE:
-                names = states.keys(dedup_state_prefix(source))
-                if source == 0:
-                    # The checkpoints from snapshots share this position, and have their own sources.
-                    others = {name for one in list(self._ranges.values()) for name in one.names}
-                    names = [name for name in names if name not in others]
-                for checkpoint, group in groupby(names, dedup_state_of):
-                    if checkpoint.section == Section.KEYS:
-                        _search_sorted(search, source, states, list(group))
+            for names in self._checkpoint_ranges(source, states):
+                _search_sorted(search, source, states, names)
+
+    def _checkpoint_ranges(self, source: int, states: View) -> Iterator[list[bytes]]:
+        """Yield the state keys of each sorted range of a source's checkpoints."""
+        if (found := self._ranges.get(source)) is not None:
+            # Dropping a slot and trimming delete single records.
+            yield list(filter(states.has, found.names))
+        elif source < _FIRST_CHECKPOINT_SOURCE:
+            names = states.keys(dedup_state_prefix(source))
+            if source == 0:
+                # The checkpoints from snapshots share this position, and have their own sources.
+                others = {name for one in list(self._ranges.values()) for name in one.names}
+                names = [name for name in names if name not in others]
+            for checkpoint, group in groupby(names, dedup_state_of):
+                if checkpoint.section == Section.KEYS:
+                    yield list(group)
+
+
+def _value_of(view: View, name: bytes) -> memoryview:
+    item = view.seek_ge(name)
+    assert item is not None, "the view has this key"
+    return item[1]
 
 
 def _search_sorted(search: KeySearch, source: int, view: View, names: Sequence[bytes]) -> None:
@@ -127,8 +150,6 @@ def _search_sorted(search: KeySearch, source: int, view: View, names: Sequence[b
         start, end, low, high = pending.pop()
         if start < end and search.wants(source, low, high):
             middle = (start + end) // 2
-            item = view.seek_ge(names[middle])
-            assert item is not None, "the view has this key"
-            first, last = search.read(source, item[1])
+            first, last = search.read(source, _value_of(view, names[middle]))
             # Records with one key may span several values, so both halves include the bounds.
             pending += (start, middle, low, first), (middle + 1, end, last, high)

@@ -361,7 +361,7 @@ class PlainEngine:
     def enable_key_checks(self) -> None:
         pass
 
-    def partitions_with_job_ids(self, count_max: int) -> list[tuple[int, int]]:
+    def partitions_with_job_ids(self, count_max: int) -> list[tuple[tuple[int, int], int]]:
         return []
 
     def take_partitioner_mismatches(self) -> list[tuple[str, str, int, int, int | None]]:

@@ -2,7 +2,7 @@
 
 from typing import Annotated, Literal
 
-from msgspec import Meta, Struct
+from msgspec import Meta, Struct, field
 
 from sprawl.broker.operations.requests.base import Operation
 from sprawl.broker.operations.requests.subscriptions import DeliveryState
@@ -45,14 +45,27 @@ class CheckCancelled(Operation[bool], tag=97, frozen=True):
     count: Annotated[int, Meta(ge=1, le=BATCH_RECORDS_MAX)]
 
 
-class FindSettledOffsets(Operation[list[_Offset | None]], tag=95, frozen=True):
+class SettledRanges(Struct, array_like=True, frozen=True):
+    """A partition's settled offset, and ranges above it that all subscriptions have settled.
+
+    ``next_offset`` is where the search for ranges stopped, unless it reached the end.
+    """
+
+    offset: _Offset
+    ranges: list[tuple[_Offset, _Offset]]
+    next_offset: _Offset | None
+
+
+class FindSettledOffsets(Operation[list[_Offset | SettledRanges | None]], tag=95, frozen=True):
     """Return the offset below which all subscriptions have settled each partition, if it is known.
 
-    The partitions have the same leader as the slot ``leader_of``.
+    The partitions have the same leader as the slot ``leader_of``. If ``ranges_from`` has an offset
+    for a partition, the result may also list the settled ranges from there on.
     """
 
     leader_of: Slot
     partitions: list[_Partition]
+    ranges_from: list[_Offset] = field(default_factory=list)
 
 
 class InspectJobs(Operation[list[JobState | None]], tag=96, frozen=True):

@@ -59,6 +59,8 @@ PROFILES: Final = {
     "few-transaction-keys": {
         "limits.HTTP_TRANSACTION_KEYS_MAX": 100,
     },
+    # Remembers about 12,000 idempotency keys with a disk limit of 64 MiB.
+    "few-keys": {"limits.DEDUP_DISK_PERCENT": 1},
     # An HTTP transaction waits for an earlier open one for longer than any test.
     "patient-transactions": {"limits.HTTP_TRANSACTION_READABLE_WAIT_S": 600},
     # Reads one page per request when it searches the bucket for an idempotency key.

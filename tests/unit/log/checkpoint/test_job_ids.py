@@ -58,9 +58,10 @@ async def put(
     return {"duplicate": False, **result}
 
 
-def settle_below(storage: Storage, offset: int | None) -> None:
-    for partition in storage.engine.partitions_with_job_ids(10):
-        storage.engine.set_settled_offset(partition, offset, storage.now_ns)
+def settle_below(storage: Storage, offset: int | None, *ranges: tuple[int, int]) -> None:
+    report = None if offset is None else (offset, ranges, None)
+    for partition, _ in storage.engine.partitions_with_job_ids(10):
+        storage.engine.report_settled(partition, report, storage.now_ns)
     storage.engine.sweep(storage.now_ns)
 
 
@@ -165,12 +166,58 @@ async def test_at_capacity_a_topic_keeps_its_ids_and_rejects_new_ones(
     assert gauge(storage, "dedup_capacity_used_percent") == 88
     storage = await crashed(storage)
     assert await put(storage, "0-0") == {"duplicate": True, "offset": 0}
-    assert "1778 job ids since its oldest unsettled message" in str(await put(storage, "new"))
+    assert "1778 ids of unsettled jobs" in str(await put(storage, "new"))
     assert await publish_for_a_day(storage, "smaller", ["new"]) == 1
     if remedy == "no-window":
         storage.engine.topic_put("jobs", {"dedup_window_s": 0})
     settle_below(storage, 2_000 if remedy == "settle" else 0)
     assert await publish_for_a_day(storage, "jobs", ["new"]) == 1
+    assert await storage.tier.stop()
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize("tier", ["memory", "window", "checkpoint"])
+async def test_waiting_jobs_keep_only_their_own_ids(directory: Path, tier: str) -> None:
+    """Each turn leaves one job waiting. Together they publish more ids than the capacity."""
+    storage, settled = opened(directory), []
+    storage.engine.topic_put("short", {"retention": {"age_s": 3_600}})
+    turns, count = (4, 40) if tier == "memory" else (30, 70)
+    for turn in range(turns):
+        for at in range(count):
+            line = orjson.dumps({"payload": "a", "idempotency_key": f"{turn}-{at}"})
+            assert b'"offset"' in storage.engine.publish_json("jobs", line, storage.now_ns)[0]
+        if tier == "checkpoint":
+            await storage.publish("short", 200)
+        if tier != "memory":
+            await storage.tier.evict_memory()
+        await wait(storage, DAY)
+        settled += (turn * count, turn * count + 5), (turn * count + 6, (turn + 1) * count)
+        settle_below(storage, 5, *settled)
+        await wait(storage, SECOND)
+    assert (storage.tier.maintenance.cleaner.cleaned_windows > 0) == (tier == "checkpoint")
+    for _ in range(2):
+        assert gauge(storage, "dedup_job_ids") + gauge(storage, "dedup_keys") == turns
+        for turn in range(turns):
+            assert await put(storage, f"{turn}-5") == {
+                "duplicate": True,
+                "offset": turn * count + 5,
+            }
+        storage = await crashed(storage)
+        settle_below(storage, 5, *settled)
+        for _ in range(5):
+            await wait(storage, SECOND)
+    assert not (await put(storage, "1-6"))["duplicate"]
+    assert await storage.tier.stop()
+
+
+async def test_a_later_report_keeps_the_ids_of_jobs_that_wait_again(directory: Path) -> None:
+    storage = opened(directory)
+    await publish_for_a_day(storage, "jobs", list("abcdefgh"))
+    settle_below(storage, 0, (1, 8))
+    settle_below(storage, 0, (1, 7))
+    await wait(storage, SECOND)
+    assert gauge(storage, "dedup_job_ids") == 2
+    assert [(await put(storage, key))["duplicate"] for key in "ahb"] == [True, True, False]
     assert await storage.tier.stop()
 
 

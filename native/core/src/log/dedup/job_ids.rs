@@ -1,49 +1,25 @@
 //! Keeps the idempotency keys of messages that may be unsettled, beyond their deduplication window.
 //!
-//! The driver reports each partition's *settled offset*, below which all of its subscriptions have
-//! settled every message. Keys from that offset on are kept, and all keys while it is unknown. This
-//! only decides what to remember: a publish that matches such a key waits for a check of its job.
+//! The driver reports which messages all subscriptions have settled: see `settled_offsets`. The keys
+//! of all other messages are kept. This only decides what to remember: a publish that matches such a
+//! key waits for a check of its job.
 //!
 //! Job ids count towards their topic's capacity for keys, and are never evicted. The exception is
 //! [evictable](EVICTABLE_DELAY_S) ones, which have their own limit and cause no rejection.
 
 use super::checks::PartitionId;
 use super::indexed::IndexedKeys;
+use super::job_id_table::{JobIdReload, JobIdTable};
+use super::settled_offsets::{Settled, SettledOffsets, SettledReport};
 use crate::batch::EVICTABLE_DELAY_S;
 use crate::disk::KeyEntry;
 use crate::log::Log;
 use crate::log::clock::seconds;
-use hashbrown::{HashMap, HashSet};
-use std::collections::BTreeMap;
+use hashbrown::HashSet;
 use std::ops::Bound;
 
-/// Seconds for which a report that a partition has no subscription also covers later messages.
-const UNSUBSCRIBED_S: u64 = 3;
 /// Seconds by which the sweep may lag behind the expiry of a key.
 const SWEEP_LAG_S: u64 = 60;
-
-#[derive(Clone, Copy, Default)]
-struct Settled {
-    offset: u64,
-    /// Until this time, the partition is known to have no subscription.
-    unsubscribed_until_ns: i64,
-}
-
-/// The settled offsets of the partitions that have had job ids, by handle.
-#[derive(Default)]
-pub(super) struct SettledOffsets(BTreeMap<u32, Settled>);
-
-impl SettledOffsets {
-    /// Returns whether a message may be unsettled. The driver reports on its partition from now on.
-    pub(super) fn may_be_unsettled(&mut self, handle: u32, offset: u64, now_ns: i64) -> bool {
-        let settled = self.0.entry(handle).or_default();
-        offset >= settled.offset && now_ns >= settled.unsubscribed_until_ns
-    }
-
-    pub(super) fn get(&self, handle: u32) -> u64 {
-        self.0.get(&handle).map_or(0, |settled| settled.offset)
-    }
-}
 
 /// The checkpoint from which a restart loads the job ids.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -54,48 +30,6 @@ pub struct JobIdsCheckpoint {
     pub listed_before_ns: i64,
     /// Partitions with their settled offsets.
     pub partitions: Vec<(PartitionId, u64)>,
-}
-
-/// Fingerprints whose groups are removed once all of their jobs are settled.
-struct JobIdTable {
-    /// A group's expiry time is its last append time. It only orders eviction.
-    indexed: IndexedKeys,
-    /// By group number, the last offset in each partition.
-    last_offsets: HashMap<u16, HashMap<u32, u64>>,
-}
-
-impl JobIdTable {
-    fn new() -> Self {
-        Self { indexed: IndexedKeys::new(), last_offsets: HashMap::new() }
-    }
-
-    fn insert(&mut self, (source, handle): (u64, u32), entry: &KeyEntry) {
-        let group = self.indexed.insert(source, entry, 0, entry.append_ns.max(1));
-        let last = self.last_offsets.entry(group).or_default().entry(handle).or_default();
-        *last = entry.offset.max(*last);
-    }
-
-    /// Removes the oldest groups until at most `count_max` keys are left. Returns the number removed.
-    fn evict(&mut self, count_max: usize) -> usize {
-        let count_before = self.indexed.count();
-        while self.indexed.count() > count_max {
-            let group = self.indexed.first_to_expire().expect("the keys are in a group");
-            self.last_offsets.remove(&group);
-            self.indexed.remove_group(group);
-        }
-        count_before - self.indexed.count()
-    }
-
-    fn remove_settled(&mut self, settled: &SettledOffsets) {
-        self.last_offsets.retain(|group, last_offsets| {
-            last_offsets.retain(|handle, last| *last >= settled.get(*handle));
-            if last_offsets.is_empty() {
-                self.indexed.remove_group(*group);
-            }
-            !last_offsets.is_empty()
-        });
-        self.indexed.purge_removed();
-    }
 }
 
 /// The fingerprints of the job ids that are indexed on disk.
@@ -177,16 +111,21 @@ impl JobIds {
         self.restored = None;
         self.kept.remove_settled(&self.settled);
         self.evictable.remove_settled(&self.settled);
+        for settled in self.settled.0.values_mut() {
+            settled.reported = 0..0;
+        }
+    }
+
+    /// Applies the result of the last [`Log::begin_job_id_reload`], which must have read all its sources.
+    pub fn finish_reload(&mut self, reload: &JobIdReload) {
+        self.kept.finish_reload(reload);
     }
 
     /// Forgets purged or dropped partitions.
     pub(super) fn forget(&mut self, handles: &HashSet<u32>) {
         self.settled.0.retain(|handle, _| !handles.contains(handle));
-        for last_offsets in
-            self.kept.last_offsets.values_mut().chain(self.evictable.last_offsets.values_mut())
-        {
-            last_offsets.retain(|handle, _| !handles.contains(handle));
-        }
+        self.kept.forget(handles);
+        self.evictable.forget(handles);
     }
 }
 
@@ -196,19 +135,19 @@ impl Log {
         (scope.topic_id, scope.partition)
     }
 
-    /// Returns up to `count_max` partitions whose settled offsets the driver must report. Each call
-    /// continues after the previous one.
-    pub fn partitions_with_job_ids(&mut self, count_max: usize) -> Vec<PartitionId> {
+    /// Returns up to `count_max` partitions that the driver must report on, each with the offset from which
+    /// to list settled ranges. Each call continues after the previous one.
+    pub fn partitions_with_job_ids(&mut self, count_max: usize) -> Vec<(PartitionId, u64)> {
         let jobs = &self.storage.dedup.job_ids;
         let later = jobs.settled.0.range((Bound::Excluded(jobs.last_reported), Bound::Unbounded));
         let all = later.chain(jobs.settled.0.range(..=jobs.last_reported));
-        let handles: Vec<u32> = all.map(|(handle, _)| *handle).take(count_max).collect();
+        let handles: Vec<_> = all.map(|(handle, it)| (*handle, it.next_offset)).take(count_max).collect();
         let mut partitions = Vec::new();
-        for handle in handles {
+        for (handle, next_offset) in handles {
             let (id, dedup) = (self.partition_id(handle), &mut self.storage.dedup);
             dedup.job_ids.last_reported = handle;
             if dedup.has_keys_of(id.0) {
-                partitions.push(id);
+                partitions.push((id, next_offset));
             } else {
                 dedup.job_ids.settled.0.remove(&handle);
             }
@@ -216,21 +155,31 @@ impl Log {
         partitions
     }
 
-    /// Records a partition's settled offset. `None` means that it has no subscription. A topic
+    /// Records which messages of a partition are settled. `None` means that it has no subscription. A topic
     /// without a deduplication window needs no job ids either.
-    pub fn set_settled_offset(&mut self, (topic_id, number): PartitionId, offset: Option<u64>, now_ns: i64) {
+    pub fn report_settled(
+        &mut self,
+        (topic_id, number): PartitionId,
+        report: Option<&SettledReport>,
+        now_ns: i64,
+    ) {
         let Some(handle) = self.storage.topics.find_partition(topic_id, number) else { return };
         let partition = &self.storage.partitions[handle];
         let deduplicates = self.storage.topics.get(partition.topic).dedup_window_s() > 0;
-        let settled = match offset.filter(|_| deduplicates) {
-            Some(offset) => {
-                Settled { offset: offset.max(partition.start_offset()), unsubscribed_until_ns: 0 }
-            }
-            None => {
-                Settled { offset: partition.end, unsubscribed_until_ns: now_ns + seconds(UNSUBSCRIBED_S) }
-            }
-        };
-        self.storage.dedup.job_ids.settled.0.insert(handle, settled);
+        let settled = self.storage.dedup.job_ids.settled.0.entry(handle).or_default();
+        match report.filter(|_| deduplicates) {
+            Some(report) => settled.apply(report, partition.start_offset()..partition.end),
+            None => *settled = Settled::unsubscribed(partition.end, now_ns),
+        }
+    }
+
+    /// Returns the work that frees the ids of settled jobs which share a group with unsettled ones, if any
+    /// is due. Only one reload may run at a time.
+    pub fn begin_job_id_reload(&mut self, now_ns: i64) -> Option<JobIdReload> {
+        let (topics, partitions) = (&self.storage.topics, &self.storage.partitions);
+        let id_of = |handle: u32| (topics.get(partitions[handle].topic).id, partitions[handle].number);
+        let jobs = &mut self.storage.dedup.job_ids;
+        jobs.kept.begin_reload(&jobs.settled, id_of, now_ns)
     }
 
     /// Returns the state to save for a restart, or `None` if the node keeps no job ids. An older
@@ -256,7 +205,7 @@ impl Log {
         let (topics, jobs) = (&self.storage.topics, &mut self.storage.dedup.job_ids);
         for &((topic_id, number), offset) in &checkpoint.partitions {
             if let Some(handle) = topics.find_partition(topic_id, number) {
-                jobs.settled.0.insert(handle, Settled { offset, unsubscribed_until_ns: 0 });
+                jobs.settled.0.insert(handle, Settled::below(offset));
             }
         }
         let listed = jobs.settled.0.keys().copied().collect();

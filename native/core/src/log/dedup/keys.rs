@@ -1,10 +1,10 @@
 //! The table of the idempotency keys that are not indexed on disk yet.
 
-use super::job_ids::SettledOffsets;
 use super::key_shard::{Shard, table_hash};
+use super::settled_offsets::SettledOffsets;
 use hashbrown::{HashMap, HashSet};
 use std::cmp::Reverse;
-use std::collections::{BinaryHeap, VecDeque};
+use std::collections::{BTreeSet, BinaryHeap};
 use std::hash::{BuildHasher, RandomState};
 
 /// A publish removes this many more expired keys than it adds. The cap keeps the first publish
@@ -14,7 +14,7 @@ const EXPIRED_MORE_COUNT: usize = 8;
 /// Memory is released when the expiry heap has this many times more items than there are keys.
 const STALE_FACTOR: usize = 4;
 
-/// Keys of settled jobs that one sweep removes.
+/// Expired keys of jobs that one sweep examines.
 const SETTLED_MAX: usize = 16_384;
 
 /// Number of hash table shards, one per byte value.
@@ -49,6 +49,9 @@ impl DedupEntry {
     }
 }
 
+/// The partition handle, offset and table hash of a key.
+type Overdue = (u32, u64, u64);
+
 /// Idempotency keys with their receipts, each kept until it is indexed on disk or expires.
 pub struct Keys {
     /// Sharded by one byte of the hash, because resizing a table blocks publishes.
@@ -57,9 +60,10 @@ pub struct Keys {
     /// Min-heap of (expiry, table hash). Windows differ by topic, so insertion order is not expiry
     /// order. It also has stale items, of keys that were removed or extended.
     by_end: BinaryHeap<Reverse<(i64, u64)>>,
-    /// By partition handle, the table hash and offset of the expired keys that are kept for their
-    /// jobs, oldest first. It also has stale items.
-    overdue: HashMap<u32, VecDeque<(u64, u64)>>,
+    /// The expired keys that are kept for their jobs. It also has stale items.
+    overdue: BTreeSet<Overdue>,
+    /// Where the next sweep continues in `overdue`.
+    next_overdue: Overdue,
     /// Expired evictable keys are kept only while the table is smaller than this, so they reject no publish.
     overdue_below: usize,
     /// Keys that were removed for that reason, although their jobs may be unsettled.
@@ -83,7 +87,8 @@ impl Keys {
             tables,
             count: 0,
             by_end: BinaryHeap::new(),
-            overdue: HashMap::new(),
+            overdue: BTreeSet::new(),
+            next_overdue: (0, 0, 0),
             overdue_below: keys_max / 2,
             evicted_count: 0,
             counts: HashMap::new(),
@@ -99,8 +104,7 @@ impl Keys {
     /// Returns the allocated bytes.
     pub(super) fn bytes(&self) -> usize {
         let tables: usize = self.tables.iter().map(Shard::bytes).sum();
-        let overdue: usize = self.overdue.values().map(VecDeque::capacity).sum();
-        tables + (self.by_end.capacity() + overdue) * size_of::<(i64, u64)>()
+        tables + self.by_end.capacity() * size_of::<(i64, u64)>() + self.overdue.len() * size_of::<Overdue>()
     }
 
     /// Returns the number of tracked keys.
@@ -177,6 +181,7 @@ impl Keys {
 
     fn take(&mut self, hash: u64, is_same: impl Fn(&DedupEntry) -> bool) -> Option<DedupEntry> {
         let entry = self.tables[table_of(hash)].remove(hash, is_same)?;
+        self.overdue.remove(&(entry.handle, entry.offset, hash));
         self.count -= 1;
         super::subtract(&mut self.counts, entry.topic_id, 1);
         Some(entry)
@@ -184,9 +189,8 @@ impl Keys {
 
     fn rebuild_heap(&mut self) {
         let seed = self.seed;
-        let overdue: HashSet<_> = self.overdue.values().flatten().collect();
         let entries = self.tables.iter().flat_map(Shard::entries).map(|e| (e, table_hash(seed, e.key)));
-        let entries = entries.filter(|(e, hash)| !overdue.contains(&(*hash, e.offset)));
+        let entries = entries.filter(|(e, hash)| !self.overdue.contains(&(e.handle, e.offset, *hash)));
         self.by_end = entries.map(|(e, hash)| Reverse((e.until_ns, hash))).collect();
     }
 
@@ -215,7 +219,7 @@ impl Keys {
 
     /// Removes the keys of purged partitions.
     pub(super) fn forget(&mut self, handles: &HashSet<u32>) {
-        self.overdue.retain(|handle, _| !handles.contains(handle));
+        self.overdue.retain(|(handle, ..)| !handles.contains(handle));
         if !self.is_empty() {
             self.retain(|entry| !handles.contains(&entry.handle));
         }
@@ -251,7 +255,7 @@ impl Keys {
             let Some(&entry) = self.tables[table_of(hash)].find(hash, is_same) else { continue };
             let is_needed = entry.may_be_job && settled.may_be_unsettled(entry.handle, entry.offset, now_ns);
             if is_needed && (!entry.is_evictable || self.count < self.overdue_below) {
-                self.overdue.entry(entry.handle).or_default().push_back((hash, entry.offset));
+                self.overdue.insert((entry.handle, entry.offset, hash));
             } else {
                 self.evicted_count += u64::from(is_needed);
                 self.take(hash, |e| *e == entry);
@@ -262,36 +266,37 @@ impl Keys {
 
     /// Removes some of the expired keys whose jobs have been settled since.
     pub(super) fn remove_settled(&mut self, settled: &SettledOffsets, now_ns: i64) {
-        let (mut overdue, mut count) = (std::mem::take(&mut self.overdue), 0);
-        overdue.retain(|&handle, listed| {
-            while let Some(&(hash, offset)) = listed.front().filter(|_| count < SETTLED_MAX) {
-                match self.overdue_entry(handle, (hash, offset)) {
-                    // A longer window has extended it.
-                    Some(entry) if entry.until_ns > now_ns => {
-                        self.by_end.push(Reverse((entry.until_ns, hash)));
-                    }
-                    Some(_) if offset >= settled.get(handle) => break,
-                    Some(entry) => drop(self.take(hash, |e| *e == entry)),
-                    None => {}
+        for _ in 0..SETTLED_MAX {
+            let Some(&item) = self.overdue.range(self.next_overdue..).next() else {
+                self.next_overdue = (0, 0, 0);
+                return;
+            };
+            let (handle, offset, hash) = item;
+            let first_settled = settled.first_from(handle, offset);
+            match self.overdue_entry(item) {
+                // A longer window has extended it.
+                Some(entry) if entry.until_ns > now_ns => self.by_end.push(Reverse((entry.until_ns, hash))),
+                Some(_) if first_settled != Some(offset) => {
+                    self.next_overdue = (handle, first_settled.unwrap_or(u64::MAX), 0);
+                    continue;
                 }
-                listed.pop_front();
-                count += 1;
+                Some(entry) => drop(self.take(hash, |e| *e == entry)),
+                None => {}
             }
-            !listed.is_empty()
-        });
-        self.overdue = overdue;
+            self.overdue.remove(&item);
+        }
     }
 
-    fn overdue_entry(&self, handle: u32, (hash, offset): (u64, u64)) -> Option<DedupEntry> {
+    fn overdue_entry(&self, (handle, offset, hash): Overdue) -> Option<DedupEntry> {
         self.tables[table_of(hash)].find(hash, |e| e.handle == handle && e.offset == offset).copied()
     }
 
     /// Returns the append time of the oldest expired key that is kept for its job, in ms.
     pub(super) fn oldest_overdue_ms(&self) -> Option<i64> {
-        let oldest = |(handle, listed): (&u32, &VecDeque<_>)| {
-            listed.iter().find_map(|item| self.overdue_entry(*handle, *item))
-        };
-        self.overdue.iter().filter_map(oldest).map(|entry| entry.append_ms).min()
+        let first_from =
+            |from: Overdue| self.overdue.range(from..).find_map(|item| self.overdue_entry(*item));
+        let firsts = std::iter::successors(first_from((0, 0, 0)), |it| first_from((it.handle, u64::MAX, 0)));
+        firsts.map(|entry| entry.append_ms).min()
     }
 
     /// Returns whether any key may have expired by `time_ns`.

@@ -11,6 +11,7 @@
 pub(super) mod checks;
 mod fingerprints;
 pub(super) mod indexed;
+pub(super) mod job_id_table;
 pub(super) mod job_ids;
 mod key_shard;
 pub(super) mod keys;
@@ -19,6 +20,7 @@ pub(super) mod originals;
 pub(super) mod producer_eviction;
 pub(super) mod producers;
 pub(super) mod released;
+pub(super) mod settled_offsets;
 
 use super::clock::{LogClock, millis, seconds};
 use super::memory::MemoryTier;
@@ -272,7 +274,7 @@ impl Deduplicator {
         };
         self.rejected_count += 1;
         let detail = format!(
-            "the topic has used up its share of this node's {resource} for deduplication, with {} idempotency keys, {job_ids} job ids since its oldest unsettled message, and {producers} short-lived producer ids; retry later, lower its dedup_window_s, let its subscriptions catch up, or reuse producers",
+            "the topic has used up its share of this node's {resource} for deduplication, with {} idempotency keys, {job_ids} ids of unsettled jobs, and {producers} short-lived producer ids; retry later, lower its dedup_window_s, let its subscriptions catch up, or reuse producers",
             in_memory + indexed
         );
         Err(Problem::new(Code::TooManyRequests, detail))
