@@ -1369,13 +1369,25 @@ class Engine:
         Returns each match with whether it may be a job, and whether the partition is drained.
         """
 
-    def partitions_with_job_ids(self, count_max: int) -> list[tuple[int, int]]:
-        """Return the next partitions, in turn, whose settled offsets the engine needs."""
+    def partitions_with_job_ids(self, count_max: int) -> list[tuple[tuple[int, int], int]]:
+        """Return the next partitions to report on, each with the offset to list ranges from."""
 
-    def set_settled_offset(
-        self, partition: tuple[int, int], offset: int | None, now_ns: int
+    def report_settled(
+        self,
+        partition: tuple[int, int],
+        report: tuple[int, Sequence[tuple[int, int]], int | None] | None,
+        now_ns: int,
     ) -> None:
-        """Let the engine forget the job ids below ``offset``. None means no subscription."""
+        """Let the engine forget the ids of settled jobs. None means no subscription.
+
+        A report has the settled offset, ranges above it, and where the search for them stopped.
+        """
+
+    def begin_job_id_reload(self, now_ns: int) -> JobIdReload | None:
+        """Select a group of job ids that is mostly settled. Only one reload may run at a time."""
+
+    def finish_job_id_reload(self, reload: JobIdReload) -> None:
+        """Replace the group with the ids of its unsettled jobs, once all its sources are read."""
 
     def take_partitioner_mismatches(self) -> list[tuple[str, str, int, int, int | None]]:
         """Take the topic, partitioner, chosen and expected partition of misplaced Kafka keys.
@@ -2310,6 +2322,16 @@ def aborted_ranges_without(
     values: Sequence[_Buffer], forgotten: Sequence[tuple[int, int]]
 ) -> list[bytes | None]:
     """Remove ascending offset ranges from records of aborted ranges. An emptied one is None."""
+
+@final
+class JobIdReload:
+    """Selects the ids of unsettled jobs from the indexes on disk. Any one thread may use it."""
+
+    def sources(self) -> list[int]:
+        """Return the indexes to read."""
+
+    def read(self, source: int, value: _Buffer) -> None:
+        """Collect the ids from an index value. Raises LogDamaged."""
 
 @final
 class KeySearch:
