@@ -9,6 +9,7 @@ from uuid import UUID
 
 from sprawl._native import topic_id_parse
 from sprawl.broker.engine import Engine
+from sprawl.broker.messages.lookup import existing_topic_name
 
 # Kafka reserves the UUIDs 0 and 1, and its tools cannot take one whose base64 starts with "-".
 _TOPIC_UUID_PREFIX: Final = b"Sprawl\x80\x00"
@@ -31,9 +32,5 @@ def topic_id_of(uuid: UUID | None) -> int | None:
 
 def topic_name_of(engine: Engine, uuid: UUID | None) -> str | None:
     """Return the name of the topic with this UUID, or None if it is unknown or deleted."""
-    if (topic_id := topic_id_of(uuid)) is None:
-        return None
-    [(_, name, _)] = engine.topics_for_segment([topic_id])
-    # A deleted topic keeps its name, which may belong to another topic.
-    topic = None if name is None else engine.topic_id_and_partitions(name)
-    return name if topic and topic[0] == topic_id else None
+    topic_id = topic_id_of(uuid)
+    return None if topic_id is None else existing_topic_name(engine, topic_id)

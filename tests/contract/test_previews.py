@@ -375,6 +375,14 @@ def test_counts_follow_acknowledgements_filters_and_holds(world):
 
 
 @pytest.mark.medium
+def test_a_seek_does_not_count_the_backlog_of_a_deleted_topic(world):
+    world.add_queue()
+    assert world.request("DELETE", f"topics/{world.name}").is_success
+    path = f"subscriptions/{world.name}:seek?dry_run=true"
+    assert summary(world.post(path, json={"from": "latest"})) == []
+
+
+@pytest.mark.medium
 def test_a_filtered_purge_counts_the_matching_dead_letters(world):
     world.add_dead_letters()
     letters = world.ok("GET", "subscriptions/NAME/dead-letters")["messages"]

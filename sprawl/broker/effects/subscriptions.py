@@ -10,7 +10,7 @@ from sprawl._native import slot_of
 from sprawl.broker.effects.model import Count, Effect, Effects, Subject, subscription_subject
 from sprawl.broker.effects.partitions import Outcomes, preview_moves
 from sprawl.broker.effects.removals import Removals
-from sprawl.broker.messages.lookup import topic_name
+from sprawl.broker.messages.lookup import existing_topic_name, topic_name
 from sprawl.broker.operations.requests.previews import Bounds, Move, MoveOutcome
 from sprawl.broker.pacing import paced
 from sprawl.broker.services import BrokerServices
@@ -99,8 +99,8 @@ async def preview_subscription_seek(
         moves = [
             (target, replace(move, offset=offset))
             for target, offset in (await _find_offsets(broker, positions)).items()
-            # Only a seek to the end moves the redriven copies. A deleted topic has no name.
-            if (topic := topic_name(broker.engine, target.topic_id))
+            # Only a seek to the end moves the redriven copies. A topic's deletion reported its backlog.
+            if (topic := existing_topic_name(broker.engine, target.topic_id))
             and (start == "latest" or not is_redrive_topic(topic))
         ]
         outcomes = await preview_moves(broker, moves)

@@ -102,6 +102,14 @@ def topic_name(engine: Engine, topic_id: int) -> str | None:
     return engine.topics_for_segment([topic_id])[0][1]
 
 
+def existing_topic_name(engine: Engine, topic_id: int) -> str | None:
+    """Return the name of the topic with this id, or None if it is unknown or deleted."""
+    name = topic_name(engine, topic_id)
+    # A deleted topic keeps its name, which may belong to another topic.
+    topic = None if name is None else engine.topic_id_and_partitions(name)
+    return name if topic and topic[0] == topic_id else None
+
+
 def parse_message_id(message_id: str) -> Position | None:
     """Return the topic id, partition and offset in a broker-assigned id, or None."""
     parsed = _MESSAGE_ID_PATTERN.fullmatch(message_id)
