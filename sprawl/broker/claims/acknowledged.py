@@ -74,7 +74,8 @@ class AcknowledgedRetention:
         async for one in paced(await self._collect_claims(candidates)):
             group_offset = one.needed_from("group")
             findings = [it for it in candidates[one.partition] if it[0][0] < group_offset]
-            if findings and (sweep := self._sweeps.get(one.partition)):
+            is_unfinished = findings or (candidates[one.partition] and not one.has_all_groups)
+            if is_unfinished and (sweep := self._sweeps.get(one.partition)):
                 sweep.idle_factor, sweep.due_round = 0, self._round
             if not one.has_all_groups:
                 causes[one.partition] = causes[one.partition] or Cause.GROUPS_UNKNOWN
@@ -95,7 +96,8 @@ class AcknowledgedRetention:
             end = min(before.removable_end, one.removable_end)
             end = min(end, self._claims.local(one.partition).settled_end)
             ranges = [*chain.from_iterable(self._confirm(one, it) for it in findings)]
-            ranges = intersect_ranges(ranges, [(0, before.needed_from("group"))])
+            if ranges and ranges[-1][1] > (group_offset := before.needed_from("group")):
+                ranges = intersect_ranges(ranges, [(0, group_offset)])
             self._engine.remove_acknowledged(one.partition, end, ranges)
 
     def _begin_round(self) -> None:

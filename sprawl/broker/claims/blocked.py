@@ -11,8 +11,7 @@ from sprawl.delivery.state.records import Partition
 # A restart or a failover blocks a partition briefly.
 _GRACE_S: Final = 15.0
 # A partition that was not checked for this long has probably moved, or changed its retention.
-_CURRENT_S: Final = 5.0
-_FORGET_S: Final = 600.0
+_CURRENT_S: Final = 30.0
 
 
 class Cause(Enum):
@@ -52,7 +51,9 @@ class BlockedPartitions:
     def update(self, causes: Mapping[Partition, Cause | None]) -> None:
         """Record the results of one round of checks."""
         now_s = time.monotonic()
-        blocked = {key: it for key, it in self._blocked.items() if now_s - it.checked_s < _FORGET_S}
+        blocked = {
+            key: it for key, it in self._blocked.items() if now_s - it.checked_s < _CURRENT_S
+        }
         for partition, cause in causes.items():
             known = blocked.pop(partition, None)
             if cause is not None:

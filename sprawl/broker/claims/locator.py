@@ -6,7 +6,6 @@ all of a range until it has been read. See "Acknowledged retention" in ``docs/de
 
 import asyncio
 from collections.abc import Iterable
-from itertools import batched
 from typing import Final
 
 from sprawl import jobs
@@ -28,6 +27,7 @@ class UnsettledLocator:
 
     def __init__(self, disk: DiskWaits) -> None:
         self._disk_waits: Final = disk
+        self._searches: Final = asyncio.Semaphore(_CONCURRENT_PARTITIONS)
         self._requested: dict[Partition, list[LiveSubscription]] = {}
         # The event loop time at which a failed read is repeated.
         self._retry_s: dict[Partition, float] = {}
@@ -59,13 +59,13 @@ class UnsettledLocator:
             key: at_s for key, at_s in self._retry_s.items() if now_s < at_s + _RETRY_S
         }
         due = [one for one in requested if self._retry_s.get(one, now_s) <= now_s]
-        for batch in batched(due, _CONCURRENT_PARTITIONS, strict=False):
-            await asyncio.gather(*(self._search(one, requested[one]) for one in batch))
+        await asyncio.gather(*(self._search(one, requested[one]) for one in due))
 
     async def _search(self, partition: Partition, subscriptions: list[LiveSubscription]) -> None:
         try:
-            for live in subscriptions:
-                await self._advance(partition, live)
+            async with self._searches:
+                for live in subscriptions:
+                    await self._advance(partition, live)
         except Unavailable:
             self._retry_s[partition] = asyncio.get_running_loop().time() + _RETRY_S
         else:

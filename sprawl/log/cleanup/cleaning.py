@@ -300,7 +300,7 @@ class _CleaningPlanner:
         self._payloads: Final = store.payloads
         self._windows: Final = windows
         self._engine: Final = engine
-        self._samples: Final = SettledSamples(store.payloads, windows, engine)
+        self.samples: Final = SettledSamples(store.payloads, windows, engine)
         # The windows whose batches shrank less than estimated: that estimate, and the real size.
         self._real_sizes: Final[dict[int, tuple[int, int]]] = {}
 
@@ -337,8 +337,8 @@ class _CleaningPlanner:
             return True
         if not is_worthwhile(usage.estimated_bytes):
             return False
-        self._samples.update(window, usage)
-        return is_worthwhile(self._samples.excess_bytes(window))
+        self.samples.update(window, usage)
+        return is_worthwhile(self.samples.excess_bytes(window))
 
     def has_settled_in_memory(self, window: Window) -> bool:
         """Return whether cleaning a window may depend on evicting it. Raises IndexCorrupted."""
@@ -371,7 +371,7 @@ class _CleaningPlanner:
 
         estimate = sum(remaining.values())
         known = self._real_sizes.get(window.first_lsn)
-        sampled = estimate - self._samples.excess_bytes(window)
+        sampled = estimate - self.samples.excess_bytes(window)
         if not is_worthwhile(known[1] if known and known[0] == estimate else sampled):
             return None
         replaced, resized = {}, []
@@ -388,7 +388,7 @@ class _CleaningPlanner:
             self._real_sizes[window.first_lsn] = estimate, live_bytes
             return None
         self._real_sizes.pop(window.first_lsn, None)
-        self._samples.forget(window)
+        self.samples.forget(window)
         kept = merge_adjacent((lsn, lsn + length) for lsn, length in lengths.items())
         return Reclaimable(window, kept, replaced, resized)
 
@@ -401,7 +401,7 @@ class _ReclaimableScan:
     ) -> None:
         self.pause_rounds = 0
         """The rounds to skip before the next pass, unless space is low."""
-        # The index bytes read since the start of the pass or its last cleaned window.
+        # The index and sample bytes read since the start of the pass or its last cleaned window.
         self._bytes_read = 0
         self._index: Final = store.index
         self._state: Final = store.state
@@ -510,7 +510,12 @@ class _ReclaimableScan:
             usage = usage.plus(measure_usage(self._engine, [value], ttls))
             if usage.live_bytes - usage.estimated_bytes > bytes_max:
                 return False
-        return self._planner.seems_worthwhile(window, usage)
+        samples = self._planner.samples
+        batches_before, bytes_before = samples.batches_read, samples.bytes_read
+        is_worthwhile = self._planner.seems_worthwhile(window, usage)
+        self._values_read += samples.batches_read - batches_before
+        self._bytes_read += samples.bytes_read - bytes_before
+        return is_worthwhile
 
 
 def skip_expired_batches(windows: Windows, engine: Engine, window: Window) -> None:

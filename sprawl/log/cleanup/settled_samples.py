@@ -42,6 +42,7 @@ class SettledSamples:
         self._windows: Final = windows
         self._engine: Final = engine
         self._samples: dict[int, _Sample] = {}
+        self.batches_read = self.bytes_read = 0
 
     def excess_bytes(self, window: Window) -> int:
         """Return by how much the last sample shows a window's live bytes to be overestimated."""
@@ -49,7 +50,7 @@ class SettledSamples:
         return sample.excess_bytes if sample else 0
 
     def update(self, window: Window, usage: WindowUsage) -> None:
-        """Sample a window, unless it is unchanged or was sampled recently. Raises LogDamaged."""
+        """Sample a window, unless it is unchanged or was sampled recently."""
         now_s, last = time.monotonic(), self._samples.get(window.first_lsn)
         if last is not None and (last.usage == usage or now_s < last.taken_s + last.pause_s):
             return
@@ -73,6 +74,8 @@ class SettledSamples:
         total = 0.0
         for index, count in Counter(bisect_right(ends, point) for point in points).items():
             size = batches[index].size
+            self.batches_read += 1
+            self.bytes_read += size.length
             try:
                 shortened = [*shorten_batches(self._payloads, [batches[index]])]
             except LogDamaged:

@@ -249,7 +249,10 @@ impl Model {
                 self.messages[offset]
             );
             let message = &self.messages[offset];
-            if !message.was_delivered && message.delayed_until_ns.is_none() {
+            if (policy.is_fair || policy.by_key)
+                && !message.was_delivered
+                && message.delayed_until_ns.is_none()
+            {
                 let skipped = |(at, it): &(usize, &Message)| {
                     *at < offset
                         && !it.was_delivered

@@ -54,7 +54,7 @@ impl Queue {
         for _ in 0..2 {
             assert!(self.settled(1_000).is_subset(&expected));
             self.locate();
-            assert!(self.settled(1_000) == expected);
+            assert_eq!(self.settled(1_000), expected);
             self.fail_over();
         }
     }
