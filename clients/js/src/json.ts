@@ -34,9 +34,9 @@ export function findLoss(value: unknown, allowsUndefinedItems: boolean): Loss | 
     return undefined;
   }
   if (value.constructor !== Object && LOSSY_TYPES.test(typeName(value))) return { what: typeName(value), path: "" };
-  for (const name in value) {
+  for (const name of Object.keys(value)) {
     const loss = findLoss((value as Record<string, unknown>)[name], allowsUndefinedItems);
-    if (loss && Object.hasOwn(value, name)) return { ...loss, path: `.${name}${loss.path}` };
+    if (loss) return { ...loss, path: `.${name}${loss.path}` };
   }
   return undefined;
 }
