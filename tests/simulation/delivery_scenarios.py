@@ -226,7 +226,9 @@ def seek_keeps_acks_of_lost_leases(nodes: SimulatedNodes, _: Path) -> None:
     assert states() == ["skipped", "acknowledged"] * 12, f"after the seek, the jobs are {states()}"
 
 
-def seek_skips_restored_delays(nodes: SimulatedNodes, _: Path, node_count: int = 3) -> None:
+def seek_skips_restored_delays(
+    nodes: SimulatedNodes, _: Path, node_count: int = 3, *, deletes_topic: bool = False
+) -> None:
     """A seek after a restart tells the pending delayed jobs from the finished ones among them."""
     queue = _Queue(nodes, node_count, order="none")
     queue.ack(queue.pull(4 * len(_PARTITIONS)))
@@ -240,7 +242,11 @@ def seek_skips_restored_delays(nodes: SimulatedNodes, _: Path, node_count: int =
     for node in queue.deployment.running:
         queue.deployment.stop(node, is_graceful=False)
     queue.deployment.start_stopped()
+    if deletes_topic:
+        queue.call("DELETE", _TOPIC)
     queue.call("POST", f"{_SUBSCRIPTION}:seek", {"from": "latest"})
+    if deletes_topic:
+        queue.call("POST", f"{_TOPIC}:undelete")
     paths = (f"/v1/messages/{one['id']}:explain" for one in receipts)
     states = [queue.call("GET", path)["subscriptions"][0]["state"] for path in paths]
     expected = ["skipped", "acknowledged", "acknowledged"] * 2 * len(_PARTITIONS)
@@ -263,6 +269,7 @@ def readded_topic_keeps_dead_letters(nodes: SimulatedNodes, _: Path) -> None:
 
 DELIVERY_SCENARIOS: Final = {
     "one_node_skips_restored_delays": partial(seek_skips_restored_delays, node_count=1),
+    "seek_skips_deleted_delays": partial(seek_skips_restored_delays, deletes_topic=True),
     "restart_keeps_progress": partial(restarts_keep_progress, node_count=1),
     "ordered_key_has_one_rate": partial(key_has_one_rate, order="key"),
 } | {

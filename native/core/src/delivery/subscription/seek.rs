@@ -22,7 +22,8 @@ impl Subscription {
     /// The page that the next step needs.
     pub fn locate_delays(&mut self, log: &Log, page: Option<&Arc<Page>>) -> Result<bool, Want> {
         let (mut scanned_bytes, mut inflated) = (0, Vec::new());
-        for source in self.sources.iter_mut().filter(|it| !log.topics().is_deleted(it.topic, it.topic_id)) {
+        // A seek also moves the partitions of a deleted topic, until that is purged.
+        for source in self.sources.iter_mut().filter(|it| log.topics().find_id(it.topic_id).is_some()) {
             let partition = log.partition(source.handle);
             let page = page.filter(|page| page.partition_id() == source.id());
             let page = page.map(|page| Arc::clone(page).committed(partition));
