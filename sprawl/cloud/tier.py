@@ -98,6 +98,7 @@ class CloudTier:
             compact_keys=compact_keys,
             is_writable=connection.owns_bucket,
             archived_partitions=self._unreadable.archived_partitions,
+            recheck_archived=self._unreadable.refresh,
         )
         self._connection: Final = connection
         self._maintenance: Final = Maintenance(connection, preparation, run, age_s)

@@ -92,7 +92,8 @@ class UnreadableSegments:
         for key, finding in list(self._findings.items()):
             spans = await asyncio.to_thread(self.retained_spans, key)
             if not spans or await self._is_repaired(key, finding):
-                del self._findings[key]
+                # The audit and a full compaction can call this at the same time.
+                self._findings.pop(key, None)
             elif finding.state != "corrupt":
                 finding.spans = spans
         if not any(one.state == "archived" for one in self._findings.values()):

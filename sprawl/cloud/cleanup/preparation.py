@@ -33,11 +33,13 @@ class Preparation:
         compact_keys: Callable[[], Awaitable[None]] | None,
         is_writable: Callable[[], bool],
         archived_partitions: AbstractSet[tuple[int, int]],
+        recheck_archived: Callable[[], Awaitable[None]],
     ) -> None:
         self.restorable_ends: RestorableEnds
         """Set by ``Maintenance``, which shares it with key compaction."""
         self.archived_partitions: Final = archived_partitions
         """The partitions that key compaction skips, because it cannot read all of their keys."""
+        self._recheck_archived: Final = recheck_archived
         self._local_log: Final = log
         self._planner: Final = planner
         self._flush: Final = flush
@@ -93,6 +95,9 @@ class Preparation:
         if self._local_log.catalogue.segments_count and not self._is_writable():
             raise Unavailable("a leader may not write to the bucket yet", retry_after_s=1)
         await self._wait_until_restorable()
+        if self.archived_partitions:
+            # The segments may have been restored since the last audit.
+            await self._recheck_archived()
         await self._compact_keys()
 
     async def _wait_until_restorable(self) -> None:

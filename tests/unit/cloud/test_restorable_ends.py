@@ -52,6 +52,7 @@ async def test_it_waits_until_the_recovery_point_has_passed_the_uploaded_records
         compact_keys=compact_keys,
         is_writable=lambda: True,
         archived_partitions=set(),
+        recheck_archived=AsyncMock(),
     )
     preparation.restorable_ends = ends
     await preparation._prepare()
