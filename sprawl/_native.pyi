@@ -1375,12 +1375,12 @@ class Engine:
     def report_settled(
         self,
         partition: tuple[int, int],
-        report: tuple[int, Sequence[tuple[int, int]], int | None] | None,
+        report: tuple[int, Sequence[tuple[int, int]], int | None, bool] | None,
         now_ns: int,
     ) -> None:
         """Let the engine forget the ids of settled jobs. None means no subscription.
 
-        A report has the settled offset, ranges above it, and where the search for them stopped.
+        A report has the fields of ``SettledRanges``.
         """
 
     def begin_job_id_reload(self, now_ns: int) -> JobIdReload | None:

@@ -14,7 +14,7 @@ type PyFoundKey = (usize, u64, i64, u64, bool);
 /// The keys that were found, each with whether its job decides, and whether the partition is drained.
 type PyFoundKeys = (Vec<(PyFoundKey, bool)>, bool);
 /// The fields of a [`SettledReport`].
-type PyReport = (u64, Vec<(u64, u64)>, Option<u64>);
+type PyReport = (u64, Vec<(u64, u64)>, Option<u64>, bool);
 /// The fields of a [`JobIdsCheckpoint`].
 type PyCheckpoint = (i64, i64, Vec<(PartitionId, u64)>);
 
@@ -89,9 +89,9 @@ impl Engine {
     }
 
     fn report_settled(&self, partition: PartitionId, report: Option<PyReport>, now_ns: i64) {
-        let report = report.map(|(offset, ranges, next_offset)| {
+        let report = report.map(|(offset, ranges, next_offset, is_partial)| {
             let ranges = ranges.into_iter().map(|(start, end)| start..end).collect();
-            SettledReport { offset, ranges, next_offset }
+            SettledReport { offset, ranges, next_offset, is_partial }
         });
         self.lock().edge.log.report_settled(partition, report.as_ref(), now_ns);
     }

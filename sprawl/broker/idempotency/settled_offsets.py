@@ -14,6 +14,7 @@ from msgspec import Struct
 
 from sprawl import jobs
 from sprawl._native import slot_of
+from sprawl.broker.claims.model import PartitionClaims
 from sprawl.broker.claims.service import Claims
 from sprawl.broker.engine import Engine
 from sprawl.broker.messages.lookup import topic_name
@@ -40,6 +41,10 @@ class _Request(NamedTuple):
     ranges_from: int
 
 
+def _has_unsettled(found: PartitionClaims) -> bool:
+    return (offset := found.settled_offset) is not None and offset < found.end
+
+
 class SettledOffsets(Struct, frozen=True):
     """Collects settled offsets for this node's engine, and serves those of the led partitions."""
 
@@ -55,23 +60,24 @@ class SettledOffsets(Struct, frozen=True):
 
     async def serve(self, operation: FindSettledOffsets) -> list[_Report]:
         """Return the settled offsets of partitions that this node leads, with the requested ranges."""
-        partitions = operation.partitions
-        count_max = max(_VISITED_PER_PARTITION_MIN, _VISITED_MAX // max(1, len(partitions)))
-        requests = zip_longest(partitions, operation.ranges_from[: len(partitions)])
+        found = [self.claims.local(one) async for one in paced(operation.partitions)]
+        searched_count = sum(map(_has_unsettled, found))
+        count_max = max(_VISITED_PER_PARTITION_MIN, _VISITED_MAX // max(1, searched_count))
+        requests = zip_longest(found, operation.ranges_from[: len(found)])
         return [self._report(one, first, count_max) async for one, first in paced(requests)]
 
     def local_offset(self, partition: Partition) -> int | None:
         """Return None unless the partition has subscriptions, and all have their progress here."""
         return self.claims.local(partition).settled_offset
 
-    def _report(self, partition: Partition, first: int | None, count_max: int) -> _Report:
-        found = self.claims.local(partition)
+    def _report(self, found: PartitionClaims, first: int | None, count_max: int) -> _Report:
         if (offset := found.settled_offset) is None or first is None or offset >= found.end:
             return offset
         # After a restart or in a long backlog, only the log may show which messages are unsettled.
-        self.claims.locate_unsettled(partition)
+        is_partial = self.claims.locate_unsettled(found.partition) is not None
         first, end = max(first, offset), found.needed_from("transaction")
-        return SettledRanges(offset, *self.claims.settled_ranges(partition, first, end, count_max))
+        ranges, next_offset = self.claims.settled_ranges(found.partition, first, end, count_max)
+        return SettledRanges(offset, ranges, next_offset, is_partial)
 
     async def _update(self) -> None:
         engine = self.engine
@@ -100,8 +106,8 @@ class SettledOffsets(Struct, frozen=True):
             async for partition, report in paced(zip(partitions, reports, strict=True)):
                 # Without an offset, the engine still applies the log start offset.
                 fields = (
-                    (report.offset, report.ranges, report.next_offset)
+                    (report.offset, report.ranges, report.next_offset, report.is_partial)
                     if isinstance(report, SettledRanges)
-                    else (report or 0, [], None)
+                    else (report or 0, [], None, report is None)
                 )
                 self.engine.report_settled(partition, fields, self.view.now_ns())

@@ -48,12 +48,14 @@ class CheckCancelled(Operation[bool], tag=97, frozen=True):
 class SettledRanges(Struct, array_like=True, frozen=True):
     """A partition's settled offset, and ranges above it that all subscriptions have settled.
 
-    ``next_offset`` is where the search for ranges stopped, unless it reached the end.
+    ``next_offset`` is where the search for ranges stopped, unless it reached the end. With
+    ``is_partial``, ranges may be missing because the leader has yet to read them from the log.
     """
 
     offset: _Offset
     ranges: list[tuple[_Offset, _Offset]]
     next_offset: _Offset | None
+    is_partial: bool = False
 
 
 class FindSettledOffsets(Operation[list[_Offset | SettledRanges | None]], tag=95, frozen=True):

@@ -59,7 +59,7 @@ async def put(
 
 
 def settle_below(storage: Storage, offset: int | None, *ranges: tuple[int, int]) -> None:
-    report = None if offset is None else (offset, ranges, None)
+    report = None if offset is None else (offset, ranges, None, False)
     for partition, _ in storage.engine.partitions_with_job_ids(10):
         storage.engine.report_settled(partition, report, storage.now_ns)
     storage.engine.sweep(storage.now_ns)
@@ -165,6 +165,7 @@ async def test_at_capacity_a_topic_keeps_its_ids_and_rejects_new_ones(
     assert gauge(storage, "dedup_job_ids") == 1_778
     assert gauge(storage, "dedup_capacity_used_percent") == 88
     storage = await crashed(storage)
+    settle_below(storage, 0)
     assert await put(storage, "0-0") == {"duplicate": True, "offset": 0}
     assert "1778 ids of unsettled jobs" in str(await put(storage, "new"))
     assert await publish_for_a_day(storage, "smaller", ["new"]) == 1
@@ -179,7 +180,7 @@ async def test_at_capacity_a_topic_keeps_its_ids_and_rejects_new_ones(
 @pytest.mark.parametrize("tier", ["memory", "window", "checkpoint"])
 async def test_waiting_jobs_keep_only_their_own_ids(directory: Path, tier: str) -> None:
     """Each turn leaves one job waiting. Together they publish more ids than the capacity."""
-    storage, settled = opened(directory), []
+    storage, settled, numbers = opened(directory), [], iter(range(10))
     storage.engine.topic_put("short", {"retention": {"age_s": 3_600}})
     turns, count = (4, 40) if tier == "memory" else (30, 70)
     for turn in range(turns):
@@ -203,9 +204,12 @@ async def test_waiting_jobs_keep_only_their_own_ids(directory: Path, tier: str) 
                 "offset": turn * count + 5,
             }
         storage = await crashed(storage)
+        assert gauge(storage, "dedup_capacity_used_percent") == 0
         settle_below(storage, 5, *settled)
         for _ in range(5):
+            assert "offset" in await put(storage, f"{GENERATED}{next(numbers)}")
             await wait(storage, SECOND)
+        await wait(storage, DAY)
     assert not (await put(storage, "1-6"))["duplicate"]
     assert await storage.tier.stop()
 
@@ -218,6 +222,21 @@ async def test_a_later_report_keeps_the_ids_of_jobs_that_wait_again(directory: P
     await wait(storage, SECOND)
     assert gauge(storage, "dedup_job_ids") == 2
     assert [(await put(storage, key))["duplicate"] for key in "ahb"] == [True, True, False]
+    assert await storage.tier.stop()
+
+
+async def test_a_seek_during_a_reload_keeps_the_ids_of_jobs_that_wait_again(
+    directory: Path,
+) -> None:
+    storage = opened(directory)
+    await publish_for_a_day(storage, "jobs", list("abcdefgh"))
+    settle_below(storage, 0, (1, 8))
+    reload = storage.engine.begin_job_id_reload(storage.now_ns)
+    assert reload is not None
+    storage.tier.key_sources.reload(reload)
+    settle_below(storage, 0, (1, 7))
+    storage.engine.finish_job_id_reload(reload)
+    assert (await put(storage, "h"))["duplicate"]
     assert await storage.tier.stop()
 
 

@@ -3,6 +3,9 @@
 //! A fingerprint has no offset, so only a whole group can be removed. A group that is mostly settled is
 //! therefore *reloaded*: the driver reads its sources again, and the ids of its unsettled jobs replace it.
 //! Each reload at least halves a group, and a table keeps at most two ids per unsettled message.
+//!
+//! Recovery and snapshots also load the ids of settled jobs. Those must not cause a rejection, so such ids are
+//! *unverified*, and use no capacity, until reports cover their group and it has no settled offset left.
 
 use super::checks::PartitionId;
 use super::indexed::IndexedKeys;
@@ -30,11 +33,38 @@ struct Span {
 #[derive(Default)]
 struct Group {
     count: u64,
+    /// The number of unverified ids, by topic.
+    unverified: HashMap<u64, usize>,
+    /// Whether a sweep has found a settled offset in a span.
+    has_settled: bool,
     /// By source and partition handle. A span is removed once it is settled.
     spans: HashMap<(u64, u32), Span>,
-    /// The ids beyond two per unsettled message, at the last sweep.
+    /// The ids beyond two per unsettled message, at the last sweep. At least 1 if a reload would verify ids.
     excess_count: u64,
     reload_from_ns: i64,
+}
+
+impl Group {
+    /// Returns whether reports have covered all offsets of the group.
+    fn is_covered(&self, settled: &SettledOffsets) -> bool {
+        self.spans.iter().all(|((_, handle), span)| {
+            settled.0.get(handle).is_some_and(|settled| span.offsets.end <= settled.covered_end)
+        })
+    }
+
+    /// Subtracts the group's unverified ids from `totals`.
+    fn clear_unverified(&mut self, totals: &mut TopicCounts) {
+        for (topic_id, count) in std::mem::take(&mut self.unverified) {
+            super::subtract(&mut totals.by_topic, topic_id, count);
+            totals.all -= count;
+        }
+    }
+}
+
+#[derive(Default)]
+struct TopicCounts {
+    all: usize,
+    by_topic: HashMap<u64, usize>,
 }
 
 /// Selects the ids of one group's unsettled jobs from its sources. It may run on any thread.
@@ -44,6 +74,8 @@ pub struct JobIdReload {
     unsettled: BTreeMap<(u64, PartitionId), (u32, OffsetSet)>,
     /// By source, handle and offset. A source can have an entry twice.
     found: BTreeMap<(u64, u32, u64), KeyEntry>,
+    /// Whether the ids that it finds use capacity.
+    is_verified: bool,
 }
 
 impl JobIdReload {
@@ -71,20 +103,41 @@ pub(super) struct JobIdTable {
     /// A group's expiry time is its last append time. It only orders eviction.
     pub indexed: IndexedKeys,
     groups: BTreeMap<u16, Group>,
+    unverified: TopicCounts,
     /// The group that is being reloaded, unless it has changed since.
     reloading: Option<u16>,
 }
 
 impl JobIdTable {
     pub(super) fn new() -> Self {
-        Self { indexed: IndexedKeys::new(), groups: BTreeMap::new(), reloading: None }
+        Self {
+            indexed: IndexedKeys::new(),
+            groups: BTreeMap::new(),
+            unverified: TopicCounts::default(),
+            reloading: None,
+        }
     }
 
-    pub(super) fn insert(&mut self, (source, handle): (u64, u32), entry: &KeyEntry) {
+    /// Returns the number of ids that use capacity.
+    pub(super) fn verified_count(&self) -> usize {
+        self.indexed.count() - self.unverified.all
+    }
+
+    /// Returns the number of one topic's ids that use capacity.
+    pub(super) fn verified_count_of(&self, topic_id: u64) -> usize {
+        self.indexed.count_of(topic_id) - self.unverified.by_topic.get(&topic_id).copied().unwrap_or_default()
+    }
+
+    pub(super) fn insert(&mut self, (source, handle): (u64, u32), entry: &KeyEntry, is_verified: bool) {
         let number = self.indexed.insert(source, entry, 0, entry.append_ns.max(1));
         self.reloading.take_if(|reloading| *reloading == number);
         let group = self.groups.entry(number).or_default();
         group.count += 1;
+        if !is_verified {
+            *group.unverified.entry(entry.topic_id).or_default() += 1;
+            *self.unverified.by_topic.entry(entry.topic_id).or_default() += 1;
+            self.unverified.all += 1;
+        }
         group.reload_from_ns = group.reload_from_ns.max(entry.append_ns + seconds(RELOAD_DELAY_S));
         let first = Span { offsets: entry.offset..entry.offset, unsettled_count: None };
         let span = group.spans.entry((source, handle)).or_insert(first);
@@ -94,7 +147,9 @@ impl JobIdTable {
 
     fn remove(&mut self, number: u16) {
         self.reloading.take_if(|reloading| *reloading == number);
-        self.groups.remove(&number);
+        if let Some(mut group) = self.groups.remove(&number) {
+            group.clear_unverified(&mut self.unverified);
+        }
         self.indexed.remove_group(number);
     }
 
@@ -107,16 +162,25 @@ impl JobIdTable {
         count_before - self.indexed.count()
     }
 
-    /// Removes the groups whose jobs are all settled, and counts the excess ids of the others.
+    /// Removes the groups whose jobs are all settled, and verifies or counts the excess ids of the others.
     pub(super) fn remove_settled(&mut self, settled: &SettledOffsets) {
         let mut empty = Vec::new();
         for (number, group) in &mut self.groups {
             let mut unsettled_count = 0;
             group.spans.retain(|(_, handle), span| {
-                unsettled_count += span.count_unsettled(settled, *handle);
-                span.unsettled_count != Some(0)
+                let count = span.count_unsettled(settled, *handle);
+                unsettled_count += count;
+                group.has_settled |= count < span.offsets.end - span.offsets.start;
+                count > 0
             });
             group.excess_count = group.count.saturating_sub(2 * unsettled_count);
+            if !group.unverified.is_empty() && group.is_covered(settled) {
+                if group.has_settled {
+                    group.excess_count = group.excess_count.max(1);
+                } else {
+                    group.clear_unverified(&mut self.unverified);
+                }
+            }
             empty.extend(group.spans.is_empty().then_some(*number));
         }
         for number in empty {
@@ -133,7 +197,11 @@ impl JobIdTable {
         now_ns: i64,
     ) -> Option<JobIdReload> {
         let due = self.groups.iter_mut().filter(|(_, it)| it.excess_count > 0 && it.reload_from_ns <= now_ns);
-        let (number, group) = due.max_by_key(|(_, group)| group.excess_count)?;
+        // Groups that use capacity come first, so that they do not wait for all recovered ones.
+        let (number, group) = due.max_by_key(|(_, group)| {
+            (group.unverified.values().sum::<usize>() < group.count as usize, group.excess_count)
+        })?;
+        let is_verified = group.unverified.is_empty() || group.is_covered(settled);
         group.reload_from_ns = now_ns + seconds(RELOAD_RETRY_S);
         self.reloading = Some(*number);
         let unsettled = group.spans.iter().map(|(&(source, handle), span)| {
@@ -143,7 +211,7 @@ impl JobIdTable {
             };
             ((source, ids(handle)), (handle, offsets))
         });
-        Some(JobIdReload { unsettled: unsettled.collect(), found: BTreeMap::new() })
+        Some(JobIdReload { unsettled: unsettled.collect(), found: BTreeMap::new(), is_verified })
     }
 
     /// Replaces a group with the ids that the last reload has found in all of its sources.
@@ -151,8 +219,14 @@ impl JobIdTable {
         let Some(number) = self.reloading else { return };
         self.remove(number);
         for (&(source, handle, _), entry) in &reload.found {
-            self.insert((source, handle), entry);
+            self.insert((source, handle), entry, reload.is_verified);
         }
+    }
+
+    /// Discards the result of the running reload if its group has ids of a partition.
+    pub(super) fn cancel_reload(&mut self, handle: u32) {
+        self.reloading
+            .take_if(|number| self.groups[&*number].spans.keys().any(|(_, other)| *other == handle));
     }
 
     /// Forgets purged or dropped partitions.
@@ -173,5 +247,75 @@ impl Span {
             self.unsettled_count = None;
         }
         *self.unsettled_count.get_or_insert_with(|| end - start - settled.offsets.count(start..end))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::settled_offsets::SettledReport;
+    use super::*;
+
+    const NOW_NS: i64 = 1_000_000_000_000;
+
+    fn entry(offset: u64) -> KeyEntry {
+        let key = u128::from(offset);
+        KeyEntry { key, topic_id: 1, partition: 0, offset, append_ns: 1, content: 0, job_delay_s: Some(0) }
+    }
+
+    /// Returns a table with one group of unverified ids, at the offsets 0 to 99.
+    fn recovered() -> (JobIdTable, SettledOffsets) {
+        let mut table = JobIdTable::new();
+        (0..100).for_each(|offset| table.insert((0, 0), &entry(offset), false));
+        (table, SettledOffsets::default())
+    }
+
+    fn report(table: &mut JobIdTable, settled: &mut SettledOffsets, range: Range<u64>, next: Option<u64>) {
+        let report = SettledReport { ranges: vec![range], next_offset: next, ..SettledReport::default() };
+        settled.0.entry(0).or_default().apply(&report, 0..200);
+        table.remove_settled(settled);
+    }
+
+    /// Runs a reload if one is due, and returns the numbers of all ids and of verified ones.
+    fn reload(table: &mut JobIdTable, settled: &SettledOffsets) -> (usize, usize) {
+        if let Some(mut reload) = table.begin_reload(settled, |_| (1, 0), NOW_NS) {
+            (0..100).for_each(|offset| reload.add(0, &entry(offset)));
+            table.finish_reload(&reload);
+        }
+        assert_eq!(table.verified_count(), table.verified_count_of(1));
+        (table.indexed.count(), table.verified_count())
+    }
+
+    #[test]
+    fn recovered_ids_use_capacity_only_after_a_reload_with_complete_reports() {
+        let (table, settled) = &mut recovered();
+        report(table, settled, 1..70, Some(70));
+        assert_eq!(reload(table, settled), (31, 0));
+        report(table, settled, 70..75, None);
+        assert_eq!(table.verified_count(), 0);
+        assert_eq!(reload(table, settled), (26, 26));
+    }
+
+    #[test]
+    fn a_recovered_group_is_reloaded_even_if_few_jobs_are_settled() {
+        let (table, settled) = &mut recovered();
+        report(table, settled, 1..3, None);
+        assert_eq!(reload(table, settled), (98, 98));
+        table.remove_settled(settled);
+        assert!(table.begin_reload(settled, |_| (1, 0), NOW_NS).is_none());
+    }
+
+    #[test]
+    fn a_recovered_group_without_settled_jobs_needs_no_reload() {
+        let (table, settled) = &mut recovered();
+        report(table, settled, 0..0, None);
+        assert_eq!(table.verified_count(), 100);
+    }
+
+    #[test]
+    fn a_group_that_uses_capacity_is_reloaded_first() {
+        let (table, settled) = &mut recovered();
+        (100..110).for_each(|offset| table.insert((7, 0), &entry(offset), true));
+        report(table, settled, 1..109, None);
+        assert_eq!(table.begin_reload(settled, |_| (1, 0), NOW_NS).unwrap().sources(), [7]);
     }
 }

@@ -60,9 +60,9 @@ impl JobIds {
         }
     }
 
-    /// Returns the ids that count towards the capacity for keys.
-    pub(super) fn kept(&self) -> &IndexedKeys {
-        &self.kept.indexed
+    /// Returns the ids that count towards the capacity for keys once they are verified.
+    pub(super) fn kept(&self) -> &JobIdTable {
+        &self.kept
     }
 
     /// Returns all fingerprints. Search them with a time of 0, because they do not expire.
@@ -87,6 +87,7 @@ impl JobIds {
         &mut self,
         (source, handle): (u64, u32),
         entry: &KeyEntry,
+        is_verified: bool,
         evictable_max: usize,
         now_ns: i64,
     ) -> bool {
@@ -98,10 +99,10 @@ impl JobIds {
             return false;
         }
         if delay_s == EVICTABLE_DELAY_S {
-            self.evictable.insert((source, handle), entry);
+            self.evictable.insert((source, handle), entry, true);
             self.evicted_count += self.evictable.evict(evictable_max) as u64;
         } else {
-            self.kept.insert((source, handle), entry);
+            self.kept.insert((source, handle), entry, is_verified);
         }
         true
     }
@@ -166,9 +167,14 @@ impl Log {
         let Some(handle) = self.storage.topics.find_partition(topic_id, number) else { return };
         let partition = &self.storage.partitions[handle];
         let deduplicates = self.storage.topics.get(partition.topic).dedup_window_s() > 0;
-        let settled = self.storage.dedup.job_ids.settled.0.entry(handle).or_default();
+        let jobs = &mut self.storage.dedup.job_ids;
+        let settled = jobs.settled.0.entry(handle).or_default();
         match report.filter(|_| deduplicates) {
-            Some(report) => settled.apply(report, partition.start_offset()..partition.end),
+            Some(report) => {
+                if settled.apply(report, partition.start_offset()..partition.end) {
+                    jobs.kept.cancel_reload(handle);
+                }
+            }
             None => *settled = Settled::unsubscribed(partition.end, now_ns),
         }
     }

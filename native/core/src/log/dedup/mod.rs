@@ -226,12 +226,12 @@ impl Deduplicator {
     /// Returns the capacity in use, in fingerprints.
     fn used(&self) -> usize {
         let in_memory = self.keys.len() + self.excess_producers.count() * KEYS_PER_PRODUCER;
-        in_memory * FINGERPRINTS_PER_KEY + self.indexed.count() + self.job_ids.kept().count()
+        in_memory * FINGERPRINTS_PER_KEY + self.indexed.count() + self.job_ids.kept().verified_count()
     }
 
     /// Returns the disk space in use, in keys. A job id within its window counts twice.
     fn used_on_disk(&self) -> usize {
-        self.key_count() + self.job_ids.kept().count()
+        self.key_count() + self.job_ids.kept().verified_count()
     }
 
     /// Returns the percentage in use of the memory or the disk space for keys, whichever is higher.
@@ -257,7 +257,7 @@ impl Deduplicator {
         let (in_memory, indexed) =
             (self.keys.count_of(scope.topic_id), self.indexed.count_of(scope.topic_id));
         let producers = self.excess_producers.count_of(scope.topic_id);
-        let job_ids = self.job_ids.kept().count_of(scope.topic_id);
+        let job_ids = self.job_ids.kept().verified_count_of(scope.topic_id);
         // The limit applies to the last of the keys, as if they were published one by one.
         let fits = |key_cost: usize, used: usize, capacity: usize| {
             let added = (count - 1) * key_cost;
@@ -503,8 +503,10 @@ impl Storage {
             dedup.indexed.insert(source, entry, window_ns + extra_ns, until_ns + extra_ns);
         }
         let evictable_max = dedup.capacity.min(dedup.disk_capacity) / EVICTABLE_SHARE;
+        // Recovery and snapshots bring keys that were never in memory, or that are past their window.
+        let is_verified = removed.is_some_and(|known| known.until_ns > now_ns);
         let is_job = topic.dedup_window_s() > 0
-            && dedup.job_ids.insert((source, handle), entry, evictable_max, now_ns);
+            && dedup.job_ids.insert((source, handle), entry, is_verified, evictable_max, now_ns);
         if is_unexpired || is_job {
             dedup.lookups.invalidate((entry.topic_id, entry.key));
             dedup.may_need_checks |= is_job;

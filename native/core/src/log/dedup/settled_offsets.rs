@@ -1,8 +1,8 @@
 //! What the driver has reported about the messages that all subscriptions have settled.
 //!
 //! A report has a partition's *settled offset*, below which every message is settled, and some of the
-//! settled ranges above it. It replaces what was known about those offsets, because a seek or a new
-//! subscription makes messages unsettled again. An offset that no report covers counts as unsettled.
+//! settled ranges above it. If it omits an offset that was settled, as after a seek or with a new
+//! subscription, it replaces all earlier ranges. An offset that no report covers counts as unsettled.
 
 use crate::log::clock::seconds;
 use crate::offset_set::OffsetSet;
@@ -21,6 +21,8 @@ pub struct SettledReport {
     pub ranges: Vec<Range<u64>>,
     /// The offset at which the search for `ranges` stopped, unless it reached the end.
     pub next_offset: Option<u64>,
+    /// Whether settled offsets may be missing, because the leader is still loading or reading them.
+    pub is_partial: bool,
 }
 
 /// The settled messages of one partition.
@@ -32,6 +34,8 @@ pub(super) struct Settled {
     pub offsets: OffsetSet,
     /// The offset from which the next report lists ranges.
     pub next_offset: u64,
+    /// Below this offset, reports that were not partial have covered every message.
+    pub covered_end: u64,
     /// The offsets whose ranges have been reported since the last sweep.
     pub reported: Range<u64>,
     /// Until this time, the partition is known to have no subscription.
@@ -40,7 +44,7 @@ pub(super) struct Settled {
 
 impl Settled {
     pub(super) fn below(offset: u64) -> Self {
-        Self { offset, offsets: std::iter::once(0..offset).collect(), ..Self::default() }
+        Self { offset, offsets: std::iter::once(0..offset).collect(), covered_end: offset, ..Self::default() }
     }
 
     /// Returns the state of a partition that ends at `end` and has no subscription.
@@ -48,20 +52,28 @@ impl Settled {
         Self { unsubscribed_until_ns: now_ns + seconds(UNSUBSCRIBED_S), ..Self::below(end) }
     }
 
-    /// Applies a report on a partition whose local log has the offsets `stored`.
-    pub(super) fn apply(&mut self, report: &SettledReport, stored: Range<u64>) {
+    /// Applies a report on a partition whose local log has the offsets `stored`. Returns whether it makes a
+    /// settled offset unsettled. All earlier ranges are then discarded, because a seek may have changed them too.
+    pub(super) fn apply(&mut self, report: &SettledReport, stored: Range<u64>) -> bool {
         let offset = report.offset.max(stored.start);
         let covered = self.next_offset..report.next_offset.unwrap_or(u64::MAX);
-        if offset < self.offset {
-            self.offsets = OffsetSet::new();
+        let ranges = report.ranges.iter().map(|range| range.start..range.end.min(stored.end));
+        let listed: OffsetSet = ranges.chain(std::iter::once(0..offset)).collect();
+        let is_reverted = offset < self.offset
+            || self.offsets.within(covered.clone()).any(|known| !listed.missing_from(known).is_empty());
+        if is_reverted {
+            (self.offsets, self.covered_end) = (OffsetSet::new(), 0);
         }
-        self.offsets.remove(covered.clone());
-        self.offsets.insert(0..offset);
-        self.offsets.extend(report.ranges.iter().map(|range| range.start..range.end.min(stored.end)));
-        self.reported = if self.reported.is_empty() { covered } else { 0..u64::MAX };
+        self.offsets.extend(listed.within(0..u64::MAX));
+        self.covered_end = self.covered_end.max(offset);
+        if !report.is_partial && covered.start <= self.covered_end {
+            self.covered_end = self.covered_end.max(covered.end.min(stored.end));
+        }
+        self.reported = if self.reported.is_empty() && !is_reverted { covered } else { 0..u64::MAX };
         self.offset = offset;
         self.next_offset = report.next_offset.unwrap_or_default();
         self.unsubscribed_until_ns = 0;
+        is_reverted
     }
 }
 
@@ -95,16 +107,27 @@ mod tests {
         next: Option<u64>,
     ) -> Vec<(u64, u64)> {
         let ranges = ranges.iter().map(|&(start, end)| start..end).collect();
-        settled.apply(&SettledReport { offset, ranges, next_offset: next }, 0..100);
+        settled.apply(&SettledReport { offset, ranges, next_offset: next, is_partial: false }, 0..100);
         settled.offsets.within(0..u64::MAX).map(|range| (range.start, range.end)).collect()
     }
 
     #[test]
-    fn a_report_replaces_only_the_offsets_that_it_covers() {
+    fn reports_add_ranges_until_one_makes_an_offset_unsettled() {
         let settled = &mut Settled::default();
         assert_eq!(apply(settled, 5, &[(10, 20)], Some(30)), [(0, 5), (10, 20)]);
         assert_eq!(apply(settled, 6, &[(40, 200)], None), [(0, 6), (10, 20), (40, 100)]);
-        assert_eq!(apply(settled, 6, &[(10, 15)], Some(50)), [(0, 6), (10, 15), (50, 100)]);
+        assert_eq!(apply(settled, 6, &[(10, 15)], Some(50)), [(0, 6), (10, 15)]);
         assert_eq!(apply(settled, 2, &[], None), [(0, 2)]);
+    }
+
+    #[test]
+    fn only_complete_reports_without_a_gap_cover_offsets() {
+        let mut settled = Settled::below(5);
+        let reports = [(Some(30), true), (None, false), (Some(30), false), (None, false)];
+        let covered_ends = reports.map(|(next_offset, is_partial)| {
+            settled.apply(&SettledReport { offset: 5, ranges: Vec::new(), next_offset, is_partial }, 0..100);
+            settled.covered_end
+        });
+        assert_eq!(covered_ends, [5, 5, 30, 100]);
     }
 }
