@@ -547,8 +547,8 @@ def find_in_directory(directory: bytes, topic_id: int, partition: int) -> tuple[
 def windows_of_slots(directory: bytes, slots: Sequence[int]) -> int:
     """Return a bit for each window with entries or topic records of ``slots``."""
 
-def record_kinds() -> list[tuple[str, bytes, int, str]]:
-    """Return the name, code, key length and scope of each kind in ``$sys.subscriptions``."""
+def record_kinds() -> list[tuple[str, bytes, int, str, str]]:
+    """Return the name, code, key length, scope and deletion rule of each record kind."""
 
 def state_entries(value: _Buffer) -> list[tuple[bytes, bytes | None]]:
     """Decode a value of the state section into sorted (key, state) pairs. Raises LogDamaged.

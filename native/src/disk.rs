@@ -265,9 +265,13 @@ fn state_entries(py: Python<'_>, value: View) -> PyResult<Vec<PyState<'_>>> {
 }
 
 #[pyfunction]
-fn record_kinds() -> Vec<(&'static str, Vec<u8>, usize, String)> {
-    let kinds = sprawl_core::log::RECORD_KINDS.iter();
-    kinds.map(|kind| (kind.name, vec![kind.code], kind.key_len, format!("{:?}", kind.scope))).collect()
+fn record_kinds() -> Vec<(&'static str, Vec<u8>, usize, String, String)> {
+    let mut rows = Vec::new();
+    for kind in sprawl_core::log::RECORD_KINDS {
+        let (scope, deletion) = (format!("{:?}", kind.scope), format!("{:?}", kind.deletion));
+        rows.push((kind.name, vec![kind.code], kind.key_len, scope, deletion));
+    }
+    rows
 }
 
 #[pyfunction]

@@ -20,6 +20,7 @@ class RecordKind(NamedTuple):
     code: bytes
     key_bytes: int
     scope: str
+    deletion: str
 
 
 KINDS: Final[Mapping[str, RecordKind]] = {row[0]: RecordKind(*row) for row in record_kinds()}

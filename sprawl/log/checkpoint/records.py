@@ -28,7 +28,6 @@ from sprawl.log.checkpoint.kinds import (
     BULK_KINDS,
     CONFIG_KIND,
     DISK_ONLY_KINDS,
-    KINDS,
     LEASES_KIND,
     PROGRESS_KIND,
     PROGRESS_PAGE_KIND,
@@ -65,21 +64,6 @@ _SLOT_PREFIX_BYTES: Final = 3
 # Key layouts of a subscription's config (id) and progress (id, topic id, partition).
 _CONFIG_KEY: Final = struct.Struct(">cQ")
 _PROGRESS_KEY: Final = struct.Struct(">cQQH")
-# The kinds that are deleted with their topic. Their keys start like a progress key.
-_PARTITION_KINDS: Final = frozenset(
-    KINDS[name]
-    for name in (
-        "PROGRESS",
-        "LEASES",
-        "PROGRESS_PAGE",
-        "SHARD_PROGRESS",
-        "RELEASED_KEY",
-        "START_OFFSET",
-        "DELAY_HOLD",
-        "SETTLED_RANGES",
-        "LOST_BATCH",
-    )
-)
 
 
 def restore_topics(engine: Engine, store: StateStore) -> None:
@@ -206,7 +190,7 @@ def stale_progress(
     stale = {}
     configs = {key[-_CONFIG_KEY.size :] for key in records}
     for key in records:
-        if kind_of(key) not in _PARTITION_KINDS:
+        if (kind := kind_of(key)) is None or kind.deletion != "WithTopic":
             continue
         at = _SLOT_PREFIX_BYTES if key.startswith(_SLOT_KEY_MARKER) else 0
         code, subscription_id, topic_id, _ = _PROGRESS_KEY.unpack_from(key, at)
