@@ -58,7 +58,7 @@ class LocalBroker(BrokerServices):
         self.acks.complete_late_acks = late_acks.complete
         self.redrives.start()
         self.schedule_publisher.start()
-        self.replies.attach(self.delivery.replies)
+        self.replies.attach(self.slot_state.replies)
         self.transactions.start(self._blocking_transactions)
         retention = AcknowledgedRetention(self.engine, self.claims)
         group_expiry = GroupExpiry(

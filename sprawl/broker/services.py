@@ -57,10 +57,9 @@ from sprawl.broker.users.cache import UserCache
 from sprawl.broker.users.coordinator import UserCoordinator
 from sprawl.broker.users.directory import UserDirectory
 from sprawl.cluster.reads.partitions import Partitions
-from sprawl.delivery.groups.offsets import Groups
 from sprawl.delivery.push.endpoint import Spawn
 from sprawl.delivery.push.manager import PushManager
-from sprawl.delivery.subscriptions.manager import Subscriptions
+from sprawl.delivery.slot_state import SlotState
 from sprawl.metrics.limit_usage import LimitMonitor
 from sprawl.predictor.predictor import Predictor
 from sprawl.security.authenticator import RuleAuthenticator
@@ -70,9 +69,7 @@ class DeliveryComponents(Protocol):
     """The parts of ``sprawl.delivery`` that ``sprawl.node`` has built."""
 
     @property
-    def subscriptions(self) -> Subscriptions: ...
-    @property
-    def groups(self) -> Groups: ...
+    def state(self) -> SlotState: ...
     @property
     def push(self) -> PushManager: ...
 
@@ -100,8 +97,9 @@ class BrokerServices(ABC):
     ) -> None:
         self.engine: Final = engine
         self.view: Final = view
-        self.delivery: Final = delivery.subscriptions
-        self.groups: Final = delivery.groups
+        self.slot_state: Final = delivery.state
+        self.delivery: Final = delivery.state.subscriptions
+        self.groups: Final = delivery.state.groups
         self.push: Final = delivery.push
         self.disk_tier = tiers.disk
         self.cloud: Final = tiers.cloud
@@ -127,10 +125,10 @@ class BrokerServices(ABC):
         self._reply_forwarder: Final = ReplyForwarder(self.replies, engine, router)
         slots = ServedSlots(engine, view, self.delivery.table.slots, self.disk_waits, peers)
         self.follower_commits: Final = slots.follower_commits
-        self.mirror_history: Final = MirrorHistory(self.delivery.mirrors, slots)
-        self.user_coordinator: Final = UserCoordinator(self.delivery.users, slots, peers, spawn)
+        self.mirror_history: Final = MirrorHistory(self.slot_state.mirrors, slots)
+        self.user_coordinator: Final = UserCoordinator(self.slot_state.users, slots, peers, spawn)
         self.schedules: Final = ScheduleAdmin(
-            engine, view, router, self.delivery, authenticator, self.wait_durable
+            engine, view, router, self.slot_state, authenticator, self.wait_durable
         )
         self.users: Final = (
             None
@@ -179,16 +177,16 @@ class BrokerServices(ABC):
             None
             if self.users is None
             else ScheduleAuthors(
-                self.delivery.schedules, self.users.authenticator, self.users.refresh, view, peers
+                self.slot_state.schedules, self.users.authenticator, self.users.refresh, view, peers
             )
         )
         self.schedule_publisher: Final = SchedulePublisher(
-            self.delivery.schedules, view, router, authors, self.wait_durable, spawn
+            self.slot_state.schedules, view, router, authors, self.wait_durable, spawn
         )
         self.activity: Final = ActivityRecorder(engine, view, self.delivery.metrics)
         self.transactions: Final = Transactions(
             slots,
-            self.delivery.transactions,
+            self.slot_state.transactions,
             self.groups,
             router,
             authenticator,

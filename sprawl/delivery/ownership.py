@@ -1,4 +1,4 @@
-"""Load and unload subscriptions and consumer groups as slot leadership changes.
+"""Load and unload the tables of ``SlotState`` as slot leadership changes.
 
 Invariants:
 
@@ -15,15 +15,14 @@ from typing import Final
 from sprawl import jobs
 from sprawl._native import Engine, Replicas
 from sprawl.clock import SECOND_NS
-from sprawl.delivery.groups.offsets import Groups
 from sprawl.delivery.record_feed import Migration, RecordFeed, TimeSlice
 from sprawl.delivery.shards.retention_gate import RetentionGate
 from sprawl.delivery.shards.retention_holds import RetentionHolds
 from sprawl.delivery.shards.service import Leaders, LocalShards
+from sprawl.delivery.slot_state import SlotState
 from sprawl.delivery.state.reader import ReadSealed, RecordReader
-from sprawl.delivery.state.records import Records, SlotRecords
+from sprawl.delivery.state.records import SlotRecords
 from sprawl.delivery.subscriptions.delegate import Delegates
-from sprawl.delivery.subscriptions.manager import Subscriptions
 from sprawl.delivery.subscriptions.watcher import Watcher
 from sprawl.errors import InvalidRequest, SprawlError
 from sprawl.limits import UNKNOWN_TOPIC_GRACE_S
@@ -35,38 +34,30 @@ _WRITE_RETRY_S: Final = 1.0
 
 
 class Ownership:
-    """Keeps the loaded subscriptions in step with the slots that this node leads.
+    """Keeps the loaded state in step with the slots that this node leads.
 
-    Start ``run`` once the log is replicated. ``changed`` receives the name of each subscription
-    that is loaded or unloaded.
+    Start ``run`` once the log is replicated.
     """
 
     def __init__(
-        self,
-        engine: Engine,
-        records: Records,
-        delivery: Subscriptions,
-        groups: Groups,
-        *,
-        read_sealed: ReadSealed,
-        migration: Migration,
-        changed: Callable[[str], None],
+        self, engine: Engine, state: SlotState, *, read_sealed: ReadSealed, migration: Migration
     ) -> None:
         self._engine: Final = engine
         self._replicas: Final = Replicas(engine)
-        self._records: Final = records
-        self._delivery: Final = delivery
-        self._groups: Final = groups
+        self._state: Final = state
+        self._records: Final = state.subscriptions.records
+        self._delivery: Final = state.subscriptions
         self._migration: Final = migration
-        self._on_subscription_changed: Final = changed
         self._load_requested: Final = asyncio.Event()
         self._reader: Final = RecordReader(self._replicas, read_sealed)
         self._holds: Final = RetentionHolds(engine)
-        self._retention_gate: Final = RetentionGate(self._replicas, self._holds, delivery.now_ns)
+        self._retention_gate: Final = RetentionGate(
+            self._replicas, self._holds, self._delivery.now_ns
+        )
         self._record_feed: Final = RecordFeed(
             self._replicas,
             self._reader,
-            delivery,
+            self._delivery,
             self._holds,
             migration,
             on_markers=self._markers_committed,
@@ -125,14 +116,7 @@ class Ownership:
         servable = self._servable_slots()
         self._loading_slots &= servable
         if lost := self._delivery.table.slots - servable:
-            self._groups.give_up(lost)
-            self._delivery.schedules.give_up(lost)
-            self._delivery.replies.give_up(lost)
-            self._delivery.users.give_up(lost)
-            self._delivery.mirrors.give_up(lost)
-            self._delivery.transactions.give_up(lost)
-            for name in self._delivery.loader.give_up(lost):
-                self._on_subscription_changed(name)
+            self._state.unload(lost)
             if self._shards is not None:
                 self._shards.lifecycle.slots_removed()
             self._update_routing()
@@ -261,7 +245,7 @@ class Ownership:
         if COORDINATOR_SLOT in self._loading_slots:
             self._delivery.keyring.use_keys(self._record_feed.ack_keys)
         used = slots & (self._record_feed.used_slots | unmigrated)
-        self._delivery.loader.take_over(self._loading_slots - used, {})
+        self._delivery.table.add_slots(self._loading_slots - used)
         self._announce_served_slots()
         if used:
             await self._reader.read_slots(sorted(used), self._load_slot_records)
@@ -272,21 +256,10 @@ class Ownership:
             )
 
     async def _load_slot_records(self, found: dict[int, SlotRecords]) -> None:
-        """Load the subscriptions and groups of the slots in ``found`` that are still led."""
-        loader = self._delivery.loader
+        """Load the slots in ``found`` that are still led."""
         for slot, stored in found.items():
             if slot in self._loading_slots:
-                records = self._migration.migrate(slot, stored)
-                self._groups.take_over(records)
-                self._delivery.schedules.take_over(records)
-                self._delivery.replies.take_over(records)
-                self._delivery.users.take_over(records)
-                self._delivery.mirrors.take_over(records)
-                self._delivery.transactions.take_over(records)
-                self._delivery.transactions.load_invalid(slot, records)
-                loader.load_inactive(slot, records)
-                for name in loader.take_over([slot], records):
-                    self._on_subscription_changed(name)
+                self._state.load(slot, self._migration.migrate(slot, stored))
                 await self._time_slice.yield_if_due()
         self._announce_served_slots()
 

@@ -37,31 +37,30 @@ class HeldReply(NamedTuple):
 class ReplyRecords:
     """The stored replies of the slots that this node serves."""
 
-    def __init__(self, records: Records, found: Mapping[bytes, bytes]) -> None:
+    kinds: Final = ("REPLY",)
+
+    def __init__(self, records: Records) -> None:
         self._records: Final = records
         # The keys of each reply's parts, by slot and then by the digest of its topic and id.
         self._keys: Final[dict[int, dict[bytes, list[bytes]]]] = {}
         self._on_load: Callable[[HeldReply], None] | None = None
-        self._unloaded: dict[bytes, bytes] = {}
-        self.take_over(found)
+        self._unloaded: Final[dict[int, Mapping[bytes, bytes]]] = {}
 
     def follow(self, on_load: Callable[[HeldReply], None]) -> None:
         """Pass the stored replies to ``on_load``, now and whenever a slot is acquired."""
         self._on_load = on_load
-        found, self._unloaded = self._unloaded, {}
-        self.take_over(found)
+        while self._unloaded:
+            self.load(*self._unloaded.popitem())
 
-    def take_over(self, found: Mapping[bytes, bytes]) -> None:
-        """Load the replies among the records of newly acquired slots."""
-        keys = sorted(key for key in found if key[:1] == _KIND)
+    def load(self, slot: int, found: Mapping[bytes, bytes]) -> None:
+        """Load a slot's replies, or keep their records until ``follow`` is called."""
         if self._on_load is None:
-            self._unloaded.update((key, found[key]) for key in keys)
+            self._unloaded[slot] = found
             return
-        by_reply: dict[tuple[int, bytes], list[bytes]] = {}
-        for key in keys:
-            _, slot, digest, _ = _KEY_FORMAT.unpack(key)
-            by_reply.setdefault((slot, digest), []).append(key)
-        for (slot, digest), part_keys in by_reply.items():
+        by_reply: dict[bytes, list[bytes]] = {}
+        for key in sorted(found):
+            by_reply.setdefault(_KEY_FORMAT.unpack(key)[2], []).append(key)
+        for digest, part_keys in by_reply.items():
             self._keys.setdefault(slot, {})[digest] = part_keys
             held = _decode([found[key] for key in part_keys])
             if held is not None and _locate(held.topic, held.reply_id) == (slot, digest):
@@ -69,7 +68,7 @@ class ReplyRecords:
             else:  # A crash has interrupted its write, which was therefore not acknowledged.
                 self._delete(slot, digest)
 
-    def give_up(self, slots: Collection[int]) -> None:
+    def unload(self, slots: Collection[int]) -> None:
         """Leave the replies of these slots to their new leaders."""
         for slot in slots:
             self._keys.pop(slot, None)

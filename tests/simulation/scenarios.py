@@ -23,6 +23,7 @@ from tests.simulation.nodes import SimulatedNodes
 from tests.simulation.preview_scenarios import PREVIEW_SCENARIOS
 from tests.simulation.replication_scenarios import REPLICATION_SCENARIOS
 from tests.simulation.restore_scenarios import RESTORE_SCENARIOS
+from tests.simulation.slot_state_scenarios import slot_tables_survive_every_event
 from tests.simulation.space_scenarios import SPACE_SCENARIOS
 from tests.simulation.transaction_scenarios import TRANSACTION_SCENARIOS
 from tests.support.api.calls import ask, payloads
@@ -162,6 +163,7 @@ SCENARIOS: Final = {
         snapshots_from_several_leaders,
         *MEMBERSHIP_SCENARIOS,
         *RESTORE_SCENARIOS,
+        slot_tables_survive_every_event,
     )
 }
 SCENARIOS.update(DIRECT_PULL_SCENARIOS)

@@ -36,9 +36,9 @@ from sprawl.client.codec import headers_of
 from sprawl.delivery.schedules.config import ScheduleConfig
 from sprawl.delivery.schedules.recurrence import check_cron
 from sprawl.delivery.schedules.table import Schedule, ScheduleDefinition
+from sprawl.delivery.slot_state import SlotState
 from sprawl.delivery.state.redrive_topics import reject_redrive_topic
 from sprawl.delivery.subscriptions.consumer import not_leader_error
-from sprawl.delivery.subscriptions.manager import Subscriptions
 from sprawl.errors import (
     Conflict,
     InvalidRequest,
@@ -70,7 +70,7 @@ class ScheduleAdmin:
         engine: Engine,
         view: NodeView,
         router: OperationRouter,
-        delivery: Subscriptions,
+        state: SlotState,
         authenticator: RuleAuthenticator | None,
         wait_durable: Callable[[], Awaitable[None]],
     ) -> None:
@@ -78,8 +78,8 @@ class ScheduleAdmin:
         self._engine: Final = engine
         self._node_view: Final = view
         self._router: Final = router
-        self._delivery: Final = delivery
-        self._table: Final = delivery.schedules
+        self._delivery: Final = state.subscriptions
+        self._table: Final = state.schedules
         self._wait_durable: Final = wait_durable
 
     async def put(

@@ -1,6 +1,6 @@
 """Store the settings of consumer groups that use Kafka's consumer protocol (KIP-848)."""
 
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Final
 
 import xxhash
@@ -76,25 +76,16 @@ class GroupConfigs:
             self._write(name, [(key, json.encode((name, config)))])
             self._configs[name] = config
 
-    def load(self, found: Mapping[bytes, bytes]) -> Collection[str]:
-        """Load the configs among the records of newly acquired slots, and return their groups."""
-        keys = filter(is_group_config, found)
-        decoded = (
-            decode_or_log("group config", key, found[key], read_group_config) for key in keys
-        )
-        loaded = dict(filter(None, decoded))
-        for name, config in loaded.items():
-            self._configs[name] = config
-        return loaded.keys()
+    def load(self, found: Mapping[bytes, bytes]) -> None:
+        """Load the configs among a slot's records."""
+        for key in (key for key in found if key[:1] == _RECORD_KEY_PREFIX):
+            if decoded := decode_or_log("group config", key, found[key], read_group_config):
+                name, config = decoded
+                self._configs[name] = config
 
     def unload(self, name: str) -> None:
         """Drop a group's config from memory."""
         self._configs.discard(name)
-
-
-def is_group_config(key: bytes) -> bool:
-    """Return True if ``key`` belongs to a config record."""
-    return key[:1] == _RECORD_KEY_PREFIX
 
 
 def read_group_config(value: bytes) -> tuple[str, GroupConfig]:

@@ -176,15 +176,22 @@ class TopicLookup(Protocol):
 class Groups:
     """The consumer groups and committed offsets in the slots that this node serves."""
 
-    def __init__(
-        self,
-        found: Mapping[bytes, bytes],
-        records: Records,
-        topics: TopicLookup,
-        *,
-        now_ns: Callable[[], int],
-    ) -> None:
-        """Load groups and offsets from the records ``found`` at startup."""
+    kinds: Final = (
+        "GROUP",
+        "GROUP_PARTITION_COUNTS",
+        "GROUP_MEMBERS",
+        "GROUP_CONFIG",
+        "OFFSET",
+        "NEGATIVE_OFFSET",
+        "OFFSET_TOPIC_ID",
+        "OFFSET_METADATA",
+        "OFFSET_LEADER_EPOCH",
+        "OFFSET_JUMP",
+        "PENDING_OFFSET",
+        "OFFSET_HISTORY",
+    )
+
+    def __init__(self, records: Records, topics: TopicLookup, *, now_ns: Callable[[], int]) -> None:
         self.history_count = 0
         """The number of offset history records that this node has written."""
         self.changes_count = 0
@@ -222,18 +229,17 @@ class Groups:
         # Slots that have contained a group or an offset.
         self._slots_with_groups: set[int] = set()
         self._loaded_at_ns_by_slot: Final[dict[int, int]] = {}
-        self.take_over(found)
 
-    def take_over(self, found: Mapping[bytes, bytes]) -> None:
-        """Load the groups and offsets from the records of newly acquired slots."""
+    def load(self, slot: int, found: Mapping[bytes, bytes]) -> None:
+        """Load a slot's groups and offsets."""
         now_ns = self._now_ns()
         self.changes_count += 1
+        self._slots_with_groups.add(slot)
         for key, value in found.items():
             if is_group(key):
                 if (group := decode_or_log("group", key, value, read_group)) is None:
                     continue
                 self._groups[group.name] = group
-                self._slots_with_groups.add(slot_of_group(group.name))
                 counts = _read_optional(found, _COUNTS_KEY_PREFIX + key[1:], _decode_counts, b"[]")
                 if len(counts) == len(group.topics):
                     self._partition_counts[group.name] = counts
@@ -241,19 +247,14 @@ class Groups:
                 # Both exist if an older version committed last.
                 if (offset := _read_offset(found, key[1:])) is None:
                     continue
-                place, committed = offset
-                self._cache_offset(place, committed)
-                slot = slot_of_group(place[0])
-                self._slots_with_groups.add(slot)
+                self._cache_offset(*offset)
                 self._loaded_at_ns_by_slot[slot] = now_ns
-            elif is_membership(key):
-                self._slots_with_groups.add(slot_of_membership(key))
         self._jumps.update(read_jumps(found, self._committed_partitions))
-        self._slots_with_groups.update(map(slot_of_group, self.pending.load(found)))
-        self._slots_with_groups.update(map(slot_of_group, self.configs.load(found)))
+        self.pending.load(found)
+        self.configs.load(found)
         self._changed_names.update(dict.fromkeys(self.memberships.load(found)))
 
-    def give_up(self, slots: Collection[int]) -> None:
+    def unload(self, slots: Collection[int]) -> None:
         """Unload the groups and offsets of slots that moved to another node."""
         if self._slots_with_groups.isdisjoint(slots):
             return

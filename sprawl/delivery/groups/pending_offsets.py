@@ -49,16 +49,11 @@ class PendingOffsets:
         """The names of the groups that have pending offsets."""
         return self._offsets
 
-    def load(self, found: Mapping[bytes, bytes]) -> set[str]:
-        """Load the pending offsets among the records of new slots, and return their groups."""
-        keys = filter(is_pending_offset, found)
-        decoded = (
-            decode_or_log("pending offset", key, found[key], _decoder.decode) for key in keys
-        )
-        loaded = [one for one in decoded if one is not None]
-        for one in loaded:
-            self._cache(one)
-        return {one.group for one in loaded}
+    def load(self, found: Mapping[bytes, bytes]) -> None:
+        """Load the pending offsets among a slot's records."""
+        for key in filter(is_pending_offset, found):
+            if one := decode_or_log("pending offset", key, found[key], _decoder.decode):
+                self._cache(one)
 
     def unload(self, group: str) -> None:
         """Drop a group's pending offsets from memory."""

@@ -81,15 +81,16 @@ class Schedule:
 class ScheduleTable:
     """The loaded schedules. ``on_change`` gets the name of each that is added, replaced or removed."""
 
-    def __init__(self, records: Records, found: Mapping[bytes, bytes]) -> None:
+    kinds: Final = ("SCHEDULE", "SCHEDULE_PROGRESS")
+
+    def __init__(self, records: Records) -> None:
         self._records: Final = records
         self.by_name: Final[dict[str, Schedule]] = {}
         self.shares: Final = FairShare(SCHEDULES_MAX, "schedules")
         self.on_change: Callable[[str], None] = lambda _: None
-        self.take_over(found)
 
-    def take_over(self, found: Mapping[bytes, bytes]) -> None:
-        """Load the schedules among the records of newly acquired slots."""
+    def load(self, _slot: int, found: Mapping[bytes, bytes]) -> None:
+        """Load a slot's schedules."""
         for key, value in found.items():
             if key[:1] != _DEFINITION_KEY_PREFIX:
                 continue
@@ -104,7 +105,7 @@ class ScheduleTable:
             else:
                 self._add(definition, progress)
 
-    def give_up(self, slots: Collection[int]) -> None:
+    def unload(self, slots: Collection[int]) -> None:
         """Unload the schedules of slots that moved to another node."""
         for name in [name for name, one in self.by_name.items() if one.slot in slots]:
             self._remove(name)

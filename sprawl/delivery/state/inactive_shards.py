@@ -10,6 +10,7 @@ from typing import Final, NamedTuple
 from sprawl._native import bundle_progress, progress_page_numbers
 from sprawl.delivery.state.records import (
     Partition,
+    config_key,
     page_key,
     progress_keys,
     progress_of,
@@ -109,8 +110,10 @@ class InactiveShards:
             if place not in of or of[place].revision <= saved.revision:
                 of[place] = saved
 
-    def put_pages(self, slot: int, records: Mapping[bytes, bytes]) -> None:
-        """Store the progress pages among a slot's records."""
+    def load(self, slot: int, records: Mapping[bytes, bytes]) -> None:
+        """Keep a slot's progress pages, and its progress of subscriptions that other slots own."""
+        found = progress_in_slot(slot, records)
+        self.put(one for one in found if config_key(one.number) not in records)
         for (number, partition), pages in progress_pages(records).items():
             saved = SavedPages(number, slot, partition, pages)
             self._pages_by_subscription.setdefault(number, {})[partition] = saved
@@ -131,7 +134,7 @@ class InactiveShards:
             *_take(self._pages_by_subscription, number, predicate),
         ]
 
-    def give_up(self, slots: Container[int]) -> None:
+    def unload(self, slots: Container[int]) -> None:
         """Drop the records of slots that moved to another node."""
         for number in self:
             self.take(number, lambda saved: saved.slot in slots)

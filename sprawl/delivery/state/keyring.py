@@ -21,20 +21,14 @@ def read_ack_keys(value: bytes | None) -> AckKeys | None:
 class Keyring:
     """Keeps the keys that sign ack ids in step with the log.
 
-    ``stored`` is the key record found at startup. ``slots`` is the live set of served slots.
+    ``slots`` is the live set of served slots.
     """
 
-    def __init__(
-        self,
-        stored: bytes | None,
-        records: Records,
-        slots: Collection[int],
-        now_ns: Callable[[], int],
-    ) -> None:
+    def __init__(self, records: Records, slots: Collection[int], now_ns: Callable[[], int]) -> None:
         self._records: Final = records
         self._served_slots: Final = slots
         self._now_ns: Final = now_ns
-        self._keys = read_ack_keys(stored) or AckKeys.first()
+        self._keys = AckKeys.first()
         self.seal: Final = AckSeal(self._keys.with_signing_key_last())
 
     def use_keys(self, keys: AckKeys | None) -> None:

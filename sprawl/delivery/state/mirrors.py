@@ -45,7 +45,9 @@ Entry = Promotion | CopiedAcl
 class MirrorRecords:
     """The stored entries. A change takes effect at once, and the caller waits until it is durable."""
 
-    def __init__(self, records: Records, found: Mapping[bytes, bytes]) -> None:
+    kinds: Final = ("MIRROR",)
+
+    def __init__(self, records: Records) -> None:
         self._records: Final = records
         self._authors: Final[dict[Entry, Owner]] = {}
         self._shares: Final = FairShare(MIRROR_RECORDS_MAX, "records of mirrors")
@@ -53,17 +55,14 @@ class MirrorRecords:
         """By topic name."""
         self.acls: NameMap[CopiedAcl] = NameMap()
         """By ``sort_key``."""
-        self.take_over(found)
 
-    def take_over(self, found: Mapping[bytes, bytes]) -> None:
-        """Load the entries among the records of a newly led slot."""
+    def load(self, _slot: int, found: Mapping[bytes, bytes]) -> None:
+        """Load the entries, which are all in the coordinator's slot."""
         for key, value in found.items():
-            if key[:1] == _RECORD_KEY_PREFIX and (
-                decoded := decode_or_log("mirror", key, value, _decode)
-            ):
+            if decoded := decode_or_log("mirror", key, value, _decode):
                 self._cache(*decoded)
 
-    def give_up(self, slots: Collection[int]) -> None:
+    def unload(self, slots: Collection[int]) -> None:
         """Unload the entries if the coordinator's slot is among ``slots``."""
         if COORDINATOR_SLOT in slots:
             self._authors.clear()

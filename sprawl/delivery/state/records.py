@@ -323,8 +323,8 @@ def is_config(key: bytes) -> bool:
 
 
 def config_subscription_id(key: bytes) -> int:
-    """Return the subscription id in a configuration key."""
-    number: int = _CONFIG_KEY_FORMAT.unpack(key)[1]
+    """Return the subscription id in the key of a configuration or a progress page."""
+    number: int = _CONFIG_KEY_FORMAT.unpack_from(key)[1]
     return number
 
 

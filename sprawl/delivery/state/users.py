@@ -74,20 +74,20 @@ class UserTable:
     ``changed`` is set and replaced whenever ``version`` changes.
     """
 
-    def __init__(self, records: Records, found: Mapping[bytes, bytes]) -> None:
+    kinds: Final = ("USER",)
+
+    def __init__(self, records: Records) -> None:
         self._records: Final = records
         self.committed = HashRanges()
         self.version = _new_incarnation()
         self.changed = asyncio.Event()
-        self.take_over(found)
 
-    def take_over(self, found: Mapping[bytes, bytes]) -> None:
-        """Load the user records among those of a newly led slot."""
+    def load(self, _slot: int, found: Mapping[bytes, bytes]) -> None:
+        """Load the user records, which are all in the coordinator's slot."""
         for key, value in found.items():
-            if is_user_key(key):
-                self.committed.put(key, value)
+            self.committed.put(key, value)
 
-    def give_up(self, slots: Collection[int]) -> None:
+    def unload(self, slots: Collection[int]) -> None:
         """Unload the records if the coordinator's slot is among ``slots``."""
         if COORDINATOR_SLOT in slots:
             self.committed = HashRanges()

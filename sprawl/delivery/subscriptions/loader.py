@@ -2,7 +2,7 @@
 
 import logging
 import time
-from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 from typing import Final
 
@@ -16,12 +16,12 @@ from sprawl._native import (
 from sprawl.clock import SECOND_NS
 from sprawl.delivery.registry import SubscriptionInfo
 from sprawl.delivery.rpc.messages import DELEGATION_S
-from sprawl.delivery.state.inactive_shards import InactiveShards, SavedProgress, progress_in_slot
+from sprawl.delivery.state.inactive_shards import InactiveShards, SavedProgress
 from sprawl.delivery.state.records import (
     Partition,
     Records,
     StoredSubscription,
-    config_key,
+    is_config,
     read_records,
 )
 from sprawl.delivery.subscriptions.factory import SubscriptionFactory
@@ -44,6 +44,8 @@ _RECONNECT_GRACE_S: Final = 15
 class SubscriptionLoader:
     """Loads and unloads subscriptions as this node gains and loses slots."""
 
+    kinds: Final = ("CONFIG", "PROGRESS", "SHARD_PROGRESS", "LEASES", "PROGRESS_PAGE")
+
     def __init__(
         self,
         table: SubscriptionTable,
@@ -65,20 +67,27 @@ class SubscriptionLoader:
         self._now_ns: Final = now_ns
         self._restart_grace_end_ns: Final = now_ns() + _RESTART_GRACE_NS if is_restart else 0
         self.inactive: Final = InactiveShards()
+        self.on_moved: Callable[[str], None] = lambda _: None
+        """Receives the name of each subscription that is loaded or unloaded."""
 
     @property
     def can_shard(self) -> bool:
         """Whether subscription progress should be tracked by each partition's leader."""
         return self._table.new_shard_client is not None
 
-    def take_over(self, slots: Iterable[int], found: Mapping[bytes, bytes]) -> list[str]:
-        """Start serving ``slots`` from the records ``found``, and return the subscription names.
+    def load(self, slot: int, found: Mapping[bytes, bytes]) -> None:
+        """Load the subscriptions that a slot owns, and its progress of those that other slots own.
 
         The leases of consumers that ack explicitly stay valid. A pattern that matches many
         topics takes milliseconds to load.
         """
-        stored = sorted(read_records(found).items(), key=lambda item: item[1].name)
-        for number, of in stored:
+        stored = read_records(found)
+        if self._records.is_replicated:
+            self.inactive.load(slot, found)
+        elif len(stored) < sum(map(is_config, found)):
+            # In a cluster, the record feed finds the invalid ones on every node.
+            self._table.invalid.load(slot, found)
+        for number, of in sorted(stored.items(), key=lambda item: item[1].name):
             shard = self._table.find(number)
             if shard is not None and shard.revision != of.revision:
                 self.stop_shard(shard)
@@ -94,10 +103,9 @@ class SubscriptionLoader:
             self._table.register_as_owner(live)
             if not live.revision and any(map(progress_lacks_pages, of.progress.values())):
                 self._find_pages(live)
-        self._table.add_slots(slots)
+            self.on_moved(of.name)
         if stored:
             self._scheduler.start_unknown_topic_grace()
-        return [of.name for _, of in stored]
 
     def _find_pages(self, live: LiveSubscription) -> None:
         """Shard a subscription before it delivers, because its pages are in its partitions' slots."""
@@ -126,15 +134,8 @@ class SubscriptionLoader:
             grace_s = min(live.config.lease_s, _RECONNECT_GRACE_S)
             live.native.prolong_leases(now_ns + int(grace_s * SECOND_NS))
 
-    def load_inactive(self, slot: int, found: Mapping[bytes, bytes]) -> None:
-        """Keep a slot's progress pages, and its progress of subscriptions that other slots own."""
-        self.inactive.put_pages(slot, found)
-        self.inactive.put(
-            one for one in progress_in_slot(slot, found) if config_key(one.number) not in found
-        )
-
-    def give_up(self, slots: Collection[int]) -> list[str]:
-        """Stop serving ``slots`` and return the names of the subscriptions they own.
+    def unload(self, slots: Collection[int]) -> None:
+        """Stop serving ``slots``.
 
         In-flight state is persisted for the next leader, and consumers are told to retry.
         """
@@ -163,8 +164,9 @@ class SubscriptionLoader:
                 live.scope or self._table.is_owner(live)
             ):
                 self.stop_shard(live)
-        self.inactive.give_up(slots)
-        return [live.name for live in owned]
+        self.inactive.unload(slots)
+        for live in owned:
+            self.on_moved(live.name)
 
     def _release_ownership(self, live: LiveSubscription) -> None:
         """Give up ownership of a subscription, but keep tracking its local partitions.

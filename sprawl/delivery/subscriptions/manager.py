@@ -7,7 +7,7 @@ before they respond.
 import logging
 import secrets
 from bisect import bisect_left
-from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import suppress
 from functools import partial
 from heapq import merge
@@ -19,7 +19,6 @@ from sprawl._native import Engine as NativeEngine
 from sprawl._native import Subscription, write_progress
 from sprawl.clock import SECOND_NS
 from sprawl.delivery.registry import Registry, SubscriptionInfo
-from sprawl.delivery.reply_records import ReplyRecords
 from sprawl.delivery.rpc.messages import (
     Cancel,
     CursorEntry,
@@ -40,12 +39,9 @@ from sprawl.delivery.rpc.messages import (
 )
 from sprawl.delivery.rpc.router import CommitConfirmation
 from sprawl.delivery.rpc.stats import SubscriptionStats, collect_stats
-from sprawl.delivery.schedules.table import ScheduleTable
 from sprawl.delivery.state.config import SubscriptionConfig
 from sprawl.delivery.state.keyring import Keyring
-from sprawl.delivery.state.mirrors import MirrorRecords
 from sprawl.delivery.state.records import (
-    ACK_KEYS_KEY,
     LastSeek,
     PushBackoff,
     Records,
@@ -54,7 +50,6 @@ from sprawl.delivery.state.records import (
     slot_of_subscription,
 )
 from sprawl.delivery.state.redrive_topics import redrive_topics
-from sprawl.delivery.state.users import UserTable
 from sprawl.delivery.subscriptions.acks import AckHandler
 from sprawl.delivery.subscriptions.consumer import PulledBatch, PullOptions, not_leader_error
 from sprawl.delivery.subscriptions.delegate import Delegates
@@ -76,12 +71,10 @@ from sprawl.delivery.subscriptions.remote_shards import remote_shards_of
 from sprawl.delivery.subscriptions.scheduler import Scheduler
 from sprawl.delivery.subscriptions.table import SubscriptionTable
 from sprawl.delivery.subscriptions.workers import WORKER_ID_BIT, WorkerTable
-from sprawl.delivery.transactions.table import TransactionTable
 from sprawl.errors import Conflict, SprawlError
 from sprawl.limits import (
     FORMER_DEAD_LETTER_TOPICS_MAX,
     IDLE_CHECKS_MAX,
-    SLOTS_COUNT,
 )
 from sprawl.metrics.limit_usage import Usage
 from sprawl.security.fair_share import owner_of
@@ -159,18 +152,11 @@ class Subscriptions:
     def __init__(
         self,
         engine: NativeEngine,
-        found: Mapping[bytes, bytes],
         records: Records,
         *,
         now_ns: Callable[[], int],
-        slots: Iterable[int] = range(SLOTS_COUNT),
-        is_graceful_restart: bool = False,
+        is_restart: bool = False,
     ) -> None:
-        """Serve ``slots`` from the records ``found`` at startup.
-
-        The leases in those records stay valid, and consumers get time to reconnect. With
-        ``is_graceful_restart``, so do those of the slots that a cluster node loads soon after.
-        """
         self._engine: Final = engine
         self.records: Final = records
         self._idle_expiry: Final = IdleExpiry(engine)
@@ -193,7 +179,7 @@ class Subscriptions:
         self.workers: Final = WorkerTable(now_ns)
         # Shards track consumers by id. A random start avoids the ids of a previous owner.
         self._last_consumer_id = secrets.randbits(31)
-        self.keyring: Final = Keyring(found.get(ACK_KEYS_KEY), records, self.table.slots, now_ns)
+        self.keyring: Final = Keyring(records, self.table.slots, now_ns)
         self.factory: Final = SubscriptionFactory(
             engine,
             self.keyring.seal,
@@ -210,19 +196,10 @@ class Subscriptions:
             self.metrics,
             records,
             now_ns,
-            is_restart=is_graceful_restart or bool(found),
+            is_restart=is_restart,
         )
         self.positions: Final = PositionResolver(engine, self.table, self.factory, now_ns)
-        self.schedules: Final = ScheduleTable(records, found)
-        self.replies: Final = ReplyRecords(records, found)
-        self.users: Final = UserTable(records, found)
-        self.mirrors: Final = MirrorRecords(records, found)
-        self.transactions: Final = TransactionTable(records, found)
         self._background_job_steps: Final = self._background_jobs()
-        self.loader.take_over(slots, found)
-        for live in () if is_graceful_restart else self:
-            if live.has_volatile_leases:
-                live.mark_recovered(now_ns())
 
     def __contains__(self, name: str) -> bool:
         return name in self.table.by_name

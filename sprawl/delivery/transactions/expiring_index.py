@@ -77,7 +77,7 @@ class ExpiringIndex:
         # By slot and credential, and then by retention.
         self._lists: Final[dict[tuple[int, str], dict[int, _List]]] = {}
 
-    def take_over(self, found: Mapping[bytes, bytes]) -> None:
+    def load(self, found: Mapping[bytes, bytes]) -> None:
         """Load the chunks among the records of newly acquired slots."""
         for key in sorted(key for key in found if key[:1] == self._kind):
             if (chunk := decode_or_log("transaction index", key, found[key], _read_chunk)) is None:
@@ -87,7 +87,7 @@ class ExpiringIndex:
             )
             self.usage[chunk.owner] += self._weigh(chunk.entries)
 
-    def give_up(self, slots: Collection[int]) -> None:
+    def unload(self, slots: Collection[int]) -> None:
         """Unload the lists of slots that moved to another node."""
         for slot, owner in [key for key in self._lists if key[0] in slots]:
             for one in self._lists.pop((slot, owner)).values():

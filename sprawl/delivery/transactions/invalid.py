@@ -44,7 +44,7 @@ class InvalidTransactions:
             alias,
         )
 
-    def give_up(self, slots: Collection[int]) -> None:
+    def unload(self, slots: Collection[int]) -> None:
         """Unload the records of slots that moved to another node."""
         for slot in [slot for slot in self._by_slot if slot in slots]:
             del self._by_slot[slot]

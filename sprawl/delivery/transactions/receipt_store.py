@@ -53,14 +53,14 @@ class ReceiptStore:
         """The number of records that are in memory."""
         return len(self._unsealed)
 
-    def take_over(self, found: Mapping[bytes, bytes]) -> None:
+    def load(self, found: Mapping[bytes, bytes]) -> None:
         """Load the records of newly acquired slots, which need not include the sealed receipts."""
-        self.index.take_over(found)
+        self.index.load(found)
         self._unsealed.update((key, found[key]) for key in found if key[:1] == RECEIPTS_KIND)
 
-    def give_up(self, slots: Collection[int]) -> None:
+    def unload(self, slots: Collection[int]) -> None:
         """Unload the receipts of slots that moved to another node."""
-        self.index.give_up(slots)
+        self.index.unload(slots)
         for key in [key for key in self._unsealed if _slot_of(key) in slots]:
             del self._unsealed[key]
 

@@ -11,7 +11,7 @@ from typing import Final
 from msgspec import msgpack
 from msgspec.structs import replace
 
-from sprawl.delivery.state.decoding import DECODE_ERRORS, decode_or_log
+from sprawl.delivery.state.decoding import decode_or_log
 from sprawl.delivery.state.records import Records
 from sprawl.delivery.transactions.invalid import InvalidTransactions
 from sprawl.delivery.transactions.key_index import KeyIndex
@@ -39,7 +39,14 @@ _decoder: Final = msgpack.Decoder(TransactionRecord)
 class TransactionTable:
     """The loaded transactional ids. ``on_change`` gets each id that is added, changed or removed."""
 
-    def __init__(self, records: Records, found: Mapping[bytes, bytes]) -> None:
+    kinds: Final = (
+        "TRANSACTIONAL_ID",
+        "KEY_CLAIMS",
+        "RECEIPT_INDEX",
+        "RECEIPTS",
+    )
+
+    def __init__(self, records: Records) -> None:
         self._records: Final = records
         self.by_id: Final[dict[str, TransactionRecord]] = {}
         self.open_ids: Final[set[str]] = set()
@@ -55,29 +62,23 @@ class TransactionTable:
         self._counts_by_owner: Final = Counter[tuple[bool, str]]()
         self._bytes_by_owner: Final = Counter[tuple[bool, str]]()
         self._unload_counts: Final = Counter[int]()
-        self.take_over(found)
 
-    def take_over(self, found: Mapping[bytes, bytes]) -> None:
-        """Load the transactional ids among the records of newly acquired slots."""
-        for record, size_bytes in decode_records(found):
-            self._add(record, size_bytes)
-        self.keys.take_over(found)
-        self.receipts.take_over(found)
-
-    def load_invalid(self, slot: int, found: Mapping[bytes, bytes]) -> None:
-        """Register the records of one slot that ``take_over`` cannot decode."""
+    def load(self, slot: int, found: Mapping[bytes, bytes]) -> None:
+        """Load a slot's transactional ids, idempotency keys and receipts."""
         for keys, data in _join_chunks(found):
-            try:
-                _decoder.decode(data)
-            except DECODE_ERRORS:
+            if (record := decode_or_log("transaction", keys[0], data, _decoder.decode)) is None:
                 self.invalid.add(slot, keys)
+            else:
+                self._add(record, len(data))
+        self.keys.load(found)
+        self.receipts.load(found)
 
-    def give_up(self, slots: Collection[int]) -> None:
+    def unload(self, slots: Collection[int]) -> None:
         """Unload the transactional ids of slots that moved to another node."""
         self._unload_counts.update(slots)
-        self.invalid.give_up(slots)
-        self.keys.give_up(slots)
-        self.receipts.give_up(slots)
+        self.invalid.unload(slots)
+        self.keys.unload(slots)
+        self.receipts.unload(slots)
         for name in [name for name, one in self.by_id.items() if _slot_of(one) in slots]:
             self._remove(name)
             self.on_change(name)

@@ -49,7 +49,7 @@ def health_gauges(broker: LocalBroker) -> dict[str, int]:
         "auth_files_differ": int(any(one.code == "auth_files_differ" for one in found.problems)),
         "expiring_credentials": _expiring_users(broker).users_count,
         "failing_schedules": sum(
-            bool(one.error) for one in broker.delivery.schedules.by_name.values()
+            bool(one.error) for one in broker.slot_state.schedules.by_name.values()
         ),
         "users_unavailable": int(rules is not None and not rules.has_current_users),
     }

@@ -6,59 +6,44 @@ from typing import TYPE_CHECKING
 
 from msgspec import Struct
 
-from sprawl import limits
 from sprawl.cluster.rehearsal import is_rehearsal
 from sprawl.descriptors import connection_budget
 from sprawl.node.wiring.context import NodeContext
 from sprawl.node.wiring.storage import Storage
 
 if TYPE_CHECKING:
-    from sprawl.delivery.groups.offsets import Groups
     from sprawl.delivery.ownership import Ownership
     from sprawl.delivery.push.manager import PushManager
-    from sprawl.delivery.subscriptions.manager import Subscriptions
+    from sprawl.delivery.slot_state import SlotState
 
 
 class Delivery(Struct, frozen=True):
     """The delivery components. ``ownership`` is None on a node without a log."""
 
-    subscriptions: Subscriptions
-    groups: Groups
+    state: SlotState
     push: PushManager
     ownership: Ownership | None
 
 
 def build_delivery(context: NodeContext, storage: Storage) -> Delivery:
-    """Build the delivery components. A standalone node loads its stored subscriptions now."""
-    from sprawl.delivery.groups.offsets import Groups
+    """Build the delivery components. A standalone node loads its stored state now."""
     from sprawl.delivery.push.connector import Connector
     from sprawl.delivery.push.manager import PushManager
-    from sprawl.delivery.state.records import Records, by_slot
-    from sprawl.delivery.state.standalone import load_standalone
-    from sprawl.delivery.subscriptions.manager import Subscriptions
+    from sprawl.delivery.slot_state import SlotState
+    from sprawl.delivery.state.records import Records
     from sprawl.upgrade.subscription_records import UnprefixedRecords, migrate_standalone
 
     settings, now_ns = context.settings, context.view.now_ns
     engine, disk = storage.engine, storage.disk
     records = Records(engine, has_disk=disk is not None, now_ns=now_ns)
-    # In a replicated log, each slot's leader loads that slot's subscriptions.
+    # In a replicated log, each slot's leader loads that slot's records.
     is_replica = disk is not None and disk.replica.is_replica
-    found = {}
-    if disk is not None and not is_replica:
-        found = load_standalone(migrate_standalone(disk.subscriptions, records), records)
-    subscriptions = Subscriptions(
-        engine,
-        found,
-        records,
-        now_ns=now_ns,
-        slots=range(0 if is_replica else limits.SLOTS_COUNT),
-        is_graceful_restart=storage.was_clean_shutdown,
-    )
-    if disk is not None and not is_replica:
-        for slot, stored in by_slot(disk.subscriptions)[0].items():
-            subscriptions.table.invalid.load(slot, stored)
-            subscriptions.transactions.load_invalid(slot, stored)
-    groups = Groups(found, records, engine, now_ns=now_ns)
+    found = {} if disk is None or is_replica else disk.subscriptions
+    is_clean = storage.was_clean_shutdown
+    state = SlotState(engine, records, now_ns=now_ns, is_restart=is_clean or bool(found))
+    if not is_replica:
+        state.load_standalone(migrate_standalone(found, records), has_crashed=not is_clean)
+    subscriptions = state.subscriptions
     push = PushManager(
         subscriptions,
         connector=Connector(
@@ -71,22 +56,20 @@ def build_delivery(context: NodeContext, storage: Storage) -> Delivery:
         rng=random.Random(os.urandom(8)),  # noqa: S311 # jitter
     )
     if disk is None:
-        return Delivery(subscriptions, groups, push, None)
+        return Delivery(state, push, None)
 
     from sprawl.delivery.ownership import Ownership
 
     # The records of the startup may include millions of transaction keys.
     disk.subscriptions.clear()
-    subscriptions.transactions.receipts.read_sealed = disk.lookups.checkpointed_subscriptions
+    state.transactions.receipts.read_sealed = disk.lookups.checkpointed_subscriptions
     expiries = subscriptions.losses.stored_expiries
     context.tasks.start("delivery.expiries", expiries.run(disk.lookups.message_times))
+    subscriptions.loader.on_moved = push.sync_subscription
     ownership = Ownership(
         engine,
-        records,
-        subscriptions,
-        groups,
+        state,
         read_sealed=disk.lookups.checkpointed_subscriptions,
         migration=UnprefixedRecords(records),
-        changed=push.sync_subscription,
     )
-    return Delivery(subscriptions, groups, push, ownership)
+    return Delivery(state, push, ownership)

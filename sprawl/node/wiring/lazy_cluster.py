@@ -98,7 +98,7 @@ class LazyCluster:
         self._directory = directory
         self._engine = engine
         self._describe_data = partial(
-            describe_user_data, engine, delivery.subscriptions, delivery.groups
+            describe_user_data, engine, delivery.state.subscriptions, delivery.state.groups
         )
         self._caps = caps
         self._authenticator = authenticator
@@ -115,7 +115,7 @@ class LazyCluster:
             lambda: counter(engine.stats(), "messages_delivered"),
             view.system,
             forecasts,
-            delivery.subscriptions.metrics.take_delivered,
+            delivery.state.subscriptions.metrics.take_delivered,
         )
         is_replica = storage is not None and storage.is_replica
         self._seeds: Final = context.seeds

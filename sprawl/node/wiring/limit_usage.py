@@ -102,15 +102,16 @@ def register_limits(
         lambda: (broker.push.gauges()["push_endpoints"], ""),
         "Delete unused webhooks, or add nodes.",
     )
-    register("schedules_max", delivery.schedules.usage, "Delete unused schedules, or add nodes.")
+    schedules = broker.slot_state.schedules
+    register("schedules_max", schedules.usage, "Delete unused schedules, or add nodes.")
     register(
         "schedules_per_credential_max",
-        partial(largest_author, delivery.schedules, broker.authenticator),
+        partial(largest_author, schedules, broker.authenticator),
         "Delete unused schedules, or use delayed messages for one-time work.",
     )
     register(
         "mirror_records_max",
-        delivery.mirrors.usage,
+        broker.slot_state.mirrors.usage,
         "Run sprawlctl mirror forget for the promoted topics that their source no longer has.",
     )
     register("groups_max", groups.groups_usage, _DELETE_GROUPS)

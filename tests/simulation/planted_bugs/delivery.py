@@ -2,7 +2,7 @@
 
 import asyncio
 import dataclasses
-from collections.abc import Callable, Collection, Iterable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from typing import Any, Final
 
 from sprawl.broker.disk_waits import DiskWaits
@@ -53,19 +53,17 @@ def _ack_unwritten() -> None:
 
 def _progress_not_restored() -> None:
     """A subscription's new owner loads its configuration but not its progress."""
-    take_over = SubscriptionLoader.take_over
+    load = SubscriptionLoader.load
 
-    def buggy(
-        self: SubscriptionLoader, slots: Iterable[int], found: Mapping[bytes, bytes], **named: bool
-    ) -> list[str]:
+    def buggy(self: SubscriptionLoader, slot: int, found: Mapping[bytes, bytes]) -> None:
         rest = {
             key: value
             for key, value in found.items()
             if not records.parse_unsharded_progress_key(key)
         }
-        return take_over(self, slots, rest, **named)
+        load(self, slot, rest)
 
-    SubscriptionLoader.take_over = buggy
+    SubscriptionLoader.load = buggy
 
 
 def _served_from_windows() -> None:
@@ -75,30 +73,29 @@ def _served_from_windows() -> None:
 
 def _in_flight_settled() -> None:
     """A node acks all in-flight messages when it releases a subscription."""
-    give_up = SubscriptionLoader.give_up
+    unload = SubscriptionLoader.unload
 
-    def buggy(self: SubscriptionLoader, slots: Collection[int]) -> list[str]:
+    def buggy(self: SubscriptionLoader, slots: Collection[int]) -> None:
         for live in self._table.loaded_subscriptions:
             if live.scope & slots_of(slots) if live.revision else live.slot in slots:
                 for consumer, _, _ in live.native.in_flight_by_consumer():
                     live.native.ack_all(consumer)
-        return give_up(self, slots)
+        unload(self, slots)
 
-    SubscriptionLoader.give_up = buggy
+    SubscriptionLoader.unload = buggy
 
 
 def _leases_unwritten() -> None:
     """A node does not write its latest leases when it releases a subscription."""
-    give_up, write = SubscriptionLoader.give_up, progress_writer.write_progress
+    unload, write = SubscriptionLoader.unload, progress_writer.write_progress
 
-    def buggy(self: SubscriptionLoader, slots: Collection[int]) -> list[str]:
+    def buggy(self: SubscriptionLoader, slots: Collection[int]) -> None:
         self._writer.flush()
         progress_writer.write_progress = lambda *_: None
-        names = give_up(self, slots)
+        unload(self, slots)
         progress_writer.write_progress = write
-        return names
 
-    SubscriptionLoader.give_up = buggy
+    SubscriptionLoader.unload = buggy
     Ownership.write_progress = lambda _: None
 
 

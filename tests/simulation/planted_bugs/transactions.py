@@ -18,15 +18,15 @@ def _log_state_forgotten() -> None:
 
 def _stale_coordinator_state() -> None:
     """A node that regains a slot continues with the transactions that it had before."""
-    take_over = TransactionTable.take_over
+    load = TransactionTable.load
 
-    def keep_old(self, found):
+    def keep_old(self, slot, found):
         old = dict(self.by_id)
-        take_over(self, found)
+        load(self, slot, found)
         for record in old.values():
             self._add(record, self._sizes[record.transactional_id])
 
-    TransactionTable.give_up, TransactionTable.take_over = lambda *_: None, keep_old
+    TransactionTable.unload, TransactionTable.load = lambda *_: None, keep_old
 
 
 def _decision_not_durable() -> None:

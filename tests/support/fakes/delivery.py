@@ -6,10 +6,10 @@ from typing import Any, Final
 
 from sprawl._native import Engine, Subscription
 from sprawl.clock import SECOND_NS
+from sprawl.delivery.slot_state import SlotState
 from sprawl.delivery.state.config import SubscriptionConfig
 from sprawl.delivery.state.records import Records
 from sprawl.delivery.subscriptions.consumer import PulledBatch
-from sprawl.delivery.subscriptions.manager import Subscriptions
 
 START_NS: Final = 1_700_000_000 * SECOND_NS
 
@@ -32,7 +32,9 @@ class DeliveryHarness:
             disk_lsn=0 if has_disk else None,
         )
         records = Records(self.engine, has_disk=has_disk, now_ns=lambda: self.now_ns)
-        self.all = Subscriptions(self.engine, {}, records, now_ns=lambda: self.now_ns)
+        state = SlotState(self.engine, records, now_ns=lambda: self.now_ns)
+        state.load_standalone({})
+        self.all = state.subscriptions
         self.all.table.attach(self)
 
     def watch(self, reader: object, callback: Callable[[], None]) -> None:

@@ -13,10 +13,12 @@ class Log:
     def __init__(self):
         self.records = {}
         self.slots = set()
+        self._slots_by_key = {}
 
     def record_subscriptions(self, slot, records, _now_ns):
         records = [(split_key(key)[1], value) for key, value in records if key.startswith(b"/")]
         self.slots |= {slot for _ in records}
+        self._slots_by_key |= {key: slot for key, _ in records}
         assert all(len(value or b"") <= TOPIC_STATE_BYTES_MAX for _, value in records)
         self.records = {
             key: value for key, value in (self.records | dict(records)).items() if value
@@ -36,5 +38,11 @@ class Log:
     def leads_topic(self, _name):
         return True
 
-    def open(self):
-        return Groups(self.records, Records(self, has_disk=True, now_ns=int), self, now_ns=int)
+    def open(self, now_ns=int):
+        groups = Groups(Records(self, has_disk=True, now_ns=int), self, now_ns=now_ns)
+        by_slot = {}
+        for key, value in self.records.items():
+            by_slot.setdefault(self._slots_by_key[key], {})[key] = value
+        for slot, found in by_slot.items():
+            groups.load(slot, found)
+        return groups

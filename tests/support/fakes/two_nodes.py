@@ -17,11 +17,10 @@ from sprawl._hot.timing import NodeTime
 from sprawl._native import Engine, SlotTable
 from sprawl.broker.local_broker import LocalBroker
 from sprawl.cluster.forward import Forwarding
-from sprawl.delivery.groups.offsets import Groups
 from sprawl.delivery.push.connector import Connector
 from sprawl.delivery.push.manager import PushManager
+from sprawl.delivery.slot_state import SlotState
 from sprawl.delivery.state.records import Records
-from sprawl.delivery.subscriptions.manager import Subscriptions
 from sprawl.edge.server import EdgeServer
 from sprawl.edge.transport import interfaces
 from sprawl.edge.transport.connection_limits import ConnectionCaps
@@ -69,12 +68,12 @@ class Node:
         self.sent: deque[bytes] = deque()
         self.caps = ConnectionCaps()
         records = Records(self.engine, has_disk=False, now_ns=self.view.now_ns)
-        delivery = Subscriptions(self.engine, {}, records, now_ns=self.view.now_ns)
-        self.delivery = delivery
+        state = SlotState(self.engine, records, now_ns=self.view.now_ns)
+        state.load_standalone({})
+        self.delivery = delivery = state.subscriptions
         spawn, now_ns = self.tasks.start, self.view.now_ns
         push = PushManager(delivery, Connector(), spawn=spawn, now_ns=now_ns, rng=Random(1))
-        groups = Groups({}, records, self.engine, now_ns=now_ns)
-        components = Delivery(delivery, groups, push, None)
+        components = Delivery(state, push, None)
         self.broker = LocalBroker(self.engine, self.view, components, spawn=spawn)
         self.edge = EdgeServer(
             self.broker,

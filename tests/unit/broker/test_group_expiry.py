@@ -10,8 +10,7 @@ from sprawl.clock import SECOND_NS
 from sprawl.delivery.groups import offsets
 from sprawl.delivery.groups.configs import GroupConfig
 from sprawl.delivery.groups.memberships import Member, Membership
-from sprawl.delivery.groups.offsets import Commit, Groups, group_subscription_name
-from sprawl.delivery.state.records import Records
+from sprawl.delivery.groups.offsets import Commit, group_subscription_name
 from sprawl.errors import RateLimited
 from sprawl.limits import GROUP_ABANDONED_S, GROUP_EXPIRY_GRACE_S
 from tests.support.fakes.group_log import Log
@@ -26,8 +25,7 @@ class Node:
         self.restart()
 
     def restart(self):
-        records = Records(self.log, has_disk=True, now_ns=int)
-        self.groups = Groups(self.log.records, records, self.log, now_ns=lambda: self.now_ns)
+        self.groups = self.log.open(lambda: self.now_ns)
         engine = Mock(kept_until=lambda _, until_ns: until_ns + self.downtime_ns)
         keeps_messages = {"jobs", "mails"}.__contains__
         expiry = GroupExpiry(

@@ -20,7 +20,8 @@ class Node:
 
     def __init__(self, log):
         self.log, self.now_s = log, 0
-        self.records = ReplyRecords(self, dict(log))
+        self.records = ReplyRecords(self)
+        self.records.load(slot_of("t", 0), dict(log))
         self.store = ReplyStore(now_s=lambda: self.now_s)
         self.store.attach(self.records)
 
@@ -42,7 +43,7 @@ async def first():
 
 
 async def test_only_the_current_leader_deletes_an_expired_reply(first):
-    first.records.give_up([slot_of("t", 0)])
+    first.records.unload([slot_of("t", 0)])
     first.now_s = REPLY_TTL_S
     assert await first.store.receive("t", "secret", 0) is None
     second = Node(first.log)

@@ -29,7 +29,7 @@ def node_with(file: list[Rule], mapping: PrincipalMapping | None = None) -> Rule
 
 
 def table_of(**owners: Principal | None) -> ScheduleTable:
-    table = ScheduleTable(Mock(), {})
+    table = ScheduleTable(Mock())
     for name, owner in owners.items():
         assert owner is not None
         table.put(name, ScheduleConfig("jobs", every_s=60), owner.name, 0, None, owner.jwt_claims)

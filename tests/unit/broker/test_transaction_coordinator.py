@@ -77,7 +77,7 @@ class Node(Log):
         )
         waits, self.tasks = DiskWaits(), Tasks(pytest.fail)
         waits.attach(self)
-        self.table = TransactionTable(Records(self, has_disk=True, now_ns=int), {})
+        self.table = TransactionTable(Records(self, has_disk=True, now_ns=int))
         self.groups = self.open()
         slots = ServedSlots(self, view, ALL_SLOTS, waits, self)
         self.service = Transactions(slots, self.table, self.groups, self, None, self.tasks.start)
@@ -134,9 +134,9 @@ class Node(Log):
 
     def reload(self, records):
         """Lose the slots, and regain them with the given committed records."""
-        self.table.give_up(ALL_SLOTS)
+        self.table.unload(ALL_SLOTS)
         self.records = dict(records)
-        self.table.take_over(self.records)
+        self.table.load(slot_of_transaction("id"), self.records)
 
     async def begin(self, timeout_ms=60_000):
         producer = await self.coordinator.init_producer("id", timeout_ms, None, None)
@@ -303,7 +303,6 @@ async def test_an_invalid_record_is_neither_replaced_nor_treated_as_aborted(node
     await node.commit_offsets(producer)
     node.time_ns += 10 * SECOND_NS
     node.reload(dict.fromkeys(node.records, b"\xc1"))
-    node.table.load_invalid(slot_of_transaction("id"), node.records)
     with pytest.raises(Unavailable, match="is invalid"):
         await node.begin()
     with pytest.raises(Unavailable, match="is invalid"):

@@ -8,11 +8,10 @@ from typing import Any, Final
 
 from sprawl._native import Engine, Replicas, SlotTable, encode_batch, slot_of
 from sprawl.clock import SECOND_NS
-from sprawl.delivery.groups.offsets import Groups
 from sprawl.delivery.ownership import Ownership
+from sprawl.delivery.slot_state import SlotState
 from sprawl.delivery.state.config import SubscriptionConfig
 from sprawl.delivery.state.records import Records
-from sprawl.delivery.subscriptions.manager import Subscriptions
 from sprawl.limits import SLOTS_COUNT
 from sprawl.node.wiring.replica_storage import replay
 from sprawl.upgrade.subscription_records import UnprefixedRecords
@@ -47,17 +46,11 @@ class Node:
             replay(self.engine, disk, log.now_ns)
         self.replicas = Replicas(self.engine)
         records = Records(self.engine, has_disk=True, now_ns=lambda: log.now_ns)
-        self.all = Subscriptions(self.engine, {}, records, now_ns=lambda: log.now_ns, slots=())
+        state = SlotState(self.engine, records, now_ns=lambda: log.now_ns)
+        self.all, self.groups = state.subscriptions, state.groups
         self.all.table.attach(self)
-        self.groups = Groups({}, records, self.engine, now_ns=lambda: log.now_ns)
         self.ownership = Ownership(
-            self.engine,
-            records,
-            self.all,
-            self.groups,
-            read_sealed=self._sealed,
-            migration=UnprefixedRecords(records),
-            changed=lambda _: None,
+            self.engine, state, read_sealed=self._sealed, migration=UnprefixedRecords(records)
         )
         self.ownership.attach(self, lambda: None)
         self.led: frozenset[int] = frozenset()

@@ -73,7 +73,7 @@ async def test_waiter_gets_no_leader_when_the_slot_moves() -> None:
     waiting = asyncio.ensure_future(harness.pull("work", WAIT_S))
     while not harness.all.table.get("work").consumers_count:
         await asyncio.sleep(0)
-    harness.all.loader.give_up(range(SLOTS_COUNT))
+    harness.all.loader.unload(range(SLOTS_COUNT))
     with pytest.raises(Unavailable, match="is changing; retry the request") as caught:
         await waiting
     assert caught.value.code == "no_leader"

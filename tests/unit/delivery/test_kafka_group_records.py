@@ -42,7 +42,7 @@ def test_all_records_move_with_the_slot_and_are_deleted_with_the_group():
     assert log.slots == {slot_of_group("g")}
     assert all(key.startswith(UNPREFIXED_KINDS) for key in log.records)
     assert by_owner_slot(log.records) == {slot_of_group("g"): log.records}
-    groups.give_up({slot_of_group("g")})
+    groups.unload({slot_of_group("g")})
     assert not groups.names()
     log.open().delete("g")
     assert log.records == {}
@@ -83,7 +83,7 @@ def test_names_are_paged_in_order_while_groups_change(monkeypatch):
     groups.store_offsets("g2", {"t": {0: Commit(5, "")}})
     assert list(names) == ["g2", "g3"]
     assert list(groups.sorted_names(after="g2")) == ["g3", "h"]
-    groups.give_up({slot_of_group("g")})
+    groups.unload({slot_of_group("g")})
     assert list(groups.sorted_names()) == sorted(groups.names()) == ["f", "g2", "g3", "h"]
 
 

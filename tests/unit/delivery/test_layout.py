@@ -6,7 +6,8 @@ import pytest
 
 from sprawl._native import Engine
 from sprawl.clock import SECOND_NS
-from sprawl.delivery.groups.offsets import Groups, slot_of_group
+from sprawl.delivery.groups.offsets import slot_of_group
+from sprawl.delivery.slot_state import SlotState
 from sprawl.delivery.state.config import SubscriptionConfig
 from sprawl.delivery.state.records import (
     ACK_KEYS_KEY,
@@ -15,8 +16,7 @@ from sprawl.delivery.state.records import (
     is_config,
     slot_of_subscription,
 )
-from sprawl.delivery.state.standalone import load_standalone
-from sprawl.delivery.subscriptions.manager import Subscriptions
+from sprawl.delivery.state.standalone import prepare_standalone
 from sprawl.errors import Unavailable
 from sprawl.log.checkpoint.kinds import SHARDED_MARKER_KEY, SLOTTED_MARKER_KEY
 from sprawl.upgrade.subscription_records import migrate_standalone
@@ -126,13 +126,14 @@ def test_standalone_log_stays_empty_until_its_first_subscription() -> None:
     )
     appends = Appends()
     records = Records(appends, has_disk=True, now_ns=int)
-    found = load_standalone(migrate_standalone({}, records), records)
-    subscriptions = Subscriptions(engine, found, records, now_ns=lambda: SECOND_NS)
+    state = SlotState(engine, records, now_ns=lambda: SECOND_NS)
+    state.load_standalone(migrate_standalone({}, records))
+    subscriptions = state.subscriptions
     while subscriptions.tick():
         pass
     assert not appends.records
     subscriptions.put("work", SubscriptionConfig(topics=("jobs",)))
-    Groups({}, records, engine, now_ns=int).put("readers", ["jobs"], [], None)
+    state.groups.put("readers", ["jobs"], [], None)
     keys = [key for key, _ in appends.records]
     assert keys[:3] == [*MARKERS, ACK_KEYS_KEY]
     assert by_slot(dict(appends.records[3:]))[0].keys() == {WORK, READERS}
@@ -145,8 +146,8 @@ async def test_standalone_migration_survives_a_crash_at_any_point() -> None:
     def start(found):
         appends = Appends()
         records = Records(appends, has_disk=True, now_ns=int)
-        loaded = load_standalone(migrate_standalone(found, records), records)
-        assert loaded.items() >= originals.items()
+        own, _ = prepare_standalone(migrate_standalone(found, records), records)
+        assert (own[WORK] | own[READERS]).items() >= originals.items()
         return appends.records
 
     written = start(originals)

@@ -141,7 +141,9 @@ def test_the_zone_files_of_the_host_are_ignored(tmp_path):
 
 def test_an_invalid_record_does_not_keep_other_schedules_from_loading(caplog):
     records = Mock()
-    ScheduleTable(records, {}).put("valid", ScheduleConfig("t", every_s=1), "", 0)
+    ScheduleTable(records).put("valid", ScheduleConfig("t", every_s=1), "", 0)
     found = {b"jx": b"{}", b"hx": b"{}"} | dict(records.write_all.call_args.args[1])
-    assert list(ScheduleTable(records, found).by_name) == ["valid"]
+    table = ScheduleTable(records)
+    table.load(records.write_all.call_args.args[0], found)
+    assert list(table.by_name) == ["valid"]
     assert "invalid schedule record" in caplog.text

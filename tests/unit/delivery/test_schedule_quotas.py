@@ -17,7 +17,7 @@ LARGE = ScheduleConfig("t", b"x" * 46, key="é", headers={"a": "b"}, every_s=10)
 
 
 def table_of(count, config):
-    table = ScheduleTable(Mock(), {})
+    table = ScheduleTable(Mock())
     for number in range(count):
         table.put(f"s{number}", config, "app", 0)
     return table

@@ -11,6 +11,7 @@ import pytest
 
 from sprawl.clock import SECOND_NS
 from sprawl.delivery.rpc.messages import Acknowledge, Address, NextChunk, Poll, Pull, Seek, encode
+from sprawl.delivery.slot_state import SlotState
 from sprawl.delivery.state.config import SubscriptionConfig
 from sprawl.delivery.state.records import (
     Records,
@@ -20,9 +21,8 @@ from sprawl.delivery.state.records import (
     is_config,
     read_records,
 )
-from sprawl.delivery.state.standalone import load_standalone
+from sprawl.delivery.state.standalone import prepare_standalone
 from sprawl.delivery.subscriptions.consumer import PulledBatch
-from sprawl.delivery.subscriptions.manager import Subscriptions
 from sprawl.errors import LinkBroken, Timeout, Unavailable
 from sprawl.limits import OFFSET_WAIT_S, SHARD_LEADER_WAIT_S, UNKNOWN_TOPIC_GRACE_S
 from sprawl.log.checkpoint.records import stale_progress
@@ -841,11 +841,11 @@ class _Written:
                 self.found[key] = value
         return 0
 
-    def start(self, is_known: Callable[[int], bool]) -> dict[bytes, bytes]:
-        """Return the records that a standalone node loads at startup."""
+    def start(self, is_known: Callable[[int], bool]) -> dict[int, dict[bytes, bytes]]:
+        """Return the records that a standalone node loads at startup, by slot."""
         for key in stale_progress(self.found, is_known):
             del self.found[key]
-        return load_standalone(dict(self.found), Records(self, has_disk=True, now_ns=int))
+        return prepare_standalone(dict(self.found), Records(self, has_disk=True, now_ns=int))[0]
 
 
 async def test_standalone_node_unshards_despite_a_crash_at_any_point(
@@ -864,15 +864,18 @@ async def test_standalone_node_unshards_despite_a_crash_at_any_point(
         written = _Written(cut.found, 100)
         taken = written.start(engine.is_known)
         records = Records(written, has_disk=False, now_ns=int)
-        alone = Subscriptions(engine, taken, records, now_ns=lambda: log.now_ns)
-        live, ask = alone.open_consumer("work", "json", messages_max=9, bytes_max=1 << 20)
+        alone = SlotState(engine, records, now_ns=lambda: log.now_ns, is_restart=True)
+        alone.load_standalone(written.found, has_crashed=True)
+        live, ask = alone.subscriptions.open_consumer(
+            "work", "json", messages_max=9, bytes_max=1 << 20
+        )
         assert texts(messages_of(live.take(ask))) == ["c2"]
         assert live.native.acknowledge("ack", leased, None, log.now_ns, False) == ["ok"] * 2
         own, _ = by_slot(written.found)
         assert {slot: sorted(key[:1] for key in of) for slot, of in own.items()} == {
             WORK: [b"p", b"p", b"p", b"s"]
         }
-        assert read_records(own[WORK]) == read_records(taken)
+        assert read_records(own[WORK]) == read_records(taken[WORK])
         assert [
             decode_config_record(of).revision for key, of in own[WORK].items() if is_config(key)
         ] == [0]

@@ -56,7 +56,7 @@ class Log:
         """Return a new ``kind`` with what a slot's leader loads, which excludes sealed receipts."""
         loaded = kind(self.appender)
         loaded.read_sealed = self.read_sealed
-        loaded.take_over(
+        loaded.load(
             {
                 split_key(key)[1]: value
                 for key, value in self.records.items()
@@ -125,7 +125,7 @@ def test_the_latest_claim_of_each_window_counts_even_if_the_clock_goes_back():
     keys = log.load(KeyIndex)
     assert sorted(keys.find_claims(SLOT, "", key_hash)) == [39, 99]
     assert keys.find_claims(SLOT, "another credential", key_hash) == []
-    keys.give_up({SLOT})
+    keys.unload({SLOT})
     assert (keys.find_claims(SLOT, "", key_hash), dict(keys.usage)) == ([], {})
 
 

@@ -137,7 +137,9 @@ def test_requests_in_any_order_give_each_epoch_of_version_2_one_outcome(epoch, s
 
 
 def open_table(log):
-    return TransactionTable(Records(log, has_disk=True, now_ns=int), log.records)
+    table = TransactionTable(Records(log, has_disk=True, now_ns=int))
+    table.load(slot_of_transaction("id"), log.records)
+    return table
 
 
 def test_a_large_record_is_split_and_leaves_no_chunk_behind():

@@ -12,6 +12,7 @@ from sprawl.broker.subscriptions.legacy import Delivery, LegacySubscriptionLogge
 from sprawl.delivery.groups.offsets import Groups
 from sprawl.delivery.push.connector import Connector
 from sprawl.delivery.push.manager import PushManager
+from sprawl.delivery.slot_state import SlotState
 from sprawl.delivery.state.records import Records
 from sprawl.delivery.subscriptions.manager import Subscriptions as Delivering
 from sprawl.edge.app import build_app, openapi_bytes
@@ -67,8 +68,8 @@ def subscriptions(
 
 
 @pytest.fixture
-def delivery(view: PlainView, watcher: PlainWatcher) -> Delivering:
-    """Subscriptions on a separate native engine. Delivery itself is tested elsewhere."""
+def slot_state(view: PlainView, watcher: PlainWatcher) -> SlotState:
+    """The tables, on a separate native engine. Delivery itself is tested elsewhere."""
     engine = Engine(
         memory_bytes_max=16 << 20,
         chunk_bytes=1 << 20,
@@ -77,9 +78,15 @@ def delivery(view: PlainView, watcher: PlainWatcher) -> Delivering:
         seed=1,
         node_id="N1",
     )
-    delivery = Delivering(engine, {}, Unwritten(), now_ns=view.now_ns)
-    delivery.table.attach(watcher)
-    return delivery
+    state = SlotState(engine, Unwritten(), now_ns=view.now_ns)
+    state.load_standalone({})
+    state.subscriptions.table.attach(watcher)
+    return state
+
+
+@pytest.fixture
+def delivery(slot_state: SlotState) -> Delivering:
+    return slot_state.subscriptions
 
 
 @pytest.fixture
@@ -87,15 +94,15 @@ def context(
     engine: PlainEngine,
     view: PlainView,
     subscriptions: LegacySubscriptionLogger,
-    delivery: Delivering,
+    slot_state: SlotState,
     watcher: PlainWatcher,
 ) -> Context:
     spawn = Tasks(print).start
-    push = PushManager(delivery, Connector(), spawn=spawn, now_ns=view.now_ns, rng=Random(1))
-    groups = Groups({}, Unwritten(), engine, now_ns=view.now_ns)
-    broker = LocalBroker(
-        engine, view, DeliveryComponents(delivery, groups, push, None), spawn=spawn
+    push = PushManager(
+        slot_state.subscriptions, Connector(), spawn=spawn, now_ns=view.now_ns, rng=Random(1)
     )
+    slot_state.groups = Groups(Unwritten(), engine, now_ns=view.now_ns)
+    broker = LocalBroker(engine, view, DeliveryComponents(slot_state, push, None), spawn=spawn)
     broker.disk_waits.attach(watcher)
     broker.logged_subscriptions = subscriptions
     return Context(broker=broker, connect=pytest.fail, openapi=lambda: openapi_bytes("0.1.0"))

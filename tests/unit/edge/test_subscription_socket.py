@@ -166,7 +166,7 @@ async def test_reading_pauses_while_the_command_queue_is_full(
 
 async def test_losing_the_slot_closes_with_service_restart() -> None:
     session = Session()
-    session.desk.all.loader.give_up(range(SLOTS_COUNT))
+    session.desk.all.loader.unload(range(SLOTS_COUNT))
     async with asyncio.timeout(WAIT_S):
         while session.client.close_rcvd is None:
             await asyncio.sleep(0)

@@ -233,7 +233,7 @@ async def test_pull_keeps_waiting_at_the_next_coordinator(pair: Pair) -> None:
     )
     await until(lambda: pair.b.delivery.table.get("work").consumers_count)
     pair.a.engine.set_slots(SlotTable.single(A, 5))
-    pair.b.delivery.loader.give_up(range(SLOTS_COUNT))
+    pair.b.delivery.loader.unload(range(SLOTS_COUNT))
     await pair.http.post(MESSAGES, content=b"here")
     assert [message["payload"] for message in (await waiting).json()["messages"]] == ["here"]
 

@@ -8,6 +8,7 @@ from typing import Final
 import pytest
 
 from sprawl._native import topic_id_parse
+from sprawl.delivery.slot_state import SlotState
 from sprawl.delivery.state.ack_keys import AckKeys
 from sprawl.delivery.state.config import SubscriptionConfig
 from sprawl.delivery.state.records import (
@@ -18,8 +19,6 @@ from sprawl.delivery.state.records import (
     page_key,
     progress_keys,
 )
-from sprawl.delivery.state.standalone import load_standalone
-from sprawl.delivery.subscriptions.manager import Subscriptions
 from sprawl.limits import ACK_KEY_TERM_S, SLOTS_COUNT
 from sprawl.log.checkpoint import records as checkpoint_module
 from sprawl.log.checkpoint.records import without_largest_pages
@@ -171,8 +170,12 @@ class Queue:
         self.storage = storage
         self._offsets: dict[str, int] = {}
         records = Records(storage.engine, has_disk=True, now_ns=lambda: storage.now_ns)
-        found = load_standalone(storage.tier.subscriptions, records)
-        self.all = Subscriptions(storage.engine, found, records, now_ns=lambda: storage.now_ns)
+        found = storage.tier.subscriptions
+        self.state = SlotState(
+            storage.engine, records, now_ns=lambda: storage.now_ns, is_restart=bool(found)
+        )
+        self.state.load_standalone(found, has_crashed=True)
+        self.all = self.state.subscriptions
         self.all.table.attach(self)
 
     def watch(self, reader: object, callback: Callable[[], None]) -> None:
@@ -288,12 +291,12 @@ async def test_ack_id_keys_survive_a_crash_and_a_leader_change(
     after = Queue(again)
     await after.ack(open_ids[::2])
     # Lose leadership and regain it.
-    after.all.loader.give_up(range(SLOTS_COUNT))
+    after.state.unload(range(SLOTS_COUNT))
     await again.tier.sealer.seal_until_now()
     own, unslotted = by_slot(await again.tier.lookups.checkpointed_subscriptions())
     after.all.keyring.use_keys(AckKeys.decode(unslotted[ACK_KEYS_KEY]))
     for slot, records in own.items():
-        after.all.loader.take_over([slot], records)
+        after.state.load(slot, records)
     await after.ack(open_ids[1::2])
     assert await again.tier.stop()
 
