@@ -35,7 +35,7 @@ from sprawl.broker.promotion import Promotion
 from sprawl.broker.replies import ReplyStore
 from sprawl.broker.reply_forwarder import ReplyForwarder
 from sprawl.broker.schedules.admin import ScheduleAdmin
-from sprawl.broker.schedules.authors import ScheduleAuthors
+from sprawl.broker.schedules.owners import ScheduleOwners
 from sprawl.broker.schedules.publisher import SchedulePublisher
 from sprawl.broker.search.cloud_scan import CloudKeyScan
 from sprawl.broker.search.key_search import MessageSearch
@@ -173,15 +173,15 @@ class BrokerServices(ABC):
         )
         self.key_checks: Final = KeyChecks(self.settled_offsets, self.disk_waits, spawn)
         self.promotion: Final = Promotion(engine, self.disk_waits, self.delivery, router)
-        authors = (
+        owners = (
             None
             if self.users is None
-            else ScheduleAuthors(
+            else ScheduleOwners(
                 self.slot_state.schedules, self.users.authenticator, self.users.refresh, view, peers
             )
         )
         self.schedule_publisher: Final = SchedulePublisher(
-            self.slot_state.schedules, view, router, authors, self.wait_durable, spawn
+            self.slot_state.schedules, view, router, owners, self.wait_durable, spawn
         )
         self.activity: Final = ActivityRecorder(engine, view, self.delivery.metrics)
         self.transactions: Final = Transactions(

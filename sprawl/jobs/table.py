@@ -44,7 +44,7 @@ JOBS: Final[Mapping[str, Job]] = {
     "auth.users": Job(RETRY_EXPECTED, "copies the users from the coordinator", backoff_s_max=0),
     "broker.acknowledged-retention": Job(RETRY, "deletes acknowledged messages"),
     "broker.activity": Job(RETRY, "samples the console's charts"),
-    "broker.schedule-authors": Job(RETRY, "finds the schedules whose author has lost its right"),
+    "broker.schedule-owners": Job(RETRY, "finds the schedules whose owner has lost its right"),
     "broker.creation-audit": Job(RETRY, "audits the topics that publishes create"),
     "broker.dead-letter-sources": Job(RETRY, "protects old and mirrored dead letters"),
     "broker.dead-letter-depth": Job(RETRY, "counts dead letters for metrics"),

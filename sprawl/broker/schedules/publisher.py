@@ -16,8 +16,8 @@ from sprawl.broker.messages.publish import publish
 from sprawl.broker.node_view import NodeView
 from sprawl.broker.operations.requests.topics import DescribeTopic
 from sprawl.broker.operations.router import OperationRouter
-from sprawl.broker.schedules.authors import OWNER_ERROR, ScheduleAuthors, owner_rights
 from sprawl.broker.schedules.message import occurrence_record, schedule_clock_s
+from sprawl.broker.schedules.owners import OWNER_ERROR, ScheduleOwners, owner_rights
 from sprawl.delivery.push.endpoint import Spawn
 from sprawl.delivery.schedules.recurrence import occurrence_after, skip_missed
 from sprawl.delivery.schedules.table import Schedule, ScheduleDefinition, ScheduleTable
@@ -41,7 +41,7 @@ class SchedulePublisher:
         table: ScheduleTable,
         view: NodeView,
         router: OperationRouter,
-        owners: ScheduleAuthors | None,
+        owners: ScheduleOwners | None,
         wait_durable: Callable[[], Awaitable[None]],
         spawn: Spawn,
     ) -> None:
@@ -61,7 +61,7 @@ class SchedulePublisher:
         """Run the loaded schedules, and follow later changes."""
         self._table.on_change = self._restart_task
         if self._owners is not None:
-            self._owner_check = self._spawn("broker.schedule-authors", self._owners.run())
+            self._owner_check = self._spawn("broker.schedule-owners", self._owners.run())
         for name in self._table.by_name:
             self._restart_task(name)
 

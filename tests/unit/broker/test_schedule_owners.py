@@ -8,7 +8,7 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 
-from sprawl.broker.schedules.authors import OWNER_ERROR, ScheduleAuthors, owner_rights
+from sprawl.broker.schedules.owners import OWNER_ERROR, ScheduleOwners, owner_rights
 from sprawl.clock import SystemClock
 from sprawl.delivery.schedules.config import ScheduleConfig
 from sprawl.delivery.schedules.table import ScheduleTable
@@ -44,7 +44,7 @@ def revoked(table: ScheduleTable) -> set[str]:
 async def leading(table: ScheduleTable, rules: RuleAuthenticator) -> AsyncIterator[None]:
     """Check the owners on a single node, and yield after the first check."""
     view = Mock(node_id="n", cluster=Mock(node_ids=["n"]))
-    owners = ScheduleAuthors(table, rules, AsyncMock(), view, None)
+    owners = ScheduleOwners(table, rules, AsyncMock(), view, None)
     owners.changed.set()
     task = asyncio.create_task(owners.run())
     await asyncio.sleep(0.05)

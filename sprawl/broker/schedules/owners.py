@@ -40,7 +40,7 @@ def owner_rights(rules: RuleAuthenticator, definition: ScheduleDefinition) -> Pr
     return rules.current_rights(definition.author, definition.jwt_conditions, definition.jwt_claims)
 
 
-class ScheduleAuthors:
+class ScheduleOwners:
     """Follows the users for the schedules in ``table``. Set ``changed`` when it gains one."""
 
     def __init__(
@@ -66,7 +66,7 @@ class ScheduleAuthors:
         self.rules.on_change(self.changed.set)
         self.rules.on_removal = self._revoke_user
         try:
-            await jobs.on_event("broker.schedule-authors", self.changed, self._check_all)
+            await jobs.on_event("broker.schedule-owners", self.changed, self._check_all)
         finally:
             self.rules.on_removal = lambda _: None
             if self._timer is not None:
