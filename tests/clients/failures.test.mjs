@@ -251,7 +251,10 @@ test("a publish rejects a value of which JSON would lose a part", async (context
     await assert.rejects(client.publish("lossless", { json }), isNamed);
   }
   const tags = Object.assign(new Set(["a"]), { toJSON: () => ["a"] });
-  const json = { at: new Date(0), absent: undefined, none: null, tags, bare: Object.create(null) };
+  const parent = {};
+  const child = Object.create(parent);
+  parent.children = [child];
+  const json = { at: new Date(0), absent: undefined, none: null, tags, child, bare: Object.create(null) };
   assert.equal((await client.publish("lossless", { json })).duplicate, false);
 });
 
