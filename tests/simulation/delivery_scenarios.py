@@ -267,6 +267,21 @@ def readded_topic_keeps_dead_letters(nodes: SimulatedNodes, _: Path) -> None:
     assert found["dead_letter"], f"the job is {found}"
 
 
+def key_order_delays_no_dead_letter(nodes: SimulatedNodes, _: Path) -> None:
+    """A job that was leased before key order began fails at once, behind an unsettled one of its key."""
+    queue = _Queue(nodes, 1, order="none")
+    leased = {one["payload"]: one for one in queue.pull(4 * len(_PARTITIONS))}
+    queue.call("PATCH", _SUBSCRIPTION, {"order": "key"})
+    queue.expect([], "while all jobs are leased")
+    queue.call("POST", f"{_SUBSCRIPTION}:term", {"ack_ids": [leased.pop("0.2")["ack_id"]]})
+    until(lambda: queue.call("GET", _SUBSCRIPTION)["dead_letters"] == 1)
+    queue.deployment.stop(queue.deployment.nodes[0], is_graceful=True)
+    queue.deployment.start_stopped()
+    queue.ack([*leased.values()])
+    queue.expect([], "after all jobs are settled")
+    until(lambda: queue.call("GET", _SUBSCRIPTION)["backlog"] == 0)
+
+
 DELIVERY_SCENARIOS: Final = {
     "one_node_skips_restored_delays": partial(seek_skips_restored_delays, node_count=1),
     "seek_skips_deleted_delays": partial(seek_skips_restored_delays, deletes_topic=True),
@@ -279,6 +294,6 @@ DELIVERY_SCENARIOS: Final = {
         *(transfer_keeps_new_leases, readded_topic_starts_again, retention_hold_follows_acks),
         *(key_order_keeps_leases, key_has_one_rate, failover_adds_one_burst),
         *(seek_keeps_acks_of_lost_leases, seek_skips_restored_delays),
-        readded_topic_keeps_dead_letters,
+        *(readded_topic_keeps_dead_letters, key_order_delays_no_dead_letter),
     )
 }

@@ -330,7 +330,7 @@ impl Progress {
     /// Returns the number of records waiting to be dead-lettered.
     #[must_use]
     pub fn dead_count(&self) -> usize {
-        self.open.dead().len()
+        self.open.dead().len() + self.keys.early_dead().count()
     }
 
     /// Returns `true` if the in-flight limit is reached.
@@ -538,7 +538,7 @@ impl Progress {
         open.or_else(|| self.resumed.lease_infos.get(&offset).copied()).unwrap_or_default()
     }
 
-    /// Changes a record's status. For a held record, it takes effect once the key is unblocked.
+    /// Changes a record's status. A held record becomes deliverable only once the key is unblocked.
     fn set_status(&mut self, offset: u64, status: Status) {
         if offset >= self.next {
             let known = Saved::new(*self.attempts(offset), status);

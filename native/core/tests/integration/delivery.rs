@@ -696,12 +696,14 @@ fn held_record_can_be_acked_during_its_last_attempt() {
     // One record is deferred and the other times out.
     let mut progress = held;
     progress.defer(&keyed, 1, 1, 0, 8).unwrap();
-    assert_eq!((progress.expire(&keyed, 9), progress.first_ready(0), progress.dead_count()), (1, Some(0), 0));
+    assert_eq!((progress.expire(&keyed, 9), progress.first_ready(0), progress.dead_count()), (1, Some(0), 1));
     assert_eq!(progress.ack(2, 1, 9, 9), Err(Stale));
+    assert_eq!(progress.dead().collect::<Vec<_>>(), [(2, 1, Cause::Attempts)]);
+    assert!(progress.settle_dead(2));
     progress.settle(0);
     assert_eq!(progress.first_ready(0), Some(1));
     progress.settle(1);
-    assert_eq!(progress.dead().collect::<Vec<_>>(), [(2, 1, Cause::Attempts)]);
+    assert_eq!((progress.first_ready(0), progress.dead_count()), (Some(3), 0));
 }
 
 #[test]

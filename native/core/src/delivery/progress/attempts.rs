@@ -258,7 +258,8 @@ impl Progress {
     /// Returns `true` if any record is waiting to be dead-lettered.
     #[must_use]
     pub fn has_dead(&self) -> bool {
-        !self.open.dead().is_empty() || !self.resumed.listed.is_empty() && self.dead().next().is_some()
+        let may_have_others = !self.resumed.listed.is_empty() || !self.keys.early.is_empty();
+        !self.open.dead().is_empty() || may_have_others && self.dead().next().is_some()
     }
 
     /// Returns the offset, attempt count and cause of each record waiting to be dead-lettered.
@@ -274,13 +275,14 @@ impl Progress {
                 _ => None,
             }
         });
-        dead.chain(ahead)
+        dead.chain(self.keys.early_dead()).chain(ahead)
     }
 
     /// Returns `true` if a record is waiting to be dead-lettered.
     pub(crate) fn is_dead(&self, offset: u64) -> bool {
         matches!(self.resumed.listed.get(&offset), Some(Saved::Dead(..)))
-            || self.open.get(offset).is_some_and(|open| matches!(open.status, Status::Dead(_)))
+            || (self.open.get(offset).or_else(|| self.keys.early.get(&offset)))
+                .is_some_and(|open| matches!(open.status, Status::Dead(_)))
     }
 
     /// Makes the restored leases last until `until_ns` at least. Returns `true` if any was extended.
@@ -311,7 +313,7 @@ impl Progress {
             self.skip_settled_prefix();
             return true;
         }
-        let is_dead = self.open.get(offset).is_some_and(|open| matches!(open.status, Status::Dead(_)));
+        let is_dead = self.is_dead(offset);
         if is_dead {
             self.settle(offset);
         }

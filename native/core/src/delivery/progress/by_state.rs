@@ -81,10 +81,12 @@ impl Progress {
             }
         }
         let early_leased = self.keys.early_leases().count();
+        let early_dead = self.keys.early_dead().count();
         counts.leased += early_leased as u64;
+        counts.dead += early_dead as u64;
         counts.blocked += self.keys.queues.blocked_count()
             + self.keys.queues.delayed_count()
-            + (self.keys.early.len() - early_leased) as u64;
+            + (self.keys.early.len() - early_leased - early_dead) as u64;
         let mut is_exact = self.are_states_known(policy);
         if let Some(schedule) = &self.schedule {
             let (count, due_ns) = schedule.count_after(now_ns);
@@ -172,9 +174,12 @@ impl Progress {
         let held =
             queues.iter().map(|it| it.held.range(it.held.partition_point(|held| held.offset < from)..));
         let early = queues.iter().map(|it| it.early.range(from..));
-        let early_leases = || self.keys.early_leases().filter(move |(offset, ..)| *offset >= from);
+        let unblocked_early = || {
+            let statuses = self.keys.early.range(from..).map(|(offset, open)| (*offset, open.status));
+            statuses.filter(|(_, status)| status.ignores_key())
+        };
         let firsts = [
-            early_leases().next().map(|(offset, ..)| offset),
+            unblocked_early().next().map(|(offset, _)| offset),
             self.open.range(from..).next().map(|(offset, _)| *offset),
             self.resumed.listed.range(from..).next().map(|(offset, _)| *offset),
             self.parked.first_from(from).filter(|_| wants_deferred || wants_queued),
@@ -190,7 +195,7 @@ impl Progress {
             .take_while(|due| due.offset < end)
             .map(|due| (due.offset, Status::Waiting { until_ns: due.ns }))
             .chain(self.statuses(start..end).map(|(at, status, _)| (at, status)))
-            .chain(early_leases().take_while(|(at, ..)| *at < end).map(|(at, status, _)| (at, status)))
+            .chain(unblocked_early().take_while(|(at, _)| *at < end))
             .filter_map(|(offset, status)| {
                 (wants(status.delivery_state(now_ns)) || wants_queued && status == Status::Ready)
                     .then_some(offset)

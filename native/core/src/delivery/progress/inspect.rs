@@ -147,9 +147,8 @@ impl Progress {
         if self.is_cancelled(offset) {
             return RecordState::named("cancelled");
         }
-        let early_lease =
-            self.keys.early.get(&offset).filter(|it| matches!(it.status, Status::InFlight { .. }));
-        if let Some(open) = self.open.get(offset).or(early_lease) {
+        let early = self.keys.early.get(&offset).filter(|it| it.status.ignores_key());
+        if let Some(open) = self.open.get(offset).or(early) {
             return self.describe(offset, (open.status, open.attempts), now_ns);
         }
         if let Some(saved) = self.resumed.listed.get(&offset).filter(|_| offset >= self.next) {

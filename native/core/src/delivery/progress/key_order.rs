@@ -3,7 +3,7 @@
 use super::by_state::QUEUES_MAX;
 use super::key_queues::{Held, KeyQueue, KeyQueues};
 use super::rescan::Rescan;
-use super::{Attempts, Open, OpenRecords, Origin, Policy, Progress, Status};
+use super::{Attempts, Cause, Open, OpenRecords, Origin, Policy, Progress, Status};
 use hashbrown::HashMap;
 use std::collections::BTreeMap;
 
@@ -27,6 +27,13 @@ pub(crate) struct KeyOrder {
     pub(super) out_of_order: BTreeMap<u64, u64>,
 }
 
+impl Status {
+    /// Returns `true` if an early record in this status does not wait for the blocker of its key.
+    pub(super) fn ignores_key(self) -> bool {
+        matches!(self, Self::InFlight { .. } | Self::Dead(_))
+    }
+}
+
 impl KeyOrder {
     /// Returns the number of records blocked by key order.
     #[must_use]
@@ -43,6 +50,14 @@ impl KeyOrder {
     pub(super) fn early_leases(&self) -> impl Iterator<Item = (u64, Status, Attempts)> + '_ {
         let leased = self.early.iter().filter(|(_, open)| matches!(open.status, Status::InFlight { .. }));
         leased.map(|(offset, open)| (*offset, open.status, open.attempts))
+    }
+
+    /// Returns the offset, attempt count and cause of each dead early record. It does not wait for its key.
+    pub(super) fn early_dead(&self) -> impl Iterator<Item = (u64, u16, Cause)> + '_ {
+        self.early.iter().filter_map(|(offset, open)| match open.status {
+            Status::Dead(cause) => Some((*offset, open.attempts.count(), cause)),
+            _ => None,
+        })
     }
 
     /// Returns the offset of a key's blocker, or else of the start of its backlog.
