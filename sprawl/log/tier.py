@@ -159,6 +159,7 @@ class DiskTier(OpenLog):
         self.key_lookups.on_finished = listener.key_lookup_finished
         self.synced.request_commit = listener.schedule_tick
         self.committer.start()
+        self.checkpointer.submit_job_ids()
 
     def watch_progress(self, callback: Callable[[], None]) -> None:
         """Call ``callback`` after every append and after every sync."""

@@ -282,6 +282,20 @@ def key_order_delays_no_dead_letter(nodes: SimulatedNodes, _: Path) -> None:
     until(lambda: queue.call("GET", _SUBSCRIPTION)["backlog"] == 0)
 
 
+def first_crash_keeps_job_ids(nodes: SimulatedNodes, _: Path) -> None:
+    """A node that crashes right after its first start keeps the id of a waiting job."""
+    deployment = Deployment(nodes, 1, None, 0)
+    deployment.call("PUT", _TOPIC, {"dedup_window_s": 1})
+    deployment.call("PUT", _SUBSCRIPTION, {"topics": ["orders"]})
+    job = {"content": "job", "headers": {"Idempotency-Key": "order-1"}}
+    first = deployment.call("POST", f"{_TOPIC}/messages", **job)
+    deployment.stop(deployment.nodes[0], is_graceful=False)
+    deployment.start_stopped()
+    time.sleep(5)
+    second = deployment.call("POST", f"{_TOPIC}/messages", **job)
+    assert second["offset"] == first["offset"], f"the job was stored as {first} and as {second}"
+
+
 DELIVERY_SCENARIOS: Final = {
     "one_node_skips_restored_delays": partial(seek_skips_restored_delays, node_count=1),
     "seek_skips_deleted_delays": partial(seek_skips_restored_delays, deletes_topic=True),
@@ -295,5 +309,6 @@ DELIVERY_SCENARIOS: Final = {
         *(key_order_keeps_leases, key_has_one_rate, failover_adds_one_burst),
         *(seek_keeps_acks_of_lost_leases, seek_skips_restored_delays),
         *(readded_topic_keeps_dead_letters, key_order_delays_no_dead_letter),
+        first_crash_keeps_job_ids,
     )
 }

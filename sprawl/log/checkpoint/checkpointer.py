@@ -172,10 +172,14 @@ class Checkpointer:
             return ()
         return await self._run_in_pool(lambda: list(dedup_states(self._store, window)))
 
+    def submit_job_ids(self) -> None:
+        """Queue a write of the record without which recovery keeps no job ids, if that is due."""
+        self._job_ids.submit(self._now_ns())
+
     async def expire_dedup_states(self) -> None:
         """Delete expired deduplication checkpoints, and the expired keys of older ones."""
         await self._reload_job_ids()
-        self._job_ids.submit(self._now_ns())
+        self.submit_job_ids()
         self._key_sources.forget_checkpoints(self._dedup_since_ns())
         await self._dedup_expiry.run(self._now_ns())
 

@@ -64,9 +64,9 @@ class JobIdsWriter:
         """Queue a write of the record if that is due."""
         if now_ns < self._next_check_ns:
             return
-        self._next_check_ns = now_ns + _CHECK_INTERVAL_NS
         if (checkpoint := self._engine.job_ids_checkpoint(now_ns)) is None:
             return
+        self._next_check_ns = now_ns + _CHECK_INTERVAL_NS
         since_ns, listed_before_ns, listed = checkpoint
         partitions = {partition for partition, _ in listed}
         is_covered = since_ns >= self._since_ns and partitions <= self._partitions
