@@ -485,6 +485,9 @@ class Model:
         removed = [one for one in topic.messages if one.removed_by in {"retention", "purge"}]
         # A limit can also move a start offset past hidden offsets alone.
         count = len(removed) + (topic.partition_count if topic.has_had_limit else 0)
+        # An import can leave any share of a segment's offsets empty, which weighs on all its messages.
+        sparse = {one.partition for one in topic.messages if one.batch_gaps and topic.has_had_limit}
+        count += sum(one.partition in sparse for one in topic.readable)
         return count if self.has_bucket and self.has_transactions else 0
 
     def deliveries_of(self, message: Message) -> Iterator[tuple[Subscription, Delivery]]:
