@@ -1,5 +1,6 @@
 """Check that the response to every change has announced what the model then loses or repeats."""
 
+import re
 import time
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
@@ -27,11 +28,14 @@ class _Removals:
     effects: list[Effect]
     stored: list[Message]
     unread: dict[str, list[Message]]
+    ageing: set[Message] = field(default_factory=set)
+    """Those that reach a new age limit only later. That is reported only if they are unread."""
 
     def check(self) -> None:
         deletions = [one for one in self.effects if one["kind"] == "delete"]
         if all(one["messages"] is not None for one in deletions):
-            self._require(self.stored, sum(one["messages"] for one in deletions), self.topic.name)
+            stored = [one for one in self.stored if one not in self.ageing]
+            self._require(stored, sum(one["messages"] for one in deletions), self.topic.name)
         for name, messages in self.unread.items():
             self._require(messages, announced_count(deletions, name, "delete"), name)
 
@@ -93,9 +97,10 @@ class Announcements:
         unknown = [{"kind": "delete", "name": None, "messages": len(topic.messages)}]
         # The messages that cleaning may still remove stay attributed, without a limit.
         self._removals.append(_Removals(request, topic, unknown, [*attributed], {}))
-        self._removals.append(
-            _Removals(request, topic, unknown if effects is None else effects, stored, unread)
-        )
+        age = re.search(r"'age_s': (\d+)", request)
+        ageing = {one for one in stored if age and time.time() - one.published_s <= int(age[1]) + 1}
+        reported = unknown if effects is None else effects
+        self._removals.append(_Removals(request, topic, reported, stored, unread, ageing))
 
 
 def _watch_progress(
