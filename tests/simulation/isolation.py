@@ -15,7 +15,7 @@ from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from importlib import import_module
 from pathlib import Path
-from typing import Final
+from typing import Final, TextIO
 
 from sprawl.log.store.reader_table import MEMORY, TABLE_NAME
 from tests.simulation.nodes import SimulatedNodes
@@ -24,6 +24,7 @@ Scenario = Callable[[SimulatedNodes, Path], None]
 
 _CPU_S_MAX: Final = 300
 _DEADLOCK_S: Final = 900
+_TRACE_DESCRIPTOR: Final = 1000
 _PRELOADED: Final = """
     sprawl._hot sprawl.backup sprawl.broker sprawl.cli.ctl sprawl.cloud sprawl.cluster
     sprawl.delivery sprawl.edge sprawl.kafka sprawl.log sprawl.node sprawl.security sprawl.upgrade
@@ -85,7 +86,7 @@ def _run(
 ) -> tuple[str, str, str, float, int]:
     kind = failure = ""
     with ExitStack() as stack:
-        trace_file = output and stack.enter_context((output / "trace").open("w"))
+        trace_file = output and stack.enter_context(_open_trace(output / "trace"))
         nodes = SimulatedNodes(folder, seed, trace_file)
         scheduler = nodes.scheduler
         try:
@@ -95,6 +96,12 @@ def _run(
         if scheduler.errors:
             kind, failure = "internal error", f"{failure}\n{scheduler.errors[0]}".strip()
     return kind, failure, scheduler.trace_hash, scheduler.elapsed_s, scheduler.events_count
+
+
+def _open_trace(path: Path) -> TextIO:
+    """Leave the low descriptors free, because their numbers can order a node's simultaneous writes."""
+    with path.open("w") as file:
+        return os.fdopen(fcntl.fcntl(file, fcntl.F_DUPFD_CLOEXEC, _TRACE_DESCRIPTOR), "w")
 
 
 def _kind_of(error: BaseException) -> str:
