@@ -147,7 +147,7 @@ class RuleAuthenticator:
         return ((_USER_ID_CLAIM, self._user_ids[name]),) if name in self._user_ids else ()
 
     def is_replaced(self, name: str, claims: ClaimValues | None) -> bool:
-        """Return True if the auth file has created a user anew since it had these claims."""
+        """Return True if the auth file has recreated a user since it had these claims."""
         current = self._user_ids.get(name)
         return bool(current and claims and dict(claims).get(_USER_ID_CLAIM) != current)
 

@@ -29,7 +29,7 @@ class _Removals:
     stored: list[Message]
     unread: dict[str, list[Message]]
     ageing: set[Message] = field(default_factory=set)
-    """Those that reach a new age limit only later. That is reported only if they are unread."""
+    """Messages that reach a new age limit later. A preview reports only the unread ones."""
 
     def check(self) -> None:
         deletions = [one for one in self.effects if one["kind"] == "delete"]

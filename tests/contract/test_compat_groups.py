@@ -16,13 +16,16 @@ def _call(node: NodeProcess, method: str, path: str, body: object = None) -> tup
 
 def test_put_returns_its_own_result_under_concurrent_updates(start: Start) -> None:
     node = start()
-    with httpx.Client(base_url=node.url, timeout=WAIT_S) as http, ThreadPoolExecutor(8) as threads:
 
-        def read_back(number: int) -> object:
-            body = {"topic": "jobs", "metadata": number}
-            return http.put("/consumer-groups/g", json=body).json()["metadata"]
+    def read_back(numbers: range) -> list[object]:
+        # A pool that threads share can close a connection on which another thread is reading.
+        with httpx.Client(base_url=node.url, timeout=WAIT_S) as http:
+            bodies = ({"topic": "jobs", "metadata": number} for number in numbers)
+            return [http.put("/consumer-groups/g", json=one).json()["metadata"] for one in bodies]
 
-        assert list(threads.map(read_back, range(100))) == list(range(100))
+    shares = [range(first, 100, 8) for first in range(8)]
+    with ThreadPoolExecutor(len(shares)) as threads:
+        assert list(threads.map(read_back, shares)) == [list(one) for one in shares]
 
 
 def test_members_of_a_group_divide_the_partitions(start: Start) -> None:

@@ -29,7 +29,7 @@ class Outcomes(NamedTuple):
 
     @property
     def moved(self) -> MoveOutcome:
-        """What the change does to its own consumer, in all partitions."""
+        """The effect of the change on its own consumer, in all partitions."""
         columns = zip(*(astuple(one.moved) for _, one in self.by_partition), strict=True)
         return MoveOutcome(*(sum(column, Bounds()) for column in columns))
 

@@ -52,7 +52,7 @@ class Retention(NamedTuple):
         )
 
     def removing_stored(self, old: Retention) -> Retention:
-        """Return the settings that can remove unsettled messages which ``old`` keeps for good."""
+        """Return the settings that can remove unsettled messages which ``old`` keeps indefinitely."""
         compacts = self.compacts and not old.compacts
         return self.stricter_than(old)._replace(is_acknowledged=False, compacts=compacts)
 

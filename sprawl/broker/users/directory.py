@@ -95,7 +95,7 @@ class UserDirectory:
         raise Unavailable("other requests keep changing the same users", retry_after_s=1)
 
     async def _find_created(self, names: Collection[str], edit: Edit) -> set[str]:
-        """Return the names that nobody can log in with before ``edit``, but can afterwards."""
+        """Return the user names for which ``edit`` makes a login possible."""
         await self.refresh()
         rules = self.authenticator
         return {

@@ -9,7 +9,7 @@ from sprawl.delivery.transactions.records import TopicPartition
 
 Limit = Literal["count", "size", "age"]
 Cause = Limit | Literal["compaction", "acknowledged", "request"]
-"""What removes messages. The ``request`` is a purge or a deletion."""
+"""The cause of a removal. The ``request`` is a purge or a deletion."""
 
 Stage = Literal["now", "postponed", "aged", "aged_postponed"]
 """When a limit removes messages: at once, when a temporary hold ends, as they grow older, or both."""
@@ -68,7 +68,7 @@ class Move(Struct, frozen=True, array_like=True):
 
 
 class PartitionChange(Struct, array_like=True, frozen=True):
-    """What a request changes in one partition, besides its topic's settings."""
+    """The changes of a request in one partition, besides its topic's settings."""
 
     target: TopicPartition
     moves: tuple[Move, ...] = ()
@@ -89,7 +89,7 @@ class Removal(Struct, array_like=True, frozen=True):
 
 
 class MoveOutcome(Struct, array_like=True, frozen=True):
-    """What a move does to its own consumer.
+    """The effect of a move on its own consumer.
 
     - ``skipped``, ``repeated``: the unread messages before the new position, and the read ones after it.
     - ``leases``: the leases that end. ``repeated_leases`` are those after the new position.

@@ -143,7 +143,7 @@ async def test_a_cleaned_window_keeps_its_job_ids_until_they_are_settled(directo
 
 
 async def publish_for_a_day(storage: Storage, topic: str, keys: list[str]) -> int:
-    """Publish jobs that nobody takes, and return how many were stored."""
+    """Publish jobs that no worker pulls, and return how many were stored."""
     lines = (orjson.dumps({"payload": "a", "idempotency_key": key}) for key in keys)
     results = (storage.engine.publish_json(topic, line, storage.now_ns)[0] for line in lines)
     count = sum(b'"offset"' in result for result in results)

@@ -47,8 +47,8 @@ impl Progress {
     }
 
     /// Returns the sorted ranges of `offsets` that acknowledged retention can add to the `recorded` ones:
-    /// those that `all` have settled, and that one of `workers` has received. Also returns the offset at which
-    /// to continue if there may be more.
+    /// offsets that are settled in each of `all`, and received by one of `workers`. Also returns the offset at
+    /// which to continue if there may be more.
     #[must_use]
     pub fn unrecorded_ranges(
         all: &[&Self],

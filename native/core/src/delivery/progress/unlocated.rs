@@ -1,6 +1,6 @@
 //! Finds the offsets of the unsettled records that the progress knows only by a range.
 //!
-//! Those are in the overflows of keys, in restored held ranges and in a restored schedule. Delivery reads
+//! They are in trimmed key queues, in restored held ranges and in a restored schedule. Delivery reads
 //! them when it needs them, which can be months later. Retention cannot wait for that, so it has the
 //! ranges read once. That changes no record's state.
 

@@ -1,4 +1,4 @@
-//! What the driver has reported about the messages that all subscriptions have settled.
+//! Stores the reports of partition leaders on the messages that all subscriptions have settled.
 //!
 //! A report has a partition's *settled offset*, below which every message is settled, and some of the
 //! settled ranges above it. If it omits an offset that was settled, as after a seek or with a new

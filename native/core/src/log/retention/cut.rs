@@ -28,7 +28,7 @@ pub struct EvictedData<'a> {
 /// The log start offset that a limit calls for if nothing is held.
 #[derive(Clone, Copy, Debug)]
 pub struct Cut {
-    /// That offset.
+    /// The bounds of the new log start offset.
     pub offset: Bounds,
     /// The tier whose index, from the lower bound on, would narrow the bounds.
     pub lookup: Option<Tier>,

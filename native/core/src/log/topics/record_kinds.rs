@@ -26,7 +26,7 @@ pub enum Scope {
     Local,
 }
 
-/// What deletes a record.
+/// The event that deletes a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Deletion {
     /// Only the code that wrote it.
@@ -47,7 +47,7 @@ pub struct RecordKind {
     pub key_len: usize,
     /// Where it is kept.
     pub scope: Scope,
-    /// What deletes it.
+    /// The event that deletes a record of this kind.
     pub deletion: Deletion,
 }
 
