@@ -21,7 +21,7 @@ from bench.peers.process import Server
 from bench.peers.systems import ROOT, sprawl, sprawl_binary, sprawl_disk
 from bench.runner import Benchmark, run_benchmarks
 from sprawl.limits import SESSION_CHECK_S
-from sprawl.security.acls import Operation, PatternType, Permission, ResourceType
+from sprawl.security.acls import AclOperation, PatternType, Permission, ResourceType
 from sprawl.security.auth_file import create_token
 from sprawl.security.principal import Principal
 from sprawl.security.rules import Rule, generate_token, hash_token
@@ -61,7 +61,7 @@ class Admin:
             "resource_type": ResourceType.TOPIC,
             "resource_pattern_type": PatternType.PREFIXED,
             "host": "*",
-            "operation": Operation.WRITE,
+            "operation": AclOperation.WRITE,
             "permission_type": Permission.ALLOW,
         }
         creations = [

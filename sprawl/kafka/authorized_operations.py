@@ -3,18 +3,18 @@
 from typing import Final
 
 from sprawl.security import rights
-from sprawl.security.acls import Operation
+from sprawl.security.acls import AclOperation
 from sprawl.security.principal import Principal
 
 # Whether each operation needs the admin right of a caller without ACLs.
 _CLUSTER_OPERATIONS: Final = {
-    Operation.CREATE: True,
-    Operation.ALTER: True,
-    Operation.DESCRIBE: False,
-    Operation.CLUSTER_ACTION: True,
-    Operation.DESCRIBE_CONFIGS: True,
-    Operation.ALTER_CONFIGS: True,
-    Operation.IDEMPOTENT_WRITE: False,
+    AclOperation.CREATE: True,
+    AclOperation.ALTER: True,
+    AclOperation.DESCRIBE: False,
+    AclOperation.CLUSTER_ACTION: True,
+    AclOperation.DESCRIBE_CONFIGS: True,
+    AclOperation.ALTER_CONFIGS: True,
+    AclOperation.IDEMPOTENT_WRITE: False,
 }
 
 
@@ -31,4 +31,4 @@ def cluster_operations(principal: Principal | None) -> int:
         rights.may_use_cluster(principal, one, needs_right=needs_right) << one
         for one, needs_right in _CLUSTER_OPERATIONS.items()
     )
-    return allowed if allowed & 1 << Operation.DESCRIBE else 0
+    return allowed if allowed & 1 << AclOperation.DESCRIBE else 0

@@ -28,15 +28,15 @@ from sprawl.kafka.api import Call, Fields
 from sprawl.kafka.errors import ErrorCode
 from sprawl.kafka.internal_topics import INTERNAL_TOPICS
 from sprawl.kafka.rejection import Rejected, outcome
-from sprawl.security.acls import Operation
+from sprawl.security.acls import AclOperation
 
 _METADATA_WAIT_S: Final = 1
 # The smallest change that needs each ACL operation.
-_CHANGES: Final[dict[Operation, Callable[[str], PutTopic | DeleteTopic]]] = {
-    Operation.CREATE: lambda name: PutTopic(name, {}, "create"),
-    Operation.ALTER: lambda name: PutTopic(name, {"partitions": 1}, "update"),
-    Operation.ALTER_CONFIGS: lambda name: PutTopic(name, {}, "update"),
-    Operation.DELETE: DeleteTopic,
+_CHANGES: Final[dict[AclOperation, Callable[[str], PutTopic | DeleteTopic]]] = {
+    AclOperation.CREATE: lambda name: PutTopic(name, {}, "create"),
+    AclOperation.ALTER: lambda name: PutTopic(name, {"partitions": 1}, "update"),
+    AclOperation.ALTER_CONFIGS: lambda name: PutTopic(name, {}, "update"),
+    AclOperation.DELETE: DeleteTopic,
 }
 _CODES: Final = {
     "forbidden": ErrorCode.topic_authorization_failed,
@@ -78,7 +78,7 @@ class TopicClient:
         self._call: Final = call
         self._name: Final = check_topic_name(name)
 
-    def require(self, operation: Operation) -> None:
+    def require(self, operation: AclOperation) -> None:
         """Apply the access rule of a change early, so that it also covers a dry run."""
         if self._call.principal is not None:
             self._call.authorize(_CHANGES[operation](self._name))

@@ -20,7 +20,7 @@ from sprawl.kafka.replication_factor import requested_factor
 from sprawl.kafka.topic_client import TopicClient
 from sprawl.kafka.topic_ids import topic_name_of, topic_uuid
 from sprawl.security import rights
-from sprawl.security.acls import Operation, ResourceType
+from sprawl.security.acls import AclOperation, ResourceType
 
 # Clients expect only these errors for a topic name, and LEADER_NOT_AVAILABLE, which they retry.
 _DEFINITE_ERRORS: Final = {
@@ -115,7 +115,7 @@ def _may_auto_create(call: Call, name: str) -> bool:
         return False
     if rights.may_auto_create(call.principal, name):
         return True
-    if rights.acls_deny(call.principal, ResourceType.TOPIC, name, Operation.CREATE):
+    if rights.acls_deny(call.principal, ResourceType.TOPIC, name, AclOperation.CREATE):
         raise call.forbidden(f"create {name!r}")
     return False
 

@@ -12,7 +12,7 @@ from sprawl.errors import SprawlError, Unavailable
 from sprawl.kafka.errors import ErrorCode
 from sprawl.mirror.admin_client import apis
 from sprawl.mirror.kafka_cluster import KafkaCluster, split
-from sprawl.security.acls import Operation, PatternType, Permission, ResourceType
+from sprawl.security.acls import AclOperation, PatternType, Permission, ResourceType
 
 ALL_USERS: Final = "User:*"
 _ANY: Final = 1
@@ -35,7 +35,7 @@ class Acl(NamedTuple):
     permission_type: int
 
     def __str__(self) -> str:
-        action = f"{_name(Permission, self.permission_type)} {_name(Operation, self.operation)}"
+        action = f"{_name(Permission, self.permission_type)} {_name(AclOperation, self.operation)}"
         name = self.resource_name + "*" * (self.resource_pattern_type == PatternType.PREFIXED)
         host = "" if self.host == "*" else f" from {self.host}"
         kind = _name(ResourceType, self.resource_type).lower()

@@ -16,7 +16,7 @@ from sprawl.mirror.admin_client import apis
 from sprawl.mirror.admin_client.connection import Address
 from sprawl.mirror.kafka_cluster import OFFSETS_TOPIC, KafkaCluster, split
 from sprawl.mirror.selection import Partition, Selection
-from sprawl.security.acls import Operation
+from sprawl.security.acls import AclOperation
 
 _GROUPS_PER_REQUEST: Final = 100
 
@@ -256,7 +256,7 @@ async def check_visibility(cluster: KafkaCluster) -> str | None:
         response = apis.checked(await cluster.client.ask_any(apis.DESCRIBE_CLUSTER, fields))
     except SprawlError as error:
         return f"cannot tell whether the source's user sees every group: {error.detail}"
-    if response.cluster_authorized_operations & 1 << Operation.DESCRIBE:
+    if response.cluster_authorized_operations & 1 << AclOperation.DESCRIBE:
         return None
     return "the source's user lacks Describe on the cluster, so it sees only the groups that it may describe"
 

@@ -34,7 +34,7 @@ class PatternType(IntEnum):
     PREFIXED = 4
 
 
-class Operation(IntEnum):
+class AclOperation(IntEnum):
     """An ACL operation. Its code is also its position in a bit set of operations."""
 
     ALL = 2
@@ -71,7 +71,7 @@ class AclBinding(Struct, frozen=True, array_like=True, gc=False):
     resource_type: ResourceType
     pattern_type: PatternType
     name: str
-    operation: Operation
+    operation: AclOperation
     permission: Permission
 
     def describe(self) -> dict[str, str]:

@@ -22,7 +22,7 @@ from sprawl._native import (
     pattern_covers,
 )
 from sprawl.errors import NotAllowed, NotFound
-from sprawl.security.acls import CLUSTER_NAME, Operation, ResourceType
+from sprawl.security.acls import CLUSTER_NAME, AclOperation, ResourceType
 from sprawl.security.policy import NO_POLICY
 from sprawl.security.principal import Principal, without_acls
 
@@ -35,12 +35,17 @@ ANONYMOUS_ADMIN: Final = Principal(name="$anonymous", admin=True)
 NODE: Final = Principal(name="$node", admin=True)
 """A node that makes a request on its own behalf, for example to store a dead letter."""
 
-_MANAGE: Final = (Operation.CREATE, Operation.DELETE, Operation.ALTER, Operation.ALTER_CONFIGS)
-_TOPIC_PATTERNS: Final[Mapping[Operation, Callable[[Principal], tuple[str, ...]]]] = {
-    Operation.READ: lambda it: it.read + it.fetch,
-    Operation.WRITE: lambda it: it.publish,
-    Operation.DESCRIBE: lambda it: it.topic_patterns,
-    Operation.DESCRIBE_CONFIGS: lambda it: it.topic_patterns,
+_MANAGE: Final = (
+    AclOperation.CREATE,
+    AclOperation.DELETE,
+    AclOperation.ALTER,
+    AclOperation.ALTER_CONFIGS,
+)
+_TOPIC_PATTERNS: Final[Mapping[AclOperation, Callable[[Principal], tuple[str, ...]]]] = {
+    AclOperation.READ: lambda it: it.read + it.fetch,
+    AclOperation.WRITE: lambda it: it.publish,
+    AclOperation.DESCRIBE: lambda it: it.topic_patterns,
+    AclOperation.DESCRIBE_CONFIGS: lambda it: it.topic_patterns,
     **dict.fromkeys(_MANAGE, lambda it: it.manage),
 }
 TOPIC_OPERATIONS: Final = tuple(_TOPIC_PATTERNS)
@@ -49,7 +54,7 @@ _SHARED_SUBSCRIPTION: Final = re.compile(r"group-[0-9a-f]{32}")
 
 
 def check_acls(
-    principal: Principal | None, resource: ResourceType, name: str | None, operation: Operation
+    principal: Principal | None, resource: ResourceType, name: str | None, operation: AclOperation
 ) -> bool | None:
     """Return the verdict of the caller's ACLs, or None if its other rights decide.
 
@@ -62,13 +67,13 @@ def check_acls(
 
 
 def acls_deny(
-    principal: Principal | None, resource: ResourceType, name: str, operation: Operation
+    principal: Principal | None, resource: ResourceType, name: str, operation: AclOperation
 ) -> bool:
     """Return True if the caller's ACLs forbid an operation, whatever the state of the resource."""
     return check_acls(principal, resource, name, operation) is False
 
 
-def has_any_acl(principal: Principal, resource: ResourceType, operation: Operation) -> bool:
+def has_any_acl(principal: Principal, resource: ResourceType, operation: AclOperation) -> bool:
     """Return True if the caller's ACLs allow an operation on at least one resource of a type."""
     return acls_allow_any([one.index for one in principal.acls], resource, operation)
 
@@ -80,11 +85,11 @@ def is_admin(principal: Principal | None) -> bool:
 
 def may_monitor(principal: Principal | None) -> bool:
     """Return True if the caller may see metrics and the state of nodes."""
-    return may_use_cluster(principal, Operation.DESCRIBE)
+    return may_use_cluster(principal, AclOperation.DESCRIBE)
 
 
 def may_use_cluster(
-    principal: Principal | None, operation: Operation, *, needs_right: bool = True
+    principal: Principal | None, operation: AclOperation, *, needs_right: bool = True
 ) -> bool:
     """Return True if the caller may perform one of Kafka's operations on the cluster.
 
@@ -95,10 +100,10 @@ def may_use_cluster(
     verdict = check_acls(principal, ResourceType.CLUSTER, CLUSTER_NAME, operation)
     if verdict is not None:
         return verdict
-    return not needs_right or (operation == Operation.DESCRIBE and principal.monitor)
+    return not needs_right or (operation == AclOperation.DESCRIBE and principal.monitor)
 
 
-def may_use_topic(principal: Principal | None, topic: str, operation: Operation) -> bool:
+def may_use_topic(principal: Principal | None, topic: str, operation: AclOperation) -> bool:
     """Return True if the caller may perform one of Kafka's operations on ``topic``."""
     if principal is None or principal.admin:
         return True
@@ -107,35 +112,35 @@ def may_use_topic(principal: Principal | None, topic: str, operation: Operation)
 
 def may_publish(principal: Principal | None, topic: str) -> bool:
     """Return True if the caller may publish to ``topic``."""
-    return may_use_topic(principal, topic, Operation.WRITE)
+    return may_use_topic(principal, topic, AclOperation.WRITE)
 
 
 def may_publish_any(principal: Principal) -> bool:
     """Return True if a caller that is not an admin may publish to some topic."""
-    return bool(principal.publish) or has_any_acl(principal, ResourceType.TOPIC, Operation.WRITE)
+    return bool(principal.publish) or has_any_acl(principal, ResourceType.TOPIC, AclOperation.WRITE)
 
 
 def may_read(principal: Principal | None, topic: str) -> bool:
     """Return True if the caller may read ``topic``, also through a subscription or group."""
     if principal is None or principal.admin:
         return True
-    return _allows_topic(principal, principal.read, topic, Operation.READ)
+    return _allows_topic(principal, principal.read, topic, AclOperation.READ)
 
 
 def may_read_any(principal: Principal) -> bool:
     """Return True if a caller that is not an admin may read some topic."""
-    return bool(principal.read) or has_any_acl(principal, ResourceType.TOPIC, Operation.READ)
+    return bool(principal.read) or has_any_acl(principal, ResourceType.TOPIC, AclOperation.READ)
 
 
 def may_fetch(principal: Principal | None, topic: str) -> bool:
     """Return True if the caller may read ``topic`` directly, which stores no state."""
-    return may_use_topic(principal, topic, Operation.READ)
+    return may_use_topic(principal, topic, AclOperation.READ)
 
 
-def may_change_topic(principal: Principal | None, topic: str, operation: Operation) -> bool:
+def may_change_topic(principal: Principal | None, topic: str, operation: AclOperation) -> bool:
     """Like ``may_use_topic``, but Create on the cluster also allows creating any topic."""
     return may_use_topic(principal, topic, operation) or (
-        operation == Operation.CREATE and may_use_cluster(principal, operation)
+        operation == AclOperation.CREATE and may_use_cluster(principal, operation)
     )
 
 
@@ -146,20 +151,20 @@ def may_manage(principal: Principal | None, topic: str) -> bool:
 
 def may_auto_create(principal: Principal | None, topic: str, *, is_reader: bool = False) -> bool:
     """Return True if publishing to a missing topic, or a legacy subscription, may create it."""
-    if principal is None or may_use_cluster(principal, Operation.CREATE):
+    if principal is None or may_use_cluster(principal, AclOperation.CREATE):
         return True
     patterns = principal.read if is_reader else principal.publish
-    return _allows_topic(principal, patterns, topic, Operation.CREATE)
+    return _allows_topic(principal, patterns, topic, AclOperation.CREATE)
 
 
 def may_describe(principal: Principal | None, topic: str) -> bool:
     """Return True if the caller may see the name and statistics of ``topic``."""
-    return may_use_topic(principal, topic, Operation.DESCRIBE)
+    return may_use_topic(principal, topic, AclOperation.DESCRIBE)
 
 
 def may_describe_configs(principal: Principal | None, topics: Iterable[str]) -> bool:
     """Return True if the caller may see the settings of all ``topics``."""
-    return all(may_use_topic(principal, topic, Operation.DESCRIBE_CONFIGS) for topic in topics)
+    return all(may_use_topic(principal, topic, AclOperation.DESCRIBE_CONFIGS) for topic in topics)
 
 
 def visible_topics(principal: Principal | None, topics: Iterable[str]) -> list[str]:
@@ -189,7 +194,7 @@ def may_consume(principal: Principal | None, name: str, topics: Iterable[str]) -
     # The checks of consumer groups pass no topics.
     if topics and _belongs_to_another(principal, name):
         return False
-    return _allows_subscription(principal, principal.read, name, topics, Operation.READ)
+    return _allows_subscription(principal, principal.read, name, topics, AclOperation.READ)
 
 
 def lacks_grant(principal: Principal, name: str) -> bool:
@@ -207,7 +212,7 @@ def is_worker(principal: Principal, topic: str, subscriptions: Iterable[str]) ->
         may_publish(principal, topic)
         or any(
             is_granted_name(principal, name)
-            or check_subscription_acls(principal, name, Operation.READ)
+            or check_subscription_acls(principal, name, AclOperation.READ)
             for name in subscriptions
         )
         or may_manage(principal, topic)
@@ -226,12 +231,12 @@ def may_describe_subscription(
     if principal is None or principal.admin:
         return True
     patterns = principal.describe + principal.read
-    return _allows_subscription(principal, patterns, name, topics, Operation.DESCRIBE)
+    return _allows_subscription(principal, patterns, name, topics, AclOperation.DESCRIBE)
 
 
 def may_describe_group_config(principal: Principal | None, name: str) -> bool:
     """Return True if the caller may see the group's configs."""
-    verdict = check_acls(principal, ResourceType.GROUP, name, Operation.DESCRIBE_CONFIGS)
+    verdict = check_acls(principal, ResourceType.GROUP, name, AclOperation.DESCRIBE_CONFIGS)
     if verdict is not None:
         return verdict
     return may_describe_subscription(without_acls(principal), name, ())
@@ -239,12 +244,12 @@ def may_describe_group_config(principal: Principal | None, name: str) -> bool:
 
 def may_configure_group(principal: Principal | None, name: str) -> bool:
     """Return True if the caller may change the group's configs."""
-    has_acl = check_acls(principal, ResourceType.GROUP, name, Operation.ALTER_CONFIGS)
+    has_acl = check_acls(principal, ResourceType.GROUP, name, AclOperation.ALTER_CONFIGS)
     return has_acl or is_admin(principal)
 
 
 def check_subscription_acls(
-    principal: Principal | None, name: str, operation: Operation
+    principal: Principal | None, name: str, operation: AclOperation
 ) -> bool | None:
     """Like ``check_acls``. A subscription has the ACLs of the group with its name."""
     # The subscription that a legacy group shares is named by a hash, so it could be any group's.
@@ -295,7 +300,9 @@ def require_manage(principal: Principal | None, topic: str) -> None:
         raise forbidden(principal, f"manage {topic[:256]!r}")
 
 
-def require_topic_change(principal: Principal | None, topic: str, *operations: Operation) -> None:
+def require_topic_change(
+    principal: Principal | None, topic: str, *operations: AclOperation
+) -> None:
     """Raise NotAllowed unless the caller has these parts of the manage right."""
     for operation in operations:
         if not may_change_topic(principal, topic, operation):
@@ -303,12 +310,12 @@ def require_topic_change(principal: Principal | None, topic: str, *operations: O
             raise forbidden(principal, f"manage {topic[:256]!r}{hint}")
 
 
-def put_operations(mode: str, config: Mapping[str, object]) -> list[Operation]:
+def put_operations(mode: str, config: Mapping[str, object]) -> list[AclOperation]:
     """Return the operations that creating or updating a topic with ``config`` amounts to."""
     needs = {
-        Operation.CREATE: mode != "update",
-        Operation.ALTER: mode != "create" and "partitions" in config,
-        Operation.ALTER_CONFIGS: mode != "create" and set(config) != {"partitions"},
+        AclOperation.CREATE: mode != "update",
+        AclOperation.ALTER: mode != "create" and "partitions" in config,
+        AclOperation.ALTER_CONFIGS: mode != "create" and set(config) != {"partitions"},
     }
     return [operation for operation, is_needed in needs.items() if is_needed]
 
@@ -329,12 +336,12 @@ def _belongs_to_another(principal: Principal, name: str) -> bool:
         found is None
         or found.creator == principal.name
         or owns_subscription(principal, name)
-        or check_subscription_acls(principal, name, Operation.READ)
+        or check_subscription_acls(principal, name, AclOperation.READ)
     )
 
 
 def _allows_topic(
-    principal: Principal, patterns: tuple[str, ...], topic: str, operation: Operation
+    principal: Principal, patterns: tuple[str, ...], topic: str, operation: AclOperation
 ) -> bool:
     return _allows_name(principal, patterns, topic, operation) and (
         not has_dead_letter_suffix(topic) or _allows_sources(principal, patterns, topic, operation)
@@ -342,7 +349,7 @@ def _allows_topic(
 
 
 def _allows_sources(
-    principal: Principal, patterns: tuple[str, ...], topic: str, operation: Operation
+    principal: Principal, patterns: tuple[str, ...], topic: str, operation: AclOperation
 ) -> bool:
     """Check the sources of a dead-letter topic, and theirs. The engine's ``Grant`` does the same.
 
@@ -359,8 +366,8 @@ def _allows_sources(
             continue
         for source in set(principal.policy.dead_letter_sources(name)) - seen:
             if not _allows_name(principal, patterns, source, operation) and (
-                operation == Operation.WRITE
-                or not _allows_name(principal, readable, source, Operation.READ)
+                operation == AclOperation.WRITE
+                or not _allows_name(principal, readable, source, AclOperation.READ)
             ):
                 return False
             seen.add(source)
@@ -369,7 +376,7 @@ def _allows_sources(
 
 
 def _allows_name(
-    principal: Principal, patterns: tuple[str, ...], topic: str, operation: Operation
+    principal: Principal, patterns: tuple[str, ...], topic: str, operation: AclOperation
 ) -> bool:
     if (verdict := check_acls(principal, ResourceType.TOPIC, topic, operation)) is not None:
         return verdict
@@ -381,7 +388,7 @@ def _allows_subscription(
     patterns: tuple[str, ...],
     name: str,
     topics: Iterable[str],
-    operation: Operation,
+    operation: AclOperation,
 ) -> bool:
     # The checks of consumer groups pass no topics.
     if principal.acls and (topics := tuple(topics)):

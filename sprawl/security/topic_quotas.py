@@ -3,7 +3,7 @@
 from collections.abc import Callable, Iterable
 from typing import Final, NamedTuple
 
-from sprawl.security.acls import AclBinding, Operation, PatternType, Permission, ResourceType
+from sprawl.security.acls import AclBinding, AclOperation, PatternType, Permission, ResourceType
 from sprawl.security.rules import is_topic_pattern
 from sprawl.security.users import UserRecord
 
@@ -94,23 +94,23 @@ def _is_measurable(publish_pattern: str) -> bool:
 
 
 def _managed_patterns(record: UserRecord) -> set[str]:
-    return {*record.rights.manage, *_acl_patterns(record, Operation.CREATE)}
+    return {*record.rights.manage, *_acl_patterns(record, AclOperation.CREATE)}
 
 
 def _publish_patterns(record: UserRecord) -> set[str]:
-    return {*record.rights.publish, *_acl_patterns(record, Operation.WRITE)}
+    return {*record.rights.publish, *_acl_patterns(record, AclOperation.WRITE)}
 
 
-def _acl_patterns(record: UserRecord, operation: Operation) -> Iterable[str]:
+def _acl_patterns(record: UserRecord, operation: AclOperation) -> Iterable[str]:
     return filter(is_topic_pattern, (_allowed_pattern(one, operation) for one in record.acls))
 
 
-def _allowed_pattern(binding: AclBinding, operation: Operation) -> str:
+def _allowed_pattern(binding: AclBinding, operation: AclOperation) -> str:
     """Return the pattern of the topics on which a binding allows an operation, or an empty string."""
     if (
         binding.resource_type != ResourceType.TOPIC
         or binding.permission != Permission.ALLOW
-        or binding.operation not in (Operation.ALL, operation)
+        or binding.operation not in (AclOperation.ALL, operation)
     ):
         return ""
     name, is_literal = binding.name, binding.pattern_type == PatternType.LITERAL

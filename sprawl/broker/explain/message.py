@@ -8,7 +8,7 @@ from sprawl.clock import SECOND_NS
 from sprawl.delivery.registry import SubscriptionInfo
 from sprawl.delivery.subscriptions.manager import Subscriptions
 from sprawl.security import rights
-from sprawl.security.acls import Operation, ResourceType
+from sprawl.security.acls import AclOperation, ResourceType
 from sprawl.security.principal import Principal
 
 ExpiryCause = Literal["ttl", "retention", "acknowledgement"]
@@ -23,7 +23,9 @@ def expiry_of(
     message's own TTL counts for a caller that may not see the topic's settings.
     """
     append_ns = stored["append_ns"]
-    if rights.acls_deny(principal, ResourceType.TOPIC, topic["name"], Operation.DESCRIBE_CONFIGS):
+    if rights.acls_deny(
+        principal, ResourceType.TOPIC, topic["name"], AclOperation.DESCRIBE_CONFIGS
+    ):
         ttl_s = stored["ttl_s"]
         return (append_ns + ttl_s * SECOND_NS, "ttl") if ttl_s else (None, None)
     ((_, _, history),) = engine.topics_for_segment([topic_id_parse(topic["topic_id"]) or 0])

@@ -19,7 +19,7 @@ from sprawl.delivery.groups.consumer_protocol import CONSUMER
 from sprawl.delivery.groups.offsets import Groups, group_subscription_name
 from sprawl.errors import NotAllowed
 from sprawl.security import rights
-from sprawl.security.acls import Operation, ResourceType
+from sprawl.security.acls import AclOperation, ResourceType
 from sprawl.security.authenticator import RuleAuthenticator
 from sprawl.security.principal import Principal, without_acls
 
@@ -36,7 +36,7 @@ def may_describe_group(principal: Principal | None, groups: Groups, name: str) -
         return False
     is_covered = _covers_topics(groups, name, may_see)
     if is_covered is None:
-        has_acl = rights.check_acls(principal, ResourceType.GROUP, name, Operation.DESCRIBE)
+        has_acl = rights.check_acls(principal, ResourceType.GROUP, name, AclOperation.DESCRIBE)
         return has_acl or _is_owner_or_grantee(principal, groups, name) or may_see(">")
     return is_covered
 
@@ -62,7 +62,7 @@ def may_use_group(
     if not rights.may_consume(principal, name, ()):
         return False
     is_covered = _covers_topics(groups, name, lambda topic: rights.may_read(principal, topic))
-    if rights.check_acls(principal, ResourceType.GROUP, name, Operation.READ):
+    if rights.check_acls(principal, ResourceType.GROUP, name, AclOperation.READ):
         return is_covered is not False
     owner = groups.memberships.stored(name).owner_credential
     if rules is not None and rules.is_granted_to_others(principal, name):
@@ -110,7 +110,7 @@ def require_delete_group(
     principal: Principal | None, rules: RuleAuthenticator | None, groups: Groups, name: str
 ) -> None:
     """Raise NotAllowed unless the caller may delete the group."""
-    verdict = rights.check_acls(principal, ResourceType.GROUP, name, Operation.DELETE)
+    verdict = rights.check_acls(principal, ResourceType.GROUP, name, AclOperation.DELETE)
     if verdict is None:
         principal = without_acls(principal)
         require_group(principal, rules, groups, name)
@@ -122,7 +122,7 @@ def require_delete_group(
 
 def require_reset_group(principal: Principal | None, groups: Groups, name: str) -> None:
     """Raise NotAllowed if a caller that may use the group may not reset its offsets yet."""
-    has_acl = rights.check_acls(principal, ResourceType.GROUP, name, Operation.READ)
+    has_acl = rights.check_acls(principal, ResourceType.GROUP, name, AclOperation.READ)
     if not has_acl and _must_claim_first(principal, groups, name):
         raise _unclaimed_denial(principal, "reset", name)
 
@@ -133,7 +133,7 @@ def may_participate(
     groups: Groups,
     name: str,
     topics: Iterable[str] = (),
-    operation: Operation = Operation.READ,
+    operation: AclOperation = AclOperation.READ,
 ) -> bool:
     """Like ``may_use_group``, for the Kafka APIs, which check each topic of a request separately.
 
@@ -141,10 +141,10 @@ def may_participate(
     """
     if (verdict := rights.check_acls(principal, ResourceType.GROUP, name, operation)) is not None:
         return verdict
-    if operation != Operation.READ:
+    if operation != AclOperation.READ:
         # A Read ACL must not allow the other operations that the read right includes.
         principal = without_acls(principal)
-    if operation == Operation.DELETE and _must_claim_first(principal, groups, name):
+    if operation == AclOperation.DELETE and _must_claim_first(principal, groups, name):
         return False
     is_owner = (
         principal is not None

@@ -25,7 +25,7 @@ from sprawl.delivery.subscriptions.manager import Subscriptions
 from sprawl.errors import InvalidRequest, NotAllowed, NotFound
 from sprawl.limits import SUBSCRIPTION_TOPICS_MAX
 from sprawl.security import rights
-from sprawl.security.acls import Operation
+from sprawl.security.acls import AclOperation
 
 _DEFAULTS: Final = {"ack": "auto", "max_attempts": 0, "idle_expiry_s": IDLE_EXPIRY_S}
 
@@ -100,7 +100,7 @@ def _delete(it: Execution, name: str) -> LiveSubscription | None:
     """Apply an unsubscribe request, and return the subscription if it was deleted."""
     delivery = it.broker.delivery
     delivery.require_local_slot(name)
-    access.require_manage(it.principal, delivery, name, Operation.DELETE)
+    access.require_manage(it.principal, delivery, name, AclOperation.DELETE)
     if name not in delivery:
         it.broker.logged_subscriptions.unsubscribe(name)
         return None

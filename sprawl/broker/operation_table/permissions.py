@@ -9,7 +9,7 @@ from typing import Final, Literal
 from sprawl.broker.subscriptions import access
 from sprawl.delivery.subscriptions.manager import Subscriptions
 from sprawl.security import rights
-from sprawl.security.acls import Operation, ResourceType
+from sprawl.security.acls import AclOperation, ResourceType
 from sprawl.security.principal import Principal
 
 Permission = Literal[
@@ -57,7 +57,7 @@ def authorize(
     permission: Permission | None,
     path: Mapping[str, str],
     delivery: Subscriptions,
-    parts: tuple[Operation, ...] = (),
+    parts: tuple[AclOperation, ...] = (),
 ) -> None:
     """Raise NotAllowed unless an authenticated caller has ``permission``, or one of its ``parts``."""
     if permission is None:

@@ -6,11 +6,10 @@ from typing import Any, NamedTuple
 
 from sprawl.broker.effects.model import Effects
 from sprawl.broker.operation_table.permissions import Permission
-from sprawl.broker.operations.requests import base
-from sprawl.broker.operations.requests.base import Caller
+from sprawl.broker.operations.requests.base import Caller, Operation
 from sprawl.broker.operations.routing import Routing
 from sprawl.broker.services import BrokerServices
-from sprawl.security.acls import Operation
+from sprawl.security.acls import AclOperation
 from sprawl.security.principal import Principal
 
 
@@ -44,14 +43,14 @@ class Audit(NamedTuple):
 
 
 @dataclass(frozen=True)
-class Row[Request: base.Operation[Any]](Routing[Request]):
+class Row[Request: Operation[Any]](Routing[Request]):
     """One operation. Its ``handler`` returns the result, or an awaitable of it."""
 
     handler: Callable[[Execution, Request], object]
     _: KW_ONLY
     permission: Permission = "admin"
     """The right on the request's topic or subscription. HTTP checks it before it reads the body."""
-    permission_parts: tuple[Operation, ...] = ()
+    permission_parts: tuple[AclOperation, ...] = ()
     """The ACL operations that may replace ``permission``. ``check`` decides which are needed."""
     check: Callable[[Execution, Request], None] | None = None
     """Raises NotAllowed if the request's other fields need a right that the caller lacks."""

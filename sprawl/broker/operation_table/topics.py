@@ -29,7 +29,7 @@ from sprawl.broker.topics.lookup import describe_topic, find_topic, list_topics
 from sprawl.broker.topics.quota_charges import charge_growth
 from sprawl.errors import NotAllowed
 from sprawl.security import rights
-from sprawl.security.acls import Operation
+from sprawl.security.acls import AclOperation
 from sprawl.security.audit import body_fields
 
 _PATH: Final = "/v1/topics/{topic}"
@@ -56,7 +56,7 @@ def _check_put(it: Execution, op: requests.PutTopic) -> None:
 
 
 def _check_delete(it: Execution, op: requests.DeleteTopic | requests.PurgeTopic) -> None:
-    rights.require_topic_change(it.principal, op.topic, Operation.DELETE)
+    rights.require_topic_change(it.principal, op.topic, AclOperation.DELETE)
 
 
 def _allowed_mode(it: Execution, op: requests.PutTopic) -> requests.PutMode:
@@ -143,7 +143,7 @@ _removal: Final = partial(
     route=BY_TOPIC,
     is_write=True,
     permission="manage",
-    permission_parts=(Operation.DELETE,),
+    permission_parts=(AclOperation.DELETE,),
     check=_check_delete,
     is_host_only=True,
     audit_fields=lambda _: {},
@@ -160,7 +160,7 @@ ROWS: Final[tuple[Row[Any], ...]] = (
         # Kafka clients poll for unknown topics, and every auto-creation starts with a miss.
         allows_stale_errors=True,
         permission="describe",
-        permission_parts=(Operation.DESCRIBE_CONFIGS,),
+        permission_parts=(AclOperation.DESCRIBE_CONFIGS,),
         check=_check_describe,
         audit=Audit("get_topic", "GET", _PATH),
     ),
@@ -175,7 +175,7 @@ ROWS: Final[tuple[Row[Any], ...]] = (
         _put,
         is_write=True,
         permission="manage",
-        permission_parts=(Operation.CREATE, Operation.ALTER, Operation.ALTER_CONFIGS),
+        permission_parts=(AclOperation.CREATE, AclOperation.ALTER, AclOperation.ALTER_CONFIGS),
         check=_check_put,
         preview=_preview_put,
         audit=Audit("put_topic", "PUT", _PATH),

@@ -19,7 +19,7 @@ from sprawl.delivery.subscriptions.live import LiveSubscription
 from sprawl.delivery.subscriptions.manager import Subscriptions
 from sprawl.errors import Conflict, NotAllowed
 from sprawl.security import rights
-from sprawl.security.acls import Operation, ResourceType
+from sprawl.security.acls import AclOperation, ResourceType
 from sprawl.security.authenticator import RuleAuthenticator
 from sprawl.security.principal import Principal
 
@@ -49,7 +49,7 @@ def may_read_dead_letters(principal: Principal | None, name: str, topic: str) ->
     return (
         topic == name + DEAD_LETTER_SUFFIX
         and rights.is_granted_name(principal, name)
-        and not rights.acls_deny(principal, ResourceType.TOPIC, topic, Operation.READ)
+        and not rights.acls_deny(principal, ResourceType.TOPIC, topic, AclOperation.READ)
     )
 
 
@@ -86,7 +86,7 @@ def require_manage(
     principal: Principal | None,
     delivery: Subscriptions,
     name: str,
-    operation: Operation = Operation.ALTER_CONFIGS,
+    operation: AclOperation = AclOperation.ALTER_CONFIGS,
 ) -> None:
     """Raise NotAllowed unless the caller may seek, pause or reconfigure the subscription."""
     require_consume(principal, delivery, name)
@@ -117,8 +117,8 @@ def require_manage(
 
 def require_own(principal: Principal | None, delivery: Subscriptions, name: str) -> None:
     """Raise NotAllowed unless the caller may delete the subscription."""
-    require_manage(principal, delivery, name, Operation.DELETE)
-    has_acl = rights.check_subscription_acls(principal, name, Operation.DELETE)
+    require_manage(principal, delivery, name, AclOperation.DELETE)
+    has_acl = rights.check_subscription_acls(principal, name, AclOperation.DELETE)
     if not (has_acl or rights.owns_subscription(principal, name)):
         action = f"delete subscription {name[:256]!r} without a subscription right for that name"
         raise rights.forbidden(principal, action)
@@ -168,7 +168,7 @@ def require_put(
     if target != name + DEAD_LETTER_SUFFIX:
         raise rights.forbidden(principal, "publish to the subscription's dead-letter topic")
     if not principal.read or rights.acls_deny(
-        principal, ResourceType.TOPIC, target, Operation.WRITE
+        principal, ResourceType.TOPIC, target, AclOperation.WRITE
     ):
         action = f"send dead letters to {target!r}: that needs Write on the topic"
         raise rights.forbidden(principal, action)
@@ -231,7 +231,7 @@ def _require_unreserved_name(
         return
     if is_group_subscription(name) or is_redrive_topic(name):
         reason = "the broker uses such names internally; choose another name"
-    elif rights.check_subscription_acls(principal, name, Operation.READ):
+    elif rights.check_subscription_acls(principal, name, AclOperation.READ):
         return
     elif rules is not None and rules.is_granted_to_others(principal, name):
         reason = "the name was granted to another credential; choose another or get the same grant"

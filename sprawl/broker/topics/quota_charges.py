@@ -10,7 +10,7 @@ from sprawl.delivery.state.config import DEAD_LETTER_SUFFIX
 from sprawl.delivery.subscriptions.live import LiveSubscription
 from sprawl.errors import Unavailable
 from sprawl.security import rights
-from sprawl.security.acls import Operation
+from sprawl.security.acls import AclOperation
 from sprawl.security.authenticator import RuleAuthenticator
 from sprawl.security.principal import Principal
 from sprawl.security.topic_quotas import TopicQuota
@@ -62,7 +62,7 @@ def charge_growth(
         return config
     # A right that names dead-letter topics does not cover a topic with another suffix.
     sibling = name.rpartition(DEAD_LETTER_SUFFIX)[0] + ".live"
-    operations = Operation.CREATE, Operation.ALTER
+    operations = AclOperation.CREATE, AclOperation.ALTER
     if any(rights.may_change_topic(principal, sibling, one) for one in operations):
         return {**config, COUNTS_BY_NAME: True}
     return config

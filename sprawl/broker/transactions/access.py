@@ -9,7 +9,7 @@ and it never takes an id from another credential. A Kafka ACL on the id replaces
 
 from sprawl.delivery.transactions.records import TransactionRecord
 from sprawl.security import rights
-from sprawl.security.acls import Operation, ResourceType
+from sprawl.security.acls import AclOperation, ResourceType
 from sprawl.security.authenticator import RuleAuthenticator
 from sprawl.security.principal import Principal
 
@@ -18,11 +18,11 @@ def may_use_transactions(principal: Principal | None) -> bool:
     """Return True if the caller could add a partition or a group to a transaction."""
     if principal is None or principal.admin or principal.publish or principal.read:
         return True
-    return rights.has_any_acl(principal, ResourceType.TRANSACTIONAL_ID, Operation.WRITE)
+    return rights.has_any_acl(principal, ResourceType.TRANSACTIONAL_ID, AclOperation.WRITE)
 
 
 def check_id_acls(
-    principal: Principal | None, transactional_id: str, operation: Operation = Operation.WRITE
+    principal: Principal | None, transactional_id: str, operation: AclOperation = AclOperation.WRITE
 ) -> bool | None:
     """Return the verdict of the caller's ACLs on an id, or None if the other rules decide."""
     return rights.check_acls(principal, ResourceType.TRANSACTIONAL_ID, transactional_id, operation)
@@ -32,7 +32,7 @@ def may_find_coordinator(principal: Principal | None, transactional_id: str) -> 
     """Return True if the caller may look up the coordinator of an id."""
     if principal is None or principal.admin:
         return True
-    if (verdict := check_id_acls(principal, transactional_id, Operation.DESCRIBE)) is not None:
+    if (verdict := check_id_acls(principal, transactional_id, AclOperation.DESCRIBE)) is not None:
         return verdict
     return principal.monitor or bool(principal.publish or principal.read)
 
@@ -82,7 +82,7 @@ def _may_claim_id(principal: Principal, transactional_id: str) -> bool:
 
 def may_describe_id(principal: Principal | None, transactional_id: str, owner: str) -> bool:
     """Return True if the caller may see a transactional id that belongs to ``owner``."""
-    if (verdict := check_id_acls(principal, transactional_id, Operation.DESCRIBE)) is not None:
+    if (verdict := check_id_acls(principal, transactional_id, AclOperation.DESCRIBE)) is not None:
         return verdict
     return (
         principal is None

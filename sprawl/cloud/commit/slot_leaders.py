@@ -9,7 +9,7 @@ import msgspec
 from sprawl.cloud.commit.slot_requests import (
     Append,
     GetRemainder,
-    Operation,
+    SlotOperation,
     SlotReport,
     SlotRequest,
     decode_message,
@@ -46,7 +46,7 @@ class SlotLeaders:
         self._last_error = ""
 
     async def require(
-        self, operation: Operation, epoch: int | None, slots: Collection[int] = ALL_SLOTS
+        self, operation: SlotOperation, epoch: int | None, slots: Collection[int] = ALL_SLOTS
     ) -> SlotReport:
         """Run an operation on all of ``slots``, or raise SlotsUnavailable."""
         report = await self.collect(operation, epoch, slots)
@@ -65,7 +65,7 @@ class SlotLeaders:
 
     async def collect(
         self,
-        operation: Operation,
+        operation: SlotOperation,
         epoch: int | None,
         slots: Collection[int] = ALL_SLOTS,
         *,
@@ -101,7 +101,9 @@ class SlotLeaders:
             if (wanted := {slot: epoch for slot, epoch in epochs.items() if slot in slots})
         ]
 
-    async def _call(self, node_id: str | None, epochs: Epochs, operation: Operation) -> SlotReport:
+    async def _call(
+        self, node_id: str | None, epochs: Epochs, operation: SlotOperation
+    ) -> SlotReport:
         if isinstance(operation, Append):
             operation = Append({slot: operation.records[slot] for slot in epochs})
         try:

@@ -114,7 +114,7 @@ class DescribeParts(_Message, tag=11):
     ranges: dict[Slot, tuple[_Number, _Number]]
 
 
-Operation = (
+SlotOperation = (
     Append
     | GetCovers
     | ListSegments
@@ -134,7 +134,7 @@ class SlotRequest(_Message):
     """An operation on the slots that the receiver leads in the given epochs."""
 
     epochs: dict[Slot, _Number]
-    operation: Operation
+    operation: SlotOperation
 
 
 class SegmentUsage(_Message):

@@ -105,7 +105,9 @@ class SlotService:
             raise Unavailable("a slot's leader changed", code="no_leader", retry_after_s=1)
         return report
 
-    async def _scan_unlocked(self, operation: requests.Operation, report: SlotReport) -> SlotReport:
+    async def _scan_unlocked(
+        self, operation: requests.SlotOperation, report: SlotReport
+    ) -> SlotReport:
         """Run the reads that can take long. Other requests would find locked slots unavailable."""
         log, catalogue, slots = self._local_log, self._catalogue, report.slots
         match operation:
@@ -132,7 +134,9 @@ class SlotService:
                 await self._disk.save_start_offsets()
         return report
 
-    async def _run_operation(self, operation: requests.Operation, slots: list[int]) -> SlotReport:
+    async def _run_operation(
+        self, operation: requests.SlotOperation, slots: list[int]
+    ) -> SlotReport:
         report, catalogue = SlotReport(slots), self._catalogue
         match operation:
             case requests.Append(records):

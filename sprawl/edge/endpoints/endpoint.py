@@ -10,7 +10,7 @@ from sprawl.edge.request.call import Handler
 from sprawl.edge.request.problems import ErrorFormat
 from sprawl.edge.schemas.effects import Preview
 from sprawl.limits import COLD_BODY_BYTES_MAX, PARTITIONS_MAX, TOPICS_PAGE_MAX
-from sprawl.security.acls import Operation
+from sprawl.security.acls import AclOperation
 
 
 class Parameter(Struct, frozen=True):
@@ -63,7 +63,7 @@ class Endpoint:
     errors: tuple[str, ...] = ()
     error_format: ErrorFormat = "problem"
     permission: Permission | None = None
-    permission_parts: tuple[Operation, ...] = ()
+    permission_parts: tuple[AclOperation, ...] = ()
     is_routine: bool = False
     guard: Literal["none", "local"] = "none"
     ports: Literal["main", "both"] = "main"

@@ -12,7 +12,7 @@ from sprawl.edge.schemas.groups import (
 )
 from sprawl.edge.v1 import group_reset, groups
 from sprawl.limits import SLOTS_COUNT
-from sprawl.security.acls import Operation
+from sprawl.security.acls import AclOperation
 
 
 def endpoints() -> Iterator[Endpoint]:
@@ -53,7 +53,7 @@ def endpoints() -> Iterator[Endpoint]:
         name="delete_group",
         summary="Delete a consumer group and its offsets.",
         permission="consume",
-        permission_parts=(Operation.DELETE,),
+        permission_parts=(AclOperation.DELETE,),
         handler=groups.delete,
         parameters=(Parameter("force", bool, "Delete it even if it has Kafka consumers."),),
         responses={204: None},

@@ -23,7 +23,7 @@ from sprawl.edge.schemas import legacy
 from sprawl.limits import (
     TOPICS_LEGACY_PAGE_MAX,
 )
-from sprawl.security.acls import Operation
+from sprawl.security.acls import AclOperation
 
 
 def endpoints() -> Iterator[Endpoint]:
@@ -121,7 +121,7 @@ def endpoints() -> Iterator[Endpoint]:
         "Delete a consumer group.",
         legacy.OriginalGroupDeleted,
         permission="consume",
-        permission_parts=(Operation.DELETE,),
+        permission_parts=(AclOperation.DELETE,),
         handler=groups.delete,
         errors=("group_not_found", "group_not_empty"),
     )

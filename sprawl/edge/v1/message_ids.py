@@ -23,7 +23,7 @@ from sprawl.delivery.state.config import check_name
 from sprawl.edge.request.call import Call
 from sprawl.errors import Conflict, Expired, NotFound
 from sprawl.security import rights
-from sprawl.security.acls import Operation, ResourceType
+from sprawl.security.acls import AclOperation, ResourceType
 
 _LISTED_MAX: Final = 10
 
@@ -35,7 +35,7 @@ def search_scope(call: Call, topic: str | None, subscription: str | None = None)
     if not (
         principal is None
         or principal.admin
-        or rights.has_any_acl(principal, ResourceType.TOPIC, Operation.READ)
+        or rights.has_any_acl(principal, ResourceType.TOPIC, AclOperation.READ)
     ):
         patterns = principal.read
     if subscription is not None:

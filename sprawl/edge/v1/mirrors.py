@@ -26,12 +26,12 @@ from sprawl.edge.schemas.mirrors import (
 )
 from sprawl.limits import TOPICS_PAGE_DEFAULT, TOPICS_PAGE_MAX
 from sprawl.security import rights
-from sprawl.security.acls import Operation
+from sprawl.security.acls import AclOperation
 
 # A page ends with the topic that reaches this many partitions.
 _PAGE_PARTITIONS: Final = 4096
 # A status has the offsets of the topic and the source from its settings.
-_LIST_OPERATIONS: Final = (Operation.DESCRIBE, Operation.DESCRIBE_CONFIGS)
+_LIST_OPERATIONS: Final = (AclOperation.DESCRIBE, AclOperation.DESCRIBE_CONFIGS)
 
 
 async def page(call: Call) -> Response:

@@ -10,7 +10,7 @@ from sprawl.limits import GROUP_NAME_LENGTH_MAX
 from sprawl.security.acls import (
     CLUSTER_NAME,
     AclBinding,
-    Operation,
+    AclOperation,
     PatternType,
     Permission,
     ResourceType,
@@ -32,7 +32,7 @@ def parse_creation(creation: Any) -> tuple[str, AclBinding]:
         _parse(ResourceType, creation.resource_type),
         _parse(PatternType, creation.resource_pattern_type),
         name,
-        _parse(Operation, creation.operation),
+        _parse(AclOperation, creation.operation),
         _parse(Permission, creation.permission_type),
     )
     if not (name.isprintable() and 0 < len(name.encode()) <= GROUP_NAME_LENGTH_MAX):
@@ -56,7 +56,7 @@ class AclFilter:
         pattern_type = _ANY if self._is_match else request.pattern_type_filter
         self._pattern_types: Final = _selected(PatternType, pattern_type)
         self._resource_types: Final = _selected(ResourceType, request.resource_type_filter)
-        self._operations: Final = _selected(Operation, request.operation)
+        self._operations: Final = _selected(AclOperation, request.operation)
         self._permissions: Final = _selected(Permission, request.permission_type)
         self._name: Final[str | None] = request.resource_name_filter
         self._principal: Final[str | None] = request.principal_filter

@@ -19,7 +19,7 @@ from sprawl.kafka.codec import encode_struct, fields_of, fill_last_array
 from sprawl.kafka.errors import ErrorCode
 from sprawl.kafka.rejection import Rejected, error_fields
 from sprawl.limits import ACL_CHANGES_MAX, ACL_NAME_BYTES_PER_USER_MAX, ACLS_PER_USER_MAX
-from sprawl.security.acls import AclBinding, Operation
+from sprawl.security.acls import AclBinding, AclOperation
 from sprawl.security.users import UserRecord
 
 _DESCRIBE_ACLS: Final = 29
@@ -40,7 +40,7 @@ async def describe_acls(call: Call) -> Fields | bytes:
     """List the bindings that match a filter, by resource."""
     if (users := call.node.users) is None:
         return _AUTHENTICATION_OFF
-    if denial := cluster_denial(call, "describe ACLs", Operation.DESCRIBE):
+    if denial := cluster_denial(call, "describe ACLs", AclOperation.DESCRIBE):
         return denial
     wanted = AclFilter(call.request)
     if (error := await retried_outcome(users.refresh, retry_deadline_s(call)))["error_code"]:
@@ -149,7 +149,7 @@ async def delete_acls(call: Call) -> Fields:
 
 
 def _request_error(call: Call, action: str, items_count: int) -> Fields | None:
-    if denial := cluster_denial(call, action, Operation.ALTER):
+    if denial := cluster_denial(call, action, AclOperation.ALTER):
         return denial
     if call.node.users is None:
         return _AUTHENTICATION_OFF

@@ -36,7 +36,7 @@ from sprawl.kafka.metadata import describe_topics
 from sprawl.kafka.rejection import Rejected
 from sprawl.kafka.replication_factor import requested_factor
 from sprawl.kafka.topic_client import TopicClient
-from sprawl.security.acls import Operation
+from sprawl.security.acls import AclOperation
 
 _RESOURCE_TYPE_TOPIC: Final = 2
 _RESOURCE_TYPE_BROKER: Final = 4
@@ -105,7 +105,7 @@ async def alter_configs(call: Call, *, is_incremental: bool) -> Fields:
             await _alter_group(call, request, is_incremental=is_incremental)
             return None
         if denial := cluster_denial(
-            call, "change the cluster's configuration", Operation.ALTER_CONFIGS
+            call, "change the cluster's configuration", AclOperation.ALTER_CONFIGS
         ):
             return denial
         # A broker has no dynamic configs. kafka-reassign-partitions deletes its throttles anyway.
@@ -127,7 +127,7 @@ async def alter_configs(call: Call, *, is_incremental: bool) -> Fields:
 
 def _describe_denial(call: Call) -> Fields | None:
     action = "describe the cluster's configuration"
-    return cluster_denial(call, action, Operation.DESCRIBE_CONFIGS, needs_right=False)
+    return cluster_denial(call, action, AclOperation.DESCRIBE_CONFIGS, needs_right=False)
 
 
 def _resource(request: Any) -> _Resource:
@@ -166,7 +166,7 @@ async def _alter_topic(call: Call, resource: Any, *, is_incremental: bool) -> No
         detail = "topics have no default configs to change; name a topic"
         raise Rejected(ErrorCode.invalid_request, detail)
     topic = TopicClient(call, resource.resource_name)
-    topic.require(Operation.ALTER_CONFIGS)
+    topic.require(AclOperation.ALTER_CONFIGS)
     # As in Kafka, an invalid value is reported even if the topic does not exist.
     async for change in paced(resource.configs):
         if _operation(change) == _SET:

@@ -19,7 +19,7 @@ from sprawl.kafka.metadata import describe_topics
 from sprawl.kafka.rejection import error_fields
 from sprawl.kafka.replication_factor import factor_hints
 from sprawl.kafka.topic_client import TopicClient
-from sprawl.security.acls import Operation
+from sprawl.security.acls import AclOperation
 
 _PAGE_PARTITIONS_MAX: Final = 2_000
 _PREFERRED_ELECTION, _UNCLEAN_ELECTION = range(2)
@@ -59,7 +59,7 @@ async def describe_topic_partitions(call: Call) -> Fields:
 
 async def describe_log_dirs(call: Call) -> Fields:
     """Report the size of this broker's replicas, without what only the cloud tier stores."""
-    if denial := cluster_denial(call, "describe log directories", Operation.DESCRIBE):
+    if denial := cluster_denial(call, "describe log directories", AclOperation.DESCRIBE):
         return denial
     wanted = _by_topic(call.request.topics)
     topics = []
@@ -88,7 +88,7 @@ async def describe_log_dirs(call: Call) -> Fields:
 
 async def alter_replica_log_dirs(call: Call) -> Fields:
     """Accept only the directory that a replica is in already. A node has no other."""
-    denial = cluster_denial(call, "move replicas between log directories", Operation.ALTER)
+    denial = cluster_denial(call, "move replicas between log directories", AclOperation.ALTER)
     moves = [(one.path, topic) for one in call.request.dirs for topic in one.topics]
     placed = {} if denial else await _partitions(call, (topic.name for _, topic in moves))
 
@@ -117,7 +117,7 @@ async def alter_replica_log_dirs(call: Call) -> Fields:
 async def elect_leaders(call: Call) -> Fields:
     """Report whether each partition has the requested leader. Sprawl elects leaders itself."""
     kind = getattr(call.request, "election_type", _PREFERRED_ELECTION)
-    error = cluster_denial(call, "elect leaders", Operation.ALTER)
+    error = cluster_denial(call, "elect leaders", AclOperation.ALTER)
     if error is None and kind not in (_PREFERRED_ELECTION, _UNCLEAN_ELECTION):
         error = error_fields(ErrorCode.invalid_request, f"unknown election type {kind}")
     wanted = _by_topic(call.request.topic_partitions)
@@ -138,7 +138,7 @@ async def elect_leaders(call: Call) -> Fields:
 
 async def alter_partition_reassignments(call: Call) -> Fields:
     """Accept the current assignment, or a new replication factor. Sprawl places replicas itself."""
-    if error := cluster_denial(call, "reassign partitions", Operation.ALTER):
+    if error := cluster_denial(call, "reassign partitions", AclOperation.ALTER):
         return error
     placed = await _partitions(call, (topic.name for topic in call.request.topics))
     may_resize = getattr(call.request, "allow_replication_factor_change", True)
@@ -180,7 +180,7 @@ async def _store_factor(call: Call, name: str, factor: int) -> None:
 
 async def list_partition_reassignments(call: Call) -> Fields:
     """Report that no client has started a reassignment. ``kafka-topics --describe`` asks."""
-    denial = cluster_denial(call, "list reassignments", Operation.DESCRIBE, needs_right=False)
+    denial = cluster_denial(call, "list reassignments", AclOperation.DESCRIBE, needs_right=False)
     return denial or {"error_code": ErrorCode.none, "topics": []}
 
 

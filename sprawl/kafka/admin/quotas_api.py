@@ -15,7 +15,7 @@ from sprawl.kafka.admin.user_changes import change_users
 from sprawl.kafka.api import Call, Fields
 from sprawl.kafka.errors import ErrorCode
 from sprawl.kafka.rejection import Rejected, outcome
-from sprawl.security.acls import ALL_USERS, Operation
+from sprawl.security.acls import ALL_USERS, AclOperation
 from sprawl.security.rules import QUOTA_MAX
 from sprawl.security.users import UserRecord
 
@@ -39,7 +39,7 @@ async def describe_client_quotas(call: Call) -> Fields:
     records = {} if users is None else users.records
     needs_right = not (principal and principal.monitor)
     if denial := cluster_denial(
-        call, "describe quotas", Operation.DESCRIBE_CONFIGS, needs_right=needs_right
+        call, "describe quotas", AclOperation.DESCRIBE_CONFIGS, needs_right=needs_right
     ):
         return denial
 
@@ -60,7 +60,7 @@ async def describe_client_quotas(call: Call) -> Fields:
 async def alter_client_quotas(call: Call) -> Fields:
     """Set or remove the byte rates of users, and their defaults."""
     counts = Counter(map(_entity_of, call.request.entries))
-    if denial := cluster_denial(call, "change quotas", Operation.ALTER_CONFIGS):
+    if denial := cluster_denial(call, "change quotas", AclOperation.ALTER_CONFIGS):
         return {"entries": [_entity_fields(entity) | denial for entity in counts]}
     results: dict[_Entity, Fields] = {}
     changes: dict[str, dict[str, int]] = {}

@@ -18,7 +18,7 @@ from sprawl.kafka.codec import encode_struct
 from sprawl.kafka.errors import ErrorCode
 from sprawl.kafka.rejection import Rejected, error_fields
 from sprawl.security import rights
-from sprawl.security.acls import ALL_USERS, Operation
+from sprawl.security.acls import ALL_USERS, AclOperation
 from sprawl.security.scram import Verifier
 from sprawl.security.users import CERTIFICATE_PREFIX, UserRecord, with_verifiers
 
@@ -39,7 +39,7 @@ async def describe_scram_credentials(call: Call) -> Fields:
         if refreshed["error_code"]:
             return refreshed
     known = {} if node.authenticator is None else node.authenticator.scram_users
-    if denial := cluster_denial(call, "describe SCRAM credentials", Operation.DESCRIBE):
+    if denial := cluster_denial(call, "describe SCRAM credentials", AclOperation.DESCRIBE):
         return denial
     counts = Counter([one.name for one in call.request.users or ()] or sorted(known))
 
@@ -66,7 +66,7 @@ async def alter_scram_credentials(call: Call) -> Fields:
     """Set and delete verifiers. The changes of one user are applied together or not at all."""
     items = (*call.request.deletions, *call.request.upsertions)
     changes: dict[str, _Changes] = {one.name: {} for one in items}
-    if denial := cluster_denial(call, "change credentials", Operation.ALTER):
+    if denial := cluster_denial(call, "change credentials", AclOperation.ALTER):
         return {"results": [{"user": user} | denial for user in changes]}
     results: dict[str, Fields] = {}
     async for item in paced(items):

@@ -31,7 +31,7 @@ from sprawl.kafka.topic_client import TopicClient
 from sprawl.kafka.topic_ids import topic_id_of, topic_name_of, topic_uuid
 from sprawl.limits import PARTITIONS_MAX
 from sprawl.security import rights
-from sprawl.security.acls import CLUSTER_NAME, Operation, ResourceType
+from sprawl.security.acls import CLUSTER_NAME, AclOperation, ResourceType
 
 _USE_DEFAULT: Final = -1
 _END_OFFSET: Final = -1
@@ -41,12 +41,12 @@ _CONCURRENT_TOPICS_MAX: Final = 32
 
 async def create_topics(call: Call) -> Fields:
     """Create topics. They use Kafka's partitioner, so that HTTP publishes place keys alike."""
-    return {"topics": await _for_each_topic(call, Operation.CREATE, _create, TopicClient)}
+    return {"topics": await _for_each_topic(call, AclOperation.CREATE, _create, TopicClient)}
 
 
 async def create_partitions(call: Call) -> Fields:
     """Add partitions to topics."""
-    return {"results": await _for_each_topic(call, Operation.ALTER, _add_partitions)}
+    return {"results": await _for_each_topic(call, AclOperation.ALTER, _add_partitions)}
 
 
 async def delete_topics(call: Call) -> Fields:
@@ -58,7 +58,7 @@ async def delete_topics(call: Call) -> Fields:
     names = {topic["topic_id"]: topic["name"] for topic in listed}
     # As in Kafka, Delete on the cluster overrides the ACLs of topics, but only in this API.
     has_cluster_acl = bool(
-        rights.check_acls(call.principal, ResourceType.CLUSTER, CLUSTER_NAME, Operation.DELETE)
+        rights.check_acls(call.principal, ResourceType.CLUSTER, CLUSTER_NAME, AclOperation.DELETE)
     )
 
     async def delete(name: str | None, uuid: UUID | None) -> Fields:
@@ -73,12 +73,12 @@ async def delete_topics(call: Call) -> Fields:
             if name is None:
                 raise unknown_id
         elif not has_cluster_acl and rights.acls_deny(
-            call.principal, ResourceType.TOPIC, name, Operation.DESCRIBE
+            call.principal, ResourceType.TOPIC, name, AclOperation.DESCRIBE
         ):
             raise call.forbidden(f"describe {name[:256]!r}")
         topic = _existing_topic(call, name, is_authorized=has_cluster_acl)
         if not has_cluster_acl:
-            topic.require(Operation.DELETE)
+            topic.require(AclOperation.DELETE)
         number = topic_id_of(uuid)
         try:
             # The leader compares the id, because the name may belong to a new topic by now.
@@ -100,7 +100,7 @@ async def delete_topics(call: Call) -> Fields:
 
 async def delete_records(call: Call) -> Fields:
     """Remove the records below an offset in each named partition."""
-    results = await _for_each_topic(call, Operation.DELETE, _delete_records)
+    results = await _for_each_topic(call, AclOperation.DELETE, _delete_records)
     requests = {topic.name: topic for topic in call.request.topics}
     for result in results:
         partitions = requests[result["name"]].partitions
@@ -119,7 +119,7 @@ def _hidden_topic_name(call: Call, uuid: UUID | None, *, has_cluster_acl: bool) 
     if (
         name is None
         or has_cluster_acl
-        or rights.may_use_topic(call.principal, name, Operation.DELETE)
+        or rights.may_use_topic(call.principal, name, AclOperation.DELETE)
     ):
         return name
     raise call.forbidden(f"delete the topic with the id {uuid}")
@@ -135,7 +135,7 @@ def _existing_topic(call: Call, name: str, *, is_authorized: bool = False) -> To
 
 async def _for_each_topic(
     call: Call,
-    operation: Operation,
+    operation: AclOperation,
     change: Callable[[Call, TopicClient, Any], Awaitable[Fields | None]],
     open_topic: Callable[[Call, str], TopicClient] = _existing_topic,
 ) -> list[Fields]:
@@ -190,7 +190,7 @@ async def _create(call: Call, topic: TopicClient, request: Any) -> Fields:
     warn_about_hints(call, request.name, configs)
     warn_about_factor(call, request.name, factor)
     created: Fields = {"topic_id": topic_id and topic_uuid(topic_id)}
-    if not rights.may_use_topic(call.principal, request.name, Operation.DESCRIBE_CONFIGS):
+    if not rights.may_use_topic(call.principal, request.name, AclOperation.DESCRIBE_CONFIGS):
         return created | {"topic_config_error_code": ErrorCode.topic_authorization_failed}
     return created | {
         "num_partitions": partitions,

@@ -19,7 +19,7 @@ from sprawl.kafka.groups.coordinator import GroupCoordinator
 from sprawl.kafka.rejection import Rejected, outcome
 from sprawl.limits import GROUP_NAME_LENGTH_MAX
 from sprawl.security import audit, rights
-from sprawl.security.acls import Operation, ResourceType
+from sprawl.security.acls import AclOperation, ResourceType
 
 _CODES: Final = {
     "forbidden": ErrorCode.group_authorization_failed,
@@ -50,7 +50,7 @@ def error_code_of(error: SprawlError) -> ErrorCode:
     return _CODES.get(error.code, ErrorCode.unknown_server_error)
 
 
-def apply_acls(call: Call, name: str, operation: Operation) -> bool:
+def apply_acls(call: Call, name: str, operation: AclOperation) -> bool:
     """Return True if an ACL allows an operation on a group. Raises NotAllowed if ACLs forbid it."""
     verdict = rights.check_acls(call.principal, ResourceType.GROUP, name, operation)
     if verdict is False:
@@ -61,14 +61,14 @@ def apply_acls(call: Call, name: str, operation: Operation) -> bool:
 
 def require_visible(coordinator: GroupCoordinator, call: Call, name: str) -> None:
     """Raise unless this node coordinates the group and the caller may see it."""
-    has_acl = apply_acls(call, name, Operation.DESCRIBE)
+    has_acl = apply_acls(call, name, AclOperation.DESCRIBE)
     coordinator.require_serving(name)
     if not has_acl:
         require_describe_group(call.principal, call.node.groups, name)
 
 
 def may_use(
-    call: Call, name: str, topics: Iterable[str] = (), operation: Operation = Operation.READ
+    call: Call, name: str, topics: Iterable[str] = (), operation: AclOperation = AclOperation.READ
 ) -> bool:
     """Return True if the caller may use the group, and add ``topics`` to it."""
     node = call.node
@@ -80,11 +80,11 @@ def authorized_operations(call: Call, name: str) -> Fields:
     if not getattr(call.request, "include_authorized_operations", False):
         return {}
     allowed = {
-        Operation.READ: may_use(call, name),
-        Operation.DELETE: may_use(call, name, operation=Operation.DELETE),
-        Operation.DESCRIBE: True,
-        Operation.DESCRIBE_CONFIGS: rights.may_describe_group_config(call.principal, name),
-        Operation.ALTER_CONFIGS: rights.may_configure_group(call.principal, name),
+        AclOperation.READ: may_use(call, name),
+        AclOperation.DELETE: may_use(call, name, operation=AclOperation.DELETE),
+        AclOperation.DESCRIBE: True,
+        AclOperation.DESCRIBE_CONFIGS: rights.may_describe_group_config(call.principal, name),
+        AclOperation.ALTER_CONFIGS: rights.may_configure_group(call.principal, name),
     }
     return {"authorized_operations": sum(flag << one for one, flag in allowed.items())}
 
@@ -94,7 +94,7 @@ def require_usable(
     call: Call,
     name: str,
     topics: Iterable[str] = (),
-    operation: Operation = Operation.READ,
+    operation: AclOperation = AclOperation.READ,
 ) -> None:
     """Raise unless this node coordinates the group and ``may_use`` is true."""
     has_acl = apply_acls(call, name, operation)

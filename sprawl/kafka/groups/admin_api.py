@@ -20,7 +20,7 @@ from sprawl.kafka.groups.coordinator import GroupCoordinator
 from sprawl.kafka.groups.heartbeat_api import assignment_fields
 from sprawl.kafka.rejection import Rejected
 from sprawl.security import rights
-from sprawl.security.acls import CLUSTER_NAME, Operation, ResourceType
+from sprawl.security.acls import CLUSTER_NAME, AclOperation, ResourceType
 
 # Earlier versions of DescribeGroups report an unknown group as dead, without an error.
 _NOT_FOUND_VERSION: Final = 6
@@ -71,7 +71,7 @@ async def delete_groups(coordinator: GroupCoordinator, call: Call) -> Fields:
     """Delete empty groups with their offsets."""
 
     async def delete(name: str) -> None:
-        require_usable(coordinator, call, name, operation=Operation.DELETE)
+        require_usable(coordinator, call, name, operation=AclOperation.DELETE)
         require_delete_group(call.principal, call.node.authenticator, call.node.groups, name)
         call.node.groups.delete(name)
         await wait_and_audit(coordinator, call, "delete_group", name, {})
@@ -83,8 +83,8 @@ async def delete_groups(coordinator: GroupCoordinator, call: Call) -> Fields:
 
 def _is_listed(call: Call, name: str) -> bool:
     return (
-        rights.check_acls(call.principal, ResourceType.CLUSTER, CLUSTER_NAME, Operation.DESCRIBE)
-        or rights.check_acls(call.principal, ResourceType.GROUP, name, Operation.DESCRIBE)
+        rights.check_acls(call.principal, ResourceType.CLUSTER, CLUSTER_NAME, AclOperation.DESCRIBE)
+        or rights.check_acls(call.principal, ResourceType.GROUP, name, AclOperation.DESCRIBE)
         or may_describe_group(call.principal, call.node.groups, name)
     )
 
@@ -130,7 +130,7 @@ async def _describe_consumers(coordinator: GroupCoordinator, call: Call, name: s
     group = call.node.groups.memberships.current(name)
     if group.group_type != "consumer":
         raise _not_found(call, group)
-    if rights.check_acls(call.principal, ResourceType.GROUP, name, Operation.DESCRIBE):
+    if rights.check_acls(call.principal, ResourceType.GROUP, name, AclOperation.DESCRIBE):
         assigned = {topic for one in group.members for topic, _, _ in (*one.assigned, *one.target)}
         if not all(rights.may_describe(call.principal, topic) for topic in assigned):
             reason = call.forbidden(f"see all topics of consumer group {name[:256]!r}").detail

@@ -41,7 +41,7 @@ from sprawl.kafka.transactions.errors import (
 )
 from sprawl.limits import OFFSET_METADATA_BYTES_MAX
 from sprawl.security import rights
-from sprawl.security.acls import Operation, ResourceType
+from sprawl.security.acls import AclOperation, ResourceType
 
 _Errors = dict[tuple[str, int], ErrorCode]
 _Commits = dict[str, dict[int, Commit]]
@@ -133,7 +133,7 @@ async def txn_offset_commit(coordinator: GroupCoordinator, call: Call) -> Fields
         errors.update(
             ((topic, one.partition_index), ErrorCode.topic_authorization_failed)
             for topic, fields in topics
-            if rights.acls_deny(call.principal, ResourceType.TOPIC, topic, Operation.READ)
+            if rights.acls_deny(call.principal, ResourceType.TOPIC, topic, AclOperation.READ)
             for one in fields.partitions
         )
         verification = VerifyParticipants(
@@ -174,7 +174,7 @@ async def offset_delete(coordinator: GroupCoordinator, call: Call) -> Fields:
     request, name, groups = call.request, call.request.group_id, call.node.groups
 
     async def delete() -> Fields:
-        require_usable(coordinator, call, name, operation=Operation.DELETE)
+        require_usable(coordinator, call, name, operation=AclOperation.DELETE)
         if not groups.exists(name):
             raise group_not_found(name)
         membership = groups.memberships.current(name)
@@ -310,7 +310,7 @@ async def _fetch_group(
     name = request.group_id
 
     async def read() -> Fields:
-        apply_acls(call, name, Operation.DESCRIBE)
+        apply_acls(call, name, AclOperation.DESCRIBE)
         await coordinator.require_current(name, received_s)
         if not may_use(call, name):
             require_visible(coordinator, call, name)

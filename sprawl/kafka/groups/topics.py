@@ -16,7 +16,7 @@ from sprawl.kafka.rejection import Rejected
 from sprawl.kafka.topic_regex import InvalidRegex, TopicRegex
 from sprawl.limits import GROUP_REGEX_SCANS_MAX, SUBSCRIPTION_TOPICS_MAX
 from sprawl.security import rights
-from sprawl.security.acls import Operation, ResourceType
+from sprawl.security.acls import AclOperation, ResourceType
 from sprawl.security.principal import Principal
 
 # How long a result is reused: at least this time, and a multiple of the time that its scan took.
@@ -29,7 +29,7 @@ _ENTRY_ITEMS: Final = 20
 
 def may_subscribe(principal: Principal | None, topic: str) -> bool:
     """Return True if a member may be assigned a topic. As in Kafka, a Describe ACL is enough."""
-    verdict = rights.check_acls(principal, ResourceType.TOPIC, topic, Operation.DESCRIBE)
+    verdict = rights.check_acls(principal, ResourceType.TOPIC, topic, AclOperation.DESCRIBE)
     return rights.may_read(principal, topic) if verdict is None else verdict
 
 

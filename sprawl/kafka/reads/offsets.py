@@ -18,7 +18,7 @@ from sprawl.kafka.errors import ErrorCode, ProtocolError
 from sprawl.kafka.leader_epochs import is_foreign_epoch, leader_epoch
 from sprawl.native_types import KafkaPendingSearch
 from sprawl.security import rights
-from sprawl.security.acls import Operation
+from sprawl.security.acls import AclOperation
 
 # The timestamp -2. No other field of a valid request can contain these bytes.
 _EARLIEST: Final = (-2).to_bytes(8, signed=True)
@@ -99,7 +99,8 @@ async def _find_end(
     call: Call, topic: str, epochs_of: Callable[[str], list[int]], wanted: Any
 ) -> Fields:
     if not (
-        rights.may_use_cluster(call.principal, Operation.CLUSTER_ACTION) or _authorize(call, topic)
+        rights.may_use_cluster(call.principal, AclOperation.CLUSTER_ACTION)
+        or _authorize(call, topic)
     ):
         return {"error_code": ErrorCode.topic_authorization_failed}
     # A foreign epoch ends where the current one does. If it ended before the first batch, a consumer

@@ -21,7 +21,7 @@ from sprawl.kafka.rejection import Rejected, error_fields, outcome
 from sprawl.kafka.topic_regex import InvalidRegex, TopicRegex
 from sprawl.kafka.transactions.errors import apply_id_acls, coordinator_outcome
 from sprawl.security import audit, rights
-from sprawl.security.acls import Operation
+from sprawl.security.acls import AclOperation
 
 # Kafka has two more states, which never occur here.
 _STATES: Final = {*get_args(TransactionState), "Dead", "PrepareEpochFence"}
@@ -82,7 +82,7 @@ async def describe_transactions(call: Call) -> Fields:
 
 
 async def _describe(call: Call, name: str) -> Fields:
-    apply_id_acls(call, name, Operation.DESCRIBE)
+    apply_id_acls(call, name, AclOperation.DESCRIBE)
     if not name:
         raise Rejected(ErrorCode.invalid_request)
     transactions = call.node.transactions
@@ -152,8 +152,8 @@ def _producers_of(call: Call, topic: str, partition: TopicPartition | None) -> F
 async def write_txn_markers(call: Call) -> Fields:
     """Abort hanging transactions for an admin. Coordinators use a peer RPC instead."""
     denial = None
-    if not rights.may_use_cluster(call.principal, Operation.CLUSTER_ACTION):
-        denial = cluster_denial(call, "abort a transaction", Operation.ALTER)
+    if not rights.may_use_cluster(call.principal, AclOperation.CLUSTER_ACTION):
+        denial = cluster_denial(call, "abort a transaction", AclOperation.ALTER)
     markers = []
     for marker in call.request.markers:
         topics = []

@@ -11,7 +11,7 @@ from sprawl.kafka.api import Call, Fields
 from sprawl.kafka.errors import ErrorCode
 from sprawl.kafka.rejection import Rejected, error_fields, outcome
 from sprawl.limits import TRANSACTIONAL_ID_LENGTH_MAX
-from sprawl.security.acls import Operation
+from sprawl.security.acls import AclOperation
 
 _CODES: Final = {
     "no_leader": ErrorCode.not_coordinator,
@@ -21,7 +21,7 @@ _CODES: Final = {
 
 
 def apply_id_acls(
-    call: Call, transactional_id: str, operation: Operation = Operation.WRITE
+    call: Call, transactional_id: str, operation: AclOperation = AclOperation.WRITE
 ) -> None:
     """Raise Rejected if ACLs forbid an operation. As in Kafka, this precedes any other error."""
     if check_id_acls(call.principal, transactional_id, operation) is False:

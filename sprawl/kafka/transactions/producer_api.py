@@ -26,7 +26,7 @@ from sprawl.kafka.transactions.errors import (
 from sprawl.kafka.transactions.stalled_producer import expect_offset_commit
 from sprawl.native_types import ProduceVerification
 from sprawl.security import rights
-from sprawl.security.acls import Operation
+from sprawl.security.acls import AclOperation
 
 _log: Final = logging.getLogger("sprawl.kafka")
 
@@ -167,7 +167,7 @@ def _idempotence_denial(call: Call) -> Fields | None:
     if call.principal is None or rights.may_publish_any(call.principal):
         return None
     action = "get a producer id without Write on a topic"
-    return cluster_denial(call, action, Operation.IDEMPOTENT_WRITE, needs_right=False)
+    return cluster_denial(call, action, AclOperation.IDEMPOTENT_WRITE, needs_right=False)
 
 
 def _require_usable(call: Call, transactional_id: str) -> None:

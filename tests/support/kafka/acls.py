@@ -2,7 +2,7 @@
 
 import hashlib
 
-from sprawl.security.acls import AclBinding, Operation, PatternType, Permission, ResourceType
+from sprawl.security.acls import AclBinding, AclOperation, PatternType, Permission, ResourceType
 from tests.support.kafka.wire import error_codes
 
 DESCRIBE_ACLS, CREATE_ACLS, DELETE_ACLS, DESCRIBE_SCRAM, ALTER_SCRAM = 29, 30, 31, 50, 51
@@ -22,7 +22,7 @@ def binding(text):
         ResourceType[resource_type.upper()],
         PatternType.PREFIXED if is_prefix else PatternType.LITERAL,
         name[:-1] if is_prefix else name,
-        Operation[operation.upper()],
+        AclOperation[operation.upper()],
         Permission[permission.upper()],
     )
 

@@ -6,11 +6,23 @@ from itertools import product
 
 import pytest
 
-from sprawl._native import Engine, pattern_matches
-from sprawl.broker.topics.lookup import list_granted_topics, list_topics, topics_page, visible_topics_page
+from sprawl._native import pattern_matches
+from sprawl.broker.topics.lookup import (
+    list_granted_topics,
+    list_topics,
+    topics_page,
+    visible_topics_page,
+)
 from sprawl.kafka.groups.topics import RegexResolver
 from sprawl.kafka.topic_regex import TopicRegex
-from sprawl.security.acls import AclBinding, AclSet, Operation, PatternType, Permission, ResourceType
+from sprawl.security.acls import (
+    AclBinding,
+    AclOperation,
+    AclSet,
+    PatternType,
+    Permission,
+    ResourceType,
+)
 from sprawl.security.principal import Principal
 from tests.unit.native.many_topics import NOW, engine_with, publish, scanned
 
@@ -49,7 +61,10 @@ def test_patterns_equal_a_full_scan_after_deletions_renames_and_purges():
             assert read(engine, pattern) == expected, pattern
 
 
-@pytest.mark.parametrize(("pattern", "count"), [("users.7.>", 2), ("*.7.*", 2), ("*.dlq", 0), ("users.new.>", 0), ("*", 0)])
+@pytest.mark.parametrize(
+    ("pattern", "count"),
+    [("users.7.>", 2), ("*.7.*", 2), ("*.dlq", 0), ("users.new.>", 0), ("*", 0)],
+)
 def test_a_pattern_read_skips_the_other_users(users, pattern, count):
     before = scanned(users)
     assert len(read(users, pattern)) == count
@@ -70,7 +85,12 @@ def test_a_rare_token_after_a_wildcard_skips_the_other_users():
 
 def test_a_list_examines_only_the_topics_of_the_callers_acls(users):
     def listed(*bindings):
-        acls = AclSet(tuple(AclBinding(ResourceType.TOPIC, kind, name, Operation.ALL, effect) for effect, kind, name in bindings))
+        acls = AclSet(
+            tuple(
+                AclBinding(ResourceType.TOPIC, kind, name, AclOperation.ALL, effect)
+                for effect, kind, name in bindings
+            )
+        )
         page, _ = visible_topics_page(users, Principal("ada", acls=(acls,)), "", 10, "")
         return [one["name"] for one in page]
 

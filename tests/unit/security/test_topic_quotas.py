@@ -7,7 +7,7 @@ import pytest
 
 from sprawl._native import Engine, pattern_covers
 from sprawl.errors import Conflict, NotFound, RateLimited
-from sprawl.security.acls import AclBinding, Operation, PatternType, Permission, ResourceType
+from sprawl.security.acls import AclBinding, AclOperation, PatternType, Permission, ResourceType
 from sprawl.security.principal import Principal, Quotas
 from sprawl.security.rules import Rule, check_rule
 from sprawl.security.topic_quotas import TopicQuotaIndex, topic_quota
@@ -19,14 +19,14 @@ QUOTAS = Quotas(partitions=5)
 @pytest.mark.parametrize(
     ("pattern_type", "name", "operation", "patterns"),
     [
-        (PatternType.PREFIXED, "a.", Operation.CREATE, ("a.>",)),
-        (PatternType.PREFIXED, "a-", Operation.ALL, ("a-*",)),
-        (PatternType.LITERAL, "a", Operation.CREATE, ("a",)),
-        (PatternType.LITERAL, "*", Operation.CREATE, (">",)),
-        (PatternType.LITERAL, "a.*", Operation.CREATE, ()),
-        (PatternType.LITERAL, "a", Operation.WRITE, ("a",)),
-        (PatternType.LITERAL, "*", Operation.WRITE, ()),
-        (PatternType.LITERAL, "a", Operation.READ, ()),
+        (PatternType.PREFIXED, "a.", AclOperation.CREATE, ("a.>",)),
+        (PatternType.PREFIXED, "a-", AclOperation.ALL, ("a-*",)),
+        (PatternType.LITERAL, "a", AclOperation.CREATE, ("a",)),
+        (PatternType.LITERAL, "*", AclOperation.CREATE, (">",)),
+        (PatternType.LITERAL, "a.*", AclOperation.CREATE, ()),
+        (PatternType.LITERAL, "a", AclOperation.WRITE, ("a",)),
+        (PatternType.LITERAL, "*", AclOperation.WRITE, ()),
+        (PatternType.LITERAL, "a", AclOperation.READ, ()),
     ],
 )
 def test_topics_that_an_acl_lets_a_user_create_or_write(pattern_type, name, operation, patterns):
