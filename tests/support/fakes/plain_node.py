@@ -5,7 +5,7 @@ from collections.abc import Callable, Coroutine
 from dataclasses import dataclass, field
 from typing import Any, Literal
 
-from sprawl._native import Page
+from sprawl._native import Page, Reader
 from sprawl.broker.node_view import ClockState
 from sprawl.cluster.view import ClusterView, MemberView
 from sprawl.edge.transport.interfaces import UpgradeHandler
@@ -158,15 +158,14 @@ class PlainWatcher:
     """Records callbacks so that tests can trigger them.
 
     ``wake`` simulates a tick, ``sync`` completes a commit sequence, and ``give`` completes the page
-    fetches of the readers in ``cold``.
+    fetches.
     """
 
     def __init__(self) -> None:
         self.watched: dict[int, Callable[[], None]] = {}
         self.parked: set[int] = set()
         self.unsynced: list[tuple[int, Callable[[], None]]] = []
-        self.cold: set[object] = set()
-        self.fetching: list[Callable[[bool], None]] = []
+        self.fetching: list[tuple[Reader, Callable[[bool], None]]] = []
         self.reading: list[tuple[ReadRequest, Callable[[Page | None], None]]] = []
 
     def watch(self, reader: object, callback: Callable[[], None]) -> None:
@@ -181,17 +180,19 @@ class PlainWatcher:
     def unwatch(self, reader: object) -> None:
         self.watched.pop(id(reader), None)
 
-    def fetch(self, reader: object, callback: Callable[[bool], None]) -> bool:
-        if reader not in self.cold:
+    def fetch(self, reader: Reader, callback: Callable[[bool], None]) -> bool:
+        if reader.want is None:
             return False
-        self.fetching.append(callback)
+        self.fetching.append((reader, callback))
         return True
 
-    def give(self, is_fed: bool) -> None:
-        callbacks, self.fetching = self.fetching, []
-        self.cold.clear()
-        for callback in callbacks:
-            callback(is_fed)
+    def give(self, read_page: Callable[[ReadRequest], Page] | None) -> None:
+        """Feed each waiting reader its page, or fail the fetches if ``read_page`` is None."""
+        fetches, self.fetching = self.fetching, []
+        for reader, callback in fetches:
+            if read_page is not None:
+                reader.feed(read_page(reader.want))
+            callback(read_page is not None)
 
     def when_synced(
         self, mark: int, callback: Callable[[bool], None], is_patient: bool = False

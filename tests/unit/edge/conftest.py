@@ -1,4 +1,4 @@
-"""Fixtures that run the ASGI application on the Python model of the engine."""
+"""Fixtures that run the ASGI application on a native engine, without a node."""
 
 from collections.abc import AsyncIterator
 from random import Random
@@ -19,8 +19,8 @@ from sprawl.edge.app import build_app, openapi_bytes
 from sprawl.edge.request.call import Context
 from sprawl.node.tasks import Tasks
 from sprawl.node.wiring.delivery import Delivery as DeliveryComponents
-from tests.support.fakes.plain_engine import PlainEngine
 from tests.support.fakes.plain_node import PlainView, PlainWatcher
+from tests.unit.edge.local_log import LocalLog
 
 
 class Unwritten(Records):
@@ -34,8 +34,18 @@ class Unwritten(Records):
 
 
 @pytest.fixture
-def engine() -> PlainEngine:
-    return PlainEngine()
+def has_disk() -> bool:
+    return False
+
+
+@pytest.fixture
+def log(has_disk: bool) -> LocalLog:
+    return LocalLog(has_disk=has_disk)
+
+
+@pytest.fixture
+def engine(log: LocalLog) -> Engine:
+    return log.engine
 
 
 @pytest.fixture
@@ -55,7 +65,7 @@ def deliveries() -> list[Delivery]:
 
 @pytest.fixture
 def subscriptions(
-    engine: PlainEngine, view: PlainView, watcher: PlainWatcher, deliveries: list[Delivery]
+    engine: Engine, view: PlainView, watcher: PlainWatcher, deliveries: list[Delivery]
 ) -> LegacySubscriptionLogger:
     numbers = iter(range(1, 1_000_000))
     return LegacySubscriptionLogger(
@@ -68,16 +78,7 @@ def subscriptions(
 
 
 @pytest.fixture
-def slot_state(view: PlainView, watcher: PlainWatcher) -> SlotState:
-    """The tables, on a separate native engine. Delivery itself is tested elsewhere."""
-    engine = Engine(
-        memory_bytes_max=16 << 20,
-        chunk_bytes=1 << 20,
-        dedup_keys_max=100,
-        topics_max=100,
-        seed=1,
-        node_id="N1",
-    )
+def slot_state(engine: Engine, view: PlainView, watcher: PlainWatcher) -> SlotState:
     state = SlotState(engine, Unwritten(), now_ns=view.now_ns)
     state.load_standalone({})
     state.subscriptions.table.attach(watcher)
@@ -91,7 +92,7 @@ def delivery(slot_state: SlotState) -> Delivering:
 
 @pytest.fixture
 def context(
-    engine: PlainEngine,
+    engine: Engine,
     view: PlainView,
     subscriptions: LegacySubscriptionLogger,
     slot_state: SlotState,

@@ -6,13 +6,14 @@ import httpx
 import orjson
 import pytest
 
+from sprawl._native import Engine
 from sprawl.edge.app import build_app
 from sprawl.edge.endpoints import ENDPOINTS
 from sprawl.edge.endpoints.endpoint import Endpoint
 from sprawl.edge.request.call import Context
 from sprawl.edge.request.problems import error_response
 from sprawl.errors import Closed, LinkBroken, SprawlError, Timeout
-from tests.support.fakes.plain_engine import PlainEngine
+from tests.support.fakes.plain_node import PlainView
 
 
 def filled(endpoint: Endpoint) -> str:
@@ -112,12 +113,12 @@ async def test_trailing_slash_is_accepted_on_legacy_routes_only(
     ],
 )
 async def test_cross_origin_mutation_is_403(
-    client: httpx.AsyncClient, engine: PlainEngine, headers: dict[str, str]
+    client: httpx.AsyncClient, engine: Engine, headers: dict[str, str]
 ) -> None:
     response = await client.put("/v1/topics/t", headers=headers)
     assert response.status_code == 403
     assert response.json()["code"] == "foreign_origin"
-    assert engine.topics == {}
+    assert engine.topic_get("t") is None
     assert (await client.get("/v1/topics", headers=headers)).status_code == 200
 
 
@@ -133,12 +134,12 @@ async def test_oversized_body_is_413(client: httpx.AsyncClient) -> None:
 
 
 async def test_handler_exception_is_500_with_unknown_outcome(
-    client: httpx.AsyncClient, engine: PlainEngine, monkeypatch: pytest.MonkeyPatch
+    client: httpx.AsyncClient, view: PlainView, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def broken() -> None:
         raise RuntimeError("secret")
 
-    monkeypatch.setattr(engine, "stats", broken)
+    monkeypatch.setattr(view, "clock_state", broken)
     response = await client.get("/v1/node")
     assert response.status_code == 500
     assert response.json()["outcome"] == "unknown"

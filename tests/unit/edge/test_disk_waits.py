@@ -7,10 +7,15 @@ from typing import Any
 import httpx
 import pytest
 
-from sprawl._native import Page
+from sprawl._native import Engine
 from sprawl.broker.subscriptions.legacy import Delivery, LegacySubscriptionLogger
-from tests.support.fakes.plain_engine import PlainEngine
 from tests.support.fakes.plain_node import PlainWatcher
+from tests.unit.edge.local_log import LocalLog
+
+
+@pytest.fixture
+def has_disk() -> bool:
+    return True
 
 
 async def started(
@@ -36,7 +41,8 @@ async def started(
 )
 async def test_topic_change_responds_after_sync(
     client: httpx.AsyncClient,
-    engine: PlainEngine,
+    engine: Engine,
+    log: LocalLog,
     watcher: PlainWatcher,
     method: str,
     path: str,
@@ -44,43 +50,43 @@ async def test_topic_change_responds_after_sync(
 ) -> None:
     for name in ("t", "gone"):
         engine.topic_put(name, {})
-    engine.topic_delete("gone", 0)
-    engine.mark_now = 3
+    engine.topic_delete("gone", log.now_ns)
     task = await started(client.request(method, path), lambda: watcher.unsynced)
-    watcher.sync(2)
-    assert not task.done()
-    watcher.sync(3)
+    watcher.sync(engine.synced_mark)
+    assert watcher.unsynced
+    log.sync()
+    watcher.sync(engine.synced_mark)
     assert (await task).status_code == status
 
 
 async def test_rejected_change_does_not_wait_for_sync(
-    client: httpx.AsyncClient, engine: PlainEngine, watcher: PlainWatcher
+    client: httpx.AsyncClient, engine: Engine, watcher: PlainWatcher
 ) -> None:
-    engine.mark_now = 3
+    engine.topic_put("unsynced", {})
     assert (await client.delete("/v1/topics/none")).status_code == 404
     assert watcher.unsynced == []
 
 
 @pytest.mark.parametrize("path", ["/messages/mine", "/v1/messages/mine", "/messages/{}"])
 async def test_evicted_message_is_read_from_disk(
-    client: httpx.AsyncClient, engine: PlainEngine, watcher: PlainWatcher, path: str
+    client: httpx.AsyncClient, log: LocalLog, watcher: PlainWatcher, path: str
 ) -> None:
-    message_id = engine.publish("t", b"old", key="mine")
-    engine.cold.add((engine.topics["t"].topic_id, 0))
+    message_id = log.store("t", b"old", idempotency_key="mine")
+    log.seal()
     task = await started(client.get(path.format(message_id)), lambda: watcher.reading)
     ((want, done),) = watcher.reading
-    assert want[1:] == (0, 0, 0, 1, 1)
-    done(Page(want, want.end, [], []))
+    assert want[1:5] == (0, 0, 0, 1)
+    done(log.page(want))
     found = (await task).json()
     assert found["payload"] == "old"
     assert found.get("storage_tier", "disk") == "disk"
 
 
 async def test_a_disk_that_cannot_be_read_is_503(
-    client: httpx.AsyncClient, engine: PlainEngine, watcher: PlainWatcher
+    client: httpx.AsyncClient, log: LocalLog, watcher: PlainWatcher
 ) -> None:
-    message_id = engine.publish("t", b"old")
-    engine.cold.add((engine.topics["t"].topic_id, 0))
+    message_id = log.store("t", b"old")
+    log.seal()
     task = await started(client.get(f"/v1/messages/{message_id}"), lambda: watcher.reading)
     watcher.reading[0][1](None)
     response = await task
@@ -89,48 +95,44 @@ async def test_a_disk_that_cannot_be_read_is_503(
 
 
 async def test_change_survives_a_disconnect_during_sync(
-    client: httpx.AsyncClient, engine: PlainEngine, watcher: PlainWatcher
+    client: httpx.AsyncClient, engine: Engine, log: LocalLog, watcher: PlainWatcher
 ) -> None:
-    engine.mark_now = 3
     task = await started(client.put("/v1/topics/t"), lambda: watcher.unsynced)
     task.cancel()
     with pytest.raises(asyncio.CancelledError):
         await task
-    watcher.sync(3)
-    assert "t" in engine.topics
+    log.sync()
+    watcher.sync(engine.synced_mark)
+    assert engine.topic_get("t") is not None
 
 
 def test_lagging_legacy_subscription_reads_from_disk(
-    engine: PlainEngine,
+    log: LocalLog,
     subscriptions: LegacySubscriptionLogger,
     watcher: PlainWatcher,
     deliveries: list[Delivery],
 ) -> None:
     subscriptions.subscribe(["t"], "s")
-    engine.publish("t", b"m")
-    (reader,) = engine.readers
-    reader.is_cold = True
-    watcher.cold.add(reader)
+    log.store("t", b"m")
+    log.seal()
     watcher.wake()
     watcher.wake()
     assert (len(watcher.fetching), deliveries) == (1, [])
-    reader.is_cold = False
-    watcher.give(True)
+    watcher.give(log.page)
     assert [delivery.payload for delivery in deliveries] == ["m"]
 
 
 def test_legacy_subscription_skips_unreadable_messages(
-    engine: PlainEngine,
+    log: LocalLog,
     subscriptions: LegacySubscriptionLogger,
     watcher: PlainWatcher,
     deliveries: list[Delivery],
 ) -> None:
     subscriptions.subscribe(["t"], "s")
-    engine.publish("t", b"lost")
-    engine.readers[0].is_cold = True
-    watcher.cold.add(engine.readers[0])
+    log.store("t", b"lost")
+    log.seal()
     watcher.wake()
-    watcher.give(False)
-    engine.publish("t", b"m")
+    watcher.give(None)
+    log.store("t", b"m")
     watcher.wake()
     assert [delivery.payload for delivery in deliveries] == ["m"]

@@ -10,17 +10,16 @@ from types import SimpleNamespace
 import httpx
 import pytest
 
-from sprawl._native import SlotTable, slot_of
+from sprawl._native import Engine, SlotTable, slot_of
 from sprawl.broker.storage import maintenance
 from sprawl.broker.subscriptions.legacy import Delivery, log_delivery
 from sprawl.delivery.subscriptions.manager import Subscriptions
 from sprawl.edge.app import build_app
 from sprawl.edge.request.call import Context
-from sprawl.errors import InvalidRequest
 from sprawl.limits import SLOTS_COUNT
-from tests.support.fakes.plain_engine import PlainEngine
 from tests.support.fakes.plain_node import PlainView, PlainWatcher
 from tests.support.storage.local import Storage
+from tests.unit.edge.local_log import LocalLog
 
 NOW = "2026-01-01T03:21:15.200Z"
 T0 = "2026-01-01T00:00:00.000Z"
@@ -98,8 +97,8 @@ async def test_status_exact_body(client: httpx.AsyncClient) -> None:
     )
 
 
-async def test_message_exact_body(client: httpx.AsyncClient, engine: PlainEngine) -> None:
-    message_id = engine.publish("my-topic", b"Test message")
+async def test_message_exact_body(client: httpx.AsyncClient, log: LocalLog) -> None:
+    message_id = log.store("my-topic", b"Test message")
     assert (await client.get(f"/messages/{message_id}")).text == (
         f'{{"id":"{message_id}","topic":"my-topic","payload":"Test message",'
         f'"timestamp":"{T0}","ttl":0,"partition":0,"offset":0,"storage_tier":"memory",'
@@ -108,15 +107,15 @@ async def test_message_exact_body(client: httpx.AsyncClient, engine: PlainEngine
 
 
 async def test_lookup_by_publisher_id_echoes_that_id(
-    client: httpx.AsyncClient, engine: PlainEngine
+    client: httpx.AsyncClient, log: LocalLog
 ) -> None:
-    message_id = engine.publish("t", b"x", key="mine")
+    message_id = log.store("t", b"x", idempotency_key="mine")
     body = (await client.get("/messages/mine")).json()
     assert (body["id"], body["message_id"]) == ("mine", message_id)
 
 
-async def test_topics_exact_body(client: httpx.AsyncClient, engine: PlainEngine) -> None:
-    engine.publish("test-topic", b"x")
+async def test_topics_exact_body(client: httpx.AsyncClient, engine: Engine, log: LocalLog) -> None:
+    log.store("test-topic", b"x")
     engine.topic_put("empty", {})
     await client.post("/subscribe", json={"topic": "test-topic"})
     one = (
@@ -135,7 +134,7 @@ async def test_topics_exact_body(client: httpx.AsyncClient, engine: PlainEngine)
 
 
 async def test_topics_list_their_replicas(
-    client: httpx.AsyncClient, engine: PlainEngine, view: PlainView
+    client: httpx.AsyncClient, engine: Engine, view: PlainView
 ) -> None:
     engine.topic_put("wide", {"partitions": 2})
     engine.topic_put("other", {})
@@ -151,7 +150,7 @@ async def test_topics_list_their_replicas(
     assert (await client.get("/topics/wide")).json()["nodes"] == ["N1", "N2", "N3"]
 
 
-async def test_topics_pagination(client: httpx.AsyncClient, engine: PlainEngine) -> None:
+async def test_topics_pagination(client: httpx.AsyncClient, engine: Engine) -> None:
     for number in range(3):
         engine.topic_put(f"t{number}", {})
     first = (await client.get("/topics?limit=2")).json()
@@ -160,16 +159,14 @@ async def test_topics_pagination(client: httpx.AsyncClient, engine: PlainEngine)
     assert "next_page_token" not in rest
 
 
-async def test_store_shows_tiers_that_are_off(
-    client: httpx.AsyncClient, engine: PlainEngine
-) -> None:
-    engine.publish("topic1", b"four")
+async def test_store_shows_tiers_that_are_off(client: httpx.AsyncClient, log: LocalLog) -> None:
+    log.store("topic1", b"four")
     response = await client.get("/store")
     body = response.json()
     assert response.text.startswith('{"storage_type":"memory","memory":{"enabled":true,')
     memory = body["memory"]
     assert (memory["messages"], memory["message_count"]) == (1, 1)
-    assert (memory["bytes_used"], memory["used_bytes"]) == (4, 4)
+    assert memory["bytes_used"] == memory["used_bytes"] == log.held("topic1")["memory"][1] > 4
     assert (memory["topics"], memory["oldest_message"]) == (["topic1"], T0)
     for tier in ("disk", "cloud"):
         assert body[tier]["enabled"] is False
@@ -200,7 +197,7 @@ async def test_store_tiers_exact_body(client: httpx.AsyncClient) -> None:
     ],
 )
 async def test_set_tier_uses_legacy_error_texts(
-    client: httpx.AsyncClient, engine: PlainEngine, body: object, status: int, error: str
+    client: httpx.AsyncClient, engine: Engine, body: object, status: int, error: str
 ) -> None:
     engine.topic_put("t", {})
     response = await client.post("/store/tiers", json=body)
@@ -208,13 +205,13 @@ async def test_set_tier_uses_legacy_error_texts(
     assert response.json()["error"].startswith(error)
 
 
-async def test_set_tier_to_memory_succeeds(client: httpx.AsyncClient, engine: PlainEngine) -> None:
+async def test_set_tier_to_memory_succeeds(client: httpx.AsyncClient, engine: Engine) -> None:
     engine.topic_put("my-topic", {})
     response = await client.post("/store/tiers", json={"topic": "my-topic", "tier": "memory"})
     assert response.text == '{"status":"success","tier":"memory","topic":"my-topic"}\n'
 
 
-async def test_dht_is_a_cluster_of_one(client: httpx.AsyncClient, engine: PlainEngine) -> None:
+async def test_dht_is_a_cluster_of_one(client: httpx.AsyncClient, engine: Engine) -> None:
     engine.topic_put("test-topic", {})
     body = (await client.get("/dht?detailed=true")).json()
     (key,) = body["topic_map"]
@@ -320,24 +317,24 @@ async def test_a_change_responds_after_delegations_expire(
 
 async def test_deliveries_are_reported_per_subscription_and_rate_limited(
     client: httpx.AsyncClient,
-    engine: PlainEngine,
+    log: LocalLog,
     view: PlainView,
     watcher: PlainWatcher,
     deliveries: list[Delivery],
 ) -> None:
-    engine.publish("t", b"before")
+    log.store("t", b"before")
     for name in ("a", "b"):
         await client.post("/subscribe", json={"topic": "t", "id": name})
-    first = engine.publish("t", "wörld".encode())
+    first = log.store("t", "wörld".encode())
     watcher.wake()
     assert [(d.subscription_id, d.message_id) for d in deliveries] == [("a", first), ("b", first)]
     assert deliveries[0].payload_bytes == 6
     for number in range(100):
-        engine.publish("t", b"%d" % number)
+        log.store("t", b"%d" % number)
     watcher.wake()
     assert len(deliveries) == 2 * 20
     view.clock_ns += 1_000_000_000
-    last = engine.publish("t", b"next second")
+    last = log.store("t", b"next second")
     watcher.wake()
     assert deliveries[-1].message_id == last
 
@@ -402,21 +399,17 @@ async def test_slow_compaction_continues_in_background_and_blocks_another(
 
 async def test_rejected_subscribe_does_not_affect_other_subscriptions(
     client: httpx.AsyncClient,
-    engine: PlainEngine,
+    engine: Engine,
+    log: LocalLog,
     watcher: PlainWatcher,
     deliveries: list[Delivery],
-    monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     await client.post("/subscribe", json={"topic": "t", "id": "a"})
-    with monkeypatch.context() as patch:
-
-        def reader(*_: object) -> object:
-            raise InvalidRequest("1,025 partitions", code="too_many_partitions")
-
-        patch.setattr(engine, "reader", reader)
-        rejected = await client.post("/subscribe", json={"topics": ["t", "large"]})
-    assert rejected.status_code == 400
-    message_id = engine.publish("t", b"m")
+    for name in ("large.a", "large.b", "large.c"):
+        engine.topic_put(name, {"partitions": 1024})
+    rejected = await client.post("/subscribe", json={"topics": ["t", "large.*"]})
+    assert (rejected.status_code, rejected.json()["code"]) == (400, "too_many_partitions")
+    message_id = log.store("t", b"m")
     watcher.wake()
     assert [(d.subscription_id, d.message_id) for d in deliveries] == [("a", message_id)]
 

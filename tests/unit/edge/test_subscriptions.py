@@ -3,16 +3,16 @@
 import asyncio
 
 import httpx
+import pytest
 
 from sprawl.delivery.subscriptions.manager import Subscriptions
-from tests.support.fakes.plain_engine import PlainEngine
 from tests.support.fakes.plain_node import PlainWatcher
 
 
+@pytest.mark.parametrize("has_disk", [True])
 async def test_put_followed_by_a_concurrent_delete_reports_unknown_outcome(
-    client: httpx.AsyncClient, engine: PlainEngine, watcher: PlainWatcher, delivery: Subscriptions
+    client: httpx.AsyncClient, watcher: PlainWatcher, delivery: Subscriptions
 ) -> None:
-    engine.mark_now = 3
     asked = asyncio.ensure_future(client.put("/v1/subscriptions/work", json={"topics": ["a.*"]}))
     async with asyncio.timeout(60):
         while not (watcher.unsynced or asked.done()):

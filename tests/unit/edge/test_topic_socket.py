@@ -1,4 +1,4 @@
-"""Credit, publishing and errors on a topic WebSocket, using the Python model of the engine."""
+"""Credit, publishing and errors on a topic WebSocket."""
 
 import json
 from collections.abc import Callable
@@ -8,29 +8,34 @@ from websockets.client import ClientProtocol
 from websockets.frames import Frame
 from websockets.uri import parse_uri
 
+from sprawl._native import Engine
 from sprawl.edge.streams import topic_socket
 from sprawl.edge.streams.topic_socket import TopicSocket
 from sprawl.edge.transport.websocket import WebSocket
-from tests.support.fakes.plain_engine import PlainEngine
 from tests.support.fakes.plain_node import PlainConnection, PlainRequest, PlainWatcher
+from tests.unit.edge.local_log import LocalLog
+
+with_disk = pytest.mark.parametrize("has_disk", [True])
 
 
 class Session:
     """One client of one topic."""
 
-    def __init__(self, engine: PlainEngine, watcher: PlainWatcher) -> None:
+    def __init__(
+        self, log: LocalLog, watcher: PlainWatcher, query: bytes = b"from=earliest"
+    ) -> None:
         self.soon: list[Callable[[], None]] = []
         self.connection = PlainConnection()
-        self.reader = engine.reader("t", b"", "ws-json", None, 0)
+        reader = log.engine.reader("t", query, "ws-json", None, log.now_ns)
         application = TopicSocket(
-            engine,
-            self.reader,
+            log.engine,
+            reader,
             "t",
             ("127.0.0.1", 40_000),
             watcher=watcher,
             connect=pytest.fail,
             call_soon=self.soon.append,
-            now_ns=lambda: 0,
+            now_ns=lambda: log.now_ns,
         )
         self.socket = WebSocket(self.connection, application)
         self.client = ClientProtocol(parse_uri("ws://localhost/x"))
@@ -60,14 +65,23 @@ class Session:
 
 
 @pytest.fixture
-def session(engine: PlainEngine, watcher: PlainWatcher) -> Session:
+def session(log: LocalLog, watcher: PlainWatcher) -> Session:
     for number in range(5):
-        engine.publish("t", b"%d" % number)
-    return Session(engine, watcher)
+        log.store("t", b"%d" % number)
+    return Session(log, watcher)
 
 
 def payloads(messages: list[dict[str, object]]) -> list[object]:
     return [message["payload"] for message in messages]
+
+
+def kinds(responses: list[dict[str, object]]) -> list[str]:
+    return [kind for response in responses for kind in response]
+
+
+def set_durability(log: LocalLog, level: str) -> None:
+    log.engine.topic_put("t", {"durability": level})
+    log.sync()
 
 
 def test_no_delivery_before_the_first_credit(session: Session, watcher: PlainWatcher) -> None:
@@ -82,11 +96,11 @@ def test_credit_limits_delivery_and_accumulates(session: Session) -> None:
 
 
 def test_unused_credit_applies_to_later_messages(
-    session: Session, engine: PlainEngine, watcher: PlainWatcher
+    session: Session, log: LocalLog, watcher: PlainWatcher
 ) -> None:
     session.send({"credit": {"messages": 6}})
-    engine.publish("t", b"5")
-    engine.publish("t", b"6")
+    log.store("t", b"5")
+    log.store("t", b"6")
     watcher.wake()
     assert payloads(session.received()) == ["5"]
 
@@ -109,64 +123,64 @@ def test_delivery_pauses_while_the_write_buffer_is_full(session: Session) -> Non
     assert len(session.received()) == 5
 
 
-def test_publish_returns_a_receipt(session: Session, engine: PlainEngine) -> None:
-    (response,) = session.send({"publish": {"payload": "hi"}})
+def test_publish_returns_a_receipt(session: Session, log: LocalLog) -> None:
+    (response,) = session.send({"publish": {"payload": "5"}})
     assert response["receipt"]["topic"] == "t"  # type: ignore[index]
-    assert engine.topics["t"].messages[-1]["payload"] == b"hi"
+    log.sync()
+    assert log.read("t", b"from=earliest") == list(range(6))
 
 
-def test_receipt_waits_for_sync(
-    session: Session, engine: PlainEngine, watcher: PlainWatcher
-) -> None:
-    engine.mark_now = 7
+@with_disk
+def test_receipt_waits_for_sync(session: Session, log: LocalLog, watcher: PlainWatcher) -> None:
     assert session.send({"publish": {"payload": "a"}}) == []
-    watcher.sync(6)
+    watcher.sync(log.engine.synced_mark)
     assert session.received() == []
-    watcher.sync(7)
-    assert [list(response) for response in session.received()] == [["receipt"]]
+    log.sync()
+    watcher.sync(log.engine.synced_mark)
+    assert kinds(session.received()) == ["receipt"]
 
 
+@with_disk
 def test_responses_keep_command_order(
-    session: Session, engine: PlainEngine, watcher: PlainWatcher
+    session: Session, log: LocalLog, watcher: PlainWatcher
 ) -> None:
-    engine.mark_now = 7
-    session.send({"publish": {"payload": "a"}})
-    engine.mark_now = 0
+    publish = {"publish": {"payload": "m"}}
+    session.send(publish)
+    log.sync()
+    first_mark = log.engine.synced_mark
+    set_durability(log, "memory")
     # Neither waits for the disk itself, but the receipt before it does.
-    assert session.send({"publish": {"payload": "b"}}) == []
+    assert session.send(publish) == []
     assert session.send({"publish": {}}) == []
-    engine.mark_now = 8
-    session.send({"publish": {"payload": "c"}})
-    watcher.sync(7)
-    assert [list(response) for response in session.received()] == [
-        ["receipt"],
-        ["receipt"],
-        ["problem"],
-    ]
-    watcher.sync(8)
-    assert [list(response) for response in session.received()] == [["receipt"]]
-    engine.mark_now = 0
-    assert [list(a) for a in session.send({"publish": {"payload": "d"}})] == [["receipt"]]
+    set_durability(log, "disk")
+    session.send(publish)
+    watcher.sync(first_mark)
+    assert kinds(session.received()) == ["receipt", "receipt", "problem"]
+    log.sync()
+    watcher.sync(log.engine.synced_mark)
+    assert kinds(session.received()) == ["receipt"]
+    set_durability(log, "memory")
+    assert kinds(session.send(publish)) == ["receipt"]
 
 
+@with_disk
 def test_a_receipt_for_a_client_that_left_is_dropped(
-    session: Session, engine: PlainEngine, watcher: PlainWatcher
+    session: Session, engine: Engine, log: LocalLog, watcher: PlainWatcher
 ) -> None:
-    engine.mark_now = 7
     session.send({"publish": {"payload": "a"}})
     session.socket.closed()
-    watcher.sync(7)
+    log.sync()
+    watcher.sync(engine.synced_mark)
     assert session.received() == []
 
 
+@with_disk
 def test_too_many_unsynced_responses_close_the_connection(
     session: Session,
-    engine: PlainEngine,
     watcher: PlainWatcher,
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(topic_socket, "WRITE_BUFFER_BYTES_MAX", 1000)
-    engine.mark_now = 7
     for _ in range(100):
         if session.client.close_rcvd is None:
             assert session.send({"publish": {"payload": "a"}}) == []
@@ -175,26 +189,27 @@ def test_too_many_unsynced_responses_close_the_connection(
     assert session.client.close_rcvd.code == 1013
 
 
-def test_evicted_messages_are_read_from_disk(session: Session, watcher: PlainWatcher) -> None:
-    session.reader.is_cold = True
-    watcher.cold.add(session.reader)
+@with_disk
+def test_evicted_messages_are_read_from_disk(
+    session: Session, log: LocalLog, watcher: PlainWatcher
+) -> None:
+    log.seal()
     assert session.send({"credit": {"messages": 5}}) == []
     # More credit and new messages do not start a second disk read.
     assert session.send({"credit": {"messages": 5}}) == []
     watcher.wake()
     assert len(watcher.fetching) == 1
-    session.reader.is_cold = False
-    watcher.give(True)
+    watcher.give(log.page)
     assert len(session.received()) == 5
 
 
+@with_disk
 def test_a_disk_that_cannot_be_read_ends_the_connection(
-    session: Session, watcher: PlainWatcher
+    session: Session, log: LocalLog, watcher: PlainWatcher
 ) -> None:
-    session.reader.is_cold = True
-    watcher.cold.add(session.reader)
+    log.seal()
     session.send({"credit": {"messages": 5}})
-    watcher.give(False)
+    watcher.give(None)
     session.received()
     assert session.client.close_rcvd is not None
     assert session.client.close_rcvd.code == 1011
@@ -203,7 +218,7 @@ def test_a_disk_that_cannot_be_read_ends_the_connection(
 @pytest.mark.parametrize(
     ("message", "code", "location"),
     [
-        ({"publish": {"topic": "x"}}, None, None),
+        ({"publish": {"topic": "x"}}, "invalid_member", "/topic"),
         ({"ack": ["x"]}, "not_available", None),
         ({"credit": {}}, "missing_member", "/credit"),
         ({"credit": {"messages": -1}}, "invalid_member", "/credit/messages"),
@@ -234,8 +249,9 @@ def test_binary_message_is_rejected(session: Session) -> None:
     assert response["problem"]["code"] == "unsupported_media_type"  # type: ignore[index]
 
 
-def test_read_with_a_limit_ends_the_connection(session: Session) -> None:
-    session.reader.limit = 5
+def test_read_with_a_limit_ends_the_connection(log: LocalLog, watcher: PlainWatcher) -> None:
+    log.publish("t", 6)
+    session = Session(log, watcher, b"from=earliest&limit=5")
     assert len(session.send({"credit": {"messages": 9}})) == 5
     assert session.client.close_rcvd is not None
     assert session.client.close_rcvd.code == 1000

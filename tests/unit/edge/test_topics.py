@@ -3,9 +3,11 @@
 import httpx
 import pytest
 
+from sprawl._native import Engine
+from sprawl.clock import SECOND_NS
 from sprawl.edge.app import build_app
 from sprawl.edge.request.call import Context
-from tests.support.fakes.plain_engine import PlainEngine
+from tests.unit.edge.local_log import LocalLog
 
 
 async def test_put_creates_a_topic_idempotently(client: httpx.AsyncClient) -> None:
@@ -47,7 +49,7 @@ async def test_fewer_partitions_is_409(client: httpx.AsyncClient) -> None:
 )
 async def test_invalid_field_is_400_with_its_pointer(
     client: httpx.AsyncClient,
-    engine: PlainEngine,
+    engine: Engine,
     body: object,
     code: str,
     location: str | None,
@@ -55,7 +57,7 @@ async def test_invalid_field_is_400_with_its_pointer(
     response = await client.put("/v1/topics/t", json=body)
     assert response.status_code == 400
     assert (response.json()["code"], response.json().get("location")) == (code, location)
-    assert engine.topics == {}
+    assert engine.topic_get("t") is None
 
 
 @pytest.mark.parametrize(
@@ -149,60 +151,60 @@ async def test_deleted_topic_is_404_until_restored(client: httpx.AsyncClient) ->
     ],
 )
 async def test_delete_is_local_only(
-    context: Context, engine: PlainEngine, peer: str, host: str, status: int
+    context: Context, engine: Engine, peer: str, host: str, status: int
 ) -> None:
     engine.topic_put("t", {})
     transport = httpx.ASGITransport(build_app(context), client=(peer, 1))
     async with httpx.AsyncClient(transport=transport, base_url="http://node") as http:
         response = await http.delete("/v1/topics/t", headers={"host": host})
     assert response.status_code == status
-    assert ("t" in engine.topics) == (status == 403)
+    assert (engine.topic_get("t") is not None) == (status == 403)
 
 
 async def test_message_is_found_by_broker_id_and_publisher_id(
-    client: httpx.AsyncClient, engine: PlainEngine
+    client: httpx.AsyncClient, log: LocalLog
 ) -> None:
-    message_id = engine.publish("t", b"hello", key="mine")
+    message_id = log.store("t", b"hello", idempotency_key="mine")
     ours = (await client.get(f"/v1/messages/{message_id}")).json()
     assert (ours["id"], ours["payload"], ours["offset"]) == (message_id, "hello", 0)
     assert (await client.get("/v1/messages/mine")).json() == ours
 
 
 async def test_binary_payload_is_returned_as_base64(
-    client: httpx.AsyncClient, engine: PlainEngine
+    client: httpx.AsyncClient, log: LocalLog
 ) -> None:
-    message_id = engine.publish("t", b"\xff\x00")
+    message_id = log.store("t", b"\xff\x00")
     body = (await client.get(f"/v1/messages/{message_id}")).json()
     assert (body["base64"], "payload" in body) == ("/wA=", False)
 
 
-async def test_json_value_only_when_asked(client: httpx.AsyncClient, engine: PlainEngine) -> None:
-    message_id = engine.publish("t", b'{"a":1}')
+async def test_json_value_only_when_asked(client: httpx.AsyncClient, log: LocalLog) -> None:
+    message_id = log.store("t", b'{"a":1}')
     asked = (await client.get(f"/v1/messages/{message_id}?value=json")).json()
     assert asked["json"] == {"a": 1}
     assert (await client.get(f"/v1/messages/{message_id}")).json()["payload"] == '{"a":1}'
 
 
-@pytest.mark.parametrize("name", ["aaaaaaaaaaaaa-0-99", "unknown", "aaaaaaaaaaaaa-0--1", "x" * 300])
-async def test_unknown_message_is_404(
-    client: httpx.AsyncClient, engine: PlainEngine, name: str
-) -> None:
-    engine.publish("t", b"x")
-    response = await client.get(f"/v1/messages/{name}")
+@pytest.mark.parametrize("name", ["{}-0-99", "unknown", "{}-0--1", "x" * 300])
+async def test_unknown_message_is_404(client: httpx.AsyncClient, log: LocalLog, name: str) -> None:
+    topic_id = log.store("t", b"x").partition("-")[0]
+    response = await client.get(f"/v1/messages/{name.format(topic_id)}")
     assert (response.status_code, response.json()["code"]) == (404, "message_not_found")
 
 
-async def test_expired_message_is_410(client: httpx.AsyncClient, engine: PlainEngine) -> None:
-    message_id = engine.publish("t", b"x")
-    engine.expired.add((engine.topics["t"].topic_id, 0))
+async def test_expired_message_is_410(
+    client: httpx.AsyncClient, engine: Engine, log: LocalLog
+) -> None:
+    message_id = log.store("t", b"x", ttl_s=1)
+    engine.sweep(log.now_ns + 2 * SECOND_NS)
     response = await client.get(f"/v1/messages/{message_id}")
     assert (response.status_code, response.json()["code"]) == (410, "message_expired")
 
 
 async def test_head_returns_the_status_of_the_read(
-    client: httpx.AsyncClient, engine: PlainEngine
+    client: httpx.AsyncClient, log: LocalLog
 ) -> None:
     assert (await client.head("/v1/topics/t/messages")).status_code == 404
-    engine.publish("t", b"x")
+    log.store("t", b"x")
     response = await client.head("/v1/topics/t/messages?from=latest")
     assert (response.status_code, response.content) == (200, b"")

@@ -8,8 +8,8 @@ from prometheus_client.parser import text_string_to_metric_families as parse_tex
 
 from sprawl.metrics.exposition import openmetrics, prometheus
 from sprawl.metrics.registry import Family, Histogram, Metric, Sample, families, histogram
-from tests.support.fakes.plain_engine import PlainEngine
 from tests.support.fakes.plain_node import SAMPLE
+from tests.unit.log.engine.world import World
 
 PROMISED = (
     "sprawl_threshold_adjustments",
@@ -20,11 +20,11 @@ PROMISED = (
 
 
 def sample_families() -> list[Family]:
-    engine = PlainEngine()
-    engine.extra_counters = {"not_in_the_table": 3}
-    engine.publish("t", b"four")
+    world = World()
+    world.publish("t", 1)
     node = {"node_id": 'a"b\\c\nd', "version": "0.1.0"}
-    stats = engine.stats()
+    stats = world.engine.stats()
+    stats["counters"]["not_in_the_table"] = 3
     counts = [0] * 40
     counts[12] = 1
     stats["histograms"] = {"receive": counts, "tick": [0] * 40}

@@ -1,31 +1,19 @@
-"""Fake node components that need no compiled extensions."""
+"""Fakes of the components that a node starts and stops."""
 
 import asyncio
 import json
 import socket
 from collections.abc import Mapping, Sequence
 
-from sprawl.broker.engine import Stats
 from sprawl.cluster.balance import MoveRecord, Plan
 from sprawl.cluster.load import Load
 from sprawl.errors import StartError
 from sprawl.node.components import Components
 from sprawl.node.data.directory import Directory
-from sprawl.node.process.heap import BUFFER_GAUGES
 from sprawl.node.tasks import Tasks
 from sprawl.node.view import LiveView
 from sprawl.settings import Settings
-
-
-class FakeEngine:
-    """An engine whose statistics are all zero."""
-
-    def stats(self) -> Stats:
-        return {
-            "counters": {"messages_received": 0},
-            "gauges": dict.fromkeys(BUFFER_GAUGES, 0),
-            "histograms": {},
-        }
+from tests.support.storage.local import new_engine
 
 
 class FakeServer:
@@ -142,4 +130,4 @@ def fake_components(
     _settings: Settings, view: LiveView, _tasks: Tasks, _directory: Directory, **_options: object
 ) -> Components:
     """Build fake components whose events are discarded."""
-    return Components(FakeEngine(), FakeServer(view, []))
+    return Components(new_engine(0), FakeServer(view, []))

@@ -22,6 +22,7 @@ from sprawl.node.tasks import Tasks
 from sprawl.node.view import LiveView
 from sprawl.settings import Loaded, Settings, load, parse_flags
 from tests.support.ports import free_ports
+from tests.support.storage.local import new_engine
 from tests.unit.node import fake_components
 
 
@@ -67,7 +68,7 @@ class Harness:
             raise self.start_error
         cluster = self.cluster
         return Components(
-            fake_components.FakeEngine(),
+            new_engine(0),
             edge,
             cloud=self.cloud,
             new_cluster=None if cluster is None else lambda _: cluster,
