@@ -1,8 +1,9 @@
-"""Construct the services of a node, which the handlers of operations and requests use."""
+"""The services that request handlers use, grouped by the kind of client that needs them."""
 
 import asyncio
 import uuid
 from abc import ABC, abstractmethod
+from collections.abc import Coroutine
 from functools import partial
 from typing import Any, ClassVar, Final, Protocol
 
@@ -10,6 +11,9 @@ from sprawl.broker.activity.recorder import ActivityRecorder
 from sprawl.broker.atomic_publish.appender import TransactionAppender
 from sprawl.broker.atomic_publish.publisher import AtomicPublisher
 from sprawl.broker.cancellation import Cancellation
+from sprawl.broker.claims.acknowledged import AcknowledgedRetention
+from sprawl.broker.claims.backfill import HoldBackfill
+from sprawl.broker.claims.delays import DelayHolds
 from sprawl.broker.claims.service import Claims
 from sprawl.broker.dead_letters.depth import DeadLetterDepth
 from sprawl.broker.dead_letters.protection import DeadLetterProtection
@@ -18,6 +22,7 @@ from sprawl.broker.dead_letters.writer import DeadLetterWriter
 from sprawl.broker.diagnosis.service import Diagnoses
 from sprawl.broker.disk_waits import DiskWaits
 from sprawl.broker.engine import Engine
+from sprawl.broker.groups.expiry import GroupExpiry
 from sprawl.broker.groups.lag import GroupLag
 from sprawl.broker.groups.listing import GroupListing
 from sprawl.broker.groups.monitor import GroupMonitor
@@ -25,6 +30,7 @@ from sprawl.broker.groups.offset_lookups import OffsetLookups
 from sprawl.broker.groups.start_offsets import StartOffsets
 from sprawl.broker.idempotency.key_checks import KeyChecks
 from sprawl.broker.idempotency.settled_offsets import SettledOffsets
+from sprawl.broker.late_acks import LateAcks
 from sprawl.broker.mirrors.history import MirrorHistory
 from sprawl.broker.mirrors.status import MirrorMonitor
 from sprawl.broker.node_view import NodeView
@@ -49,6 +55,8 @@ from sprawl.broker.timestamps.lookup import TimeLookup
 from sprawl.broker.timestamps.service import Timestamps
 from sprawl.broker.topics.admin import TopicAdmin
 from sprawl.broker.topics.auto_creations import AutoCreations
+from sprawl.broker.topics.creation_audit import audit_auto_created_topics
+from sprawl.broker.topics.partitioner_warnings import log_partitioner_mismatches
 from sprawl.broker.topics.quota_charges import charged_topics
 from sprawl.broker.transactions.revocation import RevocationMonitor
 from sprawl.broker.transactions.served_slots import ServedSlots
@@ -75,7 +83,7 @@ class DeliveryComponents(Protocol):
 
 
 class BrokerServices(ABC):
-    """The services of one node. Disabled services are None.
+    """The services that all handlers share, and the groups built on them. Disabled ones are None.
 
     Use ``operations`` for anything that another node may have to execute.
     """
@@ -100,20 +108,12 @@ class BrokerServices(ABC):
         self.slot_state: Final = delivery.state
         self.delivery: Final = delivery.state.subscriptions
         self.groups: Final = delivery.state.groups
-        self.push: Final = delivery.push
-        self.disk_tier = tiers.disk
-        self.cloud: Final = tiers.cloud
-        self.backups: Final = tiers.backups
-        self.compactions: Final = Compactions(view, tiers, peers, spawn)
+        self.tiers = tiers
         self.peers = peers
         self.partitions: Final = partitions
-        self.predictor: Final = predictor
         self.authenticator: Final = authenticator
-        self.limits: Final = LimitMonitor()
-        self.mirrors: Final = MirrorMonitor(engine, view.now_ns)
-        self.replies: Final = ReplyStore()
         self.disk_waits: Final = DiskWaits(tiers.find_key, tiers.find_checkpointed_key)
-        router = OperationRouter(
+        self.operations: Final = OperationRouter(
             engine,
             view,
             peers,
@@ -121,131 +121,27 @@ class BrokerServices(ABC):
             self._execute_operation,
             lambda: self.groups.is_routed_by_name,
         )
-        self.operations: Final = router
-        self._reply_forwarder: Final = ReplyForwarder(self.replies, engine, router)
-        slots = ServedSlots(engine, view, self.delivery.table.slots, self.disk_waits, peers)
-        self.follower_commits: Final = slots.follower_commits
-        self.mirror_history: Final = MirrorHistory(self.slot_state.mirrors, slots)
-        self.user_coordinator: Final = UserCoordinator(self.slot_state.users, slots, peers, spawn)
-        self.schedules: Final = ScheduleAdmin(
-            engine, view, router, self.slot_state, authenticator, self.wait_durable
+        self.slots: Final = ServedSlots(
+            engine, view, self.delivery.table.slots, self.disk_waits, peers
         )
-        self.users: Final = (
-            None
-            if authenticator is None
-            else UserDirectory(
-                authenticator,
-                UserCache(authenticator, router, slots),
-                router,
-                self.schedules.require_revoked,
-            )
-        )
-        self.topics: Final = TopicAdmin(
-            engine, view, router, self.wait_propagated, partitions, tiers.disk, peers
-        )
-        self.auto_creations: Final = AutoCreations(
-            engine,
-            self.topics.quotas,
-            self.disk_waits,
-            wait_propagated=self.wait_propagated,
-            spawn=spawn,
-        )
-        self.timestamps: Final = Timestamps(
-            engine, self.delivery, self.disk_waits, tiers.lookups, view.now_ns
-        )
-        self.pulls: Final = Pulls(self.delivery, self.disk_waits, engine.mark)
-        self.acks: Final = Acks(self.delivery, self.disk_waits, engine.mark)
-        self.idempotent_pulls: Final = IdempotentPulls(self.pulls, self.acks, spawn)
-        self.redrives: Final = RedriveManager(self.delivery, engine, self.disk_waits, router, spawn)
-        self.dead_letter_depth: Final = DeadLetterDepth(
-            engine, router, partitions, self.redrives, spawn
-        )
-        cloud_scan = CloudKeyScan(
-            engine, self.disk_waits, self.delivery, tiers.keys_indexed_since_ns
-        )
-        self.search: Final = MessageSearch(engine, self.disk_waits, view, partitions, cloud_scan)
-        self.cancellation: Final = Cancellation(engine, self.disk_waits, self.delivery, router)
-        self.claims: Final = Claims(
-            engine, self.delivery, self.groups, self.disk_waits, authenticator
-        )
-        self.settled_offsets: Final = SettledOffsets(
-            engine, view, self.delivery, router, self.claims
-        )
-        self.key_checks: Final = KeyChecks(self.settled_offsets, self.disk_waits, spawn)
-        self.promotion: Final = Promotion(engine, self.disk_waits, self.delivery, router)
-        owners = (
-            None
-            if self.users is None
-            else ScheduleOwners(
-                self.slot_state.schedules, self.users.authenticator, self.users.refresh, view, peers
-            )
-        )
-        self.schedule_publisher: Final = SchedulePublisher(
-            self.slot_state.schedules, view, router, owners, self.wait_durable, spawn
-        )
-        self.activity: Final = ActivityRecorder(engine, view, self.delivery.metrics)
-        self.transactions: Final = Transactions(
-            slots,
-            self.slot_state.transactions,
-            self.groups,
-            router,
-            authenticator,
-            spawn,
-        )
-        if tiers.cloud is not None:
-            self.transactions.participant.keeps_offset_history = True
-            tiers.cloud.track_transactions(self.transactions.count_writes)
-        if tiers.backups is not None:
-            tiers.backups.leader.commit_gate = self.transactions.coordinator.commit_gate
-        self.atomic_publisher: Final = AtomicPublisher(
-            engine, view, peers, router, self.transactions, spawn
-        )
-        self.transaction_appender: Final = TransactionAppender(
-            engine, view, self.disk_waits, self.transactions.participant
-        )
-        self.diagnoses: Final = Diagnoses(
-            engine, view, router, self.delivery, self.push, partitions
-        )
-        self.time_lookup: Final = TimeLookup(engine, view, router, self.timestamps, self.disk_waits)
-        self.offset_lookups: Final = OffsetLookups(view.now_ns)
-        self.group_monitor: Final = GroupMonitor(
-            engine=engine,
-            partitions=partitions,
-            start_offsets=StartOffsets(partitions, router.run),
-            times=self.time_lookup,
-            subscription_names=self.delivery.table.by_name,
-            now_ns=view.now_ns,
-        )
-        self.group_lag: Final = GroupLag(self.groups, self.group_monitor)
-        self.group_listing: Final = GroupListing(
-            view, router, self.delivery, self.groups, self.group_monitor
-        )
-        self.logged_subscriptions = LegacySubscriptionLogger(
-            engine,
-            now_ns=view.now_ns,
-            new_id=lambda: str(uuid.uuid4()),
-            on_delivery=self._log_legacy_delivery,
-        )
-        self.dead_letter_writer: Final = DeadLetterWriter(
-            engine, self.disk_waits, router, view, self.delivery.writer, spawn
-        )
-        self._revocations: Final = (
-            None if authenticator is None else RevocationMonitor(self.transactions, authenticator)
-        )
-        self._blocking_transactions: Final = tiers.blocking_transactions
-        self._spawn: Final = spawn
+        self.spawn: Final = spawn
         self._tasks: list[asyncio.Task[None]] = []
-        self.dead_letter_protection: DeadLetterProtection | None = None
         if authenticator is not None:
-            authenticator.topic_quotas.watch(self.topics.quotas.set_quota)
-            charges = partial(charged_topics, authenticator, self.topics.quotas.by_user)
-            self.redrives.charged_topics = charges
-            protection = DeadLetterProtection(engine, self.delivery, router, charges)
-            self.dead_letter_protection = authenticator.policy.subscriptions = protection
-            self.dead_letter_writer.prepare_topic = protection.store_sources
-            router.forwarding = authenticator.forwarding
-        if partitions is not None:
-            partitions.search_local = self.search.serve
+            self.operations.forwarding = authenticator.forwarding
+        self.storage: Final = StorageServices(self)
+        self.admin: Final = AdminServices(self)
+        self.producers: Final = ProducerServices(self, self.admin.topics, self.storage.claims)
+        self.dead_letters: Final = DeadLetterServices(self, self.admin.topics)
+        self.consumers: Final = ConsumerServices(
+            self, delivery.push, self.storage.search, self.dead_letters.redrives
+        )
+        self.monitoring: Final = MonitoringServices(
+            self, delivery.push, self.storage.time_lookup, predictor
+        )
+
+    def start_task(self, name: str, work: Coroutine[Any, Any, None]) -> None:
+        """Start a background task that is cancelled when the broker stops."""
+        self._tasks.append(self.spawn(name, work))
 
     async def wait_durable(self) -> None:
         """Wait until all writes so far are durable. Raises Timeout if the outcome is unknown."""
@@ -261,7 +157,252 @@ class BrokerServices(ABC):
     async def _execute_operation(self, operation: Operation[Any], caller: Caller | None) -> object:
         """Run an operation whose slot this node leads."""
 
-    def _log_legacy_delivery(self, delivery: Delivery) -> None:
-        # The subscription may have moved to another node and been deleted there.
-        if delivery.subscription_id in self.delivery:
-            log_delivery(delivery, logs_payload=self.view.log_payloads)
+
+class StorageServices:
+    """Finds stored messages by key or time, and decides which ones retention must keep."""
+
+    def __init__(self, broker: BrokerServices) -> None:
+        engine, view, delivery, waits = (
+            broker.engine,
+            broker.view,
+            broker.delivery,
+            broker.disk_waits,
+        )
+        self.timestamps: Final = Timestamps(
+            engine, delivery, waits, broker.tiers.lookups, view.now_ns
+        )
+        self.time_lookup: Final = TimeLookup(
+            engine, view, broker.operations, self.timestamps, waits
+        )
+        cloud_scan = CloudKeyScan(engine, waits, delivery, broker.tiers.keys_indexed_since_ns)
+        self.search: Final = MessageSearch(engine, waits, view, broker.partitions, cloud_scan)
+        self.claims: Final = Claims(engine, delivery, broker.groups, waits, broker.authenticator)
+        self.compactions: Final = Compactions(view, broker.tiers, broker.peers, broker.spawn)
+        if broker.partitions is not None:
+            broker.partitions.search_local = self.search.serve
+
+    def start(self, broker: BrokerServices) -> None:
+        """Start retention and indexing."""
+        engine, claims = broker.engine, self.claims
+        subscriptions = broker.delivery.table.by_name
+        group_expiry = GroupExpiry(
+            engine, broker.groups, subscriptions, claims.waits_for_groups, broker.view.now_ns
+        )
+        retention = AcknowledgedRetention(engine, claims)
+        broker.start_task("broker.group-expiry", group_expiry.run())
+        broker.start_task("broker.acknowledged-retention", retention.run())
+        broker.start_task("broker.unsettled-offsets", claims.locator.run())
+        broker.start_task("broker.delay-holds", DelayHolds(engine, claims).run())
+        broker.start_task(
+            "broker.hold-backfill", HoldBackfill(engine, claims, broker.disk_waits).run()
+        )
+        broker.start_task("broker.time-index", self.timestamps.run_indexing())
+        broker.start_task("broker.record-time-retention", self.timestamps.run_retention())
+
+
+class AdminServices:
+    """Manages topics, users, schedules and mirrors. ``users`` is None without authentication."""
+
+    def __init__(self, broker: BrokerServices) -> None:
+        engine, view, router, state = (
+            broker.engine,
+            broker.view,
+            broker.operations,
+            broker.slot_state,
+        )
+        peers, authenticator = broker.peers, broker.authenticator
+        self.topics: Final = TopicAdmin(
+            engine,
+            view,
+            router,
+            broker.wait_propagated,
+            broker.partitions,
+            broker.tiers.disk,
+            peers,
+        )
+        self.mirror_history: Final = MirrorHistory(state.mirrors, broker.slots)
+        self.user_coordinator: Final = UserCoordinator(
+            state.users, broker.slots, peers, broker.spawn
+        )
+        self.schedules: Final = ScheduleAdmin(
+            engine, view, router, state, authenticator, broker.wait_durable
+        )
+        users = owners = None
+        if authenticator is not None:
+            authenticator.topic_quotas.watch(self.topics.quotas.set_quota)
+            cache = UserCache(authenticator, router, broker.slots)
+            users = UserDirectory(authenticator, cache, router, self.schedules.require_revoked)
+            owners = ScheduleOwners(state.schedules, authenticator, users.refresh, view, peers)
+        self.users: Final = users
+        self.schedule_publisher: Final = SchedulePublisher(
+            state.schedules, view, router, owners, broker.wait_durable, broker.spawn
+        )
+
+    def start(self, broker: BrokerServices) -> None:
+        """Start publishing scheduled messages and, with authentication, tracking users."""
+        self.schedule_publisher.start()
+        if self.users is not None:
+            broker.start_task("auth.users", self.users.cache.run())
+            broker.start_task("broker.topic-quotas", self.topics.quotas.run())
+
+
+class ProducerServices:
+    """Serves the publishes that create a topic, repeat a key or belong to a transaction."""
+
+    def __init__(self, broker: BrokerServices, topics: TopicAdmin, claims: Claims) -> None:
+        engine, view, router, waits = (
+            broker.engine,
+            broker.view,
+            broker.operations,
+            broker.disk_waits,
+        )
+        spawn, tiers = broker.spawn, broker.tiers
+        self.auto_creations: Final = AutoCreations(
+            engine, topics.quotas, waits, wait_propagated=broker.wait_propagated, spawn=spawn
+        )
+        self.settled_offsets: Final = SettledOffsets(engine, view, broker.delivery, router, claims)
+        self.key_checks: Final = KeyChecks(self.settled_offsets, waits, spawn)
+        self.transactions: Final = Transactions(
+            broker.slots,
+            broker.slot_state.transactions,
+            broker.groups,
+            router,
+            broker.authenticator,
+            spawn,
+        )
+        self.atomic_publisher: Final = AtomicPublisher(
+            engine, view, broker.peers, router, self.transactions, spawn
+        )
+        self.transaction_appender: Final = TransactionAppender(
+            engine, view, waits, self.transactions.participant
+        )
+        if tiers.cloud is not None:
+            self.transactions.participant.keeps_offset_history = True
+            tiers.cloud.track_transactions(self.transactions.count_writes)
+        if tiers.backups is not None:
+            tiers.backups.leader.commit_gate = self.transactions.coordinator.commit_gate
+
+    def start(self, broker: BrokerServices) -> None:
+        """Start checking keys, ending transactions and auditing the creation of topics."""
+        self.key_checks.start()
+        self.transactions.start(broker.tiers.blocking_transactions)
+        broker.start_task("broker.job-ids", self.settled_offsets.run())
+        broker.start_task("broker.partitioner-warnings", log_partitioner_mismatches(broker.engine))
+        if broker.authenticator is not None or broker.view.settings.audit_file:
+            creations = audit_auto_created_topics(broker.engine, broker.view.node_id)
+            broker.start_task("broker.creation-audit", creations)
+        if broker.authenticator is not None:
+            self.auto_creations.start()
+            revocations = RevocationMonitor(self.transactions, broker.authenticator)
+            broker.start_task("broker.revocations", revocations.run())
+
+
+class DeadLetterServices:
+    """Writes, counts and redrives dead letters. ``protection`` is None without authentication."""
+
+    def __init__(self, broker: BrokerServices, topics: TopicAdmin) -> None:
+        engine, delivery, router, spawn = (
+            broker.engine,
+            broker.delivery,
+            broker.operations,
+            broker.spawn,
+        )
+        self.redrives: Final = RedriveManager(delivery, engine, broker.disk_waits, router, spawn)
+        self.depth: Final = DeadLetterDepth(engine, router, broker.partitions, self.redrives, spawn)
+        self.writer: Final = DeadLetterWriter(
+            engine, broker.disk_waits, router, broker.view, delivery.writer, spawn
+        )
+        self.protection: DeadLetterProtection | None = None
+        if (authenticator := broker.authenticator) is not None:
+            charges = partial(charged_topics, authenticator, topics.quotas.by_user)
+            self.redrives.charged_topics = charges
+            protection = DeadLetterProtection(engine, delivery, router, charges)
+            self.protection = authenticator.policy.subscriptions = protection
+            self.writer.prepare_topic = protection.store_sources
+
+    def start(self, broker: BrokerServices) -> None:
+        """Start accepting dead letters, and resume the redrives."""
+        broker.delivery.scheduler.dead_letters = self.writer
+        self.redrives.start()
+        broker.start_task("broker.dead-letter-depth", self.depth.run(broker.delivery))
+        if self.protection is not None:
+            broker.start_task("broker.dead-letter-sources", self.protection.run())
+
+
+class ConsumerServices:
+    """Delivers the messages of subscriptions, settles them and carries their replies."""
+
+    def __init__(
+        self,
+        broker: BrokerServices,
+        push: PushManager,
+        search: MessageSearch,
+        redrives: RedriveManager,
+    ) -> None:
+        engine, delivery, waits = broker.engine, broker.delivery, broker.disk_waits
+        self.pulls: Final = Pulls(delivery, waits, engine.mark)
+        self.acks: Final = Acks(delivery, waits, engine.mark)
+        self.acks.complete_late_acks = LateAcks(delivery, search, redrives, broker.spawn).complete
+        self.idempotent_pulls: Final = IdempotentPulls(self.pulls, self.acks, broker.spawn)
+        self.push: Final = push
+        self.cancellation: Final = Cancellation(engine, waits, delivery, broker.operations)
+        self.promotion: Final = Promotion(engine, waits, delivery, broker.operations)
+        self.replies: Final = ReplyStore()
+        self.reply_forwarder: Final = ReplyForwarder(self.replies, engine, broker.operations)
+
+        def log(message: Delivery) -> None:
+            # The subscription may have moved to another node and been deleted there.
+            if message.subscription_id in delivery:
+                log_delivery(message, logs_payload=broker.view.log_payloads)
+
+        self.logged_subscriptions = LegacySubscriptionLogger(
+            engine, now_ns=broker.view.now_ns, new_id=lambda: str(uuid.uuid4()), on_delivery=log
+        )
+
+    def start(self, broker: BrokerServices) -> None:
+        """Start pushing to webhooks and forwarding replies."""
+        self.push.start()
+        self.replies.attach(broker.slot_state.replies)
+        broker.start_task("broker.replies", self.reply_forwarder.run())
+
+
+class MonitoringServices:
+    """Measures and explains the node's state for status pages and metrics."""
+
+    def __init__(
+        self,
+        broker: BrokerServices,
+        push: PushManager,
+        time_lookup: TimeLookup,
+        predictor: Predictor | None,
+    ) -> None:
+        engine, view, router, delivery = (
+            broker.engine,
+            broker.view,
+            broker.operations,
+            broker.delivery,
+        )
+        self.predictor: Final = predictor
+        self.limits: Final = LimitMonitor()
+        self.mirrors: Final = MirrorMonitor(engine, view.now_ns)
+        self.activity: Final = ActivityRecorder(engine, view, delivery.metrics)
+        self.diagnoses: Final = Diagnoses(engine, view, router, delivery, push, broker.partitions)
+        self.offset_lookups: Final = OffsetLookups(view.now_ns)
+        self.group_monitor: Final = GroupMonitor(
+            engine=engine,
+            partitions=broker.partitions,
+            start_offsets=StartOffsets(broker.partitions, router.run),
+            times=time_lookup,
+            subscription_names=delivery.table.by_name,
+            now_ns=view.now_ns,
+        )
+        self.group_lag: Final = GroupLag(broker.groups, self.group_monitor)
+        self.group_listing: Final = GroupListing(
+            view, router, delivery, broker.groups, self.group_monitor
+        )
+
+    def start(self, broker: BrokerServices) -> None:
+        """Start sampling."""
+        broker.start_task("broker.mirrors", self.mirrors.run())
+        broker.start_task("broker.activity", self.activity.run())
+        broker.start_task("broker.group-lag", self.group_lag.run())

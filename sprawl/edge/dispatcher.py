@@ -65,8 +65,8 @@ class Dispatcher:
         self._view = broker.view
         self._peers = broker.peers
         self._subscriptions = broker.delivery
-        self._pulls = broker.pulls
-        self._acks = broker.acks
+        self._pulls = broker.consumers.pulls
+        self._acks = broker.consumers.acks
         self._spawn = spawn
         self._now_ns = broker.view.now_ns
         self._loop = loop
@@ -78,8 +78,8 @@ class Dispatcher:
         self._is_draining = False
         self._fast_path = PullFastPath(
             broker.delivery,
-            broker.pulls,
-            broker.acks,
+            broker.consumers.pulls,
+            broker.consumers.acks,
             spawn=spawn,
             reject=partial(self._reject, closes=False),
             fallback=asgi.request,
@@ -88,15 +88,17 @@ class Dispatcher:
         )
         self._direct_path = DirectPullPath(
             broker.delivery,
-            broker.pulls,
-            broker.acks,
+            broker.consumers.pulls,
+            broker.consumers.acks,
             spawn=spawn,
             respond=self._fast_path.respond,
             reject=self._fast_path.reject,
             loop=loop,
         )
         self._transaction_fast_path = TransactionFastPath(
-            broker.atomic_publisher, reject=partial(self._reject, closes=False), now_ns=self._now_ns
+            broker.producers.atomic_publisher,
+            reject=partial(self._reject, closes=False),
+            now_ns=self._now_ns,
         )
 
     def attach(self, watcher: Listener) -> None:

@@ -91,7 +91,7 @@ class EdgeServer:
         self._guard_factory = GuardFactory(
             broker.authenticator, view.node_id, view.now_ns, broker.operations.principal_for_peer
         )
-        if (protection := broker.dead_letter_protection) is not None:
+        if (protection := broker.dead_letters.protection) is not None:
             protection.on_protected = self._guard_factory.check_dead_letter_requests
         self._health_connection_limits = ConnectionCaps(
             HEALTH_CONNECTIONS_MAX, HEALTH_CONNECTIONS_MAX, evictable_s=0
@@ -202,7 +202,7 @@ class EdgeServer:
             _log.warning(
                 "shutdown timed out; aborting %d connections and pushes to %d endpoints",
                 self._connection_limits.count,
-                self._broker.push.gauges()["push_endpoints"],
+                self._broker.consumers.push.gauges()["push_endpoints"],
             )
             main.listener.abort()
         for port in health:

@@ -107,7 +107,7 @@ class TopicClient:
             # The caller has asked the leader whether the topic exists.
             node = self._call.node
             charged = charge_growth(node.engine, self._call.principal, self._name, config)
-            await node.topics.check_put(self._name, charged, "any")
+            await node.admin.topics.check_put(self._name, charged, "any")
             return None
         stored = await self._router.run(PutTopic(self._name, config, mode), self._caller)
         count = len(stored.partitions)

@@ -90,7 +90,7 @@ async def preview_dead_letter_purge(
         if spec.filter != Selection() or len(topics) < len(live.dead_letter_topics):
             count = await _count_matching_letters(broker, live, spec.filter, topics)
             is_exact = count is not None
-        if count is None and (count := await broker.dead_letter_depth.measure(live)) is None:
+        if count is None and (count := await broker.dead_letters.depth.measure(live)) is None:
             raise Unavailable("the dead letters are still being counted")
         if purged := Count(min(count, spec.limit or count), is_exact):
             text = f"the purge removes {purged.of('dead letter')} of {subject}"
@@ -102,7 +102,10 @@ async def _count_matching_letters(
     broker: BrokerServices, live: LiveSubscription, selection: Selection, topics: Sequence[str]
 ) -> int | None:
     """Count the pending dead letters that match, or return None if there are too many to read."""
-    ledger, headers = await broker.redrives.ledger(live), {"dead-letter-subscription": live.name}
+    ledger, headers = (
+        await broker.dead_letters.redrives.ledger(live),
+        {"dead-letter-subscription": live.name},
+    )
     count = pages = 0
     for name in topics:
         if (topic := await current_topic(broker.engine, broker.partitions, name)) is None:

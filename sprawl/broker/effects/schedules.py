@@ -24,6 +24,6 @@ async def add_topic_schedule_effects(
     if broker.view.auto_create_topics:
         outcome = f"recreates topic {topic} with default settings or else stops"
     async with effects.computing("schedule", "schedules"):
-        for one in await broker.schedules.find(topic=topic):
+        for one in await broker.admin.schedules.find(topic=topic):
             subject = Subject("schedule", one.name if rights.may_read(principal, topic) else None)
             effects.add(subject.effect("stop", f"{subject} {outcome}"))

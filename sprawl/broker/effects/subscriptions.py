@@ -147,7 +147,7 @@ async def _find_offsets(broker: BrokerServices, positions: Positions) -> dict[To
             by_record_time[target, -since_ns // 1_000_000] = target
         elif since_ns:
             by_append_time[since_ns].append(target)
-    for query, offset in (await broker.time_lookup.find_offsets(by_record_time)).items():
+    for query, offset in (await broker.storage.time_lookup.find_offsets(by_record_time)).items():
         offsets[by_record_time[query]] = offset
     for since_ns, targets in by_append_time.items():
         assert broker.partitions is not None, "only a node with a disk tier searches by time"

@@ -98,7 +98,7 @@ async def _add_schedule_effects(
     broker: BrokerServices, change: _Restriction, effects: Effects
 ) -> None:
     async with effects.computing("schedule", "schedules"):
-        for one in await broker.schedules.find(author=change.before.name):
+        for one in await broker.admin.schedules.find(author=change.before.name):
             topic, subject = one.config.topic, Subject("schedule", one.name)
             if rights.may_publish(change.before, topic) and not rights.may_publish(
                 change.after, topic
@@ -159,7 +159,7 @@ async def _add_transaction_effects(
     if not may_use_transactions(change.before):
         return
     async with effects.computing("transaction", "open transactions"):
-        found, unreachable = await broker.transactions.list_open()
+        found, unreachable = await broker.producers.transactions.list_open()
         for one in found:
             may_continue = may_use_transactions(change.after) and all(
                 rights.may_publish(change.after, topic) for topic, _ in one.partitions

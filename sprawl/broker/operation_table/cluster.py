@@ -46,9 +46,9 @@ async def _configure_group(it: Execution, op: groups.ConfigureGroup) -> GroupCon
 
 
 def _report_capacity(it: Execution, _: monitoring.ReportCapacity) -> NodeReport:
-    if it.broker.predictor is None:
+    if it.broker.monitoring.predictor is None:
         raise NotAvailable("its predictor is off (SPRAWL_ENABLE_AI)")
-    return it.broker.predictor.capacity_report(it.broker.view.node_id)
+    return it.broker.monitoring.predictor.capacity_report(it.broker.view.node_id)
 
 
 def _report_metrics(it: Execution, op: monitoring.ReportMetrics) -> monitoring.MetricsReport:
@@ -70,7 +70,7 @@ ROWS: Final[tuple[Row[Any], ...]] = (
     Row(
         groups.ListGroups,
         BY_SLOT._replace(is_delivery=True),
-        lambda it, op: it.broker.group_listing.local_page(it.principal, op),
+        lambda it, op: it.broker.monitoring.group_listing.local_page(it.principal, op),
         permission="authenticated",
         audit=Audit("list_groups", "GET", "/v1/consumer-groups"),
     ),
@@ -94,38 +94,47 @@ ROWS: Final[tuple[Row[Any], ...]] = (
     ),
     _schedule_change(
         schedules.PutSchedule,
-        handler=lambda it, op: it.broker.schedules.serve_put(op.name, op.config, it.principal),
+        handler=lambda it, op: it.broker.admin.schedules.serve_put(
+            op.name, op.config, it.principal
+        ),
         audit=Audit("put_schedule", "PUT", _SCHEDULE_PATH),
     ),
     _schedule_change(
         schedules.DeleteSchedule,
-        handler=lambda it, op: it.broker.schedules.serve_delete(op.name, it.principal),
+        handler=lambda it, op: it.broker.admin.schedules.serve_delete(op.name, it.principal),
         audit=Audit("delete_schedule", "DELETE", _SCHEDULE_PATH),
     ),
     _schedule(
         schedules.DescribeSchedule,
-        handler=lambda it, op: it.broker.schedules.serve_describe(op.name, it.principal),
+        handler=lambda it, op: it.broker.admin.schedules.serve_describe(op.name, it.principal),
         audit=Audit("get_schedule", "GET", _SCHEDULE_PATH),
     ),
     _schedule(
         schedules.ListSchedules,
-        handler=lambda it, op: it.broker.schedules.serve_list(op, it.principal),
+        handler=lambda it, op: it.broker.admin.schedules.serve_list(op, it.principal),
         route=Route(lambda op, _: op.slots[0], is_delivery=True),
     ),
-    _users(users.GetUsersVersion, handler=lambda it, _: it.broker.user_coordinator.serve_version()),
-    _users(users.WatchUsers, handler=lambda it, op: it.broker.user_coordinator.serve_watch(op)),
+    _users(
+        users.GetUsersVersion,
+        handler=lambda it, _: it.broker.admin.user_coordinator.serve_version(),
+    ),
+    _users(
+        users.WatchUsers, handler=lambda it, op: it.broker.admin.user_coordinator.serve_watch(op)
+    ),
     _users(
         users.WriteUsers,
-        handler=lambda it, op: it.broker.user_coordinator.serve_write(op.writes),
+        handler=lambda it, op: it.broker.admin.user_coordinator.serve_write(op.writes),
         is_write=True,
     ),
     Row(
         monitoring.ListDiagnoses,
         BY_SLOT,
-        lambda it, op: it.broker.diagnoses.local_page(it.principal, op.after),
+        lambda it, op: it.broker.monitoring.diagnoses.local_page(it.principal, op.after),
         permission="authenticated",
     ),
-    Row(monitoring.ReportActivity, BY_SLOT, lambda it, op: it.broker.activity.report(op)),
+    Row(
+        monitoring.ReportActivity, BY_SLOT, lambda it, op: it.broker.monitoring.activity.report(op)
+    ),
     Row(monitoring.ReportCapacity, None, _report_capacity),
     Row(
         monitoring.ReportMetrics,

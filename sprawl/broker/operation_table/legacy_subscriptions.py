@@ -57,7 +57,7 @@ async def subscribe(
     for topic in missing:
         if not broker.engine.leads_topic(topic):
             await ensure_topic(broker.engine, broker.operations, topic)
-    broker.logged_subscriptions.subscribe(topics, name)
+    broker.consumers.logged_subscriptions.subscribe(topics, name)
     while True:
         config = authorized_config()
         before = _topics_of(delivery, name)
@@ -84,7 +84,7 @@ async def subscribe(
             is_mixed_start=mixed is not None,
             creator=creator,
         )
-    it.broker.push.sync_subscription(name)
+    it.broker.consumers.push.sync_subscription(name)
     changed = None if outcome == "same" else delivery.table.get(name)
     await wait_until_in_effect(changed, broker.wait_durable())
     return name, config.topics
@@ -102,7 +102,7 @@ def _delete(it: Execution, name: str) -> LiveSubscription | None:
     delivery.require_local_slot(name)
     access.require_manage(it.principal, delivery, name, AclOperation.DELETE)
     if name not in delivery:
-        it.broker.logged_subscriptions.unsubscribe(name)
+        it.broker.consumers.logged_subscriptions.unsubscribe(name)
         return None
     if is_group_subscription(name):
         return None
@@ -114,7 +114,7 @@ def _delete(it: Execution, name: str) -> LiveSubscription | None:
     delivery.delete(name)
     # The logging state is in memory, so it is missing after a restart.
     with suppress(NotFound):
-        it.broker.logged_subscriptions.unsubscribe(name)
+        it.broker.consumers.logged_subscriptions.unsubscribe(name)
     return live
 
 
@@ -154,4 +154,6 @@ def _new_name(broker: BrokerServices) -> str:
     """Generate a subscription name that hashes to a slot led by this node."""
     if not broker.delivery.table.slots:
         raise not_leader_error()
-    return next(filter(broker.delivery.serves, iter(broker.logged_subscriptions.new_id, None)))
+    return next(
+        filter(broker.delivery.serves, iter(broker.consumers.logged_subscriptions.new_id, None))
+    )

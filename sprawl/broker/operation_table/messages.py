@@ -35,7 +35,7 @@ def _check_auto_create(it: Execution, op: messages.PublishRecord | messages.Publ
 
 async def _publish_record(it: Execution, op: messages.PublishRecord) -> None:
     broker = it.broker
-    async with broker.auto_creations.reserve(op.topic):
+    async with broker.producers.auto_creations.reserve(op.topic):
         await publish_local(broker.engine, broker.disk_waits, op, broker.view.now_ns())
 
 
@@ -43,7 +43,7 @@ async def _publish_records(
     it: Execution, op: messages.PublishRecords
 ) -> list[messages.RecordFailure]:
     broker = it.broker
-    async with broker.auto_creations.reserve(op.topic):
+    async with broker.producers.auto_creations.reserve(op.topic):
         return await publish_records_local(
             broker.engine, broker.disk_waits, op, broker.view.now_ns()
         )
@@ -54,7 +54,7 @@ def _check_message_change(it: Execution, op: Any) -> None:
 
 
 async def _pull(it: Execution, op: subscriptions.PullMessages) -> subscriptions.PullResult:
-    pulls, has_acked = it.broker.pulls, op.has_acked or bool(op.ack_ids)
+    pulls, has_acked = it.broker.consumers.pulls, op.has_acked or bool(op.ack_ids)
     live, options = pulls.open(
         op.subscription,
         "json",
@@ -68,13 +68,13 @@ async def _pull(it: Execution, op: subscriptions.PullMessages) -> subscriptions.
     if op.ack_ids:
         # The result of `orjson.dumps` would keep its oversized buffer, up to 1 MB, during the wait.
         results = msgspec.json.encode(
-            await it.broker.acks.execute(live.name, AckCommand("ack", op.ack_ids))
+            await it.broker.consumers.acks.execute(live.name, AckCommand("ack", op.ack_ids))
         )
         op.ack_ids.clear()  # Release their memory before the wait.
     if key is None:
         batch = await pulls.pull(live, options, op.wait_s, has_acked=has_acked)
     else:
-        batch = await it.broker.idempotent_pulls.pull(
+        batch = await it.broker.consumers.idempotent_pulls.pull(
             live, options, op.wait_s, key, has_acked=has_acked
         )
     if batch and live.config.ack == "auto":
@@ -84,8 +84,10 @@ async def _pull(it: Execution, op: subscriptions.PullMessages) -> subscriptions.
 
 async def _settle(it: Execution, op: subscriptions.SettleMessages) -> list[str]:
     if op.command.verb in EXTENDING_VERBS:
-        it.broker.pulls.record_extension(op.subscription, op.worker, op.command.seconds or 0)
-    return await it.broker.acks.execute(op.subscription, op.command)
+        it.broker.consumers.pulls.record_extension(
+            op.subscription, op.worker, op.command.seconds or 0
+        )
+    return await it.broker.consumers.acks.execute(op.subscription, op.command)
 
 
 async def _explain(
@@ -99,7 +101,7 @@ async def _explain(
         broker.engine,
         broker.disk_waits,
         broker.operations,
-        broker.redrives,
+        broker.dead_letters.redrives,
         broker.partitions,
     )
     return access.visible_status(
@@ -109,7 +111,7 @@ async def _explain(
 
 async def _inspect_jobs(it: Execution, op: keys.InspectJobs) -> object:
     it.broker.delivery.require_local_slot(op.subscription)
-    return await it.broker.key_checks.inspect_jobs(op)
+    return await it.broker.producers.key_checks.inspect_jobs(op)
 
 
 _publish: Final = partial(Row[Any], is_write=True, permission="publish", check=_check_auto_create)
@@ -123,7 +125,7 @@ _change: Final = partial(
 _find: Final = partial(
     Row[Any],
     route=_BY_FIRST_QUERY,
-    handler=lambda it, op: it.broker.time_lookup.serve(op),
+    handler=lambda it, op: it.broker.storage.time_lookup.serve(op),
 )
 
 ROWS: Final[tuple[Row[Any], ...]] = (
@@ -144,7 +146,7 @@ ROWS: Final[tuple[Row[Any], ...]] = (
     Row(
         messages.PutReply,
         BY_TOPIC,
-        lambda it, op: it.broker.replies.put(op.topic, op.reply_id, op.reply, op.author),
+        lambda it, op: it.broker.consumers.replies.put(op.topic, op.reply_id, op.reply, op.author),
         is_write=True,
     ),
     _find(messages.FindAppendTimes),
@@ -152,7 +154,7 @@ ROWS: Final[tuple[Row[Any], ...]] = (
     Row(
         groups.FindOffsetLookups,
         Route(lambda op, _: op.target.slot),
-        lambda it, op: it.broker.offset_lookups.find(op.clients, op.target.topic_id),
+        lambda it, op: it.broker.monitoring.offset_lookups.find(op.clients, op.target.topic_id),
     ),
     subscription_row(
         subscriptions.PullMessages,
@@ -171,7 +173,7 @@ ROWS: Final[tuple[Row[Any], ...]] = (
     ),
     _change(
         subscriptions.RetryMessages,
-        handler=lambda it, op: it.broker.promotion.promote_retries(
+        handler=lambda it, op: it.broker.consumers.promotion.promote_retries(
             it.broker.delivery.table.get(op.subscription)
         ),
         audit=Audit("retry_messages", "POST", f"{PATH}:retry"),
@@ -179,11 +181,11 @@ ROWS: Final[tuple[Row[Any], ...]] = (
     ),
     _change(
         subscriptions.CancelDelivery,
-        handler=lambda it, op: it.broker.cancellation.cancel_as_owner(op),
+        handler=lambda it, op: it.broker.consumers.cancellation.cancel_as_owner(op),
     ),
     _change(
         subscriptions.PromoteDelivery,
-        handler=lambda it, op: it.broker.promotion.promote_as_owner(op),
+        handler=lambda it, op: it.broker.consumers.promotion.promote_as_owner(op),
     ),
     Row(
         subscriptions.ExplainDelivery,
@@ -193,13 +195,19 @@ ROWS: Final[tuple[Row[Any], ...]] = (
         audit=Audit("explain_delivery", "GET", f"{PATH}/messages/{{id}}"),
     ),
     Row(
-        keys.CheckKeys, Route(lambda op, _: op.slot), lambda it, op: it.broker.key_checks.serve(op)
+        keys.CheckKeys,
+        Route(lambda op, _: op.slot),
+        lambda it, op: it.broker.producers.key_checks.serve(op),
     ),
     Row(
         keys.CheckCancelled,
         Route(lambda op, _: op.slot),
-        lambda it, op: it.broker.key_checks.check_cancelled(op),
+        lambda it, op: it.broker.producers.key_checks.check_cancelled(op),
     ),
-    Row(keys.FindSettledOffsets, BY_SLOT, lambda it, op: it.broker.settled_offsets.serve(op)),
+    Row(
+        keys.FindSettledOffsets,
+        BY_SLOT,
+        lambda it, op: it.broker.producers.settled_offsets.serve(op),
+    ),
     Row(keys.InspectJobs, BY_SUBSCRIPTION, _inspect_jobs),
 )

@@ -54,9 +54,11 @@ async def _precedes(
     """
     if since_ns < 0:
         query = partition, -since_ns // _MS_NS
-        return (await broker.time_lookup.find_offsets([query]))[query] > offset
+        return (await broker.storage.time_lookup.find_offsets([query]))[query] > offset
     query = partition, offset
-    if (append_ns := (await broker.time_lookup.find_append_times([query])).get(query)) is None:
+    if (
+        append_ns := (await broker.storage.time_lookup.find_append_times([query])).get(query)
+    ) is None:
         detail = f"the search by time failed in partition {partition.partition}; retry the request"
         raise Unavailable(detail, retry_after_s=1)
     return append_ns < since_ns

@@ -91,7 +91,7 @@ async def _validate(it: Execution, op: _Put) -> _Validated:
         config = replace(config, start=start, is_default_start=start == "earliest")
     _require_put(it, op, config)
     if config.push is not None:
-        await broker.push.check(name, config.push)
+        await broker.consumers.push.check(name, config.push)
     if broker.delivery.adds_topics_at_start(name, config, replaces=replaces):
         if "from" not in fields:
             return await _with_unconsumed_topics(broker, config, stored)
@@ -112,7 +112,7 @@ async def _with_unconsumed_topics(
         added,
         engine=broker.engine,
         partitions=broker.partitions,
-        claims=broker.claims,
+        claims=broker.storage.claims,
         now_ns=broker.view.now_ns(),
     )
     if unconsumed:
@@ -176,7 +176,7 @@ async def _put(it: Execution, op: _Put) -> None:
         creator=creator,
     )
     it.status = 201 if outcome == "created" else 200
-    it.broker.push.sync_subscription(name)
+    it.broker.consumers.push.sync_subscription(name)
     await _wait_until_in_effect(it, None if outcome == "same" else delivery.table.get(name))
 
 
@@ -203,14 +203,16 @@ async def _describe(
     stats = await broker.delivery.stats(live)
     return requests.SubscriptionDescription(
         stats=stats,
-        dead_letter_depth=await broker.dead_letter_depth.measure(live),
-        diagnosis=await broker.diagnoses.diagnose(live, stats, it.principal),
+        dead_letter_depth=await broker.dead_letters.depth.measure(live),
+        diagnosis=await broker.monitoring.diagnoses.diagnose(live, stats, it.principal),
         config=access.visible_config(it.principal, live.name, live.config).document(),
         is_paused=live.is_paused,
         disconnected=live.disconnected,
         consumers=count_consumers(broker.delivery.workers, live, stats),
         # The status can quote the webhook's address.
-        endpoint=broker.push.circuit_status(live.name) if rights.is_admin(it.principal) else None,
+        endpoint=broker.consumers.push.circuit_status(live.name)
+        if rights.is_admin(it.principal)
+        else None,
     )
 
 
@@ -224,7 +226,7 @@ async def _delete(it: Execution, op: requests.DeleteSubscription) -> None:
     live = it.broker.delivery.table.by_name.get(op.subscription)
     it.broker.delivery.delete(op.subscription)
     it.status = 204
-    it.broker.push.sync_subscription(op.subscription)
+    it.broker.consumers.push.sync_subscription(op.subscription)
     await _wait_until_in_effect(it, live)
 
 
@@ -255,7 +257,7 @@ async def _pause(it: Execution, op: Any, *, is_paused: bool) -> None:
     was_paused = delivery.table.get(op.subscription).is_paused
     delivery.pause(op.subscription, is_paused=is_paused)
     if was_paused and not is_paused:
-        it.broker.push.end_backoff(op.subscription)
+        it.broker.consumers.push.end_backoff(op.subscription)
     await _wait_until_in_effect(it, delivery.table.get(op.subscription) if is_paused else None)
 
 

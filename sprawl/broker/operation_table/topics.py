@@ -83,7 +83,7 @@ async def require_host_for_removal(
 async def put_topic(it: Execution, op: requests.PutTopic, effects: Effects) -> TopicInfo:
     """Apply a request that was just authorized, and return the topic as the engine has it."""
     config = charge_growth(it.broker.engine, it.principal, op.topic, op.config)
-    topic, is_created = await it.broker.topics.put(op.topic, config, _allowed_mode(it, op))
+    topic, is_created = await it.broker.admin.topics.put(op.topic, config, _allowed_mode(it, op))
     log_effects(op.topic, effects)
     it.status = 201 if is_created else 200
     return topic
@@ -106,12 +106,12 @@ async def _preview_put(it: Execution, op: requests.PutTopic) -> Effects:
 
 
 async def _preview_delete(it: Execution, op: requests.DeleteTopic) -> Effects:
-    it.broker.topics.check_delete(op.topic, op.topic_id)
+    it.broker.admin.topics.check_delete(op.topic, op.topic_id)
     return await preview_topic_delete(it.broker, it.principal, op.topic)
 
 
 async def _preview_purge(it: Execution, op: requests.PurgeTopic) -> Effects:
-    plan = await it.broker.topics.plan_purge(op.topic, op.below, op.topic_id)
+    plan = await it.broker.admin.topics.plan_purge(op.topic, op.below, op.topic_id)
     below = plan.offsets if plan.blocked_count else op.below
     effects = await preview_topic_purge(it.broker, it.principal, op.topic, below)
     if plan.blocked_count:
@@ -124,18 +124,18 @@ async def _delete(it: Execution, op: requests.DeleteTopic) -> str:
     it.status = 204
     is_final = it.principal is not None and it.principal.admin
     credential = "" if it.principal is None else it.principal.name
-    return await it.broker.topics.delete(
+    return await it.broker.admin.topics.delete(
         op.topic, op.topic_id, credential=credential, needs_admin_to_restore=is_final
     )
 
 
 async def _purge(it: Execution, op: requests.PurgeTopic) -> None:
     # The topic may have been recreated during the preview, so its plan is not reused.
-    plan = await it.broker.topics.plan_purge(op.topic, op.below, op.topic_id)
+    plan = await it.broker.admin.topics.plan_purge(op.topic, op.below, op.topic_id)
     was_reported = isinstance(it.validated, PurgePlan) and it.validated.blocked_count
     if plan.blocked_count and not was_reported:
         it.warnings.append(blocked_purge_effect(op.topic).text)
-    it.status = 200 if await it.broker.topics.purge(op.topic, plan.offsets) else 202
+    it.status = 200 if await it.broker.admin.topics.purge(op.topic, plan.offsets) else 202
 
 
 _removal: Final = partial(
@@ -204,14 +204,14 @@ ROWS: Final[tuple[Row[Any], ...]] = (
     Row(
         RememberPromotion,
         COORDINATOR,
-        lambda it, op: it.broker.mirror_history.remember_promotion(op),
+        lambda it, op: it.broker.admin.mirror_history.remember_promotion(op),
     ),
     _quota(
         requests.ExchangeStoredBytes,
-        handler=lambda it, op: it.broker.topics.quotas.serve_exchange(op),
+        handler=lambda it, op: it.broker.admin.topics.quotas.serve_exchange(op),
     ),
     _quota(
         requests.ReservePartitions,
-        handler=lambda it, op: it.broker.topics.quotas.serve_reservation(op),
+        handler=lambda it, op: it.broker.admin.topics.quotas.serve_reservation(op),
     ),
 )

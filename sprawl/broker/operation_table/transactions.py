@@ -17,24 +17,24 @@ _write: Final = partial(Row[Any], is_write=True)
 
 
 def _serve(method: Callable[[Transactions, Any], object]) -> Callable[[Execution, Any], object]:
-    return lambda it, op: method(it.broker.transactions, op)
+    return lambda it, op: method(it.broker.producers.transactions, op)
 
 
 ROWS: Final[tuple[Row[Any], ...]] = (
     _write(
         requests.AppendTransaction,
         Route(lambda op, _: op.batches[0].target.slot),
-        lambda it, op: it.broker.transaction_appender.append(op),
+        lambda it, op: it.broker.producers.transaction_appender.append(op),
     ),
     Row(
         requests.AwaitStableOffsets,
         Route(lambda op, _: op.offsets[0][0].slot),
-        lambda it, op: it.broker.transaction_appender.await_stable_offsets(op),
+        lambda it, op: it.broker.producers.transaction_appender.await_stable_offsets(op),
     ),
     _write(
         requests.WriteMarkers,
         Route(lambda op, _: next(iter(op.leader_epochs))),
-        lambda it, op: it.broker.transactions.participant.write_markers(op),
+        lambda it, op: it.broker.producers.transactions.participant.write_markers(op),
     ),
     _write(requests.EndTransaction, _BY_ID, _serve(Transactions.serve_end)),
     _write(requests.VerifyParticipants, _BY_PRODUCER, _serve(Transactions.serve_verify)),
@@ -53,16 +53,16 @@ ROWS: Final[tuple[Row[Any], ...]] = (
     _write(
         requests.ClaimKeys,
         Route(lambda op, _: slot_of_transaction(op.claims[0].key_id)),
-        lambda it, op: it.broker.transactions.keys.claim(op),
+        lambda it, op: it.broker.producers.transactions.keys.claim(op),
     ),
     _write(
         requests.FindReceipts,
         Route(lambda op, _: slot_of_transaction(op.key_id)),
-        lambda it, op: it.broker.transactions.keys.find_receipts(op),
+        lambda it, op: it.broker.producers.transactions.keys.find_receipts(op),
     ),
     _write(
         requests.ReadReceipts,
         _BY_PRODUCER_ID,
-        lambda it, op: it.broker.transactions.keys.read_receipts(op),
+        lambda it, op: it.broker.producers.transactions.keys.read_receipts(op),
     ),
 )

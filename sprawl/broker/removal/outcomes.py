@@ -71,10 +71,10 @@ class _Partition:
 
 async def find_outcomes(broker: BrokerServices, request: PreviewChanges) -> list[PartitionOutcome]:
     """Return the outcome of each change. Raises Unavailable."""
-    engine, claims = broker.engine, broker.claims
+    engine, claims = broker.engine, broker.storage.claims
     if not all(engine.leads_all or engine.leads_slot(one.target.slot) for one in request.changes):
         raise not_leader_error()
-    cuts = Cuts(engine, broker.timestamps, claims.excess.lookups)
+    cuts = Cuts(engine, broker.storage.timestamps, claims.excess.lookups)
     topic_ids = {one.target.topic_id for one in request.changes}
     settings = {number: _read_settings(broker, request, number) for number in topic_ids}
     partitions = [

@@ -77,7 +77,7 @@ def _response(form: str | None, report: MetricsReport) -> Response:
 
 def _metric_families(context: Context, principal: Principal | None) -> Iterator[Family]:
     broker, view = context.broker, context.broker.view
-    stats, predictor = context.stats(), broker.predictor
+    stats, predictor = context.stats(), broker.monitoring.predictor
     stats["gauges"] |= health_gauges(broker)
     if predictor is not None:
         stats["gauges"] |= predictor.gauges()
@@ -100,18 +100,24 @@ def _metric_families(context: Context, principal: Principal | None) -> Iterator[
     yield from labeled_families(
         topics,
         broker.delivery.metrics.scrape(partial(rights.may_describe_subscription, principal)),
-        {} if broker.group_lag is None else broker.group_lag.values(is_group_visible),
+        {}
+        if broker.monitoring.group_lag is None
+        else broker.monitoring.group_lag.values(is_group_visible),
         {} if broker.peers is None else broker.peers.follower_lags(),
-        broker.limits.ratios(),
+        broker.monitoring.limits.ratios(),
         {} if broker.peers is None else broker.peers.certificate_expiries_s(),
     )
-    yield from mirror_families(broker.mirrors.metrics(partial(rights.may_describe, principal)))
-    yield backup_family(0 if broker.backups is None else broker.backups.last_backup_ns // SECOND_NS)
+    yield from mirror_families(
+        broker.monitoring.mirrors.metrics(partial(rights.may_describe, principal))
+    )
+    yield backup_family(
+        0 if broker.tiers.backups is None else broker.tiers.backups.last_backup_ns // SECOND_NS
+    )
     yield from job_families(jobs.current_supervisor())
 
 
 def _quota_rows(context: Context, principal: Principal | None) -> dict[str, tuple[int, ...]]:
-    quotas = context.broker.topics.quotas
+    quotas = context.broker.admin.topics.quotas
     exported = ((user, quotas.by_user[user]) for user in quotas.users_with_series())
     return {
         user: (*used, quota.partitions, quota.stored_bytes)
@@ -140,7 +146,9 @@ def _metrics_json(context: Context, principal: Principal | None) -> dict[str, ob
     received = stored + counter(stats, "duplicates")
     sent = counter(stats, "messages_delivered")
     sample = view.system()
-    report = store_report(context.broker.engine, context.broker.disk_tier, context.broker.cloud)
+    report = store_report(
+        context.broker.engine, context.broker.tiers.disk, context.broker.tiers.cloud
+    )
     hits, misses = counter(stats, "route_cache_hits"), counter(stats, "route_cache_misses")
     receive, tick = histogram(stats, "receive"), histogram(stats, "tick")
     mean_ms = round(receive.mean_ns() / 1e6, 6)

@@ -39,7 +39,7 @@ _WRITABLE_THRESHOLD_NAMES: Final = {name for row in ROWS.values() for name in (r
 def overview(call: Call) -> Response:
     """Return the predictor's endpoints, its status and the latest load sample."""
     sample = call.view.system()
-    predictor = call.broker.predictor
+    predictor = call.broker.monitoring.predictor
     return json_response(
         {
             "endpoints": list(_ENDPOINTS),
@@ -111,7 +111,7 @@ async def train(call: Call) -> Response:
 
 def anomalies(call: Call) -> Response:
     """List load anomalies, newest first. The list is empty if the predictor is disabled."""
-    predictor = call.broker.predictor
+    predictor = call.broker.monitoring.predictor
     found = [] if predictor is None else reversed(predictor.anomalies)
     entries = [
         {
@@ -131,7 +131,7 @@ def anomalies(call: Call) -> Response:
 
 async def recommendations(call: Call) -> Response:
     """List scaling advice for each resource with thresholds. Empty if the predictor is disabled."""
-    predictor = call.broker.predictor
+    predictor = call.broker.monitoring.predictor
     advice = {} if predictor is None else await predictor.advise()
     entries = [
         {
@@ -157,14 +157,14 @@ async def recommendations(call: Call) -> Response:
 
 def require_predictor(call: Call) -> Predictor:
     """Return the predictor. Raises NotAvailable if it is disabled."""
-    predictor = call.broker.predictor
+    predictor = call.broker.monitoring.predictor
     if predictor is None:
         raise NotAvailable("the predictor of this node is off (SPRAWL_ENABLE_AI)")
     return predictor
 
 
 def _status(call: Call) -> dict[str, object]:
-    predictor = call.broker.predictor
+    predictor = call.broker.monitoring.predictor
     return {
         "enabled": predictor is not None,
         "models": dict.fromkeys(RESOURCES, False) if predictor is None else predictor.trained,

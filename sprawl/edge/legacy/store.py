@@ -17,15 +17,15 @@ from sprawl.security import rights
 def get(call: Call) -> Response:
     """Return the usage of each tier."""
     view, broker = call.view, call.broker
-    report = store_report(call.engine, broker.disk_tier, broker.cloud)
+    report = store_report(call.engine, broker.tiers.disk, broker.tiers.cloud)
     disk: dict[str, object] = {"enabled": False, "path": view.disk_path} | _disabled_tier_fields()
     if report.disk is not None:
         disk = {"enabled": True, "path": view.disk_path} | _describe_tier(call, report, report.disk)
     cloud: dict[str, object] = {"enabled": False, "endpoint": "", "bucket": "", "degraded": False}
-    if report.cloud is None or call.broker.cloud is None:
+    if report.cloud is None or call.broker.tiers.cloud is None:
         cloud |= _disabled_tier_fields()
     else:
-        stats = call.broker.cloud.stats()
+        stats = call.broker.tiers.cloud.stats()
         cloud = {
             "enabled": True,
             "endpoint": stats.endpoint,
@@ -54,7 +54,7 @@ def tiers(call: Call) -> Response:
         "disk_to_cloud_age_seconds": view.disk_to_cloud_age_s,
         "disk_to_cloud_threshold_bytes": view.disk_bytes_max,
     }
-    has_disk, has_cloud = call.broker.disk_tier is not None, call.broker.cloud is not None
+    has_disk, has_cloud = call.broker.tiers.disk is not None, call.broker.tiers.cloud is not None
     names = ["memory", *(["disk"] if has_disk else []), *(["cloud"] if has_cloud else [])]
     return json_response(
         {
@@ -79,8 +79,8 @@ async def set_tier(call: Call) -> Response:
     try:
         await move_topic(
             call.engine,
-            call.broker.disk_tier,
-            call.broker.cloud,
+            call.broker.tiers.disk,
+            call.broker.tiers.cloud,
             topic,
             tier,
             node_id=call.view.node_id,
@@ -93,14 +93,16 @@ async def set_tier(call: Call) -> Response:
         detail = f"Failed to set storage tier: {error.detail}"
         raise error_for(error.code, detail, retry_after_s=error.retry_after_s) from error
     done = {"status": "success", "tier": tier, "topic": topic}
-    if tier == "cloud" and (blocking := await call.broker.transactions.list_long_running()):
+    if tier == "cloud" and (
+        blocking := await call.broker.producers.transactions.list_long_running()
+    ):
         return json_response({**done, "status": "partial", "blocking_transactions": blocking})
     return json_response(done)
 
 
 async def compact_now(call: Call) -> Response:
     """Apply retention and reclaim space. After 30 s, respond and continue in the background."""
-    is_done = await compact(call.broker.disk_tier)
+    is_done = await compact(call.broker.tiers.disk)
     estimate_ns = call.view.now_ns() + (0 if is_done else int(COMPACT_WAIT_S * SECOND_NS))
     done = ("Storage compaction completed successfully", "compaction_completed")
     message, status = done if is_done else ("Storage compaction started", "compaction_started")

@@ -48,15 +48,17 @@ class Context:
         """Collect the metrics of the engine, subscriptions, listeners and storage tiers."""
         broker = self.broker
         stats, ports = broker.engine.stats(), self.listener_stats()
-        counters = stats["counters"] | broker.delivery.metrics.counters | broker.push.counters()
+        counters = (
+            stats["counters"] | broker.delivery.metrics.counters | broker.consumers.push.counters()
+        )
         gauges = {
             **stats["gauges"],
             **broker.delivery.gauges(),
-            **broker.push.gauges(),
+            **broker.consumers.push.gauges(),
             "connections": ports.connections_count,
             "clock_suspect": int(broker.view.clock_state().is_suspect),
         }
-        transactions = broker.transactions.coordinator.stats()
+        transactions = broker.producers.transactions.coordinator.stats()
         counters |= {
             "transactions_committed": transactions.committed_total,
             "transactions_aborted": transactions.aborted_total,
@@ -64,15 +66,15 @@ class Context:
         }
         gauges["transactions_open"] = transactions.open_count
         gauges["transaction_oldest_age_seconds"] = transactions.oldest_age_ms // 1000
-        gauges |= broker.transactions.keys.gauges()
+        gauges |= broker.producers.transactions.keys.gauges()
         stages = {**ports.stages, "publish": broker.engine.publish_latency()}
-        if broker.disk_tier is not None:
-            disk = broker.disk_tier.stats()
+        if broker.tiers.disk is not None:
+            disk = broker.tiers.disk.stats()
             stages["commit"] = (list(disk.commit_counts), disk.commit_sum_ns)
             counters |= disk.counters()
             gauges |= disk.gauges()
-        if broker.cloud is not None:
-            cloud = broker.cloud.stats()
+        if broker.tiers.cloud is not None:
+            cloud = broker.tiers.cloud.stats()
             counters |= cloud.counters()
             gauges |= cloud.gauges()
             overdue_s = int(cloud.lag_s) - broker.view.disk_to_cloud_age_s
@@ -162,7 +164,9 @@ class Call(Struct, kw_only=True):
         includes_uncommitted: bool = False,
     ) -> FoundMessage:
         """Find a message that the caller may read. Raises as ``lookup.find_message`` does."""
-        search = partial(self.broker.search.find_newest, patterns=scope.patterns if scope else None)
+        search = partial(
+            self.broker.storage.search.find_newest, patterns=scope.patterns if scope else None
+        )
         find = partial(
             find_message, self.engine, self.broker.disk_waits, message_id, self.principal
         )

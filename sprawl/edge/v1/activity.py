@@ -30,7 +30,9 @@ async def get(call: Call) -> Response:
     request = _parse_request(call)
     if request.scope == "cluster" and not rights.may_monitor(call.principal):
         raise rights.forbidden(call.principal, "see the cluster's totals without the monitor right")
-    found = await cluster_activity(call.view, call.broker.operations, call.broker.activity, request)
+    found = await cluster_activity(
+        call.view, call.broker.operations, call.broker.monitoring.activity, request
+    )
     document: Activity = {
         "step_s": ACTIVITY_STEP_S,
         "count": found.samples_count,

@@ -34,7 +34,7 @@ _PROJECTION_SPAN: Final = 1.25
 async def get(call: Call) -> Response:
     """Return the cluster's capacity, naming only the topics that the caller may describe."""
     growth = _parse_growth(call.query.get("growth", "1"))
-    if call.broker.predictor is None:
+    if call.broker.monitoring.predictor is None:
         raise NotAvailable("capacity estimates need the predictor, which is off (SPRAWL_ENABLE_AI)")
     plan, missing = await cluster_plan(call.broker, growth)
     plan = plan._replace(is_visible=partial(rights.may_describe, call.principal))

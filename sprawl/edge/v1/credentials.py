@@ -56,7 +56,7 @@ def whoami(call: Call) -> Response:
     expires_s = principal.expires_at_s
     # The quota of a JWT belongs to its rule.
     users = [JWT_PREFIX + one for one in principal.jwt_conditions or ()] or [principal.name]
-    usage = next(filter(None, map(call.broker.topics.quotas.usage, users)), None)
+    usage = next(filter(None, map(call.broker.admin.topics.quotas.usage, users)), None)
     return json_response(
         {
             "authentication": call.principal is not None,

@@ -43,7 +43,7 @@ async def page(call: Call) -> Response:
     start = canonical_position(call.query.get("from", "earliest"))
     topics = _topics_left_to_read(call.engine, _readable_topics(call, live), start)
     found = await _read_letters(call.context.connect, live.name, topics, start, limit)
-    ledger = await call.broker.redrives.ledger(live)
+    ledger = await call.broker.dead_letters.redrives.ledger(live)
     letters = [
         one
         for one in found["messages"]
@@ -71,8 +71,8 @@ async def purge(call: Call) -> Response:
 async def cancel(call: Call) -> Response:
     """Stop the running redrive or purge."""
     live = _subscription(call)
-    if (await call.broker.redrives.ledger(live)).running:
-        await call.broker.redrives.runner(live).cancel()
+    if (await call.broker.dead_letters.redrives.ledger(live)).running:
+        await call.broker.dead_letters.redrives.runner(live).cancel()
     return await status(call)
 
 
@@ -83,7 +83,7 @@ async def status(call: Call) -> Response:
 
 async def _describe_job(call: Call) -> dict[str, object]:
     live = _subscription(call)
-    job = (await call.broker.redrives.ledger(live)).job
+    job = (await call.broker.dead_letters.redrives.ledger(live)).job
     if job is None:
         raise NotFound(f"subscription {live.name} has had no redrive or purge")
     spans = [span for scan in job.scans for span in scan.spans]
@@ -111,7 +111,7 @@ def _read_job(call: Call, action: Action) -> tuple[JobSpec, str | None]:
 async def _start_job(call: Call, spec: JobSpec, job_id: str | None) -> dict[str, object]:
     await flush_dead_letters(call.broker.delivery, _subscription(call).name)
     live = _subscription(call)
-    runner = call.broker.redrives.runner(live)
+    runner = call.broker.dead_letters.redrives.runner(live)
     await runner.start(spec, job_id, _readable_topics(call, live))
     try:
         await runner.wait(_JOB_WAIT_S)

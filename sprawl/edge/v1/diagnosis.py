@@ -13,7 +13,7 @@ from sprawl.limits import WORKER_MESSAGES_LISTED_MAX
 async def page(call: Call) -> Response:
     """Return one page of the warnings about the subscriptions that the caller may see."""
     caller, after = call.caller, call.query.get("page_token", "")
-    found = await call.broker.diagnoses.cluster_page(caller, after)
+    found = await call.broker.monitoring.diagnoses.cluster_page(caller, after)
     listed = [{"subscription": name, **asdict(one)} for name, one in found.warnings.items()]
     return json_response(
         {"diagnoses": listed, "next_page_token": found.last_name, "complete": found.is_complete}

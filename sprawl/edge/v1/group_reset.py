@@ -154,7 +154,7 @@ async def _plan_changes(
         for (topic, number), one in positions.items()
         if one.is_time
     }
-    found = await call.broker.time_lookup.find_offsets(queries.values())
+    found = await call.broker.storage.time_lookup.find_offsets(queries.values())
     committed = call.broker.groups.committed_in(call.path["group"], bounds)
     previous = {(topic, number): offset for topic, number, offset in committed}
     changes: list[OffsetChange] = []

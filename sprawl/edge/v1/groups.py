@@ -36,7 +36,7 @@ async def page(call: Call) -> Response:
     # The engine has already routed the request by this parameter.
     leader_of = integer(call.query, "leader_of", -1, 0, SLOTS_COUNT - 1)
     prefix, token = call.query.get("prefix", ""), call.query.get("page_token", "")
-    listing = call.broker.group_listing
+    listing = call.broker.monitoring.group_listing
     if leader_of < 0:
         found = await listing.cluster_page(call.caller, prefix, token, limit)
     else:
@@ -55,7 +55,9 @@ async def diagnoses(call: Call) -> Response:
     """Return one page of the warnings about the groups that the caller may see."""
     limit = integer(call.query, "limit", TOPICS_PAGE_DEFAULT, 1, TOPICS_PAGE_MAX)
     caller, token = call.caller, call.query.get("page_token", "")
-    found = await call.broker.group_listing.cluster_page(caller, "", token, limit, only_stuck=True)
+    found = await call.broker.monitoring.group_listing.cluster_page(
+        caller, "", token, limit, only_stuck=True
+    )
     listed = [
         {"group": one.name, **structs.asdict(one.diagnosis)}
         for one in found.groups
@@ -72,11 +74,11 @@ async def get(call: Call) -> Response:
     if not groups.exists(name):
         raise group_not_found(name)
     report = await report_with_assignments(call.engine, groups, name)
-    (status,) = await call.broker.group_monitor.measure([report], call.principal)
+    (status,) = await call.broker.monitoring.group_monitor.measure([report], call.principal)
     lags_s = {(one.topic, one.partition): one.lag_s for one in status.partitions}
     stalled = {(one.topic, one.partition): one.offset for one in status.stalled}
     details: ConsumerGroup = {
-        **_summary(call.broker.group_listing.entry(status)),
+        **_summary(call.broker.monitoring.group_listing.entry(status)),
         "generation": report.generation,
         "assignor": report.assignor,
         "members": [_member(one) for one in report.members],

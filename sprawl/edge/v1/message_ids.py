@@ -81,7 +81,9 @@ async def find_candidates(call: Call, scope: SearchScope) -> list[KeyMatch]:
         else:
             return [KeyMatch(found.message_id, found.stored["topic"], found.stored["append_ns"])]
     if is_valid_key(message_id):
-        matches = await call.broker.search.list_matches(message_id, scope.includes, scope.patterns)
+        matches = await call.broker.storage.search.list_matches(
+            message_id, scope.includes, scope.patterns
+        )
     if not matches:
         raise missing
     # Settled and removed messages count too: the caller may be too late for the one that it means.
@@ -100,7 +102,7 @@ async def choose_unsettled(call: Call, candidates: list[KeyMatch], names: Sequen
     """
     if len(candidates) == 1:
         return candidates[0].message_id
-    is_unsettled = call.broker.cancellation.is_unsettled
+    is_unsettled = call.broker.consumers.cancellation.is_unsettled
     unsettled = [one for one in candidates if await is_unsettled(one.message_id, names)]
     if len(unsettled) > 1:
         ids = ", ".join(one.message_id for one in unsettled[:_LISTED_MAX])

@@ -171,7 +171,7 @@ async def cancel(call: Call) -> Response:
     if is_dry_run(call):
         results = await predict_cancel(call.broker, message_id, names)
     else:
-        results = await call.broker.cancellation.cancel(message_id, names)
+        results = await call.broker.consumers.cancellation.cancel(message_id, names)
     document: Cancellation = {
         "id": message_id,
         "cancelled": set(results.values()) == {"cancelled"},
@@ -191,7 +191,7 @@ async def promote(call: Call) -> Response:
     """Make a delayed or retrying message due now, in all of its subscriptions or in one."""
     request = decode(call.body, PromoteRequest)
     message_id, names = await _authorize_change(call, request, "promote")
-    results = await call.broker.promotion.promote(message_id, names)
+    results = await call.broker.consumers.promotion.promote(message_id, names)
     document: Promotion = {
         "id": message_id,
         "promoted": "promoted" in results.values(),

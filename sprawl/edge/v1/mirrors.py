@@ -47,7 +47,7 @@ async def page(call: Call) -> Response:
         if len(listed) == limit or partitions_count >= _PAGE_PARTITIONS:
             document["next_page_token"] = listed[-1]["topic"]
             break
-        if (status := call.broker.mirrors.describe(name)) is not None:
+        if (status := call.broker.monitoring.mirrors.describe(name)) is not None:
             listed.append(status)
             partitions_count += len(status["partitions"])
     return json_response(document)
@@ -59,9 +59,9 @@ async def promoted_page(call: Call) -> Response:
     after = call.query.get("page_token", "")
     document: PromotedPage = {"topics": [], "next_page_token": None}
     listed = document["topics"]
-    await call.broker.mirror_history.require_current()
+    await call.broker.admin.mirror_history.require_current()
     # Deleted topics can share a name, and the token must not separate them.
-    async for found in paced(call.broker.mirror_history.promotions(after)):
+    async for found in paced(call.broker.admin.mirror_history.promotions(after)):
         name = found[0].topic
         if not all(rights.may_use_topic(call.principal, name, one) for one in _LIST_OPERATIONS):
             continue
@@ -78,13 +78,15 @@ async def forget(call: Call) -> Response:
     """Let a copier create a promoted and purged topic again. Runs on the coordinator."""
     topic = check_topic_name(decode(call.body, ForgetPromotion).topic)
     rights.require_manage(call.principal, topic)
-    return json_response({"forgotten": await call.broker.mirror_history.forget_promotions(topic)})
+    return json_response(
+        {"forgotten": await call.broker.admin.mirror_history.forget_promotions(topic)}
+    )
 
 
 async def acls_page(call: Call) -> Response:
     """Return one page of the ACLs that copiers have seen. Runs on the coordinator."""
     limit = integer(call.query, "limit", TOPICS_PAGE_DEFAULT, 1, TOPICS_PAGE_MAX)
-    acls = await call.broker.mirror_history.copied_acls(call.query.get("page_token", ""))
+    acls = await call.broker.admin.mirror_history.copied_acls(call.query.get("page_token", ""))
     found = list(islice(acls, limit + 1))
     document: CopiedAclPage = {
         "acls": [{"cluster_id": one.cluster_id, "digest": one.digest} for one in found[:limit]],
@@ -97,7 +99,7 @@ async def update_acls(call: Call) -> Response:
     """Store which ACLs a copier has seen in a source. Runs on the coordinator."""
     changes = decode(call.body, CopiedAclChanges)
     credential = "" if call.principal is None else call.principal.name
-    await call.broker.mirror_history.update_copied_acls(
+    await call.broker.admin.mirror_history.update_copied_acls(
         changes.cluster_id, changes.add, changes.remove, credential
     )
     return Response(status_code=204)
@@ -105,7 +107,7 @@ async def update_acls(call: Call) -> Response:
 
 def report(call: Call) -> Response:
     """Store a copier's report. Runs on the coordinator."""
-    topics, monitor = decode(call.body, MirrorReport).topics, call.broker.mirrors
+    topics, monitor = decode(call.body, MirrorReport).topics, call.broker.monitoring.mirrors
     for one in topics:
         rights.require_manage(call.principal, one.topic)
     ignored = [one.topic for one in topics if not monitor.record(one.topic, one.partitions)]

@@ -28,9 +28,9 @@ HISTORY_COUNT_MAX: Final = 3600
 def get(call: Call) -> Response:
     """Return the node's identity, clock, ports and storage usage."""
     view, stats = call.view, call.context.stats()
-    report = store_report(call.engine, call.broker.disk_tier, call.broker.cloud)
+    report = store_report(call.engine, call.broker.tiers.disk, call.broker.tiers.cloud)
     tiers = {"memory": report.memory, "disk": report.disk, "cloud": report.cloud}
-    backup_ns = 0 if call.broker.backups is None else call.broker.backups.last_backup_ns
+    backup_ns = 0 if call.broker.tiers.backups is None else call.broker.tiers.backups.last_backup_ns
     return json_response(
         {
             "node_id": view.node_id,
@@ -88,7 +88,7 @@ def history(call: Call) -> Response:
     resource = choice(call.query, "resource", "message_rate", tuple(RESOURCES))
     step_s = int(choice(call.query, "step_s", str(MINUTE), tuple(map(str, HISTORY_STEPS_S))))
     count = integer(call.query, "count", 60, 1, HISTORY_COUNT_MAX)
-    if (predictor := call.broker.predictor) is None:
+    if (predictor := call.broker.monitoring.predictor) is None:
         raise NotAvailable("load history needs the predictor, which is off (SPRAWL_ENABLE_AI)")
     now_s = call.view.now_ns() // SECOND_NS
     values = predictor.samples.series(resource, step_s, now_s, count)
@@ -115,7 +115,7 @@ async def backup_step(call: Call) -> Response:
 
 
 async def _backup_result(call: Call, request: BackupRequest) -> bytes:
-    backups, view = call.broker.backups, call.view
+    backups, view = call.broker.tiers.backups, call.view
     if backups is None:
         raise NotAvailable("a backup needs the disk tier, which is off on this node")
     if request.step == "begin" and not request.node:

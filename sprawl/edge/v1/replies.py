@@ -38,16 +38,18 @@ async def put(call: Call) -> Response:
         # A slot that is still loading may have an earlier reply with this id.
         broker.delivery.require_local_slot(topic)
     # The original text is kept, because encoding it again could round a number.
-    broker.replies.put(topic, reply_id, call.take_body().removeprefix(codecs.BOM_UTF8), author)
+    broker.consumers.replies.put(
+        topic, reply_id, call.take_body().removeprefix(codecs.BOM_UTF8), author
+    )
     if is_durable:
-        broker.replies.persist(topic, reply_id)
+        broker.consumers.replies.persist(topic, reply_id)
         await broker.wait_durable()
     return Response(status_code=204)
 
 
 def _may_write_replies(call: Call) -> bool:
     """Return False while the disk tier rejects publishes."""
-    disk = call.broker.disk_tier
+    disk = call.broker.tiers.disk
     return disk is None or disk.state not in {"refusing", "full"}
 
 
@@ -70,6 +72,6 @@ async def receive(call: Call) -> Response:
     check_topic_name(topic)
     if request.secret is UNSET:
         raise InvalidRequest("secret is required", code="missing_member", location="/secret")
-    wait_s = 0 if call.broker.pulls.is_draining else request.wait_s
-    reply = await call.broker.replies.receive(topic, request.secret, wait_s)
+    wait_s = 0 if call.broker.consumers.pulls.is_draining else request.wait_s
+    reply = await call.broker.consumers.replies.receive(topic, request.secret, wait_s)
     return Response(b'{"reply":%b}' % (reply or b"null"), media_type="application/json")

@@ -32,7 +32,7 @@ from sprawl.limits import TOPICS_PAGE_MAX
 async def put(call: Call) -> Response:
     """Create (201) or replace (200) a schedule."""
     name, config = _name(call), _read_config(call.body)
-    status, is_new = await call.broker.schedules.put(call.caller, name, config)
+    status, is_new = await call.broker.admin.schedules.put(call.caller, name, config)
     return json_response(_details(status), 201 if is_new else 200)
 
 
@@ -47,7 +47,7 @@ async def delete(call: Call) -> Response:
     name, caller = _name(call), call.caller
     effects = await preview_schedule_delete(call.broker, name)
     if is_dry_run(call):
-        await call.broker.schedules.check_delete(caller, name)
+        await call.broker.admin.schedules.check_delete(caller, name)
     else:
         await call.broker.operations.run(DeleteSchedule(name), caller)
     return effects_response(call, effects, status=204)
@@ -57,7 +57,7 @@ async def page(call: Call) -> Response:
     """Return one page of schedules, ordered by name."""
     limit = integer(call.query, "limit", TOPICS_PAGE_MAX, 1, TOPICS_PAGE_MAX)
     prefix, token = call.query.get("prefix", ""), call.query.get("page_token", "")
-    found, next_token = await call.broker.schedules.page(call.caller, prefix, token, limit)
+    found, next_token = await call.broker.admin.schedules.page(call.caller, prefix, token, limit)
     return json_response({"schedules": list(map(_summary, found)), "next_page_token": next_token})
 
 

@@ -51,7 +51,7 @@ def stream_response(call: Call, form: Form, request: requests.Pull) -> Response:
     """Start a message stream. The limits in ``request`` cap its unacknowledged messages."""
     worker = identify_worker(call.headers.raw, call.peer)
     live, pull_options = open_consumer(
-        call.broker.pulls, call.path["name"], worker, request, call.principal, form
+        call.broker.consumers.pulls, call.path["name"], worker, request, call.principal, form
     )
     kind = next(kind for kind, known in _FORMAT_BY_MEDIA_TYPE.items() if known == form)
     headers = {"Cache-Control": "no-store"}
@@ -117,7 +117,7 @@ def _encode(given: PulledBatch, form: Form) -> bytes:
 async def _stream_chunks(
     call: Call, live: LiveSubscription, pull_options: PullOptions
 ) -> AsyncIterator[bytes]:
-    pulls = call.broker.pulls
+    pulls = call.broker.consumers.pulls
     outlet = (
         None
         if call.response_body is None

@@ -19,7 +19,7 @@ from sprawl.metrics.registry import gauge
 
 async def get(call: Call) -> Response:
     """Return the usage, state and corrupt ranges of each enabled tier."""
-    disk, cloud, view = call.broker.disk_tier, call.broker.cloud, call.view
+    disk, cloud, view = call.broker.tiers.disk, call.broker.tiers.cloud, call.view
     reclaimable_bytes = 0 if cloud is None else await cloud.reclaimable_bytes()
     report = store_report(call.engine, disk, cloud)
     tiers = [{"tier": "memory"} | _tier(report.memory) | {"age_s": view.memory_to_disk_age_s}]
@@ -77,7 +77,7 @@ async def fork(call: Call) -> Response:
 
     ``GET /v1/tiers`` reports the progress.
     """
-    if (cloud := call.broker.cloud) is None:
+    if (cloud := call.broker.tiers.cloud) is None:
         raise NotAvailable(f"the cloud tier is off on node {call.view.node_id}")
     await cloud.fork()
     return json_response({"state": cloud.stats().state})
@@ -85,7 +85,7 @@ async def fork(call: Call) -> Response:
 
 async def flush(call: Call) -> Response:
     """Start or poll the upload of all messages that were published before the first request."""
-    if (cloud := call.broker.cloud) is None:
+    if (cloud := call.broker.tiers.cloud) is None:
         raise NotAvailable(f"the cloud tier is off on node {call.view.node_id}")
     flush_id = decode(call.body or b"{}", FlushRequest).id or secrets.token_hex(8)
     progress = await cloud.poll_flush(flush_id)
@@ -94,12 +94,14 @@ async def flush(call: Call) -> Response:
 
 def start_compaction(call: Call) -> Response:
     """Start erasing removed messages from all nodes and the bucket."""
-    return json_response(to_builtins(call.broker.compactions.start()), 202)
+    return json_response(to_builtins(call.broker.storage.compactions.start()), 202)
 
 
 async def get_compaction(call: Call) -> Response:
     """Return the progress of a full compaction."""
-    return json_response(to_builtins(await call.broker.compactions.get(call.path["compaction"])))
+    return json_response(
+        to_builtins(await call.broker.storage.compactions.get(call.path["compaction"]))
+    )
 
 
 def _tier(tier: TierReport) -> dict[str, object]:

@@ -56,12 +56,12 @@ async def put(call: Call) -> Response:
     authorize(execution, operation)
     if is_dry:
         charged = charge_growth(call.engine, call.principal, name, config)
-        await call.broker.topics.check_put(name, charged, mode)
+        await call.broker.admin.topics.check_put(name, charged, mode)
         found = find_topic(call.engine, name)
     else:
         found = await put_topic(execution, operation, effects)
     is_memory_only = tuple(call.engine.levels) == ("memory",)
-    if requests_compaction(config) and is_memory_only and call.broker.disk_tier is None:
+    if requests_compaction(config) and is_memory_only and call.broker.tiers.disk is None:
         call.warnings.append("compaction needs the disk tier: this node keeps replaced messages")
     if "replicas" in config:
         reason = "every topic has three replicas (one per storage node in a smaller cluster)"
@@ -127,8 +127,8 @@ async def _purge_deleted(call: Call, name: str, topic_id: str | None) -> Respons
         if not effects:
             raise NotFound(f"there is no deleted topic {name!r} to purge", code="topic_not_found")
         return effects_response(call, effects)
-    details = _details(call, await call.broker.topics.purge_deleted(name, topic_id))
-    is_done = await reclaim_space(call.broker.disk_tier)
+    details = _details(call, await call.broker.admin.topics.purge_deleted(name, topic_id))
+    is_done = await reclaim_space(call.broker.tiers.disk)
     details |= {"messages": 0, "bytes": 0, "partitions": []}
     return effects_response(call, effects, details, 200 if is_done else 202)
 
@@ -139,11 +139,11 @@ async def undelete(call: Call) -> Response:
     name = call.path["topic"]
     if rename and call.engine.topic_get(name) is not None:
         rights.require_manage(call.principal, f"{name}~restored-ID")
-    if not rights.is_admin(call.principal) and call.broker.topics.needs_admin_to_restore(
+    if not rights.is_admin(call.principal) and call.broker.admin.topics.needs_admin_to_restore(
         name, topic_id
     ):
         raise rights.forbidden(call.principal, f"restore {name[:256]!r}, which an admin deleted")
-    found = await call.broker.topics.undelete(name, topic_id, rename=rename)
+    found = await call.broker.admin.topics.undelete(name, topic_id, rename=rename)
     return json_response(await _current_details(call, found))
 
 
@@ -155,7 +155,7 @@ async def promote(call: Call) -> Response:
     if not is_dry_run(call):
         broker = call.broker
         await promote_topic(
-            call.engine, broker.topics, broker.operations, name, broker.view.now_ns()
+            call.engine, broker.admin.topics, broker.operations, name, broker.view.now_ns()
         )
     details = await _current_details(call, find_topic(call.engine, name))
     return effects_response(call, effects, details)

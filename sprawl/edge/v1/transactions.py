@@ -34,7 +34,7 @@ _IN_PROGRESS: Final = ("open", "committing", "aborting")
 async def publish(call: Call) -> Response:
     """Store all messages (201), or return the receipts of an earlier attempt (200)."""
     _reject_message_headers(call)
-    result = await call.broker.atomic_publisher.submit(
+    result = await call.broker.producers.atomic_publisher.submit(
         call.take_body(),
         _idempotency_key(call),
         call.caller,
@@ -46,7 +46,7 @@ async def publish(call: Call) -> Response:
 
 async def list_open(call: Call) -> Response:
     """Return the transactions in progress that the caller may see."""
-    found, unreachable = await call.broker.transactions.list_open()
+    found, unreachable = await call.broker.producers.transactions.list_open()
     principal = call.principal
     document: TransactionList = {
         "transactions": [_describe(one, principal) for one in found if _may_see(principal, one)],
@@ -59,7 +59,7 @@ async def get(call: Call) -> Response:
     """Return the latest transaction of a transactional id. Another owner's is not found."""
     transactional_id = call.path["transactional_id"]
     try:
-        found = await call.broker.transactions.describe(transactional_id)
+        found = await call.broker.producers.transactions.describe(transactional_id)
     except NotFound:
         found = None
     if found is None or not _may_see(call.principal, found):
@@ -71,7 +71,7 @@ async def get(call: Call) -> Response:
 async def abort(call: Call) -> Response:
     """Abort an open transaction, and return it."""
     decode(call.body, Nothing)
-    name, transactions = call.path["transactional_id"], call.broker.transactions
+    name, transactions = call.path["transactional_id"], call.broker.producers.transactions
     if not is_dry_run(call):
         found = await transactions.force_abort(name)
         after = {**_describe(found, call.principal), "state": "aborted", "age_s": None}

@@ -191,12 +191,12 @@ async def import_rules(call: Call) -> Response:
 
 
 def _directory(call: Call) -> UserDirectory:
-    if call.broker.users is None:
+    if call.broker.admin.users is None:
         raise NotAvailable(
             "authentication is off; run `sprawlctl token create admin --admin --file PATH`, "
             "and start the nodes with -authFile PATH"
         )
-    return call.broker.users
+    return call.broker.admin.users
 
 
 def _given_hash(text: str) -> str | None:
@@ -306,7 +306,7 @@ def _summary(users: UserDirectory, record: UserRecord) -> dict[str, object]:
 
 
 def _usage(call: Call, record: UserRecord) -> dict[str, object]:
-    used = call.broker.topics.quotas.usage(record.name)
+    used = call.broker.admin.topics.quotas.usage(record.name)
     return {"usage": used and used._asdict()}
 
 

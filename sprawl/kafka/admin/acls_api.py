@@ -38,7 +38,7 @@ _ByUser = dict[str, dict[AclBinding, None]]
 
 async def describe_acls(call: Call) -> Fields | bytes:
     """List the bindings that match a filter, by resource."""
-    if (users := call.node.users) is None:
+    if (users := call.node.admin.users) is None:
         return _AUTHENTICATION_OFF
     if denial := cluster_denial(call, "describe ACLs", AclOperation.DESCRIBE):
         return denial
@@ -109,7 +109,7 @@ async def create_acls(call: Call) -> Fields:
 
 async def delete_acls(call: Call) -> Fields:
     """Remove the bindings that match any filter, and report them for each filter."""
-    filters, users = call.request.filters, call.node.users
+    filters, users = call.request.filters, call.node.admin.users
     if (error := _request_error(call, "delete ACLs", len(filters))) or users is None:
         return {"filter_results": [error] * len(filters)}
     if (error := await retried_outcome(users.refresh, retry_deadline_s(call)))["error_code"]:
@@ -151,7 +151,7 @@ async def delete_acls(call: Call) -> Fields:
 def _request_error(call: Call, action: str, items_count: int) -> Fields | None:
     if denial := cluster_denial(call, action, AclOperation.ALTER):
         return denial
-    if call.node.users is None:
+    if call.node.admin.users is None:
         return _AUTHENTICATION_OFF
     return _TOO_MANY_CHANGES if items_count > ACL_CHANGES_MAX else None
 

@@ -79,7 +79,7 @@ async def describe_log_dirs(call: Call) -> Fields:
         if partitions:
             topics.append({"name": topic["name"], "partitions": partitions})
     path, total, usable = call.node.view.disk_path, _UNKNOWN_SIZE, _UNKNOWN_SIZE
-    if call.node.disk_tier is not None:
+    if call.node.tiers.disk is not None:
         with suppress(OSError):
             total, _, usable = await asyncio.to_thread(shutil.disk_usage, path)
     directory = {"log_dir": path, "topics": topics, "total_bytes": total, "usable_bytes": usable}

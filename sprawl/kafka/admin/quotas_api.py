@@ -35,7 +35,7 @@ _invalid: Final = partial(Rejected, ErrorCode.invalid_request)
 
 async def describe_client_quotas(call: Call) -> Fields:
     """List the byte rates of the cluster's users that match a filter."""
-    users, principal = call.node.users, call.principal
+    users, principal = call.node.admin.users, call.principal
     records = {} if users is None else users.records
     needs_right = not (principal and principal.monitor)
     if denial := cluster_denial(
@@ -130,12 +130,12 @@ def _parse_change(
         if only_removes:
             return {}
         raise _invalid("set quotas for a user or the default user, not for a client id, IP or *")
-    if call.node.users is None:
+    if call.node.admin.users is None:
         if only_removes:
             return {}
         raise _invalid("quotas need authentication; start the nodes with -authFile")
     name = ALL_USERS if entity[0][1] is None else entity[0][1]
-    call.node.users.check_name(name)
+    call.node.admin.users.check_name(name)
     fields = {}
     for one in operations:
         if one.key in _FIELD_BY_KEY:

@@ -34,8 +34,8 @@ _Changes = dict[str, Verifier | None]
 async def describe_scram_credentials(call: Call) -> Fields:
     """List the mechanisms of the named users, or of all users of the cluster and the auth file."""
     node = call.node
-    if node.users is not None:
-        refreshed = await retried_outcome(node.users.refresh, retry_deadline_s(call))
+    if node.admin.users is not None:
+        refreshed = await retried_outcome(node.admin.users.refresh, retry_deadline_s(call))
         if refreshed["error_code"]:
             return refreshed
     known = {} if node.authenticator is None else node.authenticator.scram_users
@@ -99,7 +99,7 @@ def _add_change(call: Call, item: Any, changes: _Changes) -> None:
         detail = f"the request changes the user's {mechanism} credential more than once"
         raise Rejected(ErrorCode.duplicate_resource, detail)
     if not hasattr(item, "salt"):
-        if call.node.users is None:
+        if call.node.admin.users is None:
             raise Rejected(ErrorCode.resource_not_found, _NO_CREDENTIAL)
         changes[mechanism] = None
         return

@@ -30,7 +30,7 @@ async def change_users(
 
     ``details_of`` returns the fields of a user's audit records, whose action is ``action``.
     """
-    if (users := call.node.users) is None:
+    if (users := call.node.admin.users) is None:
         detail = "authentication is off, so the cluster has no users; see -authFile"
         return dict.fromkeys(names, error_fields(ErrorCode.invalid_request, detail))
     results: dict[str, Fields] = {}

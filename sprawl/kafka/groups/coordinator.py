@@ -97,7 +97,7 @@ class GroupCoordinator:
         """Coordinate groups until cancelled."""
         self._store.attach(self)
         remedy = "Stop unused consumers, or subscribe each group to fewer topics."
-        self._node.limits.register("groups_state_bytes_max", self._memory_usage, remedy)
+        self._node.monitoring.limits.register("groups_state_bytes_max", self._memory_usage, remedy)
         if self._node.authenticator is not None:
             self._node.authenticator.on_change(self._needs_recheck.set)
         try:

@@ -144,7 +144,9 @@ async def txn_offset_commit(coordinator: GroupCoordinator, call: Call) -> Fields
             principal=call.principal,
         )
         try:
-            await call.node.transactions.participant.commit_offsets(verification, validate)
+            await call.node.producers.transactions.participant.commit_offsets(
+                verification, validate
+            )
         except TransactionRejected as error:
             if error.reason == "transactional_id_authorization_failed":
                 call.deny(error.detail)

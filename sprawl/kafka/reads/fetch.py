@@ -71,7 +71,7 @@ async def complete_fetch(
         peers = services.broker.peers
         if peers is None or await peers.confirm_leadership(time.monotonic()):
             fetch.confirm_leadership()
-    tier = services.broker.disk_tier
+    tier = services.broker.tiers.disk
     if tier is None or not (loaded := await _read_together(tier.reader, pages, connection, fetch)):
         return await _respond_from_separate_reads(services, pages, connection, fetch)
     response = fetch.respond(connection, services.broker.view.now_ns())
@@ -134,7 +134,7 @@ def _prefetch_after(
             from_disk[want.partition_id] = read
     for _, following in fetch.wants() if from_disk else ():
         pages.prefetch(following, from_disk.get(following.partition_id))
-    if has_cloud_page and (cloud := services.broker.cloud) is not None:
+    if has_cloud_page and (cloud := services.broker.tiers.cloud) is not None:
         upcoming = [want for _, want in fetch.wants(_CLOUD_PARTITIONS_MAX)]
         cloud.reads.expect_reads(id(connection), upcoming)
 

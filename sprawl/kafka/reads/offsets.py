@@ -63,7 +63,9 @@ async def list_offsets(call: Call) -> bytes:
 def _record_lookups(call: Call, names: Iterable[str]) -> None:
     client = client_key(call.client_id, call.client_host)
     for topic_id, _ in filter(None, map(call.node.engine.topic_id_and_partitions, names)):
-        call.node.offset_lookups.record(client, topic_id, is_earliest=call.request.wants_earliest)
+        call.node.monitoring.offset_lookups.record(
+            client, topic_id, is_earliest=call.request.wants_earliest
+        )
 
 
 async def _search(call: Call, wanted: KafkaPendingSearch, budget: ScanBudget) -> tuple[int, int]:
@@ -71,7 +73,9 @@ async def _search(call: Call, wanted: KafkaPendingSearch, budget: ScanBudget) ->
     if (topic := call.node.engine.topic_id_and_partitions(wanted.topic)) is None:
         raise Unavailable(f"topic {wanted.topic!r} was deleted")
     partition_id = topic[0], wanted.partition
-    search = call.node.timestamps.open_search(partition_id, call.request.native.is_read_committed)
+    search = call.node.storage.timestamps.open_search(
+        partition_id, call.request.native.is_read_committed
+    )
     if wanted.timestamp_ms is None:
         return await search.find_largest()
     return await search.find_first(wanted.timestamp_ms, budget)

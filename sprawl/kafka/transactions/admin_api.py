@@ -30,7 +30,7 @@ _UNIX_EPOCH: Final = datetime.fromtimestamp(0, UTC)
 
 async def list_transactions(call: Call) -> Fields:
     """List this broker's transactional ids. One-request transactions appear only while open."""
-    if call.node.transactions.slots.is_loading():
+    if call.node.producers.transactions.slots.is_loading():
         return {"error_code": ErrorCode.coordinator_load_in_progress}
     request = call.request
     unknown = [one for one in dict.fromkeys(request.state_filters) if one not in _STATES]
@@ -57,7 +57,7 @@ def _matching_records(call: Call) -> Iterator[TransactionRecord | None]:
     regex = TopicRegex(pattern) if pattern else None
     duration_ms = getattr(request, "duration_filter", -1)
     started_before_ns = call.node.view.now_ns() - duration_ms * 1_000_000
-    for one in tuple(call.node.transactions.coordinator.table.by_id.values()):
+    for one in tuple(call.node.producers.transactions.coordinator.table.by_id.values()):
         is_match = (
             (one.is_open or not one.is_one_request)
             and (not states or one.state in states)
@@ -85,7 +85,7 @@ async def _describe(call: Call, name: str) -> Fields:
     apply_id_acls(call, name, AclOperation.DESCRIBE)
     if not name:
         raise Rejected(ErrorCode.invalid_request)
-    transactions = call.node.transactions
+    transactions = call.node.producers.transactions
     if (record := await transactions.coordinator.read(name)) is None:
         raise Rejected(ErrorCode.transactional_id_not_found)
     if not may_describe_id(call.principal, name, record.owner):
@@ -174,7 +174,7 @@ async def _abort(call: Call, marker: Any, topic: str, partition: TopicPartition 
     """Abort a whole transaction through its coordinator, or else only in this partition."""
     if marker.transaction_result:
         raise Rejected(ErrorCode.invalid_request)
-    partition, transactions = _require_leader(call, partition), call.node.transactions
+    partition, transactions = _require_leader(call, partition), call.node.producers.transactions
     producer = Producer(marker.producer_id, marker.producer_epoch)
     found = transactions.orphans.find(partition, producer.producer_id)
     if found is None:
@@ -209,6 +209,6 @@ def _partitions_of(call: Call, name: str) -> dict[int, TopicPartition]:
 def _require_leader(call: Call, partition: TopicPartition | None) -> TopicPartition:
     if partition is None:
         raise Rejected(ErrorCode.unknown_topic_or_partition)
-    if partition.slot not in call.node.transactions.slots:
+    if partition.slot not in call.node.producers.transactions.slots:
         raise Rejected(ErrorCode.not_leader_or_follower)
     return partition

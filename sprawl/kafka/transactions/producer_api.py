@@ -55,7 +55,7 @@ async def init_producer_id(call: Call) -> Fields:
         timeout_ms = request.transaction_timeout // timedelta(milliseconds=1)
         _require_valid_timeout(call.node, name, timeout_ms)
         expected = None if given[0] == -1 else Producer(*given)
-        coordinator = call.node.transactions.coordinator
+        coordinator = call.node.producers.transactions.coordinator
         return _fields(await coordinator.init_producer(name, timeout_ms, expected, call.principal))
 
     knows_fenced_code = call.version >= _INIT_FENCED_VERSION
@@ -77,7 +77,7 @@ async def add_partitions_to_txn(call: Call) -> Fields:
         added = Participants(tuple(_resolve_partitions(call, wanted, errors)))
         if errors:
             raise Rejected(ErrorCode.operation_not_attempted)
-        coordinator = call.node.transactions.coordinator
+        coordinator = call.node.producers.transactions.coordinator
         await coordinator.add_participants(name, producer, added, call.principal)
 
     knows_fenced_code = call.version >= _FENCED_VERSION
@@ -108,7 +108,7 @@ async def add_offsets_to_txn(call: Call) -> Fields:
             call.deny(rights.forbidden(call.principal, f"use consumer group {group!r}").detail)
             raise Rejected(ErrorCode.group_authorization_failed)
         producer = Producer(request.producer_id, request.producer_epoch)
-        coordinator = call.node.transactions.coordinator
+        coordinator = call.node.producers.transactions.coordinator
         await coordinator.add_participants(
             name, producer, Participants((), (group,)), call.principal
         )
@@ -124,7 +124,7 @@ async def end_txn(call: Call) -> Fields:
 
     async def end() -> Fields:
         _require_usable(call, name)
-        producer = await call.node.transactions.coordinator.end_transaction(
+        producer = await call.node.producers.transactions.coordinator.end_transaction(
             name,
             Producer(request.producer_id, request.producer_epoch),
             call.principal,
@@ -150,7 +150,7 @@ async def verify_produce(
         principal=login.principal,
     )
     try:
-        await node.transactions.participant.check_with_coordinator(request)
+        await node.producers.transactions.participant.check_with_coordinator(request)
     except (TransactionRejected, SprawlError) as error:
         rejection = verification_error(
             error,

@@ -26,7 +26,7 @@ def expect_offset_commit(call: Call) -> None:
     view = call.node.view
     if call.version != _LIBRDKAFKA_VERSION or len(view.cluster.members) == 1:
         return
-    sent = call.node.transactions.coordinator.watch_offsets(call.request.transactional_id)
+    sent = call.node.producers.transactions.coordinator.watch_offsets(call.request.transactional_id)
     slot = slot_of_group(call.request.group_id)
     epoch = view.cluster.slots([slot])[0].epoch
 
@@ -49,7 +49,7 @@ async def expect_interrupted_commit(call: Call, transactional_id: str) -> None:
         return
     try:
         async with asyncio.timeout(_DESCRIBE_TIMEOUT_S):
-            found = await call.node.transactions.describe(transactional_id)
+            found = await call.node.producers.transactions.describe(transactional_id)
     except NotFound:
         return
     except (SprawlError, TimeoutError) as error:

@@ -192,16 +192,19 @@ def _wire_components(
         authenticator=authenticator,
     )
     if disk is not None:
-        disk.reader.use_time_index(broker.timestamps.resolve_start)
-        broker.claims.excess.use_disk(disk.lookups)
+        disk.reader.use_time_index(broker.storage.timestamps.resolve_start)
+        broker.storage.claims.excess.use_disk(disk.lookups)
     register_limits(broker, engine, disk, caps, settings)
-    cluster.limit_warnings = broker.limits.warnings
+    cluster.limit_warnings = broker.monitoring.limits.warnings
     cluster.invalid_subscription = broker.delivery.table.invalid.first_name
-    cluster.describe_kept_jobs = broker.claims.blocked.describe
+    cluster.describe_kept_jobs = broker.storage.claims.blocked.describe
     cluster.capacity = None if predictor is None else predictor.capacity
     clock.peers = ClusterClocks(view, cluster)
-    clock.on_step += broker.delivery.scheduler.follow_clock, broker.schedule_publisher.follow_clock
-    cluster.serve_compaction = broker.compactions.serve
+    clock.on_step += (
+        broker.delivery.scheduler.follow_clock,
+        broker.admin.schedule_publisher.follow_clock,
+    )
+    cluster.serve_compaction = broker.storage.compactions.serve
     edge = EdgeServer(
         broker,
         spawn=tasks.start,

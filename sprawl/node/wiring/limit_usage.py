@@ -27,7 +27,7 @@ def register_limits(
     settings: Settings,
 ) -> None:
     """Register the limits of the broker's tables, of retention and of the client connections."""
-    register, delivery, groups = broker.limits.register, broker.delivery, broker.groups
+    register, delivery, groups = broker.monitoring.limits.register, broker.delivery, broker.groups
     register(
         "connections_max",
         caps.usage,
@@ -49,13 +49,13 @@ def register_limits(
     )
     register(
         "partition_quota_percent",
-        partial(broker.topics.quotas.highest_percent, "partitions"),
+        partial(broker.admin.topics.quotas.highest_percent, "partitions"),
         "Delete unused topics of that user, or raise its --partitions.",
         maximum=100,
     )
     register(
         "storage_quota_percent",
-        partial(broker.topics.quotas.highest_percent, "stored_bytes"),
+        partial(broker.admin.topics.quotas.highest_percent, "stored_bytes"),
         "Shorten the retention of that user's topics, or raise its --stored-bytes.",
         maximum=100,
     )
@@ -72,7 +72,7 @@ def register_limits(
     )
     register(
         "transaction_keys_percent",
-        lambda: (broker.transactions.keys.gauges()["transaction_keys_used_percent"], ""),
+        lambda: (broker.producers.transactions.keys.gauges()["transaction_keys_used_percent"], ""),
         "Shorten the dedup_window_s of the topics in HTTP transactions, or add nodes.",
         maximum=100,
     )
@@ -99,7 +99,7 @@ def register_limits(
     )
     register(
         "push_subscriptions_max",
-        lambda: (broker.push.gauges()["push_endpoints"], ""),
+        lambda: (broker.consumers.push.gauges()["push_endpoints"], ""),
         "Delete unused webhooks, or add nodes.",
     )
     schedules = broker.slot_state.schedules
@@ -123,7 +123,7 @@ def register_limits(
     )
     register(
         "reply_store_bytes_max",
-        broker.replies.usage,
+        broker.consumers.replies.usage,
         "Requesters time out before their replies arrive. Add workers, or raise timeout_s.",
     )
 
@@ -131,7 +131,9 @@ def register_limits(
 def register_read_limits(broker: LocalBroker, listener: Listener) -> None:
     """Register the limits of the pattern reads that are open on the HTTP port."""
     for dimension, name in enumerate(("read_topics_max", "read_partitions_max")):
-        broker.limits.register(name, partial(_widest_read, listener, dimension), _USE_SUBSCRIPTION)
+        broker.monitoring.limits.register(
+            name, partial(_widest_read, listener, dimension), _USE_SUBSCRIPTION
+        )
 
 
 def _ttl_history_usage(engine: Engine) -> Usage:

@@ -186,13 +186,13 @@ async def test_lists_are_not_silently_incomplete_while_a_leader_loads_a_slot(pai
     loaded.discard(7)
     broker = (pair.a if is_local else pair.b).broker
     with pytest.raises(Unavailable):
-        await broker.group_listing.cluster_page(ADMIN, "", "", 10)
-    assert await broker.transactions.list_open() == ([], [A])
-    assert pair.a.broker.transactions.slots.is_loading()
+        await broker.monitoring.group_listing.cluster_page(ADMIN, "", "", 10)
+    assert await broker.producers.transactions.list_open() == ([], [A])
+    assert pair.a.broker.producers.transactions.slots.is_loading()
     loaded.add(7)
-    assert not pair.a.broker.transactions.slots.is_loading()
-    assert (await broker.group_listing.cluster_page(ADMIN, "", "", 10)).groups == []
-    assert await broker.transactions.list_open() == ([], [])
+    assert not pair.a.broker.producers.transactions.slots.is_loading()
+    assert (await broker.monitoring.group_listing.cluster_page(ADMIN, "", "", 10)).groups == []
+    assert await broker.producers.transactions.list_open() == ([], [])
 
 
 @pytest.mark.medium
@@ -203,7 +203,8 @@ async def test_lists_follow_a_slot_that_moves_during_the_request(pair):
     broker = pair.a.broker
     broker.delivery.table.slots.difference_update({7, 8})
     lists = asyncio.gather(
-        broker.group_listing.cluster_page(ADMIN, "", "", 10), broker.transactions.list_open()
+        broker.monitoring.group_listing.cluster_page(ADMIN, "", "", 10),
+        broker.producers.transactions.list_open(),
     )
     await asyncio.sleep(0.01)
     moved = [(int(slot == 7), 10, [0, 1], 3) for slot in range(SLOTS_COUNT)]

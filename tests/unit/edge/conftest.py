@@ -105,7 +105,7 @@ def context(
     slot_state.groups = Groups(Unwritten(), engine, now_ns=view.now_ns)
     broker = LocalBroker(engine, view, DeliveryComponents(slot_state, push, None), spawn=spawn)
     broker.disk_waits.attach(watcher)
-    broker.logged_subscriptions = subscriptions
+    broker.consumers.logged_subscriptions = subscriptions
     return Context(broker=broker, connect=pytest.fail, openapi=lambda: openapi_bytes("0.1.0"))
 
 

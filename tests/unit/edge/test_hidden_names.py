@@ -20,7 +20,7 @@ def test_anomalies_of_forbidden_topics_are_omitted():
         Anomaly(resource="message_rate", topic=topic, at_ns=1, value=9, expected=1, deviation=8)
         for topic in ("", "orders", "secret")
     ]
-    broker = SimpleNamespace(predictor=SimpleNamespace(anomalies=found))
+    broker = SimpleNamespace(monitoring=SimpleNamespace(predictor=SimpleNamespace(anomalies=found)))
     body = anomalies(SimpleNamespace(broker=broker, principal=READER)).body
     assert [entry["name"] for entry in orjson.loads(body)["anomalies"]] == ["orders", ""]
 

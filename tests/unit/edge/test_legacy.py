@@ -376,7 +376,7 @@ async def test_slow_compaction_continues_in_background_and_blocks_another(
 ) -> None:
     storage = Storage(tmp_path, 1)
     storage.open()
-    context.broker.disk_tier = storage.tier
+    context.broker.tiers = context.broker.tiers._replace(disk=storage.tier)
     transport = httpx.ASGITransport(build_app(context))
     async with httpx.AsyncClient(transport=transport, base_url="http://localhost") as client:
         async with storage.tier.maintenance.suspended():
