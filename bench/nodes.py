@@ -19,9 +19,9 @@ from tests.support.ports import free_port
 MIB = 1 << 20
 
 
-def launch_at(folder: Path, port: int, memory_bytes: int) -> Launch:
+def launch_at(folder: Path, port: int, memory_bytes: int, binary: str | None = None) -> Launch:
     """Return the launch configuration of a node with its disk tier in ``folder``."""
-    binary = sprawl_binary()
+    binary = binary or sprawl_binary()
     if binary is None:
         raise SystemExit("bench: no sprawl; make build first")
     launch = sprawl_disk(binary, folder, port)
@@ -38,10 +38,12 @@ def launch_at(folder: Path, port: int, memory_bytes: int) -> Launch:
 
 
 @contextmanager
-def node(folder: Path, memory_bytes: int = 64 * MIB) -> Iterator[tuple[Server, int]]:
+def node(
+    folder: Path, memory_bytes: int = 64 * MIB, binary: str | None = None
+) -> Iterator[tuple[Server, int]]:
     """Start a node and yield it with its port."""
     port = free_port()
-    with Server(launch_at(folder, port, memory_bytes), folder, 0) as server:
+    with Server(launch_at(folder, port, memory_bytes, binary), folder, 0) as server:
         yield server, port
 
 
@@ -60,10 +62,9 @@ class Node:
         self.port = free_port()
         self._folder = folder / name
         self._folder.mkdir(parents=True)
-        launch = launch_at(self._folder, self.port, 64 * MIB)
+        launch = launch_at(self._folder, self.port, 64 * MIB, binary)
         settings = {"SPRAWL_NODE_ID": name, "SPRAWL_CLUSTER_SEEDS": seeds}
-        command = [binary or launch.command[0], *launch.command[1:]]
-        self._launch = replace(launch, command=command, env={**launch.env, **settings})
+        self._launch = replace(launch, env={**launch.env, **settings})
         self._server: Server | None = None
 
     @property
@@ -71,15 +72,19 @@ class Node:
         """The port that peers connect to."""
         return (self._folder / "cluster-port").read_text()
 
+    @property
+    def server(self) -> Server:
+        """The node's latest process."""
+        assert self._server is not None, "the node was not started"
+        return self._server
+
     def cpu(self) -> CpuTime:
         """Return the CPU time used by the node and its children since it started."""
-        assert self._server is not None, "the node was not started"
-        return self._server.cpu()
+        return self.server.cpu()
 
     def memory_bytes(self) -> int:
         """Return the memory of the node and its children, without mapped files."""
-        assert self._server is not None, "the node was not started"
-        return self._server.tree_bytes()
+        return self.server.tree_bytes()
 
     def start(self, **settings: str) -> None:
         """Start the node and wait until it is ready. ``settings`` persist across restarts."""
@@ -88,13 +93,11 @@ class Node:
 
     def kill(self) -> None:
         """Send SIGKILL."""
-        assert self._server is not None, "the node was not started"
-        self._server.process.send_signal(signal.SIGKILL)
+        self.server.process.send_signal(signal.SIGKILL)
 
     def reap(self) -> None:
         """Wait for the node's process to exit."""
-        assert self._server is not None, "the node was not started"
-        self._server.process.wait()
+        self.server.process.wait()
 
     def stop(self) -> None:
         """Stop the node gracefully."""
@@ -166,7 +169,7 @@ def has_spread_leaders(members: list[dict[str, Any]], nodes: int) -> bool:
 
 
 @contextmanager
-def three(folder: Path, binary: str | None = None) -> Iterator[dict[str, Node]]:
+def three(folder: Path, binary: str | None = None, **settings: str) -> Iterator[dict[str, Node]]:
     """Start three nodes and yield them by name once they have settled.
 
     ``binary`` selects another build, which need not spread its leaders.
@@ -177,7 +180,7 @@ def three(folder: Path, binary: str | None = None) -> Iterator[dict[str, Node]]:
             seeds = ",".join(f"127.0.0.1:{node.cluster_port}" for node in nodes.values())
             nodes[name] = Node(folder, name, seeds, binary)
             stack.callback(nodes[name].stop)
-            nodes[name].start()
+            nodes[name].start(**settings)
         until(lambda: all(is_in_sync(node) for node in nodes.values()))
         until(lambda: binary or all(is_spread(node.port, len(NAMES)) for node in nodes.values()))
         yield nodes

@@ -48,8 +48,8 @@ JETSTREAM_LOAD = (
 @contextmanager
 def jetstream_cluster(
     folder: Path, options: str = "", max_bytes: int = -1
-) -> Iterator[tuple[int, list[Server]]]:
-    """Start a three-replica JetStream stream, and yield its leader's port and the servers."""
+) -> Iterator[tuple[list[int], list[Server]]]:
+    """Start a three-replica JetStream stream, and yield the ports, leader first, and the servers."""
     binary = binary_of(SYSTEMS["jetstream"])
     ports, routes, monitors = ({name: free_port() for name in NAMES} for _ in range(3))
     peers = ", ".join(f"nats-route://127.0.0.1:{port}" for port in routes.values())
@@ -73,7 +73,8 @@ def jetstream_cluster(
             ready = is_formed if name == NAMES[-1] else lambda: True
             launch = Launch([binary, "-c", str(config)], ready)
             servers.append(stack.enter_context(Server(launch, node_dir, SERVER_CORE, LOAD_CORE)))
-        yield ports[_create_replicated_stream(ports[NAMES[0]], max_bytes)], servers
+        leader = _create_replicated_stream(ports[NAMES[0]], max_bytes)
+        yield [ports[name] for name in sorted(NAMES, key=lambda name: name != leader)], servers
 
 
 def _create_replicated_stream(port: int, max_bytes: int) -> str:
@@ -94,7 +95,7 @@ def compare(folder: Path) -> dict[str, float]:
     rates: dict[int, list[float]] = {}
     costs: list[float] = []
     kernel_costs: list[float] = []
-    with three(folder) as nodes, jetstream_cluster(folder) as (peer, _):
+    with three(folder) as nodes, jetstream_cluster(folder) as ((peer, *_), _):
         node = nodes[topic_row(nodes["one"])["leader"]].port
         # `quorum` requests use a stronger level until the cluster has enabled `quorum`.
         until(lambda: b'"reached":"quorum"' in send_request(node, "POST", path, "first")[1])

@@ -48,7 +48,7 @@ def round_ratios(systems: Mapping[str, Mapping[str, Any]]) -> dict[str, dict[str
     found: dict[str, dict[str, Any]] = {name: {} for name in samples}
     for name, theirs in samples.items():
         rounds = list(zip(ours, theirs, strict=True))
-        for metric in ("value", "p99_us", "cpu_us", "cpu_s_per_gb"):
+        for metric in ("value", "p50_us", "p99_us", "cpu_us", "cpu_s_per_gb", "idle_percent"):
             if all(metric in node and peer.get(metric) for node, peer in rounds):
                 ratios = [node[metric] / peer[metric] for node, peer in rounds]
                 found[name][metric] = {

@@ -48,29 +48,40 @@ def run_benchmarks(
                         samples[system].append(takers[system](Path(folder)))
                     except Missing as error:
                         raise SystemExit(f"bench: {error}") from error
-        now = dt.datetime.now(dt.UTC)
-        medians = {
-            system: {key: median(sample[key] for sample in taken) for key in taken[0]}
-            for system, taken in samples.items()
-        }
-        systems = {one: {"median": medians[one], "samples": samples[one]} for one in takers}
-        document = {
-            "row": name,
-            "title": title,
-            "unit": unit,
-            "systems": systems,
-            "round_ratios": round_ratios(systems),
-            "date": now.isoformat(timespec="seconds"),
-            "rounds": rounds,
-            "reproduce": f"python -m {program} {name} --rounds {rounds}",
-            "machine": describe(["sprawl"]),
-        }
-        save_result(options.results, document)
-        for system, middle in medians.items():
-            label = title if len(medians) == 1 else f"{title}, {system}"
-            values = [sample["value"] for sample in samples[system]]
-            spread = f" ({min(values):,.2f} to {max(values):,.2f})" if rounds > 1 else ""
-            print(f"{name}: {label}: {middle['value']:,.2f}{spread} {unit}  {middle}", flush=True)
-        for line in format_round_ratios(document):
-            print(line, flush=True)
+        command = f"python -m {program} {name} --rounds {rounds}"
+        row = {"row": name, "title": title, "unit": unit, "reproduce": command}
+        record_row(options.results, row, samples)
     return 0
+
+
+def record_row(
+    directory: Path,
+    row: Mapping[str, str],
+    samples: Mapping[str, Sequence[dict[str, float]]],
+    versions_of: Sequence[str] = ("sprawl",),
+) -> None:
+    """Save and print each system's samples. ``row`` has its name, title, unit and command."""
+    medians = {
+        system: {key: median(sample[key] for sample in taken) for key in taken[0]}
+        for system, taken in samples.items()
+    }
+    systems = {one: {"median": medians[one], "samples": samples[one]} for one in samples}
+    rounds = max(map(len, samples.values()))
+    document = {
+        **row,
+        "systems": systems,
+        "round_ratios": round_ratios(systems),
+        "date": dt.datetime.now(dt.UTC).isoformat(timespec="seconds"),
+        "rounds": rounds,
+        "machine": describe(versions_of),
+    }
+    save_result(directory, document)
+    for system, middle in medians.items():
+        label = row["title"] if len(medians) == 1 else f"{row['title']}, {system}"
+        values = [sample["value"] for sample in samples[system]]
+        spread = f" ({min(values):,.2f} to {max(values):,.2f})" if rounds > 1 else ""
+        figure = f"{middle['value']:,.2f}{spread} {row['unit']}"
+        metrics = {key: round(value, 3) for key, value in middle.items()}
+        print(f"{row['row']}: {label}: {figure}  {metrics}", flush=True)
+    for line in format_round_ratios(document):
+        print(line, flush=True)

@@ -9,7 +9,8 @@ The handler of ``jobs-python-cpu`` encodes, decodes and formats 500 records, and
 is its cost without a worker.
 
 Rows that end in ``2ms`` or ``20ms`` add that round trip with ``bench.network``, which needs root,
-and also run Sprawl on loopback. At 20 ms, each handler sleeps for 20 ms.
+and also run Sprawl on loopback. At 20 ms, each handler sleeps for 20 ms. The last row,
+``celery-baseline-2ms``, compares with the node and the transport in ``SPRAWL_BASELINE_BIN``.
 
 ``value`` is jobs per second after a warm-up. Both systems run in every round, in alternating order.
 Install the peers with ``scripts/bench-peers.sh``.

@@ -8,6 +8,7 @@ from contextlib import ExitStack
 from functools import partial
 from pathlib import Path
 
+from bench.builds import required_baseline_build
 from bench.network.link import delayed_network
 from bench.nodes import node
 from bench.peers.measure import Missing
@@ -64,6 +65,12 @@ def celery_row(work: str) -> dict[str, Sampler]:
     }
 
 
+def celery_worker_on_baseline(folder: Path) -> dict[str, float]:
+    build = required_baseline_build()
+    with node(folder, binary=build.binary) as (server, port):
+        return run_client([build.python, CELERY_JOBS, "worker", "sprawl", port], server)
+
+
 def with_delay(round_trip_ms: float, take: Sampler, folder: Path) -> dict[str, float]:
     with ExitStack() as stack:
         # The relay shares the server's CPU, because the client's is the bottleneck.
@@ -111,6 +118,14 @@ ROWS: dict[str, Comparison] = {
         "Celery prefork worker, 2 ms round trip",
         "tasks/s",
         delayed_row(2, celery_row("worker")),
+    ),
+    "celery-baseline-2ms": (
+        "Celery prefork worker, 2 ms round trip, against another build",
+        "tasks/s",
+        {
+            "sprawl": partial(with_delay, 2, celery_row("worker")["sprawl"]),
+            "baseline": partial(with_delay, 2, celery_worker_on_baseline),
+        },
     ),
 }
 

@@ -178,6 +178,10 @@ class Server:
             sum(int(fields[12]) + int(fields[14]) for fields in stats) * TICK_S,
         )
 
+    def exited_children_cpu_s(self) -> float:
+        """Return the CPU time of the main process's exited children, at 10 ms resolution."""
+        return sum(map(int, stat_fields(self.process.pid)[13:15])) * TICK_S
+
     def tree_bytes(self) -> int:
         """Memory of the tree; pages shared between its processes count once."""
         labels = ("Pss_Anon:", "Pss_Shmem:")

@@ -74,7 +74,7 @@ def redis(run: Run, *, load: Load) -> Sample:
 def jetstream(run: Run, *, load: Load, retention_bytes: int) -> Sample:
     """Publish to the leader of a three-replica file stream with ``sync_interval: always``."""
     options = ", sync_interval: always"
-    with jetstream_cluster(run.directory, options, retention_bytes) as (port, servers):
+    with jetstream_cluster(run.directory, options, retention_bytes) as ((port, *_), servers):
         sample = measure(run, servers, [f"127.0.0.1:{port}"], load)
         state = jetstream_request(port, "STREAM.INFO.j", {})["state"]
         first_blocks = list(run.directory.glob("*/js/**/streams/j/msgs/1.blk"))
