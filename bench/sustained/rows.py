@@ -39,7 +39,7 @@ class Side:
 
 @dataclass(frozen=True)
 class Row:
-    """One comparison. Its targets are in ``perf/budgets.toml``."""
+    """One comparison. Its targets, if it has any, are in ``perf/budgets.toml``."""
 
     name: str
     title: str

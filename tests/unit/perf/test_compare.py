@@ -175,7 +175,6 @@ def test_every_budget_names_a_row_and_a_system_that_are_measured(
     from bench.cloud import FIGURES as CLOUD_FIGURES
     from bench.cloud_reads import FIGURES as CLOUD_READ_FIGURES
     from bench.cluster import FIGURES as CLUSTER_FIGURES
-    from bench.cluster_pulls import FIGURES as CLUSTER_PULL_FIGURES
     from bench.dead_letters import FIGURES as DEAD_LETTER_FIGURES
     from bench.disk import FIGURES as DISK_FIGURES
     from bench.failover import FIGURES as FAILOVER_FIGURES
@@ -201,10 +200,13 @@ def test_every_budget_names_a_row_and_a_system_that_are_measured(
     figures |= CAPACITY_FIGURES | mirror_figures()
     figures |= PREDICTOR_FIGURES | REPLICAS_FIGURES | SCALING_FIGURES | {ROW: (TITLE, UNIT, None)}
     figures |= WEBHOOK_FIGURES | queue_rows_of(Workload()) | queue_rows_of(Workload(scale=10))
-    figures |= CLUSTER_PULL_FIGURES | DEAD_LETTER_FIGURES | TRANSACTION_FIGURES | key_figures(60)
+    figures |= DEAD_LETTER_FIGURES | TRANSACTION_FIGURES | key_figures(60)
     figures |= CLOUD_READ_FIGURES
     budgets, _ = compare.read_budgets((ROOT / "perf" / "budgets.toml").read_text())
-    assert set(SUSTAINED_ROWS) <= {budget.row for budget in budgets}
+    # These compare unlike work, or are limited by the hardware.
+    without_target = {"synced-single", "http-publish-synced", "cloud-producer"}
+    without_target |= {row for row in SUSTAINED_ROWS if row.startswith("commit-")}
+    assert set(SUSTAINED_ROWS) - {budget.row for budget in budgets} == without_target
     for budget in budgets:
         if budget.row in SUSTAINED_ROWS:
             side = SUSTAINED_ROWS[budget.row].sides[budget.against or compare.NODE]
