@@ -14,7 +14,6 @@ from pathlib import Path
 from types import SimpleNamespace
 
 from bench.runner import Benchmark, run_benchmarks
-from sprawl.clock import SystemClock
 from sprawl.kafka.admin.acl_filters import AclFilter
 from sprawl.kafka.admin.acls_api import encode_description
 from sprawl.kafka.codec import encode_response
@@ -25,6 +24,7 @@ from sprawl.security.logins import Credential
 from sprawl.security.rules import hash_token
 from sprawl.security.sessions import Sessions
 from sprawl.security.users import UserRecord
+from sprawl.system.clock import SystemClock
 from tests.support.kafka.acls import ANY_ACL, DESCRIBE_ACLS, binding
 
 USERS = [f"user-{number}" for number in range(10_000)]

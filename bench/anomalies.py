@@ -28,10 +28,10 @@ import numpy as np
 
 from bench.peers.machine import describe
 from bench.results import RESULTS, save_result
-from sprawl.clock import SECOND_NS
 from sprawl.predictor.anomalies import INCIDENT_GAP_MINUTES, Detector
 from sprawl.predictor.models import Flags, Floats
 from sprawl.predictor.resources import RESOURCES
+from sprawl.system.clock import SECOND_NS
 
 DAY = 1_440
 DAYS = 14

@@ -34,17 +34,17 @@ from bench.peers.process import Server, on_core
 from bench.peers.systems import ROOT
 from bench.runner import Benchmark, run_benchmarks
 from sprawl._native import SegmentManifest, encode_batch
-from sprawl.clock import SystemClock
 from sprawl.cloud.store.bucket_reader import Bucket, choose_cluster
 from sprawl.cloud.store.layout import MANIFESTS_PREFIX, cluster_prefix
 from sprawl.cloud.store.location import parse_location
 from sprawl.cloud.store.objects import Deadline
 from sprawl.cloud.store.worker import open_store
+from sprawl.common.native_types import ReadRequest
 from sprawl.limits import (
     DISK_PAGE_BYTES,
     WORKER_NICENESS,
 )
-from sprawl.native_types import ReadRequest
+from sprawl.system.clock import SystemClock
 from tests.support.ports import free_port
 
 MIB = 1 << 20

@@ -144,11 +144,11 @@ def interleave(port: int, *, topics: int, rounds: int, ours: int, each: int) -> 
 
 def find_offset(folder: Path) -> dict[str, float]:
     """Measure the p99 in ms of a random offset lookup in 1,000 windows."""
-    from sprawl.clock import SystemClock
     from sprawl.log.index.windows import Windows
     from sprawl.log.recovery.scan import scan_log
     from sprawl.log.store.boot_records import BootHistory
     from sprawl.log.store.log_store import LogStore
+    from sprawl.system.clock import SystemClock
 
     windows_count, each = 1_000, 100
     messages = windows_count * each

@@ -22,7 +22,6 @@ import xxhash
 from numpy.typing import NDArray
 
 from sprawl._native import Engine, Replicas, seal_window, slot_of, topic_id_parse
-from sprawl.clock import SystemClock
 from sprawl.limits import KIB, SLOTS_COUNT
 from sprawl.log.checkpoint.records import subscriptions_state
 from sprawl.log.index.slot_entries import read_stream
@@ -34,6 +33,7 @@ from sprawl.log.store.index_store import Section, window_key
 from sprawl.log.store.log_store import LogStore
 from sprawl.log.tier import DiskTier, TierLimits
 from sprawl.node.wiring.replica_storage import replay
+from sprawl.system.clock import SystemClock
 from sprawl.upgrade.pruning.pruned_log import PrunedLog
 
 NAMES = {slot_of(f"topic-{number}", 0): f"topic-{number}" for number in range(300)}

@@ -4,7 +4,7 @@ An *envelope* is a log entry: a 64-byte header and a record batch. An *LSN* is a
 the local log, and a *window* is a sealed, indexed range of it. A *tick* is one event loop
 iteration, and a *mark* is the tick number that a response waits on for durability.
 
-Long tuples are named in ``sprawl.native_types``, unless they are created per message or per batch.
+Long tuples are named in ``sprawl.common.native_types``, unless they are created per message or per batch.
 """
 
 import os
@@ -13,7 +13,7 @@ from typing import ClassVar, Literal, Self, TypedDict, final
 
 from sprawl.broker.engine import Stats, StoredMessage, TopicInfo, TopicSummary
 from sprawl.broker.operations.requests.topics import TopicEntry
-from sprawl.native_types import (
+from sprawl.common.native_types import (
     CloudSpan,
     CompactedPartition,
     DeliveryGap,

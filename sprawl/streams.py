@@ -17,7 +17,7 @@ from sprawl.client.address import Address, parse_all
 from sprawl.client.background import BackgroundLoop
 from sprawl.client.credentials import Credentials, FilePath, options_from_env, resolve_credentials
 from sprawl.errors import InvalidRequest
-from sprawl.text import clean_value
+from sprawl.util.text import clean_value
 
 if TYPE_CHECKING:
     from quixstreams import Application

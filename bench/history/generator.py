@@ -25,7 +25,6 @@ from sprawl._native import (
     encode_envelope,
     slot_of,
 )
-from sprawl.clock import SECOND_NS
 from sprawl.cloud.commit.covers import join_covers
 from sprawl.cloud.commit.metadata import BucketMetadata, encode_metadata
 from sprawl.cloud.commit.slot_scans import iter_topics
@@ -39,8 +38,9 @@ from sprawl.cloud.merge.selection import (
 from sprawl.cloud.merge.staging import SEGMENT_BYTES
 from sprawl.cloud.store import layout
 from sprawl.cloud.store.layout import METADATA_KEY
+from sprawl.common.native_types import CloudSpan
 from sprawl.limits import CHUNK_BYTES, MIB, TOPICS_MAX
-from sprawl.native_types import CloudSpan
+from sprawl.system.clock import SECOND_NS
 
 DAY_NS = 86_400 * SECOND_NS
 WINDOW_BYTES = 25 * MIB

@@ -15,10 +15,10 @@ from typing import Any
 
 from bench.history.generator import LIGHT_BATCH_RECORDS, Bucket, History
 from bench.nodes import NAMES, Node, is_spread, send_request, until
-from sprawl.clock import SECOND_NS, SystemClock
 from sprawl.cloud.store.layout import MERGE_PROGRESS_KEY
 from sprawl.limits import CLOUD_RECLAIM_INTERVAL_S
 from sprawl.log.store.log_store import LogStore
+from sprawl.system.clock import SECOND_NS, SystemClock
 
 STEPS = ("idle", "reads", "upload", "retention", "cluster")
 _TIMEOUT_S = 1_800

@@ -6,9 +6,9 @@ from collections.abc import Sequence
 
 from xxhash import xxh3_64_intdigest
 
+from sprawl.common.native_types import CloudSpan
 from sprawl.limits import MIB
 from sprawl.log.catalogue.manifest_records import SequenceRange
-from sprawl.native_types import CloudSpan
 
 _VERSION = 2
 _ROW_GROUP_BYTES = 4 * MIB

@@ -18,19 +18,8 @@ from setuptools.command.sdist import sdist
 HERE = Path(__file__).resolve().parent
 IS_SDIST = (HERE / "PKG-INFO").exists()
 SOURCE = (HERE if IS_SDIST else HERE.parent.parent) / "sprawl"
-PACKAGES = ("celery", "client")
-SHARED_FILES = (
-    "__init__.py",
-    "decoding.py",
-    "errors.py",
-    "http_proxy.py",
-    "limits.py",
-    "pem.py",
-    "py.typed",
-    "text.py",
-    "tls.py",
-    "units.py",
-)
+PACKAGES = ("celery", "client", "util")
+SHARED_FILES = ("__init__.py", "errors.py", "limits.py", "py.typed")
 PRIVATE_DIRECTORY = "_sprawl_client"
 
 

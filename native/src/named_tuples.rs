@@ -1,4 +1,4 @@
-//! Structs that Python receives as the named tuples of `sprawl/native_types.py`, which describes
+//! Structs that Python receives as the named tuples of `sprawl/common/native_types.py`, which describes
 //! their fields. Results that are created per message or per batch are plain tuples, which cost less.
 use pyo3::IntoPyObjectExt;
 use pyo3::exceptions::PyImportError;
@@ -14,7 +14,7 @@ struct Class {
 
 impl Class {
     fn import(py: Python<'_>, name: &str, fields: &[&str]) -> PyResult<Self> {
-        let subclass = py.import("sprawl.native_types")?.getattr(name)?;
+        let subclass = py.import("sprawl.common.native_types")?.getattr(name)?;
         let declared: Vec<String> = subclass.getattr("_fields")?.extract()?;
         if declared != fields {
             return Err(PyImportError::new_err(format!(

@@ -89,7 +89,7 @@ pub fn to_topics(topics: &[PyTopic]) -> Vec<Topic<'_>> {
         .collect()
 }
 
-/// The owned form of [`UploadContext`], from the `UploadContext` of `sprawl/native_types.py`.
+/// The owned form of [`UploadContext`], from the `UploadContext` of `sprawl/common/native_types.py`.
 #[derive(Default, FromPyObject)]
 struct PyUploadContext {
     epoch: u64,

@@ -22,11 +22,11 @@ from sprawl.backup.protocol import Origin
 from sprawl.cloud.store.layout import object_name
 from sprawl.cloud.tools.concurrency import run_concurrently
 from sprawl.cloud.tools.progress import Progress
-from sprawl.decoding import prepared
 from sprawl.errors import InvalidRequest, ObjectDamaged
 from sprawl.limits import MIB, WINDOW_BYTES_MAX
 from sprawl.log.store.filesystem import sync_folder
-from sprawl.portable import fsync
+from sprawl.system.portable import fsync
+from sprawl.util.decoding import prepared
 
 FORMAT: Final = 4
 """The format of 0.6.0 and later, which adds a record of the feature level."""

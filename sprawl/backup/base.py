@@ -14,8 +14,8 @@ from sprawl.backup import archive
 from sprawl.backup.archive import Digest
 from sprawl.backup.protocol import RangeSummary
 from sprawl.cloud.tools.progress import Progress
-from sprawl.decoding import prepared
 from sprawl.errors import ObjectDamaged
+from sprawl.util.decoding import prepared
 
 _CHECKSUM_MODULUS: Final = 1 << 64
 

@@ -25,9 +25,9 @@ from sprawl.client.caller import Caller
 from sprawl.client.credentials import default_credentials, resolve_credentials
 from sprawl.client.http import Request
 from sprawl.client.retry import Retry
-from sprawl.decoding import prepared
 from sprawl.errors import BadAnswer
 from sprawl.limits import SNAPSHOT_HOLD_S
+from sprawl.util.decoding import prepared
 
 # msgspec 0.22 can crash if two threads are the first to decode a Struct type.
 _DECODE_LOCK: Final = threading.Lock()

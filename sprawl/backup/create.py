@@ -21,12 +21,12 @@ from sprawl.backup.download import SlotDownload
 from sprawl.backup.objects import ObjectCopy
 from sprawl.backup.protocol import OVERTAKEN, Started, old_cluster_error
 from sprawl.backup.segment_trim import SegmentTrimmer
-from sprawl.clock import SECOND_NS, Clock, rfc3339
 from sprawl.cloud.tools.progress import Progress
 from sprawl.errors import LogDamaged, NotFound, SprawlError, Unavailable
 from sprawl.log.catalogue.manifest_records import manifest_states
 from sprawl.log.catalogue.segments import Catalogue
 from sprawl.log.store.log_store import LogStore
+from sprawl.system.clock import SECOND_NS, Clock, rfc3339
 
 _BACKUP_ATTEMPTS_MAX: Final = 5
 _RETRY_DELAY_S: Final = 2

@@ -9,8 +9,8 @@ from typing import Final
 
 from sprawl.backup.archive import LMDB_FORMAT, STATES_FILE, Manifest
 from sprawl.backup.state_files import read_states
+from sprawl.common.features import BASE_FEATURE_LEVEL, IMPLIED_LEVEL, SUPPORTED_FEATURE_LEVEL
 from sprawl.errors import ObjectDamaged
-from sprawl.features import BASE_FEATURE_LEVEL, IMPLIED_LEVEL, SUPPORTED_FEATURE_LEVEL
 
 LEVEL_STATE: Final = b"slot:FL"
 """The level in decimal. The restore of 0.5.0 decodes every ``slot:`` record, and fails on this one.

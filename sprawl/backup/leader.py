@@ -11,15 +11,15 @@ import msgspec
 from sprawl._native import Engine
 from sprawl.backup.protocol import BackupRequest, BatchPage, LedSlots, RelayedRequest
 from sprawl.backup.slot_export import SlotExport
-from sprawl.decoding import prepared
+from sprawl.common.features import IMPLIED_LEVEL, SUPPORTED_FEATURE_LEVEL
 from sprawl.errors import Conflict, InvalidRequest, LinkBroken, NotFound, Unavailable
-from sprawl.features import IMPLIED_LEVEL, SUPPORTED_FEATURE_LEVEL
 from sprawl.limits import SNAPSHOT_HOLD_S
 from sprawl.log.catalogue.locator import PartitionLocator
 from sprawl.log.checkpoint.node_time import time_state
 from sprawl.log.index.slot_entries import Batch
 from sprawl.log.index.windows import IndexCorrupted
 from sprawl.log.tier import DiskTier
+from sprawl.util.decoding import prepared
 
 # Longest time for which a backup blocks commits to the bucket.
 _PAUSE_S: Final = 30.0

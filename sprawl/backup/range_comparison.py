@@ -10,10 +10,10 @@ import msgspec
 
 from sprawl._native import RangeChecksums, StartOffsets
 from sprawl.backup.protocol import COMPARED_RANGES_MAX, RangeSummary
-from sprawl.decoding import prepared
 from sprawl.errors import InvalidRequest, LogDamaged
 from sprawl.log.index.windows import Window, reporting_index_corruption
 from sprawl.log.tier import DiskTier
+from sprawl.util.decoding import prepared
 
 # Rewrites wait during a step.
 _STEP_S: Final = 0.5

@@ -15,7 +15,6 @@ from sprawl.backup import archive
 from sprawl.backup.archive import LMDB_FILE, LMDB_FORMAT, OBJECTS_PREFIX, Manifest
 from sprawl.backup.feature_level import read_level
 from sprawl.backup.log_archive import load_log
-from sprawl.clock import Clock
 from sprawl.cloud.store.bucket_reader import History
 from sprawl.cloud.store.layout import HISTORY_KEY, cluster_prefix
 from sprawl.cloud.store.location import StoreLocation
@@ -38,6 +37,7 @@ from sprawl.log.store.environment import FOLDER_NAME
 from sprawl.log.store.filesystem import sync_folder
 from sprawl.log.store.journal import JOURNAL_NAME, make_journal
 from sprawl.log.store.log_store import REPLICA_STATE, LogStore
+from sprawl.system.clock import Clock
 
 _UPLOAD_TIMEOUT_S: Final = 600
 # States that tie a log to the cluster and the bucket prefix it was copied from.

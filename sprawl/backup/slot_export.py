@@ -15,6 +15,7 @@ from sprawl.backup.feature_level import level_states
 from sprawl.backup.protocol import OVERTAKEN
 from sprawl.backup.range_comparison import RangeComparison
 from sprawl.cloud.commit.slot_scans import iter_topics, slot_of_subscription_key
+from sprawl.common.model import slot_bits, slots_of
 from sprawl.errors import Unavailable
 from sprawl.limits import EXPORT_PAGE_WINDOWS_MAX, SLOTS_COUNT, SNAPSHOT_PAGE_BYTES, STATES_PUT_MAX
 from sprawl.log.catalogue.locator import PartitionLocator
@@ -49,7 +50,6 @@ from sprawl.log.export.ranges import RangeReader
 from sprawl.log.index.floors import load_floors
 from sprawl.log.index.windows import Window, reporting_index_corruption
 from sprawl.log.tier import DiskTier
-from sprawl.model import slot_bits, slots_of
 
 _LSN_BYTES: Final = 8
 

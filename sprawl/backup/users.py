@@ -5,11 +5,11 @@ from typing import Final
 
 from msgspec import DecodeError
 
+from sprawl.common.model import COORDINATOR_SLOT
 from sprawl.delivery.state.records import key_in_slot
 from sprawl.delivery.state.users import USER_KIND
 from sprawl.log.checkpoint.records import load_subscriptions
 from sprawl.log.store.log_store import LogStore
-from sprawl.model import COORDINATOR_SLOT
 from sprawl.security.users import decode_user
 
 _NAMES_LISTED_MAX: Final = 50

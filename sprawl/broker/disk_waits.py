@@ -9,9 +9,9 @@ from collections.abc import Awaitable, Callable
 from typing import Protocol
 
 from sprawl._native import Page
+from sprawl.common.native_types import ReadRequest
 from sprawl.errors import Timeout, Unavailable
 from sprawl.log.index.windows import KeyMatches
-from sprawl.native_types import ReadRequest
 
 FindKey = Callable[[str, int], Awaitable[KeyMatches | None]]
 """Searches the next log windows below a position for an idempotency key.

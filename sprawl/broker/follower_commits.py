@@ -11,9 +11,9 @@ from typing import Final
 
 from sprawl.broker.disk_waits import DiskWaits, leader_lost
 from sprawl.broker.engine import Engine
+from sprawl.common.model import Slots, slot_bits
 from sprawl.delivery.rpc.messages import LeaderEnd
 from sprawl.limits import PUBLISH_TIMEOUT_S
-from sprawl.model import Slots, slot_bits
 
 _POLL_S_MIN: Final = 0.001
 

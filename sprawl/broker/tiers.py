@@ -7,10 +7,10 @@ from sprawl.backup.server import BackupServer
 from sprawl.broker.disk_waits import FindCheckpointedKey, FindKey
 from sprawl.cloud.cleanup.progress import PassProgress
 from sprawl.cloud.stats import CloudStats, FlushProgress, TransactionWrites
+from sprawl.common.native_types import PartitionTransaction, ReadRequest
 from sprawl.log.read.lookups import LogLookups
 from sprawl.log.read.page_reader import PageReader
 from sprawl.log.stats import DiskStats
-from sprawl.native_types import PartitionTransaction, ReadRequest
 
 BlockingTransactions = Callable[[], Awaitable[Sequence[PartitionTransaction]]]
 """Returns the open transactions that keep a nearly full log from freeing space."""

@@ -8,8 +8,8 @@ import msgspec
 
 from sprawl.client import Client
 from sprawl.client._logging import get_logger
-from sprawl.decoding import prepared
 from sprawl.errors import InvalidRequest, NotFound
+from sprawl.util.decoding import prepared
 
 _CACHE_S: Final = 1.0
 

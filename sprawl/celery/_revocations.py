@@ -29,9 +29,9 @@ from sprawl.celery._names import digest
 from sprawl.celery._source import ensure_topic
 from sprawl.client import Client
 from sprawl.client._logging import get_logger
-from sprawl.decoding import prepared
 from sprawl.errors import InvalidRequest, NotAllowed, NotFound, SprawlError
 from sprawl.limits import DELAY_S_MAX
+from sprawl.util.decoding import prepared
 
 _RETENTION: Final = {"age_s": DELAY_S_MAX + 30 * 86_400, "bytes": 16 << 20}
 # More than the topic retains.

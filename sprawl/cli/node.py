@@ -101,8 +101,8 @@ def _log_json_error(error: SprawlError) -> None:
     """Log a fatal error as JSON. It may have occurred before logging was configured."""
     import logging
 
-    from sprawl.clock import SystemClock
     from sprawl.node import logs
+    from sprawl.system.clock import SystemClock
 
     logs.configure(log_format="json", level="error", clock=SystemClock())
     logging.getLogger("sprawl.node").error(error.detail, extra={"code": error.code})

@@ -6,8 +6,8 @@ from typing import Final
 
 from sprawl.client._logging import get_logger
 from sprawl.client.credentials import Credentials
-from sprawl.pem import PemError
-from sprawl.tls import client_context
+from sprawl.util.pem import PemError
+from sprawl.util.tls import client_context
 
 
 class TlsFiles:

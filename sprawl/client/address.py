@@ -9,7 +9,7 @@ from sprawl.client._tls_files import TlsFiles
 from sprawl.client.credentials import Credentials, resolve_credentials
 from sprawl.client.token_source import TokenSource
 from sprawl.errors import InvalidRequest
-from sprawl.http_proxy import HttpProxy, parse_proxy
+from sprawl.util.http_proxy import HttpProxy, parse_proxy
 
 
 @dataclass(frozen=True, slots=True)

@@ -8,8 +8,8 @@ import msgspec
 from sprawl.client._values import encode_query
 from sprawl.client.effects import Effect, Result
 from sprawl.client.http import Request, Response
-from sprawl.decoding import prepared
 from sprawl.errors import BadAnswer, NotFound
+from sprawl.util.decoding import prepared
 
 _Call = Callable[[Request], Awaitable[Response]]
 

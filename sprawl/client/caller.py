@@ -30,8 +30,8 @@ from sprawl.client.problem import error_of
 from sprawl.client.retry import Retry
 from sprawl.client.seeks import Seeks
 from sprawl.client.validation import encode_json
-from sprawl.decoding import prepared
 from sprawl.errors import BadAnswer, Closed, NotFound, SprawlError
+from sprawl.util.decoding import prepared
 
 _log: Final = get_logger(__name__)
 

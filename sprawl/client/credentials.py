@@ -12,10 +12,10 @@ from typing import Any, Final
 
 from sprawl.client.token_source import Token, TokenSource, clean_token
 from sprawl.errors import InvalidRequest
-from sprawl.http_proxy import parse_proxy
-from sprawl.pem import PemError
-from sprawl.text import clean_path, clean_value
-from sprawl.tls import client_context
+from sprawl.util.http_proxy import parse_proxy
+from sprawl.util.pem import PemError
+from sprawl.util.text import clean_path, clean_value
+from sprawl.util.tls import client_context
 
 FilePath = str | os.PathLike[str]
 

@@ -8,7 +8,7 @@ from sprawl.client._values import TextLike
 from sprawl.client.durations import Seconds, to_seconds
 from sprawl.errors import InvalidRequest
 from sprawl.limits import DELAY_S_MAX
-from sprawl.text import bare_time
+from sprawl.util.text import bare_time
 
 # The delay header has an empty name, which no user header can have.
 DELAY_HEADER: Final = ""

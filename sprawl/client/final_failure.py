@@ -17,7 +17,7 @@ from sprawl.client.lease import LeasedMessage
 from sprawl.client.subscriptions import Subscriptions
 from sprawl.errors import SprawlError
 from sprawl.limits import REASON_LENGTH_MAX
-from sprawl.text import TRACEBACK_SEPARATOR
+from sprawl.util.text import TRACEBACK_SEPARATOR
 
 FailureHook = Callable[[Any, BaseException], Any]
 """A function or coroutine function that takes a message and the exception that failed it."""

@@ -16,7 +16,7 @@ from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey, X25519PublicKey
 
 from sprawl.errors import InvalidRequest
-from sprawl.text import clean_path
+from sprawl.util.text import clean_path
 
 KEY_ID_BYTES: Final = 8
 

@@ -21,8 +21,8 @@ from sprawl.client.http import Request, Response
 from sprawl.client.message import Outgoing, Receipt, milliseconds
 from sprawl.client.partition_sender import placed_of
 from sprawl.client.validation import check_payload, encode_payload, to_bytes
-from sprawl.decoding import prepared
 from sprawl.errors import BadAnswer, SprawlError, error_for
+from sprawl.util.decoding import prepared
 
 _HEADER_NAME_REGEX: Final = re.compile(r"[a-z0-9!#$%&'*+.^_`|~-]+")
 _HEADER_VALUE_REGEX: Final = re.compile(rb"[\x21-\x7e](?:[\x20-\x7e]*[\x21-\x7e])?")

@@ -34,7 +34,7 @@ from sprawl.client.pure.compression import MissingCodec
 from sprawl.client.topics import Topics
 from sprawl.client.urls import key_filter
 from sprawl.errors import BadAnswer, Expired, InvalidRequest, LogDamaged, NotFound, SprawlError
-from sprawl.text import canonical_position
+from sprawl.util.text import canonical_position
 
 OnGap = Literal["raise", "skip"]
 

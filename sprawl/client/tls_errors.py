@@ -7,8 +7,8 @@ import socket
 import ssl
 
 from sprawl.errors import ConnectionFailed
-from sprawl.http_proxy import HttpProxy, ProxyError, unused_proxy_hint
-from sprawl.pem import describe
+from sprawl.util.http_proxy import HttpProxy, ProxyError, unused_proxy_hint
+from sprawl.util.pem import describe
 
 # OpenSSL's X509_V_ERR codes for a chain that does not lead to a trusted CA.
 _UNTRUSTED_VERIFY_CODES = frozenset({2, 7, 18, 19, 20, 21})

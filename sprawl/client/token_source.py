@@ -15,7 +15,7 @@ from typing import Final, Self
 from sprawl.client import bounds
 from sprawl.client._logging import get_logger
 from sprawl.errors import InvalidRequest, NotAllowed
-from sprawl.text import clean_value
+from sprawl.util.text import clean_value
 
 TokenFunction = Callable[[], str | Awaitable[str]]
 Token = str | os.PathLike[str] | TokenFunction

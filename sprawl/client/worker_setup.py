@@ -16,7 +16,7 @@ from sprawl.client.subscriptions import (
     normalize_options,
 )
 from sprawl.errors import Conflict, NotFound
-from sprawl.text import canonical_position
+from sprawl.util.text import canonical_position
 
 _log: Final = get_logger("sprawl.client.worker")
 

@@ -7,8 +7,8 @@ from typing import Final, Literal
 
 from msgspec import Struct
 
+from sprawl.common.native_types import PartitionTransaction
 from sprawl.log.index.corruption import CorruptRange
-from sprawl.native_types import PartitionTransaction
 
 NON_ATOMIC_FENCING: Final = (
     "bucket fencing is not atomic, because the object store does not support conditional writes "

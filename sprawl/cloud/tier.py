@@ -18,7 +18,6 @@ from contextlib import asynccontextmanager, nullcontext, suppress
 from functools import partial
 from typing import Final
 
-from sprawl.clock import SECOND_NS
 from sprawl.cloud.audit.unreadable_segments import UnreadableSegments
 from sprawl.cloud.cleanup.preparation import Preparation
 from sprawl.cloud.commit.lost_batches import LostBatches
@@ -43,12 +42,13 @@ from sprawl.cloud.wiring.audit import Audit
 from sprawl.cloud.wiring.connection import Connection
 from sprawl.cloud.wiring.maintenance import Maintenance
 from sprawl.cloud.wiring.uploads import Uploads
+from sprawl.common.native_types import ReadRequest
 from sprawl.errors import SprawlError, Unavailable
 from sprawl.limits import COLD_CACHE_BYTES
 from sprawl.log.catalogue.locator import PartitionLocator
 from sprawl.log.read.pages import CloudReadRequest, UnverifiedPage
 from sprawl.log.store.read_pool import RunInPool
-from sprawl.native_types import ReadRequest
+from sprawl.system.clock import SECOND_NS
 
 _log: Final = logging.getLogger("sprawl.log")
 # With the leadership transfer and the drain, this has to fit in the 30 s of service managers.

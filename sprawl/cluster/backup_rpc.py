@@ -5,9 +5,9 @@ from typing import Final
 
 from sprawl.cluster.control import ClusterState
 from sprawl.cluster.links import Channel, Links
+from sprawl.common.model import COORDINATOR_SLOT, short_id
 from sprawl.errors import ConnectionFailed, Timeout, Unavailable
 from sprawl.limits import SNAPSHOT_HOLD_S
-from sprawl.model import COORDINATOR_SLOT, short_id
 
 
 class BackupRpc:

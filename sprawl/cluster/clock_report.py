@@ -5,7 +5,7 @@ from typing import Annotated, Final
 
 from msgspec import Meta, Struct
 
-from sprawl.units import approximate_duration
+from sprawl.util.units import approximate_duration
 
 
 class ClockFault(StrEnum):

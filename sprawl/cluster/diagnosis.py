@@ -7,7 +7,6 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import Final, Literal, NamedTuple
 
 from sprawl._native import topic_id_text
-from sprawl.clock import SECOND_NS
 from sprawl.cluster.addresses import format_address
 from sprawl.cluster.load import Load, Reports
 from sprawl.cluster.placement import replication_factor
@@ -20,7 +19,8 @@ from sprawl.limits import (
     VOLUME_WARN_PERCENT,
 )
 from sprawl.metrics.limit_usage import LimitWarning
-from sprawl.units import approximate_duration
+from sprawl.system.clock import SECOND_NS
+from sprawl.util.units import approximate_duration
 
 Severity = Literal["critical", "warning"]
 

@@ -7,10 +7,10 @@ later boots from serving alone, even if they cannot reach that cluster. Joining 
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from sprawl.atomic_files import write_atomically
+from sprawl.common.model import start_of
 from sprawl.errors import StartError
 from sprawl.log.store.filesystem import sync_folder
-from sprawl.model import start_of
+from sprawl.system.atomic_files import write_atomically
 
 MARKER_NAME: Final = "expected"
 # Up to 0.5.0, a node without seeds recorded only that a cluster expects it, and not which one.

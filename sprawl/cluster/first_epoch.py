@@ -8,9 +8,9 @@ seconds is above those epochs, because a slot changes its leader much less than 
 from pathlib import Path
 from typing import Final
 
-from sprawl import portable
-from sprawl.clock import SECOND_NS
 from sprawl.errors import StartError
+from sprawl.system import portable
+from sprawl.system.clock import SECOND_NS
 
 FIRST_EPOCH_NAME: Final = "first-epoch"
 _ORIGIN_S: Final = 1_704_067_200  # 2024-01-01

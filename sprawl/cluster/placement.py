@@ -10,8 +10,8 @@ from types import MappingProxyType
 from typing import Final, NamedTuple
 
 from sprawl._native import HashRing
+from sprawl.common.model import Slots, slots_of
 from sprawl.limits import REPLICAS_WANTED_COUNT, RING_WEIGHT, SLOTS_COUNT
-from sprawl.model import Slots, slots_of
 
 # No node is assigned more than 10% above its fair share, unless failure domains require it.
 _EPSILON_PERMILLE: Final = 100

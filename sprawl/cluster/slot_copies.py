@@ -18,7 +18,7 @@ from sprawl.cluster.control.commands import Count, SlotNumber
 from sprawl.cluster.links import Channel, Links
 from sprawl.cluster.placement import placement_of
 from sprawl.cluster.slot_index import SlotEntry
-from sprawl.decoding import prepared
+from sprawl.common.model import ALL_SLOTS, Absence, Slots, slot_bits, slots_of
 from sprawl.errors import LinkBroken, SprawlError, Unavailable
 from sprawl.limits import (
     OFFSET_MAX,
@@ -30,7 +30,7 @@ from sprawl.limits import (
 )
 from sprawl.log.compaction.plan import CleanOffset
 from sprawl.log.index.slot_entries import Envelopes
-from sprawl.model import ALL_SLOTS, Absence, Slots, slot_bits, slots_of
+from sprawl.util.decoding import prepared
 
 BatchIds = Sequence[tuple[int, int, Sequence[int]]]
 """Requested batches, as (topic id, partition, base offsets)."""

@@ -11,7 +11,7 @@ from operator import is_not, ne
 from typing import Final, NamedTuple
 
 from sprawl._native import SlotTable
-from sprawl.model import Slots, slots_of
+from sprawl.common.model import Slots, slots_of
 
 _TableEntry = tuple[int | None, int, list[int], int]
 BOTH_IN_SYNC: Final = 0b11

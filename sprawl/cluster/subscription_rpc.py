@@ -9,7 +9,7 @@ from typing import Any, Final
 
 from sprawl.cluster.links import Channel, Links
 from sprawl.cluster.slot_index import SlotIndex
-from sprawl.model import ALL_SLOTS, Slots
+from sprawl.common.model import ALL_SLOTS, Slots
 
 
 class SubscriptionRpc:

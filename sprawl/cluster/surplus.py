@@ -5,8 +5,8 @@ from typing import Final
 
 from sprawl import jobs
 from sprawl.cluster.slot_copies import Layout, SlotCopies, StoredLog
+from sprawl.common.model import ALL_SLOTS
 from sprawl.limits import SURPLUS_CHECK_S
-from sprawl.model import ALL_SLOTS
 
 _log: Final = logging.getLogger("sprawl.cluster")
 # A drop reads every index and suspends retention, so it may take only a fifth of the time.

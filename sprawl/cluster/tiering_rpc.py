@@ -16,10 +16,10 @@ from sprawl._native import SlotTable
 from sprawl.cluster.control import ClusterState
 from sprawl.cluster.control.commands import Epoch, SlotNumber
 from sprawl.cluster.links import Channel, Links
-from sprawl.decoding import prepared
+from sprawl.common.model import CLOUD_TIER_OFF, PEER_OFFLINE, short_id, slot_numbers
 from sprawl.errors import LinkBroken, NotAvailable, SprawlError, Unavailable
 from sprawl.limits import CLOUD_RPC_TIMEOUT_S, SLOTS_COUNT
-from sprawl.model import CLOUD_TIER_OFF, PEER_OFFLINE, short_id, slot_numbers
+from sprawl.util.decoding import prepared
 
 _log: Final = logging.getLogger("sprawl.cluster")
 # The coordinator downloads, rewrites and uploads a segment, after the requests of other leaders.

@@ -12,9 +12,9 @@ from typing import TYPE_CHECKING, Literal, NamedTuple
 from sprawl.cluster.broker_ids import derived_broker_id
 from sprawl.cluster.placement import PlacedNode, placement_of
 from sprawl.cluster.slot_index import EMPTY_INDEX, SlotEntry, SlotIndex
-from sprawl.features import SUPPORTED_FEATURE_LEVEL, Feature
+from sprawl.common.features import SUPPORTED_FEATURE_LEVEL, Feature
+from sprawl.common.model import slot_numbers
 from sprawl.limits import SLOTS_COUNT
-from sprawl.model import slot_numbers
 
 if TYPE_CHECKING:
     from sprawl._native import SlotTable

@@ -14,7 +14,7 @@ from typing import Final
 
 from sprawl import jobs
 from sprawl._native import Engine, Replicas
-from sprawl.clock import SECOND_NS
+from sprawl.common.model import COORDINATOR_SLOT
 from sprawl.delivery.record_feed import Migration, RecordFeed, TimeSlice
 from sprawl.delivery.shards.retention_gate import RetentionGate
 from sprawl.delivery.shards.retention_holds import RetentionHolds
@@ -26,7 +26,7 @@ from sprawl.delivery.subscriptions.delegate import Delegates
 from sprawl.delivery.subscriptions.watcher import Watcher
 from sprawl.errors import InvalidRequest, SprawlError
 from sprawl.limits import UNKNOWN_TOPIC_GRACE_S
-from sprawl.model import COORDINATOR_SLOT
+from sprawl.system.clock import SECOND_NS
 
 _log: Final = logging.getLogger("sprawl.delivery")
 

@@ -10,6 +10,7 @@ from itertools import batched
 from typing import Final, Protocol
 
 from sprawl._native import Replicas
+from sprawl.common.model import COORDINATOR_SLOT
 from sprawl.delivery.groups.offsets import is_group, read_group
 from sprawl.delivery.registry import SubscriptionInfo
 from sprawl.delivery.shards.retention_holds import RetentionHolds
@@ -32,7 +33,6 @@ from sprawl.delivery.state.records import (
 )
 from sprawl.delivery.subscriptions.manager import Subscriptions
 from sprawl.log.checkpoint.kinds import SHARDED_MARKER_KEY, SLOTTED_MARKER_KEY, kind_code
-from sprawl.model import COORDINATOR_SLOT
 
 # Poll interval while waiting for this node to replicate all slots.
 _POLL_S: Final = 0.02

@@ -13,12 +13,12 @@ from typing import Final, NamedTuple
 from msgspec import msgpack
 
 from sprawl._native import slot_of
-from sprawl.decoding import prepared
 from sprawl.delivery.state.decoding import DECODE_ERRORS
 from sprawl.delivery.state.records import Records
 from sprawl.errors import SprawlError
 from sprawl.limits import TOPIC_STATE_BYTES_MAX
 from sprawl.log.checkpoint.kinds import kind_code
+from sprawl.util.decoding import prepared
 
 _KIND: Final = kind_code("REPLY")
 _DIGEST_BYTES: Final = 13

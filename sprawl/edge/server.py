@@ -17,7 +17,6 @@ from sprawl._hot.protocol import Protocol
 from sprawl._native import Connection as NativeConnection
 from sprawl.broker.local_broker import LocalBroker
 from sprawl.client.http import Connection
-from sprawl.clock import until_next_tick
 from sprawl.edge.access.authentication import ConnectionGuard, GuardFactory, OtherHostGuard
 from sprawl.edge.access.client_addresses import ClientAddresses
 from sprawl.edge.access.cors import CorsConnection, with_preflights
@@ -35,7 +34,6 @@ from sprawl.edge.transport.loopback import loopback_connector
 from sprawl.edge.transport.probe_reserve import ProbeReserve
 from sprawl.edge.transport.tls_certificate import ServerCertificate
 from sprawl.edge.transport.tls_handshakes import TlsAcceptor
-from sprawl.idle_timer import IdleTimer
 from sprawl.limits import (
     CURSOR_HEARTBEAT_S,
     HEALTH_CONNECTIONS_MAX,
@@ -44,6 +42,8 @@ from sprawl.limits import (
     LISTEN_BACKLOG_MAX,
 )
 from sprawl.security.principal import Principal
+from sprawl.system.clock import until_next_tick
+from sprawl.system.idle_timer import IdleTimer
 
 TICK_S: Final = 0.1
 """Interval of the periodic tick, which is the resolution of timeouts and heartbeats."""

@@ -3,8 +3,8 @@
 import asyncio
 from contextlib import suppress
 
-from sprawl.clock import until_next_tick
 from sprawl.jobs.supervisor import Step, Wait, current_supervisor
+from sprawl.system.clock import until_next_tick
 
 
 async def every(

@@ -10,7 +10,7 @@ from typing import Any, Final, cast
 
 from sprawl import limits
 from sprawl._native import KafkaConnection, KafkaFetch, KafkaFetchResponse
-from sprawl.clock import SECOND_NS
+from sprawl.common.native_types import OversizedRequest, ProduceVerification
 from sprawl.edge.services import Services
 from sprawl.errors import SprawlError
 from sprawl.kafka.dispatcher import Dispatcher
@@ -21,10 +21,10 @@ from sprawl.kafka.reads.read_ahead import ReadAhead
 from sprawl.kafka.reads.replica_selector import ReplicaSelector
 from sprawl.kafka.send_buffers import SendBuffers
 from sprawl.kafka.transactions.producer_api import verify_produce
-from sprawl.native_types import OversizedRequest, ProduceVerification
 from sprawl.security.logins import Credential
 from sprawl.security.rights import forbidden
 from sprawl.security.subjects import CertificateNames
+from sprawl.system.clock import SECOND_NS
 
 _log: Final = logging.getLogger("sprawl.kafka")
 _Response = bytes | memoryview | KafkaFetchResponse

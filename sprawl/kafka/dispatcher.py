@@ -7,6 +7,7 @@ from functools import partial
 from typing import Final
 
 from sprawl.broker.local_broker import LocalBroker
+from sprawl.common.native_types import OversizedRequest
 from sprawl.kafka.api import Api, Call, Fields
 from sprawl.kafka.brokers import Brokers
 from sprawl.kafka.codec import Decoder, encode_response
@@ -14,7 +15,6 @@ from sprawl.kafka.error_responses import failure_response, oversized_response
 from sprawl.kafka.errors import ErrorCode, ProtocolError, TooManyItems
 from sprawl.kafka.login import Login
 from sprawl.kafka.sasl import authenticate_raw
-from sprawl.native_types import OversizedRequest
 
 _log: Final = logging.getLogger("sprawl.kafka")
 

@@ -13,12 +13,12 @@ from typing import Any, Final
 
 from kio.index import load_response_schema
 
+from sprawl.common.native_types import OversizedRequest
 from sprawl.errors import SprawlError
 from sprawl.kafka.api import Fields
 from sprawl.kafka.codec import encode_response, fields_of
 from sprawl.kafka.errors import ErrorCode, ProtocolError, error_code
 from sprawl.kafka.rejection import Rejected, error_fields
-from sprawl.native_types import OversizedRequest
 
 _log: Final = logging.getLogger("sprawl.kafka")
 

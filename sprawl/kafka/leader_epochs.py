@@ -5,7 +5,7 @@
 
 from typing import Final
 
-from sprawl.clock import SECOND_NS
+from sprawl.system.clock import SECOND_NS
 
 _ORIGIN_S: Final = 1_704_067_200  # 2024-01-01
 _EPOCH_MAX: Final = 2**31 - 1

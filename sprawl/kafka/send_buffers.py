@@ -19,7 +19,7 @@ from sprawl.limits import (
     KERNEL_UNSENT_BYTES_MAX,
     UNSENT_BYTES_MAX,
 )
-from sprawl.portable import TCP_NOTSENT_LOWAT
+from sprawl.system.portable import TCP_NOTSENT_LOWAT
 
 _UNSENT_BYTES_MAX: Final = KAFKA_TURN_BYTES_MAX + KERNEL_UNSENT_BYTES_MAX
 SOCKETS_MAX: Final = UNSENT_BYTES_MAX // 2 // KAFKA_TURN_BYTES_MAX

@@ -3,9 +3,9 @@
 from collections.abc import Callable
 
 from sprawl._native import Engine
-from sprawl.clock import SECOND_NS
+from sprawl.common.native_types import PartitionTransaction
 from sprawl.limits import TRANSACTION_BLOCKING_S_MAX
-from sprawl.native_types import PartitionTransaction
+from sprawl.system.clock import SECOND_NS
 
 
 def old_transactions(

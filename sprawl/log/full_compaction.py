@@ -11,13 +11,13 @@ from functools import partial
 from typing import Final
 
 from sprawl._native import topic_id_text
-from sprawl.clock import SECOND_NS
 from sprawl.errors import LogDamaged, Unavailable
 from sprawl.log.cleanup.erasure import WindowEraser
 from sprawl.log.cleanup.reclaim import stage_rewrite
 from sprawl.log.index.windows import IndexCorrupted, Window
 from sprawl.log.recovery.staged_log import QUARANTINE_NAME
 from sprawl.log.tier import DiskTier
+from sprawl.system.clock import SECOND_NS
 
 _log: Final = logging.getLogger("sprawl.log")
 # A follower that still lacks an entry after this time needs a snapshot if the entry is removed.

@@ -8,7 +8,6 @@ import logging
 from collections.abc import Callable
 from typing import Final
 
-from sprawl.clock import SECOND_NS, Clock
 from sprawl.errors import SprawlError
 from sprawl.log.catalogue.locator import PartitionLocator
 from sprawl.log.checkpoint.checkpointer import Checkpointer
@@ -21,6 +20,7 @@ from sprawl.log.recovery.scrub import Scrubber
 from sprawl.log.store.committer import Committer, SyncProgress
 from sprawl.log.store.log_writer import EngineSource, JournaledWriter
 from sprawl.log.store.read_pool import DiskPool
+from sprawl.system.clock import SECOND_NS, Clock
 
 _log: Final = logging.getLogger("sprawl.log")
 

@@ -8,12 +8,12 @@ corrupt batches.
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple, Protocol
 
+from sprawl.common.model import Slots
+from sprawl.common.native_types import ReadRequest
 from sprawl.log.index.slot_entries import Batch, Envelopes
 from sprawl.log.index.windows import Window
 from sprawl.log.read.pages import CloudReadRequest, UnverifiedPage
 from sprawl.log.store.state_store import StateChanges
-from sprawl.model import Slots
-from sprawl.native_types import ReadRequest
 
 
 class PruningStats(NamedTuple):

@@ -13,6 +13,7 @@ from functools import partial
 from typing import Final
 
 from sprawl._native import Replicas
+from sprawl.common.model import Slots, slots_of
 from sprawl.errors import SprawlError, Unavailable
 from sprawl.limits import DISK_FULL_RETRY_S, STATES_PUT_MAX
 from sprawl.log.catalogue.manifest_records import WATERMARK_STATE
@@ -42,7 +43,6 @@ from sprawl.log.open_log import OpenLog
 from sprawl.log.pruning import Pruning
 from sprawl.log.seal.sealer import WindowSealer
 from sprawl.log.store.state_store import StateChanges, StateStore
-from sprawl.model import Slots, slots_of
 
 _log: Final = logging.getLogger("sprawl.log")
 

@@ -4,7 +4,6 @@ from collections.abc import Callable
 from functools import partial
 
 from sprawl._native import Engine
-from sprawl.clock import Clock
 from sprawl.errors import LogDamaged, SprawlError
 from sprawl.log.index.windows import IndexCorrupted
 from sprawl.log.pruning import Pruning
@@ -14,6 +13,7 @@ from sprawl.log.recovery.staged_log import install_copy
 from sprawl.log.store.boot_records import LogLocation
 from sprawl.log.store.log_store import LogStore
 from sprawl.log.tier import DiskTier, TierLimits
+from sprawl.system.clock import Clock
 
 
 def open_tier(

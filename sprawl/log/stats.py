@@ -7,8 +7,8 @@ from collections.abc import Sequence
 
 from msgspec import Struct
 
-from sprawl.clock import SECOND_NS
 from sprawl.log.index.corruption import CorruptRange
+from sprawl.system.clock import SECOND_NS
 
 
 class DiskStats(Struct, frozen=True, kw_only=True):

@@ -13,7 +13,6 @@ from typing import Final, Protocol
 from msgspec import Struct
 
 from sprawl._native import Engine
-from sprawl.clock import SECOND_NS, Clock
 from sprawl.errors import Conflict, DiskFailed, SprawlError
 from sprawl.limits import DEDUP_DISK_PERCENT, TIME_SAVE_INTERVAL_S, WINDOW_BYTES
 from sprawl.log.cleanup.maintenance import LogMaintenance, MakeRoom
@@ -33,6 +32,7 @@ from sprawl.log.seal.summarizer import IndexSummarizer
 from sprawl.log.slot_drop import SlotDropper
 from sprawl.log.stats import DiskStats
 from sprawl.log.store.boot_records import boot_state
+from sprawl.system.clock import SECOND_NS, Clock
 
 _log: Final = logging.getLogger("sprawl.log")
 # The memory tier holds at least this many windows, so that it always has something to evict.

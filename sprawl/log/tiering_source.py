@@ -5,13 +5,13 @@ from contextlib import asynccontextmanager
 from functools import partial
 from typing import Final
 
+from sprawl.common.model import slots_of
 from sprawl.errors import LogDamaged
 from sprawl.log.cleanup.reclaim import dead_ranges
 from sprawl.log.index.windows import IndexCorrupted, Window
 from sprawl.log.recovery.lost_entries import CORRUPTION_STATE, DELETED_CORRUPT_STATE
 from sprawl.log.store.payloads import Range
 from sprawl.log.tier import DiskTier
-from sprawl.model import slots_of
 
 
 class TieringSource:

@@ -13,9 +13,9 @@ from typing import Final, NamedTuple, Protocol
 
 import psutil
 
-from sprawl.clock import SECOND_NS, Clock
 from sprawl.metrics.capacity import Capacity
 from sprawl.metrics.registry import SystemSample
+from sprawl.system.clock import SECOND_NS, Clock
 
 # A trend compares two consecutive means of _TREND_SAMPLES samples each. They must differ by at
 # least _TREND_POINTS percentage points.

@@ -13,7 +13,7 @@ import javaproperties
 
 from sprawl.errors import InvalidRequest
 from sprawl.mirror.key_stores import KeyStore, parse_key_store
-from sprawl.text import clean_path, clean_value
+from sprawl.util.text import clean_path, clean_value
 
 _FILE_BYTES_MAX: Final = 4 << 20
 _ADDRESS: Final = r"(\w+://)?[\w.:\[\]-]+:\d+"

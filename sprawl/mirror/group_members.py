@@ -3,12 +3,12 @@
 from collections.abc import Collection, Iterator
 from typing import Any, Final
 
-from sprawl.concurrency import map_concurrently
 from sprawl.errors import SprawlError, Unavailable
 from sprawl.kafka.errors import ErrorCode
 from sprawl.mirror.admin_client import apis
 from sprawl.mirror.groups import Group
 from sprawl.mirror.kafka_cluster import KafkaCluster
+from sprawl.util.concurrency import map_concurrently
 
 _DESCRIBE_APIS: Final = {
     "classic": apis.DESCRIBE_GROUPS,

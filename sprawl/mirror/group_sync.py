@@ -9,7 +9,6 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Final
 
-from sprawl.concurrency import map_concurrently
 from sprawl.errors import SprawlError
 from sprawl.mirror.freshness import Comparison
 from sprawl.mirror.groups import Commit, Group, GroupReader
@@ -19,6 +18,7 @@ from sprawl.mirror.selection import Partition, Selection
 from sprawl.mirror.target import Target
 from sprawl.mirror.topic_identity import require_identity
 from sprawl.mirror.topic_sync import MirroredTopic
+from sprawl.util.concurrency import map_concurrently
 
 _SUBJECT: Final = "group offsets"
 

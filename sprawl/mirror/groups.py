@@ -9,7 +9,6 @@ from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any, Final, NamedTuple
 
-from sprawl.concurrency import map_concurrently
 from sprawl.errors import NotAllowed, NotAvailable, SprawlError, Unavailable
 from sprawl.kafka.errors import ErrorCode
 from sprawl.mirror.admin_client import apis
@@ -17,6 +16,7 @@ from sprawl.mirror.admin_client.connection import Address
 from sprawl.mirror.kafka_cluster import OFFSETS_TOPIC, KafkaCluster, split
 from sprawl.mirror.selection import Partition, Selection
 from sprawl.security.acls import AclOperation
+from sprawl.util.concurrency import map_concurrently
 
 _GROUPS_PER_REQUEST: Final = 100
 

@@ -7,7 +7,6 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Final
 
-from sprawl.concurrency import map_concurrently
 from sprawl.errors import InvalidRequest
 from sprawl.mirror.acl_sync import AclDifferences, compare_acls
 from sprawl.mirror.copier import Copier, check_clock
@@ -18,6 +17,7 @@ from sprawl.mirror.selection import Partition, Selection
 from sprawl.mirror.snapshot import Snapshot, reject_if
 from sprawl.mirror.target import Target
 from sprawl.mirror.topic_plan import plan_topics
+from sprawl.util.concurrency import map_concurrently
 
 _POLL_S: Final = 0.5
 _reject_if: Final = partial(reject_if, "nothing was promoted")

@@ -4,7 +4,6 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from sprawl.client.topics import TopicDetails
-from sprawl.concurrency import map_concurrently
 from sprawl.configs.topic import TOPIC_SETTINGS
 from sprawl.errors import SprawlError
 from sprawl.kafka.admin.config_definitions import DEFINITIONS, parse_config
@@ -13,6 +12,7 @@ from sprawl.kafka.rejection import Rejected
 from sprawl.limits import PARTITIONS_MAX, PAYLOAD_BYTES_MAX
 from sprawl.mirror.kafka_cluster import RETENTION_CONFIGS, Configs, KafkaCluster, Topic
 from sprawl.mirror.target import Fields, Target, is_promoted
+from sprawl.util.concurrency import map_concurrently
 
 # Copied even if the topic inherits them from the source's brokers.
 _INHERITED: Final = frozenset(

@@ -6,7 +6,6 @@ from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
 from sprawl.client.topics import PartitionDetails
-from sprawl.concurrency import map_concurrently
 from sprawl.errors import NotAllowed, SprawlError
 from sprawl.mirror.freshness import Comparison
 from sprawl.mirror.kafka_cluster import Identity, KafkaCluster, Offsets
@@ -15,6 +14,7 @@ from sprawl.mirror.problems import Problems
 from sprawl.mirror.selection import Partition, Selection
 from sprawl.mirror.target import Target
 from sprawl.mirror.topic_plan import TopicPlan, plan_topics
+from sprawl.util.concurrency import map_concurrently
 
 # librdkafka can stop fetching after a failover. A partition can also wait for the others' backlog.
 _STALL_S: Final = 30

@@ -8,10 +8,10 @@ from logging.handlers import QueueHandler, QueueListener
 from queue import Queue
 from typing import Final
 
-from sprawl.clock import Clock
 from sprawl.node.logs import JsonFormatter
 from sprawl.security import audit
 from sprawl.settings.kinds import invalid_setting
+from sprawl.system.clock import Clock
 
 _QUEUED_RECORDS_MAX: Final = 10_000
 

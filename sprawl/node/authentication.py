@@ -12,8 +12,6 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from sprawl import jobs
-from sprawl.atomic_files import write_atomically
-from sprawl.clock import Clock
 from sprawl.errors import SettingsError, StartError
 from sprawl.node.data.directory import Directory
 from sprawl.node.tasks import Tasks
@@ -24,6 +22,8 @@ from sprawl.security.principal_mapping import PrincipalMapping
 from sprawl.security.rules import Rule, hash_token
 from sprawl.settings import Settings
 from sprawl.settings.kinds import invalid_setting
+from sprawl.system.atomic_files import write_atomically
+from sprawl.system.clock import Clock
 
 if TYPE_CHECKING:
     from sprawl.security.jwt_verifier import JwtVerifier

@@ -8,8 +8,8 @@ from itertools import chain
 from pathlib import Path
 from typing import Final
 
+from sprawl.common.model import start_of
 from sprawl.limits import MIB
-from sprawl.model import start_of
 from sprawl.node.data.file_system import is_in_memory
 from sprawl.node.network.peer_settings import WILDCARDS
 from sprawl.node.object_store import object_store

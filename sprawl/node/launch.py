@@ -15,14 +15,13 @@ from functools import partial
 from typing import Final
 
 from sprawl._native import __version__
-from sprawl.clock import Clock, SystemClock
 from sprawl.cluster.alone import is_alone
 from sprawl.cluster.expected_member import expected_member_error, read_expectation
+from sprawl.common.features import BASE_FEATURE_LEVEL
+from sprawl.common.model import node_id_of
 from sprawl.errors import SettingsError
-from sprawl.features import BASE_FEATURE_LEVEL
 from sprawl.log.store.filesystem import file_system_warning
 from sprawl.log.store.threads import current_threads
-from sprawl.model import node_id_of
 from sprawl.node import logs
 from sprawl.node.audit_file import open_audit_file
 from sprawl.node.authentication import check_authentication, check_last_boot
@@ -59,6 +58,7 @@ from sprawl.node.process.memory import fit_to_memory
 from sprawl.settings import Loaded, Settings
 from sprawl.settings.kafka_listeners import kafka_listeners
 from sprawl.settings.show import effective_lines
+from sprawl.system.clock import Clock, SystemClock
 from sprawl.upgrade.caller_marker import convert_caller_marker
 
 _log: Final = logging.getLogger("sprawl.node")

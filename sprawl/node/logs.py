@@ -16,7 +16,6 @@ from functools import lru_cache
 from typing import Any, Final, TextIO
 from unicodedata import category
 
-from sprawl.clock import SECOND_NS, Clock, rfc3339
 from sprawl.limits import (
     LOG_EVENTS_MAX,
     LOG_LINE_CHARS_MAX,
@@ -25,6 +24,7 @@ from sprawl.limits import (
 )
 from sprawl.security import audit
 from sprawl.security.redaction import redact
+from sprawl.system.clock import SECOND_NS, Clock, rfc3339
 
 ROOT: Final = "sprawl"
 LEVELS: Final[Mapping[str, int]] = {

@@ -17,10 +17,8 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 from sprawl import jobs
-from sprawl.clock import Clock
 from sprawl.cluster.addresses import format_address
 from sprawl.cluster.rehearsal import is_rehearsal
-from sprawl.descriptors import connection_budget, raise_file_limit
 from sprawl.errors import SprawlError, StartError, Unavailable
 from sprawl.limits import LINK_CLOSED_PORT_RETRY_S, LOG_LINE_CHARS_MAX, SAMPLE_INTERVAL_S
 from sprawl.metrics.system import LoadSampler
@@ -46,6 +44,8 @@ from sprawl.node.wiring.build import build_components, load_cluster
 from sprawl.settings import Loaded, Settings
 from sprawl.settings.exposure import host_only_reason
 from sprawl.settings.show import changes
+from sprawl.system.clock import Clock
+from sprawl.system.descriptors import connection_budget, raise_file_limit
 
 if TYPE_CHECKING:
     from sprawl.kafka.server import KafkaServer

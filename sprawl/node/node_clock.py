@@ -12,13 +12,13 @@ from operator import itemgetter
 from typing import Final, Protocol
 
 from sprawl.broker.node_view import ClockState
-from sprawl.clock import SECOND_NS, Clock, go_duration, rfc3339
 from sprawl.cluster.clock_report import ClockFault, ClockReport
 from sprawl.errors import SprawlError
 from sprawl.limits import CLOCK_DIFFERENCE_S_MAX, CLOCK_TRUST_S, DOWNTIME_S_MAX
 from sprawl.node.clock_steps import UNDECIDED, Decision, PeerClock, decide
 from sprawl.node.tasks import Tasks
 from sprawl.node.timekeeper import AdjustableClock, Timekeeper, start_time_ns
+from sprawl.system.clock import SECOND_NS, Clock, go_duration, rfc3339
 
 _log: Final = logging.getLogger("sprawl.node")
 

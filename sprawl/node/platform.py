@@ -5,7 +5,6 @@ import random
 from collections.abc import Callable, Coroutine, Mapping
 from typing import TYPE_CHECKING, Any, Final
 
-from sprawl.clock import Clock
 from sprawl.log.store.threads import Threads
 from sprawl.metrics.capacity import Capacity
 from sprawl.metrics.system import LoadSampler, SystemLoad
@@ -13,6 +12,7 @@ from sprawl.node.network.ports import Ports, bind_ports
 from sprawl.node.process import runtime
 from sprawl.node.process.memory import usable_memory_bytes
 from sprawl.settings import Settings
+from sprawl.system.clock import Clock
 
 if TYPE_CHECKING:
     import asyncio

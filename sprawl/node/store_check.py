@@ -13,7 +13,6 @@ from concurrent.futures import Future
 from typing import Any, Final
 from urllib.parse import urlsplit
 
-from sprawl.clock import Clock
 from sprawl.cloud.fencing.history import ForeignPrefix, check_before_start
 from sprawl.cloud.store.client import WORK_MODULE, RemoteStore
 from sprawl.cloud.store.location import StoreLocation
@@ -25,6 +24,7 @@ from sprawl.node.object_store import object_store
 from sprawl.node.platform import HOST, Platform
 from sprawl.node.tasks import Tasks
 from sprawl.settings import Settings
+from sprawl.system.clock import Clock
 from sprawl.worker.heap import RETAINING_HEAP
 from sprawl.worker.host import Worker
 from sprawl.worker.work import FULL

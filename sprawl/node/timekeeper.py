@@ -6,8 +6,8 @@ after an accepted backward step. It jumps only forward, and only at the caller's
 
 from typing import Final, Protocol
 
-from sprawl.clock import SECOND_NS
 from sprawl.limits import CLOCK_FOLLOWED_STEP_S_MAX, CLOCK_STEP_S_MAX, CLOCK_TRUST_S, DOWNTIME_S_MAX
+from sprawl.system.clock import SECOND_NS
 
 _STEP_NS: Final = CLOCK_STEP_S_MAX * SECOND_NS
 _DOWNTIME_NS: Final = DOWNTIME_S_MAX * SECOND_NS

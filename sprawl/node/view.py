@@ -4,19 +4,19 @@ import logging
 from typing import Final
 
 from sprawl.broker.node_view import ClockState, NodeState
-from sprawl.clock import SECOND_NS, Clock
 from sprawl.cluster.broker_ids import assign_broker_id
 from sprawl.cluster.first_epoch import read_first_epoch
 from sprawl.cluster.rehearsal import is_rehearsal
 from sprawl.cluster.view import ClusterView, MemberView
+from sprawl.common.model import short_id
 from sprawl.limits import SAMPLE_INTERVAL_S
 from sprawl.metrics.registry import SystemSample
 from sprawl.metrics.system import LoadSampler
-from sprawl.model import short_id
 from sprawl.node.data.directory import Directory
 from sprawl.node.network.ports import Ports
 from sprawl.node.node_clock import NodeClock
 from sprawl.settings import Settings
+from sprawl.system.clock import SECOND_NS, Clock
 
 _log: Final = logging.getLogger("sprawl.node")
 

@@ -15,7 +15,7 @@ from aiohttp import web
 
 from sprawl.operator.node_api import origin, tls_options
 from sprawl.security.rules import hash_token
-from sprawl.tls import server_context
+from sprawl.util.tls import server_context
 
 
 @dataclass(frozen=True, slots=True)

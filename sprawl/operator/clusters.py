@@ -6,8 +6,8 @@ from urllib.parse import quote
 import aiohttp
 from lightkube import ApiError
 
+from sprawl.common.model import TENANT_PROBLEMS
 from sprawl.limits import REPLICAS_WANTED_COUNT
-from sprawl.model import TENANT_PROBLEMS
 from sprawl.operator import credentials, manifests, upgrades
 from sprawl.operator.kube import Kube
 from sprawl.operator.model import (

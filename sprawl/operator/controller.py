@@ -22,7 +22,7 @@ from sprawl.operator import clusters, entities
 from sprawl.operator.kube import Kube
 from sprawl.operator.model import GROUP, VERSION, ReconcileError
 from sprawl.operator.status import Condition, report
-from sprawl.tls import normalize_verification
+from sprawl.util.tls import normalize_verification
 
 _log: Final = logging.getLogger("sprawl.operator")
 

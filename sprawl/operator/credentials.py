@@ -21,11 +21,11 @@ from cryptography.hazmat.primitives.serialization import load_pem_private_key
 
 from sprawl.operator.kafka_listeners import listeners
 from sprawl.operator.model import MANAGER, Cluster, ReconcileError
-from sprawl.pem import PemError, parse_pem, read_pem
 from sprawl.security.authority import KeyPair, create_authority, issue, renew_authority
 from sprawl.security.rules import generate_token, hash_token, parse_rules
-from sprawl.text import clean_secret
-from sprawl.tls import client_context
+from sprawl.util.pem import PemError, parse_pem, read_pem
+from sprawl.util.text import clean_secret
+from sprawl.util.tls import client_context
 
 Secrets = Mapping[str, Mapping[str, bytes]]
 """Secret data by Secret name and key. A missing Secret is empty."""

@@ -11,7 +11,7 @@ from cryptography import x509
 from sprawl.operator.credentials import dns_names
 from sprawl.operator.kube import Kube
 from sprawl.operator.model import Cluster, Json, ReconcileError
-from sprawl.tls import client_context
+from sprawl.util.tls import client_context
 
 _READ_TIMEOUT_S: Final = 10
 # Longer than a leadership transfer may take.

@@ -7,7 +7,7 @@ finalize a later upgrade.
 from collections.abc import Iterable
 from dataclasses import replace
 
-from sprawl.features import BASE_FEATURE_LEVEL
+from sprawl.common.features import BASE_FEATURE_LEVEL
 from sprawl.operator.model import Cluster, Json
 from sprawl.operator.state import Pod, State
 

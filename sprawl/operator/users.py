@@ -16,7 +16,7 @@ from sprawl.operator.status import emit_event
 from sprawl.security.principal import Quotas
 from sprawl.security.rules import generate_token, hash_token, token_id
 from sprawl.security.users import Rights
-from sprawl.text import clean_secret
+from sprawl.util.text import clean_secret
 
 Request = Callable[[str, str, Json | None], Awaitable[Json | None]]
 """Sends a method, a path and a body to a node. Returns None if the user does not exist."""

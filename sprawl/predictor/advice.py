@@ -12,10 +12,10 @@ from typing import Final, Literal, NamedTuple
 
 from msgspec import Struct
 
-from sprawl.clock import SECOND_NS
 from sprawl.metrics.registry import ScalingStats
 from sprawl.predictor.forecast import Forecast
 from sprawl.predictor.thresholds import PAIRS, Thresholds
+from sprawl.system.clock import SECOND_NS
 
 Action = Literal["scale_up", "scale_down", "maintain"]
 

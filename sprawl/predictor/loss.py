@@ -9,8 +9,8 @@ import math
 from bisect import bisect_right
 from typing import Final, Literal, NamedTuple
 
-from sprawl.clock import SECOND_NS
 from sprawl.limits import LOSS_HORIZON_S, LOSS_WARNING_S
+from sprawl.system.clock import SECOND_NS
 
 type Cause = Literal["age", "bytes", "count", "memory"]
 

@@ -18,8 +18,6 @@ from typing import Final
 import msgspec
 
 from sprawl import jobs
-from sprawl.clock import SECOND_NS
-from sprawl.decoding import prepared
 from sprawl.errors import ModelDamaged, SprawlError, Unavailable, WorkerLost
 from sprawl.limits import (
     PREDICTOR_ANOMALIES_MAX,
@@ -45,6 +43,8 @@ from sprawl.predictor.scaling import Scaling
 from sprawl.predictor.slots import SlotForecasts
 from sprawl.predictor.storage import SAMPLES, SLOTS, read_if_exists, saved_models, write_file
 from sprawl.predictor.topics import TopicRates
+from sprawl.system.clock import SECOND_NS
+from sprawl.util.decoding import prepared
 from sprawl.worker.host import BACKGROUND, URGENT, Worker
 from sprawl.worker.work import Response
 

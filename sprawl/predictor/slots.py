@@ -13,7 +13,6 @@ from typing import Final
 import msgspec
 
 from sprawl import jobs
-from sprawl.clock import SECOND_NS
 from sprawl.errors import SprawlError
 from sprawl.limits import (
     PREDICTOR_MINUTES_MIN,
@@ -22,6 +21,7 @@ from sprawl.limits import (
 )
 from sprawl.predictor.samples import MINUTE
 from sprawl.predictor.slot_history import GAP, SlotHistory
+from sprawl.system.clock import SECOND_NS
 from sprawl.worker.host import BACKGROUND, Worker
 
 _log: Final = logging.getLogger("sprawl.predictor")

@@ -3,8 +3,8 @@
 from pathlib import Path
 from typing import Final
 
-from sprawl.atomic_files import write_atomically
 from sprawl.predictor.resources import RESOURCES
+from sprawl.system.atomic_files import write_atomically
 
 SAMPLES: Final = "samples"
 """Name of the samples file. Models are stored next to it as ``<resource>.onnx``."""

@@ -14,11 +14,11 @@ from typing import TYPE_CHECKING, Final
 
 import msgspec
 
-from sprawl.decoding import prepared
 from sprawl.errors import ModelDamaged, StorageFull
 from sprawl.limits import PREDICTOR_IDLE_FACTOR, PREDICTOR_SLOT_MINUTES_COUNT, PREDICTOR_STEPS_COUNT
 from sprawl.predictor.resources import RESOURCES
 from sprawl.predictor.samples import MINUTE
+from sprawl.util.decoding import prepared
 from sprawl.worker.work import Call, Handler, Response
 
 if TYPE_CHECKING:

@@ -12,10 +12,8 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
-from sprawl.atomic_files import write_atomically
 from sprawl.errors import Conflict, InvalidRequest, NotFound, SettingsError
 from sprawl.limits import MIB
-from sprawl.portable import fsync
 from sprawl.security.principal import Principal
 from sprawl.security.rules import (
     PREVIOUS_SUFFIX,
@@ -29,6 +27,8 @@ from sprawl.security.rules import (
 from sprawl.security.scram import derive_verifiers
 from sprawl.security.topic_quotas import check_measurable
 from sprawl.security.users import record_of_rule
+from sprawl.system.atomic_files import write_atomically
+from sprawl.system.portable import fsync
 
 FILE_BYTES_MAX: Final = 4 * MIB
 

@@ -10,7 +10,6 @@ from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
-from sprawl.clock import SECOND_NS, Clock
 from sprawl.errors import InvalidRequest, NotAllowed
 from sprawl.limits import CREDENTIAL_EXPIRY_WARN_S
 from sprawl.security.acls import ALL_USERS, AclSet
@@ -40,6 +39,7 @@ from sprawl.security.users import (
     UserRecord,
     record_of_rule,
 )
+from sprawl.system.clock import SECOND_NS, Clock
 
 if TYPE_CHECKING:
     from sprawl.security.jwt_verifier import JwtVerifier

@@ -14,10 +14,10 @@ from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from sprawl.clock import SECOND_NS, rfc3339
 from sprawl.errors import StartError
-from sprawl.pem import PemError, describe, load_authorities, load_key_pair, read_pem
-from sprawl.tls import client_context, peer_context
+from sprawl.system.clock import SECOND_NS, rfc3339
+from sprawl.util.pem import PemError, describe, load_authorities, load_key_pair, read_pem
+from sprawl.util.tls import client_context, peer_context
 
 if TYPE_CHECKING:
     from cryptography import x509

@@ -14,7 +14,7 @@ from urllib.parse import urlsplit
 from urllib.request import HTTPRedirectHandler, HTTPSHandler, ProxyHandler, Request, build_opener
 
 from sprawl.limits import MIB
-from sprawl.tls import client_context
+from sprawl.util.tls import client_context
 
 DOCUMENT_BYTES_MAX: Final = MIB
 TIMEOUT_S: Final = 5.0

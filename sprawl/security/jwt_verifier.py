@@ -5,10 +5,10 @@ from typing import Any, Final, NamedTuple
 
 import jwt
 
-from sprawl.clock import SECOND_NS, Clock
 from sprawl.limits import KIB, TTL_S_MAX
 from sprawl.security.jwks import KeySet, PublicKey
 from sprawl.security.rules import NAME_CHARS_MAX, hash_token
+from sprawl.system.clock import SECOND_NS, Clock
 
 JWT_CHARS_MAX: Final = 16 * KIB
 CLOCK_SKEW_S: Final = 60

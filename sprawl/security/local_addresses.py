@@ -8,7 +8,7 @@ from collections.abc import Callable
 from ipaddress import IPv6Address, ip_address
 from typing import Final
 
-from sprawl.clock import SECOND_NS
+from sprawl.system.clock import SECOND_NS
 
 _STALE_NS: Final = 5 * SECOND_NS
 

@@ -13,14 +13,14 @@ from dataclasses import asdict, dataclass, replace
 from datetime import UTC, datetime
 from typing import Final
 
-from sprawl.clock import SECOND_NS, rfc3339
 from sprawl.limits import TOPIC_BYTES_MAX
 from sprawl.security import placeholders
 from sprawl.security.principal import Principal, Quotas
 from sprawl.security.redaction import TOKEN_PREFIX
 from sprawl.security.scram import HASH_NAMES, Verifier
-from sprawl.text import BOOLEANS, BYTE_ORDER_MARK, bare_time
-from sprawl.units import parse_bytes, parse_integer
+from sprawl.system.clock import SECOND_NS, rfc3339
+from sprawl.util.text import BOOLEANS, BYTE_ORDER_MARK, bare_time
+from sprawl.util.units import parse_bytes, parse_integer
 
 KINDS: Final = ("token", "certificate", "jwt")
 PREVIOUS_SUFFIX: Final = ".previous"

@@ -8,8 +8,8 @@ from functools import lru_cache
 from pathlib import Path
 from typing import Final
 
-from sprawl.pem import PemError
-from sprawl.tls import client_context
+from sprawl.util.pem import PemError
+from sprawl.util.tls import client_context
 
 _lock: Final = threading.Lock()
 

@@ -11,8 +11,8 @@ from collections.abc import Iterable
 import msgspec
 from msgspec import Struct
 
-from sprawl.decoding import prepared
 from sprawl.security.principal import ClaimValues
+from sprawl.util.decoding import prepared
 
 
 class Identity(Struct, frozen=True, array_like=True):

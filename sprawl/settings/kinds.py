@@ -12,8 +12,8 @@ from typing import Final, Literal
 
 from sprawl.errors import SettingsError
 from sprawl.limits import HOST_BYTES_MAX, NODE_ID_BYTES_MAX, SETTING_BYTES_MAX
-from sprawl.text import BOOLEANS, clean_path, clean_secret, clean_value, is_quoted
-from sprawl.units import parse_bytes, parse_integer, parse_seconds
+from sprawl.util.text import BOOLEANS, clean_path, clean_secret, clean_value, is_quoted
+from sprawl.util.units import parse_bytes, parse_integer, parse_seconds
 
 Value = str | int | float | bool | tuple[str, ...]
 Kind = Literal[
@@ -299,7 +299,7 @@ def _parse_networks(_: Setting, text: str) -> tuple[str, ...]:
 
 def _parse_proxy(_: Setting, text: str) -> str:
     # Imported late, because it loads asyncio.
-    from sprawl.http_proxy import parse_proxy
+    from sprawl.util.http_proxy import parse_proxy
 
     parse_proxy(text)
     return text

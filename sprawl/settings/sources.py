@@ -17,7 +17,7 @@ from sprawl.errors import SettingsError
 from sprawl.limits import SETTINGS_FILE_BYTES_MAX
 from sprawl.settings.kinds import NOT_A_BOOLEAN, Setting, Value, invalid_setting
 from sprawl.settings.table import FOREIGN, TABLE, Origin, Settings
-from sprawl.text import BOOLEANS, BYTE_ORDER_MARK, is_quoted
+from sprawl.util.text import BOOLEANS, BYTE_ORDER_MARK, is_quoted
 
 _COMMANDS: Final[Mapping[str, str]] = {
     "h": "help",

@@ -22,7 +22,6 @@ from typing import Any, Final, cast
 
 import orjson
 
-from sprawl.clock import SECOND_NS, Clock, backoff
 from sprawl.errors import (
     REGISTRY,
     BadAnswer,
@@ -46,6 +45,7 @@ from sprawl.limits import (
     WORKER_STOP_S,
     WORKER_STUCK_S,
 )
+from sprawl.system.clock import SECOND_NS, Clock, backoff
 from sprawl.worker.frames import Body, Frame, FrameReader, Kind, frame_start
 from sprawl.worker.priority import lower_priority
 from sprawl.worker.work import SOME, SPARE, CpuShare, Response

@@ -15,13 +15,13 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from typing import Final
 
-from sprawl.clock import SECOND_NS, Clock, SystemClock
 from sprawl.errors import InternalError, NotFound, SprawlError, Timeout
 from sprawl.limits import (
     WORKER_BACKGROUND_MAX,
     WORKER_HEAD_BYTES_MAX,
     WORKER_THREADS_COUNT,
 )
+from sprawl.system.clock import SECOND_NS, Clock, SystemClock
 from sprawl.worker.frames import Body, Frame, FrameReader, Kind, frame_start
 from sprawl.worker.work import Call, Handler, Response
 

@@ -11,10 +11,10 @@ import pytest
 from sprawl._native import SegmentManifest
 from sprawl.backup.client import BackupClient
 from sprawl.backup.create import create_backup
-from sprawl.clock import SystemClock
 from sprawl.cloud.store.layout import MANIFESTS_PREFIX
 from sprawl.cloud.tools.progress import Progress
 from sprawl.limits import CLOUD_GROWTH_PERIOD_S
+from sprawl.system.clock import SystemClock
 from tests.cluster.backup_workload import bucket_options
 from tests.support.api.backups import create_backup_with_hook, move_to, restore_and_start, sprawlctl
 from tests.support.api.calls import payloads, publish, store

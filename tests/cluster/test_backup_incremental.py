@@ -13,10 +13,10 @@ from sprawl._native import encode_batch
 from sprawl.backup.base import BaseBackup
 from sprawl.backup.client import BackupClient
 from sprawl.backup.create import create_backup as create_in_process
-from sprawl.clock import SystemClock
 from sprawl.cloud.tools.progress import NO_PROGRESS
 from sprawl.errors import Unavailable
 from sprawl.limits import MIB
+from sprawl.system.clock import SystemClock
 from tests.cluster.backup_workload import bucket_options
 from tests.support.api.backups import (
     create_backup,

@@ -7,10 +7,10 @@ import pytest
 from minio import Minio
 from minio.versioningconfig import VersioningConfig
 
-from sprawl.clock import SystemClock
 from sprawl.cloud.store.objects import Deadline
 from sprawl.cloud.store.worker import open_store
 from sprawl.errors import StoreRefused
+from sprawl.system.clock import SystemClock
 from tests.support.api.backups import move_to, sprawlctl
 from tests.support.api.calls import call, store
 from tests.support.cloud import servers

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 from aiokafka import AIOKafkaProducer
 
-from sprawl.tls import client_context
+from sprawl.util.tls import client_context
 from tests.support.api.calls import payloads, store
 from tests.support.nodes.process import StartFailed
 from tests.support.nodes.sharded import start_sharded

@@ -10,7 +10,7 @@ from contextlib import suppress
 import httpx
 import pytest
 
-from sprawl.features import BASE_FEATURE_LEVEL as OLD
+from sprawl.common.features import BASE_FEATURE_LEVEL as OLD
 from tests.compat.old_logs import file_contents
 from tests.support.api.backups import create_backup, restore_and_start, sprawlctl
 from tests.support.api.calls import ask, payloads, store

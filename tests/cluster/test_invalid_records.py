@@ -7,11 +7,11 @@ from contextlib import closing, contextmanager
 import httpx
 import pytest
 
-from sprawl.clock import SystemClock
 from sprawl.delivery.state.records import ACK_KEYS_KEY, key_in_slot
 from sprawl.delivery.transactions.records import key_prefix_of
 from sprawl.log.checkpoint.records import load_subscriptions, subscription_states
 from sprawl.log.store.log_store import LogStore
+from sprawl.system.clock import SystemClock
 from tests.support.api import jobs
 from tests.support.api.calls import call, payloads, retry_unavailable
 from tests.support.api.queues import Queue

@@ -10,7 +10,7 @@ import httpx
 import pytest
 
 from sprawl.cluster.alone import is_alone
-from sprawl.model import first_start
+from sprawl.common.model import first_start
 from sprawl.node.data.directory import open_directory
 from tests.support.api.calls import ask, payloads, publish, store
 from tests.support.nodes.cluster import DISKLESS, Nodes

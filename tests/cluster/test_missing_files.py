@@ -7,10 +7,10 @@ from contextlib import contextmanager, suppress
 import httpx
 import pytest
 
-from sprawl.clock import SystemClock
 from sprawl.limits import JOURNAL_RECORD_BYTES_MAX
 from sprawl.log.checkpoint.node_time import time_state
 from sprawl.log.store.log_store import LogStore
+from sprawl.system.clock import SystemClock
 from tests.faults.stored_log import log_files
 from tests.support.api.calls import call, payloads, publish, store
 from tests.support.api.tiers import post, tiers, to_disk

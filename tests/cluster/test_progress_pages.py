@@ -2,10 +2,10 @@
 
 import pytest
 
-from sprawl.clock import SystemClock
 from sprawl.delivery.state.records import by_slot, progress_pages
 from sprawl.log.checkpoint.records import load_subscriptions
 from sprawl.log.store.log_store import LogStore
+from sprawl.system.clock import SystemClock
 from tests.cluster.backup_workload import bucket_options
 from tests.support.api.backlogs import Broker, assert_each_once, drain, jobs_of, tenants
 from tests.support.api.backups import create_backup, move_to, restore_and_start, sprawlctl

@@ -10,10 +10,10 @@ import pytest
 from websockets.sync.client import connect
 
 from sprawl._native import slot_of
-from sprawl.clock import SystemClock
 from sprawl.delivery.state.records import by_slot, progress_of
 from sprawl.log.checkpoint.records import load_subscriptions
 from sprawl.log.store.log_store import LogStore
+from sprawl.system.clock import SystemClock
 from tests.support.api.calls import ask, publish, store
 from tests.support.api.subscriptions import pull, respond, subscribe, texts
 from tests.support.nodes.cluster import Nodes

@@ -6,12 +6,12 @@ from pathlib import Path
 import httpx
 
 from sprawl._native import SegmentManifest
-from sprawl.clock import SystemClock
 from sprawl.cloud.store.bucket_reader import Bucket, choose_cluster
 from sprawl.cloud.store.folder import FolderStore
 from sprawl.cloud.store.location import parse_location
 from sprawl.errors import ObjectDamaged
 from sprawl.node.data.restore import restore_directory
+from sprawl.system.clock import SystemClock
 from tests.support.api.calls import ask, store
 from tests.support.cloud.queries import BUCKET
 from tests.support.nodes.process import NodeProcess

@@ -8,7 +8,7 @@ import time
 from confluent_kafka import Consumer, Producer, TopicPartition
 
 from sprawl._native import encode_batch
-from sprawl.clock import SECOND_NS, SystemClock
+from sprawl.system.clock import SECOND_NS, SystemClock
 from tests.compat.cases import call, pull, read
 from tests.compat.deployment import assert_matches
 from tests.support.kafka.brokers import committed_offsets

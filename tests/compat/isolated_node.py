@@ -13,10 +13,10 @@ import time
 from unittest.mock import patch
 
 from sprawl.cli.node import main
-from sprawl.clock import SystemClock
 from sprawl.cluster.gossip import Gossip
 from sprawl.cluster.links.links import Links
 from sprawl.errors import ConnectionFailed
+from sprawl.system.clock import SystemClock
 from tests.support.nodes.variants import merging
 
 _open, _write = Links._open, Gossip._write
@@ -64,6 +64,6 @@ if __name__ == "__main__":
         patch("sprawl.cloud.merge.staging.INDEX_LIFETIME_NS", 0),
         patch.object(Links, "_open", _open_to_seed),
         patch.object(Gossip, "_write", _write_to_seed),
-        patch("sprawl.portable.boot_id", return_value=os.environ["COMPAT_BOOT_ID"]),
+        patch("sprawl.system.portable.boot_id", return_value=os.environ["COMPAT_BOOT_ID"]),
     ):
         sys.exit(main())

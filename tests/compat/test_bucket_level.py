@@ -7,7 +7,7 @@ from dataclasses import replace
 
 import pytest
 
-from sprawl.features import BASE_FEATURE_LEVEL, SUPPORTED_FEATURE_LEVEL
+from sprawl.common.features import BASE_FEATURE_LEVEL, SUPPORTED_FEATURE_LEVEL
 from sprawl.node.data.identity import read_identity, write_identity
 from tests.cluster.backup_workload import bucket_options
 from tests.compat.builds import with_release

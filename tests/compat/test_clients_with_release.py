@@ -5,7 +5,7 @@ from contextlib import closing
 import pytest
 
 from sprawl.client.sync import Client
-from sprawl.features import BASE_FEATURE_LEVEL
+from sprawl.common.features import BASE_FEATURE_LEVEL
 from tests.compat.builds import with_release
 from tests.compat.versions import CURRENT, PREVIOUS, run_ctl_of
 from tests.support.api.dry_runs import observe, prepare, unchanged

@@ -6,10 +6,10 @@ from contextlib import closing
 
 import pytest
 
-from sprawl.clock import SECOND_NS, SystemClock
-from sprawl.features import BASE_FEATURE_LEVEL
+from sprawl.common.features import BASE_FEATURE_LEVEL
 from sprawl.log.store.files.layout import ADOPTED_FILE_NUMBER, file_name
 from sprawl.node.data.restored import RESTORED_USERS_NAME
+from sprawl.system.clock import SECOND_NS, SystemClock
 from tests.compat import jobs, mirrors, queues, time_index, transactions, users
 from tests.compat.cases import CASES, DEADLINE_S, call, is_formed, local_messages, pull, read
 from tests.compat.deployment import (

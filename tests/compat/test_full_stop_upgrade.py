@@ -5,12 +5,12 @@ import signal
 
 import pytest
 
-from sprawl.clock import SystemClock
 from sprawl.cluster.expected_member import Expectation, record_expectation
-from sprawl.features import BASE_FEATURE_LEVEL
+from sprawl.common.features import BASE_FEATURE_LEVEL
 from sprawl.node.data.identity import read_identity
 from sprawl.security.auth_file import create_token
 from sprawl.security.principal import Principal
+from sprawl.system.clock import SystemClock
 from tests.compat.builds import with_release
 from tests.compat.old_logs import file_contents
 from tests.compat.versions import (

@@ -9,9 +9,9 @@ from itertools import count
 
 import pytest
 
-from sprawl.clock import SystemClock
 from sprawl.errors import DiskFull, StartError
 from sprawl.limits import MIB
+from sprawl.system.clock import SystemClock
 from sprawl.upgrade.lmdb_log.importer import adopted_file, import_log
 from tests.compat.cases import LARGE_LOG
 from tests.compat.deployment import unpack

@@ -13,11 +13,11 @@ from types import SimpleNamespace
 import lmdb
 import pytest
 
-from sprawl.clock import SystemClock
 from sprawl.errors import DiskFull, LogDamaged, StartError
 from sprawl.limits import MIB
 from sprawl.log.recovery.scan import find_corruption, read_layout
 from sprawl.log.store.boot_records import BootHistory, last_boot_number
+from sprawl.system.clock import SystemClock
 from sprawl.upgrade.lmdb_log import relocation
 from sprawl.upgrade.lmdb_log.importer import adopted_file, import_log
 from sprawl.upgrade.lmdb_log.relocation import remaining_bytes, stage_step

@@ -13,7 +13,7 @@ from threading import Event
 import httpx
 import pytest
 
-from sprawl.features import BASE_FEATURE_LEVEL, SUPPORTED_FEATURE_LEVEL
+from sprawl.common.features import BASE_FEATURE_LEVEL, SUPPORTED_FEATURE_LEVEL
 from tests.accounting import operations as op
 from tests.accounting.context import Context
 from tests.accounting.deployment import Deployment as AccountedCluster

@@ -5,7 +5,7 @@ from contextlib import closing
 import pytest
 
 from sprawl.client.sync import Client
-from sprawl.features import SUPPORTED_FEATURE_LEVEL
+from sprawl.common.features import SUPPORTED_FEATURE_LEVEL
 from tests.compat.builds import with_release
 from tests.compat.cases import call, pull
 from tests.compat.traffic import Traffic

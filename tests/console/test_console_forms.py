@@ -3,7 +3,7 @@
 import pytest
 
 from sprawl.testing import Node
-from sprawl.units import parse_bytes, parse_seconds
+from sprawl.util.units import parse_bytes, parse_seconds
 from tests.console.api import Api
 from tests.console.page import ENTER
 

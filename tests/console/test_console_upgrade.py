@@ -5,7 +5,7 @@ from contextlib import closing
 import pytest
 
 import sprawl
-from sprawl.features import BASE_FEATURE_LEVEL
+from sprawl.common.features import BASE_FEATURE_LEVEL
 from tests.compat.builds import release, with_release
 from tests.compat.versions import PREVIOUS
 from tests.support.api.upgrades import finalize

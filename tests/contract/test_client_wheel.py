@@ -155,10 +155,11 @@ def test_client_imports_only_what_its_wheel_provides():
     setup = (ROOT / "clients/python/setup.py").read_text()
     shared = re.findall(r"(\w+)\.py", re.search(r"SHARED_FILES = \([^)]+", setup)[0])
     allowed = {*sys.stdlib_module_names, *(name.replace("-", "_") for name in DEPENDENCIES)}
-    allowed |= {"cryptography", "opentelemetry", "sprawl.client", "sprawl.__version__"}
-    allowed |= {f"sprawl.{name}" for name in shared}
+    allowed |= {"cryptography", "opentelemetry", "sprawl.__version__"}
+    allowed |= {f"sprawl.{name}" for name in ("client", "util", *shared)}
+    modules = [*ROOT.glob("sprawl/client/**/*.py"), *ROOT.glob("sprawl/util/*.py")]
     others = set()
-    for path in (*ROOT.glob("sprawl/client/**/*.py"), *(ROOT / f"sprawl/{n}.py" for n in shared)):
+    for path in (*modules, *(ROOT / f"sprawl/{name}.py" for name in shared)):
         for statement in ast.walk(ast.parse(path.read_text())):
             if isinstance(statement, ast.Import | ast.ImportFrom):
                 prefix = f"{statement.module}." if isinstance(statement, ast.ImportFrom) else ""

@@ -20,7 +20,6 @@ import psutil
 import pytest
 
 from sprawl._native import all_entries, topic_id_parse, window_header
-from sprawl.clock import SystemClock
 from sprawl.cloud.store.location import StoreLocation
 from sprawl.cloud.store.objects import Deadline
 from sprawl.cloud.store.worker import open_store
@@ -31,6 +30,7 @@ from sprawl.log.index.windows import window_of
 from sprawl.log.store.log_store import FORMAT, LogStore
 from sprawl.log.store.state_store import encode_counter
 from sprawl.node.data.directory import open_directory
+from sprawl.system.clock import SystemClock
 from tests.support.api.tiers import (
     START,
     Start,

@@ -9,11 +9,11 @@ import httpx
 import pytest
 from confluent_kafka import Producer
 
-from sprawl.clock import SystemClock
 from sprawl.cloud.store.location import parse_location
 from sprawl.cloud.store.objects import Deadline
 from sprawl.cloud.store.worker import open_store
 from sprawl.errors import ObjectExists
+from sprawl.system.clock import SystemClock
 from tests.support.api.backups import create_backup, restore_and_start, sprawlctl
 from tests.support.api.calls import ask, call, payloads, store
 from tests.support.api.tiers import publish

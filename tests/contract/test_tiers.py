@@ -13,10 +13,10 @@ from pathlib import Path
 import httpx
 import pytest
 
-from sprawl.clock import SystemClock
 from sprawl.log.store.filesystem import file_system_warning
 from sprawl.log.store.log_store import FORMAT, LogStore
 from sprawl.log.store.state_store import encode_counter
+from sprawl.system.clock import SystemClock
 from tests.support.api.tiers import (
     Start,
     ask,

@@ -15,13 +15,13 @@ from typing import Any
 
 import pytest
 
-from sprawl.clock import SystemClock
 from sprawl.cloud.store.bucket_reader import Bucket, choose_cluster
 from sprawl.cloud.store.layout import DATA_PREFIX, cluster_prefix
 from sprawl.cloud.store.location import StoreLocation
 from sprawl.cloud.store.objects import Deadline
 from sprawl.cloud.store.worker import open_store
 from sprawl.cloud.tools.verify import verify
+from sprawl.system.clock import SystemClock
 from tests.faults.faults import Kill9, StoreBroken
 from tests.faults.harness import Harness, note_result, per_form
 from tests.faults.workload import ANSWER_S, Workload

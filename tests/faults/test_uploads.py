@@ -10,7 +10,6 @@ from typing import Final
 
 import pytest
 
-from sprawl.clock import SECOND_NS, SystemClock
 from sprawl.cloud.plan.planner import (
     Delete,
     Done,
@@ -25,6 +24,7 @@ from sprawl.cloud.plan.planner import (
 from sprawl.cloud.store.folder import FolderStore
 from sprawl.cloud.store.location import parse_location
 from sprawl.cloud.store.objects import Deadline
+from sprawl.system.clock import SECOND_NS, SystemClock
 
 pytestmark = [pytest.mark.fault, pytest.mark.M3]
 
@@ -33,7 +33,7 @@ _HOUR_NS: Final = 3_600 * SECOND_NS
 # Writes the temporary file and never renames it.
 _PUTTING: Final = """
 import os, signal, sys
-from sprawl.clock import SystemClock
+from sprawl.system.clock import SystemClock
 from sprawl.cloud.store.folder import FolderStore
 from sprawl.cloud.store.objects import Deadline
 from sprawl.cloud.store.location import parse_location

@@ -20,7 +20,6 @@ from sprawl._hot.streams import Stream, Streams
 from sprawl._native import SlotTable
 from sprawl.broker.operation_table.rows import OPERATIONS
 from sprawl.broker.operations.router import request_decoder
-from sprawl.clock import SECOND_NS
 from sprawl.cloud.commit.slot_requests import SlotRequest, decode_message
 from sprawl.cloud.plan.permits import Permits
 from sprawl.cluster.balance import decode_moves
@@ -54,6 +53,7 @@ from sprawl.cluster.reads import messages as read_messages
 from sprawl.cluster.replication.messages import decode_positions, decode_transfer
 from sprawl.cluster.slot_copies import BatchIds, SlotCopies
 from sprawl.cluster.tiering_rpc import TieringRpc
+from sprawl.common.model import Absence
 from sprawl.delivery.rpc import messages
 from sprawl.errors import InvalidRequest, LinkBroken, LinkRefused, SprawlError
 from sprawl.kafka.codec import Decoder
@@ -67,8 +67,8 @@ from sprawl.limits import (
 from sprawl.log.compaction.plan import CleanOffset
 from sprawl.log.index.slot_entries import Envelopes
 from sprawl.log.snapshot import messages as snapshot_pages
-from sprawl.model import Absence
 from sprawl.security import KeyRing
+from sprawl.system.clock import SECOND_NS
 from tests.models.link_records import Sealer as RecordSealer
 from tests.support.fakes.native_link import NativeLink
 from tests.support.peer_messages import COMMANDS, MEMBER

@@ -3,7 +3,7 @@
 import pytest
 
 import sprawl
-from sprawl.features import BASE_FEATURE_LEVEL
+from sprawl.common.features import BASE_FEATURE_LEVEL
 from tests.compat.builds import release, with_release
 from tests.compat.versions import CURRENT, PREVIOUS
 from tests.kubernetes.control_plane import wait_for

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from sprawl._native import SegmentManifest, build_segments, state_pack
-from sprawl.native_types import UploadContext
+from sprawl.common.native_types import UploadContext
 from tests.models import segment
 
 CLUSTER = "7c0ffee0000000000000000000000000"

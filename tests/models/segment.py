@@ -3,7 +3,7 @@
 import random
 
 from sprawl._native import encode_batch, encode_envelope
-from sprawl.native_types import ReadRequest
+from sprawl.common.native_types import ReadRequest
 from tests.models import batch, envelope, ids
 
 TOPICS = {0x0123456789ABCDEF: "orders.eu", 7: "größe"}

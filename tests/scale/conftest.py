@@ -12,7 +12,6 @@ import certifi
 import pytest
 
 from sprawl._native import slot_of
-from sprawl.clock import SystemClock
 from sprawl.cloud.commit.inventory import _encode_list
 from sprawl.cloud.commit.live_topics import _encode_live_topics
 from sprawl.cloud.commit.metadata import BucketMetadata, encode_metadata
@@ -26,6 +25,7 @@ from sprawl.cloud.store.location import StoreLocation
 from sprawl.cloud.store.objects import Deadline
 from sprawl.cloud.store.worker import open_store
 from sprawl.log.checkpoint.records import SUBSCRIPTION_STATE
+from sprawl.system.clock import SystemClock
 from tests.models.bucket import CLUSTER, FolderBucket, filled, topic_record
 from tests.models.segment import APPEND_NS, TOPICS
 from tests.support.cloud import servers

@@ -20,8 +20,8 @@ from sprawl._native import (
     state_entries,
     state_pack,
 )
+from sprawl.common.model import slot_bits, slots_of
 from sprawl.log.checkpoint.records import subscription_records
-from sprawl.model import slot_bits, slots_of
 from tests.models.envelope import FLAG_CONTROL, HEAD, REST, flags_of
 
 _ENVELOPE: Final = struct.Struct(HEAD.format + REST.format.removeprefix("<"))

@@ -11,7 +11,6 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 import orjson
 
-from sprawl.clock import SECOND_NS
 from sprawl.cluster.balance import Balancer
 from sprawl.cluster.control import levels
 from sprawl.cluster.control.commands import KEY_BYTES, Boot, Command, Mark, encode_request
@@ -28,6 +27,7 @@ from sprawl.cluster.replication.leadership.connectivity import (
 )
 from sprawl.cluster.replication.snapshot_state import Step
 from sprawl.limits import REPLICA_MESSAGE_BYTES
+from sprawl.system.clock import SECOND_NS
 from tests.sim.disk import Disk
 from tests.sim.net import Link
 from tests.sim.slots import FewSlots

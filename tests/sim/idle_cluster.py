@@ -14,7 +14,6 @@ from functools import partial
 from random import Random
 from typing import Final
 
-from sprawl.clock import SECOND_NS
 from sprawl.cluster.control.engine import Timing
 from sprawl.cluster.control.quiescence import Quiescence
 from sprawl.cluster.gossip import LAN, Member, Swim
@@ -23,6 +22,7 @@ from sprawl.cluster.links.heartbeats import IN_USE, PONG, RECEIVED, Heartbeats
 from sprawl.cluster.load import Load
 from sprawl.cluster.load_gossip import Exchange, LoadGossip
 from sprawl.limits import LINK_HEARTBEAT_S, LOAD_GOSSIP_HEARTBEATS
+from sprawl.system.clock import SECOND_NS
 
 IDLE: Final = Load(0, 0, 0, 0, 0, 0, 0, 0, 0, is_in_sync=True)
 LEADER: Final = "n0"

@@ -4,8 +4,8 @@ import asyncio
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final, TypeGuard
 
-from sprawl.clock import SECOND_NS
 from sprawl.errors import SprawlError
+from sprawl.system.clock import SECOND_NS
 
 if TYPE_CHECKING:
     from tests.sim.host import Host

@@ -9,9 +9,9 @@ from typing import TYPE_CHECKING, Any, Final
 
 from msgspec import structs
 
-from sprawl.clock import SECOND_NS
 from sprawl.cluster.control.commands import TakeLeadership
 from sprawl.cluster.replication.failover import Vacancy
+from sprawl.system.clock import SECOND_NS
 from tests.sim.disk import epoch_of, offsets_of, values_of
 from tests.sim.move_checks import MoveChecks
 

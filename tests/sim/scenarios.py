@@ -5,9 +5,9 @@ from collections.abc import Iterable
 from itertools import permutations
 
 from sprawl import limits
-from sprawl.clock import SECOND_NS
 from sprawl.cluster.control.commands import Decommission, Leave
 from sprawl.cluster.placement import placement_of
+from sprawl.system.clock import SECOND_NS
 from tests.sim import slots
 from tests.sim.host import Host
 from tests.sim.topology import labels

@@ -7,8 +7,8 @@ from functools import partial
 import pytest
 
 from sprawl import limits
-from sprawl.clock import SECOND_NS
 from sprawl.cluster.replication.messages import is_position_report
+from sprawl.system.clock import SECOND_NS
 from tests.sim.runner import begin, run_scenario
 from tests.sim.topology import labels
 

@@ -17,7 +17,6 @@ from typing import Final, NamedTuple
 
 from sprawl import limits
 from sprawl._native import slot_of, topic_id_parse
-from sprawl.clock import SECOND_NS
 from sprawl.cluster.control import consensus, levels
 from sprawl.cluster.control.commands import (
     SECRET_BYTES,
@@ -32,6 +31,7 @@ from sprawl.cluster.control.state_machine import Outcome
 from sprawl.cluster.gossip import GossipTiming
 from sprawl.cluster.placement import placement_of, replication_factor
 from sprawl.cluster.replication.leadership import transfers
+from sprawl.system.clock import SECOND_NS
 from tests.sim import load, slots
 from tests.sim.disk import Disk
 from tests.sim.host import Host, Waiting

@@ -7,10 +7,10 @@ from pathlib import Path
 from typing import Any, Final
 
 from sprawl.cli.ctl.common.exits import TIMED_OUT
-from sprawl.clock import SystemClock
 from sprawl.limits import CLOUD_RENEWAL_AGE_S
 from sprawl.log.recovery.lost_entries import DELETED_CORRUPT_STATE
 from sprawl.log.store.log_store import LogStore
+from sprawl.system.clock import SystemClock
 from tests.accounting.bucket_contents import cluster_objects, find_payloads
 from tests.accounting.deployment import Deployment
 from tests.simulation.nodes import SimulatedNodes

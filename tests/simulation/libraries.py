@@ -18,7 +18,7 @@ from typing import Any, Final, NoReturn
 import httpx
 import uvloop
 
-from sprawl import portable
+from sprawl.system import portable
 from tests.simulation import http
 from tests.simulation.loop import Loop
 from tests.simulation.network import BlockingSocket, Network

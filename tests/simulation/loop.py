@@ -8,7 +8,7 @@ from contextvars import Context, copy_context
 from functools import partial
 from typing import Any, Final
 
-from sprawl.clock import SECOND_NS
+from sprawl.system.clock import SECOND_NS
 from tests.simulation.network import HOST, Network, Socket
 from tests.simulation.scheduler import Event, Process
 

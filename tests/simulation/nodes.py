@@ -17,7 +17,6 @@ from typing import Final, TextIO
 import httpx
 
 from sprawl.cli.ctl import main as sprawlctl
-from sprawl.clock import SECOND_NS, SystemClock
 from sprawl.cloud.store import worker as store_worker
 from sprawl.errors import SprawlError
 from sprawl.log.store.environment import Environment
@@ -26,6 +25,7 @@ from sprawl.node.data.directory import Directory
 from sprawl.node.launch import run_node
 from sprawl.node.process.runtime import RESTART
 from sprawl.settings.sources import load, parse_flags
+from sprawl.system.clock import SECOND_NS, SystemClock
 from tests.simulation import http, libraries
 from tests.simulation.bucket import Buckets
 from tests.simulation.loop import Loop

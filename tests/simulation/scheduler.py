@@ -10,7 +10,7 @@ from itertools import count
 from random import Random
 from typing import Any, Final, TextIO
 
-from sprawl.clock import SECOND_NS
+from sprawl.system.clock import SECOND_NS
 from tests.simulation import preload
 
 START_NS: Final = 1_000 * SECOND_NS

@@ -8,8 +8,8 @@ from typing import Any, Final
 
 from greenlet import getcurrent, greenlet
 
-from sprawl.clock import SECOND_NS
 from sprawl.log.store.threads import Threads
+from sprawl.system.clock import SECOND_NS
 from tests.simulation import preload
 from tests.simulation.scheduler import Event, Process, Scheduler
 

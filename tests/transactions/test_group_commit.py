@@ -8,10 +8,10 @@ from contextlib import closing
 import httpx
 import pytest
 
-from sprawl.clock import SystemClock
 from sprawl.log.checkpoint.kinds import KEY_CLAIMS_KIND, RECEIPT_INDEX_KIND, RECEIPTS_KIND
 from sprawl.log.checkpoint.records import load_subscriptions
 from sprawl.log.store.log_store import LogStore
+from sprawl.system.clock import SystemClock
 from tests.support.api.calls import ask, call, payloads
 from tests.support.api.tiers import metric, to_disk
 from tests.support.api.transactions import (

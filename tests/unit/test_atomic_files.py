@@ -5,7 +5,7 @@ import stat
 
 import pytest
 
-from sprawl.atomic_files import write_atomically
+from sprawl.system.atomic_files import write_atomically
 
 
 @pytest.mark.parametrize("is_shared", [False, True])
@@ -15,7 +15,7 @@ def test_a_failed_write_leaves_only_the_old_file(tmp_path, monkeypatch, is_share
 
     path = tmp_path / "file"
     write_atomically(path, b"old", is_shared=is_shared)
-    monkeypatch.setattr("sprawl.portable.fsync", fail)
+    monkeypatch.setattr("sprawl.system.portable.fsync", fail)
     with pytest.raises(OSError, match="No space"):
         write_atomically(path, b"new", is_shared=is_shared)
     assert {one.name: one.read_bytes() for one in tmp_path.iterdir()} == {"file": b"old"}

@@ -7,8 +7,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from sprawl.clock import SECOND_NS, backoff, go_duration, rfc3339, until_next_tick
-from sprawl.units import parse_nanoseconds
+from sprawl.system.clock import SECOND_NS, backoff, go_duration, rfc3339, until_next_tick
+from sprawl.util.units import parse_nanoseconds
 from tests.support.fakes.clock import ManualClock
 
 

@@ -18,7 +18,7 @@ RACE = """
 import time
 from concurrent.futures import ThreadPoolExecutor
 import msgspec
-from sprawl.decoding import prepared
+from sprawl.util.decoding import prepared
 
 class Inner(msgspec.Struct):
     value: "time.sleep(0.2) or int"

@@ -8,8 +8,13 @@ import pytest
 
 from sprawl.cluster.control.commands import Member
 from sprawl.cluster.view import ClusterView, MemberView
+from sprawl.common.features import (
+    BASE_FEATURE_LEVEL,
+    SUPPORTED_FEATURE_LEVEL,
+    Feature,
+    require_feature,
+)
 from sprawl.errors import NotAvailable
-from sprawl.features import BASE_FEATURE_LEVEL, SUPPORTED_FEATURE_LEVEL, Feature, require_feature
 
 ENGINE_TABLE = Path(__file__).parents[2] / "native/core/src/log/replication/cluster_features.rs"
 

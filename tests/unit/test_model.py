@@ -2,7 +2,7 @@
 
 from uuid import UUID
 
-from sprawl.model import (
+from sprawl.common.model import (
     first_start,
     is_same_directory,
     merge_ranges,

@@ -11,9 +11,9 @@ from unittest.mock import Mock
 
 import pytest
 
-from sprawl import portable
-from sprawl.clock import SystemClock
 from sprawl.log.store import environment, log_store
+from sprawl.system import portable
+from sprawl.system.clock import SystemClock
 
 F_FULLFSYNC = 51
 

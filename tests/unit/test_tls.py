@@ -13,7 +13,6 @@ import pytest
 
 import sprawl
 from sprawl.client.credentials import resolve_credentials
-from sprawl.clock import SystemClock
 from sprawl.cloud.store.credential_settings import Role
 from sprawl.cloud.store.objects import Deadline
 from sprawl.cloud.store.s3 import S3Store
@@ -23,11 +22,12 @@ from sprawl.delivery.push.target import read_target
 from sprawl.edge.transport.tls_certificate import ServerCertificate
 from sprawl.errors import ConnectionFailed, StartError, StoreRefused, StoreUnreachable
 from sprawl.operator.node_api import tls_options
-from sprawl.pem import PemError
 from sprawl.security import Certificates
 from sprawl.security.authority import create_authority, issue
 from sprawl.security.certificates import try_handshake
 from sprawl.security.jwks_source import fetch_jwks
+from sprawl.system.clock import SystemClock
+from sprawl.util.pem import PemError
 from tests.support.cloud.servers import place_at
 from tests.support.security import pki
 from tests.support.security.issuer import Issuer

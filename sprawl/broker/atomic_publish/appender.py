@@ -22,10 +22,10 @@ from sprawl.broker.operations.requests.transactions import (
     TransactionBatch,
 )
 from sprawl.broker.transactions.participant import Participant
-from sprawl.clock import SECOND_NS
+from sprawl.common.model import slots_of
 from sprawl.errors import NotFound, Unavailable
 from sprawl.limits import HTTP_TRANSACTION_READABLE_WAIT_S
-from sprawl.model import slots_of
+from sprawl.system.clock import SECOND_NS
 
 _POLL_S: Final = 0.005
 

@@ -11,8 +11,8 @@ from sprawl.broker.messages.lookup import topic_name
 from sprawl.broker.operations.requests.idempotency_keys import CheckCancelled
 from sprawl.broker.operations.router import OperationRouter
 from sprawl.broker.transactions.receipts import RequestReceipts
-from sprawl.decoding import prepared
 from sprawl.errors import Timeout, Unavailable
+from sprawl.util.decoding import prepared
 
 
 async def is_key_released(

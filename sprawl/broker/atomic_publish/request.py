@@ -21,10 +21,10 @@ from sprawl.broker.transactions.receipts import (
     TransactionResult,
     base_offsets,
 )
-from sprawl.clock import SECOND_NS
-from sprawl.decoding import prepared
 from sprawl.delivery.transactions.records import HTTP_ID_PREFIX
 from sprawl.errors import Conflict
+from sprawl.system.clock import SECOND_NS
+from sprawl.util.decoding import prepared
 
 # A client needs some time for a retry, however short the window of the topics is.
 _WINDOW_S_MIN: Final = 30

@@ -17,9 +17,9 @@ from sprawl.broker.operations.requests.transactions import (
 )
 from sprawl.broker.operations.router import OperationRouter
 from sprawl.broker.transactions.served_slots import ServedSlots
+from sprawl.common.model import slots_of
 from sprawl.delivery.transactions.records import Producer, slot_of_transaction
 from sprawl.errors import SprawlError, Unavailable
-from sprawl.model import slots_of
 
 _LOST_ATTEMPT_CODES: Final = frozenset(
     {"transaction_aborted", "producer_fenced", "invalid_transaction_state"}

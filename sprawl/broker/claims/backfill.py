@@ -13,9 +13,9 @@ from sprawl.broker.claims.service import Claims
 from sprawl.broker.disk_waits import DiskWaits
 from sprawl.broker.engine import Engine
 from sprawl.broker.pacing import paced
+from sprawl.common.native_types import ReadRequest
 from sprawl.delivery.state.records import Partition
 from sprawl.errors import Unavailable
-from sprawl.native_types import ReadRequest
 
 _INTERVAL_S: Final = 1.0
 # The steps of a partition in one round. They double from 1, so little is read that a limit keeps.

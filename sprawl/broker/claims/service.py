@@ -26,6 +26,7 @@ from sprawl.broker.messages.lookup import topic_name
 from sprawl.broker.operations.requests.previews import Move
 from sprawl.broker.pacing import paced
 from sprawl.broker.topics.subscribers import subscribers_by_id
+from sprawl.common.model import ALL_SLOTS, Slots, slots_of
 from sprawl.delivery.groups.offsets import Groups
 from sprawl.delivery.registry import SubscriptionInfo
 from sprawl.delivery.rpc.messages import FindClaims, FindGroupOffsets
@@ -36,7 +37,6 @@ from sprawl.delivery.subscriptions.live import LiveSubscription
 from sprawl.delivery.subscriptions.manager import Subscriptions
 from sprawl.errors import SprawlError, Unavailable
 from sprawl.limits import SHARD_LEADER_WAIT_S
-from sprawl.model import ALL_SLOTS, Slots, slots_of
 from sprawl.security.authenticator import RuleAuthenticator
 
 LISTED_GROUPS_MAX: Final = 100

@@ -20,12 +20,12 @@ from sprawl.broker.topics.config import CHARGED_TOPICS, DEAD_LETTER_SOURCES
 from sprawl.broker.topics.names import check_topic_name, subscribed_names
 from sprawl.broker.topics.stats import leader_offsets
 from sprawl.client.message import Message
+from sprawl.common.model import COORDINATOR_SLOT
 from sprawl.delivery.state.config import DEAD_LETTER_SUFFIX, SubscriptionConfig
 from sprawl.delivery.subscriptions.live import LiveSubscription
 from sprawl.delivery.subscriptions.manager import Subscriptions
 from sprawl.errors import InvalidRequest, NotFound, SprawlError
 from sprawl.limits import TOPICS_PAGE_MAX
-from sprawl.model import COORDINATOR_SLOT
 from sprawl.security.policy import KnownSubscription
 
 _BACKFILL_CHECK_S: Final = 5

@@ -28,10 +28,10 @@ from sprawl.broker.operations.router import OperationRouter
 from sprawl.broker.topics.names import subscribed_names
 from sprawl.broker.topics.stats import leader_offsets
 from sprawl.client.message import Message
-from sprawl.clock import SECOND_NS
 from sprawl.delivery.subscriptions.live import LiveSubscription
 from sprawl.errors import Conflict, NotFound, SprawlError
 from sprawl.limits import REDRIVE_RANGES_MAX
+from sprawl.system.clock import SECOND_NS
 
 _CHECKPOINT_INTERVAL_NS: Final = 5 * SECOND_NS
 # A ledger with more ranges stores its fragmented parts as bitmaps.

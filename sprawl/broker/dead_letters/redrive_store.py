@@ -19,13 +19,13 @@ from sprawl.broker.messages.read import read_partition
 from sprawl.broker.operations.router import OperationRouter
 from sprawl.broker.topics.config import CHARGED_TOPICS
 from sprawl.client.message import Message
-from sprawl.decoding import prepared
 from sprawl.delivery.state.redrive_topics import redrive_topics
 from sprawl.delivery.subscriptions.consumer import not_leader_error
 from sprawl.delivery.subscriptions.live import LiveSubscription
 from sprawl.delivery.subscriptions.manager import Subscriptions
 from sprawl.errors import InternalError, error_for
 from sprawl.limits import KIB
+from sprawl.util.decoding import prepared
 
 _UNFINISHED: Final = frozenset({"cancelled", "skipped", "dropped"})
 _COPIES_CONFIG: Final[dict[str, object]] = {"discard": "new", "dedup_window_s": 0}

@@ -25,14 +25,14 @@ from sprawl.broker.node_view import NodeView
 from sprawl.broker.operations.requests.messages import PublishRecords, RecordFailure
 from sprawl.broker.operations.router import OperationRouter
 from sprawl.broker.topics.admin import ensure_topic
-from sprawl.clock import SECOND_NS
+from sprawl.common.native_types import ReadRequest
 from sprawl.delivery.push.endpoint import Spawn
 from sprawl.delivery.rpc.messages import RejectedLetter
 from sprawl.delivery.subscriptions.live import LiveSubscription
 from sprawl.delivery.subscriptions.progress_writer import ProgressWriter
 from sprawl.errors import NotFound, SprawlError, Timeout, Unavailable
 from sprawl.limits import DEAD_LETTERS_AT_ONCE, PAGE_KEPT_S, SUBSCRIPTION_LEASES_MAX
-from sprawl.native_types import ReadRequest
+from sprawl.system.clock import SECOND_NS
 
 _log: Final = logging.getLogger("sprawl.delivery")
 _LOG_INTERVAL_NS: Final = 60 * SECOND_NS

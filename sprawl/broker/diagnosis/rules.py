@@ -12,11 +12,11 @@ from msgspec.structs import replace
 
 from sprawl.broker.diagnosis.findings import finding, format_duration, format_messages
 from sprawl.broker.operations.requests.monitoring import Diagnosis
-from sprawl.clock import SECOND_NS
 from sprawl.delivery.rpc.health import DeliveryHealth
 from sprawl.delivery.rpc.stats import SubscriptionStats
 from sprawl.delivery.state.config import SubscriptionConfig
 from sprawl.limits import DIAGNOSIS_RECENT_S, DIAGNOSIS_STALL_S, PUSH_FAILURES_MAX
+from sprawl.system.clock import SECOND_NS
 
 # A worker that polls has no request open for a moment.
 _POLL_GAP_S: Final = 5

@@ -25,7 +25,6 @@ from sprawl.broker.operations.requests.monitoring import Diagnosis, DiagnosisPag
 from sprawl.broker.operations.router import OperationRouter
 from sprawl.broker.topics.retention import Retention
 from sprawl.broker.topics.stats import current_topic, totals
-from sprawl.clock import SECOND_NS
 from sprawl.cluster.reads.partitions import Partitions
 from sprawl.delivery.push.manager import PushManager
 from sprawl.delivery.rpc.stats import SubscriptionStats
@@ -41,6 +40,7 @@ from sprawl.limits import (
 )
 from sprawl.security import rights
 from sprawl.security.principal import Principal
+from sprawl.system.clock import SECOND_NS
 
 _CONCURRENT_SUBSCRIPTIONS: Final = 16
 # Unused topics of one subscription, and existing names similar to each, that are examined.

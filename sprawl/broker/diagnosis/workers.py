@@ -2,7 +2,6 @@
 
 from typing import Literal, NamedTuple
 
-from sprawl.clock import SECOND_NS
 from sprawl.delivery.rpc.states import Lease
 from sprawl.delivery.rpc.stats import SubscriptionStats
 from sprawl.delivery.subscriptions.live import LiveSubscription
@@ -13,6 +12,7 @@ from sprawl.delivery.subscriptions.workers import (
     WorkerTable,
 )
 from sprawl.limits import WORKER_LISTED_S, WORKER_MESSAGES_LISTED_MAX
+from sprawl.system.clock import SECOND_NS
 
 WorkerState = Literal["busy", "idle", "absent"]
 """A ``busy`` worker holds leases, an ``idle`` one is connected, and an ``absent`` one is neither."""

@@ -6,9 +6,9 @@ from typing import Final
 
 from sprawl.broker.effects.model import Effect, Effects
 from sprawl.broker.node_view import ClockState
-from sprawl.clock import SECOND_NS
 from sprawl.cluster.view import SlotView
-from sprawl.units import approximate_duration
+from sprawl.system.clock import SECOND_NS
+from sprawl.util.units import approximate_duration
 
 _SPLIT_BRAIN_WARNING: Final = (
     "the cluster continues without contacting {0}: make sure that {0} is stopped and never force "

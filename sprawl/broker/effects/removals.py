@@ -20,7 +20,7 @@ from sprawl.delivery.state.config import SubscriptionConfig
 from sprawl.errors import SprawlError
 from sprawl.security import rights
 from sprawl.security.principal import Principal
-from sprawl.units import format_bytes, format_seconds
+from sprawl.util.units import format_bytes, format_seconds
 
 
 @dataclass(slots=True)

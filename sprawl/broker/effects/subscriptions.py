@@ -23,7 +23,7 @@ from sprawl.delivery.subscriptions.positions import Offsets, Positions
 from sprawl.delivery.transactions.records import TopicPartition
 from sprawl.errors import Expired, InvalidRequest, Unavailable
 from sprawl.security.principal import Principal
-from sprawl.units import format_seconds
+from sprawl.util.units import format_seconds
 
 _TOPICS_COUNTED_MAX: Final = 100
 _INVALID_POSITION: Final = InvalidRequest, Expired

@@ -9,7 +9,6 @@ from typing import Final, NamedTuple
 from sprawl.broker.effects.model import Effects, Subject
 from sprawl.broker.services import BrokerServices
 from sprawl.broker.transactions.access import may_use_transactions
-from sprawl.clock import SECOND_NS, rfc3339
 from sprawl.delivery.registry import SubscriptionInfo
 from sprawl.delivery.subscriptions.manager import Subscriptions
 from sprawl.errors import Unavailable
@@ -17,7 +16,8 @@ from sprawl.security import rights
 from sprawl.security.acls import AclSet
 from sprawl.security.principal import Principal, with_acls
 from sprawl.security.users import UserRecord
-from sprawl.units import approximate_duration
+from sprawl.system.clock import SECOND_NS, rfc3339
+from sprawl.util.units import approximate_duration
 
 _PAGE_SIZE: Final = 500
 _PAGES_MAX: Final = 20

@@ -26,7 +26,6 @@ from sprawl.broker.operations.requests.subscriptions import DeliveryState, Deliv
 from sprawl.broker.operations.router import OperationRouter
 from sprawl.broker.topics.stats import current_topic, leader_offsets
 from sprawl.client.message import Message
-from sprawl.clock import SECOND_NS
 from sprawl.cluster.reads.partitions import Partitions
 from sprawl.delivery.rpc.messages import Inspect, MessageState
 from sprawl.delivery.state.records import LastSeek
@@ -34,7 +33,8 @@ from sprawl.delivery.state.redrive_topics import redrive_topics
 from sprawl.delivery.subscriptions.live import NEVER_NS, LiveSubscription
 from sprawl.errors import Expired, NotFound
 from sprawl.limits import CLOCK_STEP_S_MAX, EXPLAIN_SEARCH_S
-from sprawl.text import without_traceback
+from sprawl.system.clock import SECOND_NS
+from sprawl.util.text import without_traceback
 
 _MS_NS: Final = 1_000_000
 # The number of one message's dead letters, and of its copies, that an explanation considers.

@@ -10,12 +10,12 @@ from itertools import zip_longest
 
 from sprawl._native import Page
 from sprawl.broker.disk_waits import DiskWaits
+from sprawl.common.native_types import ListedRecord
 from sprawl.delivery.rpc.messages import ListMessages, MessagePage
 from sprawl.delivery.subscriptions.consumer import not_leader_error
 from sprawl.delivery.subscriptions.live import LiveSubscription
 from sprawl.delivery.subscriptions.remote_shards import remote_shards_of
 from sprawl.limits import MESSAGE_LIST_SCAN_S
-from sprawl.native_types import ListedRecord
 
 
 async def list_messages(

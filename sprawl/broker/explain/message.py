@@ -4,12 +4,12 @@ from typing import Literal
 
 from sprawl._native import topic_id_parse
 from sprawl.broker.engine import Engine, StoredMessage, TopicInfo
-from sprawl.clock import SECOND_NS
 from sprawl.delivery.registry import SubscriptionInfo
 from sprawl.delivery.subscriptions.manager import Subscriptions
 from sprawl.security import rights
 from sprawl.security.acls import AclOperation, ResourceType
 from sprawl.security.principal import Principal
+from sprawl.system.clock import SECOND_NS
 
 ExpiryCause = Literal["ttl", "retention", "acknowledgement"]
 

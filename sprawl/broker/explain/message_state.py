@@ -10,12 +10,12 @@ from sprawl.broker.disk_waits import DiskWaits
 from sprawl.broker.engine import Engine
 from sprawl.broker.messages.lookup import FoundMessage, NoRecordError, find_message
 from sprawl.client._header_names import header_values
+from sprawl.common.native_types import RecordState
 from sprawl.delivery.rpc.messages import Inspect, MessageState
 from sprawl.delivery.state.redrive_topics import is_redrive_topic
 from sprawl.delivery.subscriptions.live import LiveSubscription
 from sprawl.delivery.subscriptions.remote_shards import remote_shards_of
 from sprawl.errors import Expired, NotFound
-from sprawl.native_types import RecordState
 
 NO_RECORD: Final = MessageState("missing", detail="the offset has no record")
 """The state of an offset for which a retry would find no message either."""

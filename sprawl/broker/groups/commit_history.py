@@ -7,8 +7,8 @@ because other consumers commit rarely just because their topics are idle.
 from dataclasses import dataclass
 from typing import Final
 
-from sprawl.clock import SECOND_NS
 from sprawl.limits import DIAGNOSIS_STALL_S
+from sprawl.system.clock import SECOND_NS
 
 _STALL_THRESHOLD_S_MAX: Final = 30 * 60
 

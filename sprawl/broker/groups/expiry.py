@@ -13,7 +13,6 @@ from typing import Final
 from sprawl import jobs
 from sprawl.broker.engine import Engine
 from sprawl.broker.pacing import paced
-from sprawl.clock import SECOND_NS
 from sprawl.delivery.groups.offsets import Groups, group_subscription_name
 from sprawl.limits import (
     GROUP_ABANDONED_S,
@@ -21,6 +20,7 @@ from sprawl.limits import (
     GROUP_EXPIRY_PERCENT,
     GROUP_EXPIRY_TARGET_PERCENT,
 )
+from sprawl.system.clock import SECOND_NS
 
 _INTERVAL_S: Final = 60
 _GROUPS_PER_ROUND: Final = 2_000

@@ -14,10 +14,10 @@ from sprawl import jobs
 from sprawl.broker.groups.monitor import GroupMonitor, GroupStatus
 from sprawl.broker.groups.report import GroupReport, report_group
 from sprawl.broker.pacing import paced
-from sprawl.clock import SECOND_NS
 from sprawl.delivery.groups.offsets import Groups
 from sprawl.limits import SUBSCRIPTION_SERIES_MAX
 from sprawl.metrics.labeled import OTHER, GroupValues
+from sprawl.system.clock import SECOND_NS
 
 _INTERVAL_S_MIN: Final = 2
 _INTERVAL_S_MAX: Final = 20

@@ -19,13 +19,13 @@ from sprawl.broker.groups.start_offsets import StartOffsets
 from sprawl.broker.operations.requests.monitoring import Diagnosis
 from sprawl.broker.pacing import paced
 from sprawl.broker.timestamps.lookup import Query, TimeLookup
-from sprawl.clock import SECOND_NS
 from sprawl.cluster.reads.partitions import Partitions
 from sprawl.delivery.groups.offsets import MIRRORED_EPOCH, group_subscription_name
 from sprawl.delivery.state.name_map import NameMap
 from sprawl.limits import GROUP_ABANDONED_S
 from sprawl.security import rights
 from sprawl.security.principal import Principal
+from sprawl.system.clock import SECOND_NS
 
 _CACHED_TIMES_MAX: Final = 50_000
 _LOOKUPS_MAX: Final = 2_000

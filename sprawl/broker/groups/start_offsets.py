@@ -20,10 +20,10 @@ from sprawl.broker.groups.offset_lookups import client_key
 from sprawl.broker.groups.report import Bounds, GroupReport, PartitionBounds, PartitionReport
 from sprawl.broker.operations.requests.groups import FindOffsetLookups, LookupTimes
 from sprawl.broker.pacing import paced
-from sprawl.clock import SECOND_NS
 from sprawl.cluster.reads.partitions import Partitions
 from sprawl.delivery.groups.offsets import Committed
 from sprawl.errors import SprawlError
+from sprawl.system.clock import SECOND_NS
 
 _LOOKUPS_TIMEOUT_S: Final = 2
 # A ListOffsets request this close to a rebalance is attributed to the group.

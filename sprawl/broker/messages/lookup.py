@@ -17,9 +17,9 @@ from msgspec import Struct
 from sprawl._native import find_key, topic_id_parse, topic_id_text
 from sprawl.broker.disk_waits import DiskWaits
 from sprawl.broker.engine import Engine, StoredMessage
+from sprawl.common.native_types import ReadRequest
 from sprawl.errors import Expired, NotFound, Unavailable
 from sprawl.limits import IDEMPOTENCY_KEY_BYTES_MAX, OFFSET_MAX
-from sprawl.native_types import ReadRequest
 from sprawl.security import rights
 from sprawl.security.principal import Principal
 

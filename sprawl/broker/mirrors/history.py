@@ -12,10 +12,10 @@ from typing import Final
 
 from sprawl.broker.operations.requests.mirrors import RememberPromotion
 from sprawl.broker.transactions.served_slots import ServedSlots
+from sprawl.common.model import COORDINATOR_SLOT
 from sprawl.delivery.state.mirrors import CopiedAcl, MirrorRecords, Promotion
 from sprawl.delivery.state.name_map import NameMap
 from sprawl.errors import Conflict
-from sprawl.model import COORDINATOR_SLOT
 from sprawl.security.fair_share import Owner, owner_of
 
 

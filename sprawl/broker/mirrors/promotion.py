@@ -9,8 +9,8 @@ from sprawl.broker.operations.requests.topics import DescribeTopic
 from sprawl.broker.operations.router import OperationRouter
 from sprawl.broker.topics.admin import TopicAdmin
 from sprawl.broker.topics.lookup import find_topic
-from sprawl.clock import SECOND_NS
 from sprawl.errors import Conflict, Unavailable
+from sprawl.system.clock import SECOND_NS
 
 _WAIT_S: Final = 5
 _POLL_S: Final = 0.05

@@ -14,7 +14,7 @@ from msgspec import Meta, Struct, structs
 from sprawl import jobs
 from sprawl.broker.engine import Engine
 from sprawl.broker.pacing import paced
-from sprawl.clock import SECOND_NS
+from sprawl.common.model import COORDINATOR_SLOT
 from sprawl.limits import (
     COLD_BODY_BYTES_MAX,
     MIRROR_ERROR_LENGTH_MAX,
@@ -24,7 +24,7 @@ from sprawl.limits import (
     TTL_S_MAX,
 )
 from sprawl.metrics.labeled import OTHER, MirrorValues
-from sprawl.model import COORDINATOR_SLOT
+from sprawl.system.clock import SECOND_NS
 
 _SAMPLE_INTERVAL_S: Final = 5
 _OFFSET_MAX: Final = (1 << 63) - 1

@@ -16,8 +16,7 @@ from sprawl.broker.operations.requests.base import Caller, Operation
 from sprawl.broker.operations.requests.monitoring import MetricsReport, ReportMetrics
 from sprawl.broker.operations.routing import Routing
 from sprawl.broker.peers import Peers
-from sprawl.clock import SECOND_NS
-from sprawl.decoding import prepared
+from sprawl.common.model import COORDINATOR_SLOT, short_id
 from sprawl.errors import (
     Closed,
     ConnectionFailed,
@@ -28,9 +27,10 @@ from sprawl.errors import (
     Unavailable,
 )
 from sprawl.limits import FORWARD_HOPS_MAX, FORWARD_SLACK_S, LEADER_WAIT_NS, PUBLISH_TIMEOUT_S
-from sprawl.model import COORDINATOR_SLOT, short_id
 from sprawl.security.forwarding import PrincipalForwarding
 from sprawl.security.principal import Principal
+from sprawl.system.clock import SECOND_NS
+from sprawl.util.decoding import prepared
 
 if TYPE_CHECKING:
     from sprawl.cluster.operation_rpc import OperationRpc

@@ -7,8 +7,8 @@ from typing import Any, Final, NamedTuple
 from sprawl._native import slot_of
 from sprawl.broker.engine import Engine
 from sprawl.broker.operations.requests.base import Operation
+from sprawl.common.model import COORDINATOR_SLOT
 from sprawl.delivery.state.records import slot_of_subscription
-from sprawl.model import COORDINATOR_SLOT
 
 
 class Route(NamedTuple):

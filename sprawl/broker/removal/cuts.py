@@ -11,9 +11,9 @@ from sprawl.broker.operations.requests.previews import Bounds, Limit
 from sprawl.broker.timestamps.retention import find_expired_end
 from sprawl.broker.timestamps.service import Timestamps
 from sprawl.broker.topics.retention import Retention
+from sprawl.common.native_types import CloudSpan
 from sprawl.delivery.state.records import Partition
 from sprawl.log.read.lookups import LogLookups, StoredBatches
-from sprawl.native_types import CloudSpan
 
 # The indexed batches and cloud spans that one cut reads. Beyond them, its result is a pair of bounds.
 _BATCHES_MAX: Final = 512

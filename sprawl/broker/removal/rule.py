@@ -8,8 +8,8 @@ from sprawl.broker.claims.model import PartitionClaims
 from sprawl.broker.operations.requests.previews import Bounds, Cause, Limit, Stage
 from sprawl.broker.removal.cuts import Cut, Cuts
 from sprawl.broker.topics.retention import Retention
-from sprawl.clock import SECOND_NS
 from sprawl.limits import LOSS_WARNING_S
+from sprawl.system.clock import SECOND_NS
 
 _LIMIT_FIELDS: Final[dict[Limit, str]] = {"count": "count_max", "size": "bytes_max", "age": "age_s"}
 _STAGES: Final[tuple[Stage, ...]] = "now", "postponed", "aged"

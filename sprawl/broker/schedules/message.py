@@ -6,8 +6,8 @@ from typing import Final
 
 from sprawl.broker.messages.publish import Record
 from sprawl.broker.node_view import NodeView
-from sprawl.clock import SECOND_NS
 from sprawl.delivery.schedules.table import ScheduleDefinition
+from sprawl.system.clock import SECOND_NS
 
 NAME_HEADER: Final = "schedule-name"
 TIME_HEADER: Final = "schedule-time"

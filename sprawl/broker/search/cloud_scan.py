@@ -17,11 +17,11 @@ from sprawl.broker.engine import Engine
 from sprawl.broker.messages.lookup import Position, TopicFilter
 from sprawl.broker.pacing import paced
 from sprawl.broker.topics.subscribers import subscriber_ids
+from sprawl.common.native_types import ReadRequest
 from sprawl.delivery.state.records import Partition
 from sprawl.delivery.subscriptions.manager import Subscriptions
 from sprawl.errors import Conflict
 from sprawl.limits import KEY_SCAN_RANGES_MAX, KEY_SCAN_S_MAX
-from sprawl.native_types import ReadRequest
 
 
 class _Scanned(Struct):

@@ -19,9 +19,9 @@ from sprawl.broker.storage.compaction_worker import (
 )
 from sprawl.broker.tiers import Tiers
 from sprawl.cluster.view import MemberView
-from sprawl.decoding import prepared
 from sprawl.delivery.push.endpoint import Spawn
 from sprawl.errors import InvalidRequest, NotAvailable, NotFound, SprawlError, Unavailable
+from sprawl.util.decoding import prepared
 
 _COMPACTIONS_MAX: Final = 8
 _POLL_S: Final = 0.2

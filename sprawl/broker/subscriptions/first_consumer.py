@@ -12,9 +12,9 @@ from sprawl.broker.claims.service import Claims
 from sprawl.broker.engine import Engine, TopicInfo
 from sprawl.broker.pacing import paced
 from sprawl.broker.topics.stats import current_topic, partition_keys
-from sprawl.clock import SECOND_NS
 from sprawl.cluster.reads.partitions import Partitions
 from sprawl.errors import Conflict
+from sprawl.system.clock import SECOND_NS
 
 _RECENT_NS: Final = 3_600 * SECOND_NS
 

@@ -12,12 +12,12 @@ from sprawl.broker.subscriptions.acks import Acks
 from sprawl.broker.subscriptions.pending_pull import PendingPull, PullScheduler
 from sprawl.broker.subscriptions.pull import Pulls
 from sprawl.broker.subscriptions.pull_ids import PullKey
-from sprawl.clock import SECOND_NS
 from sprawl.delivery.rpc.messages import GetLeasedBatch, ReservePullId
 from sprawl.delivery.subscriptions.consumer import PulledBatch, PullOptions
 from sprawl.delivery.subscriptions.live import LiveSubscription
 from sprawl.delivery.subscriptions.remote_shards import RemoteShards
 from sprawl.errors import SprawlError
+from sprawl.system.clock import SECOND_NS
 
 
 class _Delivered(msgspec.Struct):

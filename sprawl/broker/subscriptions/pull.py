@@ -7,7 +7,6 @@ from typing import Final, cast
 from sprawl.broker.disk_waits import DiskWaits, leader_lost
 from sprawl.broker.operations.requests.subscriptions import WorkerIdentity
 from sprawl.broker.subscriptions.pull_ids import PullIds
-from sprawl.clock import SECOND_NS
 from sprawl.delivery.rpc.messages import Form
 from sprawl.delivery.subscriptions.consumer import Outlet, PulledBatch, PullOptions, PullProgress
 from sprawl.delivery.subscriptions.live import LiveSubscription
@@ -15,6 +14,7 @@ from sprawl.delivery.subscriptions.manager import Subscriptions
 from sprawl.delivery.subscriptions.remote_shards import RemoteShards
 from sprawl.errors import SprawlError
 from sprawl.security.principal import Principal
+from sprawl.system.clock import SECOND_NS
 
 Consumer = tuple[LiveSubscription, PullOptions]
 """A subscription, and the id and limits of one of its consumers."""

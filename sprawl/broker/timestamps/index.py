@@ -6,6 +6,7 @@ from heapq import heappop, heappush
 from typing import Final
 
 from sprawl.broker.timestamps.pages import PageStore
+from sprawl.common.native_types import IndexedPartition
 from sprawl.log.checkpoint.time_index import (
     ROOT,
     ROOT_LEVEL,
@@ -17,7 +18,6 @@ from sprawl.log.checkpoint.time_index import (
     split_page,
     summarize,
 )
-from sprawl.native_types import IndexedPartition
 
 _LEAF: Final = -1
 

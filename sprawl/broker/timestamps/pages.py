@@ -7,10 +7,10 @@ from typing import Final
 
 from sprawl.broker.disk_waits import DiskWaits
 from sprawl.broker.engine import Engine
+from sprawl.common.native_types import IndexedPartition
 from sprawl.delivery.state.records import Records
 from sprawl.errors import Unavailable
 from sprawl.log.read.lookups import LogLookups
-from sprawl.native_types import IndexedPartition
 
 # A page has at most about 1 KiB.
 _CACHED_PAGES_MAX: Final = 16_384

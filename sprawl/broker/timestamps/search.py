@@ -8,10 +8,10 @@ from typing import Final
 from sprawl._native import LogTimestamps, Page
 from sprawl.broker.disk_waits import DiskWaits
 from sprawl.broker.timestamps.index import TimeIndex
+from sprawl.common.native_types import ReadRequest, TimestampScanStep
 from sprawl.errors import Unavailable
 from sprawl.limits import MIB
 from sprawl.log.checkpoint.time_index import EMPTY, UNKNOWN, Span, summarize
-from sprawl.native_types import ReadRequest, TimestampScanStep
 
 NO_RECORD: Final = (-1, -1)
 """The timestamp and offset that stand for no record."""

@@ -16,13 +16,13 @@ from sprawl.broker.timestamps.index import TimeIndex
 from sprawl.broker.timestamps.pages import PageStore
 from sprawl.broker.timestamps.retention import RecordTimeRetention
 from sprawl.broker.timestamps.search import NO_RECORD, ScanBudget, TimeSearch
-from sprawl.clock import SECOND_NS
+from sprawl.common.native_types import ReadRequest
 from sprawl.delivery.subscriptions.manager import Subscriptions
 from sprawl.errors import Unavailable
 from sprawl.limits import MIB, SLOTS_COUNT
 from sprawl.log.checkpoint.time_index import ROOT, UNKNOWN, PartitionId
 from sprawl.log.read.lookups import LogLookups
-from sprawl.native_types import ReadRequest
+from sprawl.system.clock import SECOND_NS
 
 _INTERVAL_S: Final = 5.0
 # A cleanup visits the indexed partitions of a few slots, and so each slot about once an hour.

@@ -25,7 +25,6 @@ from sprawl.broker.transactions import access
 from sprawl.broker.transactions.commit_gate import CommitGate
 from sprawl.broker.transactions.marker_sender import MarkerSender
 from sprawl.broker.transactions.served_slots import ServedSlots, not_leader_error
-from sprawl.clock import SECOND_NS
 from sprawl.delivery.push.endpoint import Spawn
 from sprawl.delivery.transactions import state_machine
 from sprawl.delivery.transactions.records import (
@@ -44,6 +43,7 @@ from sprawl.limits import TRANSACTIONAL_ID_IDLE_S, TRANSACTIONAL_ID_IDLE_S_MIN
 from sprawl.security import rights
 from sprawl.security.authenticator import RuleAuthenticator
 from sprawl.security.principal import Principal
+from sprawl.system.clock import SECOND_NS
 
 _log: Final = logging.getLogger("sprawl.transactions")
 

@@ -25,7 +25,7 @@ from sprawl.broker.pacing import paced
 from sprawl.broker.transactions.coordinator import Coordinator
 from sprawl.broker.transactions.receipts import commit_timestamp, select_receipts
 from sprawl.broker.transactions.served_slots import ServedSlots, not_leader_error
-from sprawl.clock import SECOND_NS
+from sprawl.common.model import slots_of
 from sprawl.delivery.transactions.key_index import hash_key
 from sprawl.delivery.transactions.records import (
     TransactionRecord,
@@ -33,7 +33,7 @@ from sprawl.delivery.transactions.records import (
     slot_of_transaction,
 )
 from sprawl.errors import SprawlError, Unavailable
-from sprawl.model import slots_of
+from sprawl.system.clock import SECOND_NS
 
 _log: Final = logging.getLogger("sprawl.transactions")
 

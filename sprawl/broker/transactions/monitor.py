@@ -12,10 +12,10 @@ from sprawl.broker.operations.requests.transactions import FindOrphans, Particip
 from sprawl.broker.operations.router import OperationRouter
 from sprawl.broker.transactions.participant import Participant
 from sprawl.broker.transactions.served_slots import ServedSlots
-from sprawl.clock import SECOND_NS
 from sprawl.delivery.groups.offsets import Groups, slot_of_group
 from sprawl.delivery.transactions.records import Marker, Producer, TopicPartition
 from sprawl.errors import SprawlError
+from sprawl.system.clock import SECOND_NS
 
 _log: Final = logging.getLogger("sprawl.transactions")
 

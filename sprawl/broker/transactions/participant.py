@@ -12,12 +12,12 @@ from sprawl.broker.operations.requests.transactions import (
 )
 from sprawl.broker.operations.router import OperationRouter
 from sprawl.broker.transactions.served_slots import ServedSlots, not_leader_error
+from sprawl.common.model import slots_of
 from sprawl.delivery.groups.offsets import Commit, Groups, slot_of_group
 from sprawl.delivery.transactions.records import Marker, Producer, TopicPartition
 from sprawl.delivery.transactions.state_machine import TransactionRejected
 from sprawl.errors import Conflict, SprawlError
 from sprawl.log.recovery.discarded_transactions import log_discarded
-from sprawl.model import slots_of
 
 VerificationGuard = tuple[int, int, int] | None
 """Lets the log reject a first batch if a marker arrived during verification. None if not needed."""

@@ -10,7 +10,7 @@ from msgspec import Struct, msgpack
 from msgspec.structs import replace
 
 from sprawl.broker.operations.requests.transactions import BatchReceipt
-from sprawl.decoding import prepared
+from sprawl.util.decoding import prepared
 
 
 class MessageReceipt(NamedTuple):

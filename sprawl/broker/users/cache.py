@@ -13,13 +13,13 @@ from sprawl.broker.operations.requests.users import GetUsersVersion, UserChanges
 from sprawl.broker.operations.router import OperationRouter
 from sprawl.broker.pacing import paced
 from sprawl.broker.transactions.served_slots import ServedSlots
-from sprawl.clock import until_next_tick
+from sprawl.common.model import COORDINATOR_SLOT
 from sprawl.delivery.state.decoding import decode_or_log
 from sprawl.delivery.state.users import RANGES_COUNT, HashRanges, UsersVersion
 from sprawl.errors import Unavailable
-from sprawl.model import COORDINATOR_SLOT
 from sprawl.security.authenticator import RuleAuthenticator
 from sprawl.security.users import decode_user
+from sprawl.system.clock import until_next_tick
 
 _WATCH_S_MAX: Final = 10.0
 _WATCHES_PER_LEASE: Final = 6

@@ -11,6 +11,7 @@ from sprawl.broker.operations.requests.users import UserChanges, UsersWritten, U
 from sprawl.broker.pacing import paced
 from sprawl.broker.peers import Peers
 from sprawl.broker.transactions.served_slots import ServedSlots
+from sprawl.common.model import COORDINATOR_SLOT
 from sprawl.delivery.push.endpoint import Spawn
 from sprawl.delivery.state.users import (
     RANGES_COUNT,
@@ -21,7 +22,6 @@ from sprawl.delivery.state.users import (
 )
 from sprawl.errors import InvalidRequest, Timeout, TooLarge, Unavailable
 from sprawl.limits import MIB, PUBLISH_TIMEOUT_S, USERS_BYTES_MAX
-from sprawl.model import COORDINATOR_SLOT
 
 _RESPONSE_BYTES: Final = MIB
 # The change is already durable, so a stalled node must not delay its response for long.

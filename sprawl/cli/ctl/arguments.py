@@ -10,7 +10,7 @@ from collections.abc import Iterator, Sequence
 import click
 
 from sprawl.cli.ctl.command_lookup import resolve
-from sprawl.text import BOOLEANS
+from sprawl.util.text import BOOLEANS
 
 
 def _leaf_commands(group: click.Group) -> Iterator[click.Command]:

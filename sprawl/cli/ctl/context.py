@@ -29,8 +29,8 @@ from sprawl.cli.ctl.common.target import (
 )
 from sprawl.client.address import parse_all
 from sprawl.errors import InvalidRequest, NotFound
-from sprawl.http_proxy import parse_proxy
-from sprawl.text import clean_value
+from sprawl.util.http_proxy import parse_proxy
+from sprawl.util.text import clean_value
 
 
 @click.group()

@@ -8,12 +8,12 @@ from collections.abc import Callable
 from typing import Final
 
 from sprawl import jobs
-from sprawl.clock import SECOND_NS
 from sprawl.cloud.commit.metadata_writer import MetadataWriter
 from sprawl.cloud.commit.recorder import Recorder
 from sprawl.cloud.store.layout import METADATA_KEY, OWNER_PREFIX
 from sprawl.cloud.store.objects import ObjectInfo
 from sprawl.limits import CLOUD_AUDIT_INTERVAL_S, CLOUD_RENEWAL_AGE_S
+from sprawl.system.clock import SECOND_NS
 
 
 class Renewal:

@@ -16,10 +16,10 @@ from sprawl.cloud.plan.interfaces import LocalLog
 from sprawl.cloud.read.reader import CloudReader
 from sprawl.cloud.store.layout import DATA_PREFIX
 from sprawl.cloud.store.prefix import Prefix
+from sprawl.common.native_types import ReadRequest
 from sprawl.errors import ObjectArchived, Unavailable
 from sprawl.limits import CLOUD_AUDIT_INTERVAL_S
 from sprawl.log.read.pages import CloudReadRequest
-from sprawl.native_types import ReadRequest
 
 # Lifecycle rules reach the oldest day first, so every fourth round checks that one.
 _ROUNDS_PER_OLDEST_DAY: Final = 4

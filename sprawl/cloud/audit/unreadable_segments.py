@@ -14,10 +14,10 @@ from sprawl.cloud.commit.segment_scans import scan_parts
 from sprawl.cloud.plan.interfaces import LocalLog
 from sprawl.cloud.plan.window_queries import ALL_SLOTS
 from sprawl.cloud.store.prefix import Prefix
-from sprawl.decoding import prepared
+from sprawl.common.native_types import CloudSpan
 from sprawl.errors import LogDamaged, ObjectArchived, ObjectNotFound, SprawlError
 from sprawl.log.read.pages import CloudReadRequest
-from sprawl.native_types import CloudSpan
+from sprawl.util.decoding import prepared
 
 # Further segments are reported once these are repaired or removed.
 _SEGMENTS_MAX: Final = 32

@@ -11,6 +11,7 @@ from sprawl._native import Engine
 from sprawl.cloud.cleanup.restorable_ends import RestorableEnds
 from sprawl.cloud.cleanup.revisions import Obsolete, Revisions
 from sprawl.cloud.plan.interfaces import Peers
+from sprawl.common.native_types import CompactedPartition
 from sprawl.errors import LogDamaged, ObjectArchived, ObjectNotFound
 from sprawl.limits import MIB
 from sprawl.log.catalogue.engine_totals import CloudRecounter
@@ -18,7 +19,6 @@ from sprawl.log.catalogue.manifest_records import original_key
 from sprawl.log.catalogue.segments import Catalogue, CloudRange
 from sprawl.log.compaction.plan import Plan, require_page
 from sprawl.log.store.read_pool import RunInPool
-from sprawl.native_types import CompactedPartition
 
 _log: Final = logging.getLogger("sprawl.log")
 _REQUEST_BYTES: Final = 8 * MIB

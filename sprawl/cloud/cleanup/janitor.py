@@ -12,7 +12,6 @@ from datetime import date, timedelta
 from itertools import groupby
 from typing import Final
 
-from sprawl.clock import SECOND_NS
 from sprawl.cloud.cleanup.trash import Trash
 from sprawl.cloud.commit import grace_periods
 from sprawl.cloud.commit.covers import join_covers, list_covered
@@ -33,10 +32,11 @@ from sprawl.cloud.store.layout import (
 )
 from sprawl.cloud.store.objects import ObjectInfo
 from sprawl.cloud.store.prefix import Days
-from sprawl.concurrency import map_concurrently
 from sprawl.errors import LogDamaged, ObjectArchived, ObjectNotFound
 from sprawl.limits import JANITOR_DELETES_MAX, JANITOR_INTERVAL_S
 from sprawl.log.catalogue.manifest_records import SequenceRange, original_key
+from sprawl.system.clock import SECOND_NS
+from sprawl.util.concurrency import map_concurrently
 
 _log: Final = logging.getLogger("sprawl.log")
 # Each cleanup also checks this many days in rotation, and as many with objects in the trash.

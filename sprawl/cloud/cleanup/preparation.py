@@ -7,13 +7,13 @@ from typing import Final
 
 from sprawl import jobs
 from sprawl._native import topic_id_text
-from sprawl.clock import backoff
 from sprawl.cloud.cleanup.progress import PassProgress
 from sprawl.cloud.cleanup.restorable_ends import RestorableEnds
 from sprawl.cloud.plan.interfaces import LocalLog
 from sprawl.cloud.plan.planner import UploadPlanner
+from sprawl.common.native_types import CompactedPartition
 from sprawl.errors import SprawlError, Unavailable
-from sprawl.native_types import CompactedPartition
+from sprawl.system.clock import backoff
 
 _POLL_S: Final = 0.25
 # Each attempt to advance the transaction recovery point seals the log of every leader.

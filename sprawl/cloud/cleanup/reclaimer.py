@@ -24,9 +24,9 @@ from sprawl.cloud.commit.segment_usage import merge_usages
 from sprawl.cloud.commit.slot_requests import GetUsage, SegmentUsage, decode_message
 from sprawl.cloud.plan.interfaces import Peers
 from sprawl.cloud.plan.permits import Epochs
+from sprawl.common.model import COORDINATOR_SLOT
 from sprawl.errors import SprawlError, Unavailable
 from sprawl.limits import CLOUD_RECLAIM_INTERVAL_S, JANITOR_INTERVAL_S
-from sprawl.model import COORDINATOR_SLOT
 
 _log: Final = logging.getLogger("sprawl.log")
 _POLL_S: Final = 0.25

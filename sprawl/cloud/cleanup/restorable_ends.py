@@ -11,10 +11,10 @@ from typing import Final
 
 from sprawl.cloud.commit.recovery_point import RecoveryPoint
 from sprawl.cloud.plan.interfaces import LocalLog
+from sprawl.common.native_types import CompactedPartition
 from sprawl.log.checkpoint.transactions import partition_key
 from sprawl.log.compaction.plan import PartitionId
 from sprawl.log.store.read_pool import RunInPool
-from sprawl.native_types import CompactedPartition
 
 
 @dataclass(slots=True)

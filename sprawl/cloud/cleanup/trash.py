@@ -10,7 +10,7 @@ from sprawl.cloud.commit.recorder import Recorder
 from sprawl.cloud.plan.interfaces import LocalLog
 from sprawl.cloud.store.layout import TRASH_PREFIX, object_day
 from sprawl.cloud.store.objects import ObjectInfo
-from sprawl.concurrency import map_concurrently
+from sprawl.util.concurrency import map_concurrently
 
 # Uploads wait for the janitor, so it leaves a fuller trash to the background job.
 _INLINE_OBJECTS_MAX: Final = 256

@@ -11,7 +11,6 @@ from contextlib import suppress
 from itertools import batched
 from typing import Final
 
-from sprawl.clock import SECOND_NS
 from sprawl.cloud.plan.interfaces import LocalLog
 from sprawl.cloud.store.layout import TRASH_PREFIX, receipts_expiry_ns, trash_key
 from sprawl.cloud.store.objects import ObjectInfo
@@ -19,6 +18,7 @@ from sprawl.cloud.store.prefix import Prefix
 from sprawl.errors import ObjectArchived
 from sprawl.limits import STATES_PUT_MAX
 from sprawl.log.store.state_store import decode_counter, encode_counter
+from sprawl.system.clock import SECOND_NS
 
 RELEASED_GRACE_S: Final = 86_400
 ABORTED_GRACE_S: Final = 86_400

@@ -8,13 +8,13 @@ from typing import Any, Final, NamedTuple
 import orjson
 
 from sprawl._native import topic_id_text
-from sprawl.clock import SECOND_NS
 from sprawl.cloud.commit.metadata import BucketMetadata
 from sprawl.cloud.commit.topic_records import Topic, merge_topics
 from sprawl.cloud.store.hidden_rows import find_hidden_ranges
 from sprawl.cloud.store.layout import LIVE_TOPICS_KEY
 from sprawl.cloud.store.prefix import Prefix
 from sprawl.limits import CLOUD_RENEWAL_AGE_S
+from sprawl.system.clock import SECOND_NS
 
 
 class LiveTopics(NamedTuple):

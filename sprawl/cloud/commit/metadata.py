@@ -12,10 +12,10 @@ import msgspec
 
 from sprawl.cloud.store.compatibility import require_known_fields, require_known_kinds
 from sprawl.cloud.store.layout import METADATA_KEY
-from sprawl.decoding import prepared
+from sprawl.common.features import IMPLIED_LEVEL
 from sprawl.errors import ObjectDamaged
-from sprawl.features import IMPLIED_LEVEL
 from sprawl.limits import OBJECT_BYTES_MAX
+from sprawl.util.decoding import prepared
 
 _VERSION: Final = 1
 _DECODED_BYTES_MAX: Final = 4 * OBJECT_BYTES_MAX

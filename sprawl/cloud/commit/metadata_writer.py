@@ -10,7 +10,6 @@ from typing import Final
 import msgspec
 
 from sprawl import jobs
-from sprawl.clock import SECOND_NS
 from sprawl.cloud.commit.metadata import BucketMetadata
 from sprawl.cloud.commit.recorder import Recorder
 from sprawl.cloud.commit.slot_requests import GetCovers, GetState, Seal
@@ -19,6 +18,7 @@ from sprawl.cloud.plan.interfaces import LocalLog
 from sprawl.errors import SprawlError, Unavailable
 from sprawl.log.checkpoint.offset_history import count_later
 from sprawl.log.checkpoint.records import load_subscriptions
+from sprawl.system.clock import SECOND_NS
 
 _log: Final = logging.getLogger("sprawl.log")
 _POLL_S: Final = 1.0

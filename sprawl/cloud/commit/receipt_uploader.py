@@ -12,7 +12,6 @@ from itertools import chain
 from typing import Final
 
 from sprawl import jobs
-from sprawl.clock import SECOND_NS
 from sprawl.cloud.commit.manifest_log import ManifestLog
 from sprawl.cloud.commit.subscriptions_object import pack_states
 from sprawl.cloud.fencing.history import BucketLevel
@@ -23,6 +22,7 @@ from sprawl.cloud.store.prefix import Prefix
 from sprawl.errors import ObjectDamaged, SprawlError
 from sprawl.limits import MIB
 from sprawl.log.checkpoint.transaction_keys import KeyRecords, list_key_states, read_key_records
+from sprawl.system.clock import SECOND_NS
 
 _log: Final = logging.getLogger("sprawl.log")
 _INTERVAL_S: Final = 5.0

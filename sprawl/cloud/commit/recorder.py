@@ -47,6 +47,7 @@ from sprawl.cloud.store.layout import (
 )
 from sprawl.cloud.store.objects import Upload
 from sprawl.cloud.store.prefix import Prefix
+from sprawl.common.model import COORDINATOR_SLOT
 from sprawl.errors import (
     LogDamaged,
     ObjectNotFound,
@@ -62,7 +63,6 @@ from sprawl.log.catalogue.manifest_records import (
     slot_records,
 )
 from sprawl.log.catalogue.updates import overwriting_updates
-from sprawl.model import COORDINATOR_SLOT
 
 _RECENT_DAYS_COUNT: Final = 2
 

@@ -8,7 +8,6 @@ from itertools import groupby, islice
 from typing import Final
 
 from sprawl import jobs
-from sprawl.clock import SECOND_NS
 from sprawl.cloud.commit.slot_scans import slot_of_subscription_key
 from sprawl.cloud.commit.transaction_scans import TransactionScanner
 from sprawl.cloud.plan import planner as plan
@@ -17,6 +16,7 @@ from sprawl.cloud.plan.permits import Epochs
 from sprawl.errors import Unavailable
 from sprawl.limits import OFFSET_HISTORY_UPLOAD_RECORDS
 from sprawl.log.checkpoint.offset_history import obsolete_history_keys
+from sprawl.system.clock import SECOND_NS
 
 _log: Final = logging.getLogger("sprawl.log")
 # A transaction with a marker before the point writes its other records within this time.

@@ -9,12 +9,12 @@ from itertools import chain
 from typing import Final
 
 from sprawl._native import SegmentManifest
-from sprawl.clock import SECOND_NS
 from sprawl.cloud.commit.segment_scans import scan_parts, slot_of_part
 from sprawl.cloud.commit.slot_requests import Removal, SegmentUsage, SlotReport
 from sprawl.cloud.plan.interfaces import LocalLog
+from sprawl.common.native_types import CloudSpan
 from sprawl.log.catalogue.manifest_records import original_key
-from sprawl.native_types import CloudSpan
+from sprawl.system.clock import SECOND_NS
 
 _ALL_OFFSETS: Final = (1 << 63) - 1
 # Bounds the duration of a scan, and the size of its response.

@@ -5,9 +5,9 @@ from typing import Annotated
 import msgspec
 from msgspec import Meta, Struct
 
-from sprawl.decoding import prepared
 from sprawl.errors import LinkBroken
 from sprawl.limits import SLOTS_COUNT
+from sprawl.util.decoding import prepared
 
 Slot = Annotated[int, Meta(ge=0, lt=SLOTS_COUNT)]
 _Number = Annotated[int, Meta(ge=0)]

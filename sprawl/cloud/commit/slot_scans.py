@@ -8,13 +8,13 @@ from typing import Final
 
 from sprawl._native import Engine, slot_of
 from sprawl.cloud.commit.slot_requests import SlotReport
+from sprawl.common.model import COORDINATOR_SLOT
 from sprawl.limits import MIB, SLOTS_COUNT
 from sprawl.log.catalogue.segments import Catalogue
 from sprawl.log.checkpoint.offset_history import load_history_around
 from sprawl.log.checkpoint.records import load_subscriptions, without_largest_pages
 from sprawl.log.checkpoint.transactions import hidden_offsets_by_slot
 from sprawl.log.store.log_store import LogStore
-from sprawl.model import COORDINATOR_SLOT
 
 _PAGE_BYTES: Final = 8 * MIB
 # Progress pages of one slot. With the slots before it, they must fit in one response.

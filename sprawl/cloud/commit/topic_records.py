@@ -7,8 +7,8 @@ from typing import Final, NamedTuple
 
 from sprawl.cloud.commit.metadata import BucketMetadata
 from sprawl.cloud.store.compatibility import too_new_error
+from sprawl.common.model import REDRIVE_CHECKPOINTS_SUFFIX, REDRIVE_TOPIC_PREFIX
 from sprawl.errors import ObjectDamaged
-from sprawl.model import REDRIVE_CHECKPOINTS_SUFFIX, REDRIVE_TOPIC_PREFIX
 
 # The fixed part of a topic record (docs/design/formats.md): version, flags, partitions,
 # deduplication window, creation and deletion time.

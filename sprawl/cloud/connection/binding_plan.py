@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 from msgspec import Struct
 
-from sprawl.model import CLOUD_TIER_OFF, PEER_OFFLINE, short_id
+from sprawl.common.model import CLOUD_TIER_OFF, PEER_OFFLINE, short_id
 
 
 class BucketStatus(NamedTuple):

@@ -29,9 +29,9 @@ from sprawl.cloud.store.layout import (
     object_name,
 )
 from sprawl.cloud.store.prefix import Prefix
-from sprawl.concurrency import map_concurrently
 from sprawl.errors import InvalidRequest, SprawlError
 from sprawl.log.catalogue.bucket_identity import OwnerRecord
+from sprawl.util.concurrency import map_concurrently
 
 _log: Final = logging.getLogger("sprawl.log")
 # The worker holds each object in memory twice.

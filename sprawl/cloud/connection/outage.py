@@ -8,7 +8,6 @@ from collections.abc import Callable, Iterable
 from typing import Final
 
 from sprawl import jobs
-from sprawl.clock import SECOND_NS
 from sprawl.cloud.connection.binding_plan import BucketStatus
 from sprawl.cloud.connection.session import BucketSession
 from sprawl.cloud.connection.write_probe import WriteProbe
@@ -17,6 +16,7 @@ from sprawl.cloud.plan.interfaces import LocalLog, Peers
 from sprawl.cloud.plan.permits import Permits
 from sprawl.errors import SprawlError
 from sprawl.limits import CLOUD_LOCAL_OUTAGE_S, CLOUD_OUTAGE_POLL_S
+from sprawl.system.clock import SECOND_NS
 
 _log: Final = logging.getLogger("sprawl.log")
 

@@ -11,7 +11,6 @@ from collections.abc import Callable
 from typing import Final
 
 from sprawl._native import SegmentManifest
-from sprawl.clock import rfc3339
 from sprawl.cloud.commit.recorder import Recorder
 from sprawl.cloud.connection.binding import BucketBinding
 from sprawl.cloud.connection.marker_recovery import recover_marker
@@ -39,7 +38,6 @@ from sprawl.cloud.store.layout import (
     object_name,
 )
 from sprawl.cloud.store.merge_record import decode_merge_record
-from sprawl.concurrency import map_concurrently
 from sprawl.errors import (
     LogDamaged,
     ObjectArchived,
@@ -59,6 +57,8 @@ from sprawl.log.catalogue.bucket_identity import (
     takeover_state,
 )
 from sprawl.log.catalogue.manifest_records import original_key
+from sprawl.system.clock import rfc3339
+from sprawl.util.concurrency import map_concurrently
 
 _log: Final = logging.getLogger("sprawl.log")
 _SUPERSEDED_MESSAGE: Final = (

@@ -13,10 +13,10 @@ from typing import Final
 import msgspec
 import xxhash
 
-from sprawl import portable
 from sprawl.cloud.store.layout import OWNER_PREFIX, add_checksum, strip_checksum
 from sprawl.cloud.store.prefix import Prefix
-from sprawl.decoding import prepared
+from sprawl.system import portable
+from sprawl.util.decoding import prepared
 
 # Older generations stay for a while so that a delayed attempt to create one still conflicts.
 _GENERATIONS_KEPT: Final = 8

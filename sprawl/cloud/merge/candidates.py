@@ -10,7 +10,6 @@ from functools import cache
 from typing import Final, NamedTuple
 
 from sprawl._native import SegmentManifest
-from sprawl.clock import SECOND_NS
 from sprawl.cloud.commit.covers import join_covers, list_covered
 from sprawl.cloud.commit.inventory import decode_inventory
 from sprawl.cloud.commit.recorder import Recorder
@@ -23,10 +22,11 @@ from sprawl.cloud.store.layout import (
     first_part,
     object_day,
 )
-from sprawl.concurrency import map_concurrently
 from sprawl.errors import LogDamaged, ObjectArchived, ObjectDamaged, ObjectNotFound
 from sprawl.log.catalogue.manifest_records import original_key
 from sprawl.log.checkpoint.records import last_deleted_sequence
+from sprawl.system.clock import SECOND_NS
+from sprawl.util.concurrency import map_concurrently
 
 _log: Final = logging.getLogger("sprawl.log")
 _SIZE_LIMIT_CLASS: Final = 1

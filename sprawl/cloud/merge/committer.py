@@ -28,7 +28,6 @@ from sprawl.cloud.store.layout import (
     trash_key,
 )
 from sprawl.cloud.store.merge_record import MergeRecord, decode_merge_record
-from sprawl.concurrency import map_concurrently
 from sprawl.errors import LogDamaged, ObjectDamaged, ObjectNotFound, Unavailable
 from sprawl.limits import MANIFEST_BATCH_BYTES, REVISION_SLOT_BYTES_MAX
 from sprawl.log.catalogue.manifest_records import (
@@ -37,6 +36,7 @@ from sprawl.log.catalogue.manifest_records import (
     replacement_records,
     slot_records,
 )
+from sprawl.util.concurrency import map_concurrently
 
 _BACKUP_POLL_S: Final = 1.0
 # If the store cannot copy an object, the worker holds it in memory twice.

@@ -7,8 +7,8 @@ from collections.abc import Callable
 
 from sprawl._native import SegmentManifest
 from sprawl.cloud.commit.slot_requests import PartitionEnds
+from sprawl.common.native_types import CloudSpan, ReadRequest
 from sprawl.limits import MIB
-from sprawl.native_types import CloudSpan, ReadRequest
 
 ReadRange = Callable[[str, int, int], bytes]
 """Returns the bytes of a segment, given its key, a position and a length."""

@@ -15,7 +15,6 @@ from typing import Final, NamedTuple
 import msgspec
 
 from sprawl import jobs
-from sprawl.clock import SECOND_NS
 from sprawl.cloud.commit.metadata import decode_metadata
 from sprawl.cloud.commit.recorder import Recorder
 from sprawl.cloud.merge.candidates import Candidates, ListedBuild
@@ -25,9 +24,10 @@ from sprawl.cloud.merge.selection import Build, exceeds_one_merge, is_fragmented
 from sprawl.cloud.merge.staging import MergePostponed, stage_merge
 from sprawl.cloud.plan.interfaces import LocalLog
 from sprawl.cloud.store.layout import MERGE_PROGRESS_KEY, METADATA_KEY
-from sprawl.decoding import prepared
 from sprawl.errors import LogDamaged, ObjectArchived, ObjectNotFound, Unavailable
 from sprawl.limits import CLOUD_MERGE_DELAY_S, CLOUD_MERGE_INTERVAL_S
+from sprawl.system.clock import SECOND_NS
+from sprawl.util.decoding import prepared
 
 _log: Final = logging.getLogger("sprawl.log")
 _NEVER_NS: Final = (1 << 63) - 1

@@ -32,9 +32,9 @@ from sprawl.cloud.store.layout import (
     part_number,
 )
 from sprawl.cloud.store.prefix import Prefix
-from sprawl.concurrency import map_concurrently
 from sprawl.errors import LogDamaged, ObjectArchived, ObjectNotFound, Unavailable
 from sprawl.log.catalogue.manifest_records import original_key
+from sprawl.util.concurrency import map_concurrently
 
 _log: Final = logging.getLogger("sprawl.log")
 

@@ -30,9 +30,9 @@ from sprawl.cloud.store.transaction_index import (
     decode_index,
     encode_index,
 )
-from sprawl.concurrency import map_concurrently
 from sprawl.errors import LogDamaged, ObjectDamaged, Unavailable
 from sprawl.limits import CLOUD_BUILD_TIMEOUT_S, CLOUD_OBJECT_BYTES_PER_S, MIB
+from sprawl.util.concurrency import map_concurrently
 
 SEGMENT_BYTES: Final = 64 * MIB
 _INDEX_COMMITS_MAX: Final = 100_000

@@ -7,14 +7,14 @@ from typing import Final
 import msgspec
 
 from sprawl._native import SegmentManifest, SegmentMerge
-from sprawl.clock import SystemClock
 from sprawl.cloud.merge.manifest_trim import trim_manifest
 from sprawl.cloud.merge.messages import PlanRequest, WriteRequest
 from sprawl.cloud.store.layout import manifest_key, trash_key
 from sprawl.cloud.store.objects import put_and_verify
 from sprawl.cloud.store.worker import ObjectHandlers, deadline_of
-from sprawl.decoding import prepared
 from sprawl.errors import Unavailable
+from sprawl.system.clock import SystemClock
+from sprawl.util.decoding import prepared
 from sprawl.worker.pacing import Pacer, native_yield_point
 from sprawl.worker.work import Call, Handler, Response
 

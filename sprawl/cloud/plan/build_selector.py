@@ -11,9 +11,9 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from sprawl.clock import SECOND_NS
 from sprawl.cloud.plan.pipeline import LocalWindow
 from sprawl.limits import DELETED_WINDOWS_MAX, MIB
+from sprawl.system.clock import SECOND_NS
 
 _COMBINED_BYTES_MAX: Final = 16 * MIB
 # A window can be uploaded with an older one from this share of the upload age on.

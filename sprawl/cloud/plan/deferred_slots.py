@@ -15,15 +15,15 @@ from typing import Final, NamedTuple
 from msgspec import Struct, msgpack
 
 from sprawl._native import slot_of
-from sprawl.clock import SECOND_NS
 from sprawl.cloud.plan.interfaces import LocalLog
 from sprawl.cloud.plan.pipeline import LocalWindow
 from sprawl.cloud.plan.window_queries import WindowQueries
-from sprawl.decoding import prepared
+from sprawl.common.native_types import PartitionTransaction
 from sprawl.errors import LogDamaged, NotFound
 from sprawl.limits import TRANSACTION_BLOCKING_S_MAX
 from sprawl.log.index.windows import Window, newest_sequences
-from sprawl.native_types import PartitionTransaction
+from sprawl.system.clock import SECOND_NS
+from sprawl.util.decoding import prepared
 
 # Followed by a window's first LSN.
 _SPLIT_STATE: Final = b"deferred:"

@@ -7,14 +7,14 @@ from typing import Protocol
 
 from sprawl._native import Engine
 from sprawl.cloud.plan.permits import Epochs, Sequences
-from sprawl.features import IMPLIED_LEVEL, SUPPORTED_FEATURE_LEVEL
+from sprawl.common.features import IMPLIED_LEVEL, SUPPORTED_FEATURE_LEVEL
+from sprawl.common.native_types import ReplicaPosition
 from sprawl.log.catalogue.segments import Catalogue
 from sprawl.log.cleanup.deletion import FindLostSpans
 from sprawl.log.index.corruption import CorruptRange
 from sprawl.log.index.windows import Window, Windows
 from sprawl.log.store.log_store import LogStore
 from sprawl.log.store.payloads import ClaimedBatch
-from sprawl.native_types import ReplicaPosition
 
 Records = Sequence[tuple[bytes, bytes | None]]
 """Keys and values for ``$sys.manifest``. A value of None is a tombstone."""

@@ -18,7 +18,6 @@ from typing import Final
 
 from msgspec import Struct
 
-from sprawl.clock import SECOND_NS
 from sprawl.cloud.store.layout import DATA_PREFIX, TOPICS_PREFIX
 from sprawl.limits import (
     CLOUD_EXPEDITED_BUILDS_MAX,
@@ -28,6 +27,7 @@ from sprawl.limits import (
     CLOUD_UPLOAD_BUFFER_BYTES,
     CLOUD_UPLOAD_WINDOWS_MAX,
 )
+from sprawl.system.clock import SECOND_NS
 
 
 class LocalWindow(Struct, frozen=True):

@@ -24,7 +24,6 @@ from typing import Final
 
 from msgspec import Struct
 
-from sprawl.clock import SECOND_NS
 from sprawl.cloud.plan.build_selector import BuildSelector
 from sprawl.cloud.plan.pipeline import (
     Announce,
@@ -53,6 +52,7 @@ from sprawl.limits import (
     UPLOAD_AGE_S,
     UPLOADS_INTERVAL_S,
 )
+from sprawl.system.clock import SECOND_NS
 
 _CLEANUP_RETRY_S = 15
 

@@ -4,8 +4,8 @@ import asyncio
 from collections.abc import Callable
 from typing import Final
 
-from sprawl.clock import SECOND_NS
 from sprawl.cloud.plan.planner import Effect, Event, Result, Tick, UploadPlanner
+from sprawl.system.clock import SECOND_NS
 
 POLL_INTERVAL_S: Final = 1.0
 """Longest sleep of the cloud tier's upload and retry loops."""

@@ -11,8 +11,8 @@ from itertools import groupby, takewhile
 from typing import Final
 
 from sprawl._native import Engine, last_entries
-from sprawl.clock import SECOND_NS
 from sprawl.cloud.plan.window_queries import INTERNAL_TOPIC_ID_MAX
+from sprawl.common.native_types import CloudSpan
 from sprawl.errors import LogDamaged
 from sprawl.log.catalogue.segments import Catalogue
 from sprawl.log.checkpoint.records import last_deleted_sequence
@@ -20,7 +20,7 @@ from sprawl.log.cleanup.retention import indexed_expiry
 from sprawl.log.index.windows import Window, Windows, newest_sequences
 from sprawl.log.store.log_store import LogStore
 from sprawl.log.store.payloads import Pruned
-from sprawl.native_types import CloudSpan
+from sprawl.system.clock import SECOND_NS
 
 _PARTITIONS_SECTION: Final = 1
 _SECTION_KEY_STRUCT: Final = struct.Struct(">QB")

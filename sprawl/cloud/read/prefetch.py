@@ -18,6 +18,7 @@ from typing import Final, NamedTuple
 
 from sprawl.cloud.read.chunks import Chunk, chunks_from, plan_chunk
 from sprawl.cloud.read.messages import ByteRange
+from sprawl.common.native_types import ReadRequest
 from sprawl.errors import SprawlError
 from sprawl.limits import (
     COLD_PARTITIONS_TRACKED_MAX,
@@ -26,7 +27,6 @@ from sprawl.limits import (
 )
 from sprawl.log.read.pages import CloudReadRequest, FindCloudRange, UnverifiedPage
 from sprawl.log.store.read_pool import RunInPool
-from sprawl.native_types import ReadRequest
 
 # Read-ahead is at most this multiple of what a reader has read.
 _GROWTH_FACTOR: Final = 4

@@ -27,7 +27,7 @@ from sprawl.cloud.read.prefetch import Prefetcher
 from sprawl.cloud.store.client import RemoteStore
 from sprawl.cloud.store.hidden_rows import Ranges
 from sprawl.cloud.store.prefix import Prefix
-from sprawl.decoding import prepared
+from sprawl.common.native_types import ReadRequest
 from sprawl.errors import (
     LogDamaged,
     ObjectArchived,
@@ -49,7 +49,7 @@ from sprawl.limits import (
 from sprawl.log.index.corruption import CorruptRange
 from sprawl.log.read.pages import CloudReadRequest, FindCloudRange, UnverifiedPage
 from sprawl.log.store.read_pool import RunInPool
-from sprawl.native_types import ReadRequest
+from sprawl.util.decoding import prepared
 from sprawl.worker.frames import Body
 from sprawl.worker.host import URGENT
 from sprawl.worker.work import Response

@@ -12,7 +12,6 @@ from msgspec import msgpack
 from msgspec.structs import asdict
 
 from sprawl._native import SegmentManifest
-from sprawl.clock import SystemClock
 from sprawl.cloud.read.messages import (
     ByteRange,
     DownloadCounts,
@@ -25,9 +24,10 @@ from sprawl.cloud.store.hidden_rows import hide_entries
 from sprawl.cloud.store.layout import trash_key
 from sprawl.cloud.store.objects import Deadline, Store
 from sprawl.cloud.store.worker import ObjectHandlers, deadline_of
+from sprawl.common.native_types import ReadRequest
 from sprawl.errors import LogDamaged, ObjectArchived, ObjectNotFound, StoreUnreachable
 from sprawl.limits import COLD_CACHE_BYTES
-from sprawl.native_types import ReadRequest
+from sprawl.system.clock import SystemClock
 from sprawl.worker.work import Call, Handler, Response
 
 # msgspec can crash if two threads are the first to decode a type, so the types are prepared here.

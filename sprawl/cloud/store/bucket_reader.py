@@ -13,7 +13,6 @@ from typing import Final
 import msgspec
 import orjson
 
-from sprawl.clock import Clock
 from sprawl.cloud.store.compatibility import (
     UNMARKED_LEVEL,
     require_known_fields,
@@ -33,9 +32,10 @@ from sprawl.cloud.store.layout import (
     strip_checksum,
 )
 from sprawl.cloud.store.objects import Deadline, ObjectInfo, ObjectStore
-from sprawl.decoding import prepared
 from sprawl.errors import ObjectArchived, ObjectDamaged, ObjectNotFound, StoreRefused
 from sprawl.limits import BUCKET_CALL_TIMEOUT_S, BUCKET_CHUNK_BYTES, OBJECTS_PAGE_MAX
+from sprawl.system.clock import Clock
+from sprawl.util.decoding import prepared
 
 _MANIFEST_KEY: Final = re.compile(
     MANIFESTS_PREFIX + r"day=\d{4}-\d\d-\d\d/(?P<cover>[0-9a-f]{32})-(?P<part>\d{4})"

@@ -13,9 +13,9 @@ import msgspec
 from sprawl.cloud.store.location import StoreLocation
 from sprawl.cloud.store.objects import ObjectInfo, Upload
 from sprawl.cloud.store.rules import BucketRule
-from sprawl.decoding import prepared
 from sprawl.errors import Closed, ObjectNotFound, StorageFull, StoreRefused, StoreUnreachable
 from sprawl.limits import CLOUD_OBJECT_BYTES_PER_S, WORKER_START_TIMEOUT_S
+from sprawl.util.decoding import prepared
 from sprawl.worker.frames import Body
 from sprawl.worker.host import BACKGROUND, URGENT, Worker
 from sprawl.worker.work import Response

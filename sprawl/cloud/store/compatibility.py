@@ -13,8 +13,8 @@ from typing import Final
 import xxhash
 
 from sprawl._native import SegmentManifest, __version__
+from sprawl.common.features import IMPLIED_LEVEL, SUPPORTED_FEATURE_LEVEL
 from sprawl.errors import BucketTooNew
-from sprawl.features import IMPLIED_LEVEL, SUPPORTED_FEATURE_LEVEL
 from sprawl.log.checkpoint.kinds import kind_of
 
 UNMARKED_LEVEL: Final = IMPLIED_LEVEL

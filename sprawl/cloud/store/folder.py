@@ -17,7 +17,6 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
-from sprawl import portable
 from sprawl.cloud.store.direct_io import read_chunks, write_all
 from sprawl.cloud.store.location import StoreLocation
 from sprawl.cloud.store.objects import (
@@ -40,6 +39,7 @@ from sprawl.errors import (
 )
 from sprawl.limits import OBJECTS_PAGE_MAX
 from sprawl.log.store.filesystem import require_writable, sync_folder
+from sprawl.system import portable
 
 _UPLOADS_FOLDER: Final = ".uploads"
 _NO_SPACE_ERRNOS: Final = frozenset({errno.ENOSPC, errno.EDQUOT, errno.EFBIG})

@@ -18,10 +18,10 @@ from typing import Final, Protocol
 from msgspec import Struct
 
 from sprawl._native import are_buffers_equal
-from sprawl.clock import SECOND_NS, Clock
 from sprawl.cloud.store.rules import BucketRule
 from sprawl.errors import ObjectDamaged, StoreRefused, TooLarge
 from sprawl.limits import OBJECT_BYTES_MAX, OBJECT_KEY_BYTES_MAX
+from sprawl.system.clock import SECOND_NS, Clock
 from sprawl.worker.pacing import yield_point
 
 Bytes = bytes | bytearray | memoryview

@@ -10,9 +10,9 @@ from sprawl._native import SegmentManifest
 from sprawl.cloud.store.client import RemoteStore
 from sprawl.cloud.store.layout import DATA_PREFIX, MANIFESTS_PREFIX, TOPICS_PREFIX, manifest_key
 from sprawl.cloud.store.objects import ObjectInfo
-from sprawl.concurrency import map_concurrently
 from sprawl.errors import ObjectArchived, ObjectDamaged, ObjectNotFound
 from sprawl.limits import OBJECTS_PAGE_MAX
+from sprawl.util.concurrency import map_concurrently
 
 Days = Collection[str] | None
 """UTC days as ``YYYY-MM-DD``. None stands for all days."""

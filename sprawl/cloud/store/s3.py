@@ -32,7 +32,6 @@ from urllib3.exceptions import HTTPError, MaxRetryError, NewConnectionError, Pro
 from urllib3.response import BaseHTTPResponse
 
 from sprawl import _native
-from sprawl.clock import SECOND_NS, Clock, backoff
 from sprawl.cloud.store.layout import ROOT_PREFIX
 from sprawl.cloud.store.location import StoreLocation
 from sprawl.cloud.store.objects import (
@@ -78,6 +77,7 @@ from sprawl.limits import (
     STORE_RETRY_S_MAX,
     STORE_RETRY_S_MIN,
 )
+from sprawl.system.clock import SECOND_NS, Clock, backoff
 from sprawl.worker.pacing import native_yield_point
 
 _log: Final = logging.getLogger("sprawl.log.cloud")

@@ -18,7 +18,6 @@ import urllib3
 from minio import Minio
 from urllib3.response import BaseHTTPResponse, HTTPResponse
 
-from sprawl.clock import SECOND_NS, Clock
 from sprawl.cloud.store.objects import Bytes, Deadline
 from sprawl.cloud.store.proxy import Proxy
 from sprawl.cloud.store.s3_transport import VerifiedPool
@@ -29,6 +28,7 @@ from sprawl.limits import (
     STORE_IDLE_TIMEOUT_S,
     STORE_RESPONSE_BYTES_MAX,
 )
+from sprawl.system.clock import SECOND_NS, Clock
 from sprawl.worker.pacing import yield_point
 
 SUCCESS_STATUSES: Final = frozenset({200, 204, 206})

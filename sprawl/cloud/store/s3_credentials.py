@@ -20,13 +20,13 @@ from minio.credentials.providers import IamAwsProvider, Provider, WebIdentityPro
 from urllib3.exceptions import HTTPError
 from urllib3.response import BaseHTTPResponse, HTTPResponse
 
-from sprawl.clock import SECOND_NS, Clock
 from sprawl.cloud.store.credential_settings import Role, is_header_text
 from sprawl.cloud.store.objects import Deadline
 from sprawl.cloud.store.proxy import Proxy
 from sprawl.cloud.store.s3_transport import VerifiedPool, is_transient
 from sprawl.errors import StoreRefused, StoreUnreachable
 from sprawl.limits import KIB
+from sprawl.system.clock import SECOND_NS, Clock
 
 _log: Final = logging.getLogger("sprawl.log.cloud")
 _REFRESH_AHEAD_NS: Final = 300 * SECOND_NS

@@ -10,8 +10,8 @@ from urllib3.connection import HTTPConnection
 
 from sprawl.cloud.store.proxy import Proxy
 from sprawl.errors import StoreUnreachable
-from sprawl.pem import PemError
 from sprawl.security.service_trust import service_context
+from sprawl.util.pem import PemError
 
 # 409 reports a concurrent operation, and 499 a request that a gateway cancelled.
 _TRANSIENT_CLIENT_ERRORS: Final = frozenset({408, 409, 429, 499})

@@ -10,9 +10,9 @@ from typing import Final
 
 from msgspec import MsgspecError, Struct, msgpack
 
-from sprawl.clock import SECOND_NS
 from sprawl.errors import ObjectDamaged
 from sprawl.limits import KEY_BYTES_MAX
+from sprawl.system.clock import SECOND_NS
 
 INDEX_KEY_PREFIX: Final = b"transactions"
 """Starts the keys of the index's records. It is longer than a topic's key."""

@@ -13,12 +13,12 @@ from typing import Final
 
 import msgspec
 
-from sprawl.clock import Clock, SystemClock
 from sprawl.cloud.store.folder import FolderStore
 from sprawl.cloud.store.location import StoreLocation
 from sprawl.cloud.store.objects import Deadline, ObjectInfo, Store, Upload
-from sprawl.decoding import prepared
 from sprawl.errors import Closed, ObjectDamaged, StoreRefused
+from sprawl.system.clock import Clock, SystemClock
+from sprawl.util.decoding import prepared
 from sprawl.worker.work import Call, Handler, Response
 
 # The fraction of the caller's timeout that the store may use.

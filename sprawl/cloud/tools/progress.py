@@ -4,8 +4,8 @@ import threading
 from collections.abc import Callable
 from typing import Final
 
-from sprawl.clock import SECOND_NS, Clock, SystemClock
 from sprawl.limits import MIB
+from sprawl.system.clock import SECOND_NS, Clock, SystemClock
 
 
 class Progress:

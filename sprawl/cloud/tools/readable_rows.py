@@ -9,7 +9,6 @@ from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from typing import Final, NamedTuple
 
-from sprawl.clock import SECOND_NS
 from sprawl.cloud.commit.live_topics import find_live_topics
 from sprawl.cloud.commit.metadata import BucketMetadata, decode_metadata
 from sprawl.cloud.commit.topic_records import latest_topics
@@ -36,6 +35,7 @@ from sprawl.cloud.tools.listing import (
 from sprawl.cloud.tools.progress import NO_PROGRESS, Progress
 from sprawl.cloud.tools.restore import read_state_objects
 from sprawl.errors import ObjectDamaged, ObjectNotFound
+from sprawl.system.clock import SECOND_NS
 
 _log: Final = logging.getLogger("sprawl.cloud")
 # An upload that finished this long before the object was stored is assumed to be covered by it.

@@ -14,7 +14,6 @@ from dataclasses import dataclass
 from typing import Final
 
 from sprawl._native import SegmentManifest, slot_of, state_entries
-from sprawl.clock import rfc3339
 from sprawl.cloud.commit.metadata import BucketMetadata, decode_metadata
 from sprawl.cloud.commit.topic_records import Topic, latest_topics
 from sprawl.cloud.store.bucket_reader import Bucket
@@ -68,6 +67,7 @@ from sprawl.log.recovery.restore import RESTORED_STATE
 from sprawl.log.store.boot_records import boot_state
 from sprawl.log.store.log_store import LogStore
 from sprawl.log.store.state_store import encode_counter
+from sprawl.system.clock import rfc3339
 
 _SLOT_KEY_STRUCT: Final = struct.Struct(">H")
 _PUT_BYTES_MAX: Final = 8 * MIB

@@ -18,12 +18,12 @@ from sprawl.cloud.store.layout import manifest_key, trash_key
 from sprawl.cloud.tools.concurrency import run_concurrently
 from sprawl.cloud.tools.listing import Fault
 from sprawl.cloud.tools.progress import Progress
+from sprawl.common.native_types import ReadRequest
 from sprawl.errors import LogDamaged, ObjectArchived, ObjectDamaged, ObjectNotFound
 from sprawl.limits import MIB
 from sprawl.log.checkpoint.job_ids import ALL_JOB_IDS_STATE
 from sprawl.log.checkpoint.records import imported_dedup_states
 from sprawl.log.checkpoint.time_index import PartitionId
-from sprawl.native_types import ReadRequest
 
 # About 14 MiB. The node frees the ids of one checkpoint together.
 _CHECKPOINT_IDS_MIN: Final = 1 << 18

@@ -6,9 +6,9 @@ from typing import Final
 from msgspec import msgpack
 
 from sprawl.cloud.tools.restore_transactions import OffsetCommit, PartialTransactions
-from sprawl.decoding import prepared
 from sprawl.log.checkpoint.kinds import COMMITTED_OFFSET_KINDS
 from sprawl.log.checkpoint.offset_history import HISTORY_KEY, ReplacedOffset, is_history_key
+from sprawl.util.decoding import prepared
 
 # A key starts with "/" and the slot.
 _KIND_AT: Final = 3

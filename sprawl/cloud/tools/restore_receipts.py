@@ -10,9 +10,9 @@ from typing import Final
 
 from msgspec import DecodeError, Raw, Struct, msgpack
 
-from sprawl.decoding import prepared
 from sprawl.log.checkpoint.kinds import RECEIPTS_KIND, kind_code
 from sprawl.log.checkpoint.transaction_keys import RECEIPTS_HEADER
+from sprawl.util.decoding import prepared
 
 # A key has "/", the slot, the kind and an id, and ends with the position of the part.
 _KIND_AT: Final = 3

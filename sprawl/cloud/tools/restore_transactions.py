@@ -15,7 +15,7 @@ from sprawl.cloud.store.transaction_index import (
     BuildTransactions,
     PartitionCommit,
 )
-from sprawl.model import merge_ranges
+from sprawl.common.model import merge_ranges
 
 PartialTransactionPolicy = Literal["stop", "hide", "keep"]
 """A restore's treatment of the transactions that it cannot prove complete."""

@@ -15,7 +15,6 @@ from datetime import UTC, datetime
 from typing import Any, Final
 
 from sprawl._native import topic_id_text
-from sprawl.clock import SECOND_NS, Clock
 from sprawl.cloud.store.bucket_reader import Bucket
 from sprawl.cloud.store.layout import cluster_prefix, trash_key
 from sprawl.cloud.store.objects import Deadline, ObjectInfo, ObjectStore
@@ -31,6 +30,7 @@ from sprawl.cloud.tools.sql_create_time import (
 from sprawl.cloud.tools.sql_days import find_days
 from sprawl.errors import InvalidRequest, NotAvailable, ObjectNotFound, SprawlError
 from sprawl.limits import BUCKET_CALL_TIMEOUT_S, QUERY_ROWS_COUNT
+from sprawl.system.clock import SECOND_NS, Clock
 
 UPLOAD_ADVICE: Final = (
     "nodes upload messages after -diskToCloudAge, or on `sprawlctl tier move --to cloud`"

@@ -25,7 +25,6 @@ from sprawl.cloud.store.client import RemoteStore
 from sprawl.cloud.store.layout import build_name
 from sprawl.cloud.upload.coordinator_client import HeldPermit
 from sprawl.cloud.upload.pacing import UploadPacing
-from sprawl.decoding import prepared
 from sprawl.errors import LogDamaged, NotFound, ObjectNotFound, Unavailable
 from sprawl.limits import (
     CLOUD_BUILD_TIMEOUT_S,
@@ -37,6 +36,7 @@ from sprawl.log.catalogue.manifest_records import Record, slot_records
 from sprawl.log.index.windows import PartitionBatch, Window
 from sprawl.log.recovery.scan import find_corruption
 from sprawl.log.store.payloads import Corruption, LogBytes, Range, StoredRanges
+from sprawl.util.decoding import prepared
 from sprawl.worker.frames import Body
 from sprawl.worker.work import Response
 

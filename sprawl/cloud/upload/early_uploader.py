@@ -9,7 +9,6 @@ from collections.abc import Callable
 from typing import Final
 
 from sprawl import jobs
-from sprawl.clock import SECOND_NS
 from sprawl.cloud.plan import planner as plan
 from sprawl.cloud.plan.health import Health
 from sprawl.cloud.plan.interfaces import LocalLog, Peers
@@ -17,9 +16,10 @@ from sprawl.cloud.plan.permits import Sequences
 from sprawl.cloud.plan.scheduler import POLL_INTERVAL_S, Scheduler
 from sprawl.cloud.plan.window_queries import WindowQueries
 from sprawl.cloud.upload.coordinator_client import CoordinatorClient
+from sprawl.common.model import short_id
 from sprawl.errors import Unavailable
 from sprawl.limits import CLOUD_EXPEDITED_WINDOWS_MAX, CLOUD_MANIFEST_APPLY_S
-from sprawl.model import short_id
+from sprawl.system.clock import SECOND_NS
 
 _log: Final = logging.getLogger("sprawl.log")
 

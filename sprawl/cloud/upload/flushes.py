@@ -10,9 +10,9 @@ from typing import Final
 
 from sprawl.cloud.plan.interfaces import LocalLog, Membership, Peers
 from sprawl.cloud.stats import FlushProgress
+from sprawl.common.model import short_id
 from sprawl.errors import SprawlError
 from sprawl.limits import SLOTS_COUNT
-from sprawl.model import short_id
 
 _FLUSHES_MAX: Final = 64
 

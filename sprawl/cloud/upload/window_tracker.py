@@ -7,7 +7,6 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from sprawl.clock import SECOND_NS
 from sprawl.cloud.plan import planner as plan
 from sprawl.cloud.plan.deferred_slots import DeferredSlots
 from sprawl.cloud.plan.interfaces import LocalLog
@@ -19,6 +18,7 @@ from sprawl.cloud.upload.started_builds import StartedBuilds
 from sprawl.errors import LogDamaged
 from sprawl.limits import COVERED_KEPT_S
 from sprawl.log.index.windows import Window
+from sprawl.system.clock import SECOND_NS
 
 # The retention classes with an age limit or TTL under 8 days.
 _SHORT_RETENTION_CLASSES: Final = frozenset({2, 3})

@@ -13,7 +13,6 @@ from typing import Final
 import msgspec
 
 from sprawl._native import SegmentManifest, build_segments, state_pack
-from sprawl.clock import SystemClock
 from sprawl.cloud.merge.worker import MergeHandlers
 from sprawl.cloud.read.worker import SegmentReadHandlers
 from sprawl.cloud.store.layout import manifest_key, pack_values, topics_key
@@ -21,11 +20,12 @@ from sprawl.cloud.store.objects import Bytes, put_and_verify
 from sprawl.cloud.store.transaction_index import BuildTransactions, encode_index, find_commits
 from sprawl.cloud.store.worker import ObjectHandlers, deadline_of
 from sprawl.cloud.upload.log_reader import read_stored_ranges
-from sprawl.decoding import prepared
+from sprawl.common.native_types import UploadContext
 from sprawl.errors import ObjectNotFound
 from sprawl.limits import MANIFEST_PART_BYTES, REVISION_SLOT_BYTES_MAX, SLOTS_COUNT
 from sprawl.log.store.payloads import StoredRanges
-from sprawl.native_types import UploadContext
+from sprawl.system.clock import SystemClock
+from sprawl.util.decoding import prepared
 from sprawl.worker.heap import HeapTrimmer
 from sprawl.worker.pacing import Pacer, native_yield_point
 from sprawl.worker.work import Call, Handler, Response

@@ -32,9 +32,9 @@ from sprawl.cloud.store.client import RemoteStore
 from sprawl.cloud.store.layout import METADATA_KEY, cluster_prefix
 from sprawl.cloud.store.prefix import Prefix
 from sprawl.cloud.upload.coordinator_client import CoordinatorClient
+from sprawl.common.model import COORDINATOR_SLOT
 from sprawl.errors import SprawlError
 from sprawl.limits import CLOUD_PROBE_INTERVAL_S
-from sprawl.model import COORDINATOR_SLOT
 
 _log: Final = logging.getLogger("sprawl.log")
 

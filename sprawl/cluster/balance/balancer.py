@@ -8,10 +8,10 @@ from collections.abc import Container, Mapping
 from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
-from sprawl.clock import SECOND_NS
 from sprawl.cluster.balance.planning import Cause, Plan, Workload, excess, moves
 from sprawl.cluster.load import DELIVERY_WORK, SlotLoad, projected_utilization, work
 from sprawl.cluster.rates import Rates
+from sprawl.common.model import COORDINATOR_SLOT
 from sprawl.limits import (
     BALANCE_COOLDOWN_S,
     BALANCE_EXCESS_BEGIN,
@@ -22,7 +22,7 @@ from sprawl.limits import (
     BALANCE_UTILIZATION_PERCENT_MIN,
     BALANCE_WORK_MIN,
 )
-from sprawl.model import COORDINATOR_SLOT
+from sprawl.system.clock import SECOND_NS
 
 if TYPE_CHECKING:
     from sprawl._native import SlotTable

@@ -5,12 +5,12 @@ from collections.abc import Callable, Collection, Mapping
 from typing import TYPE_CHECKING, Final, Protocol
 
 from sprawl import jobs
-from sprawl.clock import Clock
 from sprawl.cluster.balance.balancer import Balancer
 from sprawl.cluster.balance.history import MoveHistory, MoveRecord
 from sprawl.cluster.balance.planning import Plan
 from sprawl.cluster.rates import Rates
 from sprawl.limits import BALANCE_CHECK_S
+from sprawl.system.clock import Clock
 
 if TYPE_CHECKING:
     from sprawl._native import SlotTable

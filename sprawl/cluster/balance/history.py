@@ -7,11 +7,11 @@ from typing import Annotated, Final
 import msgspec
 from msgspec import Meta, Struct
 
-from sprawl.clock import SECOND_NS
 from sprawl.cluster.balance.planning import Plan
-from sprawl.decoding import prepared
 from sprawl.errors import LinkBroken
 from sprawl.limits import BALANCE_HISTORY_MAX, BALANCE_MOVE_TIMEOUT_S, SLOTS_COUNT
+from sprawl.system.clock import SECOND_NS
+from sprawl.util.decoding import prepared
 
 
 class MoveRecord(Struct, array_like=True):

@@ -7,11 +7,11 @@ from typing import Final, Protocol
 
 from sprawl import jobs
 from sprawl._native import Engine
-from sprawl.clock import SECOND_NS, Clock
 from sprawl.cluster.load import DELIVERY_WORK, SlotLoad, work
 from sprawl.cluster.rates import Rates
 from sprawl.limits import BALANCE_CHECK_S, BALANCE_MESSAGE_BYTES, LOAD_SLOTS_MAX
 from sprawl.metrics.registry import SystemSample
+from sprawl.system.clock import SECOND_NS, Clock
 
 # Utilization is noisy, so it is read this often per interval and averaged.
 _READINGS_COUNT: Final = 5

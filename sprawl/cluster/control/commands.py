@@ -10,8 +10,8 @@ from typing import Annotated, Final, Literal
 import msgspec
 from msgspec import Meta, Struct
 
+from sprawl.common.features import Feature
 from sprawl.errors import TooLarge
-from sprawl.features import Feature
 from sprawl.limits import (
     CONTROL_COMMAND_BYTES_MAX,
     MEMBERS_COUNT_MAX,

@@ -16,7 +16,6 @@ from typing import Any, Final, NamedTuple
 from msgspec import Struct
 
 from sprawl._native import SlotTable
-from sprawl.clock import SECOND_NS
 from sprawl.cluster.control.commands import Member
 from sprawl.cluster.control.engine import Engine, Timing
 from sprawl.cluster.control.journal import Journal
@@ -29,6 +28,7 @@ from sprawl.limits import (
     CONTROL_JOURNAL_BYTES_COMPACT,
     CONTROL_JOURNAL_BYTES_MAX,
 )
+from sprawl.system.clock import SECOND_NS
 
 _log: Final = logging.getLogger("sprawl.cluster")
 FOLDER_NAME: Final = "raft"

@@ -16,7 +16,6 @@ from pathlib import Path
 from random import Random
 from typing import Any, Final
 
-from sprawl.clock import Clock
 from sprawl.cluster.control.commands import (
     KEY_BYTES,
     Command,
@@ -38,6 +37,7 @@ from sprawl.limits import (
 )
 from sprawl.log.store.filesystem import sync_folder
 from sprawl.log.store.threads import current_threads
+from sprawl.system.clock import Clock
 
 _log: Final = logging.getLogger("sprawl.cluster")
 _Work = Callable[[Consensus], object]

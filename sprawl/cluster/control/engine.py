@@ -15,7 +15,6 @@ from typing import Any, Final, Protocol
 
 from msgspec import Struct, structs
 
-from sprawl.clock import SECOND_NS
 from sprawl.cluster.control.journal import Entry, Journal
 from sprawl.cluster.control.pysyncobj_adapters import Guards, Poller, Snapshots, Transport, own_copy
 from sprawl.cluster.control.quiescence import Quiescence
@@ -43,6 +42,7 @@ from sprawl.limits import (
     CONTROL_PROPOSALS_MAX,
     MEMBERS_COUNT_MAX,
 )
+from sprawl.system.clock import SECOND_NS
 
 # PySyncObj's constant for the follower state.
 _FOLLOWER_STATE: Final = 0

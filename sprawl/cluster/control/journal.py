@@ -17,9 +17,9 @@ import msgspec
 import xxhash
 from msgspec import Struct
 
-from sprawl import portable
 from sprawl.errors import DiskFailed, DiskFull, StartError
 from sprawl.log.store.filesystem import sync_folder
+from sprawl.system import portable
 
 _log: Final = logging.getLogger("sprawl.cluster")
 JOURNAL_NAME: Final = "journal"

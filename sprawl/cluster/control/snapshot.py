@@ -13,10 +13,10 @@ import msgspec
 import xxhash
 from msgspec import Struct
 
-from sprawl.atomic_files import write_atomically
 from sprawl.errors import DiskFailed, DiskFull, StartError
 from sprawl.limits import CONTROL_SNAPSHOT_BYTES_MAX
 from sprawl.log.store.filesystem import sync_folder
+from sprawl.system.atomic_files import write_atomically
 
 SNAPSHOT_NAME: Final = "snapshot"
 _MAGIC: Final = b"SPRS"

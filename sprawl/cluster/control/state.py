@@ -13,7 +13,7 @@ from sprawl._native import SlotTable
 from sprawl.cluster.control.commands import Member, SigningKey
 from sprawl.cluster.placement import PlacedNode
 from sprawl.cluster.slot_index import EMPTY_INDEX, SlotIndex
-from sprawl.model import is_same_directory
+from sprawl.common.model import is_same_directory
 
 _NO_MEMBERS: Final[Mapping[str, Member]] = MappingProxyType({})
 

@@ -41,6 +41,7 @@ from sprawl.cluster.control.commands import (
     decode_request,
 )
 from sprawl.cluster.placement import PlacedNode, placement_of, replication_factor
+from sprawl.common.model import start_of
 from sprawl.limits import (
     CONTROL_OUTCOMES_MAX,
     CONTROL_VOTERS_MAX,
@@ -48,7 +49,6 @@ from sprawl.limits import (
     SIGNING_KEYS_MAX,
     SLOTS_COUNT,
 )
-from sprawl.model import start_of
 
 Code = Literal[
     "ok",

@@ -11,7 +11,6 @@ from collections.abc import Awaitable, Callable, Coroutine, Iterable, Sequence
 from random import Random
 from typing import Any, Final, Protocol
 
-from sprawl.clock import SECOND_NS, Clock, until_next_tick
 from sprawl.cluster.addresses import parse_address
 from sprawl.cluster.gossip.member import Address, Member
 from sprawl.cluster.gossip.messages import Update, decoded_state, encoded_state, is_host
@@ -39,6 +38,7 @@ from sprawl.limits import (
     LINK_HEARTBEAT_S,
 )
 from sprawl.security import KeyRing
+from sprawl.system.clock import SECOND_NS, Clock, until_next_tick
 
 Spawn = Callable[[str, Coroutine[Any, Any, None]], object]
 

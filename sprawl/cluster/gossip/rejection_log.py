@@ -3,11 +3,11 @@
 import logging
 from typing import Final
 
-from sprawl.clock import SECOND_NS
 from sprawl.cluster.addresses import format_address
 from sprawl.cluster.gossip.member import Address
 from sprawl.cluster.gossip.seal import Reason
 from sprawl.limits import GOSSIP_LOGGED_REJECTIONS_MAX
+from sprawl.system.clock import SECOND_NS
 
 _log: Final = logging.getLogger("sprawl.cluster.gossip")
 _PAUSE_NS: Final = 60 * SECOND_NS

@@ -13,7 +13,6 @@ from typing import Final
 from msgspec import Struct
 from msgspec.structs import replace
 
-from sprawl.clock import SECOND_NS
 from sprawl.cluster.gossip.member import Address, Member, State
 from sprawl.cluster.gossip.messages import Update, size_of
 from sprawl.cluster.gossip.suspicion import Health, Suspicion
@@ -23,6 +22,7 @@ from sprawl.limits import (
     GOSSIP_INCARNATION_MAX,
     MEMBERS_COUNT_MAX,
 )
+from sprawl.system.clock import SECOND_NS
 
 # This many reports of our id at another address, within the window, indicate a duplicate id. A
 # single report is normal after a restart at a new address.

@@ -13,16 +13,16 @@ import msgspec
 from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
-from sprawl.clock import SECOND_NS
 from sprawl.cluster.gossip.member import NodeId
 from sprawl.cluster.gossip.messages import SEAL_BYTES, Datagram, PageRequest, decoded, encoded
-from sprawl.decoding import prepared
 from sprawl.limits import (
     GOSSIP_DATAGRAM_BYTES_MAX,
     GOSSIP_REPLAY_WINDOW,
     MEMBERS_COUNT_MAX,
 )
 from sprawl.security import KeyRing
+from sprawl.system.clock import SECOND_NS
+from sprawl.util.decoding import prepared
 
 PURPOSE: Final = b"gossip"
 """The key derivation label."""

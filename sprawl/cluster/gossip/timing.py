@@ -6,7 +6,7 @@ A member that responds within ``suspicion_min_ns`` is never declared dead.
 from dataclasses import dataclass
 from typing import Final
 
-from sprawl.clock import SECOND_NS
+from sprawl.system.clock import SECOND_NS
 
 _MILLISECOND_NS: Final = 1_000_000
 

@@ -58,7 +58,7 @@ from sprawl.limits import (
     LINK_STALL_S,
     LINK_WRITE_BYTES_MAX,
 )
-from sprawl.portable import TCP_NOTSENT_LOWAT, tcp_retransmissions
+from sprawl.system.portable import TCP_NOTSENT_LOWAT, tcp_retransmissions
 
 _REJECTION_LINGER_S: Final = 1.0
 """How long a rejected peer has to read the reason before the socket is reset."""

@@ -9,8 +9,8 @@ from enum import IntEnum
 from typing import Final
 
 from sprawl.cluster.links.channels import CHANNELS_END
+from sprawl.common.features import BASE_FEATURE_LEVEL
 from sprawl.errors import LinkBroken
-from sprawl.features import BASE_FEATURE_LEVEL
 from sprawl.limits import HOST_BYTES_MAX, LINK_GREETING_BYTES_MAX, NODE_ID_BYTES_MAX
 
 VERSION_MIN: Final = 4

@@ -19,7 +19,6 @@ from weakref import WeakSet
 from sprawl import jobs
 from sprawl._hot.link import TrafficCounter
 from sprawl._native import Dispatcher
-from sprawl.clock import SECOND_NS, until_next_tick
 from sprawl.cluster.addresses import Address, format_address
 from sprawl.cluster.links.channels import Channel
 from sprawl.cluster.links.connection import MTU_HINT, Connection, Stage
@@ -29,6 +28,8 @@ from sprawl.cluster.links.hello import NONCE_BYTES, Hello, Identity, Rejection
 from sprawl.cluster.links.log_throttle import LogThrottle
 from sprawl.cluster.links.optional_tls import OptionalTlsServer
 from sprawl.cluster.links.trust import PeerTrust
+from sprawl.common.features import BASE_FEATURE_LEVEL, BASE_RELEASE
+from sprawl.common.model import short_id
 from sprawl.errors import (
     Closed,
     ConnectionFailed,
@@ -39,7 +40,6 @@ from sprawl.errors import (
     SprawlError,
     Timeout,
 )
-from sprawl.features import BASE_FEATURE_LEVEL, BASE_RELEASE
 from sprawl.limits import (
     LINK_CLOSED_PORT_RETRY_S,
     LINK_HANDSHAKE_S,
@@ -52,8 +52,8 @@ from sprawl.limits import (
     LISTEN_BACKLOG_MAX,
     MEMBERS_COUNT_MAX,
 )
-from sprawl.model import short_id
 from sprawl.security import KeyRing
+from sprawl.system.clock import SECOND_NS, until_next_tick
 
 _log: Final = logging.getLogger("sprawl.links")
 

@@ -55,10 +55,10 @@ from sprawl.cluster.slot_copies import SlotCopies
 from sprawl.cluster.surplus import SurplusSlots
 from sprawl.cluster.tiering_rpc import TieringRpc
 from sprawl.cluster.view import ClusterView
+from sprawl.common.features import BASE_FEATURE_LEVEL
+from sprawl.common.model import short_id
 from sprawl.errors import NotAvailable
-from sprawl.features import BASE_FEATURE_LEVEL
 from sprawl.limits import GOSSIP_SEEDS_MAX
-from sprawl.model import short_id
 from sprawl.security import KeyRing
 
 _GOSSIP_LEAVE_TIMEOUT_S: Final = 0.3

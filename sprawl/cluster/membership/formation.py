@@ -9,11 +9,11 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from sprawl.atomic_files import write_atomically
 from sprawl.cluster.control import ClusterState
 from sprawl.errors import StartError
 from sprawl.limits import REPLICAS_WANTED_COUNT
 from sprawl.log.store.filesystem import sync_folder
+from sprawl.system.atomic_files import write_atomically
 
 _log: Final = logging.getLogger("sprawl.cluster")
 

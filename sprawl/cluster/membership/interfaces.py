@@ -8,13 +8,13 @@ from typing import Any, Protocol
 from msgspec import Struct
 
 from sprawl._native import Engine
-from sprawl.clock import Clock
 from sprawl.cluster.load import Load
 from sprawl.cluster.replication import ReplicatedLog
 from sprawl.cluster.slot_copies import SlotCopies, StoredLog
 from sprawl.cluster.tiering_rpc import Cloud
 from sprawl.cluster.view import ClusterView
 from sprawl.errors import SprawlError
+from sprawl.system.clock import Clock
 
 Spawn = Callable[[str, Coroutine[Any, Any, None]], "asyncio.Task[None]"]
 """Starts a named background task."""

@@ -5,9 +5,9 @@ from collections.abc import Collection, Mapping
 from statistics import median_low
 from typing import Final, NamedTuple
 
-from sprawl.clock import SECOND_NS
 from sprawl.cluster.links.log_throttle import LogThrottle
 from sprawl.limits import CLOCK_DIFFERENCE_S_MAX, CLOCK_STEP_S_MAX
+from sprawl.system.clock import SECOND_NS
 
 _log: Final = logging.getLogger("sprawl.cluster")
 

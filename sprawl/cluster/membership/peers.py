@@ -12,7 +12,7 @@ from sprawl.cluster.gossip import Member as GossipMember
 from sprawl.cluster.links import Channel, Links
 from sprawl.cluster.replication.leadership.connectivity import decode_link_report
 from sprawl.cluster.view import Liveness, MemberView
-from sprawl.model import short_id
+from sprawl.common.model import short_id
 
 _log: Final = logging.getLogger("sprawl.cluster")
 

@@ -6,7 +6,7 @@ The HTTP layer appends whether reads still work, which depends on the request.
 from collections.abc import Collection, Mapping
 
 from sprawl.cluster.control import ClusterState
-from sprawl.model import short_id
+from sprawl.common.model import short_id
 
 
 def missing_quorum(state: ClusterState, linked: Collection[str]) -> str | None:

@@ -13,7 +13,7 @@ from sprawl.cluster.membership.interfaces import Log, NodeClock
 from sprawl.cluster.membership.quorum import is_isolated, missing_quorum, missing_voters
 from sprawl.cluster.membership.raft_group import RaftGroup
 from sprawl.cluster.membership.router import Router
-from sprawl.model import short_id
+from sprawl.common.model import short_id
 
 # Publishes are still accepted for this long after the Raft leader is lost.
 _ELECTION_GRACE_S: Final = 0.7

@@ -8,8 +8,6 @@ from typing import Final
 
 from msgspec import structs
 
-from sprawl.atomic_files import write_atomically
-from sprawl.clock import Clock
 from sprawl.cluster.alone import JOIN_RESPONSE_NAME, is_alone
 from sprawl.cluster.control import ClusterState, Control, forget_cluster
 from sprawl.cluster.control.commands import SECRET_BYTES, Command, CreateCluster, SigningKey
@@ -23,6 +21,8 @@ from sprawl.cluster.membership.raft_liveness import RaftLiveness
 from sprawl.errors import SprawlError, Unavailable
 from sprawl.limits import SLOTS_COUNT
 from sprawl.log.store.filesystem import sync_folder
+from sprawl.system.atomic_files import write_atomically
+from sprawl.system.clock import Clock
 
 
 def no_cluster_error() -> Unavailable:

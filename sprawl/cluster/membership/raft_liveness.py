@@ -3,7 +3,7 @@
 from collections.abc import Collection
 from typing import Final
 
-from sprawl.clock import SECOND_NS
+from sprawl.system.clock import SECOND_NS
 
 _TOLERANCE_NS: Final = 30 * SECOND_NS
 # This many slow nodes indicate a common cause, which would also affect the next leader.

@@ -5,9 +5,9 @@ from typing import Final
 
 from sprawl._native import Page, RemoteReads
 from sprawl.cluster.reads.messages import STALE, Describe, Offsets, Result, Target
+from sprawl.common.native_types import ReadRequest
 from sprawl.errors import Unavailable
 from sprawl.limits import DISK_PAGE_BYTES
-from sprawl.native_types import ReadRequest
 
 ReadPage = Callable[[ReadRequest], Awaitable[Page | None]]
 """Reads a page from the disk or cloud tier. Returns None if that fails."""

@@ -11,7 +11,7 @@ from sprawl._native import Page, Reader
 from sprawl.cluster.reads.messages import Key, Result, Target
 from sprawl.cluster.reads.partitions import Partitions
 from sprawl.cluster.reads.watermarks import Start, Watermarks
-from sprawl.native_types import ReadRequest
+from sprawl.common.native_types import ReadRequest
 
 _log: Final = logging.getLogger("sprawl.cluster")
 

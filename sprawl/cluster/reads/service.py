@@ -5,7 +5,6 @@ from collections.abc import Callable, Coroutine
 from typing import Final
 
 from sprawl import jobs
-from sprawl.clock import until_next_tick
 from sprawl.cluster.links import Channel, Links
 from sprawl.cluster.reads.interfaces import Listener
 from sprawl.cluster.reads.messages import REQUEST, CountCommitted, Describe, Search, decode, encode
@@ -17,7 +16,8 @@ from sprawl.cluster.reads.watermarks import (
     Notifier,
     Watermarks,
 )
-from sprawl.idle_timer import IdleTimer
+from sprawl.system.clock import until_next_tick
+from sprawl.system.idle_timer import IdleTimer
 
 _TICK_S: Final = 0.1
 

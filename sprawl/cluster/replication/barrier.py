@@ -17,7 +17,7 @@ from sprawl._native import Replicas
 from sprawl.cluster.links import Channel
 from sprawl.cluster.replication.context import Context
 from sprawl.cluster.replication.effects import Effects
-from sprawl.model import slot_numbers
+from sprawl.common.model import slot_numbers
 
 _REQUEST_HEADER: Final = b"\1\x1c\0\0"
 _RESPONSE_HEADER: Final = b"\1\x1d\0\0"

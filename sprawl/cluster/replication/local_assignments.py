@@ -13,8 +13,8 @@ from sprawl.cluster.control.commands import SlotPlan
 from sprawl.cluster.placement import NO_OVERRIDES, PlacedNode, Placement, placement_of
 from sprawl.cluster.replication.failover import Vacancy
 from sprawl.cluster.slot_index import BOTH_IN_SYNC, EMPTY_INDEX, SlotIndex
+from sprawl.common.model import Slots, slot_numbers
 from sprawl.limits import REPLICAS_WANTED_COUNT
-from sprawl.model import Slots, slot_numbers
 
 
 class SlotGroup(NamedTuple):

@@ -50,7 +50,7 @@ from sprawl.cluster.replication.serving import ServedSlots
 from sprawl.cluster.replication.snapshot_receiver import SnapshotReceiver
 from sprawl.cluster.replication.streams import PeerStreams
 from sprawl.cluster.slot_index import SlotIndex
-from sprawl.model import short_id
+from sprawl.common.model import short_id
 
 _log: Final = logging.getLogger("sprawl.cluster")
 

@@ -11,8 +11,8 @@ from typing import Final, Literal
 from sprawl._native import Replicas
 from sprawl.cluster.replication.context import Context
 from sprawl.cluster.replication.effects import Effects
+from sprawl.common.model import short_id
 from sprawl.limits import SLOTS_COUNT
-from sprawl.model import short_id
 
 _log: Final = logging.getLogger("sprawl.cluster")
 

@@ -33,10 +33,10 @@ from sprawl.cluster.replication.snapshot_state import (
     Step,
     Transfer,
 )
-from sprawl.decoding import prepared
+from sprawl.common.model import short_id
 from sprawl.errors import Unavailable
 from sprawl.log.snapshot.messages import Page, Request
-from sprawl.model import short_id
+from sprawl.util.decoding import prepared
 
 _log: Final = logging.getLogger("sprawl.cluster")
 

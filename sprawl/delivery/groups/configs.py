@@ -6,12 +6,12 @@ from typing import Final
 import xxhash
 from msgspec import Struct, json
 
-from sprawl.decoding import prepared
 from sprawl.delivery.state.decoding import decode_or_log
 from sprawl.delivery.state.name_map import NameMap
 from sprawl.errors import InvalidRequest
 from sprawl.limits import GROUP_CONSUMER_SESSION_S, GROUP_HEARTBEAT_S
 from sprawl.log.checkpoint.kinds import kind_code
+from sprawl.util.decoding import prepared
 
 _RECORD_KEY_PREFIX: Final = kind_code("GROUP_CONFIG")
 

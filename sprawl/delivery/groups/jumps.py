@@ -9,9 +9,9 @@ from typing import Final
 import xxhash
 from msgspec import Struct, json
 
-from sprawl.decoding import prepared
 from sprawl.delivery.state.decoding import decode_or_log
 from sprawl.log.checkpoint.kinds import kind_code
+from sprawl.util.decoding import prepared
 
 _RECORD_KEY_PREFIX: Final = kind_code("OFFSET_JUMP")
 

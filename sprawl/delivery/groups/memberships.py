@@ -12,10 +12,10 @@ from typing import Final, Literal, NamedTuple, Protocol
 import xxhash
 from msgspec import DecodeError, Struct, field, msgpack, structs
 
-from sprawl.decoding import prepared
 from sprawl.delivery.state.name_map import NameMap
 from sprawl.limits import TOPIC_STATE_BYTES_MAX
 from sprawl.log.checkpoint.kinds import kind_code
+from sprawl.util.decoding import prepared
 
 _log: Final = logging.getLogger("sprawl.delivery")
 

@@ -24,7 +24,6 @@ import xxhash
 from msgspec import Struct, msgpack
 
 from sprawl._hot.offset_records import is_jump, offset_records, replacements
-from sprawl.decoding import prepared
 from sprawl.delivery.groups.configs import (
     DEFAULT_CONFIG,
     GroupConfig,
@@ -50,6 +49,7 @@ from sprawl.log.checkpoint.kinds import COMMITTED_OFFSET_KINDS, OFFSET_HISTORY_K
 from sprawl.log.checkpoint.offset_history import HISTORY_KEY, ReplacedOffset
 from sprawl.metrics.limit_usage import Usage
 from sprawl.security.fair_share import FairShare, Owner
+from sprawl.util.decoding import prepared
 
 _GROUP_KEY_PREFIX: Final = kind_code("GROUP")
 _OFFSET_KEY_PREFIX: Final = kind_code("OFFSET")

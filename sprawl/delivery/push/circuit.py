@@ -8,8 +8,8 @@ jitter and up to a limit. A success closes it, but never before the end of a ``R
 from random import Random
 from typing import Literal
 
-from sprawl.clock import SECOND_NS
 from sprawl.limits import PUSH_FAILURES_MAX, PUSH_PAUSE_S_MAX, PUSH_PAUSE_S_MIN
+from sprawl.system.clock import SECOND_NS
 
 State = Literal["closed", "open", "half-open"]
 

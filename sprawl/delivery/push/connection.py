@@ -14,8 +14,8 @@ import httptools
 
 from sprawl.delivery.push.target import Target
 from sprawl.errors import BadAnswer, ConnectionFailed
-from sprawl.http_proxy import HttpProxy, unused_proxy_hint
 from sprawl.limits import PUSH_RESPONSE_BYTES_MAX
+from sprawl.util.http_proxy import HttpProxy, unused_proxy_hint
 
 _READ_BYTES: Final = 16 * 1024
 # The status decides the result, so a slow body only costs the connection.

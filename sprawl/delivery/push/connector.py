@@ -15,12 +15,12 @@ from sprawl.delivery.push.request import check_headers
 from sprawl.delivery.push.secret import read_secrets
 from sprawl.delivery.push.target import AddressGuard, Target, read_target, url_error
 from sprawl.delivery.state.config import PushConfig
-from sprawl.descriptors import has_spare_descriptor
 from sprawl.errors import ConnectionFailed, Timeout
-from sprawl.http_proxy import parse_proxy, unused_proxy_hint
 from sprawl.limits import PUSH_CONNECT_TIMEOUT_S, PUSH_CONNECTION_S
-from sprawl.pem import PemError
 from sprawl.security.service_trust import service_context
+from sprawl.system.descriptors import has_spare_descriptor
+from sprawl.util.http_proxy import parse_proxy, unused_proxy_hint
+from sprawl.util.pem import PemError
 
 # A server may send this status when it closes an idle connection.
 _REQUEST_TIMEOUT: Final = 408

@@ -9,7 +9,7 @@ day then starts to use attempts, so an outage dead-letters at most that many.
 from dataclasses import dataclass
 from typing import Final
 
-from sprawl.clock import SECOND_NS
+from sprawl.system.clock import SECOND_NS
 
 # A deferral counts only if the endpoint has accepted another message since the previous one.
 # A message is over the limit when it has this many, and they span this much time.

@@ -19,7 +19,6 @@ from typing import Any, Final
 
 import orjson
 
-from sprawl.clock import SECOND_NS
 from sprawl.delivery.push.circuit import Circuit, add_jitter
 from sprawl.delivery.push.connection import Response
 from sprawl.delivery.push.connector import Connector, ReusableConnection
@@ -47,6 +46,7 @@ from sprawl.limits import (
     PUSH_PAUSE_S_MIN,
     PUSH_RETRY_AFTER_S_MAX,
 )
+from sprawl.system.clock import SECOND_NS
 
 _log: Final = logging.getLogger("sprawl.delivery")
 

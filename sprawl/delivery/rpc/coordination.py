@@ -14,8 +14,8 @@ from typing import Final
 from msgspec.structs import replace
 
 from sprawl._native import Subscription
-from sprawl.clock import SECOND_NS
 from sprawl.delivery.rpc.messages import Directive, KeyReport, Withheld
+from sprawl.system.clock import SECOND_NS
 
 WITHHELD_PULL_ROUNDS: Final = 3
 """Rounds of pulls that a withheld message needs: find it, collect the reports, deliver it."""

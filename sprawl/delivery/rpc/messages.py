@@ -10,7 +10,7 @@ from typing import Annotated, Final, Literal
 import msgspec
 from msgspec import Meta, Struct
 
-from sprawl.decoding import prepared
+from sprawl.common.native_types import ListedRecord
 from sprawl.delivery.rpc.states import UnsettledState
 from sprawl.delivery.rpc.stats import SubscriptionStats
 from sprawl.errors import LinkBroken
@@ -23,7 +23,7 @@ from sprawl.limits import (
     SLOTS_COUNT,
     STATS_LEASES_MAX,
 )
-from sprawl.native_types import ListedRecord
+from sprawl.util.decoding import prepared
 
 Verb = Literal["ack", "nack", "defer", "extend", "start", "term"]
 """Ack actions. ``defer`` is a nack that does not count as a delivery attempt, and ``start`` is an

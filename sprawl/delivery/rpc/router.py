@@ -4,6 +4,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
 from typing import Any, Protocol
 
+from sprawl.common.model import Slots, slot_bits
 from sprawl.delivery.rpc.messages import (
     Address,
     LeaderEnd,
@@ -15,7 +16,6 @@ from sprawl.delivery.rpc.messages import (
 )
 from sprawl.errors import SprawlError, Timeout, Unavailable
 from sprawl.limits import SHARD_RETRY_S
-from sprawl.model import Slots, slot_bits
 
 
 class CommitConfirmation(Protocol):

@@ -4,8 +4,8 @@ from dataclasses import dataclass, field
 from typing import Final, Literal, NamedTuple, Self
 
 from sprawl._native import topic_id_text
+from sprawl.common.native_types import DeliverySummary, RecordState
 from sprawl.limits import PARTITION_STATS_LISTED_MAX, STATS_CONSUMERS_MAX
-from sprawl.native_types import DeliverySummary, RecordState
 
 UnsettledState = Literal["waiting", "delayed", "blocked", "leased", "dead_lettered"]
 """A ``dead_lettered`` message is unsettled until its dead letter is stored."""

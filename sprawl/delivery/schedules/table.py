@@ -15,7 +15,6 @@ import xxhash
 from msgspec import Struct, json
 from msgspec.structs import replace
 
-from sprawl.decoding import prepared
 from sprawl.delivery.schedules.config import ScheduleConfig, ScheduleProgress
 from sprawl.delivery.schedules.recurrence import occurrence_after
 from sprawl.delivery.state.decoding import DECODE_ERRORS, log_invalid_record
@@ -25,6 +24,7 @@ from sprawl.log.checkpoint.kinds import kind_code
 from sprawl.metrics.limit_usage import Usage
 from sprawl.security.fair_share import FairShare, Owner, owner_of
 from sprawl.security.principal import ClaimValues
+from sprawl.util.decoding import prepared
 
 _DEFINITION_KEY_PREFIX: Final = kind_code("SCHEDULE")
 _PROGRESS_KEY_PREFIX: Final = kind_code("SCHEDULE_PROGRESS")

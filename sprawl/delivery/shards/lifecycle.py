@@ -11,7 +11,7 @@ from itertools import islice
 from typing import Final
 
 from sprawl._native import SlotSet
-from sprawl.clock import SECOND_NS
+from sprawl.common.model import Slots, slot_bits
 from sprawl.delivery.registry import SubscriptionInfo
 from sprawl.delivery.rpc.messages import STARTS_BATCH_MAX, ReadStarts
 from sprawl.delivery.rpc.router import ShardRouter, query_leader
@@ -20,7 +20,7 @@ from sprawl.delivery.state.records import Records, progress_prefixes
 from sprawl.delivery.subscriptions.live import LiveSubscription
 from sprawl.delivery.subscriptions.manager import Subscriptions
 from sprawl.errors import SprawlError
-from sprawl.model import Slots, slot_bits
+from sprawl.system.clock import SECOND_NS
 
 ReadProgress = Callable[[Iterable[int], Sequence[bytes]], Awaitable[list[SavedProgress]]]
 """Reads the committed progress records with the given key prefixes from the given slots."""

@@ -10,13 +10,13 @@ from collections.abc import Callable
 from typing import Final
 
 from sprawl._native import Replicas
-from sprawl.clock import SECOND_NS
+from sprawl.common.model import ALL_SLOTS, slots_of
 from sprawl.delivery.rpc.messages import ListHolds
 from sprawl.delivery.rpc.router import ShardRouter, query_leader
 from sprawl.delivery.shards.retention_holds import RetentionHolds
 from sprawl.errors import SprawlError
 from sprawl.limits import SLOTS_COUNT
-from sprawl.model import ALL_SLOTS, slots_of
+from sprawl.system.clock import SECOND_NS
 
 # Longer than a failover, whose new leader may commit a subscription that no other node has seen.
 _GRACE_NS: Final = 10 * SECOND_NS

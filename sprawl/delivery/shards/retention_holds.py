@@ -9,13 +9,13 @@ from collections.abc import Sequence
 from typing import Final, NamedTuple
 
 from sprawl._native import AckSeal, Engine, Subscription
+from sprawl.common.model import Slots
 from sprawl.delivery.registry import SubscriptionInfo
 from sprawl.delivery.state.ack_keys import AckKeys
 from sprawl.delivery.state.inactive_shards import Rank, SavedProgress
 from sprawl.delivery.state.records import Partition
 from sprawl.delivery.subscriptions.factory import new_native_subscription
 from sprawl.delivery.subscriptions.watcher import TopicWatch, Watcher
-from sprawl.model import Slots
 
 _PendingProgress = dict[tuple[int, Partition], tuple[Subscription, bytes]]
 

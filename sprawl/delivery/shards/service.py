@@ -13,7 +13,7 @@ from contextlib import suppress
 from itertools import count
 from typing import Any, Final, Protocol, cast
 
-from sprawl.clock import SECOND_NS
+from sprawl.common.model import Slots
 from sprawl.delivery.rpc.coordination import follow_directive, report_withheld
 from sprawl.delivery.rpc.messages import (
     Acknowledge,
@@ -73,7 +73,7 @@ from sprawl.limits import (
     SHARD_RESPONSE_BYTES_MAX,
     SHARD_RPC_TIMEOUT_S,
 )
-from sprawl.model import Slots
+from sprawl.system.clock import SECOND_NS
 
 _DEAD_LETTER_POLL_NS: Final = int(SHARD_DEAD_LETTER_POLL_S * SECOND_NS)
 

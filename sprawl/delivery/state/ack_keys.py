@@ -8,8 +8,8 @@ import secrets
 import struct
 from typing import Final, NamedTuple, Self
 
-from sprawl.clock import SECOND_NS
 from sprawl.limits import ACK_KEY_TERM_S
+from sprawl.system.clock import SECOND_NS
 
 AckKey = tuple[int, bytes]
 """Key number and key material."""

@@ -11,10 +11,10 @@ from dataclasses import dataclass, field
 from typing import Any, Final, Literal, cast
 
 from sprawl._native import valid_pattern
-from sprawl.clock import SECOND_NS
 from sprawl.errors import InvalidRequest
 from sprawl.limits import PUSH_CONCURRENCY_DEFAULT, PUSH_RESPONSE_S_MAX, TOPIC_BYTES_MAX
-from sprawl.text import canonical_position
+from sprawl.system.clock import SECOND_NS
+from sprawl.util.text import canonical_position
 
 DEAD_LETTER_SUFFIX: Final = ".dead"
 # Less than one message a day.

@@ -4,13 +4,13 @@ from collections.abc import Callable, Collection
 from typing import Final
 
 from sprawl._native import AckSeal
+from sprawl.common.model import COORDINATOR_SLOT
 from sprawl.delivery.state.ack_keys import AckKeys
 from sprawl.delivery.state.decoding import decode_or_log
 from sprawl.delivery.state.records import (
     ACK_KEYS_KEY,
     Records,
 )
-from sprawl.model import COORDINATOR_SLOT
 
 
 def read_ack_keys(value: bytes | None) -> AckKeys | None:

@@ -6,15 +6,15 @@ from typing import Final
 import xxhash
 from msgspec import Struct, json
 
-from sprawl.decoding import prepared
+from sprawl.common.model import COORDINATOR_SLOT
 from sprawl.delivery.state.decoding import decode_or_log
 from sprawl.delivery.state.name_map import NameMap
 from sprawl.delivery.state.records import Records
 from sprawl.limits import MIRROR_RECORDS_MAX
 from sprawl.log.checkpoint.kinds import kind_code
 from sprawl.metrics.limit_usage import Usage
-from sprawl.model import COORDINATOR_SLOT
 from sprawl.security.fair_share import FairShare, Owner
+from sprawl.util.decoding import prepared
 
 _RECORD_KEY_PREFIX: Final = kind_code("MIRROR")
 

@@ -13,7 +13,7 @@ import orjson
 from msgspec import Meta, Struct, convert, json, to_builtins
 
 from sprawl._native import bundle_progress, slot_of
-from sprawl.decoding import prepared
+from sprawl.common.model import COORDINATOR_SLOT
 from sprawl.delivery.state.ack_keys import AckKeys
 from sprawl.delivery.state.config import SubscriptionConfig, read_config
 from sprawl.delivery.state.decoding import DECODE_ERRORS, log_invalid_record
@@ -30,7 +30,7 @@ from sprawl.log.checkpoint.kinds import (
     SLOTTED_MARKER_KEY,
     kind_code,
 )
-from sprawl.model import COORDINATOR_SLOT
+from sprawl.util.decoding import prepared
 
 ACK_KEYS_KEY: Final = kind_code("ACK_KEYS") + bytes(2)
 """Key of the cluster-wide record that stores the ack signing keys."""

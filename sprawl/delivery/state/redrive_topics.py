@@ -7,8 +7,8 @@ client publishes to them, and never matches them with a wildcard.
 import re
 from typing import Final, NamedTuple
 
+from sprawl.common.model import REDRIVE_CHECKPOINTS_SUFFIX, REDRIVE_TOPIC_PREFIX
 from sprawl.errors import InvalidRequest
-from sprawl.model import REDRIVE_CHECKPOINTS_SUFFIX, REDRIVE_TOPIC_PREFIX
 
 _REDRIVE_TOPIC_REGEX: Final = re.compile(re.escape(REDRIVE_TOPIC_PREFIX) + "[0-9a-fA-F]{19}")
 

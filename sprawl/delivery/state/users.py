@@ -6,9 +6,9 @@ import secrets
 from collections.abc import Collection, Mapping, Sequence
 from typing import Final, NamedTuple
 
+from sprawl.common.model import COORDINATOR_SLOT
 from sprawl.delivery.state.records import Records, SlotRecords
 from sprawl.log.checkpoint.kinds import kind_code, kind_of
-from sprawl.model import COORDINATOR_SLOT
 
 USER_KIND: Final = kind_code("USER")
 RANGES_COUNT: Final = 256

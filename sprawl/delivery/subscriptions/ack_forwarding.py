@@ -5,6 +5,7 @@ from collections.abc import Awaitable, Callable
 from typing import Final
 
 from sprawl._native import ForwardedAcks
+from sprawl.common.model import Slots, slot_bits
 from sprawl.delivery.rpc.messages import (
     Acknowledge,
     AcknowledgeAsFollower,
@@ -17,7 +18,6 @@ from sprawl.delivery.rpc.router import ShardRouter, at_all_leaders, unknown_outc
 from sprawl.delivery.subscriptions.live import LiveSubscription
 from sprawl.errors import SprawlError, Unavailable
 from sprawl.limits import OFFSET_WAIT_S, SHARD_LEADER_WAIT_S, SHARD_RETRY_S
-from sprawl.model import Slots, slot_bits
 
 ELSEWHERE: Final = "elsewhere"
 """Internal ack result for a partition that another node serves. Consumers never see it."""

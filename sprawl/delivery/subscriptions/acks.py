@@ -5,7 +5,6 @@ from collections.abc import Callable, Sequence
 from typing import Final, Protocol, cast
 
 from sprawl._native import ForwardedAcks
-from sprawl.clock import SECOND_NS
 from sprawl.delivery.rpc.messages import EXTENDING_VERBS, Verb
 from sprawl.delivery.subscriptions.ack_forwarding import ELSEWHERE, AckForwarder
 from sprawl.delivery.subscriptions.consumer import PullOptions
@@ -15,6 +14,7 @@ from sprawl.delivery.subscriptions.remote_shards import RemoteShards, remote_sha
 from sprawl.delivery.subscriptions.scheduler import Scheduler
 from sprawl.delivery.subscriptions.table import SubscriptionTable
 from sprawl.limits import REASON_LENGTH_MAX
+from sprawl.system.clock import SECOND_NS
 
 
 class AckDelegate(Protocol):

@@ -3,9 +3,9 @@
 from dataclasses import dataclass
 from typing import Final, NamedTuple, Protocol
 
+from sprawl.common.model import Slots
 from sprawl.delivery.rpc.messages import Form
 from sprawl.errors import SprawlError, Unavailable
-from sprawl.model import Slots
 
 STALLED_CONSUMER_MESSAGE: Final = (
     "consumer disconnected: it stalled and its lease expired while the subscription was full"

@@ -17,6 +17,7 @@ from collections import Counter, deque
 from contextlib import suppress
 from typing import Final, cast
 
+from sprawl.common.model import Slots, slot_bits
 from sprawl.delivery.registry import Registry
 from sprawl.delivery.rpc.messages import (
     DELEGATION_S,
@@ -35,7 +36,6 @@ from sprawl.delivery.subscriptions.live import NEVER_NS, LiveSubscription
 from sprawl.delivery.subscriptions.table import SubscriptionTable
 from sprawl.delivery.subscriptions.workers import Worker
 from sprawl.errors import SprawlError
-from sprawl.model import Slots, slot_bits
 
 # A subscription with fewer pulls at this node within DELEGATION_S stays with its owner.
 _PULLS_MIN: Final = 3

@@ -15,11 +15,11 @@ from itertools import islice
 from typing import Final
 
 from sprawl._native import Engine
-from sprawl.clock import SECOND_NS
 from sprawl.delivery.rpc.stats import SubscriptionStats
 from sprawl.delivery.subscriptions.live import NEVER_NS, LiveSubscription
 from sprawl.delivery.subscriptions.remote_shards import remote_shards_of
 from sprawl.errors import SprawlError
+from sprawl.system.clock import SECOND_NS
 
 _log: Final = logging.getLogger("sprawl.delivery")
 

@@ -11,7 +11,8 @@ from contextlib import suppress
 from typing import Final, Never, Protocol
 
 from sprawl._native import Subscription, topic_id_text, write_progress
-from sprawl.clock import SECOND_NS
+from sprawl.common.model import Slots
+from sprawl.common.native_types import DeliveryGap
 from sprawl.delivery.rpc.messages import Directive
 from sprawl.delivery.rpc.outcomes import Outcomes
 from sprawl.delivery.state.config import SubscriptionConfig
@@ -35,9 +36,8 @@ from sprawl.delivery.subscriptions.rate_limiter import RateLimiter
 from sprawl.delivery.subscriptions.watcher import TopicWatch, Watcher
 from sprawl.errors import NotFound, SprawlError, Unavailable
 from sprawl.limits import DISK_READ_S_MAX, SHARD_SLOW_PULL_S
-from sprawl.model import Slots
-from sprawl.native_types import DeliveryGap
 from sprawl.predictor.loss import Loss
+from sprawl.system.clock import SECOND_NS
 
 NEVER_NS: Final = (1 << 63) - 1
 """A deadline that never arrives."""

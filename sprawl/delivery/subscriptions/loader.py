@@ -13,7 +13,7 @@ from sprawl._native import (
     topic_id_text,
     write_progress,
 )
-from sprawl.clock import SECOND_NS
+from sprawl.common.model import Slots, slot_bits, slots_of
 from sprawl.delivery.registry import SubscriptionInfo
 from sprawl.delivery.rpc.messages import DELEGATION_S
 from sprawl.delivery.state.inactive_shards import InactiveShards, SavedProgress
@@ -31,7 +31,7 @@ from sprawl.delivery.subscriptions.progress_writer import ProgressWriter
 from sprawl.delivery.subscriptions.scheduler import Scheduler
 from sprawl.delivery.subscriptions.table import SubscriptionTable
 from sprawl.errors import SprawlError
-from sprawl.model import Slots, slot_bits, slots_of
+from sprawl.system.clock import SECOND_NS
 
 _log: Final = logging.getLogger("sprawl.delivery")
 

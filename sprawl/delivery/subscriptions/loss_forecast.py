@@ -10,7 +10,6 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Any, Final, NamedTuple, cast
 
 from sprawl._native import Engine, PartitionStats
-from sprawl.clock import SECOND_NS
 from sprawl.delivery.subscriptions.live import LiveSubscription
 from sprawl.delivery.subscriptions.stored_expiries import StoredExpiries
 from sprawl.limits import (
@@ -29,6 +28,7 @@ from sprawl.predictor.loss import (
     lost_by_age,
     lost_by_size,
 )
+from sprawl.system.clock import SECOND_NS
 
 # Initial work budget for each of the ten steps per second, and partitions inspected per batch.
 _STEP_COST_MAX: Final = LOSS_CHECKS_MAX // 10

@@ -17,7 +17,6 @@ from typing import Final, Literal, Protocol
 
 from sprawl._native import Engine as NativeEngine
 from sprawl._native import Subscription, write_progress
-from sprawl.clock import SECOND_NS
 from sprawl.delivery.registry import Registry, SubscriptionInfo
 from sprawl.delivery.rpc.messages import (
     Cancel,
@@ -78,6 +77,7 @@ from sprawl.limits import (
 )
 from sprawl.metrics.limit_usage import Usage
 from sprawl.security.fair_share import owner_of
+from sprawl.system.clock import SECOND_NS
 
 _CONSUMER_ID_MAX: Final = WORKER_ID_BIT - 1
 

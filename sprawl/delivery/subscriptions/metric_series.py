@@ -8,10 +8,10 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
-from sprawl.clock import SECOND_NS
 from sprawl.delivery.subscriptions.live import NEVER_NS
 from sprawl.limits import SUBSCRIPTION_SERIES_AGE_S, SUBSCRIPTION_SERIES_MAX
 from sprawl.metrics.labeled import OTHER, SubscriptionValues
+from sprawl.system.clock import SECOND_NS
 
 
 @dataclass(slots=True)

@@ -4,7 +4,6 @@ from collections import Counter
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from typing import Final
 
-from sprawl.clock import SECOND_NS
 from sprawl.delivery.subscriptions.live import LiveSubscription
 from sprawl.delivery.subscriptions.metric_series import Backlog, Series, SubscriptionSeries
 from sprawl.delivery.subscriptions.remote_shards import remote_shards_of
@@ -12,6 +11,7 @@ from sprawl.limits import (
     PULL_PARTITIONS_MAX,
 )
 from sprawl.metrics.labeled import SubscriptionValues
+from sprawl.system.clock import SECOND_NS
 
 _NATIVE_COUNTER_NAMES: Final = (
     "subscription_deliveries",

@@ -9,6 +9,7 @@ from functools import partial
 from typing import Final
 
 from sprawl._native import Engine, SlotSet, Subscription, cursor_decode, cursor_encode, slot_of
+from sprawl.common.model import Slots, slot_bits, slots_of
 from sprawl.delivery.rpc.messages import (
     CheckCursor,
     ClampOffsets,
@@ -23,7 +24,6 @@ from sprawl.delivery.subscriptions.factory import SubscriptionFactory
 from sprawl.delivery.subscriptions.table import SubscriptionTable
 from sprawl.errors import Expired, InvalidRequest, SprawlError, Unavailable
 from sprawl.limits import SHARD_LEADER_WAIT_S, SLOTS_COUNT
-from sprawl.model import Slots, slot_bits, slots_of
 
 Offsets = Sequence[tuple[str, int, int]]
 """Seek targets as (topic, partition, offset)."""

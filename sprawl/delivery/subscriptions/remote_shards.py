@@ -15,7 +15,7 @@ from dataclasses import replace
 from itertools import starmap
 from typing import Final, cast
 
-from sprawl.clock import SECOND_NS
+from sprawl.common.model import Slots, slot_bits, slots_of
 from sprawl.delivery.rpc.coordination import WITHHELD_PULL_ROUNDS, Coordination
 from sprawl.delivery.rpc.health import DeliveryHealth
 from sprawl.delivery.rpc.messages import (
@@ -71,7 +71,7 @@ from sprawl.limits import (
     SHARD_POSITIONS_MAX,
     SHARD_RETRY_S,
 )
-from sprawl.model import Slots, slot_bits, slots_of
+from sprawl.system.clock import SECOND_NS
 
 _RETRY_NS: Final = int(SHARD_RETRY_S * SECOND_NS)
 _POLL_NS: Final = int(SHARD_POLL_S * SECOND_NS)

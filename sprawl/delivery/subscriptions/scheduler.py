@@ -8,13 +8,13 @@ from typing import Final, Protocol
 
 from sprawl._native import Engine as NativeEngine
 from sprawl._native import write_progress
-from sprawl.clock import SECOND_NS
 from sprawl.delivery.subscriptions.live import NEVER_NS, LiveSubscription
 from sprawl.delivery.subscriptions.metrics import DeliveryMetrics
 from sprawl.limits import (
     PAGE_KEPT_S,
     UNKNOWN_TOPIC_GRACE_S,
 )
+from sprawl.system.clock import SECOND_NS
 
 # Number of subscriptions maintained per call before yielding to the event loop.
 _SUBSCRIPTIONS_PER_STEP: Final = 32

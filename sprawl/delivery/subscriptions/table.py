@@ -6,6 +6,7 @@ from collections.abc import Callable, Collection, Iterable
 from typing import Final
 
 from sprawl._native import TopicTrie
+from sprawl.common.model import Slots, slots_of
 from sprawl.delivery.registry import trie_entries
 from sprawl.delivery.state.config import SubscriptionConfig
 from sprawl.delivery.state.records import (
@@ -24,7 +25,6 @@ from sprawl.errors import (
     NotFound,
 )
 from sprawl.limits import SUBSCRIPTIONS_MAX
-from sprawl.model import Slots, slots_of
 from sprawl.security.fair_share import FairShare, owner_of
 
 

@@ -9,10 +9,10 @@ from collections.abc import Callable, Collection
 from dataclasses import dataclass, field
 from typing import Final
 
-from sprawl.clock import SECOND_NS
 from sprawl.delivery.subscriptions.consumer import PullOptions
 from sprawl.delivery.subscriptions.live import LiveSubscription
 from sprawl.limits import SUBSCRIPTION_WORKERS_MAX, WORKER_NAME_LENGTH_MAX, WORKERS_MAX
+from sprawl.system.clock import SECOND_NS
 
 WORKER_ID_BIT: Final = 1 << 31
 """Set in the consumer ids that are derived from a worker's name, and in no allocated id."""

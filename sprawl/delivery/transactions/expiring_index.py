@@ -13,11 +13,11 @@ from typing import Final, NamedTuple
 
 from msgspec import msgpack
 
-from sprawl.clock import SECOND_NS
 from sprawl.delivery.state.decoding import decode_or_log
 from sprawl.delivery.state.records import Records
 from sprawl.limits import SLOTS_COUNT
 from sprawl.log.checkpoint.transaction_keys import CHUNK_KEY, IndexChunk, decode_chunk
+from sprawl.system.clock import SECOND_NS
 
 ENTRY_BYTES: Final = 16
 

@@ -16,7 +16,6 @@ from typing import Final, Literal, NamedTuple
 
 from msgspec.structs import replace
 
-from sprawl.clock import SECOND_NS
 from sprawl.delivery.transactions.records import (
     Marker,
     Producer,
@@ -29,6 +28,7 @@ from sprawl.limits import (
     TRANSACTION_GROUPS_MAX,
     TRANSACTION_PARTITIONS_MAX,
 )
+from sprawl.system.clock import SECOND_NS
 
 EPOCH_MAX: Final = 2**15 - 2
 """The last epoch that a producer gets. The one after it is reserved for markers."""

@@ -15,7 +15,6 @@ import msgspec
 
 from sprawl._hot.protocol import Protocol
 from sprawl._native import Connection, Grant, QuotaUsage, Request
-from sprawl.clock import SECOND_NS
 from sprawl.edge.access import open_requests
 from sprawl.edge.request.problems import ErrorFormat, error_response, request_ids
 from sprawl.edge.transport.loopback import NO_CLIENT
@@ -30,6 +29,7 @@ from sprawl.security.principal import Principal
 from sprawl.security.rights import ANONYMOUS, NODE, dead_letter_hint, forbidden
 from sprawl.security.sessions import Sessions, grant_for
 from sprawl.security.subjects import CertificateNames
+from sprawl.system.clock import SECOND_NS
 
 _POLICY_VIOLATION: Final = 1008
 _TRY_AGAIN_LATER: Final = 1013

@@ -9,7 +9,6 @@ from sprawl import jobs
 from sprawl.broker.groups.access import may_describe_group
 from sprawl.broker.operations.requests.monitoring import MetricsReport, ReportMetrics
 from sprawl.broker.storage.usage import store_report
-from sprawl.clock import SECOND_NS
 from sprawl.edge.legacy import process_metrics
 from sprawl.edge.request.accept import best
 from sprawl.edge.request.call import Call, Context
@@ -32,6 +31,7 @@ from sprawl.metrics.labeled import (
 from sprawl.metrics.registry import Family, counter, families, gauge, histogram
 from sprawl.security import rights
 from sprawl.security.principal import Principal
+from sprawl.system.clock import SECOND_NS
 
 _JSON, _TEXT, _OPENMETRICS = "application/json", "text/plain", "application/openmetrics-text"
 

@@ -4,7 +4,6 @@ from starlette.responses import Response
 
 from sprawl.broker.storage.maintenance import compact, move_topic
 from sprawl.broker.storage.usage import StoreReport, TierReport, store_report
-from sprawl.clock import SECOND_NS
 from sprawl.edge.legacy.bodies import missing, parse_fields, text_field
 from sprawl.edge.request.call import Call
 from sprawl.edge.request.formats import json_response, rfc3339, rfc3339_or_none
@@ -12,6 +11,7 @@ from sprawl.edge.schemas.legacy import SetTier
 from sprawl.errors import InvalidRequest, NotAvailable, Unavailable, error_for
 from sprawl.limits import COMPACT_WAIT_S
 from sprawl.security import rights
+from sprawl.system.clock import SECOND_NS
 
 
 def get(call: Call) -> Response:

@@ -11,7 +11,7 @@ from sprawl.cluster.diagnosis import (
     unmeasurable_quota_problem,
 )
 from sprawl.cluster.load import Reports
-from sprawl.features import SUPPORTED_FEATURE_LEVEL
+from sprawl.common.features import SUPPORTED_FEATURE_LEVEL
 from sprawl.security import rights
 from sprawl.security.principal import Principal
 from sprawl.security.user_index import Expiring

@@ -12,9 +12,9 @@ import msgspec
 import orjson
 from msgspec import UnsetType, inspect, structs
 
-from sprawl.decoding import prepared
 from sprawl.errors import InvalidRequest
 from sprawl.limits import JSON_DEPTH_MAX
+from sprawl.util.decoding import prepared
 
 _TYPE_DESCRIPTIONS: Final[dict[type[inspect.Type], str]] = {
     inspect.NoneType: "null",

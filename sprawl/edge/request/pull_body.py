@@ -5,13 +5,13 @@ from typing import Final
 import msgspec
 from msgspec import UNSET
 
-from sprawl.clock import SECOND_NS
 from sprawl.delivery.subscriptions.consumer import PullOptions
 from sprawl.delivery.subscriptions.live import LiveSubscription
 from sprawl.edge.request.json_body import decode
 from sprawl.edge.schemas.requests import Pull
 from sprawl.errors import SprawlError
 from sprawl.limits import KNOWN_PULL_BYTES_MAX, KNOWN_PULLS_MAX
+from sprawl.system.clock import SECOND_NS
 
 ACK_RESULTS_HEADER: Final = b"forwarded-ack-results"
 """Replaces the ack ids of a pull that a node forwards after applying them. It has a letter per id."""

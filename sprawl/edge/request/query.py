@@ -5,7 +5,7 @@ from contextlib import suppress
 from starlette.datastructures import QueryParams
 
 from sprawl.errors import InvalidRequest
-from sprawl.units import parse_seconds
+from sprawl.util.units import parse_seconds
 
 
 def integer(query: QueryParams, name: str, default: int, minimum: int, maximum: int) -> int:

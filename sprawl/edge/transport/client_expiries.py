@@ -9,8 +9,8 @@ import weakref
 from collections import OrderedDict
 from typing import Final, NamedTuple
 
-from sprawl.clock import SECOND_NS, rfc3339
 from sprawl.security.certificates import Validity, validity_between
+from sprawl.system.clock import SECOND_NS, rfc3339
 
 _NAMES_MAX: Final = 10_000
 # A certificate with a shorter life is renewed automatically, and a warning would come too late.

@@ -11,10 +11,10 @@ from typing import Final, Protocol
 
 import orjson
 
-from sprawl.descriptors import has_spare_descriptor
 from sprawl.errors import Unavailable
 from sprawl.limits import CONNECTION_EVICTABLE_S, CONNECTIONS_MAX, CONNECTIONS_PER_ADDRESS_MAX
 from sprawl.metrics.limit_usage import Usage
+from sprawl.system.descriptors import has_spare_descriptor
 
 
 class Evictable(Protocol):

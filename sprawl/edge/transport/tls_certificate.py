@@ -10,10 +10,8 @@ from pathlib import Path
 from typing import Any, Final
 
 from sprawl import jobs
-from sprawl.clock import SECOND_NS, rfc3339
 from sprawl.edge.transport.client_expiries import ClientExpiries
 from sprawl.errors import SettingsError
-from sprawl.pem import PemError, read_pem
 from sprawl.security.certificates import (
     Validity,
     allows_server_auth,
@@ -22,7 +20,9 @@ from sprawl.security.certificates import (
     read_validity,
 )
 from sprawl.security.subjects import CertificateNames, format_subject
-from sprawl.tls import server_context
+from sprawl.system.clock import SECOND_NS, rfc3339
+from sprawl.util.pem import PemError, read_pem
+from sprawl.util.tls import server_context
 
 _log: Final = logging.getLogger("sprawl.edge")
 

@@ -31,7 +31,7 @@ from sprawl.limits import (
     TLS_HANDSHAKES_MAX,
     TLS_HELLO_BYTES_MAX,
 )
-from sprawl.pem import describe
+from sprawl.util.pem import describe
 
 _log: Final = logging.getLogger("sprawl.edge")
 

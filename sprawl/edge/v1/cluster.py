@@ -12,15 +12,15 @@ from sprawl.broker.topics.lookup import topics_in_slots
 from sprawl.cluster.load import Load
 from sprawl.cluster.upgrade_status import upgrade_state
 from sprawl.cluster.view import ClusterView, Reassignment
+from sprawl.common.features import SUPPORTED_FEATURE_LEVEL
+from sprawl.common.model import start_of
 from sprawl.edge.request.call import Call
 from sprawl.edge.request.cluster_health import health_fields
 from sprawl.edge.request.formats import json_response, rfc3339
 from sprawl.edge.request.previews import effects_response, is_dry_run
 from sprawl.edge.request.query import flag
 from sprawl.errors import NotAvailable, NotFound
-from sprawl.features import SUPPORTED_FEATURE_LEVEL
 from sprawl.limits import SLOTS_COUNT, TOPIC_NAMES_LISTED_MAX
-from sprawl.model import start_of
 from sprawl.security import rights
 
 

@@ -7,7 +7,6 @@ from msgspec import UNSET
 from starlette.responses import Response
 
 from sprawl.broker.topics.names import check_topic_name, is_pattern
-from sprawl.clock import SECOND_NS
 from sprawl.delivery.state.config import check_name
 from sprawl.edge.request.call import Call
 from sprawl.edge.request.formats import json_response, rfc3339
@@ -16,6 +15,7 @@ from sprawl.edge.schemas.credentials import TicketRequest
 from sprawl.errors import InvalidRequest, NotAvailable, Unavailable
 from sprawl.security.claims import JWT_PREFIX
 from sprawl.security.principal import Principal
+from sprawl.system.clock import SECOND_NS
 
 _UNRESTRICTED_PRINCIPAL: Final = Principal(name="", admin=True)
 

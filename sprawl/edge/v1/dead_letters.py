@@ -16,7 +16,6 @@ from sprawl.broker.engine import Engine
 from sprawl.broker.subscriptions.access import may_read_dead_letters, require_own
 from sprawl.broker.subscriptions.admin import flush_dead_letters
 from sprawl.client.http import Request
-from sprawl.decoding import prepared
 from sprawl.delivery.subscriptions.live import LiveSubscription
 from sprawl.edge.request.call import Call
 from sprawl.edge.request.formats import json_response, rfc3339, rfc3339_or_none
@@ -28,7 +27,8 @@ from sprawl.edge.transport.loopback import NO_CLIENT, Connect, request_once
 from sprawl.errors import NotFound, Timeout, Unavailable
 from sprawl.limits import READ_LIMIT_MAX
 from sprawl.security import rights
-from sprawl.text import canonical_position
+from sprawl.util.decoding import prepared
+from sprawl.util.text import canonical_position
 
 _PAGE_DEFAULT: Final = 100
 _CURSOR_PREFIX: Final = "cursor:"

@@ -39,8 +39,8 @@ from sprawl.edge.schemas.groups import OffsetChange, OffsetReset
 from sprawl.errors import InvalidRequest, Unavailable
 from sprawl.limits import GROUP_NAME_LENGTH_MAX, OFFSET_MAX
 from sprawl.security import rights
-from sprawl.text import canonical_position
-from sprawl.units import parse_nanoseconds
+from sprawl.util.text import canonical_position
+from sprawl.util.units import parse_nanoseconds
 
 _Partition = tuple[str, int]
 

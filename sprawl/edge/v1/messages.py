@@ -20,7 +20,6 @@ from sprawl.broker.topics.subscribers import subscribers_of
 from sprawl.client._header_names import header_values
 from sprawl.client.replies import REPLY_HEADER, parse_reply_id
 from sprawl.client.timestamps import format_timestamp
-from sprawl.clock import SECOND_NS
 from sprawl.delivery.registry import SubscriptionInfo
 from sprawl.edge.request.call import Call
 from sprawl.edge.request.formats import json_response, rfc3339_or_none, text_or_base64
@@ -44,6 +43,7 @@ from sprawl.edge.v1.message_ids import (
 from sprawl.errors import SprawlError
 from sprawl.limits import EXPLAIN_SUBSCRIPTIONS_MAX
 from sprawl.security import rights
+from sprawl.system.clock import SECOND_NS
 
 _REQUESTS_AT_ONCE: Final = 16
 

@@ -10,8 +10,6 @@ from sprawl.backup.protocol import MEDIA_TYPE, BackupRequest, Origin
 from sprawl.broker.effects.cluster import preview_clock_accept
 from sprawl.broker.node_view import ClockState
 from sprawl.broker.storage.usage import TierReport, store_report
-from sprawl.clock import SECOND_NS
-from sprawl.decoding import prepared
 from sprawl.edge.request.call import Call
 from sprawl.edge.request.formats import json_response, rfc3339
 from sprawl.edge.request.previews import effects_response, is_dry_run
@@ -20,6 +18,8 @@ from sprawl.errors import InvalidRequest, NotAvailable, Unavailable
 from sprawl.metrics.registry import gauge
 from sprawl.predictor.resources import RESOURCES
 from sprawl.predictor.samples import MINUTE, QUARTER, SECOND
+from sprawl.system.clock import SECOND_NS
+from sprawl.util.decoding import prepared
 
 HISTORY_STEPS_S: Final = (SECOND, MINUTE, QUARTER)
 HISTORY_COUNT_MAX: Final = 3600

@@ -15,7 +15,6 @@ from sprawl.broker.operations.requests.schedules import (
     ScheduleStatus,
 )
 from sprawl.broker.schedules.message import format_occurrence
-from sprawl.decoding import prepared
 from sprawl.delivery.schedules.config import ScheduleConfig, ValueField
 from sprawl.delivery.schedules.recurrence import find_timezone
 from sprawl.delivery.state.config import check_name
@@ -27,6 +26,7 @@ from sprawl.edge.request.query import integer
 from sprawl.edge.schemas.schedules import ScheduleRequest
 from sprawl.errors import InvalidRequest
 from sprawl.limits import TOPICS_PAGE_MAX
+from sprawl.util.decoding import prepared
 
 
 async def put(call: Call) -> Response:

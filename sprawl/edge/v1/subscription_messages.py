@@ -11,6 +11,7 @@ from sprawl.broker.explain.listing import list_messages
 from sprawl.broker.messages.lookup import format_message_id, parse_message_id
 from sprawl.broker.operations.requests.subscriptions import RetryMessages
 from sprawl.client.timestamps import format_timestamp
+from sprawl.common.native_types import ListedRecord
 from sprawl.delivery.rpc.messages import ListMessages, MessageState
 from sprawl.delivery.rpc.states import UnsettledState
 from sprawl.delivery.subscriptions.live import LiveSubscription
@@ -22,7 +23,6 @@ from sprawl.edge.schemas.explain import UnsettledMessage, UnsettledMessagePage
 from sprawl.edge.schemas.requests import Nothing
 from sprawl.errors import InvalidRequest
 from sprawl.limits import MESSAGE_LIST_PAGE_MAX
-from sprawl.native_types import ListedRecord
 
 _LIMIT_DEFAULT: Final = 100
 

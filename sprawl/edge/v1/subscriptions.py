@@ -30,7 +30,7 @@ from sprawl.edge.schemas import requests
 from sprawl.edge.v1.subscription_stream import stream_format, stream_response
 from sprawl.errors import InvalidRequest, NotFound, Timeout, Unavailable
 from sprawl.limits import LEASE_S_MAX, PULL_MESSAGES_MAX, READ_BYTES_MAX, SUBSCRIPTIONS_PAGE_MAX
-from sprawl.text import canonical_position
+from sprawl.util.text import canonical_position
 
 
 async def put(call: Call) -> Response:

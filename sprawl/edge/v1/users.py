@@ -12,7 +12,6 @@ from sprawl.broker.effects.model import Effects
 from sprawl.broker.effects.users import created_subscriptions, preview_user_change
 from sprawl.broker.pacing import paced
 from sprawl.broker.users.directory import UserDirectory, UserUpdate
-from sprawl.clock import SECOND_NS
 from sprawl.edge.request.call import Call
 from sprawl.edge.request.formats import json_response, rfc3339
 from sprawl.edge.request.json_body import decode
@@ -37,6 +36,7 @@ from sprawl.security.users import (
     check_user_name,
     record_of_rule,
 )
+from sprawl.system.clock import SECOND_NS
 
 
 async def page(call: Call) -> Response:

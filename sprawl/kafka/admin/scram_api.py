@@ -9,7 +9,6 @@ from kio.schema.describe_user_scram_credentials.v0.response import (
 )
 
 from sprawl.broker.pacing import paced
-from sprawl.clock import SECOND_NS
 from sprawl.kafka.admin.cluster_access import cluster_denial
 from sprawl.kafka.admin.retries import retried_outcome, retry_deadline_s
 from sprawl.kafka.admin.user_changes import change_users
@@ -21,6 +20,7 @@ from sprawl.security import rights
 from sprawl.security.acls import ALL_USERS, AclOperation
 from sprawl.security.scram import Verifier
 from sprawl.security.users import CERTIFICATE_PREFIX, UserRecord, with_verifiers
+from sprawl.system.clock import SECOND_NS
 
 _MECHANISMS: Final = {1: "SCRAM-SHA-256", 2: "SCRAM-SHA-512"}
 _MECHANISM_IDS: Final = {name: number for number, name in _MECHANISMS.items()}

@@ -6,12 +6,12 @@ from collections.abc import Callable, Sequence
 from typing import Final
 
 from sprawl._native import KafkaConnection, KafkaFetch, KafkaFetchResponse
+from sprawl.common.native_types import ReadRequest
 from sprawl.edge.services import Services
 from sprawl.kafka.reads.read_ahead import PageRead, ReadAhead
 from sprawl.kafka.reads.replica_selector import ReplicaSelector
 from sprawl.log.read.disk_loader import LoadedPlan
 from sprawl.log.read.page_reader import PageReader
-from sprawl.native_types import ReadRequest
 
 # Checking a waiting request takes longer with many partitions or a high minimum size. A pause after
 # a slow check keeps it from being repeated for every publish.

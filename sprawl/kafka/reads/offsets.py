@@ -12,11 +12,11 @@ from sprawl._native import KafkaEpochSearch, ListOffsetsRequest
 from sprawl.broker.groups.offset_lookups import client_key
 from sprawl.broker.pacing import paced
 from sprawl.broker.timestamps.search import ScanBudget
+from sprawl.common.native_types import KafkaPendingSearch
 from sprawl.errors import Unavailable
 from sprawl.kafka.api import Call, Fields
 from sprawl.kafka.errors import ErrorCode, ProtocolError
 from sprawl.kafka.leader_epochs import is_foreign_epoch, leader_epoch
-from sprawl.native_types import KafkaPendingSearch
 from sprawl.security import rights
 from sprawl.security.acls import AclOperation
 

@@ -8,6 +8,7 @@ from functools import partial
 from typing import Final, NamedTuple
 
 from sprawl._native import KafkaConnection, Page
+from sprawl.common.native_types import ReadRequest
 from sprawl.limits import (
     DISK_PAGE_BUFFER_BYTES,
     DISK_PAGE_BYTES,
@@ -19,7 +20,6 @@ from sprawl.limits import (
 )
 from sprawl.log.read.disk_loader import LoadedPlan
 from sprawl.log.read.pages import LARGE_PAGE, LARGE_PAGE_FACTORS
-from sprawl.native_types import ReadRequest
 
 # The buffer of a page set also holds its batches' envelopes, and is rounded up to whole pages.
 _SET_BYTES_MAX: Final = KAFKA_TURN_BYTES_MAX // DISK_PAGE_BYTES * DISK_PAGE_BUFFER_BYTES

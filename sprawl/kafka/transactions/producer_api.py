@@ -8,6 +8,7 @@ from typing import Final
 from sprawl._native import KafkaConnection, topic_id_parse
 from sprawl.broker.local_broker import LocalBroker
 from sprawl.broker.operations.requests.transactions import Participants, VerifyParticipants
+from sprawl.common.native_types import ProduceVerification
 from sprawl.delivery.groups.offsets import is_name_too_long
 from sprawl.delivery.transactions.records import HTTP_ID_PREFIX, Producer, TopicPartition
 from sprawl.delivery.transactions.state_machine import TransactionRejected
@@ -24,7 +25,6 @@ from sprawl.kafka.transactions.errors import (
     verification_error,
 )
 from sprawl.kafka.transactions.stalled_producer import expect_offset_commit
-from sprawl.native_types import ProduceVerification
 from sprawl.security import rights
 from sprawl.security.acls import AclOperation
 

@@ -10,11 +10,11 @@ from itertools import islice, takewhile
 from typing import Final
 
 from sprawl._native import Engine, SegmentManifest
-from sprawl.clock import SECOND_NS
 from sprawl.log.catalogue.reader import CatalogueReader
 from sprawl.log.catalogue.schema import Partition, PartitionSummary, PartRow, RangeRow
 from sprawl.log.catalogue.segments import Catalogue
 from sprawl.log.store.read_pool import RunInPool
+from sprawl.system.clock import SECOND_NS
 
 _SCHEDULE_AHEAD_NS: Final = 3_600 * SECOND_NS
 _SCHEDULED_RANGES_MAX: Final = 64

@@ -3,9 +3,9 @@
 from itertools import islice
 
 from sprawl._native import Engine, slot_of
+from sprawl.common.native_types import CloudSpan
 from sprawl.limits import RETIRE_RANGES_MAX
 from sprawl.log.catalogue.segments import Catalogue, CloudRange
-from sprawl.native_types import CloudSpan
 
 
 class PartitionLocator:

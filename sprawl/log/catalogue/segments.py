@@ -12,6 +12,7 @@ from typing import Final
 from msgspec import Struct
 
 from sprawl._native import Engine, SegmentManifest
+from sprawl.common.native_types import CloudSpan
 from sprawl.log.catalogue.bucket_identity import (
     BINDING_STATE,
     CLUSTER_STATE,
@@ -50,7 +51,6 @@ from sprawl.log.catalogue.writer import CatalogueWriter
 from sprawl.log.index.windows import Window, newest_sequences
 from sprawl.log.store.log_store import LogStore
 from sprawl.log.store.state_store import decode_counter
-from sprawl.native_types import CloudSpan
 
 # Bounds the duration and the memory of a read transaction.
 _ROWS_PER_READ: Final = 1_024

@@ -10,6 +10,7 @@ from heapq import merge
 from itertools import islice
 from typing import Final
 
+from sprawl.common.model import COORDINATOR_SLOT
 from sprawl.limits import SNAPSHOT_PAGE_BYTES, SNAPSHOT_PAGE_ENTRIES_MAX
 from sprawl.log.catalogue.manifest_records import BUILD_KEY, OWNER_KEY, SLOT_KEY, Record
 from sprawl.log.catalogue.reader import CatalogueReader
@@ -18,7 +19,6 @@ from sprawl.log.catalogue.segments import Catalogue
 from sprawl.log.checkpoint.records import last_deleted_sequence
 from sprawl.log.store.log_store import LogStore
 from sprawl.log.store.state_store import encode_counter
-from sprawl.model import COORDINATOR_SLOT
 
 
 def export_cloud_page(

@@ -7,9 +7,9 @@ from typing import Final
 
 from msgspec import Struct, msgpack
 
-from sprawl.decoding import prepared
 from sprawl.log.index.windows import Window
 from sprawl.log.store.state_store import StateStore
+from sprawl.util.decoding import prepared
 
 # Followed by the build's first LSN.
 _BUILD_STATE: Final = b"started-build:"

@@ -7,7 +7,6 @@ from functools import partial
 from typing import Final
 
 from sprawl._native import Engine
-from sprawl.clock import SECOND_NS
 from sprawl.errors import LogDamaged
 from sprawl.limits import (
     ABORTED_RANGES_TRIM_S,
@@ -32,6 +31,7 @@ from sprawl.log.index.windows import Window
 from sprawl.log.store.committer import Committer
 from sprawl.log.store.log_store import LogStore
 from sprawl.log.store.read_pool import RunInPool
+from sprawl.system.clock import SECOND_NS
 
 _log: Final = logging.getLogger("sprawl.log")
 # The groups of job ids that one round of maintenance reads again.

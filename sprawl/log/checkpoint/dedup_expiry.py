@@ -12,7 +12,6 @@ from itertools import batched, groupby
 from typing import Final
 
 from sprawl._native import Engine
-from sprawl.clock import SECOND_NS
 from sprawl.errors import LogDamaged
 from sprawl.limits import DEDUP_VALUES_PUT_MAX
 from sprawl.log.checkpoint.records import DEDUP_STATE, DedupState, dedup_state_of
@@ -20,6 +19,7 @@ from sprawl.log.store.committer import Committer
 from sprawl.log.store.index_store import Section
 from sprawl.log.store.read_pool import RunInPool
 from sprawl.log.store.state_store import StateStore
+from sprawl.system.clock import SECOND_NS
 
 _log: Final = logging.getLogger("sprawl.log")
 # A checkpoint is trimmed at this age, just after the default window, and whenever its age doubles.

@@ -8,10 +8,10 @@ import struct
 from typing import Final
 
 from sprawl._native import Engine
-from sprawl.clock import SECOND_NS
 from sprawl.errors import LogDamaged
 from sprawl.log.store.committer import Committer
 from sprawl.log.store.state_store import StateStore
+from sprawl.system.clock import SECOND_NS
 
 _JOB_IDS_STATE: Final = b"job-ids"
 _VERSION: Final = 1

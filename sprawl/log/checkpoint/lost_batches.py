@@ -6,10 +6,10 @@ Compaction and expiry also leave offsets without a row, so only these records id
 import struct
 from typing import Final, NamedTuple
 
+from sprawl.common.native_types import ReadRequest
 from sprawl.log.checkpoint.kinds import kind_code
 from sprawl.log.checkpoint.records import SUBSCRIPTION_STATE, slot_state_prefix, used_slots
 from sprawl.log.store.state_store import StateStore
-from sprawl.native_types import ReadRequest
 
 _KIND: Final = kind_code("LOST_BATCH")
 # "/", the slot, the kind, the topic id, the partition and the end offset.

@@ -10,10 +10,10 @@ from typing import Final
 
 from msgspec import Struct
 
-from sprawl.clock import SECOND_NS
 from sprawl.log.checkpoint.kinds import OFFSET_HISTORY_KIND
 from sprawl.log.checkpoint.records import SUBSCRIPTION_STATE, slot_state_prefix, used_slots
 from sprawl.log.store.state_store import StateStore
+from sprawl.system.clock import SECOND_NS
 
 HISTORY_KEY: Final = struct.Struct(">c16s2xQ")
 """The kind, the hash of the group and partition, and the time of the commit marker in ns."""

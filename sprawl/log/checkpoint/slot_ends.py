@@ -13,12 +13,12 @@ from typing import Final
 from msgspec import msgpack
 
 from sprawl._native import SlotSnapshots
-from sprawl.decoding import prepared
 from sprawl.limits import SLOTS_COUNT
 from sprawl.log.checkpoint.lost_batches import load_lost_batches
 from sprawl.log.checkpoint.records import sequence_states
 from sprawl.log.store.state_store import StateStore, decode_counter, encode_counter
 from sprawl.log.wire_types import SlotEnd
+from sprawl.util.decoding import prepared
 
 SLOT_END_STATE: Final = b"base:"
 _SLOT_KEY_STRUCT: Final = struct.Struct(">5sH")

@@ -17,6 +17,8 @@ from typing import Final
 from msgspec import Struct
 
 from sprawl._native import Engine, TtlIndex, retained_run_bytes
+from sprawl.common.model import ALL_SLOTS, merge_ranges
+from sprawl.common.native_types import ResizedBatch
 from sprawl.errors import DiskFull, LogDamaged, Unavailable
 from sprawl.limits import (
     CHUNK_BYTES,
@@ -62,8 +64,6 @@ from sprawl.log.store.index_store import Section
 from sprawl.log.store.log_store import CleaningWrites, LogStore
 from sprawl.log.store.payloads import LogBytes, PayloadStore, Range
 from sprawl.log.store.summary_store import summary_prefix
-from sprawl.model import ALL_SLOTS, merge_ranges
-from sprawl.native_types import ResizedBatch
 
 _log: Final = logging.getLogger("sprawl.log")
 # A full scan for the disk limit leaves groups with fewer obsolete bytes to the periodic scan.

@@ -13,6 +13,7 @@ from typing import Final
 from msgspec import Struct
 
 from sprawl._native import Engine
+from sprawl.common.native_types import CloudSpan
 from sprawl.errors import LogDamaged
 from sprawl.limits import CLEAN_CHECKS_MAX, DELETED_WINDOWS_MAX, RETIRE_RANGES_MAX
 from sprawl.log.checkpoint.build_records import load_unfinished_combined
@@ -25,7 +26,6 @@ from sprawl.log.recovery.lost_entries import DELETED_CORRUPT_STATE
 from sprawl.log.store.index_store import Section, section_key
 from sprawl.log.store.log_store import LogStore
 from sprawl.log.store.payloads import Corruption, Pruned
-from sprawl.native_types import CloudSpan
 
 _log: Final = logging.getLogger("sprawl.log")
 

@@ -6,6 +6,7 @@ from operator import itemgetter
 from typing import Final, NamedTuple
 
 from sprawl._native import all_entries, erase_entry
+from sprawl.common.native_types import ResizedBatch
 from sprawl.errors import Unavailable
 from sprawl.log.cleanup.cleaning import Reclaimable, merge_adjacent, skip_expired_batches
 from sprawl.log.cleanup.maintenance import LogMaintenance
@@ -18,7 +19,6 @@ from sprawl.log.index.windows import (
 )
 from sprawl.log.open_log import OpenLog
 from sprawl.log.store.payloads import Range
-from sprawl.native_types import ResizedBatch
 
 
 class _PartlyRemoved(NamedTuple):

@@ -12,6 +12,7 @@ from functools import partial
 from typing import Final, Protocol
 
 from sprawl._native import last_entries
+from sprawl.common.native_types import PartitionTransaction
 from sprawl.limits import CHUNK_BYTES, CLEANED_FULL_SHARE, DISK_CLEAN_PERCENT, DISK_REJECT_PERCENT
 from sprawl.log.blocking_transactions import old_transactions
 from sprawl.log.cleanup.cleaning import WindowCleaner
@@ -24,7 +25,6 @@ from sprawl.log.index.windows import Window, reporting_index_corruption
 from sprawl.log.open_log import OpenLog, log_task_failure
 from sprawl.log.pruning import Pruning
 from sprawl.log.seal.sealer import WindowSealer
-from sprawl.native_types import PartitionTransaction
 
 _log: Final = logging.getLogger("sprawl.log")
 # Polling interval while waiting for a snapshot transfer to finish.

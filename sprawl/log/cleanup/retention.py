@@ -11,7 +11,7 @@ from functools import partial
 from typing import Final
 
 from sprawl._native import Engine, TtlIndex
-from sprawl.clock import SECOND_NS
+from sprawl.common.native_types import CloudSpan, PartitionOverRetention
 from sprawl.limits import (
     RETIRE_BATCHES_MAX,
     RETIRE_LOOKUP_BYTES,
@@ -23,7 +23,7 @@ from sprawl.limits import (
 from sprawl.log.catalogue.engine_totals import has_due_expiries, schedule_due_expiries
 from sprawl.log.index.windows import BatchSummary, IndexCorrupted, IndexedBatch, Windows
 from sprawl.log.open_log import OpenLog
-from sprawl.native_types import CloudSpan, PartitionOverRetention
+from sprawl.system.clock import SECOND_NS
 
 _Candidates = tuple[list[BatchSummary], TtlIndex]
 

@@ -7,9 +7,9 @@ from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 
 from sprawl._native import Engine, TtlIndex, remove_offsets
+from sprawl.common.native_types import ResizedBatch
 from sprawl.log.index.windows import Window, Windows
 from sprawl.log.store.payloads import PayloadStore
-from sprawl.native_types import ResizedBatch
 
 
 class WindowUsage(NamedTuple):

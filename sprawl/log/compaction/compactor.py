@@ -9,7 +9,8 @@ from typing import Final
 
 from sprawl import jobs
 from sprawl._native import KeyIndex
-from sprawl.clock import SECOND_NS
+from sprawl.common.model import Slots
+from sprawl.common.native_types import CompactedPartition
 from sprawl.errors import Unavailable
 from sprawl.limits import COMPACTION_FULL_PASS_S, COMPACTION_INTERVAL_S, COMPACTION_KEYS_MAX
 from sprawl.log.compaction.horizons import Horizon, horizon_changes, load_horizons
@@ -24,8 +25,7 @@ from sprawl.log.compaction.plan import (
     require_page,
 )
 from sprawl.log.open_log import OpenLog
-from sprawl.model import Slots
-from sprawl.native_types import CompactedPartition
+from sprawl.system.clock import SECOND_NS
 
 _FINAL_PASS_STATE: Final = b"compacted"
 _NO_OFFSET: Final = (1 << 64) - 1

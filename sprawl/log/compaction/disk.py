@@ -10,7 +10,8 @@ from functools import partial
 from typing import Final
 
 from sprawl._native import all_entries
-from sprawl.clock import SECOND_NS
+from sprawl.common.model import ALL_SLOTS, Slots
+from sprawl.common.native_types import CompactedPartition, ResizedBatch
 from sprawl.errors import LogDamaged
 from sprawl.limits import COMPACTION_REPLICA_AGE_S, DISK_PAGE_BYTES
 from sprawl.log.cleanup.cleaning import Reclaimable, merge_adjacent
@@ -19,8 +20,7 @@ from sprawl.log.compaction.plan import Plan
 from sprawl.log.index.windows import PartitionBatch, Window
 from sprawl.log.open_log import OpenLog
 from sprawl.log.store.payloads import Cleaned
-from sprawl.model import ALL_SLOTS, Slots
-from sprawl.native_types import CompactedPartition, ResizedBatch
+from sprawl.system.clock import SECOND_NS
 
 _log: Final = logging.getLogger("sprawl.log")
 

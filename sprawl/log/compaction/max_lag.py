@@ -4,10 +4,10 @@ from collections.abc import Awaitable, Callable, Sequence
 from typing import Any, Final, cast
 
 from sprawl._native import Engine, SlotSnapshots, topic_id_text
-from sprawl.clock import SECOND_NS
+from sprawl.common.native_types import CompactedPartition
 from sprawl.log.compaction.plan import PartitionId
 from sprawl.log.index.windows import Windows
-from sprawl.native_types import CompactedPartition
+from sprawl.system.clock import SECOND_NS
 
 _SEGMENT_MS: Final = "segment.ms"
 # A larger `segment.ms` is taken for a choice of file size, which does not justify full passes.

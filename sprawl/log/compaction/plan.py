@@ -5,8 +5,8 @@ from dataclasses import dataclass
 from typing import Protocol
 
 from sprawl._native import KeyIndex, Page
+from sprawl.common.native_types import CompactedPartition, ReadRequest
 from sprawl.errors import Unavailable
-from sprawl.native_types import CompactedPartition, ReadRequest
 
 PartitionId = tuple[int, int]
 """Topic id and partition number."""

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Final
 from msgspec import Struct
 
 from sprawl._native import build_window, index_without_slots
+from sprawl.common.model import slot_bits
 from sprawl.errors import LogDamaged
 from sprawl.limits import WINDOW_BYTES_MAX
 from sprawl.log.index.floors import dead_slots, load_floors
@@ -17,7 +18,6 @@ from sprawl.log.store.index_store import IndexStore, Item, window_key
 from sprawl.log.store.log_store import LogStore
 from sprawl.log.store.payloads import Cleaned, LogBytes, Pruned
 from sprawl.log.store.state_store import StateStore
-from sprawl.model import slot_bits
 
 if TYPE_CHECKING:
     # This type exists only in the stub file.

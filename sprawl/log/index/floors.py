@@ -15,11 +15,11 @@ from collections.abc import Container, Iterable, Mapping, Sequence
 from typing import Final, NamedTuple
 
 from sprawl._native import index_without_slots
+from sprawl.common.model import Slots, slot_bits, slots_of
 from sprawl.log.index.windows import IndexCorrupted, Window, verify_index, window_of
 from sprawl.log.store.index_store import IndexStore, Item, window_key
 from sprawl.log.store.log_store import LogStore
 from sprawl.log.store.state_store import StateStore, decode_counter, encode_counter
-from sprawl.model import Slots, slot_bits, slots_of
 
 DROPPING_STATE: Final = b"dropping"
 _FLOOR_STATE: Final = b"floor:"

@@ -8,6 +8,7 @@ from collections.abc import Iterator
 from typing import Final, NamedTuple
 
 from sprawl._native import entries_of_slots, find_sequences
+from sprawl.common.model import Slots, slot_bits
 from sprawl.errors import LogDamaged
 from sprawl.limits import LOG_READ_BYTES_MAX, REPLICA_READ_ENTRIES_MAX
 from sprawl.log.index.window_list import WindowList, slot_key
@@ -15,7 +16,6 @@ from sprawl.log.index.windows import INTERNAL_ID_MAX, IndexCorrupted, Window, Wi
 from sprawl.log.store.index_store import IndexStore, Section, section_key
 from sprawl.log.store.log_store import LogStore
 from sprawl.log.store.payloads import PayloadStore, Pruned, is_corrupt
-from sprawl.model import Slots, slot_bits
 
 _SLOT_KEY: Final = struct.Struct(">QBHQ")
 _ENTRY_LENGTH_STRUCT: Final = struct.Struct("<I")

@@ -15,6 +15,7 @@ from sprawl._native import (
     ReadPlan,
     RecordRead,
 )
+from sprawl.common.native_types import ReadRequest
 from sprawl.errors import SprawlError
 from sprawl.limits import DISK_PAGE_BUFFER_BYTES, DISK_PAGE_BYTES, DISK_PAGE_POOL_BYTES_MAX, KIB
 from sprawl.log.index.windows import IndexedBatch, Windows
@@ -22,7 +23,6 @@ from sprawl.log.read.planning import fill_plan
 from sprawl.log.read.read_policy import LogRange, ReadPolicy
 from sprawl.log.read.window_cache import WindowCache
 from sprawl.log.store.payloads import PayloadStore
-from sprawl.native_types import ReadRequest
 
 # Only Linux has it, and only Linux is asked to prefetch.
 _RUSAGE_THREAD: Final[int | None] = getattr(resource, "RUSAGE_THREAD", None)

@@ -6,6 +6,7 @@ from itertools import islice
 from typing import Final, NamedTuple
 
 from sprawl._native import Replicas, TtlIndex, find_key_entries, key_hash
+from sprawl.common.native_types import CloudSpan
 from sprawl.limits import RETIRE_LOOKUP_BYTES
 from sprawl.log.checkpoint.key_search import find_checkpoint_values
 from sprawl.log.checkpoint.kinds import DISK_ONLY_KINDS
@@ -18,7 +19,6 @@ from sprawl.log.open_log import OpenLog
 from sprawl.log.recovery.lost_entries import unidentified_loss_end_lsn
 from sprawl.log.repair.batches import BatchRepair
 from sprawl.log.store.payloads import Pruned
-from sprawl.native_types import CloudSpan
 
 # How many transaction markers a search for the next message passes.
 _SKIPPED_BATCHES_MAX: Final = 16

@@ -10,7 +10,7 @@ from functools import partial
 from itertools import islice, takewhile
 
 from sprawl._native import Page, TtlIndex
-from sprawl.clock import SECOND_NS
+from sprawl.common.native_types import ReadRequest
 from sprawl.limits import (
     OLDEST_BATCHES_MAX,
     OLDEST_IN_CLOUD_MAX,
@@ -19,7 +19,7 @@ from sprawl.limits import (
 )
 from sprawl.log.index.windows import BatchSummary, IndexCorrupted
 from sprawl.log.open_log import OpenLog
-from sprawl.native_types import ReadRequest
+from sprawl.system.clock import SECOND_NS
 
 
 class OldestMessageTimes:

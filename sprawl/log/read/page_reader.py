@@ -14,6 +14,7 @@ from typing import Final
 from msgspec import Struct
 
 from sprawl._native import LoadedRecords, Page, ReadPlan, RecordRead
+from sprawl.common.native_types import ReadRequest
 from sprawl.errors import Unavailable
 from sprawl.limits import DISK_PAGE_BUFFERS_IDLE_S
 from sprawl.log.checkpoint.lost_batches import LostBatch, find_lost_batch
@@ -23,7 +24,6 @@ from sprawl.log.read.disk_loader import DiskLoader, LoadedPlan
 from sprawl.log.read.pages import CloudReadRequest, UnverifiedPage, page_of, read_page, read_parts
 from sprawl.log.repair.batches import BatchRepair
 from sprawl.log.store.payloads import Pruned, is_corrupt
-from sprawl.native_types import ReadRequest
 
 _log: Final = logging.getLogger("sprawl.log")
 

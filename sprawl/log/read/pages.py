@@ -14,6 +14,7 @@ from typing import Final
 from msgspec import Struct
 
 from sprawl._native import Page
+from sprawl.common.native_types import ReadRequest
 from sprawl.errors import LogDamaged
 from sprawl.limits import DISK_PAGE_BATCHES_MAX, DISK_PAGE_BYTES
 from sprawl.log.catalogue.segments import CloudRange
@@ -22,7 +23,6 @@ from sprawl.log.index.windows import IndexCorrupted, IndexedBatch, Windows
 from sprawl.log.read.disk_loader import DiskLoader
 from sprawl.log.read.read_policy import LogRange
 from sprawl.log.store.payloads import Absent, Corruption, PayloadStore, Pruned, is_corrupt
-from sprawl.native_types import ReadRequest
 
 _log: Final = logging.getLogger("sprawl.log")
 # The base offset in a log entry: the first field after the envelope.

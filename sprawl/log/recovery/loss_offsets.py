@@ -4,11 +4,11 @@ from bisect import bisect_left
 from collections.abc import Collection
 
 from sprawl._native import entries_of_slots, last_entries
+from sprawl.common.model import ALL_SLOTS, slot_bits
 from sprawl.log.checkpoint.transactions import partition_key
 from sprawl.log.recovery.scan import ScannedLog
 from sprawl.log.store.index_store import Section, section_values
 from sprawl.log.store.log_store import LogStore
-from sprawl.model import ALL_SLOTS, slot_bits
 
 _Partition = tuple[int, int, int]
 """A slot, a topic id and a partition number."""

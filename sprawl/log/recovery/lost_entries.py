@@ -8,11 +8,11 @@ from typing import Final
 from msgspec import Struct, msgpack
 
 from sprawl._native import SlotSnapshots, decode_envelopes
-from sprawl.decoding import prepared
 from sprawl.errors import LogDamaged
 from sprawl.log.index.corruption import CorruptRange
 from sprawl.log.index.floors import load_floors
 from sprawl.log.store.state_store import StateStore, encode_counter
+from sprawl.util.decoding import prepared
 
 DELETED_CORRUPT_STATE: Final = b"flawed"
 """State key: a corrupt but live batch was deleted with its window. Other nodes may have it."""

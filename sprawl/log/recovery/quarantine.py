@@ -7,7 +7,7 @@ import logging
 from contextlib import suppress
 from typing import Final
 
-from sprawl.clock import Clock
+from sprawl.common.model import start_of
 from sprawl.errors import LogDamaged
 from sprawl.log.catalogue.bucket_identity import BINDING_STATE, CLUSTER_STATE, HISTORY_STATE
 from sprawl.log.index.builder import PRUNED_STATE
@@ -27,7 +27,7 @@ from sprawl.log.recovery.staged_log import (
 from sprawl.log.recovery.tail import open_journal
 from sprawl.log.store.boot_records import BootHistory
 from sprawl.log.store.log_store import REPLICA_STATE, LogStore
-from sprawl.model import start_of
+from sprawl.system.clock import Clock
 
 _log: Final = logging.getLogger("sprawl.log")
 

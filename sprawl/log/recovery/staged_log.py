@@ -13,7 +13,6 @@ from collections.abc import Mapping
 from pathlib import Path
 from typing import Final
 
-from sprawl.clock import Clock
 from sprawl.log.checkpoint.records import subscriptions_state
 from sprawl.log.recovery.replica_status import LOST_REPLICA
 from sprawl.log.store.boot_records import boot_state
@@ -21,6 +20,7 @@ from sprawl.log.store.environment import FOLDER_NAME
 from sprawl.log.store.filesystem import sync_folder
 from sprawl.log.store.journal import JOURNAL_NAME, make_journal
 from sprawl.log.store.log_store import REPLICA_STATE, LogStore
+from sprawl.system.clock import Clock
 
 _PARTIAL_COPY_NAME: Final = "copy"
 _COMPLETE_COPY_NAME: Final = "copied"

@@ -13,6 +13,7 @@ from functools import partial
 from itertools import takewhile
 from typing import Final, NamedTuple
 
+from sprawl.common.model import short_id
 from sprawl.errors import DiskFull, LogDamaged, SprawlError, Unavailable
 from sprawl.limits import REMOTE_FETCH_BYTES_MAX, REMOTE_FETCH_RETRY_S, SLOTS_COUNT
 from sprawl.log.index.corruption import CorruptRange, Offsets
@@ -31,7 +32,6 @@ from sprawl.log.repair.entry_parser import (
 )
 from sprawl.log.repair.messages import PeerCopies, Peers, Wanted
 from sprawl.log.store.payloads import is_corrupt
-from sprawl.model import short_id
 
 _log: Final = logging.getLogger("sprawl.log")
 # Batches and bytes per request. The response also has corrupt copies, and must not be partial.

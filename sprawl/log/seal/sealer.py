@@ -12,7 +12,6 @@ from functools import partial
 from typing import Final
 
 from sprawl._native import seal_window
-from sprawl.clock import SECOND_NS
 from sprawl.errors import DiskFailed, SprawlError, Unavailable
 from sprawl.limits import SNAPSHOT_TIMEOUT_S
 from sprawl.log.checkpoint.records import subscription_changes, subscription_records
@@ -23,6 +22,7 @@ from sprawl.log.seal.manifest_apply import CatalogueUpdate, ManifestApplier
 from sprawl.log.store.index_store import Item, Section, section_values
 from sprawl.log.store.payloads import Buffer
 from sprawl.log.store.state_store import StateChanges
+from sprawl.system.clock import SECOND_NS
 
 # Interval between attempts to seal entries that are waiting for a quorum.
 _SEAL_RETRY_S: Final = 0.02

@@ -14,6 +14,7 @@ from typing import Annotated, Final
 from msgspec import Meta, Struct, msgpack
 
 from sprawl._native import Engine, Replicas
+from sprawl.common.model import ALL_SLOTS, Slots, slot_bits, slots_of
 from sprawl.errors import Unavailable
 from sprawl.limits import (
     EXPORT_PAGE_WINDOWS_MAX,
@@ -34,7 +35,6 @@ from sprawl.log.index.windows import INTERNAL_ID_MAX, IndexCorrupted
 from sprawl.log.snapshot.messages import Page, PageContent, Request, decode
 from sprawl.log.tier import DiskTier
 from sprawl.log.wire_types import Number, Slot
-from sprawl.model import ALL_SLOTS, Slots, slot_bits, slots_of
 
 _MANIFEST_TOPIC_ID: Final = 2
 

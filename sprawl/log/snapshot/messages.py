@@ -4,10 +4,10 @@ from typing import Annotated, Literal
 
 from msgspec import DecodeError, Meta, Struct, msgpack
 
-from sprawl.decoding import prepared
 from sprawl.errors import InvalidRequest
 from sprawl.limits import SLOTS_COUNT
 from sprawl.log.wire_types import Number, Slot, SlotEnd
+from sprawl.util.decoding import prepared
 
 SlotList = Annotated[list[Slot], Meta(max_length=SLOTS_COUNT)]
 _Partition = Annotated[int, Meta(ge=0, lt=1 << 16)]

@@ -11,10 +11,10 @@ from typing import Final, Protocol
 
 from msgspec import Struct
 
+from sprawl.common.model import start_of
 from sprawl.errors import LogDamaged, StartError
 from sprawl.log.store.log_store import LogStore
 from sprawl.log.store.state_store import StateStore
-from sprawl.model import start_of
 
 BOOT_STATE: Final = b"start"
 """State key: the number of the last boot and, after a clean shutdown, the end of the log."""

@@ -24,7 +24,6 @@ from typing import Final, Protocol
 from msgspec import Struct
 
 from sprawl._native import CommitSignal
-from sprawl.clock import SECOND_NS, Clock
 from sprawl.errors import DiskFailed, DiskFull, SprawlError, Unavailable
 from sprawl.limits import (
     COMMIT_BYTES_MAX,
@@ -38,6 +37,7 @@ from sprawl.log.store.index_store import Item
 from sprawl.log.store.log_store import CleaningWrites, LogStore
 from sprawl.log.store.payloads import Buffer, Rewrite
 from sprawl.log.store.threads import current_threads
+from sprawl.system.clock import SECOND_NS, Clock
 
 _LATENCY_BUCKETS: Final = 40
 _NO_MORE_STEPS: Final = object()

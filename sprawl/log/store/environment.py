@@ -21,8 +21,6 @@ from typing import Final, Literal, get_args
 
 import lmdb
 
-from sprawl import portable
-from sprawl.clock import Clock
 from sprawl.errors import (
     Closed,
     DiskFailed,
@@ -48,6 +46,8 @@ from sprawl.log.store.filesystem import (
     unusable_path_error,
 )
 from sprawl.log.store.reader_table import ReaderTable
+from sprawl.system import portable
+from sprawl.system.clock import Clock
 
 SkipTo = Callable[[bytes], bytes | None]
 """Returns the key at which a scan continues if it skips the given one, or else None."""

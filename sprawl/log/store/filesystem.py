@@ -11,8 +11,8 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Final
 
-from sprawl import portable
 from sprawl.errors import DiskFailed, DiskFull, StartError
+from sprawl.system import portable
 
 MEMORY_TYPES: Final = ("tmpfs", "ramfs")
 NETWORK_TYPES: Final = ("nfs", "nfs4", "cifs", "smb3")

@@ -27,11 +27,11 @@ from typing import Final
 
 from msgspec import Struct
 
-from sprawl import portable
 from sprawl._native import CommitWriter, ExtentWriter, JournalFile, journal_begun, journal_read
 from sprawl.errors import LogDamaged
 from sprawl.limits import JOURNAL_BYTES, JOURNAL_PENDING_BYTES_MAX, MIB
 from sprawl.log.store.filesystem import sync_folder, translating_errors, unusable_path_error
+from sprawl.system import portable
 
 JOURNAL_NAME: Final = "journal"
 _MAGIC: Final = 0x4A575053

@@ -14,7 +14,6 @@ from pathlib import Path
 from typing import Final, Self
 
 from sprawl._native import ExtentReader
-from sprawl.clock import Clock
 from sprawl.errors import DiskFull, Unavailable
 from sprawl.limits import LOG_DELETES_MAX, LOG_FILE_BYTES_MAX, LOG_FILE_BYTES_MIN, LOG_FILE_SHARE
 from sprawl.log.store.environment import FOLDER_NAME, Environment
@@ -25,6 +24,7 @@ from sprawl.log.store.index_store import IndexStore, Item
 from sprawl.log.store.payloads import PayloadStore, Rewrite
 from sprawl.log.store.reserve import SpaceReserve
 from sprawl.log.store.state_store import StateStore, decode_counter, encode_counter
+from sprawl.system.clock import Clock
 
 FORMAT: Final = 8
 """The format that this version writes."""

@@ -10,10 +10,10 @@ import shutil
 from pathlib import Path
 from typing import Final
 
-from sprawl import portable
 from sprawl.errors import DiskFull
 from sprawl.limits import LOG_RESERVE_BYTES
 from sprawl.log.store.filesystem import translating_errors
+from sprawl.system import portable
 
 _FILE_NAME: Final = "reserve"
 

@@ -8,11 +8,11 @@ import shutil
 from pathlib import Path
 from typing import Final
 
-from sprawl import portable
 from sprawl.errors import StartError
 from sprawl.log.store.boot_records import BootHistory, LogLocation
 from sprawl.log.store.log_store import REPLICA_STATE
 from sprawl.log.store.state_store import first_states
+from sprawl.system import portable
 
 _FOLDER_NAME: Final = "memory"
 # This file holds the machine's boot id and the number of the last node start that used the log.

@@ -15,7 +15,7 @@ from urllib.parse import urlencode, urlsplit
 
 from sprawl.errors import InvalidRequest, NotAllowed, Unavailable
 from sprawl.mirror.admin_client import kerberos
-from sprawl.tls import client_context
+from sprawl.util.tls import client_context
 
 Exchange = Callable[[bytes], Awaitable[bytes]]
 """Sends one SASL message, and returns the broker's."""

@@ -11,7 +11,7 @@ from typing import Final
 from cryptography.hazmat.primitives import serialization
 
 from sprawl.errors import InvalidRequest
-from sprawl.tls import empty_client_context
+from sprawl.util.tls import empty_client_context
 
 _CERTIFICATE: Final = re.compile(
     rb"-----BEGIN CERTIFICATE-----.*?-----END CERTIFICATE-----", re.DOTALL

@@ -21,8 +21,8 @@ from typing import Final, Self
 from msgspec import Struct
 
 from sprawl.cluster.alone import is_alone
+from sprawl.common.features import BASE_FEATURE_LEVEL, HOLDS_LEVEL
 from sprawl.errors import StartError
-from sprawl.features import BASE_FEATURE_LEVEL, HOLDS_LEVEL
 from sprawl.limits import GOSSIP_SEEDS_MAX
 from sprawl.log.store.environment import FOLDER_NAME
 from sprawl.log.store.filesystem import require_writable, sync_folder

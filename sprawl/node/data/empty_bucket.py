@@ -7,7 +7,6 @@ from typing import Final
 
 import msgspec
 
-from sprawl.clock import Clock
 from sprawl.cloud.store.bucket_reader import History
 from sprawl.cloud.store.compatibility import UNMARKED_LEVEL
 from sprawl.cloud.store.layout import DATA_PREFIX, HISTORY_KEY, OWNER_PREFIX, cluster_prefix
@@ -17,6 +16,7 @@ from sprawl.limits import BUCKET_CALL_TIMEOUT_S
 from sprawl.log.catalogue.bucket_identity import read_bucket_identity
 from sprawl.node.data.directory import inspect_directory
 from sprawl.node.data.identity import read_identity
+from sprawl.system.clock import Clock
 
 # Any of these objects lets a node decide whose prefix it is.
 _EVIDENCE_PREFIXES: Final = (HISTORY_KEY, OWNER_PREFIX, DATA_PREFIX)

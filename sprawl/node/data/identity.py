@@ -15,16 +15,21 @@ from typing import Final
 
 import msgspec
 
-from sprawl.atomic_files import write_atomically
-from sprawl.clock import SystemClock
 from sprawl.cluster.broker_ids import derived_broker_id
 from sprawl.cluster.control.commands import BrokerId, NodeId
-from sprawl.decoding import prepared
+from sprawl.common.features import (
+    BASE_FEATURE_LEVEL,
+    HOLDS_LEVEL,
+    IMPLIED_LEVEL,
+    SUPPORTED_FEATURE_LEVEL,
+)
+from sprawl.common.model import first_start, first_start_after
 from sprawl.errors import StartError
-from sprawl.features import BASE_FEATURE_LEVEL, HOLDS_LEVEL, IMPLIED_LEVEL, SUPPORTED_FEATURE_LEVEL
 from sprawl.limits import NODE_FILE_BYTES_MAX, NODE_ID_BYTES_MAX
 from sprawl.log.store.filesystem import sync_folder
-from sprawl.model import first_start, first_start_after
+from sprawl.system.atomic_files import write_atomically
+from sprawl.system.clock import SystemClock
+from sprawl.util.decoding import prepared
 
 FORMAT: Final = 3
 _FORMAT_WITHOUT_LEVEL: Final = 2

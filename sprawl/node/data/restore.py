@@ -14,7 +14,6 @@ from typing import Final, NamedTuple
 from sprawl.backup.producer_fencing import fence_producers
 from sprawl.backup.users import restored_users_warning
 from sprawl.backup.webhooks import active_webhooks, pause_webhooks
-from sprawl.clock import Clock
 from sprawl.cloud.store.bucket_reader import Bucket
 from sprawl.cloud.tools.listing import (
     Fault,
@@ -25,15 +24,16 @@ from sprawl.cloud.tools.restore_transactions import PartialTransactionPolicy
 from sprawl.cluster.broker_ids import derived_broker_ids
 from sprawl.cluster.first_epoch import FIRST_EPOCH_NAME, write_first_epoch
 from sprawl.cluster.rehearsal import OBJECTS_NAME, REHEARSAL_NAME
+from sprawl.common.model import node_id_of
 from sprawl.log.store.environment import FOLDER_NAME
 from sprawl.log.store.filesystem import sync_folder
 from sprawl.log.store.log_store import LogStore
-from sprawl.model import node_id_of
 from sprawl.node.data.directory import new_directory
 from sprawl.node.data.identity import NODE_NAME, Identity
 from sprawl.node.data.restored import RESTORED_USERS_NAME
 from sprawl.node.data.selection import LOCK_NAME
 from sprawl.node.data.unsettled_offsets import find_unsettled_offsets
+from sprawl.system.clock import Clock
 
 _STAGING_NAME: Final = "restoring"
 

@@ -12,8 +12,8 @@ import psutil
 
 from sprawl.cluster.alone import is_alone
 from sprawl.cluster.first_epoch import FIRST_EPOCH_NAME
+from sprawl.common.model import start_of
 from sprawl.errors import StartError
-from sprawl.model import start_of
 from sprawl.node.data.directory import Directory
 from sprawl.node.data.identity import NODE_NAME, Identity, read_identity
 from sprawl.node.data.selection import LOCK_NAME

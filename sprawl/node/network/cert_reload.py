@@ -7,9 +7,9 @@ import logging
 from typing import Final
 
 from sprawl import jobs
-from sprawl.clock import SECOND_NS, Clock, rfc3339
 from sprawl.security import Certificates
 from sprawl.security.certificates import authority_warning
+from sprawl.system.clock import SECOND_NS, Clock, rfc3339
 
 _log: Final = logging.getLogger("sprawl.cluster")
 

@@ -24,7 +24,7 @@ from sprawl.cluster.membership.joining.old_peers import (
     old_cluster_error,
 )
 from sprawl.cluster.membership.joining.seed_query import SeedResult, query_seed
-from sprawl.features import BASE_FEATURE_LEVEL
+from sprawl.common.features import BASE_FEATURE_LEVEL
 from sprawl.node.data.identity import Identity
 from sprawl.node.network.peer_settings import (
     accepted_secrets,

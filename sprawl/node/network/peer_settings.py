@@ -19,7 +19,7 @@ import psutil
 from sprawl.errors import SettingsError, StartError
 from sprawl.limits import CLUSTER_SECRET_BYTES_MIN
 from sprawl.settings import Settings
-from sprawl.text import BYTE_ORDER_MARK
+from sprawl.util.text import BYTE_ORDER_MARK
 
 if TYPE_CHECKING:
     from sprawl.security import Certificates

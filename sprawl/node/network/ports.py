@@ -20,9 +20,9 @@ from sprawl.limits import (
 )
 from sprawl.node.network.peer_settings import WILDCARDS, advertised_host
 from sprawl.node.network.port_owner import owner_line
-from sprawl.portable import TCP_NOTSENT_LOWAT
 from sprawl.settings import Settings
 from sprawl.settings.kafka_listeners import KafkaListener, kafka_listeners
+from sprawl.system.portable import TCP_NOTSENT_LOWAT
 
 
 @dataclass(slots=True)

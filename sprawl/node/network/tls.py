@@ -2,11 +2,11 @@
 
 from typing import TYPE_CHECKING
 
-from sprawl.clock import Clock
 from sprawl.errors import SettingsError
 from sprawl.settings import Settings
 from sprawl.settings.exposure import authenticates_clients, host_only_reason
 from sprawl.settings.kafka_listeners import KafkaListener
+from sprawl.system.clock import Clock
 
 if TYPE_CHECKING:
     from sprawl.edge.transport.tls_certificate import ServerCertificate
@@ -26,7 +26,7 @@ def load_certificate(settings: Settings, clock: Clock) -> ServerCertificate | No
             "browser's client certificate; list the origins"
         )
     from sprawl.edge.transport.tls_certificate import ServerCertificate
-    from sprawl.pem import PemError
+    from sprawl.util.pem import PemError
 
     try:
         return ServerCertificate(

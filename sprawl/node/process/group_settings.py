@@ -12,12 +12,12 @@ from typing import Final
 import msgspec
 
 from sprawl.cluster.addresses import format_address
-from sprawl.decoding import prepared
 from sprawl.errors import StartError
 from sprawl.limits import MEMORY_BYTES_MIN, NODE_ID_BYTES_MAX
 from sprawl.settings import Settings
 from sprawl.settings.kafka_listeners import kafka_listeners
 from sprawl.settings.kinds import invalid_setting
+from sprawl.util.decoding import prepared
 
 VARIABLE: Final = "_SPRAWL_PROCESS"
 """Passes a ``GroupMember`` from the supervisor to a process."""

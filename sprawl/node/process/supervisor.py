@@ -11,8 +11,8 @@ from typing import Final
 
 import msgspec
 
-from sprawl.clock import backoff
 from sprawl.node.process.group_settings import VARIABLE, GroupMember
+from sprawl.system.clock import backoff
 
 _log: Final = logging.getLogger("sprawl.node")
 

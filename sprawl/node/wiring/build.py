@@ -5,7 +5,6 @@ from functools import partial
 from importlib import import_module
 from typing import TYPE_CHECKING, Final
 
-from sprawl.descriptors import connection_budget
 from sprawl.node.authentication import Authentication, track_authentication
 from sprawl.node.components import Components
 from sprawl.node.data.directory import Directory
@@ -22,6 +21,7 @@ from sprawl.node.wiring.predictor import build_predictor
 from sprawl.node.wiring.storage import open_storage
 from sprawl.settings import Settings
 from sprawl.settings.exposure import allowed_hosts, host_only_reason
+from sprawl.system.descriptors import connection_budget
 
 if TYPE_CHECKING:
     from sprawl.broker.tiers import LogCompaction

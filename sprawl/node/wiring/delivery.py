@@ -7,9 +7,9 @@ from typing import TYPE_CHECKING
 from msgspec import Struct
 
 from sprawl.cluster.rehearsal import is_rehearsal
-from sprawl.descriptors import connection_budget
 from sprawl.node.wiring.context import NodeContext
 from sprawl.node.wiring.storage import Storage
+from sprawl.system.descriptors import connection_budget
 
 if TYPE_CHECKING:
     from sprawl.delivery.ownership import Ownership

@@ -11,15 +11,14 @@ from msgspec import structs
 
 from sprawl import jobs, limits
 from sprawl.broker.topics.lookup import listed_topics
-from sprawl.clock import SECOND_NS
 from sprawl.cluster.alone import is_alone
 from sprawl.cluster.balance import Meter, MoveRecord, Plan
 from sprawl.cluster.expected_member import may_have_lost_disk
 from sprawl.cluster.load import Load, Reports
 from sprawl.cluster.rates import Rates
 from sprawl.cluster.view import ClusterView
+from sprawl.common.features import SUPPORTED_FEATURE_LEVEL
 from sprawl.errors import Conflict, NotFound, StartError, Unavailable
-from sprawl.features import SUPPORTED_FEATURE_LEVEL
 from sprawl.log.recovery.discarded_transactions import describe_discarded
 from sprawl.metrics.limit_usage import LimitWarning
 from sprawl.metrics.registry import counter
@@ -38,6 +37,7 @@ from sprawl.node.wiring.context import NodeContext
 from sprawl.node.wiring.delivery import Delivery
 from sprawl.security.authenticator import RuleAuthenticator
 from sprawl.settings.shared import shared_settings
+from sprawl.system.clock import SECOND_NS
 
 if TYPE_CHECKING:
     from sprawl._native import Engine

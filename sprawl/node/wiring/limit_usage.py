@@ -6,9 +6,9 @@ from typing import TYPE_CHECKING, Final
 from sprawl._native import Engine
 from sprawl.broker.local_broker import LocalBroker
 from sprawl.broker.schedules.quotas import largest_author
-from sprawl.descriptors import connection_budget
 from sprawl.metrics.limit_usage import Usage
 from sprawl.settings import Settings
+from sprawl.system.descriptors import connection_budget
 
 if TYPE_CHECKING:
     from sprawl.edge.transport.connection_limits import ConnectionCaps

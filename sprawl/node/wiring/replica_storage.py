@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Final
 from sprawl import jobs
 from sprawl._native import Engine, Replicas
 from sprawl.backup.server import BackupServer
+from sprawl.common.model import Slots
 from sprawl.delivery.ownership import Ownership
 from sprawl.edge.transport.interfaces import Listener
 from sprawl.errors import InvalidRequest, Unavailable
@@ -18,7 +19,6 @@ from sprawl.limits import SLOTS_COUNT, SURPLUS_CHECK_S
 from sprawl.log.compaction.plan import CleanOffset
 from sprawl.log.snapshot.storage import DiskSnapshots
 from sprawl.log.tier import DiskTier
-from sprawl.model import Slots
 from sprawl.upgrade.pruning.pruned_log import PrunedLog
 
 if TYPE_CHECKING:

@@ -9,7 +9,6 @@ from typing import Final, NamedTuple
 from msgspec.structs import replace
 
 from sprawl import jobs
-from sprawl.clock import SECOND_NS, until_next_tick
 from sprawl.limits import (
     CAPACITY_PARTITIONS_PER_S,
     CAPACITY_STEP_S,
@@ -23,6 +22,7 @@ from sprawl.predictor.capacity.disk import time_to_full_s
 from sprawl.predictor.capacity.report import DiskUsage, TopicLoad
 from sprawl.predictor.capacity.topics import TopicTracker
 from sprawl.predictor.samples import MINUTE
+from sprawl.system.clock import SECOND_NS, until_next_tick
 
 # An upper bound for a message's entry header, index entries and idempotency key.
 _MESSAGE_OVERHEAD_BYTES_MAX: Final = 160

@@ -6,9 +6,9 @@ from collections.abc import Mapping, Sequence
 from heapq import nlargest
 from typing import Any, Final, NamedTuple, Protocol
 
-from sprawl.clock import SECOND_NS
 from sprawl.limits import BALANCE_MESSAGE_BYTES, CAPACITY_TOPICS_MAX, CAPACITY_WINDOW_S
 from sprawl.predictor.capacity.report import TopicLoad
+from sprawl.system.clock import SECOND_NS
 
 _Json = Mapping[str, Any]
 

@@ -3,12 +3,12 @@
 from collections.abc import Sequence
 from typing import Final
 
-from sprawl.clock import SECOND_NS
 from sprawl.limits import CAPACITY_HISTORY_STEP_S, CAPACITY_SUSTAINED_S
 from sprawl.predictor.advice import SERIES, Advisor, Sustained
 from sprawl.predictor.capacity.monitor import CapacityMonitor
 from sprawl.predictor.capacity.report import NodeReport, Usage
 from sprawl.predictor.samples import MINUTE, SECOND, Samples
+from sprawl.system.clock import SECOND_NS
 
 _THRESHOLD_MIN: Final = 1e-6
 

@@ -8,7 +8,6 @@ from itertools import groupby
 from typing import Final
 
 from sprawl._native import batch_ranges, check_index_value, encode_extent, window_header
-from sprawl.clock import SECOND_NS, Clock
 from sprawl.errors import LogDamaged
 from sprawl.limits import KIB, MIB, SLOTS_COUNT
 from sprawl.log.store.environment import Database, Environment
@@ -21,6 +20,7 @@ from sprawl.log.store.files.layout import (
     lsn_key,
 )
 from sprawl.log.store.index_store import WINDOW_KEY_BYTES, Section
+from sprawl.system.clock import SECOND_NS, Clock
 from sprawl.upgrade.lmdb_log.fragments import Fragment, FragmentReader, SharedPage
 from sprawl.upgrade.lmdb_log.tree import CorruptPage, DataFile, Value
 

@@ -17,7 +17,6 @@ from contextlib import closing, suppress
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from sprawl.clock import SECOND_NS, Clock
 from sprawl.errors import DiskFailed, DiskFull, LogDamaged, StartError
 from sprawl.limits import MIB
 from sprawl.log.recovery.replica_status import LOST_REPLICA, SHARED_REPLICA
@@ -35,6 +34,7 @@ from sprawl.log.store.log_store import (
     REPLICA_STATE,
 )
 from sprawl.log.store.state_store import StateStore, StateView, decode_counter, encode_counter
+from sprawl.system.clock import SECOND_NS, Clock
 from sprawl.upgrade.lmdb_log.conversion import Conversion
 from sprawl.upgrade.lmdb_log.tree import DataFile
 

@@ -5,6 +5,8 @@ from functools import cached_property
 from typing import TYPE_CHECKING, Final
 
 from sprawl._native import Engine
+from sprawl.common.model import Absence, Slots
+from sprawl.common.native_types import ReadRequest
 from sprawl.errors import Unavailable
 from sprawl.log.index.slot_entries import Batch, Envelopes
 from sprawl.log.index.windows import Window
@@ -12,8 +14,6 @@ from sprawl.log.pruning import PruningStats
 from sprawl.log.read.pages import CloudReadRequest, UnverifiedPage
 from sprawl.log.store.state_store import StateChanges
 from sprawl.log.tier import DiskTier
-from sprawl.model import Absence, Slots
-from sprawl.native_types import ReadRequest
 from sprawl.upgrade.pruning.state import PrunedWindows
 
 if TYPE_CHECKING:

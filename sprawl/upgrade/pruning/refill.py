@@ -12,7 +12,7 @@ from contextlib import asynccontextmanager
 from functools import partial
 from typing import Final
 
-from sprawl.clock import SECOND_NS
+from sprawl.common.model import Slots, slots_of
 from sprawl.errors import LogDamaged, SprawlError, Unavailable
 from sprawl.limits import REFILL_RETRY_S
 from sprawl.log.cleanup.reclaim import commit_rewrite, stage_rewrite
@@ -20,7 +20,7 @@ from sprawl.log.index.builder import prune_state_key
 from sprawl.log.index.slot_entries import batches_of
 from sprawl.log.index.windows import Window
 from sprawl.log.tier import DiskTier
-from sprawl.model import Slots, slots_of
+from sprawl.system.clock import SECOND_NS
 from sprawl.upgrade.pruning.remote_fetch import RemoteFetcher
 from sprawl.upgrade.pruning.state import (
     PrunedWindows,

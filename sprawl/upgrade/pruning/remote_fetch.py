@@ -16,6 +16,8 @@ from typing import Final
 
 from sprawl._native import Engine, Page, Replicas, TtlIndex
 from sprawl.cluster.slot_copies import BatchIds, SlotCopies
+from sprawl.common.model import Absence, Slots, short_id
+from sprawl.common.native_types import ReadRequest
 from sprawl.errors import InvalidRequest, LogDamaged, SprawlError, Unavailable
 from sprawl.limits import (
     REMOTE_FETCH_BYTES_MAX,
@@ -31,8 +33,6 @@ from sprawl.log.index.windows import BatchSummary, IndexedBatch
 from sprawl.log.read.pages import CloudReadRequest, UnverifiedPage
 from sprawl.log.store.payloads import Absent, Cleaned, Pruned
 from sprawl.log.tier import DiskTier
-from sprawl.model import Absence, Slots, short_id
-from sprawl.native_types import ReadRequest
 
 _log: Final = logging.getLogger("sprawl.log")
 # The location of the batch's base offset in a log entry.

@@ -10,6 +10,7 @@ from functools import reduce
 from operator import or_
 from typing import Final, NamedTuple
 
+from sprawl.common.model import Slots, slot_bits
 from sprawl.errors import LogDamaged
 from sprawl.limits import SLOTS_COUNT
 from sprawl.log.index.builder import PRUNED_STATE, prune_state_key
@@ -18,7 +19,6 @@ from sprawl.log.index.windows import Window
 from sprawl.log.store.log_store import LogStore
 from sprawl.log.store.payloads import Pruned
 from sprawl.log.store.state_store import StateChanges
-from sprawl.model import Slots, slot_bits
 
 _VERSION: Final = 1
 _BITS_BYTES: Final = SLOTS_COUNT // 8

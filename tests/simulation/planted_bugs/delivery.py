@@ -6,6 +6,7 @@ from collections.abc import Callable, Collection, Mapping
 from typing import Any, Final
 
 from sprawl.broker.disk_waits import DiskWaits
+from sprawl.common.model import slots_of
 from sprawl.delivery.ownership import Ownership
 from sprawl.delivery.record_feed import CommittedRecords, RecordFeed
 from sprawl.delivery.shards import lifecycle
@@ -18,7 +19,6 @@ from sprawl.delivery.subscriptions import factory, progress_writer
 from sprawl.delivery.subscriptions.live import LiveSubscription
 from sprawl.delivery.subscriptions.loader import SubscriptionLoader
 from sprawl.delivery.subscriptions.remote_shards import RemoteShards
-from sprawl.model import slots_of
 from tests.simulation.planted_bugs.bug import PlantedBug
 
 

@@ -5,8 +5,8 @@ from unittest.mock import patch
 
 from sprawl.backup import create
 from sprawl.backup.client import BackupClient
-from sprawl.clock import SystemClock
 from sprawl.cloud.tools.progress import Progress
+from sprawl.system.clock import SystemClock
 from tests.support.api.calls import ask
 from tests.support.nodes.sprawlctl import run_ctl
 from tests.support.polling import until

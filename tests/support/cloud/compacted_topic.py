@@ -4,10 +4,10 @@ from dataclasses import replace
 
 import pytest
 
-from sprawl.clock import SystemClock
 from sprawl.cloud.store.bucket_reader import Bucket, choose_cluster
 from sprawl.cloud.store.worker import open_store
 from sprawl.cloud.tools.verify import verify
+from sprawl.system.clock import SystemClock
 from tests.support.api.tiers import post, tiers
 from tests.support.cloud.servers import new_bucket
 from tests.support.cloud.tier import settings_of

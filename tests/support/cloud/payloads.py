@@ -4,11 +4,11 @@ import tempfile
 from collections.abc import Mapping
 from pathlib import Path
 
-from sprawl.clock import SystemClock
 from sprawl.cloud.store.bucket_reader import Bucket, choose_cluster
 from sprawl.cloud.store.location import parse_location
 from sprawl.cloud.store.worker import open_store
 from sprawl.errors import ObjectNotFound
+from sprawl.system.clock import SystemClock
 
 
 def open_bucket(settings: Mapping[str, str]) -> Bucket:

@@ -6,12 +6,12 @@ from pathlib import Path
 from typing import Final
 
 from sprawl._native import topic_id_parse
-from sprawl.clock import SystemClock
 from sprawl.cloud.store.bucket_reader import choose_cluster
 from sprawl.cloud.store.folder import FolderStore
 from sprawl.cloud.store.location import parse_location
 from sprawl.cloud.tools import sql
 from sprawl.errors import ObjectNotFound
+from sprawl.system.clock import SystemClock
 from tests.support.storage.files import Ranges
 
 BUCKET: Final = "messages"

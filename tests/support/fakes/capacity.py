@@ -1,10 +1,10 @@
 """A capacity monitor over single-partition topics that a test grows."""
 
-from sprawl.clock import SECOND_NS
 from sprawl.limits import CAPACITY_STEP_S
 from sprawl.predictor.capacity.monitor import CapacityMonitor, Counters
 from sprawl.predictor.capacity.report import DiskUsage
 from sprawl.predictor.capacity.topics import TopicTracker
+from sprawl.system.clock import SECOND_NS
 
 _MESSAGE_BYTES = 1_000
 

@@ -1,4 +1,4 @@
-"""A ``sprawl.clock.Clock`` for tests."""
+"""A ``sprawl.system.clock.Clock`` for tests."""
 
 
 class ManualClock:

@@ -5,11 +5,11 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from sprawl._native import Engine, Subscription
-from sprawl.clock import SECOND_NS
 from sprawl.delivery.slot_state import SlotState
 from sprawl.delivery.state.config import SubscriptionConfig
 from sprawl.delivery.state.records import Records
 from sprawl.delivery.subscriptions.consumer import PulledBatch
+from sprawl.system.clock import SECOND_NS
 
 START_NS: Final = 1_700_000_000 * SECOND_NS
 

@@ -11,10 +11,10 @@ from random import Random
 
 import xxhash
 
-from sprawl.clock import SECOND_NS
 from sprawl.cluster.gossip import LAN, Address, GossipTiming, Member, State, Swim
 from sprawl.cluster.gossip.messages import SEAL_BYTES, decoded, encoded
 from sprawl.limits import GOSSIP_DATAGRAM_BYTES_MAX
+from sprawl.system.clock import SECOND_NS
 
 MS = 1_000_000
 

@@ -5,11 +5,11 @@ from collections.abc import Callable, Mapping, Sequence
 from functools import cache
 
 from sprawl._native import SlotTable
-from sprawl.clock import SECOND_NS
 from sprawl.cluster.balance import Balancer, Plan
 from sprawl.cluster.load import SlotLoad
 from sprawl.cluster.rates import Rates, decode_rates, encode_rates
 from sprawl.limits import BALANCE_CHECK_S, LOAD_SLOTS_MAX, SLOTS_COUNT
+from sprawl.system.clock import SECOND_NS
 
 NODES = ("a", "b", "c")
 # The load that saturates a node.

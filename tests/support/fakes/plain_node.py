@@ -8,9 +8,9 @@ from typing import Any, Literal
 from sprawl._native import Page, Reader
 from sprawl.broker.node_view import ClockState
 from sprawl.cluster.view import ClusterView, MemberView
+from sprawl.common.native_types import ReadRequest
 from sprawl.edge.transport.interfaces import UpgradeHandler
 from sprawl.metrics.registry import SystemSample
-from sprawl.native_types import ReadRequest
 from sprawl.settings.table import Settings
 
 START_NS = 1_767_225_600_000_000_000

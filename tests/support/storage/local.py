@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 from sprawl._native import Engine, Page, Replicas, decode_batches, topic_id_parse
-from sprawl.clock import SystemClock
+from sprawl.common.native_types import ReadRequest
 from sprawl.errors import SprawlError
 from sprawl.log.read.pages import CloudReadRequest, read_parts
 from sprawl.log.recovery.restore import RecoveryHooks
@@ -22,8 +22,8 @@ from sprawl.log.store.boot_records import BootHistory, LogLocation
 from sprawl.log.store.log_store import LogStore
 from sprawl.log.tier import DiskTier, TierLimits
 from sprawl.log.tiering_source import TieringSource
-from sprawl.native_types import ReadRequest
 from sprawl.node.wiring.replica_storage import replay
+from sprawl.system.clock import SystemClock
 from sprawl.upgrade.pruning.pruned_log import PrunedLog
 from tests.models import envelope
 

@@ -12,10 +12,10 @@ from typing import BinaryIO
 import lmdb
 
 from sprawl._native import parse_extent
+from sprawl.common.native_types import Extent
 from sprawl.log.store.files import file_store
 from sprawl.log.store.files.layout import CHECKPOINT_KEY, lsn_key
 from sprawl.log.store.log_store import LogStore
-from sprawl.native_types import Extent
 from tests.models import log_files
 
 PAYLOAD_STORE = file_store.FileStore

@@ -23,10 +23,10 @@ from sprawl.cluster.links import Channel, Links
 from sprawl.cluster.placement import PlacedNode, placement_of
 from sprawl.cluster.slot_copies import BatchIds, SlotCopies
 from sprawl.cluster.surplus import SurplusSlots
+from sprawl.common.model import ALL_SLOTS, Absence, Slots, slots_of
 from sprawl.errors import Unavailable
 from sprawl.limits import SLOTS_COUNT
 from sprawl.log.index.slot_entries import Batch, Envelopes, batches_of
-from sprawl.model import ALL_SLOTS, Absence, Slots, slots_of
 from sprawl.node.wiring.replica_storage import ReplicaStorage
 from sprawl.upgrade.pruning.pruned_log import PrunedLog
 from sprawl.upgrade.pruning.state import PruneState, prune_state_record

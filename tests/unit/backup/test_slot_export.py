@@ -11,8 +11,8 @@ from sprawl.backup.download import SlotDownload
 from sprawl.backup.feature_level import CREATED_LEVEL_STATE, LEVEL_STATE
 from sprawl.backup.protocol import BackupRequest
 from sprawl.backup.server import BackupServer
+from sprawl.common.features import BASE_FEATURE_LEVEL
 from sprawl.errors import Conflict, NotFound, Unavailable
-from sprawl.features import BASE_FEATURE_LEVEL
 from sprawl.log.checkpoint.records import load_subscriptions
 from tests.support.storage.backups import Hook, no_hook, restored
 from tests.support.storage.copies import TOPICS, lived

@@ -1,11 +1,11 @@
 """A subscription whose creator's rights are unknown causes no removal."""
 
 from sprawl.broker.claims.release import may_hold_failures, releases_messages
-from sprawl.clock import SystemClock
 from sprawl.delivery.registry import SubscriptionInfo
 from sprawl.delivery.state.config import SubscriptionConfig
 from sprawl.security.authenticator import RuleAuthenticator
 from sprawl.security.users import Rights, UserRecord
+from sprawl.system.clock import SystemClock
 
 
 def test_retries_are_held_unless_the_creator_is_known_to_be_a_reader():

@@ -9,8 +9,8 @@ import pytest
 from sprawl._native import decode_batches
 from sprawl.broker.dead_letters.writer import DeadLetterWriter
 from sprawl.broker.messages.publish import publish_records_local
-from sprawl.clock import SECOND_NS
 from sprawl.errors import Timeout
+from sprawl.system.clock import SECOND_NS
 from tests.support.fakes.delivery import DeliveryHarness
 from tests.support.polling import async_until
 

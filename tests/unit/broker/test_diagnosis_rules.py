@@ -6,7 +6,6 @@ import pytest
 
 from sprawl.broker.diagnosis.rules import Observation, SkippedTopic, diagnose
 from sprawl.broker.diagnosis.spelling import similar_names
-from sprawl.clock import SECOND_NS
 from sprawl.delivery.rpc.health import DeliveryHealth
 from sprawl.delivery.rpc.outcomes import Outcomes
 from sprawl.delivery.rpc.states import Blocker, ConsumerLeases, Lease, StateSummary
@@ -14,6 +13,7 @@ from sprawl.delivery.rpc.stats import PartitionSummary, SubscriptionStats
 from sprawl.delivery.state.config import SubscriptionConfig
 from sprawl.limits import DIAGNOSIS_RECENT_S
 from sprawl.predictor.loss import Loss
+from sprawl.system.clock import SECOND_NS
 
 
 def ago(seconds):

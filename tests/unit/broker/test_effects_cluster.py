@@ -7,8 +7,8 @@ import pytest
 
 from sprawl.broker.effects.cluster import describe_removal, preview_clock_accept
 from sprawl.broker.node_view import ClockState
-from sprawl.clock import SECOND_NS
 from sprawl.cluster.view import SlotView
+from sprawl.system.clock import SECOND_NS
 
 
 def slot_range(

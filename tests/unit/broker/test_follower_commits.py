@@ -3,8 +3,8 @@
 import pytest
 
 from sprawl._native import SlotTable, slot_of
+from sprawl.common.model import slot_bits
 from sprawl.limits import SLOTS_COUNT
-from sprawl.model import slot_bits
 from tests.unit.delivery.shared_log import NAMES, SharedLog
 
 SLOT = slot_of("jobs", 0)

@@ -6,13 +6,13 @@ import pytest
 
 from sprawl.broker.groups import expiry as expiry_module
 from sprawl.broker.groups.expiry import GroupExpiry
-from sprawl.clock import SECOND_NS
 from sprawl.delivery.groups import offsets
 from sprawl.delivery.groups.configs import GroupConfig
 from sprawl.delivery.groups.memberships import Member, Membership
 from sprawl.delivery.groups.offsets import Commit, group_subscription_name
 from sprawl.errors import RateLimited
 from sprawl.limits import GROUP_ABANDONED_S, GROUP_EXPIRY_GRACE_S
+from sprawl.system.clock import SECOND_NS
 from tests.support.fakes.group_log import Log
 
 

@@ -12,11 +12,11 @@ from sprawl.broker.groups.offset_lookups import OffsetLookups
 from sprawl.broker.groups.report import report_group
 from sprawl.broker.groups.start_offsets import StartOffsets
 from sprawl.broker.topics.stats import partition_keys
-from sprawl.clock import SECOND_NS
 from sprawl.delivery.groups.memberships import Member, Membership
 from sprawl.delivery.groups.offsets import MIRRORED_EPOCH, Commit
 from sprawl.limits import GROUP_ABANDONED_S, SUBSCRIPTION_SERIES_MAX
 from sprawl.metrics.labeled import OTHER
+from sprawl.system.clock import SECOND_NS
 from tests.support.fakes.group_log import Log
 
 

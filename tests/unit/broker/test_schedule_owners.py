@@ -9,7 +9,6 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 
 from sprawl.broker.schedules.owners import OWNER_ERROR, ScheduleOwners, owner_rights
-from sprawl.clock import SystemClock
 from sprawl.delivery.schedules.config import ScheduleConfig
 from sprawl.delivery.schedules.table import ScheduleTable
 from sprawl.security import rights
@@ -18,6 +17,7 @@ from sprawl.security.principal import Principal
 from sprawl.security.principal_mapping import PrincipalMapping
 from sprawl.security.rules import Rule, hash_token
 from sprawl.security.users import Rights, UserRecord
+from sprawl.system.clock import SystemClock
 
 ANN: Final = Principal("ann", publish=("jobs",))
 OLD_FILE: Final = [Rule("token", ANN, hash_token("old"), user_id="a" * 16)]

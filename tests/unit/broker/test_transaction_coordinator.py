@@ -27,8 +27,8 @@ from sprawl.broker.operations.requests.transactions import (
 from sprawl.broker.transactions.receipts import KeyedRequest, RequestReceipts, SharedReceipts
 from sprawl.broker.transactions.served_slots import ServedSlots
 from sprawl.broker.transactions.service import Transactions
-from sprawl.clock import SECOND_NS
 from sprawl.cluster.view import ClusterView
+from sprawl.common.native_types import PartitionTransaction
 from sprawl.delivery.groups.offsets import Commit
 from sprawl.delivery.state.records import Records
 from sprawl.delivery.transactions.key_index import hash_key
@@ -42,8 +42,8 @@ from sprawl.delivery.transactions.state_machine import TransactionRejected
 from sprawl.delivery.transactions.table import TransactionTable
 from sprawl.errors import Conflict, SprawlError, Timeout, Unavailable
 from sprawl.limits import SLOTS_COUNT, TRANSACTIONAL_ID_IDLE_S
-from sprawl.native_types import PartitionTransaction
 from sprawl.node.tasks import Tasks
+from sprawl.system.clock import SECOND_NS
 from tests.support.fakes.group_log import Log
 from tests.support.polling import async_until
 

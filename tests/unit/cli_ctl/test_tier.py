@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from sprawl.cli.ctl.admin.bucket_options import SETTINGS
-from sprawl.model import start_of
+from sprawl.common.model import start_of
 from sprawl.settings.table import TABLE
 from tests.models import segment
 from tests.models.bucket import CLUSTER, FolderBucket, filled

@@ -8,10 +8,10 @@ from pathlib import Path
 
 import pytest
 
-from sprawl.clock import SystemClock
 from sprawl.cloud.store.client import WORK_MODULE
 from sprawl.cloud.store.location import StoreLocation, parse_location
 from sprawl.cloud.store.objects import Store
+from sprawl.system.clock import SystemClock
 from sprawl.worker.host import Worker
 from tests.support.cloud import servers
 from tests.unit.cloud.stores import new_store, soon

@@ -2,7 +2,6 @@
 
 from pathlib import Path
 
-from sprawl.clock import SystemClock
 from sprawl.cloud.store.bucket_reader import Bucket
 from sprawl.cloud.store.folder import FolderStore
 from sprawl.cloud.store.location import parse_location
@@ -11,6 +10,7 @@ from sprawl.errors import ObjectDamaged
 from sprawl.log.store.boot_records import BootHistory, last_boot_number, was_clean_shutdown
 from sprawl.log.store.log_store import LogStore
 from sprawl.node.data.restore import restore_directory
+from sprawl.system.clock import SystemClock
 from tests.models.bucket import CLUSTER, FolderBucket
 
 ORDERS, SIZES = 0x0123456789ABCDEF, 7

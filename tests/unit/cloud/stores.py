@@ -4,10 +4,10 @@ import random
 
 import pytest
 
-from sprawl.clock import SystemClock
 from sprawl.cloud.store.folder import FolderStore
 from sprawl.cloud.store.location import StoreLocation
 from sprawl.cloud.store.objects import Deadline, Store
+from sprawl.system.clock import SystemClock
 
 KINDS = [
     pytest.param("folder"),

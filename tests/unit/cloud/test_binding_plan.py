@@ -13,7 +13,7 @@ from sprawl.cloud.connection.binding_plan import (
     is_rollout_incomplete,
     next_step,
 )
-from sprawl.model import CLOUD_TIER_OFF, PEER_OFFLINE
+from sprawl.common.model import CLOUD_TIER_OFF, PEER_OFFLINE
 
 OURS, OTHER = "a" * 64, "b" * 64
 EMPTY = BucketStatus(place="bucket x")

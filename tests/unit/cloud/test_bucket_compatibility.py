@@ -12,8 +12,8 @@ from sprawl.cloud.store.layout import HISTORY_KEY, METADATA_KEY, SUBSCRIPTIONS_K
 from sprawl.cloud.tools import listing
 from sprawl.cloud.tools.readable_rows import find_readable
 from sprawl.cloud.tools.verify import verify
+from sprawl.common.features import SUPPORTED_FEATURE_LEVEL
 from sprawl.errors import BucketTooNew, Unavailable
-from sprawl.features import SUPPORTED_FEATURE_LEVEL
 from tests.models import segment
 from tests.models.bucket import HISTORY, filled, topic_record, topics_copy
 from tests.unit.cloud.restores import ORDERS, open_bucket, restored

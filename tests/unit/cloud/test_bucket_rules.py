@@ -12,12 +12,12 @@ from minio.lifecycleconfig import Expiration, LifecycleConfig
 from minio.lifecycleconfig import Rule as LifecycleRule
 from minio.objectlockconfig import DAYS, ObjectLockConfig
 
-from sprawl.clock import SystemClock
 from sprawl.cloud.audit.rule_check import describe_harmful_rules
 from sprawl.cloud.store.location import StoreLocation
 from sprawl.cloud.store.rules import BucketRule, parse_lifecycle
 from sprawl.cloud.store.s3 import S3Store
 from sprawl.errors import ObjectArchived
+from sprawl.system.clock import SystemClock
 from tests.support.cloud.s3_proxy import Exchange, Rule, S3Proxy, page, status
 from tests.support.cloud.servers import new_bucket, through
 from tests.unit.cloud.stores import soon

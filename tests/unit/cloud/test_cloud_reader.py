@@ -13,11 +13,11 @@ from sprawl._native import SegmentManifest, build_segments
 from sprawl.cloud.read import worker
 from sprawl.cloud.read.reader import CloudReader
 from sprawl.cloud.store.layout import trash_key
+from sprawl.common.native_types import ReadRequest
 from sprawl.errors import ObjectNotFound, StoreUnreachable, Unavailable
 from sprawl.limits import KIB, MANIFEST_PART_BYTES, MIB
 from sprawl.log.catalogue.segments import CloudRange
 from sprawl.log.read.pages import CloudReadRequest, UnverifiedPage
-from sprawl.native_types import ReadRequest
 from sprawl.worker.work import Call
 from tests.models import segment
 

@@ -7,12 +7,12 @@ from pathlib import Path
 
 import pytest
 
-from sprawl.clock import SystemClock
 from sprawl.cloud.cleanup import janitor
 from sprawl.cloud.commit import grace_periods
 from sprawl.cloud.store.bucket_reader import Bucket
 from sprawl.cloud.tools.verify import verify
 from sprawl.errors import Unavailable
+from sprawl.system.clock import SystemClock
 from tests.support.storage.local import SECOND, Storage
 from tests.unit.cloud.stores import new_store
 from tests.unit.cloud.tiering import running, segments, upload_until

@@ -8,7 +8,6 @@ from random import Random
 
 import pytest
 
-from sprawl.clock import SECOND_NS as SECOND
 from sprawl.cloud.plan.pipeline import (
     Announce,
     Build,
@@ -44,6 +43,7 @@ from sprawl.cloud.plan.planner import (
 )
 from sprawl.cloud.store.objects import ObjectInfo
 from sprawl.limits import CLOUD_TRANSIENT_S, JANITOR_LATE_S, UPLOADS_INTERVAL_S
+from sprawl.system.clock import SECOND_NS as SECOND
 
 START = 20_000 * 86_400 * SECOND
 SLOTS = 4

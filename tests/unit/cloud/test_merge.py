@@ -9,7 +9,6 @@ import pytest
 from msgspec import msgpack
 
 from sprawl._native import slot_of
-from sprawl.clock import SystemClock
 from sprawl.cloud.cleanup import reclaimer, trash
 from sprawl.cloud.commit import grace_periods
 from sprawl.cloud.merge import candidates, committer, merger, selection, staging
@@ -20,6 +19,7 @@ from sprawl.cloud.tools.verify import verify
 from sprawl.cloud.wiring.maintenance import Maintenance
 from sprawl.errors import StartError, Unavailable
 from sprawl.log.catalogue.updates import overwriting_updates
+from sprawl.system.clock import SystemClock
 from tests.models.segment import rows_from
 from tests.support.nodes.variants.merging import STEPS, after_step
 from tests.support.storage.local import SECOND, Storage

@@ -1,8 +1,8 @@
 """Which peers a node prefers as leaders while it cannot reach the bucket."""
 
-from sprawl.clock import SECOND_NS
 from sprawl.cloud.connection.outage import HealthyPeers
 from sprawl.limits import CLOUD_LOCAL_OUTAGE_S
+from sprawl.system.clock import SECOND_NS
 
 LONG_NS = CLOUD_LOCAL_OUTAGE_S * SECOND_NS
 

@@ -11,8 +11,8 @@ from sprawl.cloud.fencing.history import BucketLevel, put_history, read_marker
 from sprawl.cloud.store.client import RemoteStore
 from sprawl.cloud.store.layout import cluster_id_of
 from sprawl.cloud.store.prefix import Prefix
+from sprawl.common.features import SUPPORTED_FEATURE_LEVEL
 from sprawl.errors import Unavailable
-from sprawl.features import SUPPORTED_FEATURE_LEVEL
 from sprawl.log.catalogue.manifest_records import OWNER_KEY
 from tests.support.storage.local import Storage
 from tests.unit.cloud.tiering import running, upload_until

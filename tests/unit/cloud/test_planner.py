@@ -7,7 +7,6 @@ from dataclasses import dataclass, field, replace
 
 import pytest
 
-from sprawl.clock import SECOND_NS as SECOND
 from sprawl.cloud.plan.pipeline import (
     Announce,
     Build,
@@ -62,6 +61,7 @@ from sprawl.limits import (
     WINDOW_BYTES,
 )
 from sprawl.log.index.windows import Window
+from sprawl.system.clock import SECOND_NS as SECOND
 
 DAY = 86_400 * SECOND
 START = 20_000 * DAY

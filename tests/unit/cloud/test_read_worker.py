@@ -7,8 +7,8 @@ import pytest
 
 from sprawl._native import Page, SegmentManifest
 from sprawl.cloud.read.messages import ByteRange, PageRequest, PageResponse, RowGroup
+from sprawl.common.native_types import ReadRequest
 from sprawl.errors import LogDamaged
-from sprawl.native_types import ReadRequest
 from tests.models import segment
 from tests.models.segment import rows_from
 from tests.unit.cloud.worker_handlers import PREFIX, Work

@@ -6,13 +6,13 @@ from pathlib import Path
 import pytest
 
 from sprawl._native import SegmentManifest
-from sprawl.clock import SystemClock
 from sprawl.cloud.cleanup import reclaimer
 from sprawl.cloud.store.bucket_reader import Bucket
 from sprawl.cloud.tools.listing import list_segments
 from sprawl.cloud.tools.verify import verify
 from sprawl.cloud.upload.builder import BuildLost
 from sprawl.errors import Unavailable
+from sprawl.system.clock import SystemClock
 from tests.support.storage.local import SECOND, Storage
 from tests.unit.cloud.stores import new_store
 from tests.unit.cloud.tiering import running, segments, upload, upload_until

@@ -9,7 +9,6 @@ import pytest
 from msgspec import msgpack
 
 from sprawl._native import state_pack, topic_id_parse
-from sprawl.clock import SystemClock
 from sprawl.cloud.store.bucket_reader import Bucket
 from sprawl.cloud.store.folder import FolderStore
 from sprawl.errors import InvalidRequest
@@ -19,6 +18,7 @@ from sprawl.log.checkpoint.offset_history import ReplacedOffset
 from sprawl.log.checkpoint.records import load_subscriptions, stale_progress
 from sprawl.log.checkpoint.transaction_keys import RECEIPTS_HEADER, IndexChunk
 from sprawl.node.data.restore import restore_directory
+from sprawl.system.clock import SystemClock
 from tests.support.storage import backups
 from tests.support.storage.local import NOW, Storage, new_engine, open_store
 from tests.unit.cloud.tiering import cancel_tasks, new_cloud_tier, until, write

@@ -7,7 +7,7 @@ from unittest.mock import AsyncMock, MagicMock
 from sprawl.cloud.cleanup import preparation as module
 from sprawl.cloud.cleanup.compaction import SegmentRewriter
 from sprawl.cloud.cleanup.restorable_ends import RestorableEnds
-from sprawl.native_types import CompactedPartition
+from sprawl.common.native_types import CompactedPartition
 
 PARTITION = CompactedPartition((9, 0), (7, 7), 0, 10, 10, 0, 0, None, is_overdue=False)
 NOW_NS = 1_000

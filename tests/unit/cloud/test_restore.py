@@ -10,8 +10,8 @@ from pathlib import Path
 import pytest
 
 from sprawl._native import SegmentManifest
-from sprawl.clock import SystemClock
 from sprawl.cloud.tools import restore as module
+from sprawl.common.model import start_of
 from sprawl.errors import ObjectDamaged, ObjectNotFound, StartError
 from sprawl.limits import LOST_SEQUENCES, MANIFEST_PART_BYTES, SLOTS_COUNT
 from sprawl.log.catalogue.bucket_identity import HISTORY_STATE
@@ -19,8 +19,8 @@ from sprawl.log.catalogue.segments import Catalogue
 from sprawl.log.store.boot_records import BOOT_STATE
 from sprawl.log.store.log_store import LogStore
 from sprawl.log.store.state_store import decode_counter
-from sprawl.model import start_of
 from sprawl.node.data.directory import open_directory
+from sprawl.system.clock import SystemClock
 from tests.models import ids, segment
 from tests.models.bucket import CLUSTER, HISTORY, FolderBucket, copy_of, filled, topic_record
 from tests.unit.cloud.restores import ORDERS, SIZES, named, restored, states

@@ -10,7 +10,6 @@ from unittest.mock import patch
 import httpx
 import pytest
 
-from sprawl.clock import SystemClock
 from sprawl.cloud.store.bucket_reader import Bucket, clusters
 from sprawl.cloud.store.folder import FolderStore
 from sprawl.cloud.store.layout import DATA_PREFIX, MANIFESTS_PREFIX, cluster_prefix, trash_key
@@ -18,6 +17,7 @@ from sprawl.cloud.store.location import parse_location
 from sprawl.errors import ObjectArchived
 from sprawl.log.checkpoint.job_ids import ALL_JOB_IDS_STATE
 from sprawl.node.data import restore
+from sprawl.system.clock import SystemClock
 from tests.support.api.calls import call
 from tests.support.api.queues import Queue
 from tests.support.cloud.tier import settings_of, to_cloud

@@ -10,7 +10,6 @@ from dataclasses import replace
 
 import pytest
 
-from sprawl.clock import SystemClock
 from sprawl.cloud.store import s3_client
 from sprawl.cloud.store.location import StoreLocation
 from sprawl.cloud.store.s3 import S3Store
@@ -24,6 +23,7 @@ from sprawl.errors import (
     StoreRefused,
     StoreUnreachable,
 )
+from sprawl.system.clock import SystemClock
 from tests.support.cloud.s3_proxy import (
     Fault,
     Rule,

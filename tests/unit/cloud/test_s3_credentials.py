@@ -12,9 +12,9 @@ from unittest import mock
 
 import pytest
 
-from sprawl.clock import SECOND_NS
 from sprawl.cloud.store.s3 import S3Store
 from sprawl.errors import ObjectNotFound, StoreRefused, StoreUnreachable
+from sprawl.system.clock import SECOND_NS
 from tests.support.cloud.credentials_server import credentials_server, restricted_credentials
 from tests.support.cloud.s3_proxy import Rule, S3Proxy, status
 from tests.support.cloud.servers import new_bucket

@@ -8,10 +8,10 @@ from contextlib import closing
 
 import pytest
 
-from sprawl.clock import SystemClock
 from sprawl.cloud.store.proxy import Proxy, parse_proxy
 from sprawl.cloud.store.s3 import S3Store
 from sprawl.errors import SettingsError, SprawlError
+from sprawl.system.clock import SystemClock
 from tests.support.cloud.credentials_server import credentials_server, restricted_credentials
 from tests.support.cloud.servers import new_bucket
 from tests.support.nodes.process import NodeProcess

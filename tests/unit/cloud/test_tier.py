@@ -11,10 +11,10 @@ from sprawl._native import Engine, topic_id_parse
 from sprawl.cloud.commit.grace_periods import RELEASED_GRACE_S
 from sprawl.cloud.store.location import StoreLocation
 from sprawl.cloud.upload.window_tracker import local_window
+from sprawl.common.native_types import CloudSpan, ReadRequest
 from sprawl.log.index.windows import Window
 from sprawl.log.read.pages import CloudReadRequest
 from sprawl.log.tiering_source import TieringSource
-from sprawl.native_types import CloudSpan, ReadRequest
 from sprawl.worker.host import Worker
 from tests.support.polling import async_until
 from tests.support.storage.local import SECOND, Storage

@@ -4,13 +4,13 @@ import threading
 
 import pytest
 
-from sprawl.clock import SystemClock
 from sprawl.cloud.store.bucket_reader import Bucket
 from sprawl.cloud.store.layout import MANIFESTS_PREFIX
 from sprawl.cloud.tools.concurrency import run_concurrently
 from sprawl.cloud.tools.progress import Progress
 from sprawl.cloud.tools.verify import verify
 from sprawl.limits import MIB
+from sprawl.system.clock import SystemClock
 from tests.models.bucket import filled
 from tests.unit.cloud.restores import open_bucket, restored
 

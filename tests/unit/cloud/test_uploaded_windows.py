@@ -13,6 +13,7 @@ from sprawl.cloud.plan.uploaded_windows import UploadedWindows
 from sprawl.cloud.store.location import StoreLocation
 from sprawl.cloud.upload.steps import UploadSteps
 from sprawl.cloud.upload.window_tracker import local_window
+from sprawl.common.native_types import ReadRequest
 from sprawl.log.catalogue.bucket_identity import CLUSTER_STATE
 from sprawl.log.catalogue.manifest_records import WATERMARK_STATE, states_of_records
 from sprawl.log.index.windows import Window
@@ -20,7 +21,6 @@ from sprawl.log.read.pages import CloudReadRequest
 from sprawl.log.recovery.lost_entries import corruption_state
 from sprawl.log.store.payloads import Cleaned, Corruption
 from sprawl.log.store.state_store import encode_counter
-from sprawl.native_types import ReadRequest
 from sprawl.worker.host import Worker
 from tests.support.storage.local import SECOND, Storage
 from tests.unit.cloud.tiering import (

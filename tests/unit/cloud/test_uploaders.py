@@ -10,7 +10,6 @@ from unittest.mock import AsyncMock
 import pytest
 
 from sprawl._native import SlotTable, slot_of
-from sprawl.clock import SystemClock
 from sprawl.cloud.commit.recorder import Recorder
 from sprawl.cloud.plan.pipeline import BuiltObject, LocalWindow
 from sprawl.cloud.plan.planner import List, Listed
@@ -20,6 +19,7 @@ from sprawl.cloud.store.location import StoreLocation
 from sprawl.cloud.upload.steps import UploadSteps
 from sprawl.errors import StoreUnreachable
 from sprawl.limits import SLOTS_COUNT
+from sprawl.system.clock import SystemClock
 from sprawl.worker.host import Worker
 from tests.unit.cloud.replica_pair import (
     ONE,

@@ -5,7 +5,6 @@ from pathlib import Path
 
 import pytest
 
-from sprawl.clock import SystemClock
 from sprawl.cloud.store.bucket_reader import Bucket, choose_cluster, clusters
 from sprawl.cloud.store.folder import FolderStore
 from sprawl.cloud.store.location import parse_location
@@ -13,6 +12,7 @@ from sprawl.cloud.store.objects import Deadline, ObjectInfo
 from sprawl.cloud.tools import verify as module
 from sprawl.cloud.tools.verify import VerificationSummary, verify
 from sprawl.errors import StoreRefused
+from sprawl.system.clock import SystemClock
 from tests.models import ids, segment
 from tests.models.bucket import (
     CLUSTER,

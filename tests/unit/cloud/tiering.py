@@ -11,7 +11,6 @@ from typing import Any
 from unittest.mock import Mock
 
 from sprawl._native import Replicas, SegmentManifest, SlotTable, slot_of, topic_id_parse
-from sprawl.clock import SystemClock
 from sprawl.cloud.plan.interfaces import LocalLog, Membership
 from sprawl.cloud.store.client import RemoteStore
 from sprawl.cloud.store.layout import DATA_PREFIX, MANIFESTS_PREFIX, cluster_prefix
@@ -20,6 +19,7 @@ from sprawl.cloud.store.objects import Deadline
 from sprawl.cloud.tier import CloudTier
 from sprawl.limits import SLOTS_COUNT
 from sprawl.node.wiring.replica_storage import ReplicaStorage
+from sprawl.system.clock import SystemClock
 from sprawl.worker.host import Worker
 from tests.support.polling import async_until
 from tests.support.storage.copies import said

@@ -13,9 +13,9 @@ from sprawl.cluster.slot_copies import (
     SlotCopies,
     is_copies_request,
 )
+from sprawl.common.model import ALL_SLOTS, Slots
 from sprawl.errors import LinkBroken, Unavailable
 from sprawl.limits import REMOTE_FETCH_BATCHES_MAX, SLOTS_COUNT
-from sprawl.model import ALL_SLOTS, Slots
 from tests.support.storage.storage_nodes import NAMES, retained_slots_by_node, state_of
 
 SHARES = retained_slots_by_node(frozenset(NAMES))

@@ -13,8 +13,8 @@ from sprawl.cluster.replication.local_assignments import Assignments
 from sprawl.cluster.replication.roles import SlotRoles
 from sprawl.cluster.slot_index import EMPTY_INDEX
 from sprawl.cluster.view import ClusterView, MemberView
+from sprawl.common.model import slot_numbers
 from sprawl.limits import SLOTS_COUNT
-from sprawl.model import slot_numbers
 
 SLOTS = range(SLOTS_COUNT)
 

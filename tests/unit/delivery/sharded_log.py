@@ -7,14 +7,14 @@ from typing import Any, Final
 
 from sprawl.broker.disk_waits import DiskWaits
 from sprawl.broker.follower_commits import FollowerCommits
-from sprawl.clock import SECOND_NS
+from sprawl.common.model import Slots, slots_of
 from sprawl.delivery.rpc.messages import Request, Verb, decode_request
 from sprawl.delivery.state.records import SlotRecords, by_slot
 from sprawl.delivery.subscriptions.consumer import PulledBatch
 from sprawl.delivery.subscriptions.live import LiveSubscription
 from sprawl.errors import ConnectionFailed
 from sprawl.limits import SLOTS_COUNT
-from sprawl.model import Slots, slots_of
+from sprawl.system.clock import SECOND_NS
 from tests.unit.delivery.shared_log import NAMES, START_NS, Node, SharedLog
 
 Message = dict[str, Any]

@@ -7,13 +7,13 @@ from itertools import permutations
 from typing import Any, Final
 
 from sprawl._native import Engine, Replicas, SlotTable, encode_batch, slot_of
-from sprawl.clock import SECOND_NS
 from sprawl.delivery.ownership import Ownership
 from sprawl.delivery.slot_state import SlotState
 from sprawl.delivery.state.config import SubscriptionConfig
 from sprawl.delivery.state.records import Records
 from sprawl.limits import SLOTS_COUNT
 from sprawl.node.wiring.replica_storage import replay
+from sprawl.system.clock import SECOND_NS
 from sprawl.upgrade.subscription_records import UnprefixedRecords
 
 NAMES: Final = ("a", "b", "c")

@@ -9,12 +9,12 @@ from typing import Final
 import pytest
 
 from sprawl._native import Page, write_progress
-from sprawl.clock import SECOND_NS
+from sprawl.common.native_types import ReadRequest
 from sprawl.delivery.state.ack_keys import AckKeys
 from sprawl.delivery.subscriptions.consumer import PulledBatch, PullOptions
 from sprawl.errors import NotFound, SprawlError, Unavailable
 from sprawl.limits import ACK_KEY_TERM_S, DISK_READ_S_MAX, PAGE_KEPT_S, SLOTS_COUNT
-from sprawl.native_types import ReadRequest
+from sprawl.system.clock import SECOND_NS
 from tests.support.fakes.delivery import DeliveryHarness, parse_messages
 
 WAIT_S: Final = 60

@@ -5,7 +5,6 @@ from typing import Final
 import pytest
 
 from sprawl._native import Engine
-from sprawl.clock import SECOND_NS
 from sprawl.delivery.groups.offsets import slot_of_group
 from sprawl.delivery.slot_state import SlotState
 from sprawl.delivery.state.config import SubscriptionConfig
@@ -19,6 +18,7 @@ from sprawl.delivery.state.records import (
 from sprawl.delivery.state.standalone import prepare_standalone
 from sprawl.errors import Unavailable
 from sprawl.log.checkpoint.kinds import SHARDED_MARKER_KEY, SLOTTED_MARKER_KEY
+from sprawl.system.clock import SECOND_NS
 from sprawl.upgrade.subscription_records import migrate_standalone
 from tests.unit.delivery.shared_log import Node, SharedLog
 

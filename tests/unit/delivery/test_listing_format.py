@@ -2,8 +2,8 @@
 
 import msgspec
 
+from sprawl.common.native_types import ListedRecord, RecordState
 from sprawl.delivery.rpc.messages import MessagePage, decode_result
-from sprawl.native_types import ListedRecord, RecordState
 
 
 def test_record_state_has_seven_fields_between_nodes():

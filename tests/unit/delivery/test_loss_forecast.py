@@ -7,8 +7,8 @@ from typing import Final, Literal, NamedTuple
 import pytest
 
 from sprawl._native import encode_batch
-from sprawl.clock import SECOND_NS
 from sprawl.predictor.loss import Loss
+from sprawl.system.clock import SECOND_NS
 from tests.support.fakes.delivery import DeliveryHarness
 
 STEP_S: Final = 60

@@ -6,12 +6,12 @@ from typing import Any, Final
 import pytest
 
 from sprawl._native import decode_envelopes
-from sprawl.clock import SECOND_NS
 from sprawl.delivery.groups.offsets import slot_of_group
 from sprawl.delivery.registry import Registry, SubscriptionInfo
 from sprawl.delivery.state.config import PushConfig, SubscriptionConfig
 from sprawl.delivery.state.records import by_slot, slot_of_subscription
 from sprawl.errors import NotFound, Unavailable
+from sprawl.system.clock import SECOND_NS
 from tests.unit.delivery.shared_log import Node, SharedLog
 
 WORK: Final = slot_of_subscription("work")

@@ -9,7 +9,7 @@ from typing import Any, Final
 
 import pytest
 
-from sprawl.clock import SECOND_NS
+from sprawl.common.model import slot_bits, slots_of
 from sprawl.delivery.rpc.messages import Acknowledge, Address, NextChunk, Poll, Pull, Seek, encode
 from sprawl.delivery.slot_state import SlotState
 from sprawl.delivery.state.config import SubscriptionConfig
@@ -26,7 +26,7 @@ from sprawl.delivery.subscriptions.consumer import PulledBatch
 from sprawl.errors import LinkBroken, Timeout, Unavailable
 from sprawl.limits import OFFSET_WAIT_S, SHARD_LEADER_WAIT_S, UNKNOWN_TOPIC_GRACE_S
 from sprawl.log.checkpoint.records import stale_progress
-from sprawl.model import slot_bits, slots_of
+from sprawl.system.clock import SECOND_NS
 from tests.unit.delivery.shard_calls import (
     SLOTS,
     WORK,

@@ -11,7 +11,6 @@ import pytest
 from sprawl._native import decode_envelopes, topic_id_text
 from sprawl.broker.dead_letters.writer import DeadLetterWriter
 from sprawl.broker.disk_waits import DiskWaits
-from sprawl.clock import SECOND_NS
 from sprawl.delivery.state.records import (
     parse_unsharded_progress_key,
     slot_of_subscription,
@@ -19,6 +18,7 @@ from sprawl.delivery.state.records import (
 )
 from sprawl.errors import InvalidRequest, NotFound, Unavailable
 from sprawl.limits import UNKNOWN_TOPIC_GRACE_S
+from sprawl.system.clock import SECOND_NS
 from tests.unit.delivery.shared_log import NAMES, Node, SharedLog, remote_slot
 
 WAIT_S = 60

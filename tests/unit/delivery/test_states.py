@@ -7,8 +7,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from sprawl.clock import SECOND_NS
 from sprawl.delivery.rpc.stats import collect_stats
+from sprawl.system.clock import SECOND_NS
 from tests.models.delivery import DeliveryModel, Job
 from tests.support.fakes.delivery import DeliveryHarness, parse_messages
 

@@ -10,7 +10,6 @@ import pytest
 from msgspec import msgpack
 
 from sprawl._native import state_entries
-from sprawl.clock import SECOND_NS
 from sprawl.cloud.commit.grace_periods import expired_receipts
 from sprawl.cloud.commit.receipt_uploader import ReceiptUploader
 from sprawl.cloud.store.layout import unpack_values
@@ -24,6 +23,7 @@ from sprawl.errors import RateLimited, SprawlError, Unavailable
 from sprawl.limits import SLOTS_COUNT, TRANSACTION_RECEIPT_BYTES_MAX
 from sprawl.log.checkpoint.kinds import RECEIPTS_KIND
 from sprawl.log.checkpoint.records import subscription_states
+from sprawl.system.clock import SECOND_NS
 from tests.support.storage.local import open_store
 
 SLOT, WINDOW_S = 7, 600

@@ -8,7 +8,6 @@ from hypothesis import strategies as st
 from msgspec.structs import replace
 
 from sprawl import limits
-from sprawl.clock import SECOND_NS
 from sprawl.delivery.groups.offsets import Commit
 from sprawl.delivery.state.records import Records
 from sprawl.delivery.transactions import state_machine as machine
@@ -25,6 +24,7 @@ from sprawl.delivery.transactions.records import (
 from sprawl.delivery.transactions.state_machine import EPOCH_MAX, TransactionRejected
 from sprawl.delivery.transactions.table import TransactionTable
 from sprawl.errors import RateLimited
+from sprawl.system.clock import SECOND_NS
 from tests.support.fakes.group_log import Log
 
 PARTITION = TopicPartition(1, 0, 0)

@@ -1,8 +1,8 @@
 """A mirror's state shows a stopped copier and a lost source, also on a new coordinator."""
 
 from sprawl.broker.mirrors.status import MirrorMonitor, MirrorPartitionReport
-from sprawl.clock import SECOND_NS
 from sprawl.metrics.labeled import MirrorValues
+from sprawl.system.clock import SECOND_NS
 
 
 class Coordinator:

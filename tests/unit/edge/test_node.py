@@ -5,9 +5,9 @@ from unittest.mock import ANY
 import httpx
 import pytest
 
-from sprawl.clock import SECOND_NS
 from sprawl.edge.app import build_app
 from sprawl.edge.request.call import Context
+from sprawl.system.clock import SECOND_NS
 from tests.support.fakes.plain_node import PlainView
 
 

@@ -5,9 +5,9 @@ from unittest.mock import Mock
 import pytest
 
 from sprawl._native import Engine, KafkaConnection, RemoteReads
-from sprawl.clock import SECOND_NS
 from sprawl.kafka.login import Login
 from sprawl.limits import ACTIVE_REQUEST_BYTES_MAX, BODY_BYTES_MAX, BUFFERED_BYTES_MAX, KIB, MIB
+from sprawl.system.clock import SECOND_NS
 from tests.support.api.raw_http import request
 from tests.support.kafka.wire import FETCH, fetch_request, frame, padded
 

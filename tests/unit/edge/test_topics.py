@@ -4,9 +4,9 @@ import httpx
 import pytest
 
 from sprawl._native import Engine
-from sprawl.clock import SECOND_NS
 from sprawl.edge.app import build_app
 from sprawl.edge.request.call import Context
+from sprawl.system.clock import SECOND_NS
 from tests.unit.edge.local_log import LocalLog
 
 

@@ -8,12 +8,12 @@ from unittest.mock import AsyncMock
 
 import pytest
 
+from sprawl.common.native_types import ReadRequest
 from sprawl.kafka.reads import read_ahead
 from sprawl.kafka.reads.fetch import _read_together
 from sprawl.kafka.reads.read_ahead import PageRead, ReadAhead
 from sprawl.limits import DISK_PAGE_BUFFER_BYTES, KAFKA_READ_AHEAD_BYTES_MAX, MIB
 from sprawl.log.read.pages import LARGE_PAGE
-from sprawl.native_types import ReadRequest
 
 
 def want(offset, end=1000):

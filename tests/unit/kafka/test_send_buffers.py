@@ -9,7 +9,7 @@ import pytest
 
 from sprawl.kafka.send_buffers import SOCKETS_MAX, SendBuffers
 from sprawl.limits import KAFKA_WRITE_STALL_TIMEOUT_S, KERNEL_UNSENT_BYTES_MAX, MIB
-from sprawl.portable import TCP_NOTSENT_LOWAT
+from sprawl.system.portable import TCP_NOTSENT_LOWAT
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="other systems keep the limit")
 

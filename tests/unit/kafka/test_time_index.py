@@ -13,11 +13,11 @@ from sprawl.broker.timestamps.pages import PageStore
 from sprawl.broker.timestamps.retention import RecordTimeRetention
 from sprawl.broker.timestamps.search import ScanBudget
 from sprawl.broker.timestamps.service import Timestamps
+from sprawl.common.native_types import IndexedPartition
 from sprawl.kafka.login import Login
 from sprawl.log.checkpoint import time_index
 from sprawl.log.checkpoint.records import slot_state_prefix
 from sprawl.log.checkpoint.time_index import EMPTY, ROOT, UNKNOWN, Span, build_pages
-from sprawl.native_types import IndexedPartition
 from tests.support.kafka.timestamps import DAY_MS, MAX_TIMESTAMP, scan, stamped
 from tests.support.kafka.wire import PRODUCE, frame, produce_request
 from tests.support.storage.local import Storage

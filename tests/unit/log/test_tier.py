@@ -12,6 +12,7 @@ from typing import Any, cast
 import pytest
 
 from sprawl._native import seal_window, topic_id_parse
+from sprawl.common.native_types import ReadRequest
 from sprawl.log.catalogue.manifest_records import OWNER_KEY
 from sprawl.log.catalogue.segments import CloudRange
 from sprawl.log.checkpoint.node_time import load_time
@@ -19,7 +20,6 @@ from sprawl.log.index.windows import IndexedBatch, Window, Windows
 from sprawl.log.read.pages import CloudReadRequest, UnverifiedPage, read_parts
 from sprawl.log.seal import sealer
 from sprawl.log.store.environment import Environment
-from sprawl.native_types import ReadRequest
 from tests.support.storage.local import NOW, SECOND, Storage
 
 _BOUND = 1 << 24

@@ -3,10 +3,10 @@
 import pytest
 
 from sprawl._native import Engine
-from sprawl.clock import SECOND_NS
 from sprawl.delivery.subscriptions.metric_series import Backlog, SubscriptionSeries
 from sprawl.limits import SUBSCRIPTION_SERIES_MAX
 from sprawl.metrics.labeled import OTHER
+from sprawl.system.clock import SECOND_NS
 
 NOW = 1_800_000_000 * SECOND_NS
 MINUTE = 60 * SECOND_NS

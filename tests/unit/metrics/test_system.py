@@ -6,9 +6,9 @@ from pathlib import Path
 
 import pytest
 
-from sprawl.clock import SECOND_NS
 from sprawl.metrics.capacity import Capacity
 from sprawl.metrics.system import SystemLoad, Trend
+from sprawl.system.clock import SECOND_NS
 from tests.support.fakes.clock import ManualClock
 
 

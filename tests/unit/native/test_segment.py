@@ -11,7 +11,7 @@ import pytest
 import xxhash
 
 from tests.models.segment import rows_from
-from sprawl.native_types import UploadContext
+from sprawl.common.native_types import UploadContext
 from sprawl._native import (
     Page,
     SegmentManifest,
@@ -21,7 +21,7 @@ from sprawl._native import (
     encode_envelope,
 )
 from sprawl.errors import LogDamaged
-from sprawl.native_types import ReadRequest
+from sprawl.common.native_types import ReadRequest
 from tests.models import envelope, ids, segment
 from tests.models.segment import APPEND_NS, TOPICS
 

@@ -8,7 +8,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from tests.models.segment import rows_from
-from sprawl.native_types import UploadContext
+from sprawl.common.native_types import UploadContext
 from sprawl._native import (
     SegmentManifest,
     SegmentMerge,
@@ -16,7 +16,7 @@ from sprawl._native import (
     encode_batch,
     encode_envelope,
 )
-from sprawl.clock import SECOND_NS
+from sprawl.system.clock import SECOND_NS
 from sprawl.cloud.commit.covers import join_covers
 from sprawl.cloud.merge.manifest_trim import _count_rows, trim_manifest
 from sprawl.errors import LogDamaged

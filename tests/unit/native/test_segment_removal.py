@@ -7,9 +7,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from tests.models.segment import rows_from
-from sprawl.native_types import UploadContext
+from sprawl.common.native_types import UploadContext
 from sprawl._native import SegmentManifest, build_segments, encode_batch, encode_envelope
-from sprawl.clock import SECOND_NS
+from sprawl.system.clock import SECOND_NS
 from tests.models import segment
 
 TOPICS = [(9, "t", [])]

@@ -15,11 +15,11 @@ from unittest.mock import ANY
 
 import pytest
 
-from sprawl.clock import SystemClock
+from sprawl.common.features import BASE_FEATURE_LEVEL, SUPPORTED_FEATURE_LEVEL
+from sprawl.common.model import start_of
 from sprawl.errors import StartError
-from sprawl.features import BASE_FEATURE_LEVEL, SUPPORTED_FEATURE_LEVEL
-from sprawl.model import start_of
 from sprawl.node.data.directory import Directory, inspect_directory, new_directory, open_directory
+from sprawl.system.clock import SystemClock
 
 
 def opened(path: Path, bind_port: int = 7946, node_id: str = "") -> Directory:

@@ -7,9 +7,9 @@ from contextlib import ExitStack
 import httpx
 import pytest
 
-from sprawl.descriptors import connection_budget, raise_file_limit
 from sprawl.errors import StartError
 from sprawl.limits import MIB, PUSH_SHARED_CONNECTIONS_MAX, PUSH_SUBSCRIPTIONS_MAX
+from sprawl.system.descriptors import connection_budget, raise_file_limit
 from tests.support.api.calls import store
 from tests.support.nodes.process import NodeProcess
 from tests.support.ports import free_port

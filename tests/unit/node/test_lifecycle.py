@@ -9,9 +9,8 @@ from pathlib import Path
 import httpx
 import pytest
 
-from sprawl.clock import SystemClock
+from sprawl.common.model import start_of
 from sprawl.errors import SettingsError, StartError
-from sprawl.model import start_of
 from sprawl.node.banner import banner_lines
 from sprawl.node.components import Components
 from sprawl.node.data.directory import Directory, open_directory
@@ -21,6 +20,7 @@ from sprawl.node.node import Node
 from sprawl.node.tasks import Tasks
 from sprawl.node.view import LiveView
 from sprawl.settings import Loaded, Settings, load, parse_flags
+from sprawl.system.clock import SystemClock
 from tests.support.ports import free_ports
 from tests.support.storage.local import new_engine
 from tests.unit.node import fake_components

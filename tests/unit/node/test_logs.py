@@ -9,9 +9,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from sprawl.clock import SECOND_NS
 from sprawl.limits import LOG_LINE_CHARS_MAX, LOG_LINES_PER_EVENT_S_MAX, LOG_VALUE_CHARS_MAX
 from sprawl.node.logs import configure, escaped
+from sprawl.system.clock import SECOND_NS
 from tests.support.fakes.clock import ManualClock
 
 START_NS = 1_767_225_600_000_000_000

@@ -6,11 +6,11 @@ import logging
 import pytest
 
 from sprawl._hot.timing import NodeTime
-from sprawl.clock import SECOND_NS, SystemClock
 from sprawl.errors import TaskFailed
 from sprawl.limits import CLOCK_STEP_S_MAX
 from sprawl.node.node_clock import NodeClock
 from sprawl.node.tasks import Tasks
+from sprawl.system.clock import SECOND_NS, SystemClock
 
 _YEAR_NS = 365 * 86_400 * SECOND_NS
 

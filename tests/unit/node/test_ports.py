@@ -12,8 +12,8 @@ import pytest
 from sprawl.errors import StartError
 from sprawl.limits import KERNEL_UNSENT_BYTES_MAX
 from sprawl.node.network.ports import Ports, bind_ports
-from sprawl.portable import TCP_NOTSENT_LOWAT
 from sprawl.settings import load, parse_flags
+from sprawl.system.portable import TCP_NOTSENT_LOWAT
 from tests.support.ports import free_ports
 
 

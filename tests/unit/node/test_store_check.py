@@ -9,13 +9,13 @@ from pathlib import Path
 import pytest
 import uvloop
 
-from sprawl.clock import SystemClock
 from sprawl.cloud.store.client import RemoteStore
 from sprawl.cloud.store.location import StoreLocation
 from sprawl.errors import StoreUnreachable
 from sprawl.node import store_check
 from sprawl.node.store_check import StoreCheck, reach
 from sprawl.settings import load, parse_flags
+from sprawl.system.clock import SystemClock
 from tests.support.ports import free_port
 
 

@@ -5,11 +5,11 @@ import textwrap
 import pytest
 from cryptography.hazmat.primitives import serialization
 
-from sprawl.clock import SystemClock
 from sprawl.errors import SettingsError
 from sprawl.node.network.tls import exposure_warning, load_certificate
-from sprawl.pem import PemError
 from sprawl.settings import Settings, load, parse_flags
+from sprawl.system.clock import SystemClock
+from sprawl.util.pem import PemError
 from tests.support.security.tls import Authority
 
 PAIR = "-tlsCert=a.crt -tlsKey=a.key"

@@ -5,7 +5,7 @@ import pytest
 from sprawl.cloud.store.credential_settings import AuthOptions, resolve_role
 from sprawl.operator.credentials import CA_BUNDLE
 from sprawl.operator.model import ReconcileError
-from sprawl.tls import client_context
+from sprawl.util.tls import client_context
 from tests.support.programs.local_pod import render
 from tests.support.security.tls import Authority
 

@@ -2,10 +2,10 @@
 
 import pytest
 
-from sprawl.clock import SECOND_NS
 from sprawl.predictor.advice import Advisor
 from sprawl.predictor.forecast import Forecast, ModelInfo
 from sprawl.predictor.thresholds import Thresholds, Value
+from sprawl.system.clock import SECOND_NS
 
 MINUTE_NS = 60 * SECOND_NS
 

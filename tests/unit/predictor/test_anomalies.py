@@ -5,8 +5,8 @@ import random
 
 import pytest
 
-from sprawl.clock import SECOND_NS
 from sprawl.predictor.anomalies import Anomaly, Detector
+from sprawl.system.clock import SECOND_NS
 
 MINUTE_NS = 60 * SECOND_NS
 

@@ -11,7 +11,6 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
-from sprawl.clock import SECOND_NS, SystemClock
 from sprawl.errors import Unavailable
 from sprawl.metrics.capacity import Capacity
 from sprawl.predictor.growth import Growth
@@ -19,6 +18,7 @@ from sprawl.predictor.predictor import WORK_MODULE, Predictor
 from sprawl.predictor.samples import MINUTE
 from sprawl.predictor.scaling import Scaling
 from sprawl.predictor.topics import TopicRates
+from sprawl.system.clock import SECOND_NS, SystemClock
 from sprawl.worker.host import Worker
 from tests.support.fakes.capacity import FakeStorage
 from tests.support.fakes.clock import ManualClock

@@ -8,7 +8,6 @@ from collections.abc import AsyncIterator, Mapping
 
 import pytest
 
-from sprawl.clock import SECOND_NS, SystemClock
 from sprawl.limits import (
     PREDICTOR_SLOT_MINUTES_COUNT,
     PREDICTOR_SLOTS_MAX,
@@ -16,6 +15,7 @@ from sprawl.limits import (
 from sprawl.predictor.predictor import WORK_MODULE
 from sprawl.predictor.slot_history import SlotHistory
 from sprawl.predictor.slots import SlotForecasts
+from sprawl.system.clock import SECOND_NS, SystemClock
 from sprawl.worker.host import Worker
 from tests.support.fakes.clock import ManualClock
 

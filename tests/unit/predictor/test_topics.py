@@ -3,10 +3,10 @@
 import random
 from collections.abc import Sequence
 
-from sprawl.clock import SECOND_NS
 from sprawl.limits import PREDICTOR_TOPICS_MAX
 from sprawl.predictor.anomalies import Anomaly
 from sprawl.predictor.topics import TopicRates
+from sprawl.system.clock import SECOND_NS
 
 
 class Load:

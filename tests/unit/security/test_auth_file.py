@@ -193,7 +193,7 @@ def test_a_failed_write_keeps_the_old_file(file, token, monkeypatch):
         raise OSError(28, "No space left on device")
 
     file.write_text(LINE)
-    monkeypatch.setattr("sprawl.portable.fsync", fail)
+    monkeypatch.setattr("sprawl.system.portable.fsync", fail)
     status, out, err = token("create x --admin")
     assert status and not out and "No space left" in err
     assert file.read_text() == LINE and list(file.parent.iterdir()) == [file]

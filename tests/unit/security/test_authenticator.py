@@ -6,7 +6,6 @@ import jwt
 import pytest
 from cryptography.hazmat.primitives.asymmetric import ed25519, rsa
 
-from sprawl.clock import SECOND_NS, rfc3339
 from sprawl.errors import InvalidRequest, NotAllowed
 from sprawl.security.authenticator import RuleAuthenticator
 from sprawl.security.claims import matches
@@ -15,6 +14,7 @@ from sprawl.security.jwt_verifier import JwtVerifier
 from sprawl.security.principal import Principal, Quotas
 from sprawl.security.rights import may_fetch
 from sprawl.security.rules import NO_SUBSCRIPTIONS, hash_token, parse_rules
+from sprawl.system.clock import SECOND_NS, rfc3339
 from tests.support.fakes.clock import ManualClock
 from tests.support.security.issuer import Issuer
 

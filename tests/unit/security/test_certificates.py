@@ -13,11 +13,11 @@ from typing import Final
 import pytest
 import uvloop
 
-from sprawl.clock import SECOND_NS
 from sprawl.errors import StartError
 from sprawl.security import Certificates
 from sprawl.security.authority import create_authority
 from sprawl.security.certificates import authority_warning, first_authority_validity
+from sprawl.system.clock import SECOND_NS
 from tests.support.programs.push_receiver import Authority
 
 GREETING: Final = b"hello"

@@ -2,12 +2,12 @@
 
 import pytest
 
-from sprawl.clock import SystemClock
 from sprawl.errors import Unavailable
 from sprawl.security.authenticator import RuleAuthenticator
 from sprawl.security.principal import Principal
 from sprawl.security.rules import hash_token, parse_rules
 from sprawl.security.users import Rights, UserRecord, decode_user, encode_user
+from sprawl.system.clock import SystemClock
 
 RIGHTS = Rights(read=("shop.>",), subscriptions=("shop-*",))
 

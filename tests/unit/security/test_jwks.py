@@ -8,13 +8,13 @@ from functools import partial
 import pytest
 from cryptography.hazmat.primitives.asymmetric import rsa
 
-from sprawl.clock import SystemClock
 from sprawl.security import logins
 from sprawl.security.authenticator import RuleAuthenticator
 from sprawl.security.jwks import KeySet, parse_keys
 from sprawl.security.jwks_source import DOCUMENT_BYTES_MAX, check_url, fetch_jwks
 from sprawl.security.jwt_verifier import JwtVerifier
 from sprawl.security.sessions import Sessions
+from sprawl.system.clock import SystemClock
 from tests.support.polling import async_until
 from tests.support.security.issuer import Issuer
 from tests.support.security.tls import Authority

@@ -2,9 +2,9 @@
 
 import socket
 
-from sprawl.clock import SECOND_NS
 from sprawl.security import LocalAddresses
 from sprawl.security.local_addresses import own_addresses
+from sprawl.system.clock import SECOND_NS
 
 
 def test_loopback_is_local_and_another_host_is_not() -> None:

@@ -8,13 +8,13 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from cryptography.hazmat.primitives.serialization import Encoding
 from cryptography.x509.oid import NameOID as Oid
 
-from sprawl.clock import SystemClock
 from sprawl.security import rights
 from sprawl.security.authenticator import RuleAuthenticator
 from sprawl.security.principal_mapping import PrincipalMapping
 from sprawl.security.rules import hash_token, parse_rules
 from sprawl.security.subjects import format_subject
 from sprawl.security.users import Rights, UserRecord
+from sprawl.system.clock import SystemClock
 from tests.support.kafka.acls import binding
 
 SUBJECT = "CN=Intern,OU=Ops,O=Shop"

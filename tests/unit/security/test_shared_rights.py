@@ -3,7 +3,6 @@
 import msgspec
 import pytest
 
-from sprawl.clock import SystemClock
 from sprawl.errors import Unavailable
 from sprawl.node.logs import escaped
 from sprawl.security import rights
@@ -13,6 +12,7 @@ from sprawl.security.principal import Principal
 from sprawl.security.rules import generate_token, hash_token, parse_rules
 from sprawl.security.scram import Verifier
 from sprawl.security.users import UserRecord, with_verifiers
+from sprawl.system.clock import SystemClock
 from tests.support.kafka.acls import binding
 
 SHA256, SHA512 = "SCRAM-SHA-256", "SCRAM-SHA-512"

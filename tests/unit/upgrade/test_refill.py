@@ -8,6 +8,7 @@ import pytest
 
 from sprawl._native import slot_of
 from sprawl.cluster.surplus import SurplusSlots
+from sprawl.common.model import slots_of
 from sprawl.errors import LogDamaged, Unavailable
 from sprawl.log.cleanup.disk_limit import DiskLimit
 from sprawl.log.cleanup.retention import indexed_expiry
@@ -15,7 +16,6 @@ from sprawl.log.full_compaction import FullCompaction
 from sprawl.log.index.slot_entries import Batch
 from sprawl.log.index.windows import Window
 from sprawl.log.store.payloads import Corruption, Pruned
-from sprawl.model import slots_of
 from sprawl.upgrade.pruning.state import PrunedWindows, PruneState, prune_state_record
 from tests.support.storage.corruption import CORRUPTORS
 from tests.support.storage.local import SECOND, copy_after_each_transaction, open_store

@@ -10,11 +10,11 @@ from msgspec import msgpack
 from sprawl._native import Page, Replicas, slot_of
 from sprawl.backup.leader import LeaderSession
 from sprawl.backup.protocol import BackupRequest, BatchPage, Step
+from sprawl.common.model import Absence
+from sprawl.common.native_types import ReadRequest
 from sprawl.errors import InvalidRequest, Unavailable
 from sprawl.log.catalogue.segments import CloudRange
 from sprawl.log.read.pages import CloudReadRequest
-from sprawl.model import Absence
-from sprawl.native_types import ReadRequest
 from tests.support.storage.copies import feed
 from tests.support.storage.storage_nodes import (
     COUNT,

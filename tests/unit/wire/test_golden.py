@@ -7,9 +7,9 @@ from typing import Any
 import pytest
 
 from sprawl import _native
+from sprawl.common.model import slots_of
 from sprawl.log.index.windows import Window
 from sprawl.log.store.files import layout
-from sprawl.model import slots_of
 from sprawl.upgrade.pruning.state import PruneState, prune_state_record
 from tests.golden import make
 from tests.models import log_files

@@ -17,7 +17,6 @@ import psutil
 import pytest
 
 from sprawl import errors
-from sprawl.clock import SystemClock
 from sprawl.limits import (
     WORKER_BACKGROUND_MAX,
     WORKER_BODY_BYTES_MAX,
@@ -25,6 +24,7 @@ from sprawl.limits import (
     WORKER_NICENESS,
     WORKER_REQUESTS_MAX,
 )
+from sprawl.system.clock import SystemClock
 from sprawl.worker import host
 from sprawl.worker.host import URGENT, Worker
 from sprawl.worker.priority import lower_priority
@@ -367,7 +367,7 @@ async def test_a_worker_that_cannot_be_started_fails_requests_in_time(
 async def test_worker_supports_uvloop(tmp_path: Path) -> None:
     program = """
 import asyncio, os, random, uvloop
-from sprawl.clock import SystemClock
+from sprawl.system.clock import SystemClock
 from sprawl.worker.host import Worker
 async def main():
     # Development mode logs slow callbacks, and on a busy machine any callback may be slow.
@@ -393,7 +393,7 @@ print("done")
 async def test_worker_exits_when_the_node_is_killed() -> None:
     program = """
 import asyncio, random, sys
-from sprawl.clock import SystemClock
+from sprawl.system.clock import SystemClock
 from sprawl.worker.host import Worker
 async def main():
     spawn = lambda name, work: asyncio.get_running_loop().create_task(work, name=name)
@@ -427,7 +427,7 @@ async def test_node_does_not_import_handler_modules(worker: Worker) -> None:
     program = """
 import asyncio, random, sys
 import sprawl.cli.node, sprawl.node.node
-from sprawl.clock import SystemClock
+from sprawl.system.clock import SystemClock
 from sprawl.errors import StoreUnreachable
 from sprawl.cloud.store.location import parse_location
 from sprawl.cloud.store.client import WORK_MODULE, RemoteStore

@@ -19,8 +19,8 @@ from sprawl.cli.ctl.common import exits
 from sprawl.cli.ctl.common import output as out
 from sprawl.cli.ctl.common.options import nodes_option, output_option
 from sprawl.cli.ctl.common.runner import CommandExit
-from sprawl.clock import SystemClock
 from sprawl.errors import DiskFailed
+from sprawl.system.clock import SystemClock
 
 if TYPE_CHECKING:
     from sprawl.backup.archive import Manifest

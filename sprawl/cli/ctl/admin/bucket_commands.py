@@ -22,7 +22,6 @@ from sprawl._native import __version__
 from sprawl.cli.ctl.common import exits
 from sprawl.cli.ctl.common import output as out
 from sprawl.cli.ctl.common.runner import CommandExit
-from sprawl.clock import SECOND_NS, SystemClock, rfc3339
 from sprawl.cloud.store.bucket_reader import Bucket, choose_cluster
 from sprawl.cloud.store.credential_settings import AuthOptions
 from sprawl.cloud.store.location import StoreLocation, parse_location
@@ -35,6 +34,7 @@ from sprawl.errors import ObjectDamaged, SettingsError
 from sprawl.limits import FAULTS_LISTED_MAX
 from sprawl.node.data.empty_bucket import accept_empty_bucket
 from sprawl.node.data.restore import RestoreMode, restore_directory
+from sprawl.system.clock import SECOND_NS, SystemClock, rfc3339
 
 _PROGRESS_DELAY_S: Final = 5
 

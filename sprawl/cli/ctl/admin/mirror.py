@@ -28,12 +28,12 @@ from sprawl.cli.ctl.common.runner import run
 from sprawl.client import Client
 from sprawl.client.effects import Effect
 from sprawl.client.urls import path_segment
-from sprawl.concurrency import map_concurrently
 from sprawl.errors import InvalidRequest, NotFound
 from sprawl.mirror.problems import Problems
 from sprawl.mirror.selection import Partition, Selection
 from sprawl.mirror.target import Target, is_promoted
-from sprawl.text import clean_value
+from sprawl.util.concurrency import map_concurrently
+from sprawl.util.text import clean_value
 
 if TYPE_CHECKING:
     from sprawl.mirror.kafka_cluster import KafkaCluster

@@ -24,8 +24,8 @@ from sprawl.cli.ctl.common.unreachable import report_unreachable
 from sprawl.client.address import parse_all
 from sprawl.client.credentials import Credentials, default_credentials
 from sprawl.errors import SprawlError
-from sprawl.text import clean_value
-from sprawl.units import parse_bytes, parse_seconds
+from sprawl.util.text import clean_value
+from sprawl.util.units import parse_bytes, parse_seconds
 
 if TYPE_CHECKING:
     ParamType = click.ParamType

@@ -1,6 +1,6 @@
 """Restate byte counts and durations in the units that the options accept."""
 
-from sprawl.units import format_bytes, format_seconds
+from sprawl.util.units import format_bytes, format_seconds
 
 
 def describe_quantity(field: str, value: object) -> str | None:

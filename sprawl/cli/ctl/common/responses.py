@@ -7,8 +7,8 @@ import msgspec
 
 from sprawl.cli.ctl.common import exits
 from sprawl.client import Client
-from sprawl.decoding import prepared
 from sprawl.errors import BadAnswer, NotAvailable, SprawlError
+from sprawl.util.decoding import prepared
 
 _MEMBERS_PATH: Final = "/v1/cluster?load=true"
 REHEARSAL_NOTE: Final = (

@@ -13,11 +13,11 @@ from typing import Annotated, Final
 import click
 import msgspec
 
-from sprawl.atomic_files import write_atomically
 from sprawl.cli.ctl.common.escapes import escape_line
 from sprawl.cli.ctl.common.output import print_stderr
-from sprawl.decoding import prepared
 from sprawl.errors import NotFound
+from sprawl.system.atomic_files import write_atomically
+from sprawl.util.decoding import prepared
 
 _NAME_REGEX: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,63}")
 

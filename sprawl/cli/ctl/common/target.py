@@ -16,7 +16,7 @@ import click
 from sprawl.cli.ctl.common.saved_contexts import load_context, selected_name
 from sprawl.client.credentials import Credentials, resolve_credentials
 from sprawl.errors import InvalidRequest, NotFound
-from sprawl.text import clean_path, clean_value
+from sprawl.util.text import clean_path, clean_value
 
 DEFAULT_NODE: Final = "http://localhost:8080"
 CONTEXT_VARIABLE: Final = "SPRAWL_CONTEXT"

@@ -36,8 +36,8 @@ from sprawl.client.encryption import Encryption
 from sprawl.client.http import Request
 from sprawl.client.pool import Pool
 from sprawl.client.problem import error_of
-from sprawl.clock import backoff
 from sprawl.errors import BadAnswer, ConnectionFailed, SprawlError, Timeout
+from sprawl.system.clock import backoff
 
 RETRIES_MAX: Final = 5
 BACKOFF_S: Final = 0.1

@@ -17,12 +17,12 @@ from typing import Final
 
 import msgspec
 
-from sprawl import portable
-from sprawl.atomic_files import write_atomically
 from sprawl.cli.ctl.messages.line_parsers import InputError
 from sprawl.client._generated_keys import new_key_prefix
 from sprawl.client.topics import TopicDetails
-from sprawl.decoding import prepared
+from sprawl.system import portable
+from sprawl.system.atomic_files import write_atomically
+from sprawl.util.decoding import prepared
 
 _FILE_NAME: Final = "checkpoint"
 _RETENTION_S: Final = 30 * 86_400

@@ -24,8 +24,8 @@ from sprawl.client import Client, Message
 from sprawl.client import message as wire
 from sprawl.client.encryption import Encryption
 from sprawl.client.urls import path_segment
-from sprawl.decoding import prepared
 from sprawl.errors import BadAnswer
+from sprawl.util.decoding import prepared
 
 _topic_option: Final = click.option("--topic", metavar="NAME", help="Match ID only in this topic.")
 

@@ -14,7 +14,7 @@ from sprawl.cli.ctl.common.responses import read
 from sprawl.cli.ctl.common.runner import run
 from sprawl.client import Client
 from sprawl.limits import CAPACITY_GROWTH_MAX, CAPACITY_SUSTAINED_S
-from sprawl.units import approximate_duration
+from sprawl.util.units import approximate_duration
 
 _TOPICS_SHOWN: Final = 10
 

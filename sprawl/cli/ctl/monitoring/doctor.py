@@ -24,9 +24,9 @@ from sprawl.cli.ctl.monitoring.consumer_warnings import (
 from sprawl.cli.ctl.monitoring.mirror_warnings import fetch_mirror_warnings
 from sprawl.cli.ctl.monitoring.schedule_warnings import describe_failing_schedules
 from sprawl.client import Client
+from sprawl.common.model import TENANT_PROBLEMS
 from sprawl.errors import Conflict, SprawlError
-from sprawl.model import TENANT_PROBLEMS
-from sprawl.units import approximate_duration
+from sprawl.util.units import approximate_duration
 
 _PATHS: Final = {"node": "/v1/node", "topics": "/v1/topics", "store": "/store"}
 _TOPIC_ID: Final = re.compile(r"topic id ([a-z2-7]{13})")

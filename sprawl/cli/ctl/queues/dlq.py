@@ -17,9 +17,9 @@ from sprawl.cli.ctl.queues import dlq_jobs
 from sprawl.client import Client, Message
 from sprawl.client.codec import RepeatedHeaders
 from sprawl.client.timestamps import format_timestamp
-from sprawl.decoding import prepared
 from sprawl.errors import InvalidRequest
-from sprawl.text import without_traceback
+from sprawl.util.decoding import prepared
+from sprawl.util.text import without_traceback
 
 _DEAD_LETTER_HEADER_PREFIX = "dead-letter-"
 

@@ -25,8 +25,8 @@ from sprawl.client import Client
 from sprawl.client.dead_letters import DeadLetterJob, DeadLetters
 from sprawl.client.effects import Effect
 from sprawl.client.subscriptions import path_of
-from sprawl.decoding import prepared
 from sprawl.errors import NotFound
+from sprawl.util.decoding import prepared
 
 _BROKER_ID: Final = re.compile(r"[a-z2-7]{13}-[0-9]+-[0-9]+")
 

@@ -28,7 +28,7 @@ from sprawl.cli.ctl.messages.pub import header_option, read_payload, unique_head
 from sprawl.client import Client
 from sprawl.client.encryption import Encryption
 from sprawl.client.urls import path_segment
-from sprawl.decoding import prepared
+from sprawl.util.decoding import prepared
 
 _PATH: Final = "/v1/schedules"
 

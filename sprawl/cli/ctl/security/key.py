@@ -12,11 +12,11 @@ from pathlib import Path
 
 import click
 
-from sprawl import portable
-from sprawl.atomic_files import write_atomically
 from sprawl.cli.ctl.common import output as out
 from sprawl.cli.ctl.common.options import output_option
-from sprawl.text import clean_path
+from sprawl.system import portable
+from sprawl.system.atomic_files import write_atomically
+from sprawl.util.text import clean_path
 
 
 @click.group()

@@ -10,7 +10,7 @@ from typing import Final
 
 import click
 
-from sprawl.text import clean_path, clean_value
+from sprawl.util.text import clean_path, clean_value
 
 _PORT_RANGE: Final = click.IntRange(1, 65_535)
 _HOST_NAME: Final = re.compile(r"([a-z0-9_-]{1,63}\.)*(?![0-9]+$)[a-z0-9_-]{1,63}")

@@ -13,12 +13,12 @@ from pathlib import Path
 from typing import Final
 
 from sprawl.errors import Conflict, InvalidRequest, NotFound
-from sprawl.pem import read_pem
 from sprawl.security.auth_file import create_token, replace_private
 from sprawl.security.authority import KeyPair, create_authority, issue, reissue
 from sprawl.security.principal import Principal
 from sprawl.settings import TABLE, Settings, load, parse_flags
 from sprawl.settings.kinds import Value
+from sprawl.util.pem import read_pem
 
 _LOOPBACK_NAMES: Final = ("localhost", "127.0.0.1", "::1")
 _REMOVED_FOLDER: Final = "removed"

@@ -42,7 +42,6 @@ from sprawl.cli.ctl.security.token_options import (
 )
 from sprawl.cli.ctl.security.token_usage import format_usage, show
 from sprawl.client import Client
-from sprawl.clock import SECOND_NS, rfc3339
 from sprawl.errors import Conflict, NotFound
 from sprawl.security.auth_file import (
     add_password,
@@ -54,7 +53,8 @@ from sprawl.security.auth_file import (
 from sprawl.security.redaction import TOKEN
 from sprawl.security.rules import Rule, generate_token, hash_token
 from sprawl.security.users import CERTIFICATE_PREFIX
-from sprawl.text import clean_path, clean_value
+from sprawl.system.clock import SECOND_NS, rfc3339
+from sprawl.util.text import clean_path, clean_value
 
 _PATH: Final = "/v1/users"
 _RULES_PER_REQUEST: Final = 200

@@ -21,14 +21,14 @@ from sprawl.cli.ctl.common.options import (
     take_connection_options,
 )
 from sprawl.client.urls import path_segment
-from sprawl.clock import SECOND_NS, rfc3339
 from sprawl.limits import TTL_S_MAX
 from sprawl.security.principal import Principal, Quotas
 from sprawl.security.redaction import TOKEN
 from sprawl.security.rules import QUOTA_MAX, hash_token, parse_time
 from sprawl.security.users import TOKEN_HASH_PREFIX
-from sprawl.text import bare_time, clean_path, clean_secret, clean_value
-from sprawl.units import parse_seconds
+from sprawl.system.clock import SECOND_NS, rfc3339
+from sprawl.util.text import bare_time, clean_path, clean_secret, clean_value
+from sprawl.util.units import parse_seconds
 
 _PASSWORD_BYTES_MAX: Final = 4_096
 _PATTERN_HELP: Final = {

@@ -11,8 +11,8 @@ from sprawl.cli.ctl.common.responses import read
 from sprawl.cli.ctl.common.runner import run_with
 from sprawl.cli.ctl.security.token_options import user_path
 from sprawl.client import Client
-from sprawl.text import clean_value
-from sprawl.units import format_bytes
+from sprawl.util.text import clean_value
+from sprawl.util.units import format_bytes
 
 
 @click.command()

@@ -14,8 +14,8 @@ from sprawl.cluster.links import Channel, Links
 from sprawl.cluster.membership.local_node import LocalNode
 from sprawl.cluster.membership.peer_monitor import PeerMonitor
 from sprawl.cluster.membership.raft_group import RaftGroup
+from sprawl.common.features import SUPPORTED_FEATURE_LEVEL
 from sprawl.errors import Conflict, SprawlError, Unavailable
-from sprawl.features import SUPPORTED_FEATURE_LEVEL
 
 _log: Final = logging.getLogger("sprawl.cluster")
 

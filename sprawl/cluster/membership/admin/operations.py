@@ -19,7 +19,6 @@ from sprawl.cluster.membership.interfaces import LocalData
 from sprawl.cluster.membership.peer_monitor import PeerMonitor
 from sprawl.cluster.membership.raft_group import RaftGroup
 from sprawl.cluster.slot_copies import SlotCopies, is_copies_request
-from sprawl.decoding import prepared
 from sprawl.errors import (
     Conflict,
     ConnectionFailed,
@@ -30,6 +29,7 @@ from sprawl.errors import (
     Unavailable,
 )
 from sprawl.limits import BALANCE_HISTORY_MAX
+from sprawl.util.decoding import prepared
 
 # Request bodies on the ``TABLE`` channel.
 _TOPICS_REQUEST: Final = b""

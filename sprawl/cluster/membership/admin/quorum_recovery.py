@@ -13,9 +13,9 @@ import msgspec
 from sprawl.cluster.control.commands import NodeId
 from sprawl.cluster.links import Channel, Links
 from sprawl.cluster.membership.raft_group import RaftGroup
-from sprawl.decoding import prepared
 from sprawl.errors import Conflict, LinkBroken
 from sprawl.limits import CONTROL_TIMEOUT_S
+from sprawl.util.decoding import prepared
 
 # Request bodies on the ``TABLE`` channel. The ids of the lost members follow ``_FORCE_QUORUM``.
 _RAFT_POSITION: Final = b"raft position"

@@ -5,7 +5,6 @@ import logging
 from collections.abc import Awaitable, Callable, Collection
 from typing import Final, NamedTuple
 
-from sprawl.clock import SystemClock
 from sprawl.cluster.addresses import format_address
 from sprawl.cluster.control import ClusterState, levels
 from sprawl.cluster.control.commands import ForceRemove, Leave, Member
@@ -17,8 +16,9 @@ from sprawl.cluster.membership.join_protocol import query_cluster
 from sprawl.cluster.membership.quorum import missing_majority, removal_blocker
 from sprawl.cluster.membership.raft_group import RaftGroup, no_cluster_error
 from sprawl.cluster.slot_copies import SlotCopies
+from sprawl.common.model import short_id
 from sprawl.errors import Conflict, NotFound
-from sprawl.model import short_id
+from sprawl.system.clock import SystemClock
 
 _log: Final = logging.getLogger("sprawl.cluster")
 

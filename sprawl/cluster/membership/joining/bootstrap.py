@@ -13,9 +13,9 @@ from typing import Final
 import msgspec
 from msgspec import Struct
 
-from sprawl.clock import SECOND_NS, backoff
 from sprawl.cluster.membership.join_protocol import JoinResponse
 from sprawl.limits import MEMBERS_COUNT_MAX, REPLICAS_WANTED_COUNT
+from sprawl.system.clock import SECOND_NS, backoff
 
 _BACKOFF_NS_MIN: Final = SECOND_NS // 10
 _BACKOFF_NS_MAX: Final = SECOND_NS

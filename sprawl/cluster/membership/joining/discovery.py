@@ -6,7 +6,6 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import Final
 
-from sprawl.clock import SECOND_NS, Clock
 from sprawl.cluster.addresses import Address
 from sprawl.cluster.expected_member import MARKER_NAME, read_expectation
 from sprawl.cluster.first_epoch import read_first_epoch
@@ -26,8 +25,9 @@ from sprawl.cluster.membership.joining.old_peers import is_old_cluster, old_clus
 from sprawl.cluster.membership.joining.seed_query import query_seed
 from sprawl.cluster.membership.local_node import LocalNode
 from sprawl.cluster.membership.raft_group import RaftGroup
+from sprawl.common.features import BASE_FEATURE_LEVEL, IMPLIED_LEVEL, SUPPORTED_FEATURE_LEVEL
 from sprawl.errors import SprawlError, StartError, Unavailable
-from sprawl.features import BASE_FEATURE_LEVEL, IMPLIED_LEVEL, SUPPORTED_FEATURE_LEVEL
+from sprawl.system.clock import SECOND_NS, Clock
 
 _log: Final = logging.getLogger("sprawl.cluster")
 

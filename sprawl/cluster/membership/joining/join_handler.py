@@ -26,10 +26,10 @@ from sprawl.cluster.membership.peer_monitor import PeerMonitor
 from sprawl.cluster.membership.peers import Peers
 from sprawl.cluster.membership.quorum import missing_voters
 from sprawl.cluster.membership.raft_group import RaftGroup
+from sprawl.common.features import BASE_FEATURE_LEVEL, BASE_RELEASE
+from sprawl.common.model import short_id
 from sprawl.errors import LinkBroken, StartError, Unavailable
-from sprawl.features import BASE_FEATURE_LEVEL, BASE_RELEASE
 from sprawl.limits import SLOTS_COUNT
-from sprawl.model import short_id
 
 _log: Final = logging.getLogger("sprawl.cluster")
 

@@ -14,8 +14,8 @@ from sprawl.cluster.membership.interfaces import Spawn
 from sprawl.cluster.membership.join_protocol import JoinResponse, query_cluster
 from sprawl.cluster.membership.local_node import LocalNode
 from sprawl.cluster.membership.raft_group import RaftGroup
+from sprawl.common.features import BASE_FEATURE_LEVEL, BASE_RELEASE
 from sprawl.errors import StartError
-from sprawl.features import BASE_FEATURE_LEVEL, BASE_RELEASE
 
 
 def is_finalized(members: Collection[Member]) -> bool:

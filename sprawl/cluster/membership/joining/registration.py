@@ -10,7 +10,6 @@ from collections.abc import Awaitable, Callable, Sequence
 from typing import Final
 
 from sprawl import jobs
-from sprawl.clock import until_next_tick
 from sprawl.cluster.addresses import format_address
 from sprawl.cluster.control import ClusterState
 from sprawl.cluster.control.commands import Barrier, Boot, Member
@@ -25,9 +24,10 @@ from sprawl.cluster.membership.local_node import LocalNode
 from sprawl.cluster.membership.peers import Peers
 from sprawl.cluster.membership.quorum import missing_voters
 from sprawl.cluster.membership.raft_group import RaftGroup
+from sprawl.common.features import SUPPORTED_FEATURE_LEVEL
+from sprawl.common.model import is_same_directory
 from sprawl.errors import SprawlError, StartError, Timeout, Unavailable
-from sprawl.features import SUPPORTED_FEATURE_LEVEL
-from sprawl.model import is_same_directory
+from sprawl.system.clock import until_next_tick
 
 _log: Final = logging.getLogger("sprawl.cluster")
 

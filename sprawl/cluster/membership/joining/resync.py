@@ -29,8 +29,8 @@ from sprawl.cluster.membership.join_protocol import (
 from sprawl.cluster.membership.joining.join_errors import removed_error
 from sprawl.cluster.membership.local_node import LocalNode
 from sprawl.cluster.membership.raft_group import RaftGroup
+from sprawl.common.model import short_id, start_of
 from sprawl.errors import SprawlError, StartError, Unavailable
-from sprawl.model import short_id, start_of
 
 _log: Final = logging.getLogger("sprawl.cluster")
 

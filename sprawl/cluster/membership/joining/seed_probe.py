@@ -11,7 +11,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
-from sprawl import jobs, portable
+from sprawl import jobs
 from sprawl.cluster.addresses import Address, parse_address
 from sprawl.cluster.control.commands import Member
 from sprawl.cluster.links import Links
@@ -19,6 +19,7 @@ from sprawl.cluster.membership.join_protocol import VERSION, JoinRequest, send_r
 from sprawl.cluster.membership.joining.seed_query import resolve
 from sprawl.errors import ConnectionFailed, SprawlError
 from sprawl.log.store.filesystem import sync_folder
+from sprawl.system import portable
 
 _log: Final = logging.getLogger("sprawl.cluster")
 

@@ -10,7 +10,7 @@ from typing import Final
 from sprawl.cluster.control import ClusterState
 from sprawl.cluster.control.commands import ChangePlacement
 from sprawl.cluster.replication.replicator import Replicator
-from sprawl.model import short_id
+from sprawl.common.model import short_id
 
 
 def applicants(state: ClusterState, available: Collection[str]) -> list[str]:

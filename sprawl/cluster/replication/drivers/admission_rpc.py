@@ -7,12 +7,12 @@ from typing import Final
 from sprawl.cluster.control import ClusterState
 from sprawl.cluster.links import Channel, Links
 from sprawl.cluster.replication.drivers.interfaces import ReplicatedLog
+from sprawl.common.model import short_id
 from sprawl.errors import (
     LinkBroken,
     NotAvailable,
     SprawlError,
 )
-from sprawl.model import short_id
 
 _log: Final = logging.getLogger("sprawl.cluster")
 # Requests on the ack channel, each followed by the sender's bucket binding. The response is empty

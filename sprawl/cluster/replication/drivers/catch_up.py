@@ -8,6 +8,7 @@ from typing import Final
 from sprawl.cluster.replication.drivers.interfaces import ReplicatedLog
 from sprawl.cluster.replication.effects import ReadRange
 from sprawl.cluster.replication.replicator import Replicator
+from sprawl.common.model import short_id
 from sprawl.errors import (
     LogDamaged,
     Unavailable,
@@ -15,7 +16,6 @@ from sprawl.errors import (
 from sprawl.limits import (
     REPLICA_MESSAGE_BYTES,
 )
-from sprawl.model import short_id
 
 _log: Final = logging.getLogger("sprawl.cluster")
 # Catch-up throttling: pause for this multiple of a disk read's duration, up to the maximum. A large

@@ -10,9 +10,9 @@ from sprawl.cluster.control.commands import Command, OverrideLeaders
 from sprawl.cluster.control.state_machine import Outcome
 from sprawl.cluster.leader_spread import plan_spread
 from sprawl.cluster.replication.replicator import Replicator
+from sprawl.common.model import COORDINATOR_SLOT
 from sprawl.errors import SprawlError
 from sprawl.limits import CONTROL_PROPOSALS_MAX, LEADER_SPREAD_TIMEOUT_S
-from sprawl.model import COORDINATOR_SLOT
 
 _log: Final = logging.getLogger("sprawl.cluster")
 _POLL_S: Final = 0.005

@@ -8,11 +8,11 @@ from msgspec import Meta, Struct, msgpack
 
 from sprawl.cluster.links import Channel, Links
 from sprawl.cluster.replication.replicator import Replicator
+from sprawl.common.model import short_id
 from sprawl.errors import Conflict, SprawlError, Unavailable
 from sprawl.limits import REMOTE_FETCH_BATCHES_MAX, SNAPSHOT_TIMEOUT_S
 from sprawl.log.repair.messages import Entries, PeerCopies, Wanted
 from sprawl.log.snapshot.messages import SlotList, decode
-from sprawl.model import short_id
 
 # Snapshot requests share the channel, and start as a MessagePack array.
 _REPAIR_REQUEST_PREFIX: Final = b"repair"

@@ -10,7 +10,6 @@ from collections.abc import Callable, Collection, Coroutine, Mapping
 from typing import Any, Final
 
 from sprawl import jobs
-from sprawl.clock import SystemClock, until_next_tick
 from sprawl.cluster.control import ClusterState, levels
 from sprawl.cluster.control.commands import Command, RecordLoss, SetFeatureLevel
 from sprawl.cluster.control.state_machine import Outcome
@@ -29,15 +28,16 @@ from sprawl.cluster.replication.messages import has_unknown_type
 from sprawl.cluster.replication.replicator import Replicator
 from sprawl.cluster.replication.snapshot_state import Progress, Step
 from sprawl.cluster.subscription_rpc import SubscriptionRpc
+from sprawl.common.model import short_id
 from sprawl.errors import (
     Conflict,
     InvalidRequest,
     LinkBroken,
     SprawlError,
 )
-from sprawl.idle_timer import IdleTimer
 from sprawl.limits import REPLICA_IDLE_TICK_INTERVAL, REPLICA_IDLE_TICKS, REPLICA_TICK_S
-from sprawl.model import short_id
+from sprawl.system.clock import SystemClock, until_next_tick
+from sprawl.system.idle_timer import IdleTimer
 
 _log: Final = logging.getLogger("sprawl.cluster")
 _INVITE_S: Final = 1.0

@@ -19,10 +19,10 @@ from sprawl.cluster.replication.snapshot_state import (
     Save,
     Step,
 )
+from sprawl.common.model import Slots
 from sprawl.errors import SprawlError
 from sprawl.limits import SNAPSHOT_REPAIR_S, SNAPSHOT_TIMEOUT_S
 from sprawl.log.snapshot.messages import Page, Request, decode
-from sprawl.model import Slots
 
 if TYPE_CHECKING:
     from sprawl.log.repair.service import DiskRepairs

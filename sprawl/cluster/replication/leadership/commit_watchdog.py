@@ -20,7 +20,7 @@ from sprawl.cluster.replication.context import Context
 from sprawl.cluster.replication.effects import Effects
 from sprawl.cluster.replication.lag import FollowerLag
 from sprawl.cluster.replication.leadership.health import NodeHealth
-from sprawl.model import short_id
+from sprawl.common.model import short_id
 
 _log: Final = logging.getLogger("sprawl.cluster")
 

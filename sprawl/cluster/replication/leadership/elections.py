@@ -18,7 +18,7 @@ from sprawl.cluster.replication.failover import Failover
 from sprawl.cluster.replication.leadership.health import NodeHealth
 from sprawl.cluster.replication.leadership.proposals import Proposals
 from sprawl.cluster.replication.messages import LogPosition, decode_positions, encode_positions
-from sprawl.model import short_id
+from sprawl.common.model import short_id
 
 _log: Final = logging.getLogger("sprawl.cluster")
 

@@ -4,7 +4,7 @@ from collections.abc import Collection
 
 from sprawl.cluster.replication.context import Context
 from sprawl.cluster.replication.leadership.connectivity import LinkMonitor
-from sprawl.model import slot_numbers
+from sprawl.common.model import slot_numbers
 
 
 class NodeHealth:

@@ -9,7 +9,7 @@ from sprawl.cluster.replication.context import Context
 from sprawl.cluster.replication.lag import FollowerLag
 from sprawl.cluster.replication.leadership.health import NodeHealth
 from sprawl.cluster.replication.leadership.transfers import Transfers
-from sprawl.model import COORDINATOR_SLOT
+from sprawl.common.model import COORDINATOR_SLOT
 
 # The wait before slots return to a node doubles up to this many times while it keeps failing.
 _DOUBLINGS_MAX: Final = 3

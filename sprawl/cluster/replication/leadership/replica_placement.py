@@ -12,8 +12,8 @@ from sprawl.cluster.replication.lag import FollowerLag
 from sprawl.cluster.replication.leadership.proposals import Proposals
 from sprawl.cluster.replication.leadership.transfers import Transfers
 from sprawl.cluster.replication.reassignment import copy_plan, plan_with_replica
+from sprawl.common.model import short_id
 from sprawl.limits import REPLICAS_WANTED_COUNT
-from sprawl.model import short_id
 
 _log: Final = logging.getLogger("sprawl.cluster")
 

@@ -6,6 +6,7 @@ from itertools import islice
 from typing import Final, NamedTuple
 
 from sprawl._native import extent_spans, join_extents, parse_extent
+from sprawl.common.native_types import Extent
 from sprawl.log.store.environment import Cursor, Environment, Transaction
 from sprawl.log.store.files.layout import (
     ADOPTED_FILE_NUMBER,
@@ -18,7 +19,6 @@ from sprawl.log.store.files.layout import (
     lsn_key,
 )
 from sprawl.log.store.payloads import Range
-from sprawl.native_types import Extent
 
 _ENTRY_BOUNDARY_KINDS: Final = frozenset({SpanKind.ENTRIES, SpanKind.CLEANED, SpanKind.PRUNED})
 # Adjacent fragments of an adopted file are separated by a page header and a fragment header.

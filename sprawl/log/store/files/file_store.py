@@ -14,7 +14,7 @@ from operator import itemgetter
 from typing import Final
 
 from sprawl._native import ExtentReader, parse_extent
-from sprawl.clock import Clock
+from sprawl.common.native_types import Extent
 from sprawl.errors import DiskFull, LogDamaged, Unavailable
 from sprawl.limits import LOG_READ_BYTES_MAX, LOG_REWRITE_STEP_BYTES, LOG_SCAN_BYTES
 from sprawl.log.store.environment import Environment, Transaction
@@ -45,7 +45,7 @@ from sprawl.log.store.payloads import (
     ScanStep,
     StoredRanges,
 )
-from sprawl.native_types import Extent
+from sprawl.system.clock import Clock
 
 _SPAN_KINDS: Final = {Cleaned: SpanKind.CLEANED, Pruned: SpanKind.PRUNED, Corruption: SpanKind.LOST}
 

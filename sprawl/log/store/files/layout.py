@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from sprawl._native import encode_extent, parse_extent, parse_file_header
-from sprawl.native_types import Extent
+from sprawl.common.native_types import Extent
 
 FILES_FOLDER_NAME: Final = "files"
 SPARE_SUFFIX: Final = ".spare"

@@ -10,8 +10,8 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager
 from typing import Final
 
-from sprawl import portable
 from sprawl._native import ExtentReader, extent_spans, parse_extent
+from sprawl.common.native_types import Extent
 from sprawl.log.store.files.extent_map import Gap, Inventory
 from sprawl.log.store.files.file_store import FileStore
 from sprawl.log.store.files.layout import (
@@ -27,7 +27,7 @@ from sprawl.log.store.files.layout import (
 from sprawl.log.store.files.space import unlink_quietly
 from sprawl.log.store.filesystem import sync_folder, translating_errors
 from sprawl.log.store.payloads import Range
-from sprawl.native_types import Extent
+from sprawl.system import portable
 
 _log: Final = logging.getLogger("sprawl.log")
 _STAT_BLOCK_BYTES: Final = 512

@@ -18,9 +18,8 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final, NamedTuple
 
-from sprawl import portable
 from sprawl._native import ExtentWriter, LogFiles, encode_file_header
-from sprawl.clock import SECOND_NS, Clock
+from sprawl.common.native_types import Extent
 from sprawl.limits import (
     DISK_FULL_RETRY_S,
     LOG_OPEN_FILES_MAX,
@@ -45,7 +44,8 @@ from sprawl.log.store.filesystem import NO_SPACE_ERRNOS, sync_folder
 from sprawl.log.store.open_files import OpenFiles
 from sprawl.log.store.payloads import Range
 from sprawl.log.store.threads import current_threads
-from sprawl.native_types import Extent
+from sprawl.system import portable
+from sprawl.system.clock import SECOND_NS, Clock
 
 _log: Final = logging.getLogger("sprawl.log")
 _RECLAIM_INTERVAL_S: Final = 1.0

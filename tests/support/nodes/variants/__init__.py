@@ -73,12 +73,12 @@ PROGRAMS: Final = {
     ),
     # The wall clock is a day ahead.
     "ahead": _patched(
-        "import time; from sprawl.clock import SystemClock; "
+        "import time; from sprawl.system.clock import SystemClock; "
         "SystemClock.now_ns = staticmethod(lambda: time.time_ns() + 86_400_000_000_000)"
     ),
     # As above, but neither adopts its peers' time nor steps down because of the skew.
     "ahead-without-step-down": _patched(
-        "import time; from sprawl.clock import SystemClock; "
+        "import time; from sprawl.system.clock import SystemClock; "
         "SystemClock.now_ns = staticmethod(lambda: time.time_ns() + 86_400_000_000_000); "
         "from sprawl.cluster.membership import peer_clocks; peer_clocks.CLOCK_STEP_S_MAX = 1e9; "
         "peer_clocks.median_low = lambda _: 0"

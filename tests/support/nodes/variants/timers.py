@@ -6,7 +6,7 @@ from importlib import import_module
 from itertools import cycle
 from typing import Final
 
-from sprawl.clock import SECOND_NS
+from sprawl.system.clock import SECOND_NS
 
 # Constants by their path below ``sprawl``.
 PROFILES: Final = {

@@ -7,7 +7,7 @@ from dataclasses import replace
 
 from sprawl.cluster.membership.admin import finalization
 from sprawl.cluster.membership.joining.discovery import Discovery
-from sprawl.features import BASE_FEATURE_LEVEL, SUPPORTED_FEATURE_LEVEL
+from sprawl.common.features import BASE_FEATURE_LEVEL, SUPPORTED_FEATURE_LEVEL
 from sprawl.node.data import directory
 
 NEXT_LEVEL = SUPPORTED_FEATURE_LEVEL + 1

@@ -5,11 +5,11 @@ import random
 
 import pytest
 
-from sprawl.clock import SECOND_NS
 from sprawl.cluster import load
 from sprawl.cluster.load import SlotLoad
 from sprawl.cluster.rates import Rates
 from sprawl.limits import BALANCE_SLOTS_MAX, BALANCE_WORK_MIN, SLOTS_COUNT
+from sprawl.system.clock import SECOND_NS
 from tests.support.fakes.load_world import CAPACITY, World
 
 

@@ -7,13 +7,13 @@ from unittest.mock import Mock
 import pytest
 
 from sprawl._native import Engine, SlotTable
-from sprawl.clock import SECOND_NS
 from sprawl.cluster.balance import Balancing, Meter, Move, Plan
 from sprawl.cluster.balance.balancer import Balancer
 from sprawl.cluster.load import Load, SlotLoad, decode_load, encode_load
 from sprawl.cluster.rates import Rates
 from sprawl.errors import LinkBroken
 from sprawl.limits import SLOTS_COUNT
+from sprawl.system.clock import SECOND_NS
 from tests.support.fakes.clock import ManualClock
 from tests.support.fakes.load_world import World
 

@@ -9,7 +9,6 @@ from collections.abc import Callable, Iterable
 from pathlib import Path
 from random import Random
 
-from sprawl.clock import SECOND_NS
 from sprawl.cluster.control import SlotPlan, change_slots
 from sprawl.cluster.control.commands import (
     Command,
@@ -22,6 +21,7 @@ from sprawl.cluster.control.commands import (
 from sprawl.cluster.control.consensus import Consensus
 from sprawl.cluster.control.state import ClusterState
 from sprawl.cluster.control.state_machine import Outcome
+from sprawl.system.clock import SECOND_NS
 
 STEP_NS = 10_000_000
 # The replicas of this slot determine the voters. Tests change other slots.

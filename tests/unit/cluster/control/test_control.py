@@ -8,12 +8,12 @@ from random import Random
 
 import pytest
 
-from sprawl.clock import SystemClock
 from sprawl.cluster.control import ClusterState, Control, SlotPlan, change_slots, forget_cluster
 from sprawl.cluster.control.commands import Barrier, CreateCluster, Join, Mark, SetFeatureLevel
 from sprawl.cluster.control.engine import Timing
 from sprawl.cluster.control.state_machine import DEFECT, Machine, Outcome
 from sprawl.errors import Closed, DiskFailed, SprawlError, StartError, Timeout, Unavailable
+from sprawl.system.clock import SystemClock
 from tests.unit.cluster.control.cluster import found, member, vote
 
 

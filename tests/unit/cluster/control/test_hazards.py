@@ -15,7 +15,6 @@ from pathlib import Path
 import pytest
 from msgspec import structs
 
-from sprawl.clock import SECOND_NS
 from sprawl.cluster.control import SlotPlan, change_slots, consensus, engine
 from sprawl.cluster.control.commands import Barrier, Boot, Join, Leave, Mark, encode_request
 from sprawl.cluster.control.wire import (
@@ -33,6 +32,7 @@ from sprawl.cluster.control.wire import (
 )
 from sprawl.errors import StartError
 from sprawl.limits import CONTROL_BATCH_BYTES_MAX, CONTROL_COMMAND_BYTES_MAX
+from sprawl.system.clock import SECOND_NS
 from tests.unit.cluster.control.cluster import VOTERS_SLOT, Cluster, member, vote
 
 LIBRARY = importlib.util.find_spec("pysyncobj.syncobj")

@@ -4,10 +4,10 @@ from collections import Counter
 
 import pytest
 
-from sprawl.clock import SECOND_NS
 from sprawl.cluster.control.commands import Barrier
 from sprawl.cluster.control.wire import Append, Stalled, decode_frame, encode_frame
 from sprawl.cluster.membership.raft_liveness import RaftLiveness
+from sprawl.system.clock import SECOND_NS
 from tests.unit.cluster.control.cluster import Cluster
 
 

@@ -5,11 +5,11 @@ from random import Random
 
 import pytest
 
-from sprawl.clock import SystemClock
 from sprawl.cluster.control import Control, SlotPlan, change_slots
 from sprawl.cluster.control.commands import Barrier, Join, Leave
 from sprawl.cluster.control.wire import Append, decode_frame
-from sprawl.model import first_start_after
+from sprawl.common.model import first_start_after
+from sprawl.system.clock import SystemClock
 from tests.unit.cluster.control.cluster import found, member, vote
 
 SUCCESSOR = member("a", first_start_after(1))

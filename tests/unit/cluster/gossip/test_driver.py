@@ -13,12 +13,12 @@ from typing import Any
 import pytest
 import uvloop
 
-from sprawl.clock import SystemClock
 from sprawl.cluster.gossip import LAN, LOCAL, Gossip, Member
 from sprawl.cluster.gossip.messages import encoded_state
 from sprawl.cluster.links import Identity, PeerTrust
 from sprawl.errors import Unavailable
 from sprawl.security import KeyRing, LocalAddresses
+from sprawl.system.clock import SystemClock
 from tests.support.polling import async_until
 from tests.support.ports import free_ports
 

@@ -5,7 +5,6 @@ from collections import Counter
 import pytest
 from msgspec.structs import replace
 
-from sprawl.clock import SECOND_NS
 from sprawl.cluster.gossip import LAN, Member, State
 from sprawl.cluster.gossip.messages import Update
 from sprawl.cluster.gossip.roster import Roster
@@ -15,6 +14,7 @@ from sprawl.limits import (
     GOSSIP_INCARNATION_MAX,
     MEMBERS_COUNT_MAX,
 )
+from sprawl.system.clock import SECOND_NS
 
 ME = Member("me", 5, "alive", ("10.0.0.1", 7946), b"mine")
 OTHERS = [Member(f"n{n}", 5, "alive", (f"10.0.0.{n + 2}", 7946), b"its") for n in range(4)]

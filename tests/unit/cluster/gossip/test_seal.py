@@ -6,7 +6,6 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from sprawl.clock import SECOND_NS
 from sprawl.cluster.gossip.messages import SEAL_BYTES, Ack, Broadcast, Datagram, PageRequest, Ping
 from sprawl.cluster.gossip.seal import (
     Boot,
@@ -20,6 +19,7 @@ from sprawl.cluster.gossip.seal import (
 )
 from sprawl.limits import GOSSIP_DATAGRAM_BYTES_MAX, GOSSIP_REPLAY_WINDOW
 from sprawl.security import KeyRing
+from sprawl.system.clock import SECOND_NS
 
 OLD, NEW = b"the old secret", b"the new secret"
 PING = Datagram("n1", "c", Ping(1, "n2", 0))

@@ -2,10 +2,10 @@
 
 import pytest
 
-from sprawl.clock import SECOND_NS
 from sprawl.cluster.control.commands import Member
 from sprawl.cluster.membership.join_protocol import VERSION, JoinResponse
 from sprawl.cluster.membership.joining.bootstrap import Abort, Bootstrap, Decision, JoinVia, Serve
+from sprawl.system.clock import SECOND_NS
 
 SEEDS = ("a:1", "b:1", "c:1")
 NO_CLUSTER = JoinResponse(VERSION, seeds=SEEDS)

@@ -6,13 +6,13 @@ from types import SimpleNamespace
 import pytest
 from msgspec import structs
 
-from sprawl.clock import SECOND_NS
 from sprawl.cluster.control.commands import Member
 from sprawl.cluster.diagnosis import node_problems
 from sprawl.cluster.links import Channel
 from sprawl.cluster.load import LOAD_REQUEST, Load, encode_load
 from sprawl.cluster.membership.peer_monitor import PeerMonitor
 from sprawl.cluster.rates import Rates
+from sprawl.system.clock import SECOND_NS
 from tests.support.fakes.linked_nodes import Node, until
 
 IDLE = Load(0, 0, 0, 0, 0, 0, 0, 0, 0)

@@ -7,7 +7,7 @@ import pytest
 
 from sprawl.cluster.replication.barrier import Barrier
 from sprawl.cluster.replication.local_assignments import Assignments
-from sprawl.model import slots_of
+from sprawl.common.model import slots_of
 
 
 class Node:

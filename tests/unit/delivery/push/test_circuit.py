@@ -4,9 +4,9 @@ from random import Random
 
 import pytest
 
-from sprawl.clock import SECOND_NS
 from sprawl.delivery.push.circuit import Circuit
 from sprawl.limits import PUSH_FAILURES_MAX, PUSH_PAUSE_S_MAX, PUSH_PAUSE_S_MIN
+from sprawl.system.clock import SECOND_NS
 
 
 def test_opens_after_consecutive_failures() -> None:

@@ -2,8 +2,8 @@
 
 import pytest
 
-from sprawl.clock import SECOND_NS
 from sprawl.delivery.push.deferrals import Deferrals
+from sprawl.system.clock import SECOND_NS
 
 MINUTE_NS = 60 * SECOND_NS
 DAY_MINUTES = 24 * 60

@@ -8,12 +8,12 @@ from unittest import mock
 import pytest
 
 from sprawl._native import SegmentManifest, build_segments, slot_of, topic_id_parse
-from sprawl.clock import SystemClock
 from sprawl.cloud.commit.usage_tracking import (
     refresh_usage,
     rewrite_candidates,
     unreadable_candidates,
 )
+from sprawl.common.native_types import SettledPartition
 from sprawl.errors import DiskFull
 from sprawl.log.catalogue import slot_export
 from sprawl.log.catalogue.conversion import convert_manifest_states
@@ -34,7 +34,7 @@ from sprawl.log.catalogue.schema import Segment
 from sprawl.log.catalogue.segments import Catalogue, dropped_slots_state
 from sprawl.log.catalogue.updates import overwriting_updates
 from sprawl.log.store.log_store import LogStore
-from sprawl.native_types import SettledPartition
+from sprawl.system.clock import SystemClock
 from tests.unit.log.engine.world import NOW, SECOND, World, fresh
 
 SLOT = slot_of("t", 0)

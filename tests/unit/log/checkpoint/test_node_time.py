@@ -4,11 +4,11 @@ from pathlib import Path
 
 import pytest
 
-from sprawl.clock import SystemClock
 from sprawl.errors import LogDamaged
 from sprawl.log.checkpoint.node_time import TIME_STATE, load_time, time_state
 from sprawl.log.index.windows import Window
 from sprawl.log.store.log_store import LogStore
+from sprawl.system.clock import SystemClock
 
 
 def window(newest_ns: int) -> Window:

@@ -17,7 +17,6 @@ from sprawl._native import (
     build_window,
     topic_id_parse,
 )
-from sprawl.clock import SystemClock
 from sprawl.errors import DiskFull, NotFound
 from sprawl.log.checkpoint.records import slot_states, states_of_windows
 from sprawl.log.cleanup import cleaning as cleaning_module
@@ -27,6 +26,7 @@ from sprawl.log.recovery.scan import corrupt_ranges
 from sprawl.log.store.log_store import LogStore
 from sprawl.log.store.payloads import Cleaned
 from sprawl.log.store.state_store import counter_epoch, decode_counter
+from sprawl.system.clock import SystemClock
 from tests.models.log import TOPIC, envelopes
 from tests.support.storage.local import (
     SECOND,

@@ -17,13 +17,13 @@ from sprawl._native import (
     find_entries_since,
     topic_id_parse,
 )
+from sprawl.common.native_types import CloudSpan, ReadRequest
 from sprawl.limits import TOPIC_STATE_BYTES_MAX
 from sprawl.log.cleanup.deletion import ObsoleteWindowScan
 from sprawl.log.index.windows import Window as LogWindow
 from sprawl.log.index.windows import Windows
 from sprawl.log.store.index_store import IndexStore
 from sprawl.log.store.log_store import LogStore
-from sprawl.native_types import CloudSpan, ReadRequest
 from tests.models import envelope
 from tests.models.segment import rows_from
 

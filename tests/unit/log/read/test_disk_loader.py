@@ -7,9 +7,9 @@ from pathlib import Path
 import pytest
 
 from sprawl._native import PageLoader, decode_envelopes, topic_id_parse
+from sprawl.common.native_types import ReadRequest
 from sprawl.log.read import disk_loader, pages
 from sprawl.log.read.disk_loader import DiskLoader
-from sprawl.native_types import ReadRequest
 from tests.support.storage.local import Storage
 from tests.support.storage.payloads import flip_byte
 

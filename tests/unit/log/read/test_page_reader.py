@@ -6,9 +6,9 @@ import threading
 import weakref
 from unittest.mock import Mock
 
+from sprawl.common.native_types import ReadRequest
 from sprawl.log.read import page_reader
 from sprawl.log.store.read_pool import DiskPool
-from sprawl.native_types import ReadRequest
 
 
 class Page:

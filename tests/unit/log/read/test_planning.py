@@ -6,11 +6,11 @@ from itertools import count
 import pytest
 
 from sprawl._native import ReadPlan, topic_id_parse
+from sprawl.common.native_types import ReadRequest
 from sprawl.limits import MIB
 from sprawl.log.index.windows import Windows
 from sprawl.log.read import disk_loader
 from sprawl.log.read.disk_loader import DiskLoader
-from sprawl.native_types import ReadRequest
 from tests.models.read_plan import select
 from tests.support.storage.local import Storage
 from tests.support.storage.payloads import flip_byte

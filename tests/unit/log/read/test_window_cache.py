@@ -8,8 +8,8 @@ from unittest.mock import Mock
 import pytest
 
 from sprawl._native import decode_envelopes, topic_id_parse
+from sprawl.common.native_types import ReadRequest
 from sprawl.log.read import pages
-from sprawl.native_types import ReadRequest
 from tests.support.storage.local import Storage
 from tests.support.storage.payloads import flip_byte
 

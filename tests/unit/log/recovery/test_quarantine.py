@@ -6,10 +6,10 @@ from pathlib import Path
 import pytest
 
 from sprawl._native import Replicas
-from sprawl.clock import SystemClock
 from sprawl.errors import LogDamaged
 from sprawl.log.recovery import staged_log
 from sprawl.log.recovery.staged_log import install_copy, quarantine_log
+from sprawl.system.clock import SystemClock
 from tests.support.storage.copies import copy_log
 from tests.support.storage.local import Storage
 from tests.support.storage.payloads import flip_text

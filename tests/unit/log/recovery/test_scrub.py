@@ -7,7 +7,6 @@ from pathlib import Path
 import pytest
 
 from sprawl._native import CommitSignal, all_entries, build_window
-from sprawl.clock import SystemClock
 from sprawl.errors import SprawlError
 from sprawl.log.index.corruption import CorruptionRegistry
 from sprawl.log.index.windows import Window, Windows, window_of
@@ -15,6 +14,7 @@ from sprawl.log.recovery.scrub import Scrubber
 from sprawl.log.store.committer import Commit, Committer
 from sprawl.log.store.log_store import LogStore
 from sprawl.log.store.payloads import Buffer
+from sprawl.system.clock import SystemClock
 from tests.models.log import TOPIC, envelopes
 from tests.support.storage.corruption import overwrite_index
 from tests.support.storage.local import open_store

@@ -10,13 +10,13 @@ from typing import Any
 import pytest
 
 from sprawl._native import CommitSignal
-from sprawl.clock import SystemClock
 from sprawl.errors import DiskFailed, DiskFull, SprawlError, Unavailable
 from sprawl.limits import LOG_DELETES_MAX, LOG_JOBS_MAX
 from sprawl.log.store.committer import Commit, Committer
 from sprawl.log.store.index_store import Item
 from sprawl.log.store.log_store import LogStore
 from sprawl.log.store.payloads import Buffer
+from sprawl.system.clock import SystemClock
 
 DEADLINE_S = 60
 

@@ -9,13 +9,13 @@ from pathlib import Path
 
 import pytest
 
-from sprawl import portable
-from sprawl.clock import SECOND_NS
 from sprawl.errors import LogDamaged, Unavailable
 from sprawl.limits import GIB, LOG_FILE_BYTES_MIN, LOG_OPEN_FILES_MAX, LOG_RECLAIM_DELAY_S, MIB
 from sprawl.log.recovery.scan import corrupt_ranges
 from sprawl.log.store.files.space import FileSpace
 from sprawl.log.store.payloads import Cleaned, Corruption, Pruned
+from sprawl.system import portable
+from sprawl.system.clock import SECOND_NS
 from tests.models.log import envelopes
 from tests.support.fakes.clock import ManualClock
 from tests.support.storage.local import open_store

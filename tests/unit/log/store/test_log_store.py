@@ -663,7 +663,7 @@ def test_full_file_system_rejects_writes_serves_reads_and_recovers(tmp_path: Pat
 INJECTED = """
 import sys
 from pathlib import Path
-from sprawl.clock import SystemClock
+from sprawl.system.clock import SystemClock
 from sprawl.errors import SprawlError
 from sprawl.log.store.log_store import LogStore
 store = LogStore(Path(sys.argv[1]), disk_bytes_max=0, is_new=True, clock=SystemClock())
@@ -709,7 +709,7 @@ import os
 import sys
 from pathlib import Path
 sys.path.insert(0, sys.argv[3])
-from sprawl.clock import SystemClock
+from sprawl.system.clock import SystemClock
 from sprawl.log.store.log_store import LogStore
 store = LogStore(Path(sys.argv[1]), disk_bytes_max=0, is_new=sys.argv[2] == "0", clock=SystemClock())
 lsn = store.payloads.bounds()[1]

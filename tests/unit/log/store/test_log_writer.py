@@ -10,7 +10,6 @@ from typing import Any
 import pytest
 
 from sprawl._native import build_window
-from sprawl.clock import SystemClock
 from sprawl.errors import DiskFull, LogDamaged, StartError
 from sprawl.limits import JOURNAL_PENDING_BYTES_MAX, JOURNAL_RECORD_BYTES_MAX, MIB
 from sprawl.log.index.floors import DROPPING_STATE, floor_states
@@ -23,6 +22,7 @@ from sprawl.log.store.files.write_policy import WritePolicy
 from sprawl.log.store.journal import JOURNAL_NAME
 from sprawl.log.store.log_store import JOURNAL_STATE, LogStore
 from sprawl.log.store.log_writer import JournaledWriter
+from sprawl.system.clock import SystemClock
 from tests.models.log import envelopes
 from tests.support.storage.payloads import PAYLOAD_STORE
 

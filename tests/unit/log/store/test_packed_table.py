@@ -4,9 +4,9 @@ import random
 
 import pytest
 
-from sprawl.clock import SystemClock
 from sprawl.log.store.log_store import LogStore
 from sprawl.log.store.packed_table import PackedTables
+from sprawl.system.clock import SystemClock
 
 
 @pytest.fixture

@@ -6,10 +6,10 @@ from pathlib import Path
 import lmdb
 import pytest
 
-from sprawl.clock import SystemClock
 from sprawl.limits import LOG_READERS_MAX
 from sprawl.log.store.log_store import LogStore
 from sprawl.log.store.reader_table import TABLE_NAME, ReaderTable
+from sprawl.system.clock import SystemClock
 
 
 @pytest.fixture

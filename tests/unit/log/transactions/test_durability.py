@@ -8,12 +8,12 @@ from unittest.mock import Mock
 import pytest
 
 from sprawl._native import RemoteReads, SlotTable, TransactionIndex, build_window
+from sprawl.common.native_types import ReadRequest
 from sprawl.errors import Unavailable
 from sprawl.log.checkpoint.transactions import TRANSACTION_STATE, hidden_offsets_by_slot
 from sprawl.log.index.windows import IndexCorrupted
 from sprawl.log.snapshot.messages import Request
 from sprawl.log.store.index_store import Section, section_key, section_values
-from sprawl.native_types import ReadRequest
 from tests.golden.make import HERE as GOLDEN_FOLDER
 from tests.support.storage.backups import restored
 from tests.support.storage.copies import feed, said

@@ -1,7 +1,7 @@
 //! The features that depend on the versions of the cluster's members.
 use crate::problem::{Code, Problem};
 
-/// A feature, as the level that introduced it. `sprawl/features.py` lists and describes them all.
+/// A feature, as the level that introduced it. `sprawl/common/features.py` lists and describes them all.
 /// Each feature that the engine checks is an associated constant of this type.
 #[derive(Clone, Copy)]
 pub struct Feature(pub u64);

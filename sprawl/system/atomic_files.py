@@ -5,7 +5,7 @@ import secrets
 from contextlib import suppress
 from pathlib import Path
 
-from sprawl import portable
+from sprawl.system import portable
 
 
 def write_atomically(

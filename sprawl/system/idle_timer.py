@@ -2,7 +2,7 @@
 
 import asyncio
 
-from sprawl.clock import until_next_tick
+from sprawl.system.clock import until_next_tick
 
 
 class IdleTimer:

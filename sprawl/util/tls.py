@@ -11,7 +11,7 @@ Functions that load files raise ``PemError``.
 
 import ssl
 
-from sprawl.pem import load_authorities, load_key_pair
+from sprawl.util.pem import load_authorities, load_key_pair
 
 
 def normalize_verification(context: ssl.SSLContext) -> ssl.SSLContext:

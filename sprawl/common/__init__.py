@@ -1,0 +1,1 @@
+"""Types and feature levels that several layers of the node share."""

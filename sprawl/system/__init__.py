@@ -1,0 +1,1 @@
+"""The node's use of the operating system: clocks, timers, files and descriptors."""
