@@ -42,9 +42,6 @@ class Peers(Protocol):
         Raises Unavailable if one is unreachable.
         """
 
-    async def poll_compaction(self, node_id: str, body: bytes) -> bytes:
-        """Send a member an encoded request of a full compaction. Raises SprawlError."""
-
     async def loads(self) -> Mapping[str, Load]:
         """Return each member's current load by node id, omitting members that time out."""
 

@@ -177,7 +177,9 @@ class StorageServices:
         cloud_scan = CloudKeyScan(engine, waits, delivery, broker.tiers.keys_indexed_since_ns)
         self.search: Final = MessageSearch(engine, waits, view, broker.partitions, cloud_scan)
         self.claims: Final = Claims(engine, delivery, broker.groups, waits, broker.authenticator)
-        self.compactions: Final = Compactions(view, broker.tiers, broker.peers, broker.spawn)
+        self.compactions: Final = Compactions(
+            view, broker.tiers, broker.peers, broker.operations, broker.spawn
+        )
         if broker.partitions is not None:
             broker.partitions.search_local = self.search.serve
 

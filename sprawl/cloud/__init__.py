@@ -7,7 +7,7 @@ Start with ``tier.py``, whose components ``wiring`` constructs.
 - ``merge`` combines small segments, and ``cleanup`` rewrites and deletes them.
 - ``store`` accesses S3, and ``connection`` and ``fencing`` check the bucket's owner.
 - ``audit`` detects lost and archived objects, and the bucket rules that cause them.
-- ``tools`` works without a node.
+- ``peer_handlers`` serves the requests of other nodes, and ``tools`` works without a node.
 
 Terms:
 

@@ -22,6 +22,9 @@ from sprawl.cloud.audit.unreadable_segments import UnreadableSegments
 from sprawl.cloud.cleanup.preparation import Preparation
 from sprawl.cloud.commit.lost_batches import LostBatches
 from sprawl.cloud.commit.slot_leaders import RETRY_INTERVAL_S
+from sprawl.cloud.connection.peer_requests import (
+    FlushLog,
+)
 from sprawl.cloud.plan import planner as plan
 from sprawl.cloud.plan.interfaces import LocalLog, Membership
 from sprawl.cloud.plan.planner import UploadPlanner
@@ -177,8 +180,7 @@ class CloudTier:
             async with asyncio.timeout(_METADATA_FLUSH_TIMEOUT_S):
                 while self._membership.has_quorum() and not self.recorder.ownership.fence_reason:
                     try:
-                        peers = self._membership.peers()
-                        await (peers if peers and peers.is_remote(0) else self).flush_metadata()
+                        await self._connection.flush_cluster_metadata()
                     except SprawlError as error:
                         reason = error.detail
                         await asyncio.sleep(RETRY_INTERVAL_S)
@@ -239,7 +241,7 @@ class CloudTier:
         if not self._local_log.disk.is_replica or (peers := self._membership.peers()) is None:
             return
         try:
-            await asyncio.gather(*map(peers.flush, peers.uploaders()))
+            await asyncio.gather(*(peers.call(one, FlushLog()) for one in peers.uploaders()))
         except SprawlError as error:
             detail = f"a slot leader did not schedule its upload: {error.detail}"
             raise Unavailable(detail, retry_after_s=1) from error
@@ -251,7 +253,7 @@ class CloudTier:
         return await self._flushes.poll_cluster(flush_id)
 
     async def poll_local_flush(self, flush_id: str) -> str:
-        """Serve a peer's ``poll_flush``. Return why this node's log is not uploaded yet, or ""."""
+        """Serve a peer's ``PollFlush``. Return why this node's log is not uploaded yet, or ""."""
         return await self._flushes.poll_local(flush_id)
 
     def track_transactions(self, writes: Callable[[], TransactionWrites]) -> None:

@@ -6,18 +6,12 @@ It is a msgpack array. Add new fields at the end, so that all versions can read 
 from collections.abc import Mapping
 from typing import Annotated, Final, NamedTuple
 
-import msgspec
 from msgspec import Meta, Struct
 
 from sprawl.cluster.clock_report import ClockReport
-from sprawl.errors import LinkBroken
 from sprawl.jobs.supervisor import FailingJob
 from sprawl.limits import BALANCE_MESSAGE_BYTES, BALANCE_NOMINAL_WORK, BALANCE_WORK_MIN, SLOTS_COUNT
 from sprawl.metrics.limit_usage import LimitWarning
-
-LOAD_REQUEST: Final = b"load"
-"""The body of a load request on the ``TABLE`` channel."""
-
 
 DELIVERY_WORK: Final = 0.5
 """The cost of a delivery relative to a publish, which also stores and replicates the message."""
@@ -149,19 +143,3 @@ class Reports(NamedTuple):
 
     loads: Mapping[str, Load]
     responsive: frozenset[str]
-
-
-_decoder: Final = msgspec.msgpack.Decoder(Load)
-
-
-def encode_load(load: Load) -> bytes:
-    """Encode a load report as msgpack."""
-    return msgspec.msgpack.encode(load)
-
-
-def decode_load(data: bytes) -> Load:
-    """Decode a load report. Raises LinkBroken if it is malformed."""
-    try:
-        return _decoder.decode(data)
-    except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
-        raise LinkBroken("invalid load report from a peer") from error

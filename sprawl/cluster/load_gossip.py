@@ -10,17 +10,12 @@ from collections.abc import Collection
 from random import Random
 from typing import Annotated, Final
 
-import msgspec
 from msgspec import Meta, Struct
 
 from sprawl.cluster.diagnosis import node_problems
 from sprawl.cluster.load import Load
 from sprawl.cluster.rates import Rates, encode_rates
-from sprawl.errors import LinkBroken
 from sprawl.limits import GOSSIP_REPORT_BYTES_MAX, MEMBERS_COUNT_MAX
-
-EXCHANGE_PREFIX: Final = b"reports:"
-"""Precedes an ``Exchange`` in a request on the ``TABLE`` channel."""
 
 # CPU use is noisy. Alone, it must change by this many percentage points to be reported.
 _CPU_CHANGE_MIN: Final = 5
@@ -47,22 +42,6 @@ class Exchange(Struct, frozen=True, array_like=True):
     node_time_ns: int
     reports: Annotated[tuple[LoadReport, ...], Meta(max_length=MEMBERS_COUNT_MAX)]
     versions: dict[str, int] | None = None
-
-
-_decoder: Final = msgspec.msgpack.Decoder(Exchange)
-
-
-def encode_exchange(exchange: Exchange) -> bytes:
-    """Encode an exchange as msgpack."""
-    return msgspec.msgpack.encode(exchange)
-
-
-def decode_exchange(data: bytes) -> Exchange:
-    """Decode an exchange. Raises LinkBroken if it is malformed."""
-    try:
-        return _decoder.decode(data)
-    except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
-        raise LinkBroken("invalid load reports from a peer") from error
 
 
 def health_of(load: Load) -> tuple[object, ...]:

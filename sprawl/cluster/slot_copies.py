@@ -30,13 +30,10 @@ from sprawl.limits import (
 )
 from sprawl.log.compaction.plan import CleanOffset
 from sprawl.log.index.slot_entries import Envelopes
-from sprawl.util.decoding import prepared
+from sprawl.rpc.request import PeerRequest, Wire
 
 BatchIds = Sequence[tuple[int, int, Sequence[int]]]
 """Requested batches, as (topic id, partition, base offsets)."""
-
-# The first byte of a non-empty MessagePack array. Other requests on the channel are text.
-_MSGPACK_ARRAY_FIRST_BYTES: Final = (*(bytes([first]) for first in range(0x91, 0xA0)), b"\xdc")
 
 
 class StoredLog(Protocol):
@@ -71,39 +68,11 @@ class StoredLog(Protocol):
         """
 
 
+_TopicId = Annotated[int, Meta(ge=0)]
 _Offset = Annotated[int, Meta(ge=0, lt=2**63 - 1)]
 _Partition = Annotated[int, Meta(ge=0, lt=SLOTS_COUNT)]
 _Bitmap = Annotated[bytes, Meta(max_length=SLOTS_COUNT // 8)]
 _BatchCountLimit: Final = Meta(max_length=REMOTE_FETCH_BATCHES_MAX)
-
-
-class _GetStatus(msgspec.Struct, array_like=True, tag=1):
-    pass
-
-
-class _Batches(msgspec.Struct, array_like=True, tag=2):
-    asked: Annotated[
-        list[
-            tuple[
-                Annotated[int, Meta(ge=0)], _Partition, Annotated[list[_Offset], _BatchCountLimit]
-            ]
-        ],
-        _BatchCountLimit,
-    ]
-
-
-class _Stream(msgspec.Struct, array_like=True, tag=3):
-    slot: SlotNumber
-    first: Count
-    end: Count
-
-
-class _PauseRepairs(msgspec.Struct, array_like=True, tag=4):
-    pass
-
-
-class _GetCleanOffsets(msgspec.Struct, array_like=True, tag=9):
-    wanted: list[tuple[Annotated[int, Meta(ge=0)], _Partition, SlotNumber, _Offset]]
 
 
 class CopyStatus(msgspec.Struct, array_like=True):
@@ -145,13 +114,33 @@ def _layout_of(state: ClusterState) -> Layout:
     return Layout(entries, assigned, assigned.get(state.node_id, 0) | target, bool(state.placement))
 
 
-_Request = _GetStatus | _Batches | _Stream | _PauseRepairs | _GetCleanOffsets
-_decoder: Final = msgspec.msgpack.Decoder(_Request)
+class _CopiesRequest[Result](PeerRequest[Result], frozen=True):
+    wire = Wire(Channel.TABLE, REMOTE_FETCH_TIMEOUT_S)
 
 
-def is_copies_request(request: bytes) -> bool:
-    """Return True if a request on the ``TABLE`` channel is for ``SlotCopies``."""
-    return request.startswith(_MSGPACK_ARRAY_FIRST_BYTES)
+class _GetStatus(_CopiesRequest[CopyStatus], tag=1, frozen=True):
+    pass
+
+
+class _Batches(_CopiesRequest[list[bytes | Absence]], tag=2, frozen=True):
+    asked: Annotated[
+        list[tuple[_TopicId, _Partition, Annotated[list[_Offset], _BatchCountLimit]]],
+        _BatchCountLimit,
+    ]
+
+
+class _Stream(_CopiesRequest[tuple[bytes, int] | Absence], tag=3, frozen=True):
+    slot: SlotNumber
+    first: Count
+    end: Count
+
+
+class _PauseRepairs(_CopiesRequest[bool], tag=4, frozen=True):
+    pass
+
+
+class _GetCleanOffsets(_CopiesRequest[list[int]], tag=9, frozen=True):
+    wanted: list[tuple[_TopicId, _Partition, SlotNumber, _Offset]]
 
 
 def _pruned_ends(statuses: Iterable[CopyStatus]) -> dict[int, int]:
@@ -198,7 +187,7 @@ class SlotCopies:
         installing: Callable[[], Iterable[int]] = tuple,
     ) -> None:
         self._me: Final = node_id
-        self._links: Final = links
+        self._rpc: Final = links.rpc
         self._state: Final = state
         self._log: Final = log
         self._has_booted: Final = has_booted
@@ -209,6 +198,13 @@ class SlotCopies:
         self._cached_layout: tuple[object, Layout] | None = None
         # Nothing is pruned any more, so these peers need not be asked again.
         self._unpruned_peers: Final[set[str]] = set()
+        links.rpc.register(_GetStatus, lambda *_: self._local_status())
+        links.rpc.register(_Batches, self._serve_batches)
+        links.rpc.register(_Stream, self._serve_stream)
+        links.rpc.register(_PauseRepairs, self._serve_pause)
+        links.rpc.register(
+            _GetCleanOffsets, lambda _, one: [] if log is None else log.clean_offsets(one.wanted)
+        )
 
     def layout(self) -> Layout | None:
         """Return the current assignments, or None if they may date from the previous boot."""
@@ -270,7 +266,7 @@ class SlotCopies:
             found: list[int] = []
             with suppress(SprawlError):
                 request = _GetCleanOffsets([wanted[at] for at in asked])
-                found = await self._call(name, request, list[int])
+                found = await self._rpc.call(name, request)
             for at, offset in zip(asked, chain(found, repeat(0)), strict=False):
                 offsets[at] = min(offsets[at], offset)
 
@@ -290,7 +286,7 @@ class SlotCopies:
             else:
                 # The other checks reject a removal that depends on an unreachable node.
                 with suppress(SprawlError):
-                    await self._call(name, _PauseRepairs(), bool)
+                    await self._rpc.call(name, _PauseRepairs())
         return await self.count_sole_copies(node_id) if pairs else 0
 
     async def count_sole_copies(self, node_id: str) -> int:
@@ -343,7 +339,7 @@ class SlotCopies:
         response.
         """
         request = _Batches([(*place, list(bases)) for *place, bases in asked])  # type: ignore[misc]
-        found = await self._call(node_id, request, list[bytes | Absence])
+        found = await self._rpc.call(node_id, request)
         if len(found) != sum(len(bases) for *_, bases in asked):
             raise LinkBroken(f"the response has an unexpected number of batches: {len(found)}")
         return found
@@ -353,44 +349,28 @@ class SlotCopies:
 
         Return the encoded entries and the next sequence, or why the peer does not have them.
         """
-        found: Envelopes | Absence = await self._call(
-            node_id,
-            _Stream(slot, first, end),
-            tuple[bytes, int] | Absence,  # type: ignore[arg-type]
-        )
+        found = await self._rpc.call(node_id, _Stream(slot, first, end))
         if not isinstance(found, Absence) and not first < found[1] <= end:
             raise LinkBroken(f"the response ends at {found[1]}, outside the range {first} to {end}")
         return found
 
-    async def handle(self, body: bytes) -> bytes:
-        """Serve a peer's request for copy status, compaction progress, batches or log entries.
-
-        Raises LinkBroken if it is malformed.
-        """
-        try:
-            request = _decoder.decode(body)
-        except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
-            raise LinkBroken(f"invalid history request: {error}") from error
-        result: object
-        if isinstance(request, _GetStatus):
-            result = self._local_status()
-        elif isinstance(request, _PauseRepairs):
-            self.pause_repairs()
-            result = True
-        elif isinstance(request, _GetCleanOffsets):
-            result = [] if self._log is None else self._log.clean_offsets(request.wanted)
-        elif isinstance(request, _Stream):
-            place = request.slot, request.first, request.end
-            result = Absence.LACKING if self._log is None else await self._log.serve_entries(*place)
-        elif (count := sum(len(bases) for *_, bases in request.asked)) > REMOTE_FETCH_BATCHES_MAX:
+    async def _serve_batches(self, _sender: str, request: _Batches) -> Sequence[bytes | Absence]:
+        if (count := sum(len(bases) for *_, bases in request.asked)) > REMOTE_FETCH_BATCHES_MAX:
             raise LinkBroken(
                 f"{count} batches exceed borrow_batches_max {REMOTE_FETCH_BATCHES_MAX}"
             )
-        elif self._log is None:
-            result = [Absence.LACKING] * count
-        else:
-            result = await self._log.serve_batches(request.asked)
-        return msgspec.msgpack.encode(result)
+        if self._log is None:
+            return [Absence.LACKING] * count
+        return await self._log.serve_batches(request.asked)
+
+    async def _serve_stream(self, _sender: str, request: _Stream) -> Envelopes | Absence:
+        if self._log is None:
+            return Absence.LACKING
+        return await self._log.serve_entries(request.slot, request.first, request.end)
+
+    def _serve_pause(self, _sender: str, _request: _PauseRepairs) -> bool:
+        self.pause_repairs()
+        return True
 
     def _local_status(self) -> CopyStatus:
         if self._log is None:
@@ -408,17 +388,9 @@ class SlotCopies:
 
         async def status(node_id: str) -> tuple[str, CopyStatus | None]:
             try:
-                return node_id, await self._call(node_id, _GetStatus(), CopyStatus)
+                return node_id, await self._rpc.call(node_id, _GetStatus())
             except SprawlError:
                 return node_id, None
 
         result = await asyncio.gather(*map(status, node_ids))
         return {node_id: one for node_id, one in result if one is not None}
-
-    async def _call[T](self, node_id: str, request: _Request, kind: type[T]) -> T:
-        body = msgspec.msgpack.encode(request)
-        response = await self._links.call(node_id, Channel.TABLE, body, REMOTE_FETCH_TIMEOUT_S)
-        try:
-            return msgspec.msgpack.decode(response, type=prepared(kind))
-        except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
-            raise LinkBroken(f"invalid history response: {error}") from error

@@ -10,10 +10,10 @@ import pytest
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
 from sprawl.cluster.gossip.seal import _HEADER, _LENGTH, PURPOSE, Boot, _nonce
-from sprawl.cluster.links.channels import Channel
 from sprawl.cluster.links.handshake import PURPOSE as LINK_PURPOSE
 from sprawl.cluster.links.handshake import Dialer, KeyMaterial, take_greeting
 from sprawl.cluster.links.hello import Identity
+from sprawl.rpc.channels import Channel
 from sprawl.security import KeyRing
 from tests.fuzz.good import SEEDS
 from tests.fuzz.mutations import changed

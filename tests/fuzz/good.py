@@ -50,11 +50,10 @@ from sprawl.cluster.gossip.messages import (
     encoded_state,
 )
 from sprawl.cluster.gossip.seal import Reason, Sealer, encode_rejection
-from sprawl.cluster.links.channels import Channel
 from sprawl.cluster.links.handshake import Acceptor, Dialer
 from sprawl.cluster.links.hello import Rejection
 from sprawl.cluster.links.hello import encode_rejection as link_refusal
-from sprawl.cluster.load_gossip import Exchange, LoadReport, encode_exchange
+from sprawl.cluster.load_gossip import Exchange, LoadReport
 from sprawl.cluster.membership import join_protocol
 from sprawl.cluster.rates import Rates, encode_rates
 from sprawl.cluster.reads import messages as read_messages
@@ -65,6 +64,7 @@ from sprawl.delivery.rpc.stats import PartitionSummary, SubscriptionStats
 from sprawl.delivery.state.users import RANGES_COUNT, UsersVersion, digest_of, user_key
 from sprawl.delivery.transactions.records import TopicPartition
 from sprawl.kafka.codec import encode_frame as encode_kafka_frame
+from sprawl.rpc.channels import Channel
 from tests.fuzz.targets import (
     ACCEPTOR,
     ACCEPTOR_DRAW,
@@ -290,9 +290,11 @@ def _others() -> dict[str, Mapping[str, bytes]]:
     records = [(1, client), (2, b"GET / HTTP/1.1\r\n\r\n"), (3, b"\0\1\0\0"), (4, bytes(8))]
     stream = b"".join(struct.pack("<B3xII", kind, 1, len(data)) + data for kind, data in records)
     return {
-        "load": {"stuck-2": load.encode_load(structs.replace(stuck, is_store_unreachable=True))},
+        "load": {
+            "stuck-2": msgspec.msgpack.encode(structs.replace(stuck, is_store_unreachable=True))
+        },
         "load_reports": {
-            "one": encode_exchange(
+            "one": msgspec.msgpack.encode(
                 Exchange(9, (LoadReport("a", 1, 7, stuck, encode_rates(Rates())),), {"b": 3})
             )
         },

@@ -20,9 +20,9 @@ from sprawl._hot.streams import Stream, Streams
 from sprawl._native import SlotTable
 from sprawl.broker.operation_table.rows import OPERATIONS
 from sprawl.broker.operations.router import request_decoder
-from sprawl.cloud.commit.slot_requests import SlotRequest, decode_message
+from sprawl.cloud.commit.slot_requests import SlotReport, SlotRequest
 from sprawl.cloud.plan.permits import Permits
-from sprawl.cluster.balance import decode_moves
+from sprawl.cluster.balance import MoveRecord
 from sprawl.cluster.control.commands import Join, encode_request
 from sprawl.cluster.control.snapshot import decode_snapshot
 from sprawl.cluster.control.state import ClusterState
@@ -45,8 +45,8 @@ from sprawl.cluster.links.handshake import (
 from sprawl.cluster.links.handshake import _digest as digest
 from sprawl.cluster.links.handshake import _hmac_tag as tag
 from sprawl.cluster.links.hello import Greeting
-from sprawl.cluster.load import decode_load
-from sprawl.cluster.load_gossip import decode_exchange
+from sprawl.cluster.load import Load
+from sprawl.cluster.load_gossip import Exchange
 from sprawl.cluster.membership import join_protocol
 from sprawl.cluster.rates import decode_rates
 from sprawl.cluster.reads import messages as read_messages
@@ -67,9 +67,12 @@ from sprawl.limits import (
 from sprawl.log.compaction.plan import CleanOffset
 from sprawl.log.index.slot_entries import Envelopes
 from sprawl.log.snapshot import messages as snapshot_pages
+from sprawl.rpc.channels import Channel
+from sprawl.rpc.request import decode_message
 from sprawl.security import KeyRing
 from sprawl.system.clock import SECOND_NS
 from tests.models.link_records import Sealer as RecordSealer
+from tests.support.fakes.direct_links import DirectLinks
 from tests.support.fakes.native_link import NativeLink
 from tests.support.peer_messages import COMMANDS, MEMBER
 
@@ -306,14 +309,23 @@ class _Log:
     def slots(self) -> _Log:
         return self
 
-    revisions = reclaimer = read_repair = slots
+    revisions = reclaimer = read_repair = fencing = slots
 
-    async def handle(self, body: bytes) -> bytes:
-        assert all(0 <= slot < 4_096 for slot in decode_message(body, SlotRequest).epochs)
-        return b""
+    async def serve(self, request: object) -> SlotReport | bytes:
+        if not isinstance(request, SlotRequest):
+            return b""
+        assert all(0 <= slot < 4_096 for slot in request.epochs)
+        return SlotReport()
+
+    serve_sync = serve
+
+    async def replace(self, *_: object) -> None:
+        pass
 
     async def flush(self) -> None:
         pass
+
+    flush_metadata = flush
 
     async def poll_local_flush(self, flush_id: str) -> str:
         assert len(flush_id) <= 64
@@ -332,11 +344,6 @@ class _Log:
         return b"envelope"
 
 
-class _Links:
-    def on_request(self, channel: int, handler: object) -> None:
-        pass
-
-
 _loop: Final = asyncio.new_event_loop()
 
 
@@ -346,17 +353,16 @@ def _ends[T](work: Coroutine[Any, Any, T]) -> T:
 
 def copy(data: bytes) -> bool:
     """Fuzz a snapshot transfer request."""
-    return _is_read(
-        lambda body: snapshot_pages.decode(body, snapshot_pages.Request), InvalidRequest, data
-    )
+    return _is_read(partial(decode_message, kind=snapshot_pages.Request), LinkBroken, data)
 
 
 def cloud(data: bytes) -> bool:
     """Fuzz a tiering request."""
     table = SlotTable.single("node-a", 1)
     state = ClusterState("node-a", "c1", table=table)
-    moves = TieringRpc("node-a", _Links(), lambda: state, _Log())  # type: ignore[arg-type]
-    return _is_read(lambda body: _ends(moves._handle("node-a", body)), SprawlError, data)
+    links = DirectLinks()
+    TieringRpc("node-a", links, lambda: state, _Log())  # type: ignore[arg-type]
+    return _is_read(lambda body: _ends(links.serve(Channel.CLOUD, body)), SprawlError, data)
 
 
 class _Shed:
@@ -386,7 +392,7 @@ _OF_TWO: Final = ClusterState(
 )
 
 
-def _shares(links: object = None) -> SlotCopies:
+def _shares(links: DirectLinks) -> SlotCopies:
     return SlotCopies(
         "node-a",
         links,  # type: ignore[arg-type]
@@ -399,10 +405,11 @@ def _shares(links: object = None) -> SlotCopies:
 
 def shares(data: bytes) -> bool:
     """Fuzz a request from a pruning node."""
-    return _is_read(lambda body: _ends(_shares().handle(body)), LinkBroken, data)
+    _shares(links := DirectLinks())
+    return _is_read(lambda body: _ends(links.serve(Channel.TABLE, body)), LinkBroken, data)
 
 
-class _Answering:
+class _Answering(DirectLinks):
     def __init__(self, data: bytes) -> None:
         self._data = data
 
@@ -480,9 +487,9 @@ TARGETS: Final[Mapping[str, Callable[[bytes], bool]]] = {
     "raft": raft,
     "command": command,
     "snapshot": snapshot,
-    "load": lambda data: _is_read(decode_load, LinkBroken, data),
-    "load_reports": lambda data: _is_read(decode_exchange, LinkBroken, data),
-    "leader_moves": lambda data: _is_read(decode_moves, LinkBroken, data),
+    "load": partial(_is_read, partial(decode_message, kind=Load), LinkBroken),
+    "load_reports": partial(_is_read, partial(decode_message, kind=Exchange), LinkBroken),
+    "leader_moves": partial(_is_read, partial(decode_message, kind=list[MoveRecord]), LinkBroken),
     "rates": lambda data: decode_rates(data) is not None,
     "join_request": lambda data: _is_read(join_protocol.decode_request, LinkBroken, data),
     "join_response": lambda data: _is_read(join_protocol.decode_response, LinkBroken, data),

@@ -8,7 +8,6 @@ from collections import deque
 from collections.abc import Mapping
 from typing import Final
 
-from sprawl.cluster.links.channels import CHANNELS_END, Channel
 from sprawl.cluster.links.handshake import Keys
 from sprawl.cluster.links.heartbeats import IN_USE, PONG, RECEIVED
 from sprawl.errors import LinkBroken, TooLarge
@@ -20,6 +19,7 @@ from sprawl.limits import (
     LINK_PART_BYTES,
     LINK_REQUESTS_MAX,
 )
+from sprawl.rpc.channels import CHANNELS_END, Channel
 from tests.models.link_frames import HEAD, Frame, Kind, decode_frames, frame_header
 from tests.models.link_records import Opener, Sealer
 

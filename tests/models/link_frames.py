@@ -8,8 +8,8 @@ import struct
 from enum import IntEnum
 from typing import Final, NamedTuple, cast
 
-from sprawl.cluster.links.channels import CHANNELS_END
 from sprawl.errors import LinkBroken
+from sprawl.rpc.channels import CHANNELS_END
 
 HEAD: Final = struct.Struct("<IBBHQ")
 

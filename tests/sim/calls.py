@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from sprawl.cluster.links import Channel
 from sprawl.errors import ConnectionFailed, SprawlError, Timeout, Unavailable
+from sprawl.rpc.endpoint import RpcEndpoint
 from tests.sim.net import Link
 
 if TYPE_CHECKING:
@@ -36,10 +37,11 @@ class Calls:
         self._spawn: Final = spawn
         self._numbers: Final = count()
         self._pending: Final[dict[int, tuple[str, asyncio.Future[bytes]]]] = {}
-        self._handler: Callable[[str, bytes], Awaitable[bytes]]
+        self._handler: Callable[[str, bytes], bytes | Awaitable[bytes]]
+        self.rpc: Final = RpcEndpoint(self)
 
     def on_request(
-        self, channel: Channel, handler: Callable[[str, bytes], Awaitable[bytes]]
+        self, channel: Channel, handler: Callable[[str, bytes], bytes | Awaitable[bytes]]
     ) -> None:
         self._channel, self._handler = channel, handler
 
@@ -74,7 +76,8 @@ class Calls:
 
     async def _reply(self, peer: str, link: Link, number: int, body: bytes) -> None:
         try:
-            kind, body = _RESPONSE, await self._handler(peer, body)
+            response = self._handler(peer, body)
+            kind, body = _RESPONSE, response if isinstance(response, bytes) else await response
         except (Unavailable, Timeout) as error:
             kind, body = _REJECTION if error.outcome == "none" else _UNKNOWN, error.code.encode()
         if self._host.links.get(peer) is link:

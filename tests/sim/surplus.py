@@ -6,7 +6,6 @@ from typing import TYPE_CHECKING, Any, Final
 
 from sprawl.cluster.control.commands import Leave
 from sprawl.cluster.control.state_machine import Outcome
-from sprawl.cluster.links import Channel
 from sprawl.cluster.slot_copies import SlotCopies
 from sprawl.cluster.surplus import SurplusSlots
 from sprawl.errors import Unavailable
@@ -36,7 +35,6 @@ class Copies:
             is_sound=lambda: not host.replicator.snapshots.sources.corrupt,
             installing=lambda: host.replicator.snapshots.incomplete,
         )
-        self.calls.on_request(Channel.TABLE, lambda _, body: self._copies.handle(body))
         if host.world.drops_surplus:
             self._spawn(SurplusSlots(self._copies, self).run())
 

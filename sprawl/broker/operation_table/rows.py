@@ -2,13 +2,20 @@
 
 from typing import Any, Final
 
-from sprawl.broker.operation_table import cluster, messages, subscriptions, topics, transactions
+from sprawl.broker.operation_table import (
+    cluster,
+    messages,
+    subscriptions,
+    tiers,
+    topics,
+    transactions,
+)
 from sprawl.broker.operation_table.row import Row
 from sprawl.broker.operations.requests.base import Operation
 
 OPERATIONS: Final[dict[type[Operation[Any]], Row[Any]]] = {
     row.request: row
-    for subject in (cluster, messages, subscriptions, topics, transactions)
+    for subject in (cluster, messages, subscriptions, tiers, topics, transactions)
     for row in subject.ROWS
 }
 BY_AUDIT_NAME: Final = {row.audit.name: row for row in OPERATIONS.values() if row.audit}

@@ -1,9 +1,7 @@
 """Execute an operation locally or send it to its slot's leader, and retry while leaders change."""
 
-import asyncio
-import time
 from collections.abc import Awaitable, Callable, Mapping
-from functools import reduce
+from functools import partial, reduce
 from operator import or_
 from typing import TYPE_CHECKING, Any, Final, cast
 
@@ -27,23 +25,23 @@ from sprawl.errors import (
     Unavailable,
 )
 from sprawl.limits import FORWARD_HOPS_MAX, FORWARD_SLACK_S, LEADER_WAIT_NS, PUBLISH_TIMEOUT_S
+from sprawl.rpc.channels import Channel
+from sprawl.rpc.leaders import call_leaders, no_leader_error
+from sprawl.rpc.request import DECODE_ERRORS
 from sprawl.security.forwarding import PrincipalForwarding
 from sprawl.security.principal import Principal
 from sprawl.system.clock import SECOND_NS
 from sprawl.util.decoding import prepared
 
 if TYPE_CHECKING:
-    from sprawl.cluster.operation_rpc import OperationRpc
+    from sprawl.cluster.links import Links
 
 Execute = Callable[[Operation[Any], Caller | None], Awaitable[object]]
 """Runs an operation for a client or, with None, for the node itself."""
 
 Table = Mapping[type[Operation[Any]], Routing[Any]]
 
-_RETRY_INTERVAL_S: Final = 0.05
 _WRITE_TIMEOUT_S: Final = PUBLISH_TIMEOUT_S + FORWARD_SLACK_S
-# A read may need the cloud tier.
-_READ_TIMEOUT_S: Final = 30 + FORWARD_SLACK_S
 _VOTERS_WITHOUT_FAILOVER_MAX: Final = 2
 
 
@@ -54,18 +52,18 @@ class _Envelope[T](msgspec.Struct, array_like=True):
 
 
 _Request = _Envelope[Operation[Any]]
-_DECODE_ERRORS: Final = (msgspec.MsgspecError, UnicodeDecodeError, RecursionError)
 
 
 def request_decoder(table: Table) -> Callable[[bytes], _Request]:
     """Return a function that decodes a peer's request, or raises InvalidRequest."""
-    kind = prepared(cast("Any", _Envelope)[reduce(or_, cast("Any", table))])
+    kinds = [one for one in table if one.wire is Operation.wire and one.wire.tag_of(one)]
+    kind = prepared(cast("Any", _Envelope)[reduce(or_, cast("Any", kinds))])
     decoder: msgspec.msgpack.Decoder[_Request] = msgspec.msgpack.Decoder(kind)
 
     def decode(body: bytes) -> _Request:
         try:
             return decoder.decode(body)
-        except _DECODE_ERRORS as error:
+        except DECODE_ERRORS as error:
             raise InvalidRequest(f"invalid operation request: {error}") from error
 
     return decode
@@ -94,14 +92,21 @@ class OperationRouter:
         self._decode: Final = request_decoder(table)
         self._execute: Final = execute
         self._is_delivery_sharded: Final = is_delivery_sharded
-        self.rpc: OperationRpc | None = None
-        """The links to peers, or None until this node has a cluster."""
+        self._links: Links | None = None
         self.forwarding: PrincipalForwarding | None = None
         """Set if this node has authentication on."""
         self.report_metrics: Callable[[ReportMetrics, Principal | None], MetricsReport] | None = (
             None
         )
         """Set by the HTTP server, which has some of the metrics."""
+
+    def connect(self, links: Links) -> None:
+        """Start sending operations to peers, and serving theirs."""
+        self._links = links
+        links.on_request(Channel.OPERATIONS, lambda _, body: self.serve(body))
+        for kind in self._table:
+            if kind.wire is not Operation.wire:
+                links.rpc.register(kind, lambda _, operation: self._execute(operation, None))
 
     async def run[Result](
         self, operation: Operation[Result], caller: Caller | None = None
@@ -111,15 +116,8 @@ class OperationRouter:
         Raises the operation's error, Unavailable if the slot has no leader for a second, or Timeout
         (``leader_lost``) if the outcome of a write is unknown.
         """
-        request = _Envelope(operation, caller, hops=0)
-        deadline_s = time.monotonic() + LEADER_WAIT_NS / SECOND_NS
-        while True:
-            try:
-                return cast("Result", await self._route(request))
-            except Unavailable as error:
-                if error.code != "no_leader" or time.monotonic() >= deadline_s:
-                    raise
-            await asyncio.sleep(_RETRY_INTERVAL_S)
+        attempt = partial(self._route, _Envelope(operation, caller, hops=0))
+        return cast("Result", await call_leaders(attempt, LEADER_WAIT_NS / SECOND_NS))
 
     async def run_on[Result](
         self, node_id: str, operation: Operation[Result], caller: Caller | None = None
@@ -128,8 +126,10 @@ class OperationRouter:
         request = _Envelope(operation, caller, hops=0)
         if node_id == self._node_view.node_id:
             return cast("Result", await self._route(request))
-        if self.rpc is None or not self.rpc.is_linked(node_id):
+        if self._links is None or node_id not in self._links.node_ids:
             raise Unavailable(f"there is no link to node {short_id(node_id)}", retry_after_s=1)
+        if operation.wire is not Operation.wire:
+            return await self._links.rpc.call(node_id, operation)
         return cast("Result", await self._forward(node_id, request))
 
     async def serve(self, body: bytes) -> bytes:
@@ -166,7 +166,7 @@ class OperationRouter:
         node_id = self._next_hop(slot, request.hops)
         if node_id is None or request.hops >= FORWARD_HOPS_MAX:
             self._require_quorum()
-            raise _no_leader_error(f"slot {slot} has no reachable leader at the moment")
+            raise no_leader_error(f"slot {slot} has no reachable leader at the moment")
         return await self._forward(node_id, request)
 
     def _may_execute(self, row: Routing[Any], slot: int) -> bool:
@@ -195,23 +195,25 @@ class OperationRouter:
 
         A relay is used only on the first hop, so that survivors of a failure do not form a loop.
         """
-        if self.rpc is None:
+        if self._links is None:
             return None
         (placement,) = self._node_view.cluster.slots([slot])
         candidates = [placement.leader, *(placement.replicas if hops == 0 else ())]
-        return next((one for one in candidates if one and self.rpc.is_linked(one)), None)
+        return next((one for one in candidates if one in self._links.node_ids), None)
 
     async def _forward(self, node_id: str, request: _Request) -> object:
-        assert self.rpc is not None
+        assert self._links is not None
         operation, row = request.operation, self._table[type(request.operation)]
         if (caller := request.caller) is not None and caller.principal is not None:
             caller = Caller(self.principal_for_peer(caller.principal), caller.address)
         body = msgspec.msgpack.encode(_Envelope(operation, caller, request.hops + 1))
-        timeout_s = _WRITE_TIMEOUT_S if row.is_write else _READ_TIMEOUT_S
+        timeout_s = _WRITE_TIMEOUT_S if row.is_write else operation.wire.timeout_s
         try:
-            pending = self.rpc.call(node_id, body, timeout_s + row.wait_s(operation))
+            pending = self._links.call(
+                node_id, Channel.OPERATIONS, body, timeout_s + row.wait_s(operation)
+            )
         except (ConnectionFailed, Unavailable) as error:
-            raise _no_leader_error(_describe_failure(node_id, error)) from error
+            raise no_leader_error(_describe_failure(node_id, error)) from error
         try:
             return msgspec.msgpack.decode(await pending, type=prepared(operation.result_type()))
         except (Closed, ConnectionFailed, Timeout) as error:
@@ -219,18 +221,13 @@ class OperationRouter:
                 # The leader reported this error; the link did not fail.
                 raise
             if not row.is_write:
-                raise _no_leader_error(_describe_failure(node_id, error)) from error
+                raise no_leader_error(_describe_failure(node_id, error)) from error
             detail = f"{_describe_failure(node_id, error)}; the outcome is unknown"
             raise Timeout(detail, code="leader_lost") from error
-        except _DECODE_ERRORS as error:
+        except DECODE_ERRORS as error:
             detail = f"invalid operation result from node {short_id(node_id)}: {error}"
             raise InternalError(detail) from error
 
 
 def _describe_failure(node_id: str, error: SprawlError) -> str:
     return f"the request to node {short_id(node_id)} failed: {error.detail}"
-
-
-def _no_leader_error(detail: str) -> Unavailable:
-    """Return the error for an operation that has had no effect and may be routed again."""
-    return Unavailable(detail, code="no_leader", retry_after_s=1)

@@ -10,18 +10,18 @@ from typing import Final, Literal
 import msgspec
 
 from sprawl.broker.node_view import NodeView
+from sprawl.broker.operations.requests.base import Operation
+from sprawl.broker.operations.router import OperationRouter
 from sprawl.broker.peers import Peers
 from sprawl.broker.storage.compaction_worker import (
     CompactionWorker,
     Phase,
-    PhaseProgress,
     PhaseRequest,
 )
 from sprawl.broker.tiers import Tiers
 from sprawl.cluster.view import MemberView
 from sprawl.delivery.push.endpoint import Spawn
-from sprawl.errors import InvalidRequest, NotAvailable, NotFound, SprawlError, Unavailable
-from sprawl.util.decoding import prepared
+from sprawl.errors import NotAvailable, NotFound, SprawlError, Unavailable
 
 _COMPACTIONS_MAX: Final = 8
 _POLL_S: Final = 0.2
@@ -63,18 +63,29 @@ class Compaction(msgspec.Struct):
     bucket: BucketCompaction | None
 
 
-class _StatusRequest(msgspec.Struct, tag=2, array_like=True, frozen=True):
+class FindCompaction(Operation[Compaction | None], tag=2, frozen=True):
+    """Return the progress of a compaction, if the receiving node drives it."""
+
+    wire = PhaseRequest.wire
     compaction_id: str
 
 
 class Compactions:
     """The latest full compactions that were started on this node. They are not persisted."""
 
-    def __init__(self, view: NodeView, tiers: Tiers, peers: Peers | None, spawn: Spawn) -> None:
-        self._worker: Final = CompactionWorker(tiers.new_compaction, peers)
+    def __init__(
+        self,
+        view: NodeView,
+        tiers: Tiers,
+        peers: Peers | None,
+        router: OperationRouter,
+        spawn: Spawn,
+    ) -> None:
+        self.worker: Final = CompactionWorker(tiers.new_compaction, peers)
         self._view: Final = view
         self._tiers: Final = tiers
         self._peers: Final = peers
+        self._router: Final = router
         self._spawn: Final = spawn
         self._started: Final[dict[str, tuple[Compaction, asyncio.Task[None]]]] = {}
         self._failing_since_s: Final[dict[str, float]] = {}
@@ -96,43 +107,26 @@ class Compactions:
 
     async def get(self, compaction_id: str) -> Compaction:
         """Return the progress of a compaction that any member drives. Raises NotFound."""
-        request = _StatusRequest(compaction_id)
         others = set(self._view.cluster.node_ids) - {self._view.node_id}
         for node_id in (self._view.node_id, *others):
-            with suppress(SprawlError, ValueError):
-                response = await self._send(node_id, request)
-                found: Compaction | None = msgspec.msgpack.decode(
-                    response, type=prepared(Compaction | None)
-                )
-                if found is not None:
+            with suppress(SprawlError):
+                if found := await self._router.run_on(node_id, FindCompaction(compaction_id)):
                     return found
         raise NotFound(
             f"compaction {compaction_id[:64]!r} was not found; the node that started it may have "
             "stopped, so start another one"
         )
 
-    def serve(self, body: bytes) -> bytes:
-        """Handle a member's encoded request."""
-        try:
-            request = msgspec.msgpack.decode(body, type=prepared(PhaseRequest | _StatusRequest))
-        except ValueError as error:
-            raise InvalidRequest(f"invalid compaction request: {error}") from error
-        if isinstance(request, PhaseRequest):
-            return msgspec.msgpack.encode(self._worker.advance(request))
-        started = self._started.get(request.compaction_id)
-        return msgspec.msgpack.encode(started and started[0])
+    def find_local(self, compaction_id: str) -> Compaction | None:
+        """Return the progress of a compaction that this node drives."""
+        started = self._started.get(compaction_id)
+        return None if started is None else started[0]
 
     def stop(self) -> None:
         """Cancel all compactions on this node."""
-        self._worker.stop()
+        self.worker.stop()
         for _, task in self._started.values():
             task.cancel()
-
-    async def _send(self, node_id: str, request: PhaseRequest | _StatusRequest) -> bytes:
-        body = msgspec.msgpack.encode(request)
-        if self._peers is None or node_id == self._view.node_id:
-            return self.serve(body)
-        return await self._peers.poll_compaction(node_id, body)
 
     async def _run(self, compaction: Compaction) -> None:
         for phase in Phase:
@@ -203,10 +197,9 @@ class Compactions:
         node_id = member.node_id
         node = NodeCompaction(node_id, member.host, member.http_port, "running", 0, "", [])
         try:
-            response = await self._send(node_id, request)
-            progress = msgspec.msgpack.decode(response, type=prepared(PhaseProgress | None))
-        except (SprawlError, ValueError) as error:
-            node.detail = error.detail if isinstance(error, SprawlError) else str(error)
+            progress = await self._router.run_on(node_id, request)
+        except SprawlError as error:
+            node.detail = error.detail
             since_s = self._failing_since_s.setdefault(node_id, time.monotonic())
             if time.monotonic() - since_s >= _UNREACHABLE_AFTER_S:
                 node.state = "unreachable"

@@ -10,9 +10,12 @@ from typing import Final
 
 import msgspec
 
+from sprawl.broker.operations.requests.base import Operation
 from sprawl.broker.peers import Peers
 from sprawl.broker.tiers import LogCompaction
 from sprawl.errors import SprawlError, Unavailable
+from sprawl.rpc.channels import Channel
+from sprawl.rpc.request import Wire
 
 _log: Final = logging.getLogger("sprawl.log")
 _RETRY_PAUSE_S_MAX: Final = 5.0
@@ -27,15 +30,6 @@ class Phase(IntEnum):
     ERASURE = 2
 
 
-class PhaseRequest(msgspec.Struct, tag=1, array_like=True, frozen=True):
-    """Starts, retries or polls the phases up to ``phase``."""
-
-    compaction_id: str
-    phase: Phase
-    awaits_followers: bool = False
-    """Whether the first phase waits for all followers."""
-
-
 class PhaseProgress(msgspec.Struct, array_like=True, frozen=True):
     """A node's progress. ``detail`` says why its last attempt has to be repeated."""
 
@@ -44,6 +38,16 @@ class PhaseProgress(msgspec.Struct, array_like=True, frozen=True):
     detail: str = ""
     errors: list[str] = []
     warnings: list[str] = []
+
+
+class PhaseRequest(Operation[PhaseProgress | None], tag=1, frozen=True):
+    """Starts, retries or polls the phases up to ``phase``."""
+
+    wire = Wire(Channel.TABLE, 5.0, b"compaction")
+    compaction_id: str
+    phase: Phase
+    awaits_followers: bool = False
+    """Whether the first phase waits for all followers."""
 
 
 @dataclass(slots=True)

@@ -5,11 +5,9 @@ from collections.abc import Callable, Container, Sequence
 from functools import partial
 from typing import Final
 
-import msgspec
-
 from sprawl._native import Engine
 from sprawl.cloud.cleanup.restorable_ends import RestorableEnds
-from sprawl.cloud.cleanup.revisions import Obsolete, Revisions
+from sprawl.cloud.cleanup.revisions import Obsolete, ReviseSegment, Revisions
 from sprawl.cloud.plan.interfaces import Peers
 from sprawl.common.native_types import CompactedPartition
 from sprawl.errors import LogDamaged, ObjectArchived, ObjectNotFound
@@ -117,7 +115,7 @@ class SegmentRewriter:
             size += len(offsets)
             if size >= _REQUEST_BYTES or end == len(obsolete):
                 plan.require_current()
-                await peers.revise(msgspec.msgpack.encode((key, obsolete[first:end])))
+                await peers.call_coordinator(ReviseSegment(key, obsolete[first:end]))
                 first, size = end, 0
 
     async def _recount_cloud_totals(self, partitions: Sequence[CompactedPartition]) -> None:

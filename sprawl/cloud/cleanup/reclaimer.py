@@ -21,12 +21,14 @@ from sprawl.cloud.cleanup.revisions import Revisions
 from sprawl.cloud.cleanup.selection import select_segments, split_into_batches
 from sprawl.cloud.commit.recorder import Recorder
 from sprawl.cloud.commit.segment_usage import merge_usages
-from sprawl.cloud.commit.slot_requests import GetUsage, SegmentUsage, decode_message
+from sprawl.cloud.commit.slot_requests import GetUsage, SegmentUsage
 from sprawl.cloud.plan.interfaces import Peers
 from sprawl.cloud.plan.permits import Epochs
 from sprawl.common.model import COORDINATOR_SLOT
 from sprawl.errors import SprawlError, Unavailable
-from sprawl.limits import CLOUD_RECLAIM_INTERVAL_S, JANITOR_INTERVAL_S
+from sprawl.limits import CLOUD_RECLAIM_INTERVAL_S, CLOUD_RPC_TIMEOUT_S, JANITOR_INTERVAL_S
+from sprawl.rpc.channels import Channel
+from sprawl.rpc.request import NestedWire, PeerRequest
 
 _log: Final = logging.getLogger("sprawl.log")
 _POLL_S: Final = 0.25
@@ -41,9 +43,10 @@ _SCAN_PAUSE_FACTOR: Final = 50
 _Id = Annotated[str, msgspec.Meta(max_length=64)]
 
 
-class _Request(msgspec.Struct, array_like=True):
+class PollFullPass(PeerRequest[PassProgress], frozen=True):
     """Starts or polls a full pass on the coordinator, or a leader's preparation for one."""
 
+    wire = NestedWire(Channel.CLOUD, CLOUD_RPC_TIMEOUT_S, tag=13)
     id: _Id
     is_preparation: bool = False
 
@@ -90,11 +93,7 @@ class Reclaimer:
         coordinator = (
             peers.coordinator()[0] if peers and peers.is_remote(COORDINATOR_SLOT) else None
         )
-        return await self._send(coordinator, _Request(request_id))
-
-    async def handle(self, body: bytes) -> bytes:
-        """Serve a peer's encoded request."""
-        return msgspec.msgpack.encode(self._serve(decode_message(body, _Request)))
+        return await self._send(coordinator, PollFullPass(request_id))
 
     async def run(self) -> None:
         """Run passes, and prepare for those of other nodes, until cancelled."""
@@ -105,14 +104,14 @@ class Reclaimer:
         """Rewrite the segments for which that is worthwhile. Raises SprawlError."""
         await self._rewrite_segments(_Pass(is_full=False), self._recorder.epoch)
 
-    async def _send(self, node_id: str | None, request: _Request) -> PassProgress:
+    async def _send(self, node_id: str | None, request: PollFullPass) -> PassProgress:
         """Send a request to a peer, or to this node if ``node_id`` is None."""
         if node_id is None or (peers := self._peers()) is None:
-            return self._serve(request)
-        response = await peers.reclaim(node_id, msgspec.msgpack.encode(request))
-        return decode_message(response, PassProgress)
+            return self.serve(request)
+        return await peers.call(node_id, request)
 
-    def _serve(self, request: _Request) -> PassProgress:
+    def serve(self, request: PollFullPass) -> PassProgress:
+        """Handle a request from this node or a peer."""
         if request.is_preparation:
             return self._preparation.request(request.id)
         self._recorder.require_leading(self._recorder.epoch)
@@ -162,7 +161,7 @@ class Reclaimer:
 
     async def _prepare_leaders(self, epoch: int) -> str:
         """Wait until all leaders are prepared. Return what one of them had to skip, or ""."""
-        request = _Request(secrets.token_hex(16), is_preparation=True)
+        request = PollFullPass(secrets.token_hex(16), is_preparation=True)
         assignments = self._slots_by_peer()
         await self._recorder.require_all_leaders(epoch)
         while True:

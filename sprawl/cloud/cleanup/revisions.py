@@ -20,7 +20,6 @@ from sprawl.cloud.commit.slot_requests import (
     LocateUpload,
     Removal,
     Slot,
-    decode_message,
 )
 from sprawl.cloud.plan.interfaces import LocalLog
 from sprawl.cloud.store.layout import days_by_name, manifest_key, object_day, object_name
@@ -37,6 +36,8 @@ from sprawl.log.catalogue.manifest_records import (
     next_revision_key,
     original_key,
 )
+from sprawl.rpc.channels import Channel
+from sprawl.rpc.request import NestedWire, PeerRequest
 
 _log: Final = logging.getLogger("sprawl.log")
 
@@ -44,7 +45,11 @@ Obsolete = list[tuple[tuple[Annotated[int, msgspec.Meta(ge=0)], Slot], bytes]]
 """The offsets to remove from each (topic id, partition), packed as u64."""
 
 
-class _ReplaceRequest(msgspec.Struct, array_like=True):
+class ReviseSegment(PeerRequest[None], frozen=True):
+    """Run ``Revisions.replace`` on the coordinator."""
+
+    # It downloads, rewrites and uploads a segment, after the requests of other leaders.
+    wire = NestedWire(Channel.CLOUD, 600.0, tag=10)
     key: str
     obsolete: Obsolete
 
@@ -153,12 +158,6 @@ class Revisions:
         self.stray_days.clear()
         if is_full:
             self._fully_recovered_epoch = epoch
-
-    async def handle(self, body: bytes) -> bytes:
-        """Serve a slot leader's encoded request for ``replace``."""
-        request = decode_message(body, _ReplaceRequest)
-        await self.replace(request.key, request.obsolete, lambda: None)
-        return b""
 
     async def replace(self, key: str, obsolete: Obsolete, confirm: Callable[[], None]) -> None:
         """Remove rows from the newest revision of a segment, unless ``confirm`` raises first."""

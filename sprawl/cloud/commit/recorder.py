@@ -63,6 +63,7 @@ from sprawl.log.catalogue.manifest_records import (
     slot_records,
 )
 from sprawl.log.catalogue.updates import overwriting_updates
+from sprawl.rpc.leaders import call_leaders
 
 _RECENT_DAYS_COUNT: Final = 2
 
@@ -195,17 +196,12 @@ class Recorder:
         await self._append((OWNER_KEY, value), epoch)
 
     async def _append(self, record: Record, epoch: int | None) -> None:
-        until_s = asyncio.get_running_loop().time() + LEADER_WAIT_S
-        while True:
+        async def attempt() -> None:
             self.require_leading(epoch)
-            try:
-                await self._manifest_log.append([(COORDINATOR_SLOT, [record])])
-                break
-            except Unavailable as error:
-                if error.code != "no_leader" or asyncio.get_running_loop().time() >= until_s:
-                    raise
-                # The slot's epoch also changes with its replica set.
-                await asyncio.sleep(RETRY_INTERVAL_S)
+            await self._manifest_log.append([(COORDINATOR_SLOT, [record])])
+
+        # The slot's epoch also changes with its replica set.
+        await call_leaders(attempt, LEADER_WAIT_S, RETRY_INTERVAL_S)
         self.require_leading(epoch)
 
     # --- The list of segments ---

@@ -2,9 +2,8 @@
 
 import asyncio
 from collections.abc import Callable, Collection
+from contextlib import suppress
 from typing import Final
-
-import msgspec
 
 from sprawl.cloud.commit.slot_requests import (
     Append,
@@ -12,13 +11,13 @@ from sprawl.cloud.commit.slot_requests import (
     SlotOperation,
     SlotReport,
     SlotRequest,
-    decode_message,
 )
 from sprawl.cloud.commit.slot_service import SlotService
 from sprawl.cloud.plan.interfaces import Disk, Peers
 from sprawl.cloud.plan.permits import Epochs
 from sprawl.cloud.plan.window_queries import ALL_SLOTS
 from sprawl.errors import SprawlError, Unavailable
+from sprawl.rpc.leaders import call_leaders, no_leader_error
 
 LEADER_WAIT_S: Final = 5.0
 """How long a request waits for a leader change to finish."""
@@ -72,22 +71,23 @@ class SlotLeaders:
         waits: bool = True,
     ) -> SlotReport:
         """Run an operation on the available ``slots``. With ``waits``, retry the others briefly."""
-        clock = asyncio.get_running_loop().time
-        merged, left, until_s = SlotReport(), set(slots), clock() + waits * LEADER_WAIT_S
-        self._require_leading(epoch)
-        while left:
-            self._last_error = ""
-            calls = (self._call(*route, operation) for route in self._group_by_leader(left))
-            reports = await asyncio.gather(*calls)
-            for report in reports:
-                merged.merge(report)
-                left.difference_update(report.slots)
-            is_stalled = not any(report.slots for report in reports)
-            if is_stalled and clock() >= until_s:
-                left.clear()
-            elif is_stalled:
-                await asyncio.sleep(RETRY_INTERVAL_S)
+        merged, left = SlotReport(), set(slots)
+
+        async def attempt() -> None:
             self._require_leading(epoch)
+            while left:
+                self._last_error = ""
+                calls = (self._call(*route, operation) for route in self._group_by_leader(left))
+                reports = await asyncio.gather(*calls)
+                self._require_leading(epoch)
+                if not any(report.slots for report in reports):
+                    raise self.unavailable(left)
+                for report in reports:
+                    merged.merge(report)
+                    left.difference_update(report.slots)
+
+        with suppress(SlotsUnavailable):
+            await call_leaders(attempt, waits * LEADER_WAIT_S, RETRY_INTERVAL_S)
         return merged
 
     def _group_by_leader(self, slots: Collection[int]) -> list[tuple[str | None, Epochs]]:
@@ -113,7 +113,7 @@ class SlotLeaders:
                     node_id, SlotRequest(dict(epochs), GetRemainder(last.remainder))
                 )
                 if not last.slots:
-                    raise Unavailable("a slot's leader changed", code="no_leader", retry_after_s=1)
+                    raise no_leader_error("a slot's leader changed")
                 report.subscriptions |= last.subscriptions
         except SprawlError as error:
             if node_id is None and not isinstance(error, Unavailable):
@@ -125,5 +125,4 @@ class SlotLeaders:
     async def _send(self, node_id: str | None, request: SlotRequest) -> SlotReport:
         if node_id is None or (peers := self._peers()) is None:
             return await self._local_service.serve(request)
-        response = await peers.call_leader(node_id, msgspec.msgpack.encode(request))
-        return decode_message(response, SlotReport)
+        return await peers.call(node_id, request)

@@ -5,9 +5,9 @@ from typing import Annotated
 import msgspec
 from msgspec import Meta, Struct
 
-from sprawl.errors import LinkBroken
-from sprawl.limits import SLOTS_COUNT
-from sprawl.util.decoding import prepared
+from sprawl.limits import CLOUD_RPC_TIMEOUT_S, SLOTS_COUNT
+from sprawl.rpc.channels import Channel
+from sprawl.rpc.request import NestedWire, PeerRequest
 
 Slot = Annotated[int, Meta(ge=0, lt=SLOTS_COUNT)]
 _Number = Annotated[int, Meta(ge=0)]
@@ -130,13 +130,6 @@ SlotOperation = (
 )
 
 
-class SlotRequest(_Message):
-    """An operation on the slots that the receiver leads in the given epochs."""
-
-    epochs: dict[Slot, _Number]
-    operation: SlotOperation
-
-
 class SegmentUsage(_Message):
     """The live and the removed rows that some slots have in a segment."""
 
@@ -234,9 +227,9 @@ class SlotReport(Struct, omit_defaults=True):
         self.mirror_gaps += other.mirror_gaps
 
 
-def decode_message[T](body: bytes, kind: type[T]) -> T:
-    """Parse a peer's MessagePack message. Raises LinkBroken."""
-    try:
-        return msgspec.msgpack.decode(body, type=prepared(kind))
-    except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
-        raise LinkBroken(f"invalid cloud tier message: {error}") from error
+class SlotRequest(PeerRequest[SlotReport], frozen=True):
+    """Run an operation on the slots that the receiver leads in the given epochs."""
+
+    wire = NestedWire(Channel.CLOUD, CLOUD_RPC_TIMEOUT_S, tag=1)
+    epochs: dict[Slot, _Number]
+    operation: SlotOperation

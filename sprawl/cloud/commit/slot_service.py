@@ -4,8 +4,6 @@ import asyncio
 from collections.abc import Callable, Mapping
 from typing import Final
 
-import msgspec
-
 from sprawl.cloud.commit import segment_scans, usage_tracking
 from sprawl.cloud.commit import slot_requests as requests
 from sprawl.cloud.commit import slot_scans as scans
@@ -14,7 +12,7 @@ from sprawl.cloud.commit.recovery_point import RecoveryPoint
 from sprawl.cloud.commit.remainders import Remainders
 from sprawl.cloud.commit.segment_expiry import expire_segments
 from sprawl.cloud.commit.segment_usage import scan_usage
-from sprawl.cloud.commit.slot_requests import SlotReport, SlotRequest, decode_message
+from sprawl.cloud.commit.slot_requests import SlotReport, SlotRequest
 from sprawl.cloud.commit.upload_scans import UploadScanner
 from sprawl.cloud.plan.interfaces import LocalLog
 from sprawl.cloud.plan.window_queries import WindowQueries
@@ -50,10 +48,6 @@ class SlotService:
         self._settled_versions: Final[usage_tracking.SettledVersions] = {}
         self._remainders: Final = Remainders()
         self._tasks: Final[set[asyncio.Task[SlotReport]]] = set()
-
-    async def handle(self, body: bytes) -> bytes:
-        """Serve an encoded request from the coordinator."""
-        return msgspec.msgpack.encode(await self.serve(decode_message(body, SlotRequest)))
 
     async def serve(self, request: SlotRequest) -> SlotReport:
         """Serve a request. Raises Unavailable if it times out; it may still take effect then."""

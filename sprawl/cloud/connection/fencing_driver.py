@@ -14,7 +14,7 @@ import msgspec
 
 from sprawl import jobs
 from sprawl.cloud.commit.recorder import Recorder, object_names_of
-from sprawl.cloud.commit.slot_requests import ListSegments, decode_message
+from sprawl.cloud.commit.slot_requests import ListSegments
 from sprawl.cloud.fencing.generations import Location
 from sprawl.cloud.fencing.history import put_history
 from sprawl.cloud.fencing.ownership import POLL_S
@@ -30,7 +30,10 @@ from sprawl.cloud.store.layout import (
 )
 from sprawl.cloud.store.prefix import Prefix
 from sprawl.errors import InvalidRequest, SprawlError
+from sprawl.limits import CLOUD_RPC_TIMEOUT_S
 from sprawl.log.catalogue.bucket_identity import OwnerRecord
+from sprawl.rpc.channels import Channel
+from sprawl.rpc.request import NestedWire, PeerRequest
 from sprawl.util.concurrency import map_concurrently
 
 _log: Final = logging.getLogger("sprawl.log")
@@ -38,19 +41,24 @@ _log: Final = logging.getLogger("sprawl.log")
 _FORK_COPIES_MAX: Final = 4
 
 
-class _OwnershipSyncRequest(msgspec.Struct, frozen=True):
-    record: OwnerRecord
-    is_owner: bool
-    location: Location
-    starts_fork: bool
+class OwnershipState(msgspec.Struct, frozen=True):
+    """The coordinator's state of bucket ownership."""
 
-
-class _OwnershipSyncResponse(msgspec.Struct, frozen=True):
     record: OwnerRecord
     is_owner: bool
     fence_reason: str
     is_forking: bool
     fork_status: str
+
+
+class SyncOwnership(PeerRequest[OwnershipState], array_like=False, frozen=True):
+    """Send a follower's bucket ownership state to the coordinator, which returns its own."""
+
+    wire = NestedWire(Channel.CLOUD, CLOUD_RPC_TIMEOUT_S, tag=9)
+    record: OwnerRecord
+    is_owner: bool
+    location: Location
+    starts_fork: bool
 
 
 class Fencing:
@@ -116,33 +124,31 @@ class Fencing:
         ownership, peers = self._ownership, self._peers()
         if peers is None or not peers.is_remote(0):
             return
-        request = _OwnershipSyncRequest(
+        request = SyncOwnership(
             ownership.record, ownership.is_owner, ownership.location, starts_fork
         )
-        body = await peers.sync_ownership(msgspec.msgpack.encode(request))
-        response = decode_message(body, _OwnershipSyncResponse)
+        response = await peers.call_coordinator(request)
         if await self._apply_owner_record(response.record) and self._recorder.epoch is None:
             ownership.is_owner |= response.is_owner
             ownership.set_fence(response.fence_reason)
             self.is_forking, self.fork_status = response.is_forking, response.fork_status
 
-    async def handle_sync(self, body: bytes) -> bytes:
+    async def serve_sync(self, request: SyncOwnership) -> OwnershipState:
         """On the coordinator, merge a follower's bucket ownership state and return its own."""
-        ownership, request = self._ownership, decode_message(body, _OwnershipSyncRequest)
+        ownership = self._ownership
         self._recorder.require_leading(self._recorder.epoch)
         if await self._apply_owner_record(request.record):
             ownership.member_locations.add(request.location)
             ownership.is_owner |= request.is_owner and not ownership.fence_reason
         if request.starts_fork:
             await self.start_fork()
-        response = _OwnershipSyncResponse(
+        return OwnershipState(
             ownership.record,
             ownership.is_owner,
             ownership.fence_reason,
             self.is_forking,
             self.fork_status,
         )
-        return msgspec.msgpack.encode(response)
 
     async def _apply_owner_record(self, record: OwnerRecord) -> bool:
         """Apply a peer's bucket owner record. Return False if it belongs to a different log.

@@ -9,6 +9,9 @@ from typing import Final
 
 from sprawl import jobs
 from sprawl.cloud.connection.binding_plan import BucketStatus
+from sprawl.cloud.connection.peer_requests import (
+    UploadNow,
+)
 from sprawl.cloud.connection.session import BucketSession
 from sprawl.cloud.connection.write_probe import WriteProbe
 from sprawl.cloud.plan.health import Health
@@ -114,5 +117,5 @@ class OutageMonitor:
             return connected
         known = self._healthy_peers.nodes
         return [
-            name for name in connected if name in known or not await peers.request_upload(name, {})
+            name for name in connected if name in known or not await peers.call(name, UploadNow({}))
         ]

@@ -9,13 +9,10 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from typing import Final
 
-from msgspec import Struct, msgpack
-
 from sprawl import jobs
 from sprawl._native import SegmentManifest
 from sprawl.cloud.commit.covers import list_covered
 from sprawl.cloud.commit.recorder import Recorder
-from sprawl.cloud.commit.slot_requests import decode_message
 from sprawl.cloud.merge.repair import MergeRepair
 from sprawl.cloud.plan.interfaces import Membership
 from sprawl.cloud.store.layout import (
@@ -28,14 +25,19 @@ from sprawl.cloud.store.layout import (
     object_name,
 )
 from sprawl.errors import LogDamaged, Unavailable
-from sprawl.limits import CLOUD_MANIFEST_APPLY_S
+from sprawl.limits import CLOUD_MANIFEST_APPLY_S, CLOUD_RPC_TIMEOUT_S
 from sprawl.log.catalogue.manifest_records import original_key
+from sprawl.rpc.channels import Channel
+from sprawl.rpc.request import NestedWire, PeerRequest
 
 # An attempt also fails if a revision replaces one of the merged segments meanwhile.
 _ATTEMPTS_MAX: Final = 3
 
 
-class _RepairRequest(Struct, array_like=True):
+class RepairSegment(PeerRequest[bytes], frozen=True):
+    """Have the coordinator replace a missing segment. The result is empty if it is lost."""
+
+    wire = NestedWire(Channel.CLOUD, CLOUD_RPC_TIMEOUT_S, tag=14)
     manifest_part: bytes
 
 
@@ -75,11 +77,11 @@ class ReadRepair:
             return False
         if (peers := self._membership.peers()) is None or not peers.is_remote(0):
             return await self._wait_for_repair(part)
-        return bool(await peers.repair_segment(msgpack.encode(_RepairRequest(part.encode()))))
+        return bool(await peers.call_coordinator(RepairSegment(part.encode())))
 
-    async def handle(self, body: bytes) -> bytes:
-        """Serve a peer's ``request``. The response is empty if the segment is lost."""
-        part = SegmentManifest(decode_message(body, _RepairRequest).manifest_part)
+    async def serve(self, request: RepairSegment) -> bytes:
+        """Handle a peer's ``request``."""
+        part = SegmentManifest(request.manifest_part)
         return b"\1" if await self._wait_for_repair(part) else b""
 
     async def _is_revised(self, key: str) -> bool:

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from typing import Protocol
 
 from sprawl._native import Engine
-from sprawl.cloud.plan.permits import Epochs, Sequences
+from sprawl.cloud.plan.permits import Epochs
 from sprawl.common.features import IMPLIED_LEVEL, SUPPORTED_FEATURE_LEVEL
 from sprawl.common.native_types import ReplicaPosition
 from sprawl.log.catalogue.segments import Catalogue
@@ -15,6 +15,7 @@ from sprawl.log.index.corruption import CorruptRange
 from sprawl.log.index.windows import Window, Windows
 from sprawl.log.store.log_store import LogStore
 from sprawl.log.store.payloads import ClaimedBatch
+from sprawl.rpc.request import PeerRequest
 
 Records = Sequence[tuple[bytes, bytes | None]]
 """Keys and values for ``$sys.manifest``. A value of None is a tombstone."""
@@ -118,33 +119,11 @@ class Peers(Protocol):
     def uploaders(self) -> Sequence[str]:
         """Return the ids of the other nodes that upload slots."""
 
-    async def grant_permit(self, epochs: Epochs, lasts: Sequences) -> tuple[int, Sequences]:
-        """Request an upload permit from the coordinator (``Recorder.grant_permit``).
+    async def call[Result](self, node_id: str, request: PeerRequest[Result]) -> Result:
+        """Send a request to a peer, and return its result."""
 
-        ``epochs`` has each slot's leader epoch, and ``lasts`` the last sequence to upload. Return
-        the permit number and the last sequence already uploaded for each slot that has one.
-        """
-
-    async def announce(self, number: int, keys: Sequence[str]) -> bool:
-        """Tell the coordinator which objects will be uploaded under upload permit ``number``.
-
-        Return False if the permit was revoked.
-        """
-
-    async def commit(self, number: int) -> bool:
-        """Ask the coordinator to commit the objects uploaded under upload permit ``number``.
-
-        Return False if the permit is no longer active.
-        """
-
-    async def request_upload(self, node_id: str, lasts: Sequences) -> str:
-        """Ask a peer to upload the slots it leads now, each up to its sequence in ``lasts``.
-
-        Return why uploads are failing on that peer, or "".
-        """
-
-    async def sync_ownership(self, body: bytes) -> bytes:
-        """Call ``Fencing.handle_sync`` on the coordinator."""
+    async def call_coordinator[Result](self, request: PeerRequest[Result]) -> Result:
+        """Send a request to the coordinator, which must be another node."""
 
     async def bucket_statuses(self, claim: str) -> Mapping[str, tuple[str, str, str, str, bool]]:
         """Return the ``BucketStatus`` fields of each peer with a disk tier, by node id.
@@ -152,30 +131,6 @@ class Peers(Protocol):
         Peers that find the identity ``claim`` (cluster id + history id) in their bucket first
         commit to that bucket.
         """
-
-    async def call_leader(self, node_id: str, body: bytes) -> bytes:
-        """As the coordinator, call ``SlotService.handle`` on a peer."""
-
-    async def revise(self, body: bytes) -> None:
-        """Call ``Revisions.handle`` on the coordinator."""
-
-    async def repair_segment(self, body: bytes) -> bytes:
-        """Call ``ReadRepair.handle`` on the coordinator."""
-
-    async def reclaim(self, node_id: str, body: bytes) -> bytes:
-        """Call ``Reclaimer.handle`` on a peer."""
-
-    async def flush(self, node_id: str) -> None:
-        """Ask a peer to upload everything that it has now."""
-
-    async def poll_flush(self, node_id: str, flush_id: str) -> str:
-        """Call ``Flushes.poll_local`` on a peer."""
-
-    async def flush_metadata(self) -> None:
-        """Call ``CloudTier.flush_metadata`` on the coordinator."""
-
-    async def watermarks(self, node_id: str) -> Sequences:
-        """Return the upload watermarks that a peer has applied, which may be behind."""
 
     async def read_entry(self, topic_id: int, partition: int, offset: int) -> bytes:
         """Fetch a locally unreadable log entry from a peer. Empty if no peer can read it."""

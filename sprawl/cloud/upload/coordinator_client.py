@@ -1,17 +1,25 @@
 """The uploader's side of the permit protocol: grant, announce, upload, commit."""
 
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Sequence
+from contextlib import contextmanager
 from typing import Final
 
 from msgspec import Struct
 
 from sprawl.cloud.commit.recorder import Recorder
 from sprawl.cloud.connection.fencing_driver import Fencing
+from sprawl.cloud.connection.peer_requests import (
+    AnnounceObjects,
+    CommitObjects,
+    GrantedPermit,
+    RequestPermit,
+)
 from sprawl.cloud.plan.interfaces import Peers
 from sprawl.cloud.plan.permits import Epochs, Sequences
 from sprawl.cloud.plan.window_queries import ALL_SLOTS
 from sprawl.errors import SprawlError, Unavailable
 from sprawl.log.catalogue.manifest_records import SlotSequence
+from sprawl.rpc.request import PeerRequest
 
 
 class CoordinatorUnavailable(Unavailable):
@@ -80,24 +88,26 @@ class CoordinatorClient:
         ``epochs`` has each slot's leader epoch, and ``lasts`` the last sequence to upload. Return
         the permit number and the last sequence already uploaded for each slot that has one.
         """
-        return await self._call(
-            self._recorder.grant_permit, lambda peers: peers.grant_permit, epochs, lasts
-        )
+        request = RequestPermit([(slot, epoch, lasts[slot]) for slot, epoch in epochs.items()])
+        permit = await self._call(request, lambda me: grant_permit(self._recorder, me, request))
+        return permit.number, permit.watermarks
 
     async def announce(self, number: int, keys: Sequence[str]) -> bool:
         """Tell the coordinator which objects will be uploaded under upload permit ``number``.
 
         Return False if the permit was revoked.
         """
-        return await self._call(self._recorder.announce, lambda peers: peers.announce, number, keys)
+        request = AnnounceObjects(number, list(keys))
+        return await self._call(request, lambda me: self._recorder.announce(me, number, keys))
 
     async def commit(self, number: int) -> bool:
         """Commit the objects of upload permit ``number``. Return False if it is not active."""
-        return await self._call(self._recorder.commit, lambda peers: peers.commit, number)
+        return await self._call(CommitObjects(number), lambda me: self._recorder.commit(me, number))
 
     async def sync_prefix(self) -> None:
         """Adopt the coordinator's bucket prefix, which ``tier fork`` may have changed."""
-        await self._call(lambda _: self._fencing.sync(), lambda _: self._fencing.sync)
+        with _coordinator_errors():
+            await self._fencing.sync()
 
     def _current_assignment(self) -> Assignment:
         try:
@@ -109,19 +119,28 @@ class CoordinatorClient:
             # A node without a cluster leads no slots.
             return Assignment({})
 
-    async def _call[T](
-        self,
-        local: Callable[..., Awaitable[T]],
-        remote: Callable[[Peers], Callable[..., Awaitable[T]]],
-        *arguments: object,
-    ) -> T:
-        try:
+    async def _call[T](self, request: PeerRequest[T], serve: Callable[[str], Awaitable[T]]) -> T:
+        with _coordinator_errors():
             peers = self._peers()
             if peers is None or not peers.is_remote(0):
-                return await local("" if peers is None else peers.node_id, *arguments)
-            return await remote(peers)(*arguments)
-        except SprawlError as error:
-            raise CoordinatorUnavailable(error.detail, retry_after_s=1) from error
+                return await serve("" if peers is None else peers.node_id)
+            return await peers.call_coordinator(request)
+
+
+async def grant_permit(recorder: Recorder, node_id: str, request: RequestPermit) -> GrantedPermit:
+    """On the coordinator, serve a node's request for a permit."""
+    epochs = {slot: epoch for slot, epoch, _ in request.slots}
+    lasts = {slot: last for slot, _, last in request.slots}
+    number, watermarks = await recorder.grant_permit(node_id, epochs, lasts)
+    return GrantedPermit(number, dict(watermarks))
+
+
+@contextmanager
+def _coordinator_errors() -> Iterator[None]:
+    try:
+        yield
+    except SprawlError as error:
+        raise CoordinatorUnavailable(error.detail, retry_after_s=1) from error
 
 
 def leader_changed() -> PermitRevoked:

@@ -9,6 +9,10 @@ from collections.abc import Callable
 from typing import Final
 
 from sprawl import jobs
+from sprawl.cloud.connection.peer_requests import (
+    GetWatermarks,
+    UploadNow,
+)
 from sprawl.cloud.plan import planner as plan
 from sprawl.cloud.plan.health import Health
 from sprawl.cloud.plan.interfaces import LocalLog, Peers
@@ -143,12 +147,12 @@ class EarlyUploader:
         await asyncio.gather(*map(self._health.attempt, requests))
 
     async def _send_request(self, peers: Peers, node_id: str, lasts: Sequences) -> None:
-        theirs = await peers.watermarks(node_id)
+        theirs = await peers.call(node_id, GetWatermarks())
         ours = dict(await asyncio.to_thread(self._catalogue.watermarks))
         if any(theirs.get(slot, -1) > ours.get(slot, -1) for slot in lasts):
             # A follower applies manifest records only when it seals a window.
             await self._disk.seal_until_now()
-        if not (reason := await peers.request_upload(node_id, lasts)):
+        if not (reason := await peers.call(node_id, UploadNow(dict(lasts)))):
             self._failing_peers.discard(node_id)
         elif node_id not in self._failing_peers:
             self._failing_peers.add(node_id)

@@ -8,6 +8,9 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Final
 
+from sprawl.cloud.connection.peer_requests import (
+    PollFlush,
+)
 from sprawl.cloud.plan.interfaces import LocalLog, Membership, Peers
 from sprawl.cloud.stats import FlushProgress
 from sprawl.common.model import short_id
@@ -79,7 +82,7 @@ class Flushes:
             *(
                 self.poll_local(flush_id)
                 if node_id == peers.node_id
-                else peers.poll_flush(node_id, flush_id)
+                else peers.call(node_id, PollFlush(flush_id))
                 for node_id in before
             ),
             return_exceptions=True,

@@ -20,6 +20,9 @@ from sprawl.cloud.connection.admission import ReplicaAdmission
 from sprawl.cloud.connection.binding import BucketBinding
 from sprawl.cloud.connection.fencing_driver import Fencing
 from sprawl.cloud.connection.outage import OutageMonitor
+from sprawl.cloud.connection.peer_requests import (
+    FlushMetadata,
+)
 from sprawl.cloud.connection.session import BucketSession
 from sprawl.cloud.connection.write_probe import WriteProbe
 from sprawl.cloud.fencing.history import BucketLevel
@@ -199,7 +202,7 @@ class Connection:
         if peers is None or not peers.is_remote(COORDINATOR_SLOT):
             await self.metadata_writer.flush()
         else:
-            await peers.flush_metadata()
+            await peers.call_coordinator(FlushMetadata())
 
     async def _check_uploads(self) -> str:
         """Return why this node should not take over a peer's uploads, or ""."""

@@ -7,8 +7,8 @@ docs/design/replication.md.
 
 from sprawl.cluster.balance.balancer import Balancer
 from sprawl.cluster.balance.driver import Balancing
-from sprawl.cluster.balance.history import MoveRecord, decode_moves
+from sprawl.cluster.balance.history import MoveRecord
 from sprawl.cluster.balance.meter import Meter
 from sprawl.cluster.balance.planning import Move, Plan
 
-__all__ = ["Balancer", "Balancing", "Meter", "Move", "MoveRecord", "Plan", "decode_moves"]
+__all__ = ["Balancer", "Balancing", "Meter", "Move", "MoveRecord", "Plan"]

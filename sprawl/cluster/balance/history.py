@@ -4,14 +4,11 @@ from collections import deque
 from collections.abc import Callable
 from typing import Annotated, Final
 
-import msgspec
 from msgspec import Meta, Struct
 
 from sprawl.cluster.balance.planning import Plan
-from sprawl.errors import LinkBroken
 from sprawl.limits import BALANCE_HISTORY_MAX, BALANCE_MOVE_TIMEOUT_S, SLOTS_COUNT
 from sprawl.system.clock import SECOND_NS
-from sprawl.util.decoding import prepared
 
 
 class MoveRecord(Struct, array_like=True):
@@ -49,11 +46,3 @@ class MoveHistory:
                 record.status = "completed"
             elif now_ns - record.time_ns >= BALANCE_MOVE_TIMEOUT_S * SECOND_NS:
                 record.status = "partial" if any(moved) else "failed"
-
-
-def decode_moves(data: bytes) -> list[MoveRecord]:
-    """Decode a peer's history. Raises LinkBroken if it is malformed."""
-    try:
-        return msgspec.msgpack.decode(data, type=prepared(list[MoveRecord]))
-    except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
-        raise LinkBroken("invalid list of leader moves from a peer") from error

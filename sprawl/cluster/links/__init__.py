@@ -7,9 +7,9 @@ is rejected at its first message. See docs/design/protocols.md.
 ``links`` dials all peers, and ``connection`` runs one link's handshake and requests.
 """
 
-from sprawl.cluster.links.channels import Channel
 from sprawl.cluster.links.hello import Identity
 from sprawl.cluster.links.links import LinkEvents, Links
 from sprawl.cluster.links.trust import PeerTrust
+from sprawl.rpc.channels import Channel
 
 __all__ = ["Channel", "Identity", "LinkEvents", "Links", "PeerTrust"]

@@ -24,7 +24,6 @@ from msgspec import Meta
 
 from sprawl._hot.link import LinkProtocol, TrafficCounter
 from sprawl._native import Link
-from sprawl.cluster.links.channels import Channel
 from sprawl.cluster.links.handshake import (
     Acceptor,
     Dialer,
@@ -58,6 +57,7 @@ from sprawl.limits import (
     LINK_STALL_S,
     LINK_WRITE_BYTES_MAX,
 )
+from sprawl.rpc.channels import Channel
 from sprawl.system.portable import TCP_NOTSENT_LOWAT, tcp_retransmissions
 
 _REJECTION_LINGER_S: Final = 1.0

@@ -8,10 +8,10 @@ from dataclasses import dataclass
 from enum import IntEnum
 from typing import Final
 
-from sprawl.cluster.links.channels import CHANNELS_END
 from sprawl.common.features import BASE_FEATURE_LEVEL
 from sprawl.errors import LinkBroken
 from sprawl.limits import HOST_BYTES_MAX, LINK_GREETING_BYTES_MAX, NODE_ID_BYTES_MAX
+from sprawl.rpc.channels import CHANNELS_END
 
 VERSION_MIN: Final = 4
 VERSION_MAX: Final = 4

@@ -20,7 +20,6 @@ from sprawl import jobs
 from sprawl._hot.link import TrafficCounter
 from sprawl._native import Dispatcher
 from sprawl.cluster.addresses import Address, format_address
-from sprawl.cluster.links.channels import Channel
 from sprawl.cluster.links.connection import MTU_HINT, Connection, Stage
 from sprawl.cluster.links.handshake import PRIVATE_BYTES, PURPOSE, KeyMaterial, rejection_error
 from sprawl.cluster.links.heartbeats import Heartbeats
@@ -52,6 +51,8 @@ from sprawl.limits import (
     LISTEN_BACKLOG_MAX,
     MEMBERS_COUNT_MAX,
 )
+from sprawl.rpc.channels import Channel
+from sprawl.rpc.endpoint import RpcEndpoint
 from sprawl.security import KeyRing
 from sprawl.system.clock import SECOND_NS, until_next_tick
 
@@ -142,6 +143,7 @@ class Links:
         self._loop = asyncio.get_running_loop()
         self._message_handlers: dict[int, MessageHandler] = {}
         self._request_handlers: dict[int, RequestHandler] = {}
+        self.rpc: Final = RpcEndpoint(self)
         self._servers: list[asyncio.Server | OptionalTlsServer] = []
         self._peers: dict[str, _Peer] = {}
         self.established_count = 0

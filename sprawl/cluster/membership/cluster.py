@@ -417,7 +417,6 @@ class Cluster:
             raft,
             data,
             monitor=monitor,
-            copies=self._copies,
             drainer=self._drainer,
             balancing=self._balancing,
             remover=Remover(
@@ -445,7 +444,6 @@ class Cluster:
             clock=self._node_clock,
         )
         links.on_request(Channel.JOIN, joins.handle)
-        links.on_request(Channel.TABLE, self.admin.handle)
 
     # --- Startup ---
 

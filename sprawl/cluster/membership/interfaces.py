@@ -3,7 +3,7 @@
 import asyncio
 from collections.abc import Callable, Coroutine, Sequence
 from pathlib import Path
-from typing import Any, Protocol
+from typing import TYPE_CHECKING, Any, Protocol
 
 from msgspec import Struct
 
@@ -11,10 +11,12 @@ from sprawl._native import Engine
 from sprawl.cluster.load import Load
 from sprawl.cluster.replication import ReplicatedLog
 from sprawl.cluster.slot_copies import SlotCopies, StoredLog
-from sprawl.cluster.tiering_rpc import Cloud
 from sprawl.cluster.view import ClusterView
 from sprawl.errors import SprawlError
 from sprawl.system.clock import Clock
+
+if TYPE_CHECKING:
+    from sprawl.cloud.tier import CloudTier
 
 Spawn = Callable[[str, Coroutine[Any, Any, None]], "asyncio.Task[None]"]
 """Starts a named background task."""
@@ -47,7 +49,7 @@ class LocalData(Struct, frozen=True, kw_only=True):
     engine: Engine
     log: Log | None
     """None on a memory-only node that started alone."""
-    cloud: Cloud | None
+    cloud: CloudTier | None
     describe: Callable[[], str]
     """Describes the user data on this node, or returns "" if there is none."""
     list_topics: Callable[[], tuple[int, list[str]]]

@@ -15,25 +15,30 @@ from msgspec import structs
 from sprawl import jobs
 from sprawl.cluster.control import ClusterState
 from sprawl.cluster.links import Channel, Identity, Links
-from sprawl.cluster.load import LOAD_REQUEST, Load, Reports, decode_load
+from sprawl.cluster.load import Load, Reports
 from sprawl.cluster.load_gossip import (
-    EXCHANGE_PREFIX,
     Exchange,
     LoadGossip,
-    decode_exchange,
-    encode_exchange,
     health_of,
 )
 from sprawl.cluster.membership.peer_clocks import PeerClocks, Timing
 from sprawl.cluster.rates import Rates, decode_rates
 from sprawl.errors import ConnectionFailed, SprawlError, Unavailable
 from sprawl.limits import LINK_HEARTBEAT_S, LOAD_GOSSIP_HEARTBEATS
+from sprawl.rpc.request import PeerRequest, TextWire
 
-# Short, so that a hung peer shows up as missing instead of blocking the caller.
-_POLL_TIMEOUT_S: Final = 1.0
 _ROUND_S: Final = LOAD_GOSSIP_HEARTBEATS * LINK_HEARTBEAT_S
-# A whole round, so that the request's timer shares the next round's wake-up.
-_EXCHANGE_TIMEOUT_S: Final = _ROUND_S
+
+
+class _GetLoad(PeerRequest[Load], frozen=True):
+    # The timeout is short, so that a hung peer shows up as missing instead of blocking the caller.
+    wire = TextWire(Channel.TABLE, 1.0, b"load")
+
+
+class _ExchangeReports(PeerRequest[Exchange], frozen=True):
+    # The timeout is a whole round, so that its timer shares the next round's wake-up.
+    wire = TextWire(Channel.TABLE, _ROUND_S, b"reports:")
+    exchange: Exchange
 
 
 class PeerMonitor:
@@ -68,6 +73,8 @@ class PeerMonitor:
         self._loop: Final = asyncio.get_running_loop()
         self._reports: Final = LoadGossip(self._me, links.identity().boot, rng)
         self._clocks: Final = PeerClocks()
+        links.rpc.register(_GetLoad, lambda *_: self.local_load())
+        links.rpc.register(_ExchangeReports, self._serve_exchange)
         self._own_rates = Rates()
         # The rates that peers receive. Only storage nodes have any.
         self._shared_rates: Rates | None = None
@@ -124,11 +131,10 @@ class PeerMonitor:
             self.local_load()
             self._send_requests(self._outdated_peers())
 
-    def handle_exchange(self, node_id: str, body: bytes) -> bytes:
-        """Merge a peer's report, and return those that it requests. Raises LinkBroken."""
-        request = decode_exchange(body.removeprefix(EXCHANGE_PREFIX))
-        self._merge(request)
-        return encode_exchange(self._reports.build_response(node_id, request, self._now_ns()))
+    def _serve_exchange(self, node_id: str, request: _ExchangeReports) -> Exchange:
+        """Merge a peer's report, and return those that it requests."""
+        self._merge(request.exchange)
+        return self._reports.build_response(node_id, request.exchange, self._now_ns())
 
     async def poll(self) -> dict[str, Load]:
         """Return the load of this node and of each connected peer that responds within a second."""
@@ -138,7 +144,7 @@ class PeerMonitor:
             if response.cancelled():
                 return
             with suppress(SprawlError):
-                load = decode_load(response.result())
+                load = _GetLoad.decode_result(response.result())
                 timing = Timing.measure(sent_ns, load.node_time_ns, self._now_ns())
                 loads[node_id] = structs.replace(load, **timing._asdict())
                 # A report that has arrived since the request may be newer than the response.
@@ -149,7 +155,7 @@ class PeerMonitor:
         for name in self._links.node_ids:
             # Skip a peer whose link has just closed or has no credit.
             with suppress(ConnectionFailed, Unavailable):
-                response = self._links.call(name, Channel.TABLE, LOAD_REQUEST, _POLL_TIMEOUT_S)
+                response = self._links.rpc.send(name, _GetLoad())
                 response.add_done_callback(partial(record, name, self._reports.version_of(name)))
                 responses.append(response)
         try:
@@ -198,10 +204,10 @@ class PeerMonitor:
                 continue
             sent_ns = self._now_ns()
             request = self._reports.build_request(sent_ns, wants_all=wants_all)
-            body, version = EXCHANGE_PREFIX + encode_exchange(request), self._reports.version
+            version = self._reports.version
             # The next round retries if the link has no credit.
             with suppress(ConnectionFailed, Unavailable):
-                response = self._links.call(node_id, Channel.TABLE, body, _EXCHANGE_TIMEOUT_S)
+                response = self._links.rpc.send(node_id, _ExchangeReports(request))
                 response.add_done_callback(partial(self._on_response, node_id, sent_ns, version))
                 self._peers_with_request.add(node_id)
 
@@ -211,7 +217,7 @@ class PeerMonitor:
         """Handle the response to our report's ``version``."""
         self._peers_with_request.remove(node_id)
         try:
-            received = decode_exchange(response.result())
+            received = _ExchangeReports.decode_result(response.result())
         except SprawlError:
             return
         if self._links.boot(node_id) is None:

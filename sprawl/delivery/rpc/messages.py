@@ -23,7 +23,7 @@ from sprawl.limits import (
     SLOTS_COUNT,
     STATS_LEASES_MAX,
 )
-from sprawl.util.decoding import prepared
+from sprawl.rpc.request import DECODE_ERRORS
 
 Verb = Literal["ack", "nack", "defer", "extend", "start", "term"]
 """Ack actions. ``defer`` is a nack that does not count as a delivery attempt, and ``start`` is an
@@ -463,14 +463,13 @@ class _AddressedRequest(Struct, array_like=True, gc=False):
 encode: Final = msgspec.msgpack.Encoder().encode
 _request_decoder: Final = msgspec.msgpack.Decoder(_AddressedRequest)
 _response_decoder: Final = msgspec.msgpack.Decoder(Response)
-_DECODE_ERRORS: Final = (msgspec.MsgspecError, UnicodeDecodeError, RecursionError)
 
 
 def decode_request(body: bytes) -> tuple[Address, Request]:
     """Decode a request and its shard address. Raises LinkBroken if it is malformed."""
     try:
         message = _request_decoder.decode(body)
-    except _DECODE_ERRORS as error:
+    except DECODE_ERRORS as error:
         raise LinkBroken(f"malformed subscription shard request: {error}") from error
     return message.address, message.request
 
@@ -479,13 +478,5 @@ def decode_response(body: bytes) -> Response:
     """Decode a shard's response. Raises LinkBroken if it is malformed."""
     try:
         return _response_decoder.decode(body)
-    except _DECODE_ERRORS as error:
+    except DECODE_ERRORS as error:
         raise LinkBroken(f"malformed subscription shard response: {error}") from error
-
-
-def decode_result[T](data: bytes, kind: type[T]) -> T:
-    """Decode the result of a query. Raises LinkBroken if it is malformed."""
-    try:
-        return msgspec.msgpack.decode(data, type=prepared(kind))
-    except _DECODE_ERRORS as error:
-        raise LinkBroken(f"malformed subscription query result: {error}") from error

@@ -12,10 +12,10 @@ from sprawl.delivery.rpc.messages import (
     Query,
     Request,
     Response,
-    decode_result,
 )
 from sprawl.errors import SprawlError, Timeout, Unavailable
-from sprawl.limits import SHARD_RETRY_S
+from sprawl.rpc.leaders import call_leaders, no_leader_error
+from sprawl.rpc.request import decode_message
 
 
 class CommitConfirmation(Protocol):
@@ -74,9 +74,9 @@ async def at_all_leaders(
 
     Raises Unavailable after ``seconds``, or Timeout as soon as an outcome is unknown.
     """
-    loop = asyncio.get_running_loop()
-    deadline_s = loop.time() + seconds
-    while slots:
+
+    async def attempt() -> None:
+        nonlocal slots
         leaders = list(router.leaders(slots).items())
         done: Sequence[object]
         if len(leaders) == 1:
@@ -98,9 +98,9 @@ async def at_all_leaders(
             else:
                 failure = result
         if failure is not None:
-            if loop.time() >= deadline_s:
-                raise unreachable_error(failure) from failure
-            await asyncio.sleep(SHARD_RETRY_S)
+            raise unreachable_error(failure) from failure
+
+    await call_leaders(attempt, seconds)
 
 
 async def query_leader[T](
@@ -113,8 +113,8 @@ async def query_leader[T](
     except SprawlError as error:
         if error.outcome == "none":
             raise
-        raise Unavailable(error.detail, code="no_leader", retry_after_s=1) from error
-    return decode_result(response.data, kind)
+        raise no_leader_error(error.detail) from error
+    return decode_message(response.data, kind)
 
 
 async def read_chunks(router: ShardRouter, node_id: str | None, response: Response) -> None:
@@ -126,8 +126,9 @@ async def read_chunks(router: ShardRouter, node_id: str | None, response: Respon
 
 def unreachable_error(failure: SprawlError) -> Unavailable:
     """Build the error for a request that reached no partition leader."""
-    detail = f"a partition leader of this subscription is unreachable: {failure.detail}"
-    return Unavailable(detail, code="no_leader", retry_after_s=1)
+    return no_leader_error(
+        f"a partition leader of this subscription is unreachable: {failure.detail}"
+    )
 
 
 def unknown_outcome_error(failure: SprawlError) -> Timeout:

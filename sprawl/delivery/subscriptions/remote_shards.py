@@ -46,7 +46,6 @@ from sprawl.delivery.rpc.messages import (
     Response,
     Seek,
     Sent,
-    decode_result,
 )
 from sprawl.delivery.rpc.router import (
     ShardRouter,
@@ -71,6 +70,7 @@ from sprawl.limits import (
     SHARD_POSITIONS_MAX,
     SHARD_RETRY_S,
 )
+from sprawl.rpc.request import decode_message
 from sprawl.system.clock import SECOND_NS
 
 _RETRY_NS: Final = int(SHARD_RETRY_S * SECOND_NS)
@@ -431,7 +431,7 @@ class RemoteShards:
         async def list_at(node_id: str | None, led: Slots) -> None:
             response = await self._request(node_id, led, request)
             await read_chunks(self._router, node_id, response)
-            pages.append(decode_result(response.data, MessagePage))
+            pages.append(decode_message(response.data, MessagePage))
 
         slots = self._remote_slots | slots_of(self._live.native.slots)
         try:
@@ -447,7 +447,7 @@ class RemoteShards:
         async def list_at(node_id: str | None, led: Slots) -> None:
             response = await self._request(node_id, led, ListTotals())
             await read_chunks(self._router, node_id, response)
-            found.extend(decode_result(response.data, PartitionTotals))
+            found.extend(decode_message(response.data, PartitionTotals))
 
         slots = self._remote_slots | slots_of(self._live.native.slots)
         await at_all_leaders(self._router, slots, list_at, SHARD_LEADER_WAIT_S)
@@ -465,7 +465,7 @@ class RemoteShards:
             step = PromotedRetries(0, (0, 0, 0))
             while step.next_position is not None:
                 response = await self._request(node_id, led, PromoteRetries(step.next_position))
-                step = decode_result(response.data, PromotedRetries)
+                step = decode_message(response.data, PromotedRetries)
                 count += step.count
 
         slots = self._remote_slots | slots_of(self._live.native.slots)

@@ -5,8 +5,10 @@ from typing import Annotated, Literal
 from msgspec import DecodeError, Meta, Struct, msgpack
 
 from sprawl.errors import InvalidRequest
-from sprawl.limits import SLOTS_COUNT
+from sprawl.limits import SLOTS_COUNT, SNAPSHOT_TIMEOUT_S
 from sprawl.log.wire_types import Number, Slot, SlotEnd
+from sprawl.rpc.channels import Channel
+from sprawl.rpc.request import PeerRequest, Wire
 from sprawl.util.decoding import prepared
 
 SlotList = Annotated[list[Slot], Meta(max_length=SLOTS_COUNT)]
@@ -18,14 +20,6 @@ PartitionOffsets = tuple[Annotated[int, Meta(ge=0)], _Partition, Number, Number]
 
 Mode = Literal["verify", "copy", "salvage"]
 """``verify`` only checks the source's batches, and ``salvage`` omits the corrupt ones."""
-
-
-class Request(Struct, array_like=True, frozen=True):
-    """Asks for the page at ``cursor``, which is empty at first. Later requests may omit slots."""
-
-    slots: SlotList
-    mode: Mode
-    cursor: bytes = b""
 
 
 class Page(Struct, array_like=True, frozen=True):
@@ -42,6 +36,15 @@ class Page(Struct, array_like=True, frozen=True):
     """Bytes read, unless they are newer than the transfer, which must outrun the publishers."""
     unavailable: SlotList = []
     corrupt: SlotList = []
+
+
+class Request(PeerRequest[Page], frozen=True):
+    """Asks for the page at ``cursor``, which is empty at first. Later requests may omit slots."""
+
+    wire = Wire(Channel.REPLICATION, SNAPSHOT_TIMEOUT_S)
+    slots: SlotList
+    mode: Mode
+    cursor: bytes = b""
 
 
 class PageContent(Struct, omit_defaults=True):

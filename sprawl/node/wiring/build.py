@@ -204,7 +204,6 @@ def _wire_components(
         broker.delivery.scheduler.follow_clock,
         broker.admin.schedule_publisher.follow_clock,
     )
-    cluster.serve_compaction = broker.storage.compactions.serve
     edge = EdgeServer(
         broker,
         spawn=tasks.start,

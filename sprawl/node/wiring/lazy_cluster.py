@@ -86,7 +86,6 @@ class LazyCluster:
         self.describe_kept_jobs: Callable[[], str] = str
         self.capacity: CapacityMonitor | None = None
         self.has_discarded_commit = False
-        self.serve_compaction: Callable[[bytes], bytes] | None = None
         self._clock = clock
         self._partitions = partitions
         self._storage = storage
@@ -158,7 +157,6 @@ class LazyCluster:
         """Create the cluster service without starting it."""
         from sprawl.cluster.links import PeerTrust
         from sprawl.cluster.membership import Cluster, LocalData, LocalNode, NodeRuntime
-        from sprawl.cluster.operation_rpc import OperationRpc
         from sprawl.cluster.reads.service import ReadService
         from sprawl.security import KeyRing
 
@@ -223,8 +221,7 @@ class LazyCluster:
             ),
             self._listener,
         )
-        self._cluster.admin.serve_compaction = self.serve_compaction
-        self._operations.rpc = OperationRpc(self._cluster.links, self._operations.serve)
+        self._operations.connect(self._cluster.links)
         if self._storage is not None:
             reads = ReadService(
                 self._partitions,
@@ -446,10 +443,6 @@ class LazyCluster:
         """Ask all peers to evict their memory tiers."""
         if self._cluster is not None:
             await self._cluster.admin.evict_peers()
-
-    async def poll_compaction(self, node_id: str, body: bytes) -> bytes:
-        """Send a member an encoded request of a full compaction."""
-        return await self._require_cluster(node_id).admin.poll_compaction(node_id, body)
 
     async def decommission(self, node_id: str, *, is_cancelled: bool) -> None:
         """Start moving all replicas off a member, or cancel that."""

@@ -1,9 +1,9 @@
 """The native link behind the interface of its reference model."""
 
 from sprawl import _native
-from sprawl.cluster.links.channels import CHANNELS_END
 from sprawl.cluster.links.handshake import Keys
 from sprawl.limits import LINK_KEY_RECORDS_MAX
+from sprawl.rpc.channels import CHANNELS_END
 from tests.models.link_frames import Frame, Kind
 
 

@@ -30,6 +30,7 @@ from sprawl.log.index.slot_entries import Batch, Envelopes, batches_of
 from sprawl.node.wiring.replica_storage import ReplicaStorage
 from sprawl.upgrade.pruning.pruned_log import PrunedLog
 from sprawl.upgrade.pruning.state import PruneState, prune_state_record
+from tests.support.fakes.direct_links import DirectLinks
 from tests.support.storage.copies import feed
 from tests.support.storage.local import NOW, SECOND, Storage
 from tests.support.storage.payloads import use_small_rewrites
@@ -238,9 +239,10 @@ class StorageCluster:
         # Each node is the only replica of its own appends.
         holder.replicas.lead(_LED, [], holder.now_ns)
         holder.state = last.state if last else state_of(name, NAMES, self.epoch)
+        holder.links = _Links(self, name)
         holder.shares = holder.pruned.copies = SlotCopies(
             name,
-            cast(Links, _Links(self, name)),
+            cast(Links, holder.links),
             lambda: holder.state,
             holder,
             has_booted=lambda: True,
@@ -276,7 +278,7 @@ class StorageCluster:
         await asyncio.gather(*(holder.tier.stop() for holder in self._all.values()))
 
 
-class _Links:
+class _Links(DirectLinks):
     def __init__(self, holders: StorageCluster, name: str) -> None:
         self._holders, self._name = holders, name
 
@@ -286,7 +288,7 @@ class _Links:
             await self._holders.before(self._name, node_id)
         if node_id in self._holders.silent:
             raise Unavailable(f"no link to node {node_id}")
-        return await self._holders[node_id].shares.handle(body)
+        return await self._holders[node_id].links.serve(channel, body)
 
 
 @pytest.fixture(scope="session")

@@ -7,6 +7,7 @@ import pytest
 
 from sprawl.broker.storage import compaction
 from sprawl.broker.storage.compaction import Compactions
+from sprawl.broker.storage.compaction_worker import PhaseRequest
 from sprawl.broker.tiers import Tiers
 from sprawl.cloud.cleanup.progress import PassProgress
 from sprawl.cluster.view import ClusterView, MemberView
@@ -50,6 +51,7 @@ class Cluster:
             SimpleNamespace(node_id=node_id, cluster=cluster),
             Tiers(new_compaction=lambda: Log(member), compact_bucket=self._compact_bucket),
             self,
+            self,
             lambda _name, work: asyncio.create_task(work),
         )
         return member
@@ -67,10 +69,11 @@ class Cluster:
         await asyncio.sleep(0.005)
         self.b.has_received = self._is_rewritten
 
-    async def poll_compaction(self, _node_id, body):
-        if self.b.link_error is not None:
-            raise self.b.link_error
-        return self.b.compactions.serve(body)
+    async def run_on(self, node_id, request: PhaseRequest):
+        member = getattr(self, node_id)
+        if member.link_error is not None:
+            raise member.link_error
+        return member.compactions.worker.advance(request)
 
 
 @pytest.fixture(autouse=True)

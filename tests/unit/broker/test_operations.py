@@ -34,6 +34,7 @@ from sprawl.errors import (
 )
 from sprawl.limits import SLOTS_COUNT
 from sprawl.security.principal import Principal
+from tests.support.fakes.direct_links import DirectLinks
 from tests.support.fakes.two_nodes import A, B, Node, Pair, joined, make_table, topic_of
 
 REMOTE = topic_of(B)
@@ -41,18 +42,16 @@ ADMIN = Caller(Principal("root", admin=True), "192.0.2.7")
 READER = Caller(Principal("app", read=("other",)), "192.0.2.7")
 
 
-class DirectRpc:
+class DirectRpc(DirectLinks):
     """Passes requests to the peer's router. ``failures`` replace its next responses."""
 
     def __init__(self, peer: Node) -> None:
         self.peer = peer
+        self.node_ids = (peer.node_id,)
         self.calls = 0
         self.failures: list[Exception] = []
 
-    def is_linked(self, node_id: str) -> bool:
-        return node_id == self.peer.node_id
-
-    def call(self, node_id: str, body: bytes, timeout_s: float) -> Awaitable[bytes]:
+    def call(self, node_id: str, channel: int, body: bytes, timeout_s: float) -> Awaitable[bytes]:
         self.calls += 1
         return self._respond(body)
 
@@ -81,7 +80,7 @@ async def pair() -> AsyncIterator[Pair]:
         for node, peer in ((nodes.a, nodes.b), (nodes.b, nodes.a)):
             use_table(node, make_table())
             router = node.broker.operations
-            router.rpc = DirectRpc(peer)
+            router.connect(DirectRpc(peer))
         yield nodes
 
 
@@ -162,7 +161,7 @@ async def test_a_record_goes_to_the_leader_of_its_partition(pair: Pair, is_keyed
         record = Record("spread", b"%d" % number if is_keyed else None, b"", [], None, f"k{number}")
         await publish(pair.a.broker.operations, record, pair.a.view.now_ns())
     assert 0 < pair.b.records() == 16 - pair.a.records() < 16
-    assert pair.a.broker.operations.rpc.calls == pair.b.records()
+    assert pair.a.broker.operations._links.calls == pair.b.records()
 
 
 async def test_lists_come_from_the_coordinator(pair: Pair):
@@ -173,7 +172,7 @@ async def test_lists_come_from_the_coordinator(pair: Pair):
     ]
     groups = await pair.b.broker.operations.run(ListGroups(0, "", "", 10), READER)
     assert (groups.groups, groups.has_more, groups.node_id) == ([], False, A)
-    assert pair.b.broker.operations.rpc.calls == 2
+    assert pair.b.broker.operations._links.calls == 2
 
 
 @pytest.mark.medium
@@ -274,17 +273,17 @@ async def test_nodes_that_name_each_other_as_leader_give_up(pair: Pair, monkeypa
     with pytest.raises(Unavailable) as raised:
         await pair.a.broker.operations.run(DescribeTopic("any"))
     assert raised.value.code == "no_leader"
-    assert (pair.a.broker.operations.rpc.calls, pair.b.broker.operations.rpc.calls) == (2, 1)
+    assert (pair.a.broker.operations._links.calls, pair.b.broker.operations._links.calls) == (2, 1)
 
 
 async def test_a_lost_response_retries_a_read_but_not_a_write(pair: Pair):
     router, lost = pair.a.broker.operations, ConnectionFailed("closed", code="connection_lost")
-    router.rpc.failures = [lost, lost]
+    router._links.failures = [lost, lost]
     with pytest.raises(Timeout) as raised:
         await router.run(PutTopic(REMOTE, {}, "create"))
-    assert (raised.value.code, router.rpc.calls) == ("leader_lost", 1)
+    assert (raised.value.code, router._links.calls) == ("leader_lost", 1)
     assert len((await router.run(DescribeTopic(REMOTE))).partitions) == 1
-    assert router.rpc.calls == 3
+    assert router._links.calls == 3
 
 
 @pytest.mark.parametrize(("voters", "may_read"), [([A, B], True), ([A, B, "node-c"], False)])

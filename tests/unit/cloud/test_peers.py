@@ -4,7 +4,6 @@ import asyncio
 from pathlib import Path
 from typing import Any
 
-import msgspec
 import pytest
 
 from sprawl._native import Replicas, SegmentManifest, slot_of
@@ -53,7 +52,7 @@ async def test_records_from_a_non_coordinator_are_rejected(
         request = SlotRequest({0: 1}, Append(dict(slot_records([(0, 0, 0, 0)], []))))
         head_lsn = one.storage.engine.head_lsn()
         with pytest.raises(Unavailable, match="is no longer the coordinator"):
-            await peers.call_leader(ONE, msgspec.msgpack.encode(request))
+            await peers.call(ONE, request)
         assert one.storage.engine.head_lsn() == head_lsn
 
 

@@ -8,6 +8,7 @@ from sprawl.cluster.replication.context import Context
 from sprawl.cluster.replication.local_assignments import Assignments
 from sprawl.cluster.replication.snapshot_sources import SnapshotSources
 from sprawl.cluster.slot_copies import SlotCopies
+from tests.support.fakes.direct_links import DirectLinks
 from tests.support.storage.storage_nodes import state_of
 
 
@@ -15,11 +16,13 @@ from tests.support.storage.storage_nodes import state_of
 async def test_removal_pauses_repairs_on_the_remaining_replica(asked):
     states = {name: state_of(name, "ab", 1, members="ab") for name in "ab"}
     log = SimpleNamespace(pruned_slots=0, kept_ends=dict, positions=lambda _: [])
-    links = SimpleNamespace(call=lambda name, _, body, __: copies[name].handle(body))
+    links = {name: DirectLinks() for name in states}
+    for one in links.values():
+        one.call = lambda name, channel, body, _: links[name].serve(channel, body)
     copies = {
         name: SlotCopies(
             name,
-            links,
+            links[name],
             lambda n=name: states[n],
             log,
             has_booted=lambda: True,

@@ -11,11 +11,12 @@ import pytest
 from sprawl.cluster.control import ClusterState
 from sprawl.cluster.slot_copies import (
     SlotCopies,
-    is_copies_request,
 )
 from sprawl.common.model import ALL_SLOTS, Slots
 from sprawl.errors import LinkBroken, Unavailable
 from sprawl.limits import REMOTE_FETCH_BATCHES_MAX, SLOTS_COUNT
+from sprawl.rpc.channels import Channel
+from tests.support.fakes.direct_links import DirectLinks
 from tests.support.storage.storage_nodes import NAMES, retained_slots_by_node, state_of
 
 SHARES = retained_slots_by_node(frozenset(NAMES))
@@ -24,7 +25,7 @@ SLOT = next(slot for slot in range(SLOTS_COUNT) if not (SHARES["a"] | SHARES["b"
 
 
 @dataclass
-class Node:
+class Node(DirectLinks):
     """A fake log and fake links for one ``SlotCopies``."""
 
     state: ClusterState
@@ -49,12 +50,11 @@ class Node:
     def kept_ends(self) -> Mapping[int, int]:
         return self.ends
 
-    async def call(self, node_id: str, _channel: int, body: bytes, _timeout_s: float) -> bytes:
+    async def call(self, node_id: str, channel: int, body: bytes, _timeout_s: float) -> bytes:
         other = self.others[node_id]
-        assert is_copies_request(body)
         if other.is_silent:
             raise Unavailable(f"no link to node {node_id}")
-        return other.says or await other.shares.handle(body)
+        return other.says or await other.serve(channel, body)
 
 
 @pytest.fixture
@@ -121,7 +121,7 @@ async def test_malformed_request_raises_link_broken(
     five: dict[str, Node], question: object
 ) -> None:
     with pytest.raises(LinkBroken):
-        await five["a"].shares.handle(msgspec.msgpack.encode(question))
+        await five["a"].serve(Channel.TABLE, msgspec.msgpack.encode(question))
 
 
 async def test_mismatched_response_is_rejected(five: dict[str, Node]) -> None:

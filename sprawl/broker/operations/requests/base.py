@@ -1,9 +1,12 @@
 """The base class of operations, and the types that all subjects share."""
 
-from typing import Annotated, Any, get_args
+from typing import Annotated
 
 from msgspec import Meta, Struct
 
+from sprawl.limits import FORWARD_SLACK_S
+from sprawl.rpc.channels import Channel
+from sprawl.rpc.request import PeerRequest, Wire
 from sprawl.security.principal import Principal
 
 PartitionNumber = Annotated[int, Meta(ge=0)]
@@ -16,10 +19,11 @@ class Caller(Struct, array_like=True, frozen=True):
     address: str
 
 
-class Operation[Result](Struct, array_like=True, frozen=True):
-    """A request that returns a ``Result``. Its row in the operation table says how it is run."""
+class Operation[Result](PeerRequest[Result], frozen=True):
+    """A request that has a row in the operation table, which says how it is run.
 
-    @classmethod
-    def result_type(cls) -> Any:
-        """Return the type argument that the subclass gave for ``Result``."""
-        return get_args(vars(cls)["__orig_bases__"][0])[0]
+    Peers can send it if it has a tag. With a ``wire`` of its own, it is sent without its caller.
+    """
+
+    # A read may need the cloud tier.
+    wire = Wire(Channel.OPERATIONS, 30 + FORWARD_SLACK_S)

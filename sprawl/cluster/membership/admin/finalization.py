@@ -9,6 +9,8 @@ import logging
 from collections.abc import Callable, Iterable
 from typing import Final
 
+import msgspec
+
 from sprawl.cluster.control.commands import Barrier, Boot, Member
 from sprawl.cluster.links import Channel, Links
 from sprawl.cluster.membership.local_node import LocalNode
@@ -16,14 +18,14 @@ from sprawl.cluster.membership.peer_monitor import PeerMonitor
 from sprawl.cluster.membership.raft_group import RaftGroup
 from sprawl.common.features import SUPPORTED_FEATURE_LEVEL
 from sprawl.errors import Conflict, SprawlError, Unavailable
+from sprawl.rpc.request import PeerRequest, TextWire
 
 _log: Final = logging.getLogger("sprawl.cluster")
 
-FINALIZE_PREFIX: Final = b"finalize:"
-"""Precedes the new level, in decimal, in a request on the ``TABLE`` channel."""
 
-_REQUEST: Final = FINALIZE_PREFIX + b"%d" % SUPPORTED_FEATURE_LEVEL
-_TIMEOUT_S: Final = 10.0
+class _RaiseLevel(PeerRequest[None], frozen=True):
+    wire = TextWire(Channel.TABLE, 10.0, b"finalize:", codec=msgspec.json)
+    level: int
 
 
 class Finalizer:
@@ -43,6 +45,7 @@ class Finalizer:
         self._raft: Final = raft
         self._monitor: Final = monitor
         self._is_registered: Final = is_registered
+        links.rpc.register(_RaiseLevel, self._serve)
 
     async def finalize(self, *, is_dry: bool) -> bool:
         """Raise every member to this version's level, and return whether one was below it.
@@ -67,12 +70,10 @@ class Finalizer:
             raise _incomplete_error(f"{_names(joined)} joined meanwhile")
         return True
 
-    async def handle(self, request: bytes) -> bytes:
-        """Serve a peer's request to raise this member's level."""
-        if request != _REQUEST:
+    async def _serve(self, _sender: str, request: _RaiseLevel) -> None:
+        if request.level != SUPPORTED_FEATURE_LEVEL:
             raise Conflict("the nodes run different versions", code="older_version")
         await self._raise_own_level()
-        return b""
 
     def _pending_members(self) -> list[Member]:
         members = self._raft.state.members.values()
@@ -100,7 +101,7 @@ class Finalizer:
         if node_id == self._node.node_id:
             await self._raise_own_level()
         else:
-            await self._links.call(node_id, Channel.TABLE, _REQUEST, _TIMEOUT_S)
+            await self._links.rpc.call(node_id, _RaiseLevel(SUPPORTED_FEATURE_LEVEL))
 
     async def _raise_own_level(self) -> None:
         known = self._raft.state.members.get(self._node.node_id)

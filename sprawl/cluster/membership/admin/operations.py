@@ -1,52 +1,52 @@
 """Cluster-wide operations of the admin API, and the peer requests that they use."""
 
 import asyncio
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from typing import Final
 
 import msgspec
 
-from sprawl.cluster.balance import Balancing, MoveRecord, Plan, decode_moves
+from sprawl.cluster.balance import Balancing, MoveRecord, Plan
 from sprawl.cluster.control.commands import Decommission
 from sprawl.cluster.links import Channel, Links
-from sprawl.cluster.load import LOAD_REQUEST, Load, encode_load
-from sprawl.cluster.load_gossip import EXCHANGE_PREFIX
+from sprawl.cluster.load import Load
 from sprawl.cluster.membership.admin.drain import DRAIN_TIMEOUT_S, Drainer
-from sprawl.cluster.membership.admin.finalization import FINALIZE_PREFIX, Finalizer
-from sprawl.cluster.membership.admin.quorum_recovery import is_recovery_request
+from sprawl.cluster.membership.admin.finalization import Finalizer
 from sprawl.cluster.membership.admin.removal import Remover
 from sprawl.cluster.membership.interfaces import LocalData
 from sprawl.cluster.membership.peer_monitor import PeerMonitor
 from sprawl.cluster.membership.raft_group import RaftGroup
-from sprawl.cluster.slot_copies import SlotCopies, is_copies_request
 from sprawl.errors import (
     Conflict,
     ConnectionFailed,
-    LinkBroken,
     NotFound,
     SprawlError,
     Timeout,
     Unavailable,
 )
 from sprawl.limits import BALANCE_HISTORY_MAX
-from sprawl.util.decoding import prepared
-
-# Request bodies on the ``TABLE`` channel.
-_TOPICS_REQUEST: Final = b""
-_DRAIN_REQUEST: Final = b"drain"
-_EVICT_REQUEST: Final = b"let go"
-_MOVES_REQUEST: Final = b"moves"
-_COMPACTION_PREFIX: Final = b"compaction"
-
-_TOPICS_TIMEOUT_S: Final = 2.0
-_MOVES_TIMEOUT_S: Final = 2.0
-_EVICT_TIMEOUT_S: Final = 30.0
-_COMPACTION_TIMEOUT_S: Final = 5.0
+from sprawl.rpc.request import PeerRequest, TextWire
 
 
 class _TopicList(msgspec.Struct, array_like=True):
     count: int
     names: list[str]
+
+
+class _ListTopics(PeerRequest[_TopicList], frozen=True):
+    wire = TextWire(Channel.TABLE, 2.0)
+
+
+class _ListMoves(PeerRequest[list[MoveRecord]], frozen=True):
+    wire = TextWire(Channel.TABLE, 2.0, b"moves")
+
+
+class _Drain(PeerRequest[None], frozen=True):
+    wire = TextWire(Channel.TABLE, 2 * DRAIN_TIMEOUT_S, b"drain")
+
+
+class _EvictMemory(PeerRequest[None], frozen=True):
+    wire = TextWire(Channel.TABLE, 30.0, b"let go")
 
 
 class Admin:
@@ -59,7 +59,6 @@ class Admin:
         data: LocalData,
         *,
         monitor: PeerMonitor,
-        copies: SlotCopies,
         drainer: Drainer,
         balancing: Balancing | None,
         remover: Remover,
@@ -68,40 +67,18 @@ class Admin:
         self._node_id: Final = raft.state.node_id
         self._links: Final = links
         self._raft: Final = raft
-        self._log: Final = data.log
         self._monitor: Final = monitor
-        self._copies: Final = copies
         self._drainer: Final = drainer
         self._balancing: Final = balancing
         self._list_topics: Final = data.list_topics
         self.remover: Final = remover
         self.finalizer: Final = finalizer
-        self.serve_compaction: Callable[[bytes], bytes] | None = None
-        """Handles the body of a peer's ``poll_compaction``. The node sets it."""
-
-    def handle(self, node_id: str, request: bytes) -> bytes | Awaitable[bytes]:
-        """Serve a peer's request on the ``TABLE`` channel."""
-        if is_copies_request(request):
-            return self._copies.handle(request)
-        if is_recovery_request(request):
-            return self.remover.recovery.handle(request)
-        if request.startswith(FINALIZE_PREFIX):
-            return self.finalizer.handle(request)
-        if request == _DRAIN_REQUEST:
-            return self._handle_drain()
-        if request == _EVICT_REQUEST:
-            return self._handle_evict()
-        if request.startswith(_COMPACTION_PREFIX) and self.serve_compaction is not None:
-            return self.serve_compaction(request.removeprefix(_COMPACTION_PREFIX))
-        if request.startswith(EXCHANGE_PREFIX):
-            return self._monitor.handle_exchange(node_id, request)
-        if request == LOAD_REQUEST:
-            return encode_load(self._monitor.local_load())
-        if request == _MOVES_REQUEST:
-            return msgspec.msgpack.encode(self._local_moves())
-        if request == _TOPICS_REQUEST:
-            return msgspec.msgpack.encode(self._list_topics())
-        raise LinkBroken(f"unknown status request {request[:16]!r}")
+        links.rpc.register(_ListTopics, lambda *_: data.list_topics())
+        links.rpc.register(_ListMoves, lambda *_: self._local_moves())
+        links.rpc.register(_Drain, lambda *_: drainer.drain())
+        links.rpc.register(
+            _EvictMemory, lambda *_: None if data.log is None else data.log.evict_memory()
+        )
 
     async def loads(self) -> Mapping[str, Load]:
         """Return the current load of every member that responds, including this node."""
@@ -122,34 +99,24 @@ class Admin:
         if coordinator is None:
             raise Unavailable("slot 0 has no leader", code="no_leader", retry_after_s=1)
         try:
-            data = await self._links.call(
-                coordinator, Channel.TABLE, _TOPICS_REQUEST, _TOPICS_TIMEOUT_S
-            )
+            topics = await self._links.rpc.call(coordinator, _ListTopics())
         except (ConnectionFailed, Timeout, Unavailable) as error:
             if is_storage_node:
                 return self._list_topics()
             detail = "the leader of slot 0 is not responding"
             raise Unavailable(detail, code="no_leader", retry_after_s=1) from error
-        try:
-            topics = msgspec.msgpack.decode(data, type=prepared(_TopicList))
-        except ValueError as error:
-            raise LinkBroken("invalid topic list from the coordinator") from error
         return topics.count, topics.names
 
     async def evict_peers(self) -> None:
         """Empty the memory tier of every connected storage node. Raises Unavailable on failure."""
         others = self._raft.state.storage_nodes.intersection(self._links.node_ids)
-        results = await asyncio.gather(*map(self._evict_peer, others), return_exceptions=True)
+        calls = (self._links.rpc.call(node_id, _EvictMemory()) for node_id in others)
+        results = await asyncio.gather(*calls, return_exceptions=True)
         for error in filter(None, results):
             if not isinstance(error, SprawlError):
                 raise error
             detail = f"another node did not move its copy: {error.detail}"
             raise Unavailable(detail, retry_after_s=1) from error
-
-    async def poll_compaction(self, node_id: str, body: bytes) -> bytes:
-        """Send a member an encoded request of a full compaction. Fails as ``Links.call`` does."""
-        request = _COMPACTION_PREFIX + body
-        return await self._links.call(node_id, Channel.TABLE, request, _COMPACTION_TIMEOUT_S)
 
     async def drain(self, node_id: str) -> None:
         """Transfer all leadership away from a member, which stays draining until it restarts.
@@ -168,7 +135,7 @@ class Admin:
         if node_id == self._node_id:
             await self._drainer.drain()
         else:
-            await self._links.call(node_id, Channel.TABLE, _DRAIN_REQUEST, 2 * DRAIN_TIMEOUT_S)
+            await self._links.rpc.call(node_id, _Drain())
 
     async def decommission(self, node_id: str, *, is_cancelled: bool) -> None:
         """Start moving all replicas off a member, or cancel that. Raises like ``drain``."""
@@ -199,20 +166,6 @@ class Admin:
 
     async def _peer_moves(self, node_id: str) -> list[MoveRecord]:
         try:
-            return decode_moves(
-                await self._links.call(node_id, Channel.TABLE, _MOVES_REQUEST, _MOVES_TIMEOUT_S)
-            )
+            return await self._links.rpc.call(node_id, _ListMoves())
         except SprawlError:
             return []
-
-    async def _evict_peer(self, node_id: str) -> None:
-        await self._links.call(node_id, Channel.TABLE, _EVICT_REQUEST, _EVICT_TIMEOUT_S)
-
-    async def _handle_drain(self) -> bytes:
-        await self._drainer.drain()
-        return b""
-
-    async def _handle_evict(self) -> bytes:
-        if self._log is not None:
-            await self._log.evict_memory()
-        return b""

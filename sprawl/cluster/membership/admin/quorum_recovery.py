@@ -13,18 +13,23 @@ import msgspec
 from sprawl.cluster.control.commands import NodeId
 from sprawl.cluster.links import Channel, Links
 from sprawl.cluster.membership.raft_group import RaftGroup
-from sprawl.errors import Conflict, LinkBroken
+from sprawl.errors import Conflict
 from sprawl.limits import CONTROL_TIMEOUT_S
-from sprawl.util.decoding import prepared
-
-# Request bodies on the ``TABLE`` channel. The ids of the lost members follow ``_FORCE_QUORUM``.
-_RAFT_POSITION: Final = b"raft position"
-_FORCE_QUORUM: Final = b"force quorum"
+from sprawl.rpc.request import PeerRequest, TextWire
 
 
-def is_recovery_request(request: bytes) -> bool:
-    """Return True if a request on the ``TABLE`` channel is for ``QuorumRecovery``."""
-    return request.startswith((_RAFT_POSITION, _FORCE_QUORUM))
+class _RaftPosition(msgspec.Struct, array_like=True, order=True):
+    term: int
+    index: int
+
+
+class _GetRaftPosition(PeerRequest[_RaftPosition], frozen=True):
+    wire = TextWire(Channel.TABLE, CONTROL_TIMEOUT_S, b"raft position")
+
+
+class _ForceQuorum(PeerRequest[None], frozen=True):
+    wire = TextWire(Channel.TABLE, 2 * CONTROL_TIMEOUT_S, b"force quorum")
+    lost: list[NodeId]
 
 
 class QuorumRecovery:
@@ -34,6 +39,8 @@ class QuorumRecovery:
         self._me: Final = node_id
         self._links: Final = links
         self._raft: Final = raft
+        links.rpc.register(_GetRaftPosition, lambda *_: raft.control.last_position())
+        links.rpc.register(_ForceQuorum, lambda _, request: self._force_quorum(request.lost))
 
     def missing(self, lost: Collection[str]) -> list[str]:
         """Return the members that are neither connected nor ``lost``."""
@@ -42,36 +49,16 @@ class QuorumRecovery:
     async def run(self, lost: Collection[str]) -> None:
         """Elect a Raft leader without the ``lost`` members. Raises Conflict, Timeout or Unavailable."""
         peers = sorted(self._raft.state.others.difference(lost))
-        positions = {self._me: await self._raft.control.last_position()}
-        found = await asyncio.gather(*map(self._fetch_position, peers))
+        positions = {self._me: _RaftPosition(*await self._raft.control.last_position())}
+        found = await asyncio.gather(
+            *(self._links.rpc.call(one, _GetRaftPosition()) for one in peers)
+        )
         positions.update(zip(peers, found, strict=True))
         chosen = max(positions, key=positions.__getitem__)
         if chosen == self._me:
             await self._force_quorum(lost)
         else:
-            request = _FORCE_QUORUM + msgspec.msgpack.encode(sorted(lost))
-            await self._links.call(chosen, Channel.TABLE, request, 2 * CONTROL_TIMEOUT_S)
-
-    async def handle(self, request: bytes) -> bytes:
-        """Serve a peer's request. Raises LinkBroken if it is malformed."""
-        if request.startswith(_RAFT_POSITION):
-            return msgspec.msgpack.encode(await self._raft.control.last_position())
-        try:
-            lost = msgspec.msgpack.decode(
-                request.removeprefix(_FORCE_QUORUM), type=prepared(list[NodeId])
-            )
-        except ValueError as error:
-            raise LinkBroken("invalid list of lost members") from error
-        await self._force_quorum(lost)
-        return b""
-
-    async def _fetch_position(self, node_id: str) -> tuple[int, int]:
-        data = await self._links.call(node_id, Channel.TABLE, _RAFT_POSITION, CONTROL_TIMEOUT_S)
-        try:
-            term, index, *_ = msgspec.msgpack.decode(data, type=list[int])
-        except ValueError as error:
-            raise LinkBroken(f"invalid Raft position from node {node_id}") from error
-        return term, index
+            await self._links.rpc.call(chosen, _ForceQuorum(sorted(lost)))
 
     async def _force_quorum(self, lost: Collection[str]) -> None:
         if missing := self.missing(lost):

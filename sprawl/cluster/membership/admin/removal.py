@@ -100,7 +100,7 @@ class Remover:
         copies: SlotCopies,
         is_removed: Callable[[], Awaitable[bool]],
     ) -> None:
-        self.recovery: Final = QuorumRecovery(me.node_id, links, raft)
+        self._recovery: Final = QuorumRecovery(me.node_id, links, raft)
         self._me: Final = me
         self._links: Final = links
         self._raft: Final = raft
@@ -230,12 +230,12 @@ class Remover:
     async def _recover_quorum(self, node_id: str) -> Removal:
         """Remove the lost members together, once the operator has forced the removal of each."""
         lost = self._record_forced_removal(node_id)
-        if missing := ", ".join(self.recovery.missing(lost)):
+        if missing := ", ".join(self._recovery.missing(lost)):
             cause = f"the cluster has no Raft majority and {missing} cannot be reached either"
             return _pending_removal(node_id, cause)
         for name in lost:
             await self._require_unreachable(name)
-        await self.recovery.run(lost)
+        await self._recovery.run(lost)
         return await self._force_remove(lost)
 
     def _record_forced_removal(self, node_id: str) -> list[str]:

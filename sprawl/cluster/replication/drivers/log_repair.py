@@ -9,8 +9,6 @@ import logging
 from collections.abc import Awaitable, Callable, Collection
 from typing import TYPE_CHECKING, Final
 
-from msgspec import msgpack
-
 from sprawl.cluster.links import Links
 from sprawl.cluster.replication.drivers.repair_rpc import (
     AcceptLoss,
@@ -50,12 +48,11 @@ class LogRepair:
         self._leaderless_since_tick: int | None = None
         storage.connect(self.rpc)
         replicator.context.is_repairing = storage.quarantined.is_repairing
+        links.rpc.register(FetchEntries, lambda _, request: storage.read(request.wanted))
+        links.rpc.register(AcceptLoss, self._serve_accept_loss)
 
-    async def serve(self, request: FetchEntries | AcceptLoss) -> bytes:
-        """Handle a peer's request."""
-        if isinstance(request, FetchEntries):
-            return msgpack.encode(await self._storage.read(request.wanted))
-        return msgpack.encode(LossAccepted(sorted(await self._accept_loss_locally())))
+    async def _serve_accept_loss(self, _sender: str, _request: AcceptLoss) -> LossAccepted:
+        return LossAccepted(sorted(await self._accept_loss_locally()))
 
     async def accept_loss(self) -> set[int]:
         """Let the slots that wait for corrupt logs continue on all nodes, and return them."""

@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import Sequence
 from typing import Annotated, Final
 
-from msgspec import Meta, Struct, msgpack
+from msgspec import Meta, Struct
 
 from sprawl.cluster.links import Channel, Links
 from sprawl.cluster.replication.replicator import Replicator
@@ -12,35 +12,29 @@ from sprawl.common.model import short_id
 from sprawl.errors import Conflict, SprawlError, Unavailable
 from sprawl.limits import REMOTE_FETCH_BATCHES_MAX, SNAPSHOT_TIMEOUT_S
 from sprawl.log.repair.messages import Entries, PeerCopies, Wanted
-from sprawl.log.snapshot.messages import SlotList, decode
+from sprawl.log.snapshot.messages import SlotList
+from sprawl.rpc.request import PeerRequest, Wire
 
-# Snapshot requests share the channel, and start as a MessagePack array.
-_REPAIR_REQUEST_PREFIX: Final = b"repair"
+_WIRE: Final = Wire(Channel.REPLICATION, SNAPSHOT_TIMEOUT_S, b"repair")
 
 
-class FetchEntries(Struct, array_like=True, tag=1):
-    """Asks for copies of entries. The response is ``Entries``."""
+class FetchEntries(PeerRequest[Entries], tag=1, frozen=True):
+    """Return copies of entries."""
 
+    wire = _WIRE
     wanted: Annotated[list[Wanted], Meta(max_length=REMOTE_FETCH_BATCHES_MAX)]
 
 
-class AcceptLoss(Struct, array_like=True, tag=2):
-    """Lets the leaderless slots continue without this node's corrupt log."""
-
-
 class LossAccepted(Struct, array_like=True):
-    """The response to ``AcceptLoss``: the slots that were waiting for the node's log."""
+    """The slots that were waiting for a node's log."""
 
     slots: SlotList
 
 
-def decode_request(body: bytes) -> FetchEntries | AcceptLoss | None:
-    """Decode a repair request, or return None for another one. Raises InvalidRequest."""
-    if not body.startswith(_REPAIR_REQUEST_PREFIX):
-        return None
-    body = body.removeprefix(_REPAIR_REQUEST_PREFIX)
-    request: FetchEntries | AcceptLoss = decode(body, FetchEntries | AcceptLoss)  # type: ignore[arg-type]
-    return request
+class AcceptLoss(PeerRequest[LossAccepted], tag=2, frozen=True):
+    """Let the leaderless slots continue without the receiver's corrupt log."""
+
+    wire = _WIRE
 
 
 class RepairRpc:
@@ -64,7 +58,7 @@ class RepairRpc:
 
         async def ask(name: str) -> None:
             try:
-                copies.add(name, await self._call(name, request, Entries))
+                copies.add(name, await self._call(name, request))
             except SprawlError:
                 copies.unreachable.append(name)
 
@@ -83,12 +77,10 @@ class RepairRpc:
                 "if it is permanently lost",
                 code="last_replica",
             )
-        responses = [await self._call(name, AcceptLoss(), LossAccepted) for name in peers]
+        responses = [await self._call(name, AcceptLoss()) for name in peers]
         return {slot for response in responses for slot in response.slots}
 
-    async def _call[T](self, name: str, request: FetchEntries | AcceptLoss, kind: type[T]) -> T:
+    async def _call[T](self, name: str, request: PeerRequest[T]) -> T:
         if name not in self._replicator.context.connected:
             raise Unavailable(f"node {short_id(name)} is not connected", retry_after_s=1)
-        body = _REPAIR_REQUEST_PREFIX + msgpack.encode(request)
-        response = await self._links.call(name, Channel.REPLICATION, body, SNAPSHOT_TIMEOUT_S)
-        return decode(response, kind)
+        return await self._links.rpc.call(name, request)

@@ -114,7 +114,6 @@ class Replication:
         links.on_message(Channel.REPLICATION, self._receive)
         links.on_message(Channel.ACKS, self._receive)
         links.on_request(Channel.ACKS, self._admission_rpc.handle)
-        links.on_request(Channel.REPLICATION, self._snapshots.serve)
 
     async def run(self) -> None:
         """Tick the replicator and run periodic maintenance until cancelled."""

@@ -5,11 +5,8 @@ import logging
 from collections.abc import Collection
 from typing import TYPE_CHECKING, Final, Protocol
 
-from msgspec import msgpack
-
-from sprawl.cluster.links import Channel, Links
+from sprawl.cluster.links import Links
 from sprawl.cluster.replication.drivers.log_repair import LogRepair
-from sprawl.cluster.replication.drivers.repair_rpc import decode_request
 from sprawl.cluster.replication.replicator import Replicator
 from sprawl.cluster.replication.snapshot_state import (
     UNKNOWN_POSITION,
@@ -21,8 +18,8 @@ from sprawl.cluster.replication.snapshot_state import (
 )
 from sprawl.common.model import Slots
 from sprawl.errors import SprawlError
-from sprawl.limits import SNAPSHOT_REPAIR_S, SNAPSHOT_TIMEOUT_S
-from sprawl.log.snapshot.messages import Page, Request, decode
+from sprawl.limits import SNAPSHOT_REPAIR_S
+from sprawl.log.snapshot.messages import Page, Request
 
 if TYPE_CHECKING:
     from sprawl.log.repair.service import DiskRepairs
@@ -81,14 +78,10 @@ class SnapshotDriver:
         self._receiver.bytes_per_second = storage.bytes_per_second
         self._receiver.restore(storage.saved_state, is_lost=storage.is_lost)
         self.log_repair: Final = LogRepair(replicator, storage.repairs, links)
+        links.rpc.register(Request, self._serve)
 
-    async def serve(self, node_id: str, body: bytes) -> bytes:
-        """Handle a peer's request for a page, or for a repair."""
-        if (repair := decode_request(body)) is not None:
-            return await self.log_repair.serve(repair)
-        request = decode(body, Request)
-        rejection = self._receiver.admit(node_id, request)
-        return msgpack.encode(rejection or await self._storage.read(node_id, request))
+    async def _serve(self, node_id: str, request: Request) -> Page:
+        return self._receiver.admit(node_id, request) or await self._storage.read(node_id, request)
 
     async def run_step(self, step: Step) -> None:
         """Run a step, and report its outcome to the receiver."""
@@ -105,9 +98,7 @@ class SnapshotDriver:
     async def _run(self, step: Step) -> Page | None:
         match step:
             case Fetch(source, request):
-                body = msgpack.encode(request)
-                body = await self._links.call(source, Channel.REPLICATION, body, SNAPSHOT_TIMEOUT_S)
-                return decode(body, Page)
+                return await self._links.rpc.call(source, request)
             case Save(state):
                 await self._storage.save(state)
             case Drop(slots):

@@ -19,7 +19,6 @@ def support_next_level():
     for name, module in list(sys.modules.items()):
         if name.startswith("sprawl") and "SUPPORTED_FEATURE_LEVEL" in vars(module):
             module.SUPPORTED_FEATURE_LEVEL = NEXT_LEVEL
-    finalization._REQUEST = finalization.FINALIZE_PREFIX + b"%d" % NEXT_LEVEL
 
 
 def start_unfinalized():

@@ -5,14 +5,16 @@ from collections.abc import Collection
 from unittest.mock import Mock
 
 import pytest
+from msgspec import msgpack
 
 from sprawl._native import Engine, SlotTable
 from sprawl.cluster.balance import Balancing, Meter, Move, Plan
 from sprawl.cluster.balance.balancer import Balancer
-from sprawl.cluster.load import Load, SlotLoad, decode_load, encode_load
+from sprawl.cluster.load import Load, SlotLoad
 from sprawl.cluster.rates import Rates
 from sprawl.errors import LinkBroken
 from sprawl.limits import SLOTS_COUNT
+from sprawl.rpc.request import decode_message
 from sprawl.system.clock import SECOND_NS
 from tests.support.fakes.clock import ManualClock
 from tests.support.fakes.load_world import World
@@ -33,6 +35,10 @@ def _balancing(mover: FakeMover, work: float) -> Balancing:
     slots = dict.fromkeys(range(1, 31), work)
     world = World(lambda _: slots)
     return Balancing(mover, loads=world.loads, table=lambda: world.table, clock=ManualClock())
+
+
+def sent_to_peer(load):
+    return decode_message(msgpack.encode(load), Load)
 
 
 def test_manual_rebalance_returns_its_plan_and_executes_it_unless_dry() -> None:
@@ -117,11 +123,11 @@ def test_deliveries_count_toward_the_slot_of_their_subscription() -> None:
 
 def test_load_report_round_trips_and_invalid_values_are_rejected() -> None:
     load = Load(1, 2, 3, 4, 5, 6, 7, 8, 9, slots=(SlotLoad(4095, 10, 20),))
-    assert decode_load(encode_load(load)) == load
+    assert sent_to_peer(load) == load
     with pytest.raises(LinkBroken):
-        decode_load(encode_load(Load(1, 2, 3, 4, 5, 6, 7, 8, 9, slots=(SlotLoad(4096, 10, 20),))))
+        sent_to_peer(Load(1, 2, 3, 4, 5, 6, 7, 8, 9, slots=(SlotLoad(4096, 10, 20),)))
     for odd in (math.nan, math.inf, 1e300):
         with pytest.raises(LinkBroken):
-            decode_load(encode_load(Load(1, odd, 3, 4, 5, 6, 7, 8, 9)))
+            sent_to_peer(Load(1, odd, 3, 4, 5, 6, 7, 8, 9))
         with pytest.raises(LinkBroken):
-            decode_load(encode_load(Load(1, 2, 3, 4, 5, 6, 7, 8, 9, slots=(SlotLoad(1, odd),))))
+            sent_to_peer(Load(1, 2, 3, 4, 5, 6, 7, 8, 9, slots=(SlotLoad(1, odd),)))

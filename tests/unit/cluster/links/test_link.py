@@ -7,7 +7,6 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from sprawl.cluster.links.channels import Channel
 from sprawl.cluster.links.handshake import Keys
 from sprawl.cluster.links.heartbeats import IN_USE, PONG, RECEIVED
 from sprawl.errors import LinkBroken, TooLarge
@@ -17,6 +16,7 @@ from sprawl.limits import (
     LINK_RECORD_BYTES_MAX,
     LINK_REQUESTS_MAX,
 )
+from sprawl.rpc.channels import Channel
 from tests.models.link import CREDIT, Link
 from tests.models.link_frames import HEAD, Kind, decode_frames, frame_header
 from tests.models.link_records import LENGTH_BYTES, Opener

@@ -6,10 +6,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from sprawl.cluster.links.channels import CHANNELS_END, Channel
 from sprawl.cluster.links.handshake import Keys
 from sprawl.errors import LinkBroken
 from sprawl.limits import LINK_PART_BYTES, LINK_RECORD_BYTES_MAX
+from sprawl.rpc.channels import CHANNELS_END, Channel
 from tests.models.link import Link
 from tests.models.link_frames import HEAD, Kind
 from tests.models.link_records import Sealer

@@ -9,8 +9,8 @@ from msgspec import structs
 from sprawl.cluster.control.commands import Member
 from sprawl.cluster.diagnosis import node_problems
 from sprawl.cluster.links import Channel
-from sprawl.cluster.load import LOAD_REQUEST, Load, encode_load
-from sprawl.cluster.membership.peer_monitor import PeerMonitor
+from sprawl.cluster.load import Load
+from sprawl.cluster.membership.peer_monitor import PeerMonitor, _ExchangeReports, _GetLoad
 from sprawl.cluster.rates import Rates
 from sprawl.system.clock import SECOND_NS
 from tests.support.fakes.linked_nodes import Node, until
@@ -35,9 +35,7 @@ class Monitored(Node):
 
     def serve(self, node_id, body):
         self.requests.append(body)
-        if body == LOAD_REQUEST:
-            return encode_load(self.monitor.local_load())
-        return self.monitor.handle_exchange(node_id, body)
+        return self.links.rpc.dispatch(Channel.TABLE, node_id, body)
 
     async def run_round(self):
         self.monitor.run_round()
@@ -46,8 +44,8 @@ class Monitored(Node):
 
 @pytest.fixture
 async def three(monkeypatch):
-    for name in ("_EXCHANGE_TIMEOUT_S", "_POLL_TIMEOUT_S"):
-        monkeypatch.setattr(f"sprawl.cluster.membership.peer_monitor.{name}", 60)
+    for kind in (_ExchangeReports, _GetLoad):
+        monkeypatch.setattr(kind.wire, "timeout_s", 60)
     members = {name: Member(name, "h", 1, 2, 1) for name in "abc"}
     state = SimpleNamespace(members=members, storage_nodes=set(members), table=None)
     a, b, c = nodes = [await Monitored(name, state).start() for name in members]
