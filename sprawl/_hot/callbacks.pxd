@@ -1,12 +1,8 @@
 cdef class ConnectionCallbacks:
     cdef void flush(self)
+    cpdef void dismiss(self)
+
+
+cdef class ReadCallbacks:
     cdef void wake(self)
     cdef void take_scan_turn(self)
-    cdef bint is_forwarding(self)
-    cdef object open_upstream(self, object node_id, object sink)
-    cdef void upstream_data(self, bytes data)
-    cdef void upstream_released(self)
-    cdef void upstream_lost(self, object unseen, bint is_clean, bint has_ended)
-    cdef void split_done(self, bytes response, bint closes)
-    cpdef void set_backpressure(self, bint is_backpressured)
-    cpdef void dismiss(self)

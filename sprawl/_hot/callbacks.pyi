@@ -1,10 +1,13 @@
-"""The C-level calls that watches, the scan queue and upstream streams make on a connection."""
+"""The C-level calls that the port and its watches make on a connection."""
 
 from typing_extensions import disjoint_base
 
 @disjoint_base
 class ConnectionCallbacks:
-    """The abstract interface that ``Protocol`` implements."""
+    """The abstract interface that ``ClientSocket`` implements."""
 
-    def set_backpressure(self, is_backpressured: bool) -> None: ...
     def dismiss(self) -> None: ...
+
+@disjoint_base
+class ReadCallbacks:
+    """The abstract interface that ``LogRead`` implements."""

@@ -1,9 +1,11 @@
 # cython: language_level=3, freethreading_compatible=True
 """Accepts the connections of one port, runs their timers, and releases committed responses."""
 
+from sprawl._hot.log_read cimport LogRead
 from sprawl._hot.port cimport Port
 from sprawl._hot.protocol cimport Protocol
 from sprawl._hot.timing cimport CLOCK_MONOTONIC, SECOND_NS, NodeTime, read_clock
+from sprawl._hot.upstream cimport Proxy
 
 from sprawl.limits import BUFFERED_BYTES_MAX, FIRST_REQUEST_TIMEOUT_S, HEARTBEAT_S, PUBLISH_TIMEOUT_S
 
@@ -247,10 +249,12 @@ cdef class Listener:
         Deadlines use the monotonic clock, so a jump in node time does not affect them.
         """
         cdef Protocol protocol
+        cdef LogRead read
+        cdef Proxy proxy
         cdef long long now = read_clock(CLOCK_MONOTONIC)
-        for protocol in list(self.port.waiting):
-            if protocol.due_ns <= now:
-                protocol.complete_read()
+        for read in list(self.port.waiting):
+            if read.due_ns <= now:
+                read.complete()
         for protocol in list(self.port.receiving):
             if protocol.due_ns <= now:
                 protocol.time_out()
@@ -267,20 +271,20 @@ cdef class Listener:
                 protocol.abort()
         self.retry_leaderless()
         while self.port.forwarding:
-            protocol = self.port.forwarding[0]
-            if not protocol.is_upstream_timer_due(now):
+            proxy = self.port.forwarding[0]
+            if proxy.due_ns > now:
                 break
             self.port.forwarding.popleft()
-            protocol.check_upstream_timeout(now)
+            proxy.check_timeout(now)
         if self.port.streams:
             count = len(self.port.streams)
             self.heartbeats_due = min(self.heartbeats_due + count * 0.1 / HEARTBEAT_S, count)
             while self.heartbeats_due >= 1.0 and self.port.streams:
                 self.heartbeats_due -= 1.0
-                protocol = self.port.streams.popleft()
-                if protocol.renew_heartbeat():
-                    self.port.streams.append(protocol)
-                    protocol.heartbeat()
+                read = self.port.streams.popleft()
+                if read.renew_heartbeat():
+                    self.port.streams.append(read)
+                    read.heartbeat()
         if now - self.swept_ns >= SECOND_NS and not self.is_sweeping:
             self.swept_ns = now
             self.close_silent(now)

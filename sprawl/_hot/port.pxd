@@ -1,4 +1,4 @@
-from sprawl._hot.callbacks cimport ConnectionCallbacks
+from sprawl._hot.callbacks cimport ReadCallbacks
 from sprawl._hot.timing cimport Histogram, NodeTime
 from sprawl._hot.watches cimport Watches
 
@@ -42,7 +42,7 @@ cdef class Port:
     cdef set connections
     # Connections that are receiving a request head or body.
     cdef set receiving
-    # Connections with a pending page read.
+    # Pending page reads.
     cdef set waiting
     # Connections that are flushing before they close.
     cdef set closing
@@ -54,11 +54,11 @@ cdef class Port:
     cdef list deferring
     # Connections whose next request waits for a slot leader or for a key lookup.
     cdef list leaderless
-    # Connections with an upstream timer, in the order in which they were queued.
+    # Proxies with a timer, in the order in which they were queued.
     cdef object forwarding
-    # Streaming connections, in heartbeat order.
+    # Streaming reads, in heartbeat order.
     cdef object streams
-    # Connections whose page read has more to scan.
+    # Page reads that have more to scan.
     cdef object scanning
     cdef bint is_scan_scheduled
 
@@ -68,5 +68,5 @@ cdef class Port:
     cdef bint extend_tick(self)
     cdef list take_held(self)
     cdef bint fetch(self, object reader, object callback)
-    cdef void scan_soon(self, ConnectionCallbacks connection)
+    cdef void scan_soon(self, ReadCallbacks read)
     cdef void schedule_scan(self)

@@ -5,7 +5,7 @@ A tick is one iteration of the event loop. All of its publishes are sealed toget
 waiting readers are woken. With many concurrent publishers, a tick may span several iterations.
 """
 
-from sprawl._hot.callbacks cimport ConnectionCallbacks
+from sprawl._hot.callbacks cimport ConnectionCallbacks, ReadCallbacks
 from sprawl._hot.timing cimport CLOCK_MONOTONIC, SECOND_NS, Histogram, NodeTime, read_clock
 from sprawl._hot.watches cimport Watches
 
@@ -180,8 +180,8 @@ cdef class Port:
 
     # Page reads that scan for a match
 
-    cdef void scan_soon(self, ConnectionCallbacks connection):
-        self.scanning.append(connection)
+    cdef void scan_soon(self, ReadCallbacks read):
+        self.scanning.append(read)
         self.schedule_scan()
 
     cdef void schedule_scan(self):
@@ -190,13 +190,13 @@ cdef class Port:
             self.loop.call_soon(self._scan)
 
     def _scan(self):
-        cdef ConnectionCallbacks connection
+        cdef ReadCallbacks read
         cdef int turn
         self.is_scan_scheduled = False
         for turn in range(SCANS_PER_TURN):
             if not self.scanning:
                 return
-            connection = self.scanning.popleft()
+            read = self.scanning.popleft()
             # A read that has more to scan rejoins the back of the queue.
-            connection.take_scan_turn()
+            read.take_scan_turn()
         self.schedule_scan()

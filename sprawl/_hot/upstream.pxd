@@ -1,29 +1,33 @@
-from sprawl._hot.callbacks cimport ConnectionCallbacks
+from sprawl._hot.client_socket cimport ClientSocket
 
 
 cdef class Upstream:
-    cdef ConnectionCallbacks client
-    cdef Upstreams pool
+    cdef Proxy proxy
     cdef object node_id
     cdef object stream
     cdef bint is_relayed
     # The client's half-close has been forwarded.
     cdef bint has_ended
 
-    cdef void lost(self, object unseen, bint is_clean)
 
-
-cdef class Upstreams:
+cdef class Proxy:
+    cdef ClientSocket client
     cdef dict by_node
     # The stream that carries the outstanding requests, if any.
     cdef Upstream active
+    cdef long long activity_ns
+    # The proxy is queued in ``Port.forwarding`` until ``due_ns``.
+    cdef bint has_timer
+    cdef long long due_ns
 
-    cdef object select(self, object node_id, ConnectionCallbacks client, bint is_paused)
-    cdef void deactivate(self)
-    cdef void remove(self, Upstream upstream)
-    cdef void end_input(self)
-    cdef void pause(self)
-    cdef void resume(self)
+    cdef bint is_forwarding(self)
+    cdef void forward(self, object node_id, object data)
+    cdef void forward_eof(self)
+    cdef void receive(self, bytes data)
+    cdef void handle_loss(self, Upstream upstream, object unseen, bint is_clean)
+    cdef void start_timer(self, long long since_ns)
+    cdef void check_timeout(self, long long now)
+    cdef void update_pause(self)
     cdef void close(self)
 
 
@@ -35,12 +39,12 @@ cdef class SubRequest:
 
 
 cdef class SplitPublish:
-    cdef ConnectionCallbacks client
+    cdef ClientSocket client
     cdef object split
     # None once the publish is complete or cancelled.
     cdef list requests
     cdef object timer
 
-    cdef void start(self, object split, ConnectionCallbacks client, object loop)
+    cdef void start(self, object split, ClientSocket client)
     cdef void finish_if_done(self)
     cdef void close(self)

@@ -13,8 +13,8 @@ class Upstream:
     def write_resumed(self) -> None: ...
 
 @disjoint_base
-class Upstreams:
-    """One connection's streams to other nodes, kept open for reuse."""
+class Proxy:
+    """Forwards one connection's requests to other nodes, and keeps the streams open for reuse."""
 
 @disjoint_base
 class SubRequest:

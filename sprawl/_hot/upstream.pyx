@@ -1,89 +1,153 @@
 # cython: language_level=3, freethreading_compatible=True
 """The streams that carry a connection's forwarded requests to other nodes."""
 
-from sprawl._hot.callbacks cimport ConnectionCallbacks
+from sprawl._hot.client_socket cimport CLOSE, FORWARD, LEADERLESS, ClientSocket
+from sprawl._hot.timing cimport CLOCK_MONOTONIC, SECOND_NS, read_clock
 
 from sprawl.limits import FORWARD_SLACK_S, PUBLISH_TIMEOUT_S
+
+# The timeout of a forwarded write. It is longer than the leader's own publish timeout.
+cdef long long TIMEOUT_NS = <long long>(PUBLISH_TIMEOUT_S + FORWARD_SLACK_S) * SECOND_NS
+
+
+cdef object open_stream(ClientSocket client, object node_id, object sink):
+    """Open a stream to another node on behalf of the client."""
+    assert client.port.open_stream is not None, "use_forwarder() must be called before forwarding"
+    identity = "" if client.guard is None else client.guard.identity
+    return client.port.open_stream(node_id, client.address[0], client.address[1], client.hops + 1, sink, identity)
 
 
 cdef class Upstream:
     """The sink of one connection's stream to one other node."""
 
     def fed(self, data):
-        self.client.upstream_data(data)
+        cdef Proxy proxy = self.proxy
+        proxy.receive(data)
         # Do not reuse a relay: the direct link may be back, and relays must not form a loop.
-        if self.is_relayed and self is self.pool.active and not self.client.is_forwarding():
-            self.pool.remove(self)
-            self.pool.deactivate()
-            self.client.upstream_released()
+        if self.is_relayed and self is proxy.active and not proxy.is_forwarding():
+            proxy.by_node.pop(self.node_id, None)
+            proxy.active = None
+            if proxy.client.is_backpressured:
+                proxy.client.set_backpressure(False)
             self.stream.reset()
 
     def ended(self, unseen):
-        self.lost(unseen, True)
+        self.proxy.handle_loss(self, unseen, True)
 
     def cut(self, unseen):
-        self.lost(unseen, False)
+        self.proxy.handle_loss(self, unseen, False)
 
     def write_paused(self):
-        self.client.set_backpressure(True)
+        self.proxy.client.set_backpressure(True)
 
     def write_resumed(self):
-        self.client.set_backpressure(False)
-
-    cdef void lost(self, object unseen, bint is_clean):
-        self.pool.remove(self)
-        if self is not self.pool.active:
-            return
-        if self.stream.is_dismissed:
-            self.client.dismiss()
-            return
-        self.pool.deactivate()
-        self.client.upstream_lost(unseen, is_clean, self.has_ended)
+        self.proxy.client.set_backpressure(False)
 
 
-cdef class Upstreams:
-    """One connection's streams to other nodes, kept open for reuse."""
+cdef class Proxy:
+    """Forwards one connection's requests to other nodes, and keeps the streams open for reuse."""
 
-    def __cinit__(self):
+    def __cinit__(self, ClientSocket client):
+        self.client = client
         self.by_node = {}
 
-    cdef object select(self, object node_id, ConnectionCallbacks client, bint is_paused):
-        """Activate and return the stream to ``node_id``, opening it if necessary."""
+    cdef bint is_forwarding(self):
+        """Return whether forwarded requests are outstanding."""
+        return self.active is not None and self.client.connection.is_proxied
+
+    cdef void forward(self, object node_id, object data):
         cdef Upstream upstream = self.by_node.get(node_id)
         if upstream is None:
             upstream = Upstream.__new__(Upstream)
-            upstream.client = client
-            upstream.pool = self
+            upstream.proxy = self
             upstream.node_id = node_id
-            upstream.stream = client.open_upstream(node_id, upstream)
+            upstream.stream = open_stream(self.client, node_id, upstream)
             upstream.is_relayed = upstream.stream.is_relayed
-            if is_paused:
+            if self.client.is_paused:
                 upstream.stream.pause()
             self.by_node[node_id] = upstream
         self.active = upstream
-        return upstream.stream
+        self.activity_ns = read_clock(CLOCK_MONOTONIC)
+        if not self.has_timer:
+            self.start_timer(self.activity_ns)
+        upstream.stream.write(data)
+        self.forward_eof()
 
-    cdef void deactivate(self):
-        self.active = None
+    cdef void forward_eof(self):
+        """Propagate the client's half-close once its last request has been forwarded."""
+        if self.client.has_eof and self.is_forwarding() and not self.client.connection.held:
+            self.active.has_ended = True
+            self.active.stream.end()
 
-    cdef void remove(self, Upstream upstream):
+    cdef void receive(self, bytes data):
+        cdef ClientSocket client = self.client
+        if not client.is_open:
+            return
+        self.activity_ns = read_clock(CLOCK_MONOTONIC)
+        client.continue_with(client.connection.answered(data, client.port.time.value(self.activity_ns)))
+        if client.unsent and client.is_open:
+            # Data that was in flight at the pause (one window at most) does not count as a stall.
+            client.set_unsent(client.transport.get_write_buffer_size())
+        if client.is_draining and client.is_open and client.connection.is_streaming:
+            # The stream began after this node started draining.
+            client.start_close()
+
+    cdef void handle_loss(self, Upstream upstream, object unseen, bint is_clean):
+        """Handle the end of a stream, whose last ``unseen`` bytes were not delivered."""
+        cdef ClientSocket client = self.client
         self.by_node.pop(upstream.node_id, None)
+        if upstream is not self.active:
+            return
+        if upstream.stream.is_dismissed:
+            client.dismiss()
+            return
+        self.active = None
+        step = client.connection.lost(unseen, client.port.now())
+        client.is_backpressured = False
+        if type(step) is tuple and step[0] is None and step[1] == CLOSE and not is_clean:
+            # The response is truncated and must not appear complete.
+            client.abort()
+        elif upstream.has_ended and type(step) is tuple and step[1] in (FORWARD, LEADERLESS):
+            # The client may be gone, so a retried pull could lease messages that are never read.
+            if step[0] is not None:
+                client.send(step[0])
+            client.abort()
+        else:
+            client.continue_with(step)
 
-    cdef void end_input(self):
-        """Forward the client's half-close on the active stream."""
-        self.active.has_ended = True
-        self.active.stream.end()
+    cdef void start_timer(self, long long since_ns):
+        self.has_timer = True
+        self.due_ns = since_ns + TIMEOUT_NS
+        self.client.port.forwarding.append(self)
 
-    cdef void pause(self):
+    cdef void check_timeout(self, long long now):
+        """Time out a forwarded write if the leader has been silent for too long."""
+        cdef ClientSocket client = self.client
+        self.has_timer = False
+        if not client.is_open or not self.is_forwarding():
+            return
+        if not client.connection.awaits_receipt:
+            # Reads have their own deadlines.
+            self.start_timer(now)
+        elif self.activity_ns + TIMEOUT_NS > now:
+            self.start_timer(self.activity_ns)
+        else:
+            out = client.connection.give_up(client.port.now())
+            if out is not None:
+                client.send(out)
+            client.start_close()
+
+    cdef void update_pause(self):
+        """Pause or resume every stream, including idle ones that later requests may reuse."""
+        cdef ClientSocket client = self.client
         cdef Upstream upstream
+        # A throttled page is not delayed, because it would stay in the leader's memory.
+        cdef bint pauses = client.is_paused or (client.throttle is not None and client.connection.is_streaming)
         for upstream in self.by_node.values():
-            upstream.stream.pause()
-
-    cdef void resume(self):
-        """Resume every stream, including idle ones that later requests may reuse."""
-        cdef Upstream upstream
-        for upstream in self.by_node.values():
-            upstream.stream.resume()
+            if pauses:
+                upstream.stream.pause()
+            else:
+                upstream.stream.resume()
 
     cdef void close(self):
         cdef Upstream upstream
@@ -118,7 +182,7 @@ cdef class SubRequest:
 cdef class SplitPublish:
     """Sends the parts of a publish to their leaders and waits for all responses."""
 
-    cdef void start(self, object split, ConnectionCallbacks client, object loop):
+    cdef void start(self, object split, ClientSocket client):
         cdef SubRequest request
         self.client = client
         self.split = split
@@ -128,10 +192,10 @@ cdef class SplitPublish:
             request.publish = self
             request.split = split
             request.number = number
-            request.stream = client.open_upstream(node_id, request)
+            request.stream = open_stream(client, node_id, request)
             request.stream.write(data)
             self.requests.append(request)
-        self.timer = loop.call_later(PUBLISH_TIMEOUT_S + FORWARD_SLACK_S, self._time_out)
+        self.timer = client.port.loop.call_later(PUBLISH_TIMEOUT_S + FORWARD_SLACK_S, self._time_out)
         self.finish_if_done()
 
     def _time_out(self):

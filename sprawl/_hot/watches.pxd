@@ -1,4 +1,4 @@
-from sprawl._hot.callbacks cimport ConnectionCallbacks
+from sprawl._hot.callbacks cimport ReadCallbacks
 
 
 cdef class Watch:
@@ -7,7 +7,7 @@ cdef class Watch:
     cdef list left
     cdef object reader
     cdef object callback
-    cdef ConnectionCallbacks connection
+    cdef ReadCallbacks read
     cdef set handles
     # (topic pattern, watch id) for topics that may be created later.
     cdef list awaited
@@ -23,7 +23,7 @@ cdef class Watches:
     cdef object awaited
     cdef unsigned long long awaiting_last
 
-    cdef void add(self, object reader, object callback, ConnectionCallbacks connection)
+    cdef void add(self, object reader, object callback, ReadCallbacks read)
     cdef void attach(self, Watch watch, list handles)
     cdef void remove(self, object reader)
     cdef void unlink(self, Watch watch, object handle)

@@ -1,7 +1,7 @@
 # cython: language_level=3, freethreading_compatible=True
 """Notifies readers of new messages and new topics."""
 
-from sprawl._hot.callbacks cimport ConnectionCallbacks
+from sprawl._hot.callbacks cimport ReadCallbacks
 
 from sprawl._native import Reader, TopicTrie
 
@@ -9,7 +9,7 @@ cdef str RESTORED_MARK = "~restored-"
 
 
 cdef class Watch:
-    """A reader and the callback or connection to notify when it has new data."""
+    """A reader and the callback or read to notify when it has new data."""
 
 
 cdef class Watches:
@@ -24,11 +24,11 @@ cdef class Watches:
         self.awaited = TopicTrie()
         self.awaiting_last = 0
 
-    cdef void add(self, object reader, object callback, ConnectionCallbacks connection):
+    cdef void add(self, object reader, object callback, ReadCallbacks read):
         cdef Watch watch = Watch.__new__(Watch)
         watch.reader = reader
         watch.callback = callback
-        watch.connection = connection
+        watch.read = read
         watch.handles = set()
         watch.left = []
         self.watches[reader] = watch
@@ -128,8 +128,8 @@ cdef class Watches:
                         self.fire(watch)
 
     cdef void fire(self, Watch watch):
-        if watch.connection is not None:
-            watch.connection.wake()
+        if watch.read is not None:
+            watch.read.wake()
         elif not watch.is_parked:
             try:
                 watch.callback()

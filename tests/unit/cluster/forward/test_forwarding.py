@@ -348,7 +348,7 @@ async def test_a_client_that_its_leader_dismisses_is_dropped(pair: Pair) -> None
 async def test_forwarding_node_detects_a_stalled_consumer(
     pair: Pair, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("sprawl._hot.protocol.WRITE_STALL_TIMEOUT_S", 0)
+    monkeypatch.setattr("sprawl._hot.client_socket.WRITE_STALL_TIMEOUT_S", 0)
     await subscribe(pair)
     client, protocol = await _stream(pair, "/v1/subscriptions/work:pull")
     del client.out[:100_000]
