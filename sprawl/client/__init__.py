@@ -34,14 +34,18 @@ A ``worker`` leases messages through ``worker_puller`` and handles each in ``job
 | Event loops and processes | ``loop_state``, ``forking``, ``exit_flush``, ``_logging`` |
 """
 
-from sprawl.client.backend import Delivery
-from sprawl.client.client import Client
-from sprawl.client.lease import LeasedMessage
-from sprawl.client.message import Message, Outgoing, Receipt
-from sprawl.client.producer import Producer
-from sprawl.client.reader import Reader
-from sprawl.client.subscription import Subscription
-from sprawl.errors import SprawlError
+from importlib import import_module
+from typing import TYPE_CHECKING, Final
+
+if TYPE_CHECKING:
+    from sprawl.client.backend import Delivery
+    from sprawl.client.client import Client
+    from sprawl.client.lease import LeasedMessage
+    from sprawl.client.message import Message, Outgoing, Receipt
+    from sprawl.client.producer import Producer
+    from sprawl.client.reader import Reader
+    from sprawl.client.subscription import Subscription
+    from sprawl.errors import SprawlError
 
 __all__ = [
     "Client",
@@ -55,3 +59,28 @@ __all__ = [
     "SprawlError",
     "Subscription",
 ]
+
+_MODULES: Final = {
+    "Client": "sprawl.client.client",
+    "Delivery": "sprawl.client.backend",
+    "LeasedMessage": "sprawl.client.lease",
+    "Message": "sprawl.client.message",
+    "Outgoing": "sprawl.client.message",
+    "Producer": "sprawl.client.producer",
+    "Reader": "sprawl.client.reader",
+    "Receipt": "sprawl.client.message",
+    "SprawlError": "sprawl.errors",
+    "Subscription": "sprawl.client.subscription",
+}
+
+if not TYPE_CHECKING:
+
+    def __getattr__(name: str) -> object:
+        # Imported on first use, so that `sprawlctl pub` does not load workers and producers.
+        if name not in _MODULES:
+            raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+        globals()[name] = getattr(import_module(_MODULES[name]), name)
+        return globals()[name]
+
+    def __dir__() -> list[str]:
+        return sorted({*globals(), *__all__})

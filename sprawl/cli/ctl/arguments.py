@@ -25,14 +25,22 @@ def _options(command: click.Command) -> Iterator[click.Option]:
     return (parameter for parameter in command.params if isinstance(parameter, click.Option))
 
 
-def _takes_value(root: click.Group) -> dict[str, bool]:
-    """Map the name of every option to whether it takes a value in any command."""
-    found: dict[str, bool] = {}
+def _options_named(root: click.Group, name: str) -> Iterator[click.Option]:
+    """Yield the options of any command that have ``name``. Each step may import a command."""
     for command in _leaf_commands(root):
-        for option in _options(command):
-            for name in (*option.opts, *option.secondary_opts):
-                found[name] = found.get(name, False) or not (option.is_flag or option.count)
-    return found
+        yield from (one for one in _options(command) if name in (*one.opts, *one.secondary_opts))
+
+
+def _takes_value(root: click.Group, word: str) -> bool:
+    """Return whether ``word`` is an option that some command follows with a value."""
+    return "=" not in word and any(
+        not (option.is_flag or option.count) for option in _options_named(root, word)
+    )
+
+
+def _is_declared(root: click.Group, word: str) -> bool:
+    """Return whether ``word`` is an option of some command, possibly with an attached value."""
+    return any(any(_options_named(root, name)) for name in (word.partition("=")[0], word[:2]))
 
 
 def normalize_arguments(root: click.Group, arguments: Sequence[str]) -> list[str]:
@@ -40,7 +48,6 @@ def normalize_arguments(root: click.Group, arguments: Sequence[str]) -> list[str
 
     Raises UsageError for an unknown command.
     """
-    takes_value = _takes_value(root)
     left = list(arguments)
     path: list[str] = []
     early: list[str] = []
@@ -51,9 +58,9 @@ def normalize_arguments(root: click.Group, arguments: Sequence[str]) -> list[str
         word = left.pop(0)
         if word.startswith("-") and word != "-":
             early.append(word)
-            if takes_value.get(word) and left:
+            if _takes_value(root, word) and left:
                 early.append(left.pop(0))
-            elif word.partition("=")[0] not in takes_value and word[:2] not in takes_value:
+            elif not _is_declared(root, word):
                 undeclared.append(word)
         elif undeclared and word not in command.commands:
             # The word may be the value of a misspelled option, so report the option.

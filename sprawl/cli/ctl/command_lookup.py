@@ -1,9 +1,9 @@
 """Command lookup: help sections, aliases, and suggestions for unknown commands."""
 
 import copy
-from collections.abc import Sequence
-from difflib import get_close_matches
-from typing import Any, Final
+from collections.abc import Iterator, Mapping, Sequence
+from importlib import import_module
+from typing import Any, Final, cast
 
 import click
 
@@ -32,28 +32,54 @@ _COMMAND_BY_ALTERNATIVE_NAME: Final = {
 }
 
 
+class _LazyCommands(Mapping[str, click.Command]):
+    """Commands by name. A command's module is imported when the command is first looked up."""
+
+    def __init__(self) -> None:
+        self.paths: dict[str, str] = {}
+        self._loaded: dict[str, click.Command] = {}
+
+    def __getitem__(self, name: str) -> click.Command:
+        if name not in self._loaded:
+            module, _, function = self.paths[name].partition(":")
+            command = getattr(import_module(f"{__package__}.{module}"), function)
+            if isinstance(command, click.Group):
+                _add_aliases(command)
+            self._loaded[name] = command
+        return self._loaded[name]
+
+    def __iter__(self) -> Iterator[str]:
+        return iter(self.paths)
+
+    def __len__(self) -> int:
+        return len(self.paths)
+
+
 class RootGroup(click.Group):
-    """A group whose help lists its commands in titled sections."""
+    """A group that imports its commands on demand, and lists them in titled sections."""
 
     def __init__(self, *args: Any, **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)
-        self._sections: dict[str, Sequence[click.Command]] = {}
+        self._sections: dict[str, Sequence[str]] = {}
+        self._commands = _LazyCommands()
+        # click changes this mapping only in ``add_command``, which this group does not use.
+        self.commands = cast("dict[str, click.Command]", self._commands)
 
-    def add_section(self, title: str, *commands: click.Command) -> None:
-        """Register ``commands`` and the aliases of their subcommands."""
-        self._sections[title] = commands
-        for command in commands:
-            self.add_command(command)
-            if isinstance(command, click.Group):
-                _add_aliases(command)
+    def add_section(self, title: str, paths: Mapping[str, str]) -> None:
+        """Register commands by name, each as ``MODULE:FUNCTION`` within this package."""
+        self._sections[title] = list(paths)
+        self._commands.paths |= paths
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         """Write one aligned list of commands per section."""
         width = max(map(len, self.list_commands(ctx)))
-        for title, commands in self._sections.items():
+        for title, names in self._sections.items():
             with formatter.section(title):
                 formatter.write_dl(
-                    [(f"{one.name:<{width}}", one.get_short_help_str(200)) for one in commands]
+                    [
+                        (f"{one:<{width}}", self.commands[one].get_short_help_str(200))
+                        for one in names
+                    ]
                 )
 
 
@@ -79,7 +105,7 @@ def _add_aliases(group: click.Group) -> None:
         group.epilog = f"{group.epilog or ''}\n\nAliases: {'; '.join(described)}.".lstrip()
 
 
-def resolve(root: click.Group, path: Sequence[str]) -> click.Context:
+def resolve(root: click.Command, path: Sequence[str]) -> click.Context:
     """Return a context for the command at ``path``. Raise UsageError if there is none."""
     context = click.Context(root, info_name="sprawlctl", **root.context_settings)
     for word in path:
@@ -90,8 +116,8 @@ def resolve(root: click.Group, path: Sequence[str]) -> click.Context:
     return context
 
 
-def _subcommands(command: click.Command) -> dict[str, click.Command]:
-    return dict(command.commands) if isinstance(command, click.Group) else {}
+def _subcommands(command: click.Command) -> Mapping[str, click.Command]:
+    return command.commands if isinstance(command, click.Group) else {}
 
 
 def _describe_unknown(context: click.Context, word: str) -> str:
@@ -103,6 +129,8 @@ def _describe_unknown(context: click.Context, word: str) -> str:
 
 
 def _suggest_commands(group: click.Command, word: str) -> list[str]:
+    from difflib import get_close_matches
+
     commands = _subcommands(group)
     if _COMMAND_BY_ALTERNATIVE_NAME.get(word) in commands:
         return [_COMMAND_BY_ALTERNATIVE_NAME[word]]

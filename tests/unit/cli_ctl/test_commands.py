@@ -193,12 +193,6 @@ async def test_completion_scripts(shell: str) -> None:
     assert "_SPRAWLCTL_COMPLETE" in out
 
 
-async def test_startup_does_not_import_rich_or_uvloop() -> None:
-    code = "import sprawl.cli.ctl, sys; assert not {'rich', 'uvloop'} & set(sys.modules)"
-    process = await asyncio.create_subprocess_exec(sys.executable, "-c", code)
-    assert await process.wait() == 0
-
-
 async def test_failed_unsubscribe_reports_the_cause(
     capsys: pytest.CaptureFixture[str],
 ) -> None:

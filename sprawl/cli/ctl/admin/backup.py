@@ -17,8 +17,8 @@ from sprawl.cli.ctl.admin.bucket_options import bucket_options, quiet_option
 from sprawl.cli.ctl.admin.restore_options import RestoreTarget, restore_options
 from sprawl.cli.ctl.common import exits
 from sprawl.cli.ctl.common import output as out
+from sprawl.cli.ctl.common.exits import CommandExit
 from sprawl.cli.ctl.common.options import nodes_option, output_option
-from sprawl.cli.ctl.common.runner import CommandExit
 from sprawl.errors import DiskFailed
 from sprawl.system.clock import SystemClock
 

@@ -21,7 +21,7 @@ import click
 from sprawl._native import __version__
 from sprawl.cli.ctl.common import exits
 from sprawl.cli.ctl.common import output as out
-from sprawl.cli.ctl.common.runner import CommandExit
+from sprawl.cli.ctl.common.exits import CommandExit
 from sprawl.cloud.store.bucket_reader import Bucket, choose_cluster
 from sprawl.cloud.store.credential_settings import AuthOptions
 from sprawl.cloud.store.location import StoreLocation, parse_location

@@ -13,6 +13,14 @@ TIMED_OUT: Final = 5
 INTERRUPTED: Final = 130
 
 
+class CommandExit(Exception):
+    """Exit with ``status``. The command has already reported any error."""
+
+    def __init__(self, status: int) -> None:
+        super().__init__(status)
+        self.status = status
+
+
 def status_of(error: SprawlError) -> int:
     """Return the exit status for ``error``."""
     if isinstance(error, NotFound):

@@ -4,7 +4,6 @@ JSON preserves field names and types. ``raw`` prints the first field of each row
 are added only when stdout is a terminal. Control characters are escaped, except in raw payloads.
 """
 
-import shutil
 import sys
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
@@ -150,6 +149,8 @@ def _format_cells(found: Sequence[Row]) -> tuple[list[str], list[list[str]]]:
 def _rich_table(found: Sequence[Row]) -> Group:
     """Build a styled table that fits the terminal."""
     # Imported late, because rich is slow to load.
+    import shutil
+
     from sprawl.cli.ctl.common.tables import fit_table
 
     return fit_table(*_format_cells(found), shutil.get_terminal_size().columns)

@@ -10,21 +10,15 @@ import signal
 import sys
 from collections.abc import Callable, Coroutine
 from contextvars import copy_context
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from sprawl.cli.ctl.common import exits
-from sprawl.client import Client
 from sprawl.client.bounds import TRIES_MAX
 from sprawl.client.retry import DEFAULT_TRIES_MAX
 from sprawl.errors import SprawlError
 
-
-class CommandExit(Exception):
-    """Exit with ``status``. The command has already reported any error."""
-
-    def __init__(self, status: int) -> None:
-        super().__init__(status)
-        self.status = status
+if TYPE_CHECKING:
+    from sprawl.client import Client
 
 
 def run(work: Coroutine[Any, Any, int | None], *, fast: bool = False) -> None:
@@ -44,22 +38,23 @@ def run(work: Coroutine[Any, Any, int | None], *, fast: bool = False) -> None:
             runner.get_loop().add_signal_handler(signal.SIGTERM, _terminate)
             status = runner.run(work, context=context)
     except KeyboardInterrupt, asyncio.CancelledError:
-        raise CommandExit(exits.INTERRUPTED) from None
+        raise exits.CommandExit(exits.INTERRUPTED) from None
     except BrokenPipeError:
-        raise CommandExit(discard_stdout()) from None
+        raise exits.CommandExit(discard_stdout()) from None
     except BaseExceptionGroup as group:
         known = _first_expected_error(group)
         if known is None:
             raise
         if isinstance(known, BrokenPipeError):
-            raise CommandExit(discard_stdout()) from None
+            raise exits.CommandExit(discard_stdout()) from None
         raise known from None
     if status:
-        raise CommandExit(status)
+        raise exits.CommandExit(status)
 
 
 def run_with(nodes: tuple[str, ...], work: Callable[[Client], Coroutine[Any, Any, None]]) -> None:
     """Run ``work`` with a client connected to ``nodes``."""
+    from sprawl.client import Client
 
     async def connected() -> None:
         async with Client(nodes) as client:

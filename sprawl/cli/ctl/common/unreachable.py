@@ -8,8 +8,8 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Final
 
+from sprawl.cli.ctl.common.exits import CommandExit
 from sprawl.cli.ctl.common.output import print_stderr
-from sprawl.cli.ctl.common.runner import CommandExit
 from sprawl.cli.ctl.common.target import Target
 from sprawl.errors import ConnectionFailed
 

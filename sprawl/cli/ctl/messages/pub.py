@@ -4,25 +4,22 @@ import os
 import shlex
 import sys
 from collections.abc import Iterable, Sequence
-from functools import partial
 from typing import Final
 
 import click
+from msgspec import UNSET
 
 from sprawl.cli.ctl.common import output as out
 from sprawl.cli.ctl.common.encryption import encrypt_option
 from sprawl.cli.ctl.common.options import Duration, WholeSeconds, nodes_option, output_option
 from sprawl.cli.ctl.common.runner import run
-from sprawl.cli.ctl.messages.csv_parser import CsvParser
-from sprawl.cli.ctl.messages.extended_records import ExtendedPublisher
-from sprawl.cli.ctl.messages.line_parsers import KeyedEventParser, LineParser, MessageObjectParser
 from sprawl.cli.ctl.messages.message_json import batch_advice
-from sprawl.cli.ctl.messages.pub_lines import LinePublisher
 from sprawl.cli.ctl.messages.receipts import ReceiptPrinter, receipt_row
-from sprawl.cli.ctl.messages.resumable_import import ResumableImport, is_named_file
-from sprawl.client import Client, Outgoing
+from sprawl.cli.ctl.messages.single_publisher import single_publisher
+from sprawl.client import Outgoing, Receipt
 from sprawl.client.delay import with_delay
 from sprawl.client.encryption import Encryption
+from sprawl.client.publisher import PublishOptions
 from sprawl.errors import TooLarge
 from sprawl.limits import PAYLOAD_BYTES_MAX
 
@@ -221,21 +218,24 @@ def pub(
     _warn_about_request_headers(fields)
 
     async def publish_one(data: bytes | None) -> int:
-        async with Client(nodes, encryption=encryption) as client:
-            publish = partial(
-                client.publish,
-                topic,
-                data,
-                key=raw_key,
-                headers=with_delay(fields, delay, at),
-                content_type=content_type,
-                ttl_s=ttl,
-                durability=durability,
-                idempotency_key=name,
-                partition=partition,
-                if_match=if_match,
-                tombstone=tombstone,
-            )
+        async with single_publisher(nodes, encryption) as publisher:
+
+            async def publish() -> Receipt:
+                message = publisher.prepare(
+                    data,
+                    json=UNSET,
+                    key=raw_key,
+                    headers=fields,
+                    content_type=content_type,
+                    ttl_s=ttl,
+                    delay_s=delay,
+                    at=at,
+                    idempotency_key=name or publisher.caller.state.next_idempotency_key(),
+                    tombstone=tombstone,
+                )
+                options = PublishOptions(durability, partition, if_match)
+                return await publisher.publish(topic, message, options)
+
             if count is None and not quiet:
                 out.record(receipt_row(await publish()), output)
                 return 0
@@ -248,6 +248,17 @@ def pub(
         return 0
 
     async def publish_lines() -> int:
+        from sprawl.cli.ctl.messages.csv_parser import CsvParser
+        from sprawl.cli.ctl.messages.extended_records import ExtendedPublisher
+        from sprawl.cli.ctl.messages.line_parsers import (
+            KeyedEventParser,
+            LineParser,
+            MessageObjectParser,
+        )
+        from sprawl.cli.ctl.messages.pub_lines import LinePublisher
+        from sprawl.cli.ctl.messages.resumable_import import ResumableImport, is_named_file
+        from sprawl.client import Client
+
         template = Outgoing(
             data=b"",
             key=raw_key,
