@@ -21,7 +21,7 @@ import numpy as np
 import xxhash
 from numpy.typing import NDArray
 
-from sprawl._native import Engine, Replicas, seal_window, slot_of, topic_id_parse
+from sprawl._native import Engine, seal_window, slot_of, topic_id_parse
 from sprawl.limits import KIB, SLOTS_COUNT
 from sprawl.log.checkpoint.records import subscriptions_state
 from sprawl.log.index.slot_entries import read_stream
@@ -62,9 +62,9 @@ class Template:
             mark = engine.mark()
             engine.end_tick(START_NS)
         engine.synced(engine.head_lsn(), mark)
-        first_lsn, parts, _, keyed = engine.window(1)
+        first_lsn, parts, _, keyed = engine.storage.window(1)
         header, self._index = seal_window(first_lsn, parts, keyed)
-        engine.window_sealed(header["end_lsn"])
+        engine.storage.window_sealed(header["end_lsn"])
         self.size_bytes = header["end_lsn"] - first_lsn
         self.counts = np.bincount([slot_of(topic, 0) for topic in topics], minlength=SLOTS_COUNT)
         self._counts_before = counts_before
@@ -155,8 +155,8 @@ async def summarize(tier: DiskTier) -> None:
 
 async def measure(tier: DiskTier) -> None:
     windows, engine = tier.windows, tier.engine
-    quiet, busy = (topic_id_parse(engine.topic_get(name)["topic_id"]) for name in (QUIET, BUSY[0]))
-    end, slot = engine.topic_get(BUSY[0])["partitions"][0]["high_offset"], slot_of(BUSY[0], 0)
+    quiet, busy = (topic_id_parse(engine.topics.get(name)["topic_id"]) for name in (QUIET, BUSY[0]))
+    end, slot = engine.topics.get(BUSY[0])["partitions"][0]["high_offset"], slot_of(BUSY[0], 0)
     operations: dict[str, Callable[[], object]] = {
         "locate all of the quiet topic": lambda: list(windows.batches(quiet, 0, 0)),
         "locate an offset of a busy topic": lambda: next(windows.batches(busy, 0, end // 3)),
@@ -169,7 +169,7 @@ async def measure(tier: DiskTier) -> None:
     for label, operation in operations.items():
         with timed(label):
             operation()
-    replicas, unused = Replicas(engine), slot_of(UNUSED, 0)
+    replicas, unused = engine.replicas, slot_of(UNUSED, 0)
     tier.slot_dropper.use(replicas, lambda: (engine.end_tick(tier.now_ns()), tier.committer.wake()))
     replicas.rest([(unused, 1)], tier.now_ns())
     with timed("drop an empty slot"):

@@ -9,7 +9,7 @@ Long tuples are named in ``sprawl.common.native_types``, unless they are created
 
 import os
 from collections.abc import Callable, Iterable, Sequence
-from typing import ClassVar, Literal, Self, TypedDict, final
+from typing import ClassVar, Final, Literal, Self, TypedDict, final
 
 from sprawl.broker.engine import Stats, StoredMessage, TopicInfo, TopicSummary
 from sprawl.broker.operations.requests.topics import TopicEntry
@@ -422,10 +422,10 @@ def dedup_without_partitions(
 def seal_window(
     first_lsn: int, parts: Sequence[_Buffer], keyed: _Buffer
 ) -> tuple[_WindowHeader, list[tuple[bytes, Slice]]]:
-    """Index the output of ``Engine.window`` like ``build_window``, without verifying it."""
+    """Index the output of ``LogStorage.window`` like ``build_window``, without verifying it."""
 
 def find_key(parts: Sequence[_Buffer], keyed: _Buffer, key: str) -> list[tuple[int, int, int]]:
-    """Find an idempotency key in the output of ``Engine.unindexed``.
+    """Find an idempotency key in the output of ``LogDedup.unindexed``.
 
     Returns (topic id, partition, offset) tuples in log order. Releases the GIL from 64 KiB.
     """
@@ -642,43 +642,58 @@ type _PartitionOffsets = tuple[int, int, int, int]
 class SlotSnapshots:
     """Exports and installs slot snapshots. Slots given as bytes are a little-endian bitmap."""
 
-    def __new__(cls, engine: Engine) -> SlotSnapshots: ...
     def sealed_ends(self, slots: Sequence[int]) -> list[_SlotEnd]:
         """Return (slot, next sequence, epoch history, internal offsets) as of the sealed log."""
+
     def partition_offsets(self, partitions: Sequence[tuple[int, int]]) -> list[_PartitionOffsets]:
         """Return (topic id, partition, start offset, offset after recovery) of known partitions."""
+
     def committed_end(self, topic_id: int, partition: int) -> int:
         """Return a partition's committed end offset, or 0 if its topic is unknown."""
+
     def written_partitions(self, slots: bytes) -> tuple[list[tuple[int, int]], int]:
         """Return the sorted partitions that were ever written, and their local size in bytes."""
+
     def filter_dedup(self, value: bytes, slots: bytes) -> bytes | None:
         """Reduce a value of index section 6 or 7 to ``slots``, or return None if nothing is left."""
+
     @staticmethod
     def is_intact(entry: bytes) -> bool:
         """Return whether ``entry`` is one log entry with a valid checksum."""
+
     def reserve_sequences(self, slots: Sequence[int]) -> list[int]:
         """Use up sequence 0 of ``slots`` and of slots with topics or offsets. Return the changed ones."""
+
     def reset_follower(self, peer: int, slots: Sequence[int]) -> None:
         """Forget what a follower has acknowledged, because it is replacing the slots."""
+
     def is_installing(self, slot: int) -> bool:
         """Return whether a snapshot is replacing the slot."""
+
     def absent_slots(self, slots: Sequence[int]) -> list[int]:
         """Return those of ``slots`` that this node does not store, or is still installing."""
 
     def set_installing(self, slots: Sequence[int], is_installing: bool) -> None:
         """Start or end an installation. The slots must be neither led nor followed meanwhile."""
+
     def level_slots(self, slots: Sequence[int]) -> list[int]:
         """Select the slots in which this follower has reached and synced its leader's log end."""
+
     def commit_installed(self, slots: Sequence[int]) -> None:
         """Commit the snapshot entries that recovery has replayed."""
+
     def install_downtime(self, spans: Sequence[tuple[int, int]]) -> None:
         """Add the source's downtime intervals."""
+
     def install_starts(self, partitions: Sequence[_PartitionOffsets]) -> None:
         """Adopt the log start offsets that are beyond all local data."""
+
     def install_entries(self, entries: bytes) -> bool:
         """Append and commit entries. Return False if memory is full; repeat the call later."""
+
     def install_end(self, end: _SlotEnd) -> None:
         """Set where a slot continues after its snapshot, whose entries must be sealed."""
+
     def resume_partition(self, topic_id: int, number: int, offset: int) -> int | None:
         """Continue a partition at ``offset`` or later. Return its slot if that skips offsets."""
 
@@ -814,12 +829,13 @@ class Replicas:
 
     copies: int
     """Write only: the replication factor reported in receipts."""
+
     common_feature_level: int
     """Write only: the highest feature level that every member supports."""
+
     takes_quorum: bool
     """Write only: whether level ``quorum`` is enabled. Until then it acts as ``quorum-disk``."""
 
-    def __new__(cls, engine: Engine) -> Replicas: ...
     @property
     def is_volatile(self) -> bool:
         """Whether the log is written without fsync."""
@@ -845,16 +861,22 @@ class Replicas:
 
     def unassign(self, slots: Sequence[tuple[int, int]], now_ns: int) -> None:
         """Stop storing these (slot, epoch) pairs, and truncate their uncommitted entries."""
+
     def stores(self, slot: int) -> bool:
         """Return whether this node is a replica or a learner of a slot."""
+
     def isolate(self, slots: Sequence[int]) -> None:
         """Set the led slots without a quorum, and abandon the responses that wait for them."""
+
     def set_lost_slots(self, slots: Sequence[int], at_ns: int) -> None:
         """Make ``lead`` skip the offsets that these slots may have assigned before ``at_ns``."""
+
     def expect_offset_reuse(self, now_ns: int) -> None:
         """Record that committed messages may be lost, so that readers check older cursors."""
+
     def caught_up(self, peer: int, slots: Sequence[int], entries_max: int) -> list[int]:
         """Return led slots in which ``peer`` lacks at most ``entries_max`` entries in total."""
+
     def rest(self, slots: Sequence[tuple[int, int]], now_ns: int) -> None:
         """Mark the given (slot, epoch) pairs as leaderless, which stops all writes to them."""
 
@@ -915,6 +937,7 @@ class Replicas:
     @property
     def snapshots(self) -> SlotSnapshots:
         """The snapshot operations of the same log."""
+
     def refetch(self, slots: Sequence[int]) -> None:
         """Include followed slots in position reports again, until their leader resumes them."""
 
@@ -1040,6 +1063,30 @@ class Replicas:
     def mark_holds_loaded(self) -> None:
         """Resume retention once all retention holds are registered."""
 
+    def uncommitted_ends(self, slots: bytes) -> list[tuple[int, int, int]]:
+        """Return (slot, epoch, end) of the slots in a bitset that have uncommitted entries.
+
+        Returns none unless this node leads them all, and one follower completes their quorums.
+        """
+
+    def has_synced_as_leader(self, ends: Sequence[tuple[int, int, int]]) -> bool:
+        """Return whether this node has synced up to these ends, and still leads in their epochs."""
+
+    def can_confirm_commits(self, slots: bytes) -> bool:
+        """Return whether this node is an assigned, in-sync follower of the slots in a bitset."""
+
+    def confirm_commit(
+        self, ends: Sequence[tuple[int, int, int]]
+    ) -> Literal["unknown", "awaits_leader", "awaits_fsync", "committed"]:
+        """Return what this replica knows about the commit of ends that their leader has synced."""
+
+    @property
+    def is_in_sync(self) -> bool:
+        """Whether all replicated slots have reached their last reported high watermark."""
+
+    is_caught_up: bool
+    """Whether the log is unreplicated or ``is_in_sync``."""
+
 @final
 class RouteCache:
     """A bounded cache from topic name to route, as used by the native append path."""
@@ -1128,20 +1175,51 @@ type _Step = bytes | tuple[bytes | None, int, _Payload, int] | Literal[True] | N
 
 @final
 class Engine:
-    """One node's log and the state its HTTP edge shares; times are ns since the Unix epoch."""
+    """One node's log and the state its HTTP edge shares; times are ns since the Unix epoch.
+
+    Its own methods serve requests and ticks. The other operations are grouped by subject.
+    """
+
+    activity: Final[LogActivity]
+    clock: Final[LogClock]
+    dead_letters: Final[DeadLetterSources]
+    dedup: Final[LogDedup]
+    holds: Final[LogHolds]
+    mirrors: Final[LogMirrors]
+    partitions: Final[LogPartitions]
+    quotas: Final[LogQuotas]
+    recovery: Final[LogRecovery]
+    replicas: Final[Replicas]
+    retention: Final[LogRetention]
+    settled: Final[LogSettled]
+    snapshots: Final[SlotSnapshots]
+    storage: Final[LogStorage]
+    throttle: Final[LogThrottle]
+    timestamps: Final[LogTimestamps]
+    topics: Final[LogTopics]
+    transactions: Final[LogTransactions]
+    windows: Final[LogWindows]
 
     is_draining: bool
     """Write only: reject publishes because the node is draining."""
 
     no_quorum: str | None
     """Write only: the detail with which to reject publishes as ``no_quorum``, or None."""
+
     shows_committed: bool
     """Write only: whether to serve reads of leaderless slots from locally committed data."""
+
     is_replaceable: bool
     """Write only: whether peers can elect a leader alone, so ``no_quorum`` rejects reads too."""
 
     levels: list[str]
     """The durability levels offered here, weakest first."""
+
+    has_all_metadata: bool
+    """Whether this node knows the committed topics and subscriptions of every slot."""
+
+    leads_all: bool
+    """Whether this node leads every slot."""
 
     def __new__(
         cls,
@@ -1192,12 +1270,9 @@ class Engine:
 
     def set_cors_origins(self, origins: Sequence[str]) -> None:
         """Accept publishes from pages of these origins."""
+
     def set_read_latencies(self, nodes: Sequence[tuple[str, int]]) -> None:
         """Set the peers eligible for replica reads, each with its expected response time in ns."""
-
-    @property
-    def is_in_sync(self) -> bool:
-        """Whether all replicated slots have reached their last reported high watermark."""
 
     def reader(
         self, topic: str, query: bytes, form: str, last_event_id: str | None, now_ns: int
@@ -1227,43 +1302,8 @@ class Engine:
     def topic_names(self, topics: list[int]) -> list[str]:
         """Return the names for topic indexes from ``end_tick``."""
 
-    def busiest(
-        self, since: int, looks_max: int, count_max: int, watched: Sequence[str]
-    ) -> tuple[list[tuple[str, int]], int]:
-        """Return the busiest topics since LSN ``since`` with record counts, and the next LSN.
-
-        The ``watched`` topics led by this node come first. Counts are extrapolated from the first
-        ``looks_max`` batches.
-        """
-
-    def take_work(
-        self, count_max: int, record_bytes: int
-    ) -> tuple[list[tuple[int, int, int]], list[tuple[int, int, int]], tuple[int, int]]:
-        """Return and reset the append counts: led slots, followed slots, and the led total.
-
-        Each list has up to ``count_max`` (slot, records, bytes) tuples, busiest first. For ranking,
-        ``record_bytes`` bytes weigh as much as one record.
-        """
-
     def local_mark(self) -> int:
         """Like ``mark``, for a caller that waits only for the local fsync."""
-
-    def uncommitted_ends(self, slots: bytes) -> list[tuple[int, int, int]]:
-        """Return (slot, epoch, end) of the slots in a bitset that have uncommitted entries.
-
-        Returns none unless this node leads them all, and one follower completes their quorums.
-        """
-
-    def has_synced_as_leader(self, ends: Sequence[tuple[int, int, int]]) -> bool:
-        """Return whether this node has synced up to these ends, and still leads in their epochs."""
-
-    def can_confirm_commits(self, slots: bytes) -> bool:
-        """Return whether this node is an assigned, in-sync follower of the slots in a bitset."""
-
-    def confirm_commit(
-        self, ends: Sequence[tuple[int, int, int]]
-    ) -> Literal["unknown", "awaits_leader", "awaits_fsync", "committed"]:
-        """Return what this replica knows about the commit of ends that their leader has synced."""
 
     def mark(self) -> int:
         """Return the mark that covers everything appended so far, or 0 without a disk tier."""
@@ -1300,36 +1340,347 @@ class Engine:
     def synced(self, end_lsn: int, mark: int) -> list[int]:
         """Record that a commit is fsynced, and return the partitions whose readers should wake."""
 
-    def set_disk_full(self, is_full: bool) -> None:
-        """Set whether the disk is full, which rejects publishes at level ``disk``."""
+    def has_key_lookups(self) -> bool:
+        """Return whether a lookup or check of idempotency keys is requested or in progress."""
 
-    def window(self, bytes_min: int) -> tuple[int, list[Slice], int, bytes] | None:
-        """Return the next window to seal, or None if it is smaller than ``bytes_min``.
+    def head_lsn(self) -> int:
+        """Return the LSN of the next byte to be appended."""
 
-        The result is (first LSN, bytes, end LSN, positions of keyed batches), for ``seal_window``.
+    def record_manifests(
+        self, slot: int, records: Sequence[tuple[bytes, bytes | None]], now_ns: int
+    ) -> int:
+        """Append one batch to a slot's ``$sys.manifest`` and return its end LSN.
+
+        A value of None is a tombstone. The records bypass the disk limit. Raises InvalidRequest
+        without a disk tier, or for no records, an 8-byte key (reserved for topics), a value over
+        ``TOPIC_STATE_BYTES_MAX``, or a batch over 1 MiB.
         """
 
-    def unindexed(self, below_lsn: int) -> tuple[int, list[Slice], bytes] | None:
-        """Return the newest unindexed batches with idempotency keys below ``below_lsn``, if any.
+    def record_subscriptions(
+        self, slot: int, records: Sequence[tuple[bytes, bytes | None]], now_ns: int
+    ) -> int:
+        """Append to ``$sys.subscriptions`` like ``record_manifests``, splitting large batches."""
 
-        The result is one bounded page of (first LSN, bytes, batch positions), for ``find_key``.
+    def sweep(self, now_ns: int) -> bool:
+        """Apply TTLs and retention, and purge deleted topics.
+
+        Call this once a second, and again at once if it returns True.
         """
 
-    def window_sealed(self, end_lsn: int) -> None:
-        """Record that the log is indexed up to ``end_lsn``, which allows its eviction."""
+    def watch(self, handle: int, waits: bool) -> None:
+        """Register (``waits``) or unregister a reader waiting on a partition."""
 
-    def end_chunk(self) -> None:
-        """Seal the active memory chunk so that it can be evicted before it fills."""
+    def publish_json(
+        self, topic: str, line: bytes, now_ns: int, address: str | None = None
+    ) -> tuple[bytes, int]:
+        """Publish one NDJSON line and return a JSON receipt or error, with its mark.
 
-    def age_out(self, before_ns: int, end_lsn: int) -> bool:
-        """Run one step of evicting indexed chunks older than ``before_ns``.
-
-        Returns True if another step is needed. Pass the initial ``head_lsn`` as ``end_lsn`` to
-        every step, so that newer appends do not seal chunks early.
+        A mark of 0 means that the response can be sent immediately.
         """
 
-    def tail_lsn(self) -> int:
-        """Return the LSN of the oldest byte in memory."""
+    def publish_record(self, topic: str, batch: bytes, now_ns: int) -> tuple[bytes, int]:
+        """Publish a one-record batch of the node's own. The result is as for ``publish_json``."""
+
+    def publish_records(
+        self, topic: str, batch: bytes, now_ns: int
+    ) -> tuple[list[tuple[str, str, bool, list[int]]], int]:
+        """Publish the node's own records, and deduplicate each by its idempotency key.
+
+        Returns the (code, detail, is retryable, record indexes) of each error, and the mark at
+        which the other records are durable. Raises if the batch or the topic is unusable.
+        """
+
+    @property
+    def is_throttling(self) -> bool:
+        """Whether publishes are throttled because the disk is filling."""
+
+    def ask_quorum(self) -> bool:
+        """Return whether ``quorum`` is enabled. If it is not, set ``Replicas.misses_quorum``."""
+
+    def topic_id_and_partitions(self, name: str) -> tuple[int, int] | None:
+        """Return a topic's id and partition count in constant time, or None if it does not exist."""
+
+    def led_slots(self) -> list[int]:
+        """Return the slots that this node serves as leader, in ascending order."""
+
+    def unused_slots(self, slots: Sequence[int]) -> list[int]:
+        """Return those of ``slots`` that have no partition of a live topic."""
+
+    def leads_slot(self, slot: int) -> bool:
+        """Return whether ``led_slots`` includes a slot."""
+
+    def leads_topic(self, name: str) -> bool:
+        """Return whether this node leads all of a topic's partitions, or would create the topic."""
+
+    def complete_publishes(self, count: int, started_ns: int, now_ns: int) -> None:
+        """Record the latency of ``publish_json`` calls that had to wait for a commit."""
+
+    def stats(self) -> Stats:
+        """Return the engine's counters and gauges."""
+
+@final
+class LogTopics:
+    """Creates, describes, lists and deletes topics."""
+
+    def put(self, name: str, config: dict[str, object]) -> Literal["created", "updated", "same"]:
+        """Create or update a topic. Raises InvalidRequest, Conflict or RateLimited.
+
+        ``config`` has the fields of ``PUT /v1/topics/{topic}``, with 0 for unlimited. Omitted ones
+        keep their value. Its member ``tagged`` sets tagged settings by name, or removes them (None).
+        """
+
+    def check_put(self, name: str, config: dict[str, object]) -> None:
+        """Raise as ``put`` would, and change nothing."""
+
+    def get(self, name: str) -> TopicInfo | None:
+        """Return a topic's configuration and partitions, or None if it does not exist."""
+
+    def entry(self, name: str) -> tuple[str, str, int, int, int | None] | None:
+        """Return the fields of a topic's ``TopicEntry``, or None."""
+
+    def entries(
+        self, after: tuple[int, int] | None, limit: int
+    ) -> tuple[list[tuple[str, str, int, int, int | None]], tuple[int, int] | None]:
+        """Like ``page``, but return each ``entry``, and omit redrive topics."""
+
+    def page(
+        self,
+        prefix: str | tuple[str, ...],
+        after: tuple[int, int] | None,
+        limit: int,
+        *,
+        deleted: bool = False,
+        search: str = "",
+    ) -> tuple[list[TopicSummary], tuple[int, int] | None]:
+        """Return a page of topics in creation order, and the next ``after`` or None at the end.
+
+        ``after`` is a (creation time, id) pair. Names must contain ``search``, ignoring case. Any
+        page may be short.
+        """
+
+    def delete(self, name: str, now_ns: int) -> bool:
+        """Soft-delete a topic. Return False if it does not exist."""
+
+    def plan_undelete(self, name: str, topic_id: str | None, *, rename: bool) -> tuple[str, int]:
+        """Return the name and partition count that ``undelete`` would restore, or raise."""
+
+    def undelete(self, name: str, topic_id: str | None = None, *, rename: bool = False) -> str:
+        """Restore a deleted topic and return its name. Raises NotFound or Conflict."""
+
+    def purge(self, name: str, offsets: Sequence[int]) -> None:
+        """Remove a topic's messages below ``offsets``, which is indexed by partition."""
+
+    def purge_deleted(self, name: str, topic_id: str | None) -> TopicInfo:
+        """Purge the deleted topics with this name, or only ``topic_id``. Return the newest."""
+
+    def states(self, ids: Sequence[int]) -> list[tuple[bytes, bytes]]:
+        """Return the encoded ``$sys.topics`` key and value of each known topic."""
+
+    def export(
+        self, after: tuple[int, int] | None, limit: int
+    ) -> list[tuple[tuple[int, int], bytes, list[tuple[int, int]]]]:
+        """List topics in creation order, including deleted ones that are not yet purged.
+
+        Each entry has the creation time and id (pass the last as ``after``), the topic's record,
+        and the start and end offset of each partition.
+        """
+
+    def for_segment(
+        self, ids: Sequence[int]
+    ) -> list[tuple[int, str | None, list[tuple[int, int]]]]:
+        """Return topic metadata for ``build_segments``. Unknown or purged topics have no name."""
+
+    def segment_retention(self, topic_id: int) -> tuple[int, list[int]] | None:
+        """Return a topic's retention class, and the offset below which each partition is removed.
+
+        Topics with similar retention have the same class. Return None for an unknown topic.
+        """
+
+    def is_known(self, topic_id: int) -> bool:
+        """Return whether a topic exists, or is deleted but not yet purged."""
+
+    def set_defaults(self, retention_age_s: int, retention_bytes: int) -> None:
+        """Set the retention of new topics, except for compacted and private ones. 0 is unlimited."""
+
+    def deleted_with(self, name: str, setting: str) -> list[int]:
+        """Return the ids of the deleted topics called ``name`` that have a tagged setting."""
+
+    def take_auto_created(self) -> list[tuple[str, str]]:
+        """Return (topic, user or "") for those that publishes have created here since the last call."""
+
+    def take_partitioner_mismatches(self) -> list[tuple[str, str, int, int, int | None]]:
+        """Take the topic, partitioner, chosen and expected partition of misplaced Kafka keys.
+
+        The last field is the topic's earlier partition count, if that explains the choice.
+        """
+
+    def may_have_compacted(self, topic_id: int) -> bool:
+        """Return whether compaction may have removed records from a topic."""
+
+    def known_count(self) -> int:
+        """Return the number of topics, including deleted ones that are not purged yet."""
+
+    def longest_ttl_history(self) -> tuple[int, str] | None:
+        """Return the length of the longest TTL history and its topic, or None if there is none."""
+
+@final
+class LogMirrors:
+    """The topics that were created as mirrors."""
+
+    def get(self, name: str) -> tuple[str, int, int, str, str] | None:
+        """Return a mirror's name, id, partition count, source cluster id and source topic id.
+
+        Returns None for an unknown, ordinary or promoted topic.
+        """
+
+    def active(self) -> list[tuple[str, int, int, str, str]]:
+        """Return every ``get``, in any order."""
+
+    def promoted(self) -> list[tuple[str, str, str]]:
+        """Return the name, source cluster id and source topic id of each promoted topic.
+
+        Deleted topics are included until they are purged.
+        """
+
+    def active_ids(self) -> list[int]:
+        """Return the ids of the mirrors that were not promoted, including deleted ones."""
+
+@final
+class LogQuotas:
+    """The partition and storage quotas of users."""
+
+    def put(
+        self,
+        user: str,
+        patterns: Sequence[str],
+        partitions: int,
+        stored_bytes: int,
+    ) -> None:
+        """Set a user's quota on the topics that match ``patterns``. A limit of 0 is unlimited."""
+
+    def remove(self, user: str) -> None:
+        """Remove a user's quota."""
+
+    def usage(self, user: str) -> tuple[int, int] | None:
+        """Return the partitions and stored bytes that count against a user's quota."""
+
+    def fullest(self, count: int) -> tuple[list[str], list[str]]:
+        """Return up to ``count`` users closest to their partition limit, and to their storage limit."""
+
+    def take_creations(self) -> list[tuple[str, int]]:
+        """Return the topics, with their partition counts, that publishes newly wait to create."""
+
+    def resolve_creation(self, topic: str, rejection: str | None) -> None:
+        """Let the waiting publishes create a topic, or fail them with the detail ``rejection``."""
+
+    def end_creation(self, topic: str) -> None:
+        """Forget the result of ``resolve_creation``."""
+
+    def measure_bytes(self, is_full: bool) -> dict[str, int]:
+        """Return the bytes in led partitions by user: all if ``is_full``, else the changed ones."""
+
+    def set_remote_bytes(self, by_user: dict[str, int], is_full: bool) -> None:
+        """Set the bytes in partitions that other nodes lead. ``is_full`` resets all other users."""
+
+    def charged_topics(self, topic: str) -> str:
+        """Return a topic's setting ``$charged_topics``, or an empty string."""
+
+    def limits_partitions(self, topic: str) -> bool:
+        """Return True if a partition quota covers the topic name."""
+
+    def admit_partitions(self, topic: str, count: int, reserved: Sequence[tuple[str, int]]) -> None:
+        """Raise RateLimited unless a topic may have ``count`` partitions besides those reserved."""
+
+@final
+class DeadLetterSources:
+    """The source topics that decide who may access a dead-letter topic."""
+
+    def protect(self) -> None:
+        """Make access to a dead-letter topic depend on its sources."""
+
+    def add_sources(self, topic: str, sources: Sequence[str]) -> None:
+        """Register the topics and patterns of the subscription whose dead letters ``topic`` gets."""
+
+    def remove_sources(self, topic: str, sources: Sequence[str]) -> None:
+        """Undo one call of ``add_sources``."""
+
+    def take_awaited_sources(self) -> list[tuple[str, list[str]]]:
+        """Return the mirror topics whose imports wait for new sources to be stored, with those."""
+
+    def sources(self, topic: str) -> list[str]:
+        """Return the registered and stored sources, or the matches of a pattern such as ``*.dead``."""
+
+    def stored_sources(self, topic: str) -> list[str]:
+        """Return the sources in the record of a live topic."""
+
+@final
+class LogPartitions:
+    """The offsets and messages of the local partitions."""
+
+    def bounds(self, partition_id: tuple[int, int]) -> tuple[int, int, int] | None:
+        """Return a partition's log start offset, last stable offset and visible end, if it exists."""
+
+    def limits(self, partition_id: tuple[int, int]) -> tuple[int, int, int, int] | None:
+        """Describe the limits that this node applies to a partition, ignoring delays and failures.
+
+        Returns the count limit, the size limit, the append time for the age limit (each 0 without
+        that limit), and the offset from which no limit applies.
+        """
+
+    def offset_of_newest(
+        self, partition_id: tuple[int, int], count: int, jumps: Sequence[tuple[int, int]]
+    ) -> int:
+        """Return the highest offset that ``count`` records follow outside ``jumps``, or the start."""
+
+    def batch_sizes(
+        self, partition_id: tuple[int, int], offset: int, count_max: int
+    ) -> list[tuple[int, int, int]] | None:
+        """Return the end, size and append time of the next batches, or None if they were evicted."""
+
+    def count_messages(
+        self, partition_id: tuple[int, int], ranges: Sequence[tuple[int, int]], cloud_error: int
+    ) -> tuple[int, int]:
+        """Return a lower and an upper bound for the visible messages in sorted, disjoint ranges.
+
+        ``cloud_error`` bounds the error of the cloud tier's total; see ``estimated_cloud_start``.
+        """
+
+    def estimated_cloud_start(self, partition_id: tuple[int, int]) -> int | None:
+        """Return the log start offset if it may be inside a cloud segment that has empty offsets."""
+
+    def is_needed(self, topic_id: int, partition: int, end: int) -> bool:
+        """Return whether offset ``end`` is past the start offset of a known partition."""
+
+    def has_cloud_prefix(self, topic_id: int, partition: int) -> bool:
+        """Return whether a partition has retained offsets that are only in the cloud."""
+
+    def message(
+        self,
+        topic_id: str,
+        partition: int,
+        offset: int,
+        page: Page | None = None,
+        *,
+        with_headers: bool = True,
+    ) -> StoredMessage | ReadRequest | Literal["hidden"] | None:
+        """Return a message, or a page request if it was evicted; call again with that ``page``.
+
+        Returns None if there is no such message, and ``hidden`` for a transaction marker or a
+        removed aborted record. Raises Expired if it is no longer retained.
+        """
+
+    def message_by_key(self, key: str) -> tuple[str, int, int] | None:
+        """Return the (topic id, partition, offset) of an unexpired idempotency key, or None."""
+
+    def uploaded_ranges(self, until_ns: int) -> list[tuple[str, tuple[int, int], int, int]]:
+        """List the led partitions that have messages from ``until_ns`` or earlier in the cloud tier.
+
+        Each has its topic's name, its topic id and number, and its first and end offset in that tier.
+        """
+
+@final
+class LogDedup:
+    """Idempotency keys and job ids."""
 
     def index_keys(self, source: int, value: _Buffer, now_ns: int) -> None:
         """Keep only fingerprints of the unexpired keys in a stored index value. Raises LogDamaged.
@@ -1345,6 +1696,27 @@ class Engine:
 
     def awaits_key_lookup(self, topic: str, key: str, now_ns: int) -> bool:
         """Return whether a publish with this key must wait for a disk lookup, and request it."""
+
+    def release_key(self, position: tuple[int, int, int], append_ns: int, now_ns: int) -> None:
+        """Let the next publish with a message's idempotency key store a new message.
+
+        ``position`` is its topic id, partition and offset. Raises Unavailable on a follower.
+        """
+
+    def are_keys_released(self, first: tuple[int, int, int], count: int) -> bool:
+        """Return whether ``release_key`` was called for ``count`` messages, starting at ``first``."""
+
+    def begin_key_search(self, now_ns: int) -> KeySearch | None:
+        """Take the requested lookups. Return None if there are none or a search is in progress."""
+
+    def finish_key_search(self, search: KeySearch, now_ns: int) -> None:
+        """Make the results of a search available to publishes."""
+
+    def begin_job_id_reload(self, now_ns: int) -> JobIdReload | None:
+        """Select a group of job ids that is mostly settled. Only one reload may run at a time."""
+
+    def finish_job_id_reload(self, reload: JobIdReload) -> None:
+        """Replace the group with the ids of its unsettled jobs, once all its sources are read."""
 
     def enable_key_checks(self) -> None:
         """Keep job ids beyond their window, and request key checks, which the caller must run."""
@@ -1383,18 +1755,6 @@ class Engine:
         A report has the fields of ``SettledRanges``.
         """
 
-    def begin_job_id_reload(self, now_ns: int) -> JobIdReload | None:
-        """Select a group of job ids that is mostly settled. Only one reload may run at a time."""
-
-    def finish_job_id_reload(self, reload: JobIdReload) -> None:
-        """Replace the group with the ids of its unsettled jobs, once all its sources are read."""
-
-    def take_partitioner_mismatches(self) -> list[tuple[str, str, int, int, int | None]]:
-        """Take the topic, partitioner, chosen and expected partition of misplaced Kafka keys.
-
-        The last field is the topic's earlier partition count, if that explains the choice.
-        """
-
     def job_ids_checkpoint(
         self, now_ns: int
     ) -> tuple[int, int, list[tuple[tuple[int, int], int]]] | None:
@@ -1408,98 +1768,66 @@ class Engine:
     ) -> None:
         """Select the job ids that ``index_keys`` loads in recovery, and enable key checks."""
 
-    def has_key_lookups(self) -> bool:
-        """Return whether a lookup or check of idempotency keys is requested or in progress."""
+    def unindexed(self, below_lsn: int) -> tuple[int, list[Slice], bytes] | None:
+        """Return the newest unindexed batches with idempotency keys below ``below_lsn``, if any.
 
-    def begin_key_search(self, now_ns: int) -> KeySearch | None:
-        """Take the requested lookups. Return None if there are none or a search is in progress."""
-
-    def finish_key_search(self, search: KeySearch, now_ns: int) -> None:
-        """Make the results of a search available to publishes."""
-
-    def grant_publish_bytes(self, size: int, bytes_per_s: int) -> bool:
-        """Let the throttle admit ``size`` more bytes. A rate of 0 ends the throttling.
-
-        Returns whether a publish was waiting.
-        """
-
-    def take_admitted_bytes(self) -> int:
-        """Return the size of the publishes that the throttle has admitted since the last call."""
-
-    def head_lsn(self) -> int:
-        """Return the LSN of the next byte to be appended."""
-
-    def settled_lsn(self) -> int:
-        """Return the LSN below which every envelope is synced and either committed or truncated."""
-
-    def shared_lsn(self) -> int:
-        """Return the LSN below which all followers have synced, or 0 if one lags beyond memory."""
-
-    def record_manifests(
-        self, slot: int, records: Sequence[tuple[bytes, bytes | None]], now_ns: int
-    ) -> int:
-        """Append one batch to a slot's ``$sys.manifest`` and return its end LSN.
-
-        A value of None is a tombstone. The records bypass the disk limit. Raises InvalidRequest
-        without a disk tier, or for no records, an 8-byte key (reserved for topics), a value over
-        ``TOPIC_STATE_BYTES_MAX``, or a batch over 1 MiB.
-        """
-
-    def record_subscriptions(
-        self, slot: int, records: Sequence[tuple[bytes, bytes | None]], now_ns: int
-    ) -> int:
-        """Append to ``$sys.subscriptions`` like ``record_manifests``, splitting large batches."""
-
-    def topics_for_segment(
-        self, ids: Sequence[int]
-    ) -> list[tuple[int, str | None, list[tuple[int, int]]]]:
-        """Return topic metadata for ``build_segments``. Unknown or purged topics have no name."""
-
-    def segment_retention(self, topic_id: int) -> tuple[int, list[int]] | None:
-        """Return a topic's retention class, and the offset below which each partition is removed.
-
-        Topics with similar retention have the same class. Return None for an unknown topic.
-        """
-
-    @property
-    def snapshots(self) -> SlotSnapshots:
-        """The slot snapshot operations of the log."""
-
-    @property
-    def recovery(self) -> LogRecovery:
-        """The operations that rebuild the state of the log."""
-
-    @property
-    def transactions(self) -> LogTransactions:
-        """The transactions of the log's partitions."""
-
-    def topic_states(self, ids: Sequence[int]) -> list[tuple[bytes, bytes]]:
-        """Return the encoded ``$sys.topics`` key and value of each known topic."""
-
-    def export_topics(
-        self, after: tuple[int, int] | None, limit: int
-    ) -> list[tuple[tuple[int, int], bytes, list[tuple[int, int]]]]:
-        """List topics in creation order, including deleted ones that are not yet purged.
-
-        Each entry has the creation time and id (pass the last as ``after``), the topic's record,
-        and the start and end offset of each partition.
-        """
-
-    def move_to_cloud(
-        self, value: _Buffer, ttl_index: TtlIndex, oldest_ns: int, start: int
-    ) -> int | None:
-        """Move one step of an index value's batches from the disk totals to the cloud totals.
-
-        Starts at entry ``start`` and returns the next start, or None when done. The window must be
-        the oldest and below ``tail_lsn``. ``oldest_ns`` is the oldest append time remaining on
-        disk. Raises LogDamaged.
+        The result is one bounded page of (first LSN, bytes, batch positions), for ``find_key``.
         """
 
     def remembered_since(self, now_ns: int) -> int:
         """Return the earliest append time still within any topic's deduplication window."""
 
+@final
+class LogHolds:
+    """The delayed and failed messages that suspend a partition's retention limits."""
+
+    def delay_hold(self, partition_id: tuple[int, int]) -> int | None:
+        """Return the offset from which delayed messages suspend a partition's limits, if any."""
+
+    def first_delay_from(self, partition_id: tuple[int, int], offset: int) -> int | None:
+        """Return what ``delay_hold`` becomes once the messages below ``offset`` are settled."""
+
+    def failure_hold(self, partition_id: tuple[int, int]) -> int | None:
+        """Return the offset from which failed messages suspend a partition's limits, if any."""
+
+    def hold_failed(self, partition_id: tuple[int, int], offset: int, due_ns: int) -> None:
+        """Suspend a led partition's limits from ``offset``, until ten minutes after ``due_ns``."""
+
+    def set_since(self, since_ns: int) -> None:
+        """Make the limits wait for ``backfill`` at messages from before a time. 0 means none."""
+
+    def partitions_to_backfill(self) -> list[tuple[int, int]]:
+        """List the led partitions whose limits wait for ``backfill``."""
+
+    def backfill(self, partition_id: tuple[int, int], page: Page | None) -> bool | ReadRequest:
+        """Hold the delayed messages among a partition's next old batches.
+
+        Returns whether another call can continue, or the request for the ``page`` that it needs.
+        """
+
+    def partitions_held_by_delays(self, count_max: int) -> list[tuple[int, int]]:
+        """List the led partitions whose limits stop at a delay hold, among the next ``count_max``."""
+
+    def release(
+        self, partition_id: tuple[int, int], delay_offset: int, failure_offset: int
+    ) -> None:
+        """Release each kind of hold below its offset. The progress that allows it must be durable."""
+
+@final
+class LogRetention:
+    """Applies TTLs and retention limits to the disk and cloud tiers."""
+
     def expire(self) -> bool:
         """Run one bounded TTL pass. Return True if a backlog remains, which pauses ``overdue``."""
+
+    def has_ttls(self) -> bool:
+        """Return whether a stored message, or a deleted topic of a cluster, has yet to expire."""
+
+    def take_expired_in_downtime(self) -> list[tuple[str, int]]:
+        """Return how many messages of each topic have expired in downtime since the last call."""
+
+    def recheck(self) -> None:
+        """Make the next ``Engine.sweep`` check every topic that has retention settings."""
 
     def overdue(self, count_max: int) -> list[PartitionOverRetention]:
         """Return partitions whose disk or cloud data exceeds retention, in round-robin order."""
@@ -1516,6 +1844,12 @@ class Engine:
         call handles a bounded number. Returns how many it removed, or 0 if the caller should stop.
         """
 
+    def retire_cloud(self, spans: Sequence[CloudSpan]) -> bool:
+        """Apply retention to one partition's cloud ranges. Return True if more may follow."""
+
+    def skip_cloud_ranges(self, spans: Sequence[CloudSpan]) -> None:
+        """Advance start offsets past whole cloud ranges, even if they are still readable."""
+
     def discard(
         self,
         partition_id: tuple[int, int],
@@ -1529,11 +1863,11 @@ class Engine:
     ) -> int | None:
         """Compute ``last_expiry`` for a batch from its index entries alone."""
 
-    def retire_cloud(self, spans: Sequence[CloudSpan]) -> bool:
-        """Apply retention to one partition's cloud ranges. Return True if more may follow."""
+    def last_expiry(self, bytes: _Buffer) -> int | None:
+        """Return when all records of an envelope can be deleted, or None for never.
 
-    def skip_cloud_ranges(self, spans: Sequence[CloudSpan]) -> None:
-        """Advance start offsets past whole cloud ranges, even if they are still readable."""
+        This is the last expiry plus known downtime. Raises LogDamaged.
+        """
 
     def take_oldest_lookups(
         self, is_cloud: bool, count_max: int
@@ -1560,8 +1894,107 @@ class Engine:
     def find_in_cloud(self, page: Page) -> bool:
         """Search a cloud page for the oldest readable record. Return False to continue."""
 
-    def has_cloud_prefix(self, topic_id: int, partition: int) -> bool:
-        """Return whether a partition has retained offsets that are only in the cloud."""
+    def find_cut(
+        self,
+        partition_id: tuple[int, int],
+        limits: tuple[int, int, bool, int, bool],
+        at_ns: int,
+        cloud_error: int,
+        *,
+        spans: Sequence[CloudSpan] = ...,
+        stored: tuple[Sequence[tuple[int, int, int, int]], TtlIndex] | None = None,
+    ) -> tuple[int, int, Literal["cloud", "disk"] | None, int, int, int] | None:
+        """Find the log start offset that one limit calls for at a time, if nothing is held.
+
+        ``limits`` has the age, the size, whether that is a minimum, the count, and whether that includes
+        unstable records. Returns the bounds of the offset, the tier whose data from the lower bound on
+        would narrow them, the cutoff time, and the excess records and bytes. ``spans`` or ``stored`` has
+        that data.
+        """
+
+    def defers_record_time(self, partition_id: tuple[int, int], age_s: int, at_ns: int) -> bool:
+        """Return whether a mirror or its promotion suspends an age limit by record time."""
+
+@final
+class LogSettled:
+    """Acknowledged retention: the offsets that no consumer needs, and their batches on disk."""
+
+    def remove(self, partition_id: tuple[int, int], ranges: Sequence[tuple[int, int]]) -> None:
+        """Record that no consumer needs these offsets of a led partition. Holds do not apply.
+
+        Does nothing without a disk tier or while the partition's previous
+        ranges are not committed. Known ranges cost no write.
+        """
+
+    def has_unrecorded_offsets(
+        self, partition_id: tuple[int, int], ranges: Sequence[tuple[int, int]]
+    ) -> bool:
+        """Return whether ``ranges`` would add to a partition's settled ranges."""
+
+    def version(self) -> int:
+        """Return a number that changes with the settled ranges, or 0 if there are none."""
+
+    def partitions(self) -> list[SettledPartition]:
+        """List the stored partitions that have settled ranges."""
+
+    def count(self, partition_id: tuple[int, int], first: int, end: int) -> int:
+        """Count a partition's settled offsets within ``[first, end)``."""
+
+    def ranges(self, partition_id: tuple[int, int], first: int, end: int) -> list[tuple[int, int]]:
+        """Return a partition's settled ranges within the offsets ``[first, end)``."""
+
+    def measure(self, value: _Buffer, ttl_index: TtlIndex) -> tuple[int, int, int, int]:
+        """Estimate the live bytes, the settled bytes and the total size of an index value's batches.
+
+        Also returns the part of the live bytes that is in partly settled batches. Raises LogDamaged.
+        """
+
+    def batches(
+        self, value: _Buffer, ttl_index: TtlIndex, only_evicted: bool
+    ) -> list[tuple[tuple[int, int, int, int, int, int], int, list[tuple[int, int]]]]:
+        """List the batches of an index value that have settled records.
+
+        Each is an entry of ``all_entries``, the estimated gain, and the offsets to remove. The gain
+        is the batch's length only if no record stays. Raises LogDamaged.
+        """
+
+    def has_acknowledged_topic(self, pattern: str) -> bool:
+        """Return whether a name or pattern matches a topic with acknowledged retention."""
+
+    def has_topic_without_acknowledged_retention(self, pattern: str) -> bool:
+        """Check the first 1,000 matching topics. Dead-letter and redrive topics do not count."""
+
+    def acknowledged_partitions(self) -> list[tuple[int, str, list[tuple[int, int]]]]:
+        """List the non-empty partitions with acknowledged retention that this node leads.
+
+        Each entry is a topic id, the topic's name, and (partition, log start offset) pairs.
+        A call covers the topics that have changed since the last one, and a few others in turn.
+        """
+
+    def revisit_acknowledged(self, topic_id: int) -> None:
+        """Have ``acknowledged_partitions`` list a topic again, in turn with the others that wait."""
+
+    def remove_acknowledged(
+        self, partition_id: tuple[int, int], offset: int, ranges: Sequence[tuple[int, int]] = ...
+    ) -> None:
+        """Raise the log start offset of a partition that ``acknowledged_partitions`` lists.
+
+        Also passes ``ranges`` to ``remove``.
+        """
+
+@final
+class LogWindows:
+    """Measures, cleans, compacts and deletes sealed windows, one index value at a time."""
+
+    def move_to_cloud(
+        self, value: _Buffer, ttl_index: TtlIndex, oldest_ns: int, start: int
+    ) -> int | None:
+        """Move one step of an index value's batches from the disk totals to the cloud totals.
+
+        Starts at entry ``start`` and returns the next start, or None when done. The window must be
+        the oldest and below ``LogStorage.tail_lsn``. ``oldest_ns`` is the oldest append time remaining on
+        disk. Raises LogDamaged.
+        """
 
     def discard_value(
         self, value: _Buffer, ttl_index: TtlIndex, oldest_ns: int, start: int
@@ -1580,49 +2013,6 @@ class Engine:
         """Find the retained batches of an index value that can be dropped to free space.
 
         Returns each partition with its start offset and the end of those batches, and their size.
-        """
-
-    def has_unrecorded_offsets(
-        self, partition_id: tuple[int, int], ranges: Sequence[tuple[int, int]]
-    ) -> bool:
-        """Return whether ``ranges`` would add to a partition's settled ranges."""
-
-    def settled_version(self) -> int:
-        """Return a number that changes with the settled ranges, or 0 if there are none."""
-
-    def settled_partitions(self) -> list[SettledPartition]:
-        """List the stored partitions that have settled ranges."""
-
-    def count_settled(self, partition_id: tuple[int, int], first: int, end: int) -> int:
-        """Count a partition's settled offsets within ``[first, end)``."""
-
-    def settled_ranges(
-        self, partition_id: tuple[int, int], first: int, end: int
-    ) -> list[tuple[int, int]]:
-        """Return a partition's settled ranges within the offsets ``[first, end)``."""
-
-    def settled_bytes(self, value: _Buffer, ttl_index: TtlIndex) -> tuple[int, int, int, int]:
-        """Estimate the live bytes, the settled bytes and the total size of an index value's batches.
-
-        Also returns the part of the live bytes that is in partly settled batches. Raises LogDamaged.
-        """
-
-    def settled_batches(
-        self, value: _Buffer, ttl_index: TtlIndex, only_evicted: bool
-    ) -> list[tuple[tuple[int, int, int, int, int, int], int, list[tuple[int, int]]]]:
-        """List the batches of an index value that have settled records.
-
-        Each is an entry of ``all_entries``, the estimated gain, and the offsets to remove. The gain
-        is the batch's length only if no record stays. Raises LogDamaged.
-        """
-
-    def remove_settled(
-        self, partition_id: tuple[int, int], ranges: Sequence[tuple[int, int]]
-    ) -> None:
-        """Record that no consumer needs these offsets of a led partition. Holds do not apply.
-
-        Does nothing without a disk tier or while the partition's previous
-        ranges are not committed. Known ranges cost no write.
         """
 
     def first_needed(
@@ -1652,9 +2042,6 @@ class Engine:
         Applies only to disk-only data. Works in steps like ``move_to_cloud``. Raises LogDamaged.
         """
 
-    def is_needed(self, topic_id: int, partition: int, end: int) -> bool:
-        """Return whether offset ``end`` is past the start offset of a known partition."""
-
     def erasable_records(
         self, value: _Buffer, ttl_index: TtlIndex, start: int
     ) -> tuple[list[tuple[int, int, list[tuple[int, int]]]], int | None]:
@@ -1663,8 +2050,16 @@ class Engine:
         Each is (its number in the value, the log start offset, its expired offset ranges).
         """
 
-    def may_have_compacted(self, topic_id: int) -> bool:
-        """Return whether compaction may have removed records from a topic."""
+    def compacted_partitions(self, now_ns: int) -> list[CompactedPartition]:
+        """Return the partitions of topics that have, or once had, a compacting policy."""
+
+    def recount_stored(
+        self,
+        resized: Sequence[ResizedBatch],
+        before: TtlIndex,
+        after: TtlIndex,
+    ) -> None:
+        """Update the disk totals after compaction."""
 
     def due_expiries(
         self, ahead_ns: int, count_max: int
@@ -1697,24 +2092,61 @@ class Engine:
         Return False, without a change, if its cloud-only range is no longer ``offsets``.
         """
 
-    def compacted_partitions(self, now_ns: int) -> list[CompactedPartition]:
-        """Return the partitions of topics that have, or once had, a compacting policy."""
+@final
+class LogStorage:
+    """Sealing, eviction from the memory tier, and the limits of the disk tier."""
 
-    def recount_stored(
-        self,
-        resized: Sequence[ResizedBatch],
-        before: TtlIndex,
-        after: TtlIndex,
-    ) -> None:
-        """Update the disk totals after compaction."""
+    def window(self, bytes_min: int) -> tuple[int, list[Slice], int, bytes] | None:
+        """Return the next window to seal, or None if it is smaller than ``bytes_min``.
 
-    def is_known(self, topic_id: int) -> bool:
-        """Return whether a topic exists, or is deleted but not yet purged."""
+        The result is (first LSN, bytes, end LSN, positions of keyed batches), for ``seal_window``.
+        """
 
-    def last_expiry(self, bytes: _Buffer) -> int | None:
-        """Return when all records of an envelope can be deleted, or None for never.
+    def window_sealed(self, end_lsn: int) -> None:
+        """Record that the log is indexed up to ``end_lsn``, which allows its eviction."""
 
-        This is the last expiry plus known downtime. Raises LogDamaged.
+    def end_chunk(self) -> None:
+        """Seal the active memory chunk so that it can be evicted before it fills."""
+
+    def age_out(self, before_ns: int, end_lsn: int) -> bool:
+        """Run one step of evicting indexed chunks older than ``before_ns``.
+
+        Returns True if another step is needed. Pass the initial ``Engine.head_lsn`` as ``end_lsn`` to
+        every step, so that newer appends do not seal chunks early.
+        """
+
+    def tail_lsn(self) -> int:
+        """Return the LSN of the oldest byte in memory."""
+
+    def shared_lsn(self) -> int:
+        """Return the LSN below which all followers have synced, or 0 if one lags beyond memory."""
+
+    def memory_times(self) -> tuple[int, int] | None:
+        """Return the append times of the first and last batch in memory, or None if it is empty."""
+
+    def oldest_unsealed_ns(self, slots: Sequence[int]) -> int | None:
+        """Return the oldest append time among the messages of ``slots`` that are not sealed."""
+
+    def set_disk_full(self, is_full: bool) -> None:
+        """Set whether the disk is full, which rejects publishes at level ``disk``."""
+
+    def set_disk_limit_lsns(self, new_lsn: int, old_lsn: int, reserve_lsn: int) -> None:
+        """Set the LSNs from which to reject ``discard=new``, ``discard=old`` and reserve publishes."""
+
+    def take_start_offsets(self, count_max: int) -> list[tuple[int, int, int]]:
+        """Take changed log start offsets to persist, as (topic id, partition, offset)."""
+
+    def take_forgotten(self) -> list[int]:
+        """Return the ids of topics purged since the last call."""
+
+@final
+class LogClock:
+    """The log's time, and the downtime that does not count towards retention."""
+
+    def set_lead(self, lead_ns: int) -> None:
+        """Set how far node time is ahead of the wall clock, which delivery times follow.
+
+        The value is negative if node time is behind.
         """
 
     def add_downtime(self, start_ns: int, end_ns: int) -> None:
@@ -1729,75 +2161,20 @@ class Engine:
     def kept_until(self, since_ns: int, until_ns: int) -> int:
         """Return the deadline ``until_ns``, extended by the downtime since ``since_ns``."""
 
-    def take_start_offsets(self, count_max: int) -> list[tuple[int, int, int]]:
-        """Take changed log start offsets to persist, as (topic id, partition, offset)."""
+@final
+class LogThrottle:
+    """Slows publishes down while the disk is filling."""
 
-    def set_clock_lead(self, lead_ns: int) -> None:
-        """Set how far node time is ahead of the wall clock, which delivery times follow.
+    def grant(self, size: int, bytes_per_s: int) -> bool:
+        """Let the throttle admit ``size`` more bytes. A rate of 0 ends the throttling.
 
-        The value is negative if node time is behind.
+        Returns whether a publish was waiting.
         """
 
-    def take_expired_in_downtime(self) -> list[tuple[str, int]]:
-        """Return how many messages of each topic have expired in downtime since the last call."""
+    def take_admitted_bytes(self) -> int:
+        """Return the size of the publishes that the throttle has admitted since the last call."""
 
-    def has_ttls(self) -> bool:
-        """Return whether a stored message, or a deleted topic of a cluster, has yet to expire."""
-
-    def take_forgotten(self) -> list[int]:
-        """Return the ids of topics purged since the last call."""
-
-    def set_disk_limit_lsns(self, new_lsn: int, old_lsn: int, reserve_lsn: int) -> None:
-        """Set the LSNs from which to reject ``discard=new``, ``discard=old`` and reserve publishes."""
-
-    def sweep(self, now_ns: int) -> bool:
-        """Apply TTLs and retention, and purge deleted topics.
-
-        Call this once a second, and again at once if it returns True.
-        """
-
-    def watch(self, handle: int, waits: bool) -> None:
-        """Register (``waits``) or unregister a reader waiting on a partition."""
-
-    def publish_json(
-        self, topic: str, line: bytes, now_ns: int, address: str | None = None
-    ) -> tuple[bytes, int]:
-        """Publish one NDJSON line and return a JSON receipt or error, with its mark.
-
-        A mark of 0 means that the response can be sent immediately.
-        """
-
-    def publish_record(self, topic: str, batch: bytes, now_ns: int) -> tuple[bytes, int]:
-        """Publish a one-record batch of the node's own. The result is as for ``publish_json``."""
-
-    def publish_records(
-        self, topic: str, batch: bytes, now_ns: int
-    ) -> tuple[list[tuple[str, str, bool, list[int]]], int]:
-        """Publish the node's own records, and deduplicate each by its idempotency key.
-
-        Returns the (code, detail, is retryable, record indexes) of each error, and the mark at
-        which the other records are durable. Raises if the batch or the topic is unusable.
-        """
-
-    @staticmethod
-    def parse_transaction(
-        body: bytes,
-    ) -> list[tuple[str, int | None, bytes | None, int, bytes, int]]:
-        """Validate the body of ``POST /v1/transactions``. Raises InvalidRequest or TooLarge.
-
-        Returns each message's topic, partition, key, content hash, JSON text and full hash.
-        """
-
-    def check_transaction_messages(
-        self, topic: str, messages: Sequence[tuple[int, bytes]], now_ns: int
-    ) -> None:
-        """Raise if the node accepts no publishes, or the topic would reject an (index, JSON text)."""
-
-    @property
-    def is_throttling(self) -> bool:
-        """Whether publishes are throttled because the disk is filling."""
-
-    def throttle_transaction(
+    def queue_transaction(
         self, ticket: tuple[int, int] | None, size: int, now_ns: int
     ) -> tuple[tuple[int, int] | None, int]:
         """Queue an append at the throttle. Return a ticket and a delay in ns, 0 once admitted.
@@ -1805,380 +2182,33 @@ class Engine:
         After the delay, call it again with the ticket.
         """
 
-    def admit_transaction(self, topic: str, address: str, now_ns: int) -> None:
-        """Raise RateLimited if the topic or the client is above its publish rate."""
-
-    def append_transaction_batch(
-        self,
-        topic: str,
-        partition: int,
-        messages: Sequence[tuple[int, bytes | str]],
-        producer: tuple[int, int, int],
-        guard: tuple[int, int, int] | None,
-        address: str,
-        now_ns: int,
-    ) -> tuple[bytes, int]:
-        """Append messages as one transactional batch. Return the first one's JSON receipt and a mark.
-
-        ``producer`` is (id, epoch, sequence). The rate limits are charged but not checked.
-        """
-
-    def ask_quorum(self) -> bool:
-        """Return whether ``quorum`` is enabled. If it is not, set ``Replicas.misses_quorum``."""
-
-    def protect_dead_letters(self) -> None:
-        """Make access to a dead-letter topic depend on its sources."""
-
-    def add_dead_letter_sources(self, topic: str, sources: Sequence[str]) -> None:
-        """Register the topics and patterns of the subscription whose dead letters ``topic`` gets."""
-
-    def remove_dead_letter_sources(self, topic: str, sources: Sequence[str]) -> None:
-        """Undo one call of ``add_dead_letter_sources``."""
-
-    def take_awaited_dead_letter_sources(self) -> list[tuple[str, list[str]]]:
-        """Return the mirror topics whose imports wait for new sources to be stored, with those."""
-
-    def dead_letter_sources(self, topic: str) -> list[str]:
-        """Return the registered and stored sources, or the matches of a pattern such as ``*.dead``."""
-
-    def stored_dead_letter_sources(self, topic: str) -> list[str]:
-        """Return the sources in the record of a live topic."""
-
-    def deleted_topics_with(self, name: str, setting: str) -> list[int]:
-        """Return the ids of the deleted topics called ``name`` that have a tagged setting."""
-
-    def take_auto_created_topics(self) -> list[tuple[str, str]]:
-        """Return (topic, user or "") for those that publishes have created here since the last call."""
-
-    def set_topic_defaults(self, retention_age_s: int, retention_bytes: int) -> None:
-        """Set the retention of new topics, except for compacted and private ones. 0 is unlimited."""
-
-    def topic_check_put(self, name: str, config: dict[str, object]) -> None:
-        """Raise as ``topic_put`` would, and change nothing."""
-
-    def topic_put(
-        self, name: str, config: dict[str, object]
-    ) -> Literal["created", "updated", "same"]:
-        """Create or update a topic. Raises InvalidRequest, Conflict or RateLimited.
-
-        ``config`` has the fields of ``PUT /v1/topics/{topic}``, with 0 for unlimited. Omitted ones
-        keep their value. Its member ``tagged`` sets tagged settings by name, or removes them (None).
-        """
-
-    def topic_get(self, name: str) -> TopicInfo | None:
-        """Return a topic's configuration and partitions, or None if it does not exist."""
-
-    def mirror_topic_ids(self) -> list[int]:
-        """Return the ids of all topics that were created as mirrors, including promoted ones."""
-
-    def promoted_topics(self) -> list[tuple[str, str, str]]:
-        """Return the name, source cluster id and source topic id of each promoted topic.
-
-        Deleted topics are included until they are purged.
-        """
-
-    def active_mirror_ids(self) -> list[int]:
-        """Return the ids of the mirrors that were not promoted, including deleted ones."""
-
-    def mirror_topic(self, name: str) -> tuple[str, int, int, str, str] | None:
-        """Return a mirror's name, id, partition count, source cluster id and source topic id.
-
-        Returns None for an unknown, ordinary or promoted topic.
-        """
-
-    def mirror_topics(self) -> list[tuple[str, int, int, str, str]]:
-        """Return every ``mirror_topic``, in any order."""
-
-    def topic_id_and_partitions(self, name: str) -> tuple[int, int] | None:
-        """Return a topic's id and partition count in constant time, or None if it does not exist."""
-    def quota_put(
-        self,
-        user: str,
-        patterns: Sequence[str],
-        partitions: int,
-        stored_bytes: int,
-    ) -> None:
-        """Set a user's quota on the topics that match ``patterns``. A limit of 0 is unlimited."""
-
-    def quota_remove(self, user: str) -> None:
-        """Remove a user's quota."""
-
-    def quota_usage(self, user: str) -> tuple[int, int] | None:
-        """Return the partitions and stored bytes that count against a user's quota."""
-
-    def quota_fullest(self, count: int) -> tuple[list[str], list[str]]:
-        """Return up to ``count`` users closest to their partition limit, and to their storage limit."""
-
-    def quota_take_creations(self) -> list[tuple[str, int]]:
-        """Return the topics, with their partition counts, that publishes newly wait to create."""
-
-    def quota_resolve_creation(self, topic: str, rejection: str | None) -> None:
-        """Let the waiting publishes create a topic, or fail them with the detail ``rejection``."""
-
-    def quota_end_creation(self, topic: str) -> None:
-        """Forget the result of ``quota_resolve_creation``."""
-
-    def quota_measure_bytes(self, is_full: bool) -> dict[str, int]:
-        """Return the bytes in led partitions by user: all if ``is_full``, else the changed ones."""
-
-    def quota_set_remote_bytes(self, by_user: dict[str, int], is_full: bool) -> None:
-        """Set the bytes in partitions that other nodes lead. ``is_full`` resets all other users."""
-
-    def quota_charged_topics(self, topic: str) -> str:
-        """Return a topic's setting ``$charged_topics``, or an empty string."""
-
-    def quota_limits_partitions(self, topic: str) -> bool:
-        """Return True if a partition quota covers the topic name."""
-
-    def quota_admit_partitions(
-        self, topic: str, count: int, reserved: Sequence[tuple[str, int]]
-    ) -> None:
-        """Raise RateLimited unless a topic may have ``count`` partitions besides those reserved."""
-
-    def topic_entry(self, name: str) -> tuple[str, str, int, int, int | None] | None:
-        """Return the fields of a topic's ``TopicEntry``, or None."""
-
-    def topic_entries(
-        self, after: tuple[int, int] | None, limit: int
-    ) -> tuple[list[tuple[str, str, int, int, int | None]], tuple[int, int] | None]:
-        """Like ``topics_page``, but return each ``topic_entry``, and omit redrive topics."""
-
-    def topics_page(
-        self,
-        prefix: str | tuple[str, ...],
-        after: tuple[int, int] | None,
-        limit: int,
-        *,
-        deleted: bool = False,
-        search: str = "",
-    ) -> tuple[list[TopicSummary], tuple[int, int] | None]:
-        """Return a page of topics in creation order, and the next ``after`` or None at the end.
-
-        ``after`` is a (creation time, id) pair. Names must contain ``search``, ignoring case. Any
-        page may be short.
-        """
-
-    leads_all: bool
-    """Whether this node leads every slot."""
-
-    has_all_metadata: bool
-    """Whether this node knows the committed topics and subscriptions of every slot."""
-
-    is_caught_up: bool
-    """Whether the log is unreplicated or ``is_in_sync``."""
-
-    def oldest_unsealed_ns(self, slots: Sequence[int]) -> int | None:
-        """Return the oldest append time among the messages of ``slots`` that are not sealed."""
-
-    def led_slots(self) -> list[int]:
-        """Return the slots that this node serves as leader, in ascending order."""
-
-    def unused_slots(self, slots: Sequence[int]) -> list[int]:
-        """Return those of ``slots`` that have no partition of a live topic."""
-
-    def leads_slot(self, slot: int) -> bool:
-        """Return whether ``led_slots`` includes a slot."""
-
-    def leads_topic(self, name: str) -> bool:
-        """Return whether this node leads all of a topic's partitions, or would create the topic."""
-
-    def topic_purge_deleted(self, name: str, topic_id: str | None) -> TopicInfo:
-        """Purge the deleted topics with this name, or only ``topic_id``. Return the newest."""
-
-    def recheck_retention(self) -> None:
-        """Make the next ``sweep`` check every topic that has retention settings."""
-
-    def has_acknowledged_topic(self, pattern: str) -> bool:
-        """Return whether a name or pattern matches a topic with acknowledged retention."""
-
-    def has_topic_without_acknowledged_retention(self, pattern: str) -> bool:
-        """Check the first 1,000 matching topics. Dead-letter and redrive topics do not count."""
-
-    def acknowledged_partitions(self) -> list[tuple[int, str, list[tuple[int, int]]]]:
-        """List the non-empty partitions with acknowledged retention that this node leads.
-
-        Each entry is a topic id, the topic's name, and (partition, log start offset) pairs.
-        A call covers the topics that have changed since the last one, and a few others in turn.
-        """
-
-    def revisit_acknowledged(self, topic_id: int) -> None:
-        """Have ``acknowledged_partitions`` list a topic again, in turn with the others that wait."""
-
-    def partition_bounds(self, partition_id: tuple[int, int]) -> tuple[int, int, int] | None:
-        """Return a partition's log start offset, last stable offset and visible end, if it exists."""
-
-    def delay_hold(self, partition_id: tuple[int, int]) -> int | None:
-        """Return the offset from which delayed messages suspend a partition's limits, if any."""
-
-    def first_delay_from(self, partition_id: tuple[int, int], offset: int) -> int | None:
-        """Return what ``delay_hold`` becomes once the messages below ``offset`` are settled."""
-
-    def count_messages(
-        self, partition_id: tuple[int, int], ranges: Sequence[tuple[int, int]], cloud_error: int
-    ) -> tuple[int, int]:
-        """Return a lower and an upper bound for the visible messages in sorted, disjoint ranges.
-
-        ``cloud_error`` bounds the error of the cloud tier's total; see ``estimated_cloud_start``.
-        """
-
-    def estimated_cloud_start(self, partition_id: tuple[int, int]) -> int | None:
-        """Return the log start offset if it may be inside a cloud segment that has empty offsets."""
-
-    def find_cut(
-        self,
-        partition_id: tuple[int, int],
-        limits: tuple[int, int, bool, int, bool],
-        at_ns: int,
-        cloud_error: int,
-        *,
-        spans: Sequence[CloudSpan] = ...,
-        stored: tuple[Sequence[tuple[int, int, int, int]], TtlIndex] | None = None,
-    ) -> tuple[int, int, Literal["cloud", "disk"] | None, int, int, int] | None:
-        """Find the log start offset that one limit calls for at a time, if nothing is held.
-
-        ``limits`` has the age, the size, whether that is a minimum, the count, and whether that includes
-        unstable records. Returns the bounds of the offset, the tier whose data from the lower bound on
-        would narrow them, the cutoff time, and the excess records and bytes. ``spans`` or ``stored`` has
-        that data.
-        """
-
-    def defers_record_time(self, partition_id: tuple[int, int], age_s: int, at_ns: int) -> bool:
-        """Return whether a mirror or its promotion suspends an age limit by record time."""
-
-    def timestamp_cutoff_at(self, age_s: int, at_ns: int) -> tuple[int, int, int] | None:
-        """Like ``LogTimestamps.cutoff``, for any age limit and time."""
-
-    def set_holds_since(self, since_ns: int) -> None:
-        """Make the limits wait for ``backfill_holds`` at messages from before a time. 0 means none."""
-
-    def partitions_to_backfill(self) -> list[tuple[int, int]]:
-        """List the led partitions whose limits wait for ``backfill_holds``."""
-
-    def backfill_holds(
-        self, partition_id: tuple[int, int], page: Page | None
-    ) -> bool | ReadRequest:
-        """Hold the delayed messages among a partition's next old batches.
-
-        Returns whether another call can continue, or the request for the ``page`` that it needs.
-        """
-
-    def partitions_held_by_delays(self, count_max: int) -> list[tuple[int, int]]:
-        """List the led partitions whose limits stop at a delay hold, among the next ``count_max``."""
-
-    def failure_hold(self, partition_id: tuple[int, int]) -> int | None:
-        """Return the offset from which failed messages suspend a partition's limits, if any."""
-
-    def hold_failed(self, partition_id: tuple[int, int], offset: int, due_ns: int) -> None:
-        """Suspend a led partition's limits from ``offset``, until ten minutes after ``due_ns``."""
-
-    def release_holds(
-        self, partition_id: tuple[int, int], delay_offset: int, failure_offset: int
-    ) -> None:
-        """Release each kind of hold below its offset. The progress that allows it must be durable."""
-
-    def partition_limits(self, partition_id: tuple[int, int]) -> tuple[int, int, int, int] | None:
-        """Describe the limits that this node applies to a partition, ignoring delays and failures.
-
-        Returns the count limit, the size limit, the append time for the age limit (each 0 without
-        that limit), and the offset from which no limit applies.
-        """
-
-    def offset_of_newest(
-        self, partition_id: tuple[int, int], count: int, jumps: Sequence[tuple[int, int]]
-    ) -> int:
-        """Return the highest offset that ``count`` records follow outside ``jumps``, or the start."""
-
-    def batch_sizes(
-        self, partition_id: tuple[int, int], offset: int, count_max: int
-    ) -> list[tuple[int, int, int]] | None:
-        """Return the end, size and append time of the next batches, or None if they were evicted."""
-
-    def remove_acknowledged(
-        self, partition_id: tuple[int, int], offset: int, ranges: Sequence[tuple[int, int]] = ...
-    ) -> None:
-        """Raise the log start offset of a partition that ``acknowledged_partitions`` lists.
-
-        Also passes ``ranges`` to ``remove_settled``.
-        """
-
-    def topic_purge(self, name: str, offsets: Sequence[int]) -> None:
-        """Remove a topic's messages below ``offsets``, which is indexed by partition."""
-
-    def topic_delete(self, name: str, now_ns: int) -> bool:
-        """Soft-delete a topic. Return False if it does not exist."""
-
-    def topic_plan_undelete(
-        self, name: str, topic_id: str | None, *, rename: bool
-    ) -> tuple[str, int]:
-        """Return the name and partition count that ``topic_undelete`` would restore, or raise."""
-
-    def topic_undelete(
-        self, name: str, topic_id: str | None = None, *, rename: bool = False
-    ) -> str:
-        """Restore a deleted topic and return its name. Raises NotFound or Conflict."""
-
-    def message(
-        self,
-        topic_id: str,
-        partition: int,
-        offset: int,
-        page: Page | None = None,
-        *,
-        with_headers: bool = True,
-    ) -> StoredMessage | ReadRequest | Literal["hidden"] | None:
-        """Return a message, or a page request if it was evicted; call again with that ``page``.
-
-        Returns None if there is no such message, and ``hidden`` for a transaction marker or a
-        removed aborted record. Raises Expired if it is no longer retained.
-        """
-
-    def blocks_memory_tier(self, topic_id: int, partition: int, first_offset: int) -> bool:
-        """Return whether an open transaction is partly evicted, or pins a nearly full memory tier."""
-
-    def aborted_batches(self, value: _Buffer) -> list[tuple[int, int, int, int]]:
-        """Return the aborted (topic id, partition, start, end) ranges of a partition index value.
-
-        In partitions with transactions, this includes all batches below the log start offset.
-        """
-
-    def release_key(self, position: tuple[int, int, int], append_ns: int, now_ns: int) -> None:
-        """Let the next publish with a message's idempotency key store a new message.
-
-        ``position`` is its topic id, partition and offset. Raises Unavailable on a follower.
-        """
-
-    def are_keys_released(self, first: tuple[int, int, int], count: int) -> bool:
-        """Return whether ``release_key`` was called for ``count`` messages, starting at ``first``."""
-
-    def uploaded_ranges(self, until_ns: int) -> list[tuple[str, tuple[int, int], int, int]]:
-        """List the led partitions that have messages from ``until_ns`` or earlier in the cloud tier.
-
-        Each has its topic's name, its topic id and number, and its first and end offset in that tier.
-        """
-
-    def message_by_key(self, key: str) -> tuple[str, int, int] | None:
-        """Return the (topic id, partition, offset) of an unexpired idempotency key, or None."""
-
-    def memory_times(self) -> tuple[int, int] | None:
-        """Return the append times of the first and last batch in memory, or None if it is empty."""
+@final
+class LogActivity:
+    """The write rates of topics and slots, and the publish latency."""
 
     def topic_traffic(self, now_ns: int) -> list[tuple[str | None, int, int]]:
         """Return the messages and bytes published per topic. None stands for all other topics."""
 
+    def busiest(
+        self, since: int, looks_max: int, count_max: int, watched: Sequence[str]
+    ) -> tuple[list[tuple[str, int]], int]:
+        """Return the busiest topics since LSN ``since`` with record counts, and the next LSN.
+
+        The ``watched`` topics led by this node come first. Counts are extrapolated from the first
+        ``looks_max`` batches.
+        """
+
+    def take_work(
+        self, count_max: int, record_bytes: int
+    ) -> tuple[list[tuple[int, int, int]], list[tuple[int, int, int]], tuple[int, int]]:
+        """Return and reset the append counts: led slots, followed slots, and the led total.
+
+        Each list has up to ``count_max`` (slot, records, bytes) tuples, busiest first. For ranking,
+        ``record_bytes`` bytes weigh as much as one record.
+        """
+
     def publish_latency(self) -> tuple[list[int], int]:
         """Return the log2 bucket counts and the sum of publish durations, in nanoseconds."""
-
-    def complete_publishes(self, count: int, started_ns: int, now_ns: int) -> None:
-        """Record the latency of ``publish_json`` calls that had to wait for a commit."""
-
-    def known_topics_count(self) -> int:
-        """Return the number of topics, including deleted ones that are not purged yet."""
-
-    def longest_ttl_history(self) -> tuple[int, str] | None:
-        """Return the length of the longest TTL history and its topic, or None if there is none."""
-
-    def stats(self) -> Stats:
-        """Return the engine's counters and gauges."""
 
 # Topic id, leader epoch and end offset of a partition.
 type _VerificationGuard = tuple[int, int, int]
@@ -2198,11 +2228,6 @@ class LogTransactions:
         self, topic_id: int, partition: int, producer_id: int, producer_epoch: int
     ) -> _VerificationGuard | None:
         """Return the guard to take before asking the coordinator, or None if already open."""
-
-    def is_guard_valid(
-        self, topic_id: int, partition: int, producer_id: int, guard: _VerificationGuard
-    ) -> bool:
-        """Return False after a marker of the producer, or a change of leader."""
 
     def append(
         self,
@@ -2276,6 +2301,47 @@ class LogTransactions:
         """Forget the aborted batches that had already left the local log at the previous call.
 
         Return their slots, topic ids, partitions and offset ranges.
+        """
+
+    @staticmethod
+    def parse(
+        body: bytes,
+    ) -> list[tuple[str, int | None, bytes | None, int, bytes, int]]:
+        """Validate the body of ``POST /v1/transactions``. Raises InvalidRequest or TooLarge.
+
+        Returns each message's topic, partition, key, content hash, JSON text and full hash.
+        """
+
+    def check_messages(
+        self, topic: str, messages: Sequence[tuple[int, bytes]], now_ns: int
+    ) -> None:
+        """Raise if the node accepts no publishes, or the topic would reject an (index, JSON text)."""
+
+    def admit(self, topic: str, address: str, now_ns: int) -> None:
+        """Raise RateLimited if the topic or the client is above its publish rate."""
+
+    def append_messages(
+        self,
+        topic: str,
+        partition: int,
+        messages: Sequence[tuple[int, bytes | str]],
+        producer: tuple[int, int, int],
+        guard: tuple[int, int, int] | None,
+        address: str,
+        now_ns: int,
+    ) -> tuple[bytes, int]:
+        """Append messages as one transactional batch. Return the first one's JSON receipt and a mark.
+
+        ``producer`` is (id, epoch, sequence). The rate limits are charged but not checked.
+        """
+
+    def blocks_memory_tier(self, topic_id: int, partition: int, first_offset: int) -> bool:
+        """Return whether an open transaction is partly evicted, or pins a nearly full memory tier."""
+
+    def aborted_batches(self, value: _Buffer) -> list[tuple[int, int, int, int]]:
+        """Return the aborted (topic id, partition, start, end) ranges of a partition index value.
+
+        In partitions with transactions, this includes all batches below the log start offset.
         """
 
 @final
@@ -3227,7 +3293,7 @@ class Subscription:
         """
 
     def follow_clock(self) -> None:
-        """Update ``due_ns`` after ``Engine.set_clock_lead``."""
+        """Update ``due_ns`` after ``LogClock.set_lead``."""
 
     def expire(self, now_ns: int) -> bool:
         """Expire overdue leases and retry delays. Returns True if records became deliverable."""
@@ -3543,7 +3609,7 @@ class RemoteReads:
         """Return whether each local partition has messages that will expire."""
 
     def describe(self, keys: Sequence[_PartitionKey]) -> list[dict[str, object] | None]:
-        """Describe each readable local partition as ``Engine.topic_get`` does."""
+        """Describe each readable local partition as ``LogTopics.get`` does."""
 
 @final
 class Slice:
@@ -4026,9 +4092,8 @@ class KafkaEpochSearch:
 
 @final
 class LogTimestamps:
-    """The engine's part of the time index. ``engine`` must be an ``Engine``."""
+    """The engine's part of the time index."""
 
-    def __new__(cls, engine: object) -> LogTimestamps: ...
     def partition(self, partition_id: tuple[int, int]) -> IndexedPartition | None:
         """Return a partition's state, or None if this node does not store it."""
 
@@ -4066,6 +4131,9 @@ class LogTimestamps:
 
     def remove_older_than(self, partition_id: tuple[int, int], offset: int, cutoff_ms: int) -> None:
         """Raise the log start offset, unless the cutoff has fallen below ``cutoff_ms``."""
+
+    def cutoff_at(self, age_s: int, at_ns: int) -> tuple[int, int, int] | None:
+        """Like ``LogTimestamps.cutoff``, for any age limit and time."""
 
 def remove_offsets(entry: bytes, offsets: Sequence[tuple[int, int]]) -> bytes | None:
     """Return a log entry without the records in the ascending ranges ``offsets``.

@@ -157,9 +157,9 @@ class _BucketWriter:
         )
         names = [f"t{number}" for number in range(history.topics + history.idle_topics)]
         for name in names:
-            self._engine.topic_put(name, {"partitions": 1})
+            self._engine.topics.put(name, {"partitions": 1})
         self._ids = sorted(topic_id for topic_id, _, _ in iter_topics(self._engine))
-        self._topics = self._engine.topics_for_segment(self._ids)
+        self._topics = self._engine.topics.for_segment(self._ids)
         ids = {name: topic_id for topic_id, name, _ in self._topics}
         self._active = [ids[name] for name in names[: history.topics]]
         self._idle = [ids[name] for name in names[history.topics :]]
@@ -185,7 +185,7 @@ class _BucketWriter:
     def finish(self, end_ns: int) -> None:
         """Write the objects that describe the whole bucket."""
         covers = {slot: end - 1 for slot, end in self._log.sequences.items()}
-        topics = dict(self._engine.topic_states(self._ids))
+        topics = dict(self._engine.topics.states(self._ids))
         metadata = BucketMetadata(
             covers, topics, [], {}, end_ns, transaction_recovery_point_ns=end_ns
         )
@@ -264,7 +264,7 @@ class _BucketWriter:
                 messages=one.records,
             )
         for key, ids in ids_by_object.items():
-            self._put(key, pack_states(self._engine.topic_states(sorted(ids))))
+            self._put(key, pack_states(self._engine.topics.states(sorted(ids))))
         lines = "".join(sorted(f"{one.key}\n" for one in manifests)).encode()
         day = layout.object_day(manifests[0].key)
         self._put(f"{layout.INVENTORY_PREFIX}day={day}", layout.add_checksum(lines))

@@ -80,7 +80,7 @@ fn dedup_without_partitions(
     Ok(filtered.map_err(corrupt)?.into_iter().map(|value| Some(PyBytes::new(py, &value?))).collect())
 }
 
-/// Decodes the little-endian u32 positions returned by `Engine.window`.
+/// Decodes the little-endian u32 positions returned by `LogStorage.window`.
 fn positions(bytes: &[u8]) -> Vec<u32> {
     bytes.as_chunks().0.iter().copied().map(u32::from_le_bytes).collect()
 }

@@ -1,14 +1,15 @@
 //! Bindings of the replication dispatcher, which connect it to peer links or to Python callbacks.
-use crate::engine::Engine;
 use crate::errors::to_py;
 use crate::link::{Link, too_large};
 use crate::slice::View;
+use crate::state::EngineState;
 use pyo3::prelude::*;
 use pyo3::types::PyBytes;
 use sprawl_core::link::Channel;
 use sprawl_core::log::{self, PeerCredit, ReplicaStatus};
 use sprawl_core::problem::{Code, Problem};
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 /// Leaders to fetch from again, whether memory was full, and (peer, slot, reason, has diverged).
 type PyEvents = (Vec<u16>, bool, Vec<(u16, u16, String, bool)>);
@@ -23,30 +24,30 @@ struct AttachedLink {
 
 #[pyclass(module = "sprawl._native")]
 pub struct Dispatcher {
-    engine: Py<Engine>,
+    engine: Arc<EngineState>,
     inner: log::Dispatcher,
     links: BTreeMap<u16, AttachedLink>,
 }
 
 impl Dispatcher {
-    pub fn new(engine: Py<Engine>) -> Self {
+    pub fn new(engine: Arc<EngineState>) -> Self {
         Self { engine, inner: log::Dispatcher::default(), links: BTreeMap::new() }
     }
 
     pub fn dispatch(&mut self, peer: u16, message: &[u8], now_ns: i64) -> Result<(), Problem> {
-        self.inner.receive(&mut self.engine.get().lock().edge.log, peer, message, now_ns)
+        self.inner.receive(&mut self.engine.lock().edge.log, peer, message, now_ns)
     }
 
     pub fn has_events(&self) -> bool {
-        self.inner.has_events(&self.engine.get().lock().edge.log)
+        self.inner.has_events(&self.engine.lock().edge.log)
     }
 
     fn pending_peers(&self) -> Vec<u16> {
-        self.inner.pending_peers(&self.engine.get().lock().edge.log)
+        self.inner.pending_peers(&self.engine.lock().edge.log)
     }
 
     fn build_messages(&mut self, credits: &[(u16, PeerCredit)], send_commits: bool) -> log::Outgoing {
-        self.inner.flush(&mut self.engine.get().lock().edge.log, credits, send_commits)
+        self.inner.flush(&mut self.engine.lock().edge.log, credits, send_commits)
     }
 
     fn link_to<'py>(&self, py: Python<'py>, peer: u16) -> Option<Bound<'py, Link>> {
@@ -74,7 +75,7 @@ impl Dispatcher {
     }
 
     fn can_defer_flush(&self) -> bool {
-        self.inner.can_defer_flush(&self.engine.get().lock().edge.log)
+        self.inner.can_defer_flush(&self.engine.lock().edge.log)
     }
 
     fn connect(&mut self, peer: u16) {

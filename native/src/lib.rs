@@ -71,7 +71,7 @@ mod _native {
     #[pymodule_export]
     use super::dispatcher::Dispatcher;
     #[pymodule_export]
-    use super::engine::{Engine, JobIdReload, KeySearch, LogRecovery, LogTimestamps, LogTransactions};
+    use super::engine::{JobIdReload, KeySearch};
     #[pymodule_export]
     use super::job_id_index::JobIdIndex;
     #[pymodule_export]
@@ -97,15 +97,11 @@ mod _native {
     #[pymodule_export]
     use super::remote_reads::RemoteReads;
     #[pymodule_export]
-    use super::replicas::Replicas;
-    #[pymodule_export]
     use super::segment::SegmentManifest;
     #[pymodule_export]
     use super::segment_merge::SegmentMerge;
     #[pymodule_export]
     use super::slice::Slice;
-    #[pymodule_export]
-    use super::snapshots::SlotSnapshots;
     #[pymodule_export]
     use super::subscription::progress_records::{
         bundle_progress, progress_kept_from, progress_lacks_pages, progress_page_numbers, write_progress,
@@ -127,6 +123,7 @@ mod _native {
         super::named_tuples::import_classes(module.py())?;
         super::codec::register(module)?;
         super::disk::register(module)?;
+        super::engine::register(module)?;
         super::index_summary::register(module)?;
         super::journal::register(module)?;
         super::log_files::register(module)?;

@@ -151,7 +151,7 @@ class LeaderSession:
         )
         self._slots, self._unreported_losses = slots, self._known_losses()
         return LedSlots(
-            slots, time_state(disk.now_ns(), self._engine.downtime()), serves_ranges=True
+            slots, time_state(disk.now_ns(), self._engine.clock.downtime()), serves_ranges=True
         )
 
     async def _run_export_step(self, request: BackupRequest, export: SlotExport) -> object:

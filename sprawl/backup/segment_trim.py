@@ -66,7 +66,7 @@ class SegmentTrimmer:
         _, removals = old.usage([(*one, self._start_offset(*one), 0) for one in partitions])
         if not removals:
             return {}
-        topics = self._engine.topics_for_segment(sorted({topic_id for topic_id, _ in partitions}))
+        topics = self._engine.topics.for_segment(sorted({topic_id for topic_id, _ in partitions}))
         contents = old.rewrite((self._folder / names[1]).read_bytes(), topics, [], key, removals)
         self.record_trimmed(SegmentManifest(contents[0]))
         files = {}
@@ -90,7 +90,7 @@ class SegmentTrimmer:
             return {STATES_FILE: write_states(self._folder, self._with_new_parts(read_states(old)))}
 
     def _start_offset(self, topic_id: int, partition: int) -> int:
-        if not self._engine.is_known(topic_id):
+        if not self._engine.topics.is_known(topic_id):
             return _ALL_OFFSETS
         (name,) = start_offset_states([(topic_id, partition, 0)])
         return self._start_offsets.get(name, 0)

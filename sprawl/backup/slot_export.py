@@ -10,7 +10,7 @@ from itertools import chain, compress, takewhile
 from operator import attrgetter
 from typing import Final
 
-from sprawl._native import Engine, SlotSnapshots, StartOffsets, slot_of
+from sprawl._native import Engine, StartOffsets, slot_of
 from sprawl.backup.feature_level import level_states
 from sprawl.backup.protocol import OVERTAKEN
 from sprawl.backup.range_comparison import RangeComparison
@@ -87,11 +87,11 @@ class SlotExport:
         self._has_cloud: Final = disk.catalogue is not None
         self._engine: Final = engine
         self._levels: Final = levels
-        self._snapshots: Final = SlotSnapshots(engine)
+        self._snapshots: Final = engine.snapshots
         self._locator: Final = PartitionLocator(engine, None)
         self._slots: Final = frozenset(slots)
         self._slot_bits: Final = slot_bits(slots_of(slots))
-        self._dedup_since_ns: Final = engine.remembered_since(disk.now_ns())
+        self._dedup_since_ns: Final = engine.dedup.remembered_since(disk.now_ns())
         self._job_ids_state: Final = backup_job_ids_state(engine, disk.now_ns())
         self._floors: Final = self._load_floors()
         self._progress: Final = self._load_progress()
@@ -291,7 +291,7 @@ class SlotExport:
         yield from level_states(*self._levels()).items()
 
     def _states_after_deletion(self) -> Iterator[_State]:
-        if not all(map(self._engine.is_known, self._topic_ids)):
+        if not all(map(self._engine.topics.is_known, self._topic_ids)):
             # The backup would restore a purged topic, with holes.
             raise _log_changed_error()
         # The start offsets are read last, so they have passed any manifest that retention removed.
@@ -304,7 +304,7 @@ class SlotExport:
     def _topic_states(self) -> Iterator[_State]:
         """Yield the topic records, the log start offsets, and the offsets skipped after crashes."""
         for topic_id, record, offsets in iter_topics(self._engine):
-            if (name := self._engine.topics_for_segment([topic_id])[0][1]) is None:
+            if (name := self._engine.topics.for_segment([topic_id])[0][1]) is None:
                 continue
             self._topic_ids.add(topic_id)
             if slot_of(name, 0) in self._slots:

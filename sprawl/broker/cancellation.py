@@ -116,7 +116,7 @@ class Cancellation(Struct, frozen=True):
             live.wake_unblocked_consumers()
             # The release goes first, so that no failure leaves a cancelled message with its key.
             append_ns = found.stored["append_ns"]
-            self.engine.release_key((*place, request.offset), append_ns, live.now_ns())
+            self.engine.dedup.release_key((*place, request.offset), append_ns, live.now_ns())
             await self.delivery.writer.wait_until_appended(live)
             await self.disk.synced(self.engine.mark())
         return MessageState(name or "missing")

@@ -23,11 +23,12 @@ class FollowerCommits:
 
     def __init__(self, engine: Engine, disk_waits: DiskWaits) -> None:
         self._engine: Final = engine
+        self._replicas: Final = engine.replicas
         self._disk_waits: Final = disk_waits
 
     def can_confirm(self, slots: Slots) -> bool:
         """Return whether this node is an in-sync follower of all these slots."""
-        return self._engine.can_confirm_commits(slot_bits(slots))
+        return self._replicas.can_confirm_commits(slot_bits(slots))
 
     async def sync_as_leader(self, slots: Slots) -> list[LeaderEnd]:
         """Sync the writes to these slots locally, and return the ends that a follower must confirm.
@@ -36,7 +37,7 @@ class FollowerCommits:
         outcome is unknown.
         """
         engine = self._engine
-        ends = engine.uncommitted_ends(slot_bits(slots))
+        ends = self._replicas.uncommitted_ends(slot_bits(slots))
         result: asyncio.Future[list[LeaderEnd] | None] = asyncio.get_running_loop().create_future()
 
         def on_commit(is_durable: bool) -> None:
@@ -44,7 +45,7 @@ class FollowerCommits:
                 result.set_result([] if is_durable else None)
 
         def on_fsync(_is_synced: bool) -> None:
-            if not result.done() and engine.has_synced_as_leader(ends):
+            if not result.done() and self._replicas.has_synced_as_leader(ends):
                 result.set_result(ends)
 
         # A wait for the commit that began after the fsync could miss a truncation.
@@ -59,7 +60,7 @@ class FollowerCommits:
         """Wait until the result of ``sync_as_leader`` is committed. Raises Timeout if unknown."""
         loop = asyncio.get_running_loop()
         started_s = loop.time()
-        while ends and (state := self._engine.confirm_commit(ends)) != "committed":
+        while ends and (state := self._replicas.confirm_commit(ends)) != "committed":
             waited_s = loop.time() - started_s
             if state == "unknown" or waited_s >= PUBLISH_TIMEOUT_S:
                 raise leader_lost()

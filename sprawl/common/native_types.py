@@ -378,7 +378,7 @@ class UploadContext(NamedTuple):
     slots: Sequence[int] | None = None
     """If given, the entries of other slots are verified and omitted."""
     aborted: Sequence[tuple[int, int, int, int]] = ()
-    """The result of ``Engine.aborted_batches``. These transactional batches get no rows."""
+    """The result of ``LogTransactions.aborted_batches``. These transactional batches get no rows."""
     start_offsets: Sequence[tuple[int, int, int]] = ()
     """Each is (topic id, partition, offset). Lower offsets get no rows."""
     classes: Sequence[tuple[int, int]] = ()

@@ -13,7 +13,7 @@ from collections.abc import Awaitable, Callable
 from typing import Final
 
 from sprawl import jobs
-from sprawl._native import Engine, Replicas
+from sprawl._native import Engine
 from sprawl.common.model import COORDINATOR_SLOT
 from sprawl.delivery.record_feed import Migration, RecordFeed, TimeSlice
 from sprawl.delivery.shards.retention_gate import RetentionGate
@@ -43,7 +43,7 @@ class Ownership:
         self, engine: Engine, state: SlotState, *, read_sealed: ReadSealed, migration: Migration
     ) -> None:
         self._engine: Final = engine
-        self._replicas: Final = Replicas(engine)
+        self._replicas: Final = engine.replicas
         self._state: Final = state
         self._records: Final = state.subscriptions.records
         self._delivery: Final = state.subscriptions
@@ -167,7 +167,7 @@ class Ownership:
             and self._replicas.has_all_metadata()
         ):
             self._orphan_cleanup_due_ns = None
-            self._shards.lifecycle.delete_orphaned_progress(self._engine.is_known)
+            self._shards.lifecycle.delete_orphaned_progress(self._engine.topics.is_known)
 
     async def run(self) -> None:
         """Scan all subscription records, then load newly led slots until cancelled.

@@ -98,7 +98,7 @@ async def _find_topic(call: Call, name: str, *, may_create: bool) -> TopicEntry:
         raise call.forbidden(f"describe {name[:256]!r}")
     check_topic_name(name)
     is_current = node.partitions is None or node.partitions.native.knows_topic(name)
-    if is_current and (entry := node.engine.topic_entry(name)) is not None:
+    if is_current and (entry := node.engine.topics.entry(name)) is not None:
         return TopicEntry(*entry)
     try:
         return await _ask_leader(call, name)

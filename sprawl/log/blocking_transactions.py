@@ -28,4 +28,6 @@ async def blocking_memory_tier(
 ) -> list[PartitionTransaction]:
     """Return the blocking transactions of a log without a disk tier."""
     old = old_transactions(engine, now_ns())
-    return [row for position, row in old.items() if engine.blocks_memory_tier(*position)]
+    return [
+        row for position, row in old.items() if engine.transactions.blocks_memory_tier(*position)
+    ]

@@ -60,7 +60,7 @@ class FullCompaction:
         disk = self._disk
         # Expiry times on disk are rounded up to whole seconds.
         await asyncio.sleep(-disk.now_ns() % SECOND_NS / SECOND_NS)
-        disk.engine.recheck_retention()
+        disk.engine.retention.recheck()
         has_more = True
         while has_more:
             has_more = disk.engine.sweep(disk.now_ns())
@@ -71,7 +71,7 @@ class FullCompaction:
 
     def require_replicated(self) -> None:
         """Raise Unavailable while a follower lacks an entry from before ``apply_retention`` ended."""
-        if self._disk.engine.shared_lsn() >= self._retention_end_lsn:
+        if self._disk.engine.storage.shared_lsn() >= self._retention_end_lsn:
             return
         if asyncio.get_running_loop().time() < self._replication_deadline_s:
             raise _waiting_for("the followers to catch up")
@@ -86,7 +86,7 @@ class FullCompaction:
             await self._update_start_offsets()
             self._followers_deadline_s = asyncio.get_running_loop().time() + _FOLLOWER_WAIT_S
         if (
-            disk.engine.shared_lsn() < self._end_lsn
+            disk.engine.storage.shared_lsn() < self._end_lsn
             and asyncio.get_running_loop().time() < self._followers_deadline_s
         ):
             raise _waiting_for("the followers to catch up")
@@ -111,11 +111,11 @@ class FullCompaction:
     async def _update_start_offsets(self) -> None:
         """Move all current messages to evicted windows, and apply retention to them."""
         disk = self._disk
-        if not disk.engine.is_caught_up:
+        if not disk.engine.replicas.is_caught_up:
             raise _waiting_for("this replica to catch up with the leaders of all slots")
         self._end_lsn = await disk.sealer.seal_until_now()
         await disk.evict_memory()
-        if disk.engine.tail_lsn() < self._end_lsn:
+        if disk.engine.storage.tail_lsn() < self._end_lsn:
             raise _waiting_for("the eviction of the memory tier")
         async with disk.maintenance.suspended():
             await disk.maintenance.retention.run_round(is_full=True)
@@ -150,11 +150,11 @@ class FullCompaction:
     def _describe_repartitioned_topics(self) -> list[str]:
         """Warn of the compacted topics in which one key can have values in several partitions."""
         engine = self._disk.engine
-        topic_ids = {one.id[0] for one in engine.compacted_partitions(self._disk.now_ns())}
+        topic_ids = {one.id[0] for one in engine.windows.compacted_partitions(self._disk.now_ns())}
         names = [
             name
             for name in self._names_of_compacted(topic_ids)
-            if (topic := engine.topic_get(name))
+            if (topic := engine.topics.get(name))
             and (changed_ns := topic.get("repartitioned_ns"))
             and any((one["oldest_ns"] or changed_ns) < changed_ns for one in topic["partitions"])
         ]
@@ -176,7 +176,7 @@ class FullCompaction:
         return self._names_of_compacted(
             {
                 one.id[0]
-                for one in self._disk.engine.compacted_partitions(now_ns)
+                for one in self._disk.engine.windows.compacted_partitions(now_ns)
                 if one.start_offset < one.cloud_end
                 and (one.end < one.cloud_end or one.cutoff_ns < now_ns)
             }
@@ -196,9 +196,9 @@ class FullCompaction:
         disk = self._disk
         return sorted(
             name
-            for topic_id, name, _ in disk.engine.topics_for_segment(list(topic_ids))
+            for topic_id, name, _ in disk.engine.topics.for_segment(list(topic_ids))
             if name
-            and (topic := disk.engine.topic_get(name))
+            and (topic := disk.engine.topics.get(name))
             and topic["topic_id"] == topic_id_text(topic_id)
             and topic["config"].get("compaction")
         )

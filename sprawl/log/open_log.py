@@ -100,7 +100,7 @@ class OpenLog:
             store, self.committer.put_states, has_cloud=self.has_cloud
         )
 
-        self.corruption: Final = CorruptionRegistry(self.windows, engine.is_known)
+        self.corruption: Final = CorruptionRegistry(self.windows, engine.topics.is_known)
         for found in recovered.corrupt:
             self.corruption.record_unindexed(found.lsn, found.claim, found.why)
         self.scrubber: Final = Scrubber(
@@ -124,7 +124,7 @@ class OpenLog:
 
     def _on_full(self, is_full: bool) -> None:
         self.is_full = is_full
-        self.engine.set_disk_full(is_full)
+        self.engine.storage.set_disk_full(is_full)
         if is_full:
             _log.error("the disk is full: publishes are rejected with 507, reads continue")
         else:

@@ -154,7 +154,7 @@ class SlotDropper:
         await log.committer.execute(lambda: None)
         ids = [topic_id for topic_id, number in partitions if number == 0]
         for at in range(0, len(ids), STATES_PUT_MAX):
-            records = log.engine.topic_states(ids[at : at + STATES_PUT_MAX])
+            records = log.engine.topics.states(ids[at : at + STATES_PUT_MAX])
             await self._put_states(topic_states(dict(records)))
         # The drop removes deletion records, so an older checkpoint would revive a purged topic.
         await log.checkpointer.delete_purged_topics()

@@ -226,7 +226,7 @@ class DiskTier(OpenLog):
         ends_day = self._limits.cloud_age_s is not None and previous_day not in (None, self._day)
         if self.sealer.seal_if_older(0 if ends_day else self._limits.seal_age_s):
             # Chunks are evicted whole. Under light traffic an open chunk would pin old messages.
-            self.engine.end_chunk()
+            self.engine.storage.end_chunk()
         await self.sealer.evict_sealed(self.now_ns() - int(self._limits.memory_age_s * SECOND_NS))
 
     async def maintain(self) -> None:
@@ -244,7 +244,7 @@ class DiskTier(OpenLog):
 
     def _limit_key_indexes(self) -> None:
         bytes_max = self.maintenance.limit.bytes_max * DEDUP_DISK_PERCENT // 100
-        self.engine.set_key_index_bytes_max(bytes_max)
+        self.engine.dedup.set_key_index_bytes_max(bytes_max)
 
     async def save_start_offsets(self) -> None:
         """Persist the log start offsets that retention has raised, and wait for the sync."""
@@ -307,7 +307,7 @@ class DiskTier(OpenLog):
     def stats(self) -> DiskStats:
         """Return the current statistics of the disk tier, without blocking."""
         commits, pruning, maintenance = self.committer.stats, self.pruning.stats(), self.maintenance
-        windows, tail_lsn = self.windows.all, self.engine.tail_lsn()
+        windows, tail_lsn = self.windows.all, self.engine.storage.tail_lsn()
         parts = list(self.windows.parts(0, tail_lsn))
         evicted = [one for one in parts if one.batches]
         return DiskStats(

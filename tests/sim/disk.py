@@ -126,13 +126,13 @@ class Disk:
 
     def seal(self, engine: Engine, bytes_min: int) -> None:
         """Seal a log segment if at least ``bytes_min`` bytes are ready."""
-        if (found := engine.window(bytes_min)) is not None:
+        if (found := engine.storage.window(bytes_min)) is not None:
             first_lsn, parts, end_lsn, keyed = found
             _, pairs = seal_window(first_lsn, parts, keyed)
             self.windows.append(_window(first_lsn, end_lsn, pairs))
             for value in self.windows[-1].sections.get(_KEYS, ()):
-                engine.index_keys(first_lsn, value, engine.newest_ns())
-            engine.window_sealed(end_lsn)
+                engine.dedup.index_keys(first_lsn, value, engine.clock.newest_ns())
+            engine.storage.window_sealed(end_lsn)
 
     def begin(self) -> int:
         """Return where replay starts: after a replica's segments, or at an unreplicated log's end."""
@@ -149,7 +149,7 @@ class Disk:
         if 0 < self.newest_ns < now_ns:
             self.downtime.append((self.newest_ns, now_ns))
         for interval in self.downtime:
-            engine.add_downtime(*interval)
+            engine.clock.add_downtime(*interval)
         for topic in self._topics.items():
             engine.recovery.restore_topic(*topic)
         for end in self.snapshot_ends.values():
@@ -168,19 +168,19 @@ class Disk:
         assert engine.recovery.finish_restore(list(self.unclean.items()), []) is None
         for window in self.windows:
             for value in window.sections.get(_KEYS, ()):
-                engine.index_keys(window.first_lsn, value, now_ns)
+                engine.dedup.index_keys(window.first_lsn, value, now_ns)
             for value in window.sections.get(_PRODUCERS, ()):
                 engine.recovery.restore_producers(window.first_lsn, value)
 
     def look_up_keys(self, engine: Engine, now_ns: int) -> None:
         """Search the segments for the idempotency keys that publishes have requested."""
-        if (search := engine.begin_key_search(now_ns)) is None:
+        if (search := engine.dedup.begin_key_search(now_ns)) is None:
             return
         sources = search.sources()
         for window in self.windows:
             for value in window.sections.get(_KEYS, ()) if window.first_lsn in sources else ():
                 search.read(window.first_lsn, value)
-        engine.finish_key_search(search, now_ns)
+        engine.dedup.finish_key_search(search, now_ns)
 
     def read(self, slot: int, first: int, end: int, bytes_max: int) -> tuple[bytes, int] | None:
         """Return at least one entry and the next sequence, or None if a snapshot is needed."""

@@ -388,8 +388,8 @@ class Host(ReplicaNode):
 
     def _keep_time(self) -> None:
         """Advance the clock to the newest time in the log, and persist it."""
-        self._ahead_ns = max(self._ahead_ns, self.engine.newest_ns() - self._monotone_ns())
-        self.disk.newest_ns, self.disk.downtime = self.node_ns(), self.engine.downtime()
+        self._ahead_ns = max(self._ahead_ns, self.engine.clock.newest_ns() - self._monotone_ns())
+        self.disk.newest_ns, self.disk.downtime = self.node_ns(), self.engine.clock.downtime()
 
     def _tick(self) -> None:
         self._keep_time()
@@ -413,9 +413,9 @@ class Host(ReplicaNode):
         self.seal(self.window_bytes)
         if self.disk.windows:
             # Only closed chunks can be evicted.
-            self.engine.end_chunk()
+            self.engine.storage.end_chunk()
         end_lsn = self.engine.head_lsn()
-        while self.engine.age_out(self.node_ns() - MEMORY_NS, end_lsn):
+        while self.engine.storage.age_out(self.node_ns() - MEMORY_NS, end_lsn):
             pass
 
     def seal(self, bytes_min: int) -> None:
@@ -463,11 +463,11 @@ class Host(ReplicaNode):
             return "no_leader"
         if "quorum" in self.engine.levels and self.world.rng.random() < 0.1:
             level = self.world.rng.choice(("quorum", "default"))
-            self.engine.topic_put(message.topic, {"durability": level})
+            self.engine.topics.put(message.topic, {"durability": level})
         line = {"payload": message.value}
         if message.key:
             line["idempotency_key"] = message.key
-            if self.engine.awaits_key_lookup(message.topic, message.key, self.node_ns()):
+            if self.engine.dedup.awaits_key_lookup(message.topic, message.key, self.node_ns()):
                 self.disk.look_up_keys(self.engine, self.node_ns())
         data, mark = self.engine.publish_json(
             message.topic, orjson.dumps(line), self.node_ns(), None

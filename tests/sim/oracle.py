@@ -158,7 +158,7 @@ class Oracle:
 
     def check_log(self, host: Host) -> None:
         """Check the memory limit, monotonic high watermarks and identical committed entries."""
-        held_bytes = host.engine.head_lsn() - host.engine.tail_lsn()
+        held_bytes = host.engine.head_lsn() - host.engine.storage.tail_lsn()
         # Re-appended entries, at most half of the total, may exceed the limit until they are
         # sealed. So may replicated entries and subscription records.
         assert 2 * held_bytes <= 3 * self._world.memory_bytes, (
@@ -262,7 +262,7 @@ class Oracle:
         if having:
             # A copy from an earlier, unacknowledged attempt has another offset and does not count.
             return any(waiting.offset == at for each in having for at in offsets_of(each, value))
-        info = host.engine.topic_get(message.topic)
+        info = host.engine.topics.get(message.topic)
         if info is None or info["partitions"][0]["high_offset"] <= waiting.offset:
             return False
         place = b"from=offset:%d" % waiting.offset

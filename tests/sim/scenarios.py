@@ -172,15 +172,15 @@ def stale_metadata(world: World) -> None:
     assert stale.log.has_metadata(slot)
     world.block(permutations((leader.name, stale.name)))
     world.end(leader.links[stale.name])
-    leader.engine.topic_put(topic, {})
+    leader.engine.topics.put(topic, {})
     leader.turn()
     world.play(0.1)
-    assert stale.engine.topic_get(topic) is None
+    assert stale.engine.topics.get(topic) is None
     request = f"GET /v1/topics/{topic}/messages HTTP/1.1\r\nHost: a\r\n\r\n".encode()
     assert stale.engine.connection(1, True).receive(request, stale.node_ns())[2][0] == leader.name
     assert not stale.log.has_metadata(slot), "the node trusts stale metadata"
     _settle(world)
-    assert stale.engine.topic_get(topic) is not None
+    assert stale.engine.topics.get(topic) is not None
 
 
 def shrinking_process_group(world: World) -> None:

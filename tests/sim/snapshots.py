@@ -65,7 +65,7 @@ def _run(host: Host, step: Step) -> Iterator[None]:
 def drop_sealed(host: Host, slots: list[int]) -> None:
     """Remove slots whose entries are all sealed from the log and the disk."""
     ids = [topic for topic, number in host.log.drop_slots(slots) if number == 0]
-    host.disk.drop(slots, host.engine.topic_states(ids))
+    host.disk.drop(slots, host.engine.topics.states(ids))
     host.world.oracle.forget_slots(host, slots)
 
 
@@ -76,7 +76,7 @@ def _read(source: Host, request: Request) -> Page:
     count = int.from_bytes(request.cursor) + _PAGE_ENTRIES
     logs = {slot: source.disk.slots[slot][: min(end, count)] for slot, end, *_ in ends}
     ids = {topic for log in logs.values() for entry in log if (topic := topic_of(entry))}
-    topics = source.engine.topic_states(sorted(ids))
+    topics = source.engine.topics.states(sorted(ids))
     if any(end > count for _, end, *_ in ends):
         return Page(count.to_bytes(4), pickle.dumps((topics, logs, [], {}, [])))
     metadata = [source.log.export_metadata(slot) for slot in request.slots]

@@ -640,7 +640,7 @@ class World(Net):
         for topic, slot in _topics():
             host = self.replicas(slot)[0]
             stored = {at: found for at, found in host.disk.messages().items() if at >> 52 == slot}
-            info = host.engine.topic_get(topic)
+            info = host.engine.topics.get(topic)
             messages = first[topic] = (
                 stored.pop(self.topic_id(info["topic_id"]), {}) if info else {}
             )
@@ -650,7 +650,7 @@ class World(Net):
                 # Evicted messages are not returned, because there is no real disk tier.
                 shown = host.read_all(topic)
                 assert shown.items() <= messages.items(), f"{name} shows what is not in {topic}"
-                assert shown == messages or host.engine.tail_lsn(), (
+                assert shown == messages or host.engine.storage.tail_lsn(), (
                     f"{name} does not show all of {topic}"
                 )
         known: dict[str, set[str]] = {topic: set() for topic in first}

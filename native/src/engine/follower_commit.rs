@@ -1,5 +1,5 @@
-//! The queries with which a follower confirms a commit ahead of its leader.
-use super::Engine;
+//! Whether the local replicas are current, and how a follower confirms a commit ahead of its leader.
+use super::Replicas;
 use pyo3::prelude::*;
 use sprawl_core::limits::SLOTS_COUNT;
 use sprawl_core::log::{Confirmation, LeaderEnd};
@@ -19,7 +19,7 @@ fn slots_in(bits: &[u8]) -> impl Iterator<Item = u16> + '_ {
 }
 
 #[pymethods]
-impl Engine {
+impl Replicas {
     fn uncommitted_ends(&self, slots: &[u8]) -> Vec<PyLeaderEnd> {
         let ends = self.lock().edge.log.uncommitted_ends(slots_in(slots)).unwrap_or_default();
         ends.into_iter().map(|end| (end.slot, end.epoch, end.end)).collect()
@@ -43,5 +43,15 @@ impl Engine {
             Some(Confirmation::AwaitsFsync) => "awaits_fsync",
             Some(Confirmation::Committed) | None => "committed",
         }
+    }
+
+    #[getter]
+    fn is_in_sync(&self) -> bool {
+        self.lock().edge.log.replication.is_in_sync()
+    }
+
+    #[getter]
+    fn is_caught_up(&self) -> bool {
+        self.lock().edge.log.replication.is_in_sync_with_metadata()
     }
 }

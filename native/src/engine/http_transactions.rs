@@ -1,5 +1,5 @@
 //! Parses, validates and appends the messages of `POST /v1/transactions`.
-use super::Engine;
+use super::LogTransactions;
 use super::transactions::{PyGuard, from_py_guard};
 use crate::errors::to_py;
 use pyo3::prelude::*;
@@ -13,9 +13,9 @@ use sprawl_core::problem::{Code, Problem};
 type ParsedMessage<'py> = (String, Option<u32>, Option<Bound<'py, PyBytes>>, u64, Bound<'py, PyBytes>, u64);
 
 #[pymethods]
-impl Engine {
+impl LogTransactions {
     #[staticmethod]
-    fn parse_transaction<'py>(py: Python<'py>, body: &[u8]) -> PyResult<Vec<ParsedMessage<'py>>> {
+    fn parse<'py>(py: Python<'py>, body: &[u8]) -> PyResult<Vec<ParsedMessage<'py>>> {
         let mut parsed = Vec::new();
         for (index, text) in split_messages(body).map_err(to_py)?.into_iter().enumerate() {
             let message = Message::parse(index, text).map_err(to_py)?;
@@ -30,7 +30,7 @@ impl Engine {
         Ok(parsed)
     }
 
-    fn check_transaction_messages(
+    fn check_messages(
         &self,
         topic: &str,
         messages: Vec<(usize, Bound<'_, PyBytes>)>,
@@ -41,13 +41,13 @@ impl Engine {
         checked.map_err(to_py)
     }
 
-    fn admit_transaction(&self, topic: &str, address: &str, now_ns: i64) -> PyResult<()> {
+    fn admit(&self, topic: &str, address: &str, now_ns: i64) -> PyResult<()> {
         let admitted = self.lock().edge.admit_transaction(topic, Address::parse(address), now_ns);
         admitted.map_err(to_py)
     }
 
     #[allow(clippy::too_many_arguments)] // one batch and its producer
-    fn append_transaction_batch<'py>(
+    fn append_messages<'py>(
         &self,
         py: Python<'py>,
         topic: &str,

@@ -1,5 +1,5 @@
 //! Checks of idempotency keys, and the job ids that they serve.
-use super::Engine;
+use super::LogDedup;
 use crate::errors::to_py;
 use pyo3::prelude::*;
 use pyo3::types::PyBytes;
@@ -27,7 +27,7 @@ fn decode_keys(bytes: &[u8]) -> PyResult<Vec<u128>> {
 }
 
 #[pymethods]
-impl Engine {
+impl LogDedup {
     fn enable_key_checks(&self) {
         self.lock().edge.log.storage.dedup.job_ids.is_enabled = true;
     }
@@ -42,7 +42,6 @@ impl Engine {
         checks.collect()
     }
 
-    #[allow(clippy::needless_pass_by_value)] // PyO3 extracts a tuple by value
     fn finish_key_check(
         &self,
         check: PyCheck<'_>,

@@ -1,7 +1,8 @@
 //! Moves idempotency keys from memory to the indexes on disk, and looks them up there.
-use super::Engine;
+use super::LogDedup;
+use super::storage::packed;
 use crate::errors::to_py;
-use crate::slice::View;
+use crate::slice::{Slice, View};
 use pyo3::prelude::*;
 use pyo3::types::PyBytes;
 use sprawl_core::{batch, disk, log};
@@ -66,7 +67,7 @@ impl JobIdReload {
 }
 
 #[pymethods]
-impl Engine {
+impl LogDedup {
     fn begin_job_id_reload(&self, now_ns: i64) -> Option<JobIdReload> {
         let reload = self.lock().edge.log.begin_job_id_reload(now_ns)?;
         Some(JobIdReload { inner: Mutex::new(reload) })
@@ -113,13 +114,6 @@ impl Engine {
         self.lock().edge.log.are_keys_released(first, count)
     }
 
-    fn has_key_lookups(&self) -> bool {
-        let storage = &self.lock().edge.log.storage;
-        storage.dedup.lookups.is_pending()
-            || storage.dedup.checks.is_pending()
-            || storage.topics.quotas.creations.has_requests()
-    }
-
     fn begin_key_search(&self, now_ns: i64) -> Option<KeySearch> {
         let search = self.lock().edge.log.storage.dedup.lookups.begin_search(now_ns)?;
         Some(KeySearch { inner: Mutex::new(search) })
@@ -128,5 +122,21 @@ impl Engine {
     fn finish_key_search(&self, search: &KeySearch, now_ns: i64) {
         let search = std::mem::take(&mut *search.lock());
         self.lock().edge.log.storage.dedup.lookups.finish_search(search, now_ns);
+    }
+
+    fn unindexed<'py>(
+        &self,
+        py: Python<'py>,
+        below_lsn: u64,
+    ) -> Option<(u64, Vec<Slice>, Bound<'py, PyBytes>)> {
+        let log = &mut self.lock().edge.log;
+        let found = log.storage.dedup.unindexed(below_lsn, &log.storage.memory)?;
+        let slices = found.slices.into_iter().map(|inner| Slice { inner }).collect();
+        Some((found.first_lsn, slices, packed(py, &found.keyed)))
+    }
+
+    fn remembered_since(&self, now_ns: i64) -> i64 {
+        let log = &self.lock().edge.log;
+        log.storage.dedup.keys_needed_since_ns(now_ns, &log.storage.clock)
     }
 }

@@ -1,4 +1,4 @@
-//! The slots that this node leads and serves, and whether its replicas are current.
+//! The slots that this node leads and serves.
 use super::Engine;
 use crate::routing::SlotTable as PySlotTable;
 use pyo3::prelude::*;
@@ -26,15 +26,15 @@ impl Engine {
         self.lock().edge.log.leadership().leads_all()
     }
 
+    #[getter]
+    fn has_all_metadata(&self) -> bool {
+        self.lock().edge.log.replication.has_all_metadata()
+    }
+
     fn led_slots(&self) -> Vec<u16> {
         let log = &self.lock().edge.log;
         let slots = (0_u16..).take(sprawl_core::limits::SLOTS_COUNT);
         slots.filter(|slot| log.leadership().leader_of(*slot) == sprawl_core::log::SlotLeader::Here).collect()
-    }
-
-    fn oldest_unsealed_ns(&self, mut slots: Vec<u16>) -> Option<i64> {
-        slots.sort_unstable();
-        self.lock().edge.log.oldest_unsealed_ns(&slots)
     }
 
     fn unused_slots(&self, slots: Vec<u16>) -> Vec<u16> {
@@ -59,20 +59,5 @@ impl Engine {
 
     fn leads_topic(&self, name: &str) -> bool {
         self.lock().edge.log.leads_topic(name.as_bytes())
-    }
-
-    #[getter]
-    fn is_in_sync(&self) -> bool {
-        self.lock().edge.log.replication.is_in_sync()
-    }
-
-    #[getter]
-    fn is_caught_up(&self) -> bool {
-        self.lock().edge.log.replication.is_in_sync_with_metadata()
-    }
-
-    #[getter]
-    fn has_all_metadata(&self) -> bool {
-        self.lock().edge.log.replication.has_all_metadata()
     }
 }

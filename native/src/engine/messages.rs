@@ -1,5 +1,5 @@
 //! Looks up single messages.
-use super::{Engine, id_text};
+use super::{LogPartitions, id_text};
 use crate::errors::to_py;
 use crate::reader::{Page, read_request};
 use pyo3::prelude::*;
@@ -9,7 +9,7 @@ use sprawl_core::ids;
 use sprawl_core::limits::RECORD_HEADERS_SHOWN_MAX;
 
 #[pymethods]
-impl Engine {
+impl LogPartitions {
     #[pyo3(signature = (topic_id, partition, offset, page=None, *, with_headers=true))]
     fn message<'py>(
         &self,
@@ -30,12 +30,6 @@ impl Engine {
             return Ok(None);
         };
         stored(py, &mut inner.edge, handle, offset, page, with_headers)
-    }
-
-    fn uploaded_ranges(&self, until_ns: i64) -> Vec<(String, (u64, u16), u64, u64)> {
-        let inner = self.lock();
-        let ranges = inner.edge.log.uploaded_ranges(until_ns);
-        ranges.map(|(name, id, offsets)| (name.to_owned(), id, offsets.start, offsets.end)).collect()
     }
 
     fn message_by_key(&self, key: &str) -> Option<(String, u16, u64)> {

@@ -1,5 +1,5 @@
 //! Lists mirror topics, and converts the setting `mirror` from and to a Python dict.
-use super::Engine;
+use super::LogMirrors;
 use super::topic_config::member;
 use pyo3::prelude::*;
 use pyo3::types::PyDict;
@@ -14,16 +14,12 @@ fn describe(topic: &Topic) -> Option<PyMirror> {
 }
 
 #[pymethods]
-impl Engine {
-    fn mirror_topics(&self) -> Vec<PyMirror> {
+impl LogMirrors {
+    fn active(&self) -> Vec<PyMirror> {
         self.lock().edge.log.topics().mirrors().filter_map(describe).collect()
     }
 
-    fn mirror_topic_ids(&self) -> Vec<u64> {
-        self.lock().edge.log.topics().mirrors().map(|topic| topic.id).collect()
-    }
-
-    fn promoted_topics(&self) -> Vec<(String, String, String)> {
+    fn promoted(&self) -> Vec<(String, String, String)> {
         let describe = |topic: &Topic| {
             let mirror = topic.config.as_deref()?.mirror.as_deref().filter(|mirror| mirror.is_promoted)?;
             Some((topic.name_str().into(), mirror.cluster_id.clone(), mirror.topic_id.clone()))
@@ -32,13 +28,13 @@ impl Engine {
         log.topics().mirrors_with_deleted().filter(|topic| !topic.is_purged()).filter_map(describe).collect()
     }
 
-    fn active_mirror_ids(&self) -> Vec<u64> {
+    fn active_ids(&self) -> Vec<u64> {
         let log = &self.lock().edge.log;
         let mirrors = log.topics().mirrors_with_deleted().filter(|topic| topic.active_mirror().is_some());
         mirrors.map(|topic| topic.id).collect()
     }
 
-    fn mirror_topic(&self, name: &str) -> Option<PyMirror> {
+    fn get(&self, name: &str) -> Option<PyMirror> {
         let log = &mut self.lock().edge.log;
         let index = log.topic(name.as_bytes())?;
         describe(log.topics().get(index))

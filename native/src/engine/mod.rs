@@ -1,24 +1,27 @@
 //! The `Engine` class: one node's log and edge, shared by all connections.
 //!
-//! This file creates and configures an engine. Each submodule adds the methods for one subject.
-mod claims;
+//! `Engine` itself has the methods that run for each request or tick. The others are grouped by subject
+//! in classes that share its state, such as `engine.topics`. Each submodule binds one subject.
+mod activity;
+mod clock;
 mod dead_letter_sources;
 mod durability;
 mod follower_commit;
+mod holds;
 mod http_transactions;
-mod isolation;
 mod kafka_config;
 mod key_checks;
 mod keys;
 mod leadership;
 mod messages;
 mod mirrors;
+mod partitions;
 mod recovery;
-mod removal;
 mod requests;
 mod retention;
 mod settled;
 mod stats;
+mod storage;
 mod throttle;
 mod timestamps;
 mod topic_config;
@@ -28,33 +31,84 @@ mod transactions;
 mod windows;
 
 pub use keys::{JobIdReload, KeySearch};
-pub use recovery::LogRecovery;
-pub use timestamps::LogTimestamps;
-pub use transactions::LogTransactions;
 
 use crate::errors::to_py;
 use crate::state::{EngineState, Inner};
 use pyo3::prelude::*;
 use sprawl_core::edge::Edge;
+use sprawl_core::edge::allowed_hosts::AllowedHosts;
 use sprawl_core::edge::rate_limits::Admission;
+use sprawl_core::edge::trusted_proxies::TrustedProxies;
 use sprawl_core::ids;
 use sprawl_core::log::{CloudRange, Log, Setup};
 use sprawl_core::problem::{Code, Problem};
 use sprawl_core::segment::PartitionRange;
 use sprawl_core::slot_table::SlotTable;
+use std::net::IpAddr;
 use std::sync::{Arc, MutexGuard};
 
-#[pyclass(frozen, module = "sprawl._native")]
-pub struct Engine {
-    state: Arc<EngineState>,
-    node_id: Box<str>,
+/// Declares `Engine`, and a class for each of its attributes.
+macro_rules! engine_with_subjects {
+    ($($attribute:ident: $Subject:ident,)*) => {
+        #[pyclass(frozen, module = "sprawl._native")]
+        pub struct Engine {
+            state: Arc<EngineState>,
+            node_id: Box<str>,
+            $(#[pyo3(get)] $attribute: Py<$Subject>,)*
+        }
+
+        impl Engine {
+            fn with_state(py: Python<'_>, state: Arc<EngineState>, node_id: &str) -> PyResult<Self> {
+                $(let $attribute = Py::new(py, $Subject { state: Arc::clone(&state) })?;)*
+                Ok(Self { state, node_id: node_id.into(), $($attribute,)* })
+            }
+
+            /// Locks the engine; see [`EngineState::lock`].
+            pub fn lock(&self) -> MutexGuard<'_, Inner> {
+                self.state.lock()
+            }
+        }
+
+        $(
+            #[pyclass(frozen, module = "sprawl._native")]
+            pub struct $Subject {
+                pub state: Arc<EngineState>,
+            }
+
+            impl $Subject {
+                pub fn lock(&self) -> MutexGuard<'_, Inner> {
+                    self.state.lock()
+                }
+            }
+        )*
+
+        pub fn register(module: &Bound<'_, PyModule>) -> PyResult<()> {
+            $(module.add_class::<$Subject>()?;)*
+            module.add_class::<Engine>()
+        }
+    };
 }
 
-impl Engine {
-    /// Locks the engine; see [`EngineState::lock`].
-    pub fn lock(&self) -> MutexGuard<'_, Inner> {
-        self.state.lock()
-    }
+engine_with_subjects! {
+    activity: LogActivity,
+    clock: LogClock,
+    dead_letters: DeadLetterSources,
+    dedup: LogDedup,
+    holds: LogHolds,
+    mirrors: LogMirrors,
+    partitions: LogPartitions,
+    quotas: LogQuotas,
+    recovery: LogRecovery,
+    replicas: Replicas,
+    retention: LogRetention,
+    settled: LogSettled,
+    snapshots: SlotSnapshots,
+    storage: LogStorage,
+    throttle: LogThrottle,
+    timestamps: LogTimestamps,
+    topics: LogTopics,
+    transactions: LogTransactions,
+    windows: LogWindows,
 }
 
 #[pymethods]
@@ -63,6 +117,7 @@ impl Engine {
     #[pyo3(signature = (*, memory_bytes_max, chunk_bytes, dedup_keys_max, topics_max, seed, node_id, auto_create=true, delete_grace_s=86400, disk_lsn=None, is_volatile=false, is_in_memory=false, publish_rate_per_address=0, publish_rate_per_topic=0))]
     #[allow(clippy::too_many_arguments)] // keyword-only settings
     fn new(
+        py: Python<'_>,
         memory_bytes_max: usize,
         chunk_bytes: usize,
         dedup_keys_max: usize,
@@ -93,7 +148,7 @@ impl Engine {
         edge.log.storage.disk.is_volatile = is_volatile;
         edge.log.storage.disk.is_in_memory = is_in_memory;
         edge.admission = Admission::new(publish_rate_per_address, publish_rate_per_topic);
-        Ok(Self { state: Arc::new(EngineState::new(edge)), node_id: node_id.into() })
+        Self::with_state(py, Arc::new(EngineState::new(edge)), node_id)
     }
 
     fn set_cors_origins(&self, origins: Vec<String>) {
@@ -125,29 +180,12 @@ impl Engine {
         self.lock().edge.is_replaceable = value;
     }
 
-    fn set_clock_lead(&self, lead_ns: i64) {
-        let clock = &mut self.lock().edge.log.storage.clock;
-        (clock.ahead_of_wall_ns, clock.behind_wall_ns) = (lead_ns.max(0), lead_ns.saturating_neg().max(0));
+    fn set_allowed_hosts(&self, patterns: Vec<String>) {
+        self.lock().edge.allowed_hosts = AllowedHosts(patterns);
     }
 
-    fn has_ttls(&self) -> bool {
-        self.lock().edge.log.has_ttls()
-    }
-
-    fn add_downtime(&self, start_ns: i64, end_ns: i64) {
-        self.lock().edge.log.storage.add_downtime(start_ns, end_ns);
-    }
-
-    fn newest_ns(&self) -> i64 {
-        self.lock().edge.log.now_ns()
-    }
-
-    fn downtime(&self) -> Vec<(i64, i64)> {
-        self.lock().edge.log.storage.clock.downtime.spans().to_vec()
-    }
-
-    fn kept_until(&self, since_ns: i64, until_ns: i64) -> i64 {
-        self.lock().edge.log.storage.clock.downtime.kept_until(since_ns, until_ns)
+    fn set_trusted_proxies(&self, networks: Vec<(IpAddr, u32)>) {
+        self.lock().edge.trusted_proxies = TrustedProxies::new(networks);
     }
 }
 

@@ -6,16 +6,13 @@ use crate::reader::Reader;
 use crate::slice::View;
 use pyo3::prelude::*;
 use pyo3::types::PyBytes;
-use sprawl_core::edge::allowed_hosts::AllowedHosts;
 use sprawl_core::edge::rate_limits::Address;
 use sprawl_core::edge::read::encode::Form;
 use sprawl_core::edge::read::query_params::Fetch;
 use sprawl_core::edge::stats::Publishes;
-use sprawl_core::edge::trusted_proxies::TrustedProxies;
 use sprawl_core::edge::{PendingRead, PublishOptions};
 use sprawl_core::http::response;
 use sprawl_core::problem::{Code, Problem};
-use std::net::IpAddr;
 use std::sync::Arc;
 
 #[pymethods]
@@ -23,14 +20,6 @@ impl Engine {
     #[pyo3(signature = (number, is_hot, address="", hops=0))]
     fn connection(&self, number: u64, is_hot: bool, address: &str, hops: u8) -> Connection {
         Connection::new(Arc::clone(&self.state), number, address, is_hot, hops)
-    }
-
-    fn set_allowed_hosts(&self, patterns: Vec<String>) {
-        self.lock().edge.allowed_hosts = AllowedHosts(patterns);
-    }
-
-    fn set_trusted_proxies(&self, networks: Vec<(IpAddr, u32)>) {
-        self.lock().edge.trusted_proxies = TrustedProxies::new(networks);
     }
 
     #[pyo3(signature = (topic, query, form, last_event_id, now_ns))]
@@ -114,6 +103,17 @@ impl Engine {
         (inner.take_out(py).expect("a record has a result"), mark)
     }
 
+    fn sweep(&self, now_ns: i64) -> bool {
+        self.lock().edge.log.sweep(now_ns)
+    }
+
+    fn has_key_lookups(&self) -> bool {
+        let storage = &self.lock().edge.log.storage;
+        storage.dedup.lookups.is_pending()
+            || storage.dedup.checks.is_pending()
+            || storage.topics.quotas.creations.has_requests()
+    }
+
     fn is_dirty(&self) -> bool {
         self.lock().edge.log.is_dirty()
     }
@@ -162,6 +162,18 @@ impl Engine {
             .collect();
         let log = &mut self.lock().edge.log;
         log.storage.record_subscriptions(slot, &records, now_ns, &mut log.replication).map_err(to_py)
+    }
+
+    fn topic_id_and_partitions(&self, name: &str) -> Option<(u64, usize)> {
+        let log = &mut self.lock().edge.log;
+        let index = log.topic(name.as_bytes())?;
+        let topic = log.topics().get(index);
+        Some((topic.id, topic.handles.as_slice().len()))
+    }
+
+    #[getter]
+    fn is_throttling(&self) -> bool {
+        self.lock().edge.throttle.is_active()
     }
 }
 

@@ -1,5 +1,5 @@
 //! Applies TTLs and retention limits to the disk and cloud tiers.
-use super::{Engine, cloud_range};
+use super::{LogRetention, cloud_range};
 use crate::errors::to_py;
 use crate::named_tuples::{CloudSpan, PartitionOverRetention};
 use crate::reader::Page;
@@ -7,20 +7,19 @@ use crate::segment::from_range;
 use crate::slice::View;
 use crate::ttl_index::TtlIndex;
 use pyo3::prelude::*;
-use sprawl_core::log::{OverLimitPartition, StoredBatch, Tier};
+use sprawl_core::log::{self as core, EvictedData, Limits, OverLimitPartition, StoredBatch, Tier};
 
 /// Base offset, records, length, append time.
-pub(super) type PyStored = (u64, u32, u32, i64);
+type PyStored = (u64, u32, u32, i64);
 
-/// Topic id, topic name, and partition numbers with their start offsets.
-type PyAcknowledged = (u64, String, Vec<(u16, u64)>);
+/// The age in seconds, the size, whether it is a minimum, the count, and whether that includes unstable records.
+type PyLimits = (u64, u64, bool, u64, bool);
+
+/// The bounds of the offset, the tier to look up, the cutoff time, and the excess records and bytes.
+type PyCut = (u64, u64, Option<&'static str>, i64, u64, u64);
 
 #[pymethods]
-impl Engine {
-    fn sweep(&self, now_ns: i64) -> bool {
-        self.lock().edge.log.sweep(now_ns)
-    }
-
+impl LogRetention {
     fn expire(&self) -> bool {
         let mut inner = self.lock();
         let log = &mut inner.edge.log;
@@ -35,37 +34,8 @@ impl Engine {
         counts.into_iter().filter_map(|(id, count)| Some((name_of(id)?, count))).collect()
     }
 
-    fn recheck_retention(&self) {
+    fn recheck(&self) {
         self.lock().edge.log.retention.schedule.mark_all_due();
-    }
-
-    fn has_acknowledged_topic(&self, pattern: &str) -> bool {
-        self.lock().edge.log.has_acknowledged_topic(pattern.as_bytes())
-    }
-
-    fn has_topic_without_acknowledged_retention(&self, pattern: &str) -> bool {
-        self.lock().edge.log.has_topic_without_acknowledged_retention(pattern.as_bytes())
-    }
-
-    fn acknowledged_partitions(&self) -> Vec<PyAcknowledged> {
-        let log = &mut self.lock().edge.log;
-        let found = log.acknowledged_partitions();
-        let describe = |partitions: &[(u32, u16, u64)]| {
-            let topic = log.topics().get(partitions[0].0);
-            let starts = partitions.iter().map(|&(_, number, start)| (number, start)).collect();
-            (topic.id, topic.name_str().to_owned(), starts)
-        };
-        found.chunk_by(|one, next| one.0 == next.0).map(describe).collect()
-    }
-
-    fn revisit_acknowledged(&self, topic_id: u64) {
-        self.lock().edge.log.revisit_acknowledged(topic_id);
-    }
-
-    #[pyo3(signature = (partition_id, offset, ranges = Vec::new()))]
-    fn remove_acknowledged(&self, partition_id: (u64, u16), offset: u64, ranges: Vec<(u64, u64)>) {
-        let ranges: Vec<_> = ranges.into_iter().map(|(start, end)| start..end).collect();
-        self.lock().edge.log.remove_acknowledged(partition_id.0, partition_id.1, offset, &ranges);
     }
 
     fn overdue(&self, count_max: usize) -> Vec<PartitionOverRetention> {
@@ -121,16 +91,6 @@ impl Engine {
         log.partitions().last_expiry(&bytes, log.topics(), &log.storage.clock).map_err(to_py)
     }
 
-    fn has_cloud_prefix(&self, topic_id: u64, partition: u16) -> bool {
-        let log = &self.lock().edge.log;
-        log.partitions().has_cloud_prefix(topic_id, partition, log.topics())
-    }
-
-    fn is_needed(&self, topic_id: u64, partition: u16, end: u64) -> bool {
-        let log = &self.lock().edge.log;
-        log.partitions().is_needed(topic_id, partition, end, log.topics())
-    }
-
     fn take_oldest_lookups(&self, is_cloud: bool, count_max: usize) -> Vec<(u64, u16, u64, u64)> {
         let log = &mut self.lock().edge.log;
         let taken =
@@ -168,10 +128,45 @@ impl Engine {
             &log.storage.topics,
         )
     }
+
+    fn has_ttls(&self) -> bool {
+        self.lock().edge.log.has_ttls()
+    }
+
+    #[pyo3(signature = (partition_id, limits, at_ns, cloud_error, *, spans = Vec::new(), stored = None))]
+    fn find_cut(
+        &self,
+        partition_id: (u64, u16),
+        limits: PyLimits,
+        at_ns: i64,
+        cloud_error: u64,
+        spans: Vec<CloudSpan>,
+        stored: Option<(Vec<PyStored>, Py<TtlIndex>)>,
+    ) -> Option<PyCut> {
+        let (age_s, bytes_max, is_bytes_minimum, count_max, counts_unstable) = limits;
+        let ranges: Vec<_> = spans.into_iter().map(|span| cloud_range(&from_range(span))).collect();
+        let ((batches, index), no_ttls) = (stored.unzip(), core::TtlIndex::default());
+        let batches = stored_of(partition_id, batches.unwrap_or_default());
+        let ttls = index.as_ref().map_or(&no_ttls, |index| &index.get().inner);
+        let log = &mut self.lock().edge.log;
+        let handle = log.topics().find_partition(partition_id.0, partition_id.1)?;
+        log.expire(log.now_ns());
+        let limits = Limits { age_s, bytes_max, is_bytes_minimum, count_max, counts_unstable };
+        let evicted = EvictedData { ranges: &ranges, batches: &batches, ttls, cloud_error };
+        let cut = log.find_cut(handle, limits, at_ns, evicted);
+        let lookup = cut.lookup.map(|tier| if tier == Tier::Cloud { "cloud" } else { "disk" });
+        Some((cut.offset.least, cut.offset.most, lookup, cut.before_ns, cut.records, cut.bytes))
+    }
+
+    fn defers_record_time(&self, partition_id: (u64, u16), age_s: u64, at_ns: i64) -> bool {
+        let log = &self.lock().edge.log;
+        let handle = log.topics().find_partition(partition_id.0, partition_id.1);
+        handle.is_some_and(|handle| log.defers_record_time(handle, age_s, at_ns))
+    }
 }
 
 /// Converts one partition's batch tuples. `end_lsn` is unused and left at 0.
-pub(super) fn stored_of((topic_id, partition): (u64, u16), batches: Vec<PyStored>) -> Vec<StoredBatch> {
+fn stored_of((topic_id, partition): (u64, u16), batches: Vec<PyStored>) -> Vec<StoredBatch> {
     let stored = |(base, records, length, append_ns)| StoredBatch {
         topic_id,
         partition,

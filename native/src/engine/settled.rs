@@ -1,5 +1,5 @@
 //! Records settled ranges, and finds their records in sealed windows.
-use super::Engine;
+use super::LogSettled;
 use crate::errors::to_py;
 use crate::named_tuples::SettledPartition;
 use crate::slice::View;
@@ -14,9 +14,12 @@ type PyEntry = (u64, u16, u64, u32, u32, u32);
 /// A batch, the estimated gain, and the offsets to remove.
 type PySettled = (PyEntry, u32, Vec<(u64, u64)>);
 
+/// Topic id, topic name, and partition numbers with their start offsets.
+type PyAcknowledged = (u64, String, Vec<(u16, u64)>);
+
 #[pymethods]
-impl Engine {
-    fn remove_settled(&self, partition_id: (u64, u16), ranges: Vec<(u64, u64)>) {
+impl LogSettled {
+    fn remove(&self, partition_id: (u64, u16), ranges: Vec<(u64, u64)>) {
         let ranges: Vec<_> = ranges.into_iter().map(|(start, end)| start..end).collect();
         self.lock().edge.log.remove_settled(partition_id.0, partition_id.1, &ranges);
     }
@@ -28,11 +31,11 @@ impl Engine {
             && ranges.into_iter().any(|(start, end)| !settled.missing_from(start..end).is_empty())
     }
 
-    fn settled_version(&self) -> u64 {
+    fn version(&self) -> u64 {
         self.lock().edge.log.storage.settled.version()
     }
 
-    fn settled_partitions(&self) -> Vec<SettledPartition> {
+    fn partitions(&self) -> Vec<SettledPartition> {
         let storage = &self.lock().edge.log.storage;
         let describe = |id: (u64, u16)| {
             let partition = &storage.partitions[storage.topics.find_partition(id.0, id.1)?];
@@ -47,16 +50,16 @@ impl Engine {
         storage.settled.partitions().filter_map(describe).collect()
     }
 
-    fn count_settled(&self, partition_id: (u64, u16), first: u64, end: u64) -> u64 {
+    fn count(&self, partition_id: (u64, u16), first: u64, end: u64) -> u64 {
         self.lock().edge.log.storage.settled.of(partition_id.0, partition_id.1).count(first..end)
     }
 
-    fn settled_ranges(&self, partition_id: (u64, u16), first: u64, end: u64) -> Vec<(u64, u64)> {
+    fn ranges(&self, partition_id: (u64, u16), first: u64, end: u64) -> Vec<(u64, u64)> {
         let settled = &self.lock().edge.log.storage.settled;
         settled.of(partition_id.0, partition_id.1).within(first..end).map(|it| (it.start, it.end)).collect()
     }
 
-    fn settled_bytes(&self, value: View, ttl_index: &TtlIndex) -> PyResult<(u64, u64, u64, u64)> {
+    fn measure(&self, value: View, ttl_index: &TtlIndex) -> PyResult<(u64, u64, u64, u64)> {
         let entries = PartitionEntries::open(&value).map_err(|corruption| to_py(corruption.into()))?;
         let storage = &self.lock().edge.log.storage;
         let (mut live, mut settled, mut total, mut estimated) = (0, 0, 0, 0);
@@ -75,12 +78,7 @@ impl Engine {
         Ok((live, settled, total, estimated))
     }
 
-    fn settled_batches(
-        &self,
-        value: View,
-        ttl_index: &TtlIndex,
-        only_evicted: bool,
-    ) -> PyResult<Vec<PySettled>> {
+    fn batches(&self, value: View, ttl_index: &TtlIndex, only_evicted: bool) -> PyResult<Vec<PySettled>> {
         let entries = PartitionEntries::open(&value).map_err(|corruption| to_py(corruption.into()))?;
         let storage = &self.lock().edge.log.storage;
         let found = (0..entries.len()).map(|at| entries.get(at)).filter_map(|it| {
@@ -90,5 +88,34 @@ impl Engine {
             (part.is_evicted || !only_evicted).then_some((entry, part.bytes, offsets))
         });
         Ok(found.collect())
+    }
+
+    fn has_acknowledged_topic(&self, pattern: &str) -> bool {
+        self.lock().edge.log.has_acknowledged_topic(pattern.as_bytes())
+    }
+
+    fn has_topic_without_acknowledged_retention(&self, pattern: &str) -> bool {
+        self.lock().edge.log.has_topic_without_acknowledged_retention(pattern.as_bytes())
+    }
+
+    fn acknowledged_partitions(&self) -> Vec<PyAcknowledged> {
+        let log = &mut self.lock().edge.log;
+        let found = log.acknowledged_partitions();
+        let describe = |partitions: &[(u32, u16, u64)]| {
+            let topic = log.topics().get(partitions[0].0);
+            let starts = partitions.iter().map(|&(_, number, start)| (number, start)).collect();
+            (topic.id, topic.name_str().to_owned(), starts)
+        };
+        found.chunk_by(|one, next| one.0 == next.0).map(describe).collect()
+    }
+
+    fn revisit_acknowledged(&self, topic_id: u64) {
+        self.lock().edge.log.revisit_acknowledged(topic_id);
+    }
+
+    #[pyo3(signature = (partition_id, offset, ranges = Vec::new()))]
+    fn remove_acknowledged(&self, partition_id: (u64, u16), offset: u64, ranges: Vec<(u64, u64)>) {
+        let ranges: Vec<_> = ranges.into_iter().map(|(start, end)| start..end).collect();
+        self.lock().edge.log.remove_acknowledged(partition_id.0, partition_id.1, offset, &ranges);
     }
 }

@@ -1,5 +1,5 @@
 //! Drives the publish throttle, and queues the appends of HTTP transactions in it.
-use super::Engine;
+use super::LogThrottle;
 use pyo3::prelude::*;
 use sprawl_core::edge::throttle::{Publisher, Ticket};
 
@@ -7,13 +7,8 @@ use sprawl_core::edge::throttle::{Publisher, Ticket};
 type PyTicket = (u64, i64);
 
 #[pymethods]
-impl Engine {
-    #[getter]
-    fn is_throttling(&self) -> bool {
-        self.lock().edge.throttle.is_active()
-    }
-
-    fn grant_publish_bytes(&self, size: u64, bytes_per_s: u64) -> bool {
+impl LogThrottle {
+    fn grant(&self, size: u64, bytes_per_s: u64) -> bool {
         self.lock().edge.throttle.grant(size, bytes_per_s)
     }
 
@@ -21,7 +16,7 @@ impl Engine {
         self.lock().edge.throttle.take_admitted_bytes()
     }
 
-    fn throttle_transaction(
+    fn queue_transaction(
         &self,
         ticket: Option<PyTicket>,
         size: usize,

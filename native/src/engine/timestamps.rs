@@ -1,5 +1,5 @@
 //! Bindings for the time index: recent spans, scans, and retention by record time.
-use super::Engine;
+use super::LogTimestamps;
 use crate::named_tuples::{IndexedPartition, TimestampScanStep};
 use crate::reader::{Page, read_request};
 use pyo3::IntoPyObjectExt;
@@ -13,20 +13,10 @@ fn local_handle(log: &Log, id: PartitionId) -> Option<u32> {
     log.topics().find_partition(id.0, id.1).filter(|handle| !log.is_remote(*handle))
 }
 
-#[pyclass(module = "sprawl._native", frozen)]
-pub struct LogTimestamps {
-    engine: Py<Engine>,
-}
-
 #[pymethods]
 impl LogTimestamps {
-    #[new]
-    fn new(engine: Py<Engine>) -> Self {
-        Self { engine }
-    }
-
     fn partition(&self, partition_id: PartitionId) -> Option<IndexedPartition> {
-        let log = &mut self.engine.get().lock().edge.log;
+        let log = &mut self.lock().edge.log;
         let handle = local_handle(log, partition_id)?;
         let start = log.resolve(handle, Start::Earliest);
         let partition = log.partition(handle);
@@ -44,16 +34,16 @@ impl LogTimestamps {
     }
 
     fn start_offset(&self, partition_id: PartitionId) -> u64 {
-        let log = &self.engine.get().lock().edge.log;
+        let log = &self.lock().edge.log;
         local_handle(log, partition_id).map_or(0, |handle| log.partition(handle).start_offset())
     }
 
     fn take_due(&self) -> Vec<PartitionId> {
-        self.engine.get().lock().edge.log.time_spans.take_due()
+        self.lock().edge.log.time_spans.take_due()
     }
 
     fn release_spans(&self, partition_id: PartitionId, end: u64) {
-        self.engine.get().lock().edge.log.time_spans.release(partition_id, end);
+        self.lock().edge.log.time_spans.release(partition_id, end);
     }
 
     #[allow(clippy::too_many_arguments, reason = "a single call from Python")]
@@ -69,7 +59,7 @@ impl LogTimestamps {
     ) -> PyResult<Py<PyAny>> {
         let isolation = if is_read_committed { Isolation::ReadCommitted } else { Isolation::ReadUncommitted };
         let step = {
-            let log = &self.engine.get().lock().edge.log;
+            let log = &self.lock().edge.log;
             local_handle(log, partition_id).filter(|handle| offsets.1 <= log.partition(*handle).visible).map(
                 |handle| {
                     TimestampScan { handle, offsets: offsets.0..offsets.1, timestamp_ms, isolation, now_ns }
@@ -87,19 +77,24 @@ impl LogTimestamps {
     }
 
     fn expiring_partitions(&self) -> Vec<PartitionId> {
-        self.engine.get().lock().edge.log.record_time_partitions().collect()
+        self.lock().edge.log.record_time_partitions().collect()
     }
 
     fn cutoff(&self, partition_id: PartitionId) -> Option<(i64, i64, i64)> {
-        let log = &self.engine.get().lock().edge.log;
+        let log = &self.lock().edge.log;
         let cutoff = log.timestamp_cutoff(local_handle(log, partition_id)?)?;
         Some((cutoff.age_ms, cutoff.cutoff_ms, cutoff.safe_cutoff_ms))
     }
 
     fn remove_older_than(&self, partition_id: PartitionId, offset: u64, cutoff_ms: i64) {
-        let log = &mut self.engine.get().lock().edge.log;
+        let log = &mut self.lock().edge.log;
         if let Some(handle) = local_handle(log, partition_id) {
             log.remove_older_than(handle, offset, cutoff_ms);
         }
+    }
+
+    fn cutoff_at(&self, age_s: u64, at_ns: i64) -> Option<(i64, i64, i64)> {
+        let cutoff = self.lock().edge.log.timestamp_cutoff_at(age_s, at_ns)?;
+        Some((cutoff.age_ms, cutoff.cutoff_ms, cutoff.safe_cutoff_ms))
     }
 }

@@ -1,5 +1,5 @@
 //! Converts a topic's settings from and to Python dicts.
-use super::Engine;
+use super::LogTopics;
 use crate::errors::to_py;
 use pyo3::prelude::*;
 use pyo3::types::{PyBool, PyDict, PyString};
@@ -11,13 +11,13 @@ use sprawl_core::problem::{Code, Problem};
 use std::sync::Arc;
 
 #[pymethods]
-impl Engine {
-    fn set_topic_defaults(&self, retention_age_s: u64, retention_bytes: u64) {
+impl LogTopics {
+    fn set_defaults(&self, retention_age_s: u64, retention_bytes: u64) {
         let partitioner = Partitioner::Murmur2;
         self.lock().edge.log.topic_defaults = TopicDefaults { retention_age_s, retention_bytes, partitioner };
     }
 
-    fn deleted_topics_with(&self, name: &str, setting: &str) -> Vec<u64> {
+    fn deleted_with(&self, name: &str, setting: &str) -> Vec<u64> {
         let inner = self.lock();
         let topics = inner.edge.log.topics();
         let named = topics.known_with_prefix(name.as_bytes()).map(|index| topics.get(index));
@@ -30,11 +30,11 @@ impl Engine {
             .collect()
     }
 
-    fn take_auto_created_topics(&self) -> Vec<(String, String)> {
+    fn take_auto_created(&self) -> Vec<(String, String)> {
         self.lock().edge.log.auto_created.replace(Vec::new()).unwrap_or_default()
     }
 
-    fn topic_put(&self, name: &str, config: &Bound<'_, PyDict>) -> PyResult<&'static str> {
+    fn put(&self, name: &str, config: &Bound<'_, PyDict>) -> PyResult<&'static str> {
         let mut inner = self.lock();
         let log = &mut inner.edge.log;
         let new = updated_config(log, name, config)?;
@@ -46,7 +46,7 @@ impl Engine {
         }
     }
 
-    fn topic_check_put(&self, name: &str, config: &Bound<'_, PyDict>) -> PyResult<()> {
+    fn check_put(&self, name: &str, config: &Bound<'_, PyDict>) -> PyResult<()> {
         let log = &mut self.lock().edge.log;
         let new = updated_config(log, name, config)?;
         log.check_put_topic(name.as_bytes(), &new, log.now_ns()).map_err(to_py)

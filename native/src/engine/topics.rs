@@ -1,5 +1,5 @@
 //! Lists, exports, deletes and purges topics.
-use super::{Engine, id_text, topic_config};
+use super::{LogTopics, id_text, topic_config};
 use crate::errors::to_py;
 use crate::partition_info::{partition_info, tiers};
 use pyo3::prelude::*;
@@ -84,7 +84,7 @@ fn list_candidates<'a>(
 }
 
 #[pymethods]
-impl Engine {
+impl LogTopics {
     fn take_partitioner_mismatches(&self) -> Vec<(String, &'static str, u32, u32, Option<u32>)> {
         let pending = std::mem::take(&mut self.lock().edge.partitioner_mismatches.pending);
         pending
@@ -93,12 +93,12 @@ impl Engine {
             .collect()
     }
 
-    fn topic_entry(&self, name: &str) -> Option<TopicEntry> {
+    fn entry(&self, name: &str) -> Option<TopicEntry> {
         let log = &mut self.lock().edge.log;
         log.topic(name.as_bytes()).map(|index| topic_entry(log.topics().get(index)))
     }
 
-    fn topic_entries(&self, after: Option<Creation>, limit: usize) -> (Vec<TopicEntry>, Option<Creation>) {
+    fn entries(&self, after: Option<Creation>, limit: usize) -> (Vec<TopicEntry>, Option<Creation>) {
         let inner = self.lock();
         let mut topics = inner.edge.log.topics().created_after(after);
         let (mut entries, mut last) = (Vec::new(), after);
@@ -111,7 +111,7 @@ impl Engine {
         (entries, topics.next().and(last))
     }
 
-    fn topic_get<'py>(&self, py: Python<'py>, name: &str) -> PyResult<Option<Bound<'py, PyDict>>> {
+    fn get<'py>(&self, py: Python<'py>, name: &str) -> PyResult<Option<Bound<'py, PyDict>>> {
         let mut inner = self.lock();
         let log = &mut inner.edge.log;
         log.expire(log.now_ns());
@@ -119,15 +119,8 @@ impl Engine {
         topic_info(py, log, index).map(Some)
     }
 
-    fn topic_id_and_partitions(&self, name: &str) -> Option<(u64, usize)> {
-        let log = &mut self.lock().edge.log;
-        let index = log.topic(name.as_bytes())?;
-        let topic = log.topics().get(index);
-        Some((topic.id, topic.handles.as_slice().len()))
-    }
-
     #[pyo3(signature = (prefix, after, limit, *, deleted = false, search = ""))]
-    fn topics_page<'py>(
+    fn page<'py>(
         &self,
         py: Python<'py>,
         prefix: Prefixes,
@@ -178,11 +171,11 @@ impl Engine {
         Ok((listed, None))
     }
 
-    fn topic_purge(&self, name: &str, offsets: Vec<u64>) -> PyResult<()> {
+    fn purge(&self, name: &str, offsets: Vec<u64>) -> PyResult<()> {
         self.lock().edge.log.purge_messages(name.as_bytes(), &offsets).map_err(to_py)
     }
 
-    fn topic_purge_deleted<'py>(
+    fn purge_deleted<'py>(
         &self,
         py: Python<'py>,
         name: &str,
@@ -194,14 +187,14 @@ impl Engine {
         topic_info(py, log, index)
     }
 
-    fn topic_delete(&self, name: &str, now_ns: i64) -> PyResult<bool> {
+    fn delete(&self, name: &str, now_ns: i64) -> PyResult<bool> {
         let log = &mut self.lock().edge.log;
         log.replication.check_topic_leader(name.as_bytes()).map_err(to_py)?;
         Ok(log.delete_topic(name.as_bytes(), now_ns))
     }
 
     #[pyo3(signature = (name, topic_id = None, *, rename = false))]
-    fn topic_undelete(&self, name: &str, topic_id: Option<&str>, rename: bool) -> PyResult<String> {
+    fn undelete(&self, name: &str, topic_id: Option<&str>, rename: bool) -> PyResult<String> {
         let topic_id = topic_id.map(parse_deleted_id).transpose()?;
         let log = &mut self.lock().edge.log;
         log.replication.check_topic_leader(name.as_bytes()).map_err(to_py)?;
@@ -210,12 +203,7 @@ impl Engine {
     }
 
     #[pyo3(signature = (name, topic_id, *, rename))]
-    fn topic_plan_undelete(
-        &self,
-        name: &str,
-        topic_id: Option<&str>,
-        rename: bool,
-    ) -> PyResult<(String, u32)> {
+    fn plan_undelete(&self, name: &str, topic_id: Option<&str>, rename: bool) -> PyResult<(String, u32)> {
         let topic_id = topic_id.map(parse_deleted_id).transpose()?;
         let log = &mut self.lock().edge.log;
         log.replication.check_topic_leader(name.as_bytes()).map_err(to_py)?;
@@ -227,7 +215,7 @@ impl Engine {
         self.lock().edge.log.topics().find_id(topic_id).is_some()
     }
 
-    fn topics_for_segment(&self, ids: Vec<u64>) -> Vec<PyTopic> {
+    fn for_segment(&self, ids: Vec<u64>) -> Vec<PyTopic> {
         let inner = self.lock();
         let log = &inner.edge.log;
         let described = |id: u64| match log.topics().find_id(id) {
@@ -245,13 +233,13 @@ impl Engine {
         log.topics().find_id(topic_id).map(|topic| (log.retention_class(topic), log.removed_below(topic)))
     }
 
-    fn topic_states<'py>(&self, py: Python<'py>, ids: Vec<u64>) -> Vec<PyState<'py>> {
+    fn states<'py>(&self, py: Python<'py>, ids: Vec<u64>) -> Vec<PyState<'py>> {
         let inner = self.lock();
         let states = ids.into_iter().filter_map(|id| inner.edge.log.topics().topic_state(id));
         states.map(|(key, value)| (PyBytes::new(py, &key), PyBytes::new(py, &value))).collect()
     }
 
-    fn export_topics(&self, after: Option<Creation>, limit: usize) -> Vec<ExportedTopic> {
+    fn export(&self, after: Option<Creation>, limit: usize) -> Vec<ExportedTopic> {
         let log = &self.lock().edge.log;
         let exported = log.topics().created_after(after).take(limit).filter_map(|topic| {
             let (_, record) = log.topics().topic_state(topic.id)?;
@@ -263,6 +251,22 @@ impl Engine {
             ))
         });
         exported.collect()
+    }
+
+    fn known_count(&self) -> usize {
+        self.lock().edge.log.topics().known()
+    }
+
+    fn longest_ttl_history(&self) -> Option<(usize, String)> {
+        let inner = self.lock();
+        let topics = inner.edge.log.topics();
+        let (length, topic) = topics.longest_ttl_history()?;
+        Some((length, String::from_utf8_lossy(&topics.get(topic).name).into_owned()))
+    }
+
+    fn may_have_compacted(&self, topic_id: u64) -> bool {
+        let log = &self.lock().edge.log;
+        log.topics().find_id(topic_id).is_some_and(|topic| log.topics().may_have_compacted(topic))
     }
 }
 

@@ -1,5 +1,5 @@
 //! Measures, cleans, compacts and deletes sealed windows, one index value at a time.
-use super::{Engine, cloud_range};
+use super::{LogWindows, cloud_range};
 use crate::errors::to_py;
 use crate::named_tuples::{CompactedPartition, ResizedBatch};
 use crate::segment::SegmentManifest;
@@ -22,7 +22,7 @@ type PyOffsets = ((u64, u16), u64, u64);
 type PyDeferred = ((u16, u64, u16), (u64, u64));
 
 #[pymethods]
-impl Engine {
+impl LogWindows {
     fn move_to_cloud(
         &self,
         value: View,
@@ -170,11 +170,6 @@ impl Engine {
             Some((at, start_offset, expired.into_iter().map(|it| (it.start, it.end)).collect()))
         });
         Ok((found.collect(), next.map(|_| start + batches.len())))
-    }
-
-    fn may_have_compacted(&self, topic_id: u64) -> bool {
-        let log = &self.lock().edge.log;
-        log.topics().find_id(topic_id).is_some_and(|topic| log.topics().may_have_compacted(topic))
     }
 
     fn compacted_partitions(&self, now_ns: i64) -> Vec<CompactedPartition> {

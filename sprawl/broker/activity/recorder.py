@@ -104,7 +104,7 @@ class ActivityRecorder:
             self._histories[scope].append(samples, repeats, is_truncated=any(shared.values))
 
     def _sample_topics(self, elapsed_s: float) -> dict[str, Sample]:
-        traffic = self._engine.topic_traffic(self._node_view.now_ns())
+        traffic = self._engine.activity.topic_traffic(self._node_view.now_ns())
         before = self._published_by_topic
         self._published_by_topic = {name or OTHER: messages for name, messages, _ in traffic}
         return {

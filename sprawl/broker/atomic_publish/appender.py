@@ -63,13 +63,13 @@ class TransactionAppender:
         now_ns = self._now_ns()
         for batch in batches:
             with locate_errors(batch.first_index):
-                engine.admit_transaction(batch.topic, request.address, now_ns)
+                engine.transactions.admit(batch.topic, request.address, now_ns)
         self._disk_waits.schedule_tick()
         sequence = producer.producer_id, producer.epoch, 0
         receipts, mark = [], 0
         for batch, guard in zip(batches, guards, strict=True):
             with locate_errors(batch.first_index):
-                receipt, batch_mark = engine.append_transaction_batch(
+                receipt, batch_mark = engine.transactions.append_messages(
                     batch.topic,
                     batch.target.partition,
                     batch.messages,
@@ -109,14 +109,14 @@ class TransactionAppender:
     async def _await_throttle(self, batches: Sequence[TransactionBatch]) -> None:
         ticket, size = None, sum(len(text) for batch in batches for _, text in batch.messages)
         while True:
-            ticket, delay_ns = self._engine.throttle_transaction(ticket, size, self._now_ns())
+            ticket, delay_ns = self._engine.throttle.queue_transaction(ticket, size, self._now_ns())
             if not delay_ns:
                 return
             await asyncio.sleep(delay_ns / SECOND_NS)
 
     def _require_same_topics(self, batches: Sequence[TransactionBatch]) -> None:
         """Raise Unavailable unless this node has the topics and partitions that the sender meant."""
-        topics = {name: self._engine.topic_get(name) for name in {one.topic for one in batches}}
+        topics = {name: self._engine.topics.get(name) for name in {one.topic for one in batches}}
         for batch in batches:
             topic = topics[batch.topic]
             if (

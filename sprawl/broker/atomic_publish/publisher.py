@@ -70,7 +70,7 @@ class AtomicPublisher:
         the transaction, which would block readers.
         """
         self._require_memory(len(body))
-        messages = list(map(Message._make, self._engine.parse_transaction(body)))
+        messages = list(map(Message._make, self._engine.transactions.parse(body)))
         by_topic = group_by_topic(messages)
         for name, indexed in by_topic.items():
             if not rights.may_publish(caller.principal, name):
@@ -162,13 +162,13 @@ class AtomicPublisher:
         """Apply the rules of the topics that this node knows to their messages, and describe them."""
         topics, now_ns = {}, self._node_view.now_ns()
         for name, indexed in by_topic.items():
-            self._engine.check_transaction_messages(name, indexed, now_ns)
+            self._engine.transactions.check_messages(name, indexed, now_ns)
             if (topic := self._topic_cache.get(name) or self._describe_local(name)) is not None:
                 topics[name] = topic
         return topics
 
     def _describe_local(self, name: str) -> TopicDescription | None:
-        if (known := self._engine.topic_get(name)) is None:
+        if (known := self._engine.topics.get(name)) is None:
             return None
         if not self._topic_cache:
             asyncio.get_running_loop().call_soon(self._topic_cache.clear)

@@ -66,7 +66,7 @@ class AcknowledgedRetention:
         self._begin_round()
         candidates, causes = await self._find_candidates(
             (topic_id, number)
-            for topic_id, name, partitions in self._engine.acknowledged_partitions()
+            for topic_id, name, partitions in self._engine.settled.acknowledged_partitions()
             if self._claims.has_subscriptions(name)
             for number, _ in partitions
         )
@@ -81,7 +81,7 @@ class AcknowledgedRetention:
                 causes[one.partition] = causes[one.partition] or Cause.GROUPS_UNKNOWN
             if max(one.start, group_offset) < one.settled_end:
                 # A group's commit reaches only its coordinator.
-                self._engine.revisit_acknowledged(one.partition[0])
+                self._engine.settled.revisit_acknowledged(one.partition[0])
             if findings or one.removable_end > one.start:
                 found.append(one)
                 durable[one.partition] = one, findings
@@ -98,7 +98,7 @@ class AcknowledgedRetention:
             ranges = [*chain.from_iterable(self._confirm(one, it) for it in findings)]
             if ranges and ranges[-1][1] > (group_offset := before.needed_from("group")):
                 ranges = intersect_ranges(ranges, [(0, group_offset)])
-            self._engine.remove_acknowledged(one.partition, end, ranges)
+            self._engine.settled.remove_acknowledged(one.partition, end, ranges)
 
     def _begin_round(self) -> None:
         self._round += 1
@@ -132,7 +132,7 @@ class AcknowledgedRetention:
                 or (partition in self._sweeps and self._sweeps[partition].position)
             ):
                 # The search is unfinished, or a group may still need what it has found.
-                self._engine.revisit_acknowledged(partition[0])
+                self._engine.settled.revisit_acknowledged(partition[0])
         return candidates, causes
 
     async def _search(self, found: PartitionClaims, *, is_complete: bool) -> _Findings:

@@ -48,7 +48,7 @@ class HoldBackfill:
 
     async def _run_round(self) -> None:
         now_s = asyncio.get_running_loop().time()
-        async for partition in paced(self._engine.partitions_to_backfill()):
+        async for partition in paced(self._engine.holds.partitions_to_backfill()):
             if (backoff := self._backoffs.get(partition)) and now_s < backoff.until_s:
                 continue
             try:
@@ -68,7 +68,7 @@ class HoldBackfill:
         """Delay the next read of a partition, and log the first of its consecutive failures."""
         if (last := self._backoffs.get(partition)) is None:
             topic_id, number = partition
-            for _, name, _ in self._engine.topics_for_segment([topic_id]):
+            for _, name, _ in self._engine.topics.for_segment([topic_id]):
                 _log.warning(
                     "retention of topic %s partition %d is blocked, because its oldest messages "
                     "must be checked for delayed jobs and cannot be read: %s. Check the disk and "
@@ -85,7 +85,7 @@ class HoldBackfill:
         steps_left = count
         # The leader may change during a wait, so each step needs the failures to be held again.
         while steps_left and self._claims.hold_stored_failures(partition):
-            step = self._engine.backfill_holds(partition, page)
+            step = self._engine.holds.backfill(partition, page)
             if isinstance(step, ReadRequest):
                 page = await self._disk_waits.page(step)
                 if page.end <= step.offset:

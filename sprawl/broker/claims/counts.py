@@ -16,7 +16,7 @@ _LISTED_MESSAGES_MAX: Final = 1_000
 
 
 class Messages(Struct, frozen=True):
-    """The messages of a local partition. ``cloud_error`` is as in ``Engine.count_messages``."""
+    """The messages of a local partition. ``cloud_error`` is as in ``LogPartitions.count_messages``."""
 
     engine: Engine
     partition: Partition
@@ -24,7 +24,9 @@ class Messages(Struct, frozen=True):
 
     def count(self, *ranges: Range) -> Bounds:
         """Count the messages in sorted, disjoint ranges."""
-        return Bounds(*self.engine.count_messages(self.partition, ranges, self.cloud_error))
+        return Bounds(
+            *self.engine.partitions.count_messages(self.partition, ranges, self.cloud_error)
+        )
 
 
 class Backlog(Struct, frozen=True):

@@ -60,7 +60,7 @@ class DelayHolds:
     async def _run_round(self) -> None:
         self._delete_passed_ranges()
         engine, steps = self._engine, []
-        async for partition in paced(engine.partitions_held_by_delays(_PARTITIONS_PER_ROUND)):
+        async for partition in paced(engine.holds.partitions_held_by_delays(_PARTITIONS_PER_ROUND)):
             step = self._find_settled(partition, 0, 0)
             if not self._resumes_limits(step):
                 end = await self._claims.excess.find_end(partition, step.found.start)
@@ -70,7 +70,9 @@ class DelayHolds:
                 step = self._find_settled(partition, self._next_offsets.pop(partition, 0), end)
             if step.next_offset is not None:
                 self._next_offsets[partition] = step.next_offset
-            if self._releases_any(step) or engine.has_unrecorded_offsets(partition, step.ranges):
+            if self._releases_any(step) or engine.settled.has_unrecorded_offsets(
+                partition, step.ranges
+            ):
                 steps.append(step)
         while len(self._next_offsets) > _PARTITIONS_PER_ROUND:
             del self._next_offsets[next(iter(self._next_offsets))]
@@ -82,11 +84,11 @@ class DelayHolds:
         async for durable in paced(steps):
             partition = durable.found.partition
             current = self._find_settled(partition, durable.first, durable.end)
-            engine.release_holds(
+            engine.holds.release(
                 partition, *map(min, durable.release, current.release, strict=False)
             )
             if ranges := intersect_ranges(durable.ranges, current.ranges):
-                engine.remove_settled(partition, ranges)
+                engine.settled.remove(partition, ranges)
                 recorded_end = self._recorded_ends.get(partition, 0)
                 self._recorded_ends[partition] = max(recorded_end, ranges[-1][1])
 
@@ -94,12 +96,12 @@ class DelayHolds:
         for partition in list(islice(self._recorded_ends, _PARTITIONS_PER_ROUND)):
             end, bounds = (
                 self._recorded_ends.pop(partition),
-                self._engine.partition_bounds(partition),
+                self._engine.partitions.bounds(partition),
             )
             if bounds is not None and bounds[0] < end:
                 self._recorded_ends[partition] = end
             else:
-                self._engine.remove_settled(partition, [])
+                self._engine.settled.remove(partition, [])
 
     def _releases_any(self, step: _Step) -> bool:
         return any(held < released for held, released in self._holds_with_releases(step))
@@ -110,7 +112,7 @@ class DelayHolds:
 
     def _holds_with_releases(self, step: _Step) -> list[tuple[int, int]]:
         partition = step.found.partition
-        holds = self._engine.delay_hold(partition), self._engine.failure_hold(partition)
+        holds = self._engine.holds.delay_hold(partition), self._engine.holds.failure_hold(partition)
         pairs = zip(holds, step.release, strict=True)
         return [(held, released) for held, released in pairs if held is not None]
 
@@ -118,7 +120,7 @@ class DelayHolds:
         found = self._claims.local(partition)
         failure = next((one.offset for one in found.claims if one.kind == "failure"), _NO_OFFSET)
         release = _Release(found.settled_end, failure or 0)
-        has_delays = self._engine.delay_hold(partition) is not None
+        has_delays = self._engine.holds.delay_hold(partition) is not None
         if has_delays and found.release_start is None:
             # A reader may have skipped a delayed message that a later worker needs.
             return _Step(found, release, first, end, [], None)

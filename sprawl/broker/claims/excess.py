@@ -111,7 +111,7 @@ class Excess:
 
         ``start`` is its log start offset. A large partition takes several calls, whose results rise.
         """
-        if (limits := self._engine.partition_limits(partition)) is None:
+        if (limits := self._engine.partitions.limits(partition)) is None:
             return 0
         count_max, bytes_max, cutoff_ns, end = limits
         offset, known = 0, None
@@ -125,11 +125,13 @@ class Excess:
             offset = max(offset, known.take_excess(bytes_max, cutoff_ns))
         if count_max:
             jumps = known.jumps(start, self._partition_end(partition)) if known else []
-            offset = max(offset, self._engine.offset_of_newest(partition, count_max, jumps))
+            offset = max(
+                offset, self._engine.partitions.offset_of_newest(partition, count_max, jumps)
+            )
         return min(offset, end)
 
     def _partition_end(self, partition: Partition) -> int:
-        return 0 if (bounds := self._engine.partition_bounds(partition)) is None else bounds[2]
+        return 0 if (bounds := self._engine.partitions.bounds(partition)) is None else bounds[2]
 
     def _boundaries(self, partition: Partition, start: int) -> BatchBoundaries:
         known = self._by_partition.pop(partition, None)
@@ -141,7 +143,7 @@ class Excess:
         return known
 
     async def _read(self, partition: Partition, offset: int) -> list[BatchSize]:
-        batches = self._engine.batch_sizes(partition, offset, _STEP_BATCHES)
+        batches = self._engine.partitions.batch_sizes(partition, offset, _STEP_BATCHES)
         if batches is None and self.lookups is not None:
             memory_start = self._memory_start(partition, offset)
             sealed = await self.lookups.batch_sizes(*partition, offset, _STEP_BATCHES)
@@ -154,7 +156,7 @@ class Excess:
         """Return the first offset from ``start`` on that was not evicted."""
 
         def is_in_memory(offset: int) -> bool:
-            return self._engine.batch_sizes(partition, offset, 0) is not None
+            return self._engine.partitions.batch_sizes(partition, offset, 0) is not None
 
         offsets = range(start, self._partition_end(partition))
         return start + bisect_left(offsets, True, key=is_in_memory)

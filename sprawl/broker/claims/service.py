@@ -72,7 +72,7 @@ class Claims:
     def local(self, partition: Partition, moves: Sequence[Move] = ()) -> PartitionClaims:
         """Return all claims on a led partition except those of groups, as they are after ``moves``."""
         topic = topic_name(self._engine, partition[0])
-        if topic is None or (bounds := self._engine.partition_bounds(partition)) is None:
+        if topic is None or (bounds := self._engine.partitions.bounds(partition)) is None:
             return PartitionClaims(partition, 0, 0, [])
         (start, stable_offset, end), table, claims = bounds, self._delivery.table, []
         workers, moved = [], {one.name: one for one in moves if one.kind == "subscription"}
@@ -97,10 +97,10 @@ class Claims:
         found = PartitionClaims(partition, start, end, claims)
         if (offset := _first_unmatched(found, workers)) is not None:
             claims.append(Claim("unmatched", "", offset))
-        held = self._engine.first_delay_from(partition, found.settled_end)
+        held = self._engine.holds.first_delay_from(partition, found.settled_end)
         if held is not None and held < end:
             claims.append(Claim("delay", "", held, holds_retention=True))
-        if (held := self._engine.failure_hold(partition)) is not None and (
+        if (held := self._engine.holds.failure_hold(partition)) is not None and (
             offset := self._first_failure(partition, topic, moved)
         ) is not None:
             claims.append(Claim("failure", "", max(held, offset), holds_retention=True))
@@ -150,7 +150,7 @@ class Claims:
         for partition, offset, due_ns in live.native.take_failures(live.now_ns()):
             topic = topic_name(self._engine, partition[0])
             if topic is not None and self.holds_failures(live, topic):
-                self._engine.hold_failed(partition, offset, due_ns)
+                self._engine.holds.hold_failed(partition, offset, due_ns)
 
     def hold_stored_failures(self, partition: Partition) -> bool:
         """Hold the failed messages that the progress in a led partition lists.
@@ -168,7 +168,7 @@ class Claims:
                 is_complete = False
             elif (offset := live.native.first_failure(partition)) is not None:
                 due_ns = live.native.last_retry_ns(partition, live.now_ns())
-                self._engine.hold_failed(partition, offset, due_ns)
+                self._engine.holds.hold_failed(partition, offset, due_ns)
         return is_complete
 
     def holds_failures(self, subscription: SubscriptionInfo | LiveSubscription, topic: str) -> bool:
@@ -196,7 +196,7 @@ class Claims:
 
     def waits_for_groups(self, topic: str) -> bool:
         """Return True if a group's offset in the topic can keep messages from being removed."""
-        return self._engine.has_acknowledged_topic(topic) and self.has_subscriptions(topic)
+        return self._engine.settled.has_acknowledged_topic(topic) and self.has_subscriptions(topic)
 
     async def with_groups(
         self, found: Sequence[PartitionClaims], groups_max: int = 1

@@ -81,7 +81,7 @@ class DeadLetterDepth:
 
         A slow count continues in the background.
         """
-        if not any(map(self._engine.topic_get, live.dead_letter_topics)):
+        if not any(map(self._engine.topics.get, live.dead_letter_topics)):
             self._counts.pop(live, None)
             live.dead_letter_depth = 0
             return 0

@@ -52,7 +52,7 @@ class DeadLetterProtection:
         self._is_backfilled = False
         self.on_protected: Callable[[], None] = lambda: None
         """Called when a topic may have gained a source."""
-        engine.protect_dead_letters()
+        engine.dead_letters.protect()
         for one in (*delivery, *delivery.registry.all()):
             self._track(one.name, one.config, True)
         delivery.table.on_change = delivery.registry.on_change = self._track
@@ -64,7 +64,7 @@ class DeadLetterProtection:
 
     def dead_letter_sources(self, topic: str) -> Sequence[str]:
         """Return the topics and patterns whose rights protect ``topic``."""
-        return self._engine.dead_letter_sources(topic)
+        return self._engine.dead_letters.sources(topic)
 
     async def store_sources(self, live: LiveSubscription) -> None:
         """Add a subscription's topics and payers to its dead-letter topic, creating it if needed."""
@@ -73,7 +73,7 @@ class DeadLetterProtection:
             return
         await self._store_missing(topic, live.config.topics, "any")
         charged = self._charged_topics(live)
-        if charged and charged != self._engine.quota_charged_topics(topic):
+        if charged and charged != self._engine.quotas.charged_topics(topic):
             await self._router.run(PutTopic(topic, {CHARGED_TOPICS: charged}, "update"))
 
     async def run(self) -> None:
@@ -95,20 +95,20 @@ class DeadLetterProtection:
         if config.dead_letter != name + DEAD_LETTER_SUFFIX:
             return
         if is_added:
-            self._engine.add_dead_letter_sources(config.dead_letter, config.topics)
+            self._engine.dead_letters.add_sources(config.dead_letter, config.topics)
             self.on_protected()
         else:
-            self._engine.remove_dead_letter_sources(config.dead_letter, config.topics)
+            self._engine.dead_letters.remove_sources(config.dead_letter, config.topics)
 
     async def _store_missing(self, topic: str, sources: Iterable[str], mode: PutMode) -> None:
-        stored = self._engine.stored_dead_letter_sources(topic)
+        stored = self._engine.dead_letters.stored_sources(topic)
         if missing := [one for one in sources if not any(pattern_covers(it, one) for it in stored)]:
             await self._router.run(PutTopic(topic, {DEAD_LETTER_SOURCES: missing}, mode))
 
     async def _store_sources_of_imports(self) -> list[SprawlError]:
         """Store the sources that rejected imports wait for. A retried import asks again."""
         errors: list[SprawlError] = []
-        for topic, sources in self._engine.take_awaited_dead_letter_sources():
+        for topic, sources in self._engine.dead_letters.take_awaited_sources():
             with _collect_error(errors):
                 await self._store_missing(topic, sources, "update")
         return errors
@@ -120,9 +120,9 @@ class DeadLetterProtection:
         engine = self._engine
         after = None
         while True:
-            page, after = engine.topics_page("", after, TOPICS_PAGE_MAX, search=DEAD_LETTER_SUFFIX)
+            page, after = engine.topics.page("", after, TOPICS_PAGE_MAX, search=DEAD_LETTER_SUFFIX)
             for topic in filter(has_dead_letter_suffix, (one["name"] for one in page)):
-                if {topic, ">"}.isdisjoint(engine.stored_dead_letter_sources(topic)):
+                if {topic, ">"}.isdisjoint(engine.dead_letters.stored_sources(topic)):
                     with _collect_error(errors):
                         await self._store_sources_of_letters(topic)
             if after is None:

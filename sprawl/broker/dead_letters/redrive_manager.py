@@ -70,7 +70,7 @@ class RedriveManager:
 
     def _has_ledger(self, live: LiveSubscription) -> bool:
         topic = redrive_topics(live.slot, live.number).checkpoints
-        return self._engine.topic_get(topic) is not None
+        return self._engine.topics.get(topic) is not None
 
     def _resume_jobs(self, live: LiveSubscription) -> None:
         if not self._delivery.table.is_draining and self._has_ledger(live):

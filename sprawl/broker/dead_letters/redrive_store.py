@@ -86,14 +86,14 @@ class RedriveStore:
         self._check_owner()
         charged = self._charged_topics(self._live)
         tagged = {"tagged": {CHARGED_TOPICS: charged}} if charged else {}
-        self._engine.topic_put(self._redrive_topics.copies, {**_COPIES_CONFIG, **tagged})
+        self._engine.topics.put(self._redrive_topics.copies, {**_COPIES_CONFIG, **tagged})
         ledger.copies_end = self._offset_range(self._redrive_topics.copies).stop
         topic, value = self._redrive_topics.checkpoints, msgspec.msgpack.encode(ledger)
         parts = [value[at : at + _PART_BYTES_MAX] for at in range(0, len(value), _PART_BYTES_MAX)]
         is_split = len(parts) > 1
         self._has_parts |= is_split
         config = _SPLIT_CHECKPOINTS_CONFIG if self._has_parts else _CHECKPOINTS_CONFIG
-        self._engine.topic_put(topic, config)
+        self._engine.topics.put(topic, config)
         first_offset = self._offset_range(topic).stop
         for number, part in enumerate(parts, 1):
             header = _PART_HEADER.encode(), b"%d/%d" % (number, len(parts))
@@ -102,7 +102,7 @@ class RedriveStore:
         await self.sync()
         if self._has_parts:
             self._check_owner()
-            self._engine.topic_purge(topic, [first_offset])
+            self._engine.topics.purge(topic, [first_offset])
             self._has_parts = is_split
 
     def copy(self, letter: Message, encoded_headers: bytes | None) -> None:
@@ -142,7 +142,7 @@ class RedriveStore:
         if offsets := self._offset_range(self._redrive_topics.copies):
             await self.sync()
             self._check_owner()
-            self._engine.topic_purge(self._redrive_topics.copies, [offsets.stop])
+            self._engine.topics.purge(self._redrive_topics.copies, [offsets.stop])
 
     def _append(self, record: Record, what: str) -> None:
         now_ns = self._delivery.now_ns()
@@ -163,7 +163,7 @@ class RedriveStore:
                 yield message
 
     def _offset_range(self, topic: str) -> range:
-        found = self._engine.topic_get(topic)
+        found = self._engine.topics.get(topic)
         if found is None:
             return range(0)
         return range(found["partitions"][0]["low_offset"], found["partitions"][0]["high_offset"])

@@ -225,7 +225,7 @@ class Diagnoses:
             if (last := states.last_due.get(one.topic_id)) is None or one.oldest_ns is None:
                 continue
             if one.topic not in ages_ns:
-                topic = self._engine.topic_get(one.topic)
+                topic = self._engine.topics.get(one.topic)
                 age_s = Retention.of(topic["config"]).age_s if topic else 0
                 ages_ns[one.topic] = 0 if self._is_held(live, one.topic) else age_s * SECOND_NS
             if (

@@ -72,7 +72,7 @@ class TopicDiagnoses(Struct, frozen=True):
         name, records, size_bytes = topic["name"], topic["records"], topic["bytes"]
         if not records or not rights.may_describe_configs(self.principal, [name]):
             return None
-        if (info := self.engine.topic_get(name)) is None:
+        if (info := self.engine.topics.get(name)) is None:
             return None
         config, disk_bytes = info["config"], self.view.settings.disk_bytes_bound
         retention = Retention.of(config)

@@ -57,7 +57,7 @@ async def preview_released_holds(
     effects, position = Effects(), parse_message_id(message_id)
     if position is None or (name := topic_name(broker.engine, position[0])) is None:
         return effects
-    topic, (topic_id, number, offset) = broker.engine.topic_get(name), position
+    topic, (topic_id, number, offset) = broker.engine.topics.get(name), position
     # Acknowledged retention removes only the message itself, and what was settled before.
     if topic is not None and any(Retention.of(topic["config"])._replace(is_acknowledged=False)):
         async with effects.computing("topic", "the retention of its topic"):

@@ -55,7 +55,7 @@ class Removals(NamedTuple):
                 by_topic[topic_id].append(one)
         for topic_id, found in by_topic.items():
             name = topic_name(self.broker.engine, topic_id)
-            if name is not None and (topic := self.broker.engine.topic_get(name)) is not None:
+            if name is not None and (topic := self.broker.engine.topics.get(name)) is not None:
                 limits = Retention.of(topic["config"]) if retention is None else retention
                 subject = self.topic_subject(name, is_named=retention is not None or bool(request))
                 may_count = rights.may_describe(self.principal, name)

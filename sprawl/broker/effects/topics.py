@@ -27,7 +27,7 @@ async def preview_topic_edit(
 ) -> Effects:
     """Return the effects of changing some settings of a topic, which may not exist."""
     effects = Effects()
-    if (topic := broker.engine.topic_get(name)) is None:
+    if (topic := broker.engine.topics.get(name)) is None:
         return effects
     retention = Retention.of(topic["config"], changes)
     if any(retention.stricter_than(Retention.of(topic["config"]))):
@@ -50,7 +50,7 @@ async def find_removing_limit(
     Messages count whether or not they were read or are held, and an age limit looks ahead.
     Acknowledged retention does not count, because it removes only what consumers have settled.
     """
-    if (topic := broker.engine.topic_get(name)) is None:
+    if (topic := broker.engine.topics.get(name)) is None:
         return ""
     limits = Retention.of(topic["config"], changes).removing_stored(Retention.of(topic["config"]))
     if not any(limits):
@@ -111,7 +111,7 @@ async def preview_deleted_topic_purge(
     """Return the effects of purging the deleted topics called ``name``, or only ``topic_id``."""
     effects = Effects()
     async with effects.computing("topic", f"the deleted topic {name}", name):
-        page, after = broker.engine.topics_page(name, None, TOPICS_PAGE_MAX, deleted=True)
+        page, after = broker.engine.topics.page(name, None, TOPICS_PAGE_MAX, deleted=True)
         found = [one for one in page if one["name"] == name and topic_id in (None, one["topic_id"])]
         warnings: list[str] = []
         found = await refresh_summaries(broker.engine, broker.partitions, found, warnings)
@@ -126,7 +126,7 @@ async def preview_deleted_topic_purge(
 
 async def preview_topic_promote(broker: BrokerServices, name: str) -> Effects:
     """Return the effects of making a mirror writable."""
-    if (topic := broker.engine.topic_get(name)) is None or not broker.engine.mirror_topic(name):
+    if (topic := broker.engine.topics.get(name)) is None or not broker.engine.mirrors.get(name):
         return Effects()
     text = f"topic {name} stops accepting records from its source permanently"
     effects = Effects([Subject("topic", name).effect("stop", text)])

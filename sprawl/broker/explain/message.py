@@ -28,7 +28,7 @@ def expiry_of(
     ):
         ttl_s = stored["ttl_s"]
         return (append_ns + ttl_s * SECOND_NS, "ttl") if ttl_s else (None, None)
-    ((_, _, history),) = engine.topics_for_segment([topic_id_parse(topic["topic_id"]) or 0])
+    ((_, _, history),) = engine.topics.for_segment([topic_id_parse(topic["topic_id"]) or 0])
     topic_ttl_s = next((ttl_s for since_ns, ttl_s in reversed(history) if since_ns <= append_ns), 0)
     ends: list[tuple[int, ExpiryCause]] = []
     if ttl_s := stored["ttl_s"] or topic_ttl_s:
@@ -36,7 +36,9 @@ def expiry_of(
     retention = topic["config"]["retention"]
     assert isinstance(retention, dict)
     if age_s := retention["age_s"]:
-        ends.append((engine.kept_until(append_ns, append_ns + age_s * SECOND_NS), "retention"))
+        ends.append(
+            (engine.clock.kept_until(append_ns, append_ns + age_s * SECOND_NS), "retention")
+        )
     if ends:
         return min(ends)
     return None, "acknowledgement" if retention.get("acknowledged") else None

@@ -28,7 +28,7 @@ async def at_partition_leader(
     run_locally: Callable[[], Awaitable[MessageState]],
 ) -> MessageState:
     """Run a request of the owned subscription ``live`` where the message's progress is kept."""
-    ((_, topic, _),) = engine.topics_for_segment([request.topic_id])
+    ((_, topic, _),) = engine.topics.for_segment([request.topic_id])
     if topic is None or not live.native.reads(topic, request.partition):
         return MessageState("missing")
     if (shards := remote_shards_of(live)) is not None:

@@ -136,5 +136,6 @@ class GroupExpiry:
     def _has_elapsed(self, since_ns: int, duration_s: int) -> bool:
         """Return True if ``duration_s`` has passed since ``since_ns``, not counting downtime."""
         return (
-            self._engine.kept_until(since_ns, since_ns + duration_s * SECOND_NS) <= self._now_ns()
+            self._engine.clock.kept_until(since_ns, since_ns + duration_s * SECOND_NS)
+            <= self._now_ns()
         )

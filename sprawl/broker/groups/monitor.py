@@ -242,7 +242,7 @@ class GroupMonitor:
         return not report.members and all(
             one.committed
             and one.committed.leader_epoch == MIRRORED_EPOCH
-            and self.engine.mirror_topic(one.topic)
+            and self.engine.mirrors.get(one.topic)
             for one in report.partitions
         )
 

@@ -19,7 +19,7 @@ def store_placeholder_offsets(
 ) -> None:
     """Store a placeholder in those of ``topics`` in which the group needs one."""
     for topic in sorted(topics):
-        if groups.offsets_in(name, topic) or not engine.has_acknowledged_topic(topic):
+        if groups.offsets_in(name, topic) or not engine.settled.has_acknowledged_topic(topic):
             continue
         try:
             groups.store_offsets(name, {topic: {0: Commit(-1)}})

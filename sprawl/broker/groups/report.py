@@ -169,7 +169,7 @@ async def report_with_assignments(engine: Engine, groups: Groups, name: str) -> 
     report = report_group(groups, name)
     membership, legacy = groups.memberships.current(name), groups.definition(name)
     counts = {
-        one: len(_partition_bounds(engine.topic_get(one))) async for one in paced(report.topics)
+        one: len(_partition_bounds(engine.topics.get(one))) async for one in paced(report.topics)
     }
     assigned: dict[str, list[tuple[str, int]]] = {}
     if legacy is not None and not membership.members:

@@ -53,13 +53,13 @@ class KeyChecks:
     def start(self) -> None:
         """Let the engine keep job ids and request checks."""
         self._disk_waits.use_key_lookups(self._begin_round)
-        self._engine.enable_key_checks()
+        self._engine.dedup.enable_key_checks()
 
     async def serve(self, operation: CheckKeys) -> FoundKeys:
         """Find keys in a partition that this node leads. Raises Unavailable or Timeout."""
         engine, partition = self._engine, operation.partition
         query = partition, operation.layout_changed_ns, operation.keys
-        while (result := engine.find_keys(*query, self._now_ns())) is None:
+        while (result := engine.dedup.find_keys(*query, self._now_ns())) is None:
             await self._disk_waits.key_lookup()
         matches, is_drained = result
         if matches:
@@ -73,7 +73,7 @@ class KeyChecks:
     async def check_cancelled(self, operation: CheckCancelled) -> bool:
         """Check the messages of a transaction in a partition that this node leads."""
         partition, first = operation.partition, operation.first_offset
-        if not self._engine.are_keys_released((*partition, first), operation.count):
+        if not self._engine.dedup.are_keys_released((*partition, first), operation.count):
             return False
         await self._disk_waits.synced(self._engine.mark())
         offsets = list(range(first, first + operation.count))
@@ -134,7 +134,7 @@ class KeyChecks:
         return waiting | (blocked - started)
 
     def _begin_round(self) -> None:
-        for check in self._engine.begin_key_checks():
+        for check in self._engine.dedup.begin_key_checks():
             self._spawn("broker.key-check", self._run(check))
 
     async def _run(self, check: tuple[int, Partition, int, bytes]) -> None:
@@ -149,7 +149,7 @@ class KeyChecks:
         except (SprawlError, TimeoutError) as error:
             _log.debug("cannot check idempotency keys in partition %s: %r", partition, error)
         finally:
-            self._engine.finish_key_check(check, found, is_drained, self._now_ns())
+            self._engine.dedup.finish_key_check(check, found, is_drained, self._now_ns())
             self._disk_waits.key_lookup_finished()
 
 

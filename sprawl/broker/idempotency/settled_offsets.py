@@ -85,7 +85,9 @@ class SettledOffsets(Struct, frozen=True):
         if not engine.has_all_metadata:
             return
         by_leader: defaultdict[str | None, list[_Request]] = defaultdict(list)
-        async for partition, first in paced(engine.partitions_with_job_ids(_PARTITIONS_PER_ROUND)):
+        async for partition, first in paced(
+            engine.dedup.partitions_with_job_ids(_PARTITIONS_PER_ROUND)
+        ):
             if (topic := topic_name(engine, partition[0])) is None:
                 continue
             if self.claims.has_subscriptions(topic):
@@ -93,7 +95,7 @@ class SettledOffsets(Struct, frozen=True):
                 leader = self.view.cluster.slots([slot])[0].leader
                 by_leader[leader].append(_Request(slot, partition, first))
             else:
-                engine.report_settled(partition, None, self.view.now_ns())
+                engine.dedup.report_settled(partition, None, self.view.now_ns())
         await asyncio.gather(*map(self._ask_leader, by_leader.values()))
 
     async def _ask_leader(self, requests: list[_Request]) -> None:
@@ -110,4 +112,4 @@ class SettledOffsets(Struct, frozen=True):
                     if isinstance(report, SettledRanges)
                     else (report or 0, [], None, report is None)
                 )
-                self.engine.report_settled(partition, fields, self.view.now_ns())
+                self.engine.dedup.report_settled(partition, fields, self.view.now_ns())

@@ -99,7 +99,7 @@ def message_not_found(message_id: str) -> NotFound:
 
 def topic_name(engine: Engine, topic_id: int) -> str | None:
     """Return the name of the topic with this id, or None if it is unknown."""
-    return engine.topics_for_segment([topic_id])[0][1]
+    return engine.topics.for_segment([topic_id])[0][1]
 
 
 def existing_topic_name(engine: Engine, topic_id: int) -> str | None:
@@ -228,7 +228,7 @@ async def positions_of_key(
 ) -> AsyncGenerator[Sequence[Position]]:
     """Yield the local matches of a key in unordered groups, newest group first, with repeats."""
     below_lsn = _LSN_MAX
-    while (unindexed := engine.unindexed(below_lsn)) is not None:
+    while (unindexed := engine.dedup.unindexed(below_lsn)) is not None:
         below_lsn, parts, keyed = unindexed
         yield await asyncio.to_thread(find_key, parts, keyed, key)
     # Start from the top again, to cover batches that were indexed during the scan above.
@@ -239,7 +239,7 @@ async def positions_of_key(
     # A checkpoint is complete before its window loses a key, so search it after the windows.
     yield await disk.find_checkpointed_key(key)
     # Without a disk tier, only this table has the keys of evicted messages.
-    if (known := engine.message_by_key(key)) is not None:
+    if (known := engine.partitions.message_by_key(key)) is not None:
         yield [(topic_id_parse(known[0]) or 0, known[1], known[2])]
     if scan is not None:
         yield await scan()
@@ -276,11 +276,11 @@ async def read_at(
     """
     tier: Literal["memory", "disk", "cloud"] = "memory"
     try:
-        stored = engine.message(*position, with_headers=with_headers)
+        stored = engine.partitions.message(*position, with_headers=with_headers)
         if isinstance(stored, ReadRequest):
             page = await disk.page(stored)
             tier = "cloud" if page.is_cold else "disk"
-            stored = engine.message(*position, page, with_headers=with_headers)
+            stored = engine.partitions.message(*position, page, with_headers=with_headers)
     except Expired as error:
         # The engine's error names an offset, but the caller asked for a message id.
         detail = f"message {message_id[:64]!r} has expired: {error.detail}"

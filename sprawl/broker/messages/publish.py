@@ -63,7 +63,7 @@ async def publish_local(
     engine: Engine, disk: DiskWaits, request: PublishRecord, now_ns: int
 ) -> None:
     """Append a record on its partition's leader, and wait for the topic's durability level."""
-    while engine.awaits_key_lookup(request.topic, request.idempotency_key, now_ns):
+    while engine.dedup.awaits_key_lookup(request.topic, request.idempotency_key, now_ns):
         await disk.key_lookup()
     result, mark = engine.publish_record(request.topic, request.batch, now_ns)
     while (receipt := orjson.loads(result)).get("code") == "busy" and engine.has_key_lookups():

@@ -55,7 +55,7 @@ async def store_mirrored_offsets(
         raise InvalidRequest(detail, code="invalid_parameter")
 
     def is_mirrored(one: MirrorOffset) -> bool:
-        found = engine.mirror_topic(one.topic)
+        found = engine.mirrors.get(one.topic)
         return found is not None and one.partition < found[2]
 
     wanted = {(one.topic, one.partition): one.offset for one in filter(is_mirrored, offsets)}

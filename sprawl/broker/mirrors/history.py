@@ -35,14 +35,14 @@ class MirrorHistory:
         """Yield the promotions of each topic name above ``after``, in name order."""
         by_topic = attrgetter("topic")
         known = [
-            Promotion(*one) for one in sorted(self._engine.promoted_topics()) if one[0] > after
+            Promotion(*one) for one in sorted(self._engine.mirrors.promoted()) if one[0] > after
         ]
         stored = (
             one for some in _values_after(self._table.promotions, after) for one in tuple(some)
         )
         for name, found in groupby(merge(known, stored, key=by_topic), by_topic):
             # A new mirror with the name needs the ACLs of its source again.
-            mirror = self._engine.mirror_topic(name)
+            mirror = self._engine.mirrors.get(name)
             current = {one for one in found if mirror is None or one.cluster_id != mirror[3]}
             if current:
                 yield sorted(current, key=attrgetter("cluster_id", "topic_id"))
@@ -60,7 +60,7 @@ class MirrorHistory:
         Raises Conflict while the promoted topic exists or can be restored.
         """
         await self.require_current()
-        if any(name == topic for name, *_ in self._engine.promoted_topics()):
+        if any(name == topic for name, *_ in self._engine.mirrors.promoted()):
             raise Conflict(
                 f"the promoted topic {topic} still has its messages; delete it, and then run "
                 f"`sprawlctl topic purge {topic}`",

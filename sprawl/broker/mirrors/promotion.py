@@ -34,7 +34,7 @@ async def promote_topic(
     """
     promoted = find_mirror(engine, name) | {"promoted": True}
     changes: dict[str, object] = {"mirror": promoted}
-    if engine.mirror_topic(name) is not None:
+    if engine.mirrors.get(name) is not None:
         changes["promoted_at_s"] = now_ns // SECOND_NS
     await topics.put(name, changes, "update")
     partitions = (await router.run(DescribeTopic(name))).partitions

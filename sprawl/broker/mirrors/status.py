@@ -102,7 +102,7 @@ class MirrorMonitor:
 
     def record(self, topic: str, reports: Iterable[MirrorPartitionReport]) -> bool:
         """Store reports. Return False if the topic is promoted or is not a mirror."""
-        if (found := self._engine.mirror_topic(topic)) is None:
+        if (found := self._engine.mirrors.get(topic)) is None:
             return False
         stored, now_s = self._reports.setdefault(found[1], {}), self._monotonic_s()
         for one in reports:
@@ -113,7 +113,7 @@ class MirrorMonitor:
 
     def describe(self, topic: str) -> MirrorStatus | None:
         """Return a topic's status, or None if it is promoted or is not a mirror."""
-        found, entry = self._engine.mirror_topic(topic), self._engine.topic_entry(topic)
+        found, entry = self._engine.mirrors.get(topic), self._engine.topics.entry(topic)
         if found is None or entry is None:
             return None
         _, topic_id, count, cluster_id, source_topic_id = found
@@ -151,7 +151,7 @@ class MirrorMonitor:
         if not self._engine.leads_slot(COORDINATOR_SLOT):
             self._reports, self._metrics, self._coordinator_since_s = {}, {}, self._monotonic_s()
             return
-        names = {topic_id: name for name, topic_id, *_ in self._engine.mirror_topics()}
+        names = {topic_id: name for name, topic_id, *_ in self._engine.mirrors.active()}
         self._reports = {key: one for key, one in self._reports.items() if key in names}
         found = {
             name: _combine(map(_metric_values, status["partitions"]))

@@ -43,7 +43,7 @@ async def subscribe(
     if group:
         require_group(it.principal, broker.authenticator, broker.groups, group, topics)
     named = [check_topic_name(one) for one in topics if not is_pattern(one)]
-    missing = [one for one in named if broker.engine.topic_get(one) is None]
+    missing = [one for one in named if broker.engine.topics.get(one) is None]
     for topic in missing:
         rights.require_auto_create(it.principal, topic, is_reader=True)
     start = await default_start(it.broker.engine, it.principal, topics)

@@ -29,7 +29,7 @@ _BY_FIRST_QUERY: Final = Route(lambda op, _: op.queries[0][0].slot)
 
 
 def _check_auto_create(it: Execution, op: messages.PublishRecord | messages.PublishRecords) -> None:
-    if rights.may_publish(it.principal, op.topic) and it.broker.engine.topic_get(op.topic) is None:
+    if rights.may_publish(it.principal, op.topic) and it.broker.engine.topics.get(op.topic) is None:
         rights.require_auto_create(it.principal, op.topic)
 
 

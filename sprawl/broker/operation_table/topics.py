@@ -37,7 +37,7 @@ _PATH: Final = "/v1/topics/{topic}"
 
 def _partition_slot(op: Any, engine: Engine) -> int:
     # The leader of partition 0 knows whether a topic that is unknown here exists.
-    known = engine.topic_get(op.topic) if op.partition else None
+    known = engine.topics.get(op.topic) if op.partition else None
     is_known = known is not None and op.partition < len(known["partitions"])
     return slot_of(op.topic, op.partition if is_known else 0)
 
@@ -63,7 +63,7 @@ def _allowed_mode(it: Execution, op: requests.PutTopic) -> requests.PutMode:
     """Narrow ``any`` for a caller that has only some parts of the manage right."""
     if op.mode != "any" or rights.may_manage(it.principal, op.topic):
         return op.mode
-    return "create" if it.broker.engine.topic_get(op.topic) is None else "update"
+    return "create" if it.broker.engine.topics.get(op.topic) is None else "update"
 
 
 async def require_host_for_removal(

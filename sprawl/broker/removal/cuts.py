@@ -40,7 +40,10 @@ class Cuts(NamedTuple):
 
     async def open_messages(self, partition: Partition) -> Messages:
         """Return a partition's messages, with the error of its total in the cloud tier."""
-        if self.lookups is None or (start := self.engine.estimated_cloud_start(partition)) is None:
+        if (
+            self.lookups is None
+            or (start := self.engine.partitions.estimated_cloud_start(partition)) is None
+        ):
             return Messages(self.engine, partition)
         return Messages(self.engine, partition, await self.lookups.cloud_error(*partition, start))
 
@@ -69,8 +72,8 @@ class Cuts(NamedTuple):
             messages.partition,
         )
         age_s = retention.age_s * (limit == "age" and retention.uses_record_time)
-        if (cutoffs := self.engine.timestamp_cutoff_at(age_s, at_ns)) is None or (
-            not is_eventual and self.engine.defers_record_time(partition, age_s, at_ns)
+        if (cutoffs := self.engine.timestamps.cutoff_at(age_s, at_ns)) is None or (
+            not is_eventual and self.engine.retention.defers_record_time(partition, age_s, at_ns)
         ):
             return cut
         search = self.timestamps.open_search(partition)
@@ -82,7 +85,7 @@ class Cuts(NamedTuple):
         self, messages: Messages, limit: Limit, limits: tuple[int, int, bool, int, bool], at_ns: int
     ) -> Cut:
         partition, error, lookups = messages.partition, messages.cloud_error, self.lookups
-        if (found := self.engine.find_cut(partition, limits, at_ns, error)) is None:
+        if (found := self.engine.retention.find_cut(partition, limits, at_ns, error)) is None:
             return Cut()
         least, most, tier, before_ns, _, _ = found
         if tier is not None and lookups is not None:
@@ -97,7 +100,7 @@ class Cuts(NamedTuple):
                 spans = await lookups.cloud_spans(*partition, least, _SPANS_MAX)
             else:
                 stored = await lookups.stored_batches(*partition, least, _BATCHES_MAX)
-            again = self.engine.find_cut(
+            again = self.engine.retention.find_cut(
                 partition, limits, at_ns, error, spans=spans, stored=stored
             )
             found = again or found

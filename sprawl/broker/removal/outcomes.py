@@ -95,7 +95,7 @@ async def find_outcomes(broker: BrokerServices, request: PreviewChanges) -> list
 
 def _read_settings(broker: BrokerServices, request: PreviewChanges, topic_id: int) -> _Settings:
     name = topic_name(broker.engine, topic_id)
-    if name is None or (topic := broker.engine.topic_get(name)) is None:
+    if name is None or (topic := broker.engine.topics.get(name)) is None:
         return _Settings(Retention(), Retention(), request.is_worst_case)
     old, new = Retention.of(topic["config"]), Retention.of(topic["config"], request.settings)
     if request.is_worst_case:
@@ -110,7 +110,7 @@ async def _open_partition(
     partition = change.target.topic_id, change.target.partition
     messages = await cuts.open_messages(partition)
     rule = RemovalRule(cuts, messages, broker.view.now_ns(), settings.is_worst_case)
-    start, _, end = broker.engine.partition_bounds(partition) or (0, 0, 0)
+    start, _, end = broker.engine.partitions.bounds(partition) or (0, 0, 0)
     unclaimed = PartitionClaims(partition, start, end, [])
     found = _Partition(
         change, rule, State(settings.before, unclaimed), State(settings.after, unclaimed)
@@ -161,7 +161,7 @@ async def _find_moved(claims: Claims, messages: Messages, move: Move) -> MoveOut
         skipped = messages.count((move.previous, move.offset))
         return MoveOutcome(skipped, messages.count((move.offset, move.previous)))
     live = await claims.load_subscription(move.subscription_id, messages.partition)
-    start, end, _ = messages.engine.partition_bounds(messages.partition) or (0, 0, 0)
+    start, end, _ = messages.engine.partitions.bounds(messages.partition) or (0, 0, 0)
     backlog = Backlog.of_subscription(messages, live, (start, end))
     if move.action == "leave":
         return MoveOutcome(backlog.count(0, end))

@@ -77,7 +77,9 @@ class CloudKeyScan(Struct, frozen=True):
     async def _unsettled_ranges(
         self, until_ns: int, is_wanted: TopicFilter
     ) -> AsyncIterator[tuple[Partition, int, int]]:
-        async for topic, partition, start, end in paced(self.engine.uploaded_ranges(until_ns)):
+        async for topic, partition, start, end in paced(
+            self.engine.partitions.uploaded_ranges(until_ns)
+        ):
             if is_wanted(topic):
                 numbers = subscriber_ids(self.delivery, topic)
                 floors = (self._floor(number, partition) for number in numbers)

@@ -78,7 +78,7 @@ def store_report(engine: Engine, disk: Disk | None, cloud: Cloud | None) -> Stor
     public = [t for t in topics if not is_redrive_topic(t["name"])]
     topic_count = gauge(stats, "topics")
     is_whole = topic_count <= len(topics)
-    in_ring = engine.memory_times()
+    in_ring = engine.storage.memory_times()
     count, moved = gauge(stats, "messages"), gauge(stats, "moved_messages")
     used_bytes = gauge(stats, "log_bytes")
     if disk is None and moved:

@@ -162,7 +162,7 @@ def require_put(
         # The broker writes to it, so the caller need not be able to publish to its sources.
         principal = rights.ignoring_sources(principal)
     if rights.may_publish(principal, target):
-        if not (rights.may_auto_create(principal, target) or engine.topic_get(target)):
+        if not (rights.may_auto_create(principal, target) or engine.topics.get(target)):
             raise rights.forbidden(principal, "create the subscription's dead-letter topic")
         return
     if target != name + DEAD_LETTER_SUFFIX:
@@ -194,7 +194,7 @@ def visible_status(
     """Remove what was read from a dead letter, unless the caller may read its topic."""
     if (position := parse_message_id(found.dead_letter or "")) is None:
         return found
-    ((_, topic, _),) = engine.topics_for_segment([position[0]])
+    ((_, topic, _),) = engine.topics.for_segment([position[0]])
     if rights.may_read(principal, topic or ">"):
         return found
     if found.state != "dead_lettered":
@@ -212,7 +212,7 @@ def _consume_denial(principal: Principal | None, name: str) -> NotAllowed:
 
 def _check_removed_topics(engine: Engine, live: LiveSubscription, topics: tuple[str, ...]) -> None:
     # Redriven copies stay deliverable after a replacement, whichever topic they came from.
-    copies = engine.topic_get(redrive_topics(live.slot, live.number).copies)
+    copies = engine.topics.get(redrive_topics(live.slot, live.number).copies)
     if not copies or all(one["low_offset"] == one["high_offset"] for one in copies["partitions"]):
         return
     if not all(any(pattern_covers(new, old) for new in topics) for old in live.config.topics):
@@ -245,7 +245,7 @@ def _require_earlier_sources(principal: Principal, engine: Engine, name: str) ->
     target = name + DEAD_LETTER_SUFFIX
     if rights.is_granted_name(principal, name) or rights.may_read(principal, target):
         return
-    sources = set(engine.stored_dead_letter_sources(target)) - {target}
+    sources = set(engine.dead_letters.stored_sources(target)) - {target}
     if not all(rights.may_read(principal, one) for one in sources):
         action = (
             f"send dead letters to {target!r}, which has those of topics that it may not read; "
@@ -263,7 +263,7 @@ def _require_unclaimed_dead_letter(
     if is_granted and rights.may_read(principal, target):
         return
     is_reserved = rules is not None and rules.is_reserved_by_others(principal, target)
-    if is_reserved or (not is_granted and engine.topic_get(target)):
+    if is_reserved or (not is_granted and engine.topics.get(target)):
         action = (
             f"send dead letters to {target!r}, which another application may use; "
             "choose another subscription name or get the right to publish to that topic"

@@ -61,7 +61,7 @@ def _with_topic_names(
     engine: Engine, entries: Sequence[CursorEntry]
 ) -> list[tuple[str, CursorEntry]]:
     """Pair each entry with its topic's name, omitting unknown topics."""
-    topics = engine.topics_for_segment(sorted({entry[0] for entry in entries}))
+    topics = engine.topics.for_segment(sorted({entry[0] for entry in entries}))
     names = {topic_id: name for topic_id, name, _ in topics if name is not None}
     return [(names[entry[0]], entry) for entry in entries if entry[0] in names]
 

@@ -20,7 +20,7 @@ async def default_start(engine: Engine, principal: Principal | None, topics: Ite
     # The request is not authorized yet, and must not scan topics that the caller may not read.
     readable = [one for one in topics if rights.may_read(principal, one)]
     async for pattern in paced(readable):
-        if engine.has_acknowledged_topic(pattern):
+        if engine.settled.has_acknowledged_topic(pattern):
             return "earliest"
     return "latest"
 
@@ -63,7 +63,9 @@ async def mixed_start_positions(
     if config.start != "earliest":
         return None
     async for pattern in paced(config.topics):
-        if pattern not in unconsumed and engine.has_topic_without_acknowledged_retention(pattern):
+        if pattern not in unconsumed and engine.settled.has_topic_without_acknowledged_retention(
+            pattern
+        ):
             break
     else:
         return None
@@ -81,7 +83,7 @@ async def mixed_start_positions(
 
 def _starts_at_latest(engine: Engine, topic_id: int, unconsumed: Collection[str]) -> bool:
     """Return True for a topic that stores no jobs. Dead letters and redriven copies are jobs."""
-    ((_, name, _),) = engine.topics_for_segment([topic_id])
+    ((_, name, _),) = engine.topics.for_segment([topic_id])
     if name is None or name in unconsumed:
         return False
-    return engine.has_topic_without_acknowledged_retention(name)
+    return engine.settled.has_topic_without_acknowledged_retention(name)

@@ -34,7 +34,7 @@ async def find_unconsumed_topics(
     """
     found = set()
     async for name in paced(names):
-        if claims.has_subscriptions(name) or engine.has_acknowledged_topic(name):
+        if claims.has_subscriptions(name) or engine.settled.has_acknowledged_topic(name):
             continue
         if (topic := await current_topic(engine, partitions, name)) is None:
             continue

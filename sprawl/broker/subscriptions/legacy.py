@@ -212,7 +212,7 @@ class LegacySubscriptionLogger:
     def _add_to_topic(self, topic: str, subscription_id: str, now_ns: int) -> None:
         feed = self._readers_by_topic.get(topic)
         if feed is None:
-            if not is_pattern(topic) and self._engine.topic_get(topic) is None:
+            if not is_pattern(topic) and self._engine.topics.get(topic) is None:
                 put_topic(self._engine, topic, {})
             reader = self._engine.reader(topic, b"from=latest", "ndjson", None, now_ns)
             feed = self._readers_by_topic[topic] = _SharedTopicReader(reader)
@@ -239,7 +239,9 @@ class LegacySubscriptionLogger:
         for subscription in list(self._by_id.values()):
             # Clock jumps do not count as idle time.
             if (
-                self._engine.kept_until(subscription.touched_ns, subscription.touched_ns + kept_ns)
+                self._engine.clock.kept_until(
+                    subscription.touched_ns, subscription.touched_ns + kept_ns
+                )
                 < now_ns
             ):
                 self.unsubscribe(subscription.subscription_id)

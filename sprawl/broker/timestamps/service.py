@@ -62,7 +62,7 @@ class Timestamps:
 
     @cached_property
     def _native(self) -> LogTimestamps:
-        return LogTimestamps(self._engine)
+        return self._engine.timestamps
 
     def open_search(self, partition_id: PartitionId, is_read_committed: bool = True) -> TimeSearch:
         """Prepare a search of a partition's current offsets. Raises Unavailable if it is not local."""
@@ -130,7 +130,7 @@ class Timestamps:
     def _start_offset(self, slot: int, partition_id: PartitionId) -> int:
         if not self._engine.leads_slot(slot):
             return 0
-        if self._engine.has_all_metadata and not self._engine.is_known(partition_id[0]):
+        if self._engine.has_all_metadata and not self._engine.topics.is_known(partition_id[0]):
             return ROOT.end
         return self._native.start_offset(partition_id)
 

@@ -95,7 +95,7 @@ class TopicAdmin:
     def _check_mode(self, name: str, mode: PutMode) -> None:
         if mode == "update":
             find_topic(self._engine, name)
-        elif mode == "create" and self._engine.topic_get(name) is not None:
+        elif mode == "create" and self._engine.topics.get(name) is not None:
             raise PreconditionFailed(f"topic {name!r} already exists")
 
     async def put(
@@ -148,8 +148,8 @@ class TopicAdmin:
         await self._remember_promotion(name, credential)
         self.check_delete(name, current_id)
         if needs_admin_to_restore:
-            self._engine.topic_put(name, {"tagged": {_DELETED_BY_ADMIN: True}})
-        if not self._engine.topic_delete(name, self._node_view.now_ns()):
+            self._engine.topics.put(name, {"tagged": {_DELETED_BY_ADMIN: True}})
+        if not self._engine.topics.delete(name, self._node_view.now_ns()):
             raise NotFound(f"topic {name!r} does not exist", code="topic_not_found")
         await self._wait_propagated()
         return current_id
@@ -164,7 +164,7 @@ class TopicAdmin:
 
     def needs_admin_to_restore(self, name: str, topic_id: str | None) -> bool:
         """Return True if an admin deleted ``topic_id`` or, without one, any topic called ``name``."""
-        ids = self._engine.deleted_topics_with(name, _DELETED_BY_ADMIN)
+        ids = self._engine.topics.deleted_with(name, _DELETED_BY_ADMIN)
         return any(topic_id in (None, topic_id_text(one)) for one in ids)
 
     async def undelete(self, name: str, topic_id: str | None, *, rename: bool) -> TopicInfo:
@@ -173,12 +173,12 @@ class TopicAdmin:
         Raises NotFound after the grace period, and Conflict if the name is in use and ``rename`` is
         off.
         """
-        planned = self._engine.topic_plan_undelete(check_topic_name(name), topic_id, rename=rename)
+        planned = self._engine.topics.plan_undelete(check_topic_name(name), topic_id, rename=rename)
         async with self.quotas.reserve_partitions(*planned):
             was_deleted_by_admin = self.needs_admin_to_restore(name, topic_id)
-            restored = self._engine.topic_undelete(name, topic_id, rename=rename)
+            restored = self._engine.topics.undelete(name, topic_id, rename=rename)
             if was_deleted_by_admin:
-                self._engine.topic_put(restored, {"tagged": {_DELETED_BY_ADMIN: None}})
+                self._engine.topics.put(restored, {"tagged": {_DELETED_BY_ADMIN: None}})
             topic = find_topic(self._engine, restored)
             await self._wait_propagated()
         return topic
@@ -215,7 +215,7 @@ class TopicAdmin:
 
         Returns False if the partition leaders are still applying the purge.
         """
-        self._engine.topic_purge(name, offsets)
+        self._engine.topics.purge(name, offsets)
         await self._wait_propagated()
         with suppress(TimeoutError, SprawlError):
             async with asyncio.timeout(_REMOVAL_WAIT_S):
@@ -229,7 +229,7 @@ class TopicAdmin:
 
         They can no longer be undeleted. Raises NotFound if there is none.
         """
-        topic = self._engine.topic_purge_deleted(check_topic_name(name), topic_id)
+        topic = self._engine.topics.purge_deleted(check_topic_name(name), topic_id)
         await self._wait_propagated()
         return topic
 
@@ -237,7 +237,7 @@ class TopicAdmin:
         """Choose leaders before a topic gets ``count`` partitions, so that no client sees a move."""
         if self._peers is None or not self._node_view.cluster.placement:
             return
-        topic = self._engine.topic_get(check_topic_name(name))
+        topic = self._engine.topics.get(check_topic_name(name))
         if mode == ("update" if topic is None else "create"):
             return
         current = 1 if topic is None else len(topic["partitions"])
@@ -286,7 +286,7 @@ async def await_metadata(
     """Wait until this node's copy of a topic satisfies ``is_current``. Return False on timeout."""
     with suppress(TimeoutError):
         async with asyncio.timeout(timeout_s):
-            while not is_current(engine.topic_get(name)):  # noqa: ASYNC110 # the engine has no event
+            while not is_current(engine.topics.get(name)):  # noqa: ASYNC110 # the engine has no event
                 await asyncio.sleep(_METADATA_POLL_S)
             return True
     return False

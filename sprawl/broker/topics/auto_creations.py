@@ -47,7 +47,7 @@ class AutoCreations:
         The reservation lasts until the other nodes know the topic.
         """
         engine = self._engine
-        if engine.topic_id_and_partitions(topic) or not engine.quota_limits_partitions(topic):
+        if engine.topic_id_and_partitions(topic) or not engine.quotas.limits_partitions(topic):
             yield
             return
         async with AsyncExitStack() as stack:
@@ -64,7 +64,7 @@ class AutoCreations:
                 await self._wait_propagated()
 
     def _start_reservations(self) -> None:
-        for topic, count in self._engine.quota_take_creations():
+        for topic, count in self._engine.quotas.take_creations():
             self._spawn("broker.partition-reservation", self._serve_request(topic, count))
 
     async def _serve_request(self, topic: str, count: int) -> None:
@@ -74,8 +74,8 @@ class AutoCreations:
         except RateLimited as error:
             self._retry_publishes(topic, error.detail)
         finally:
-            self._engine.quota_end_creation(topic)
+            self._engine.quotas.end_creation(topic)
 
     def _retry_publishes(self, topic: str, rejection: str | None) -> None:
-        self._engine.quota_resolve_creation(topic, rejection)
+        self._engine.quotas.resolve_creation(topic, rejection)
         self._disk_waits.key_lookup_finished()

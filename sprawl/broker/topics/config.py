@@ -44,13 +44,13 @@ def put_topic(
             location="/durability",
             retry_after_s=1,
         )
-    return engine.topic_put(name, _engine_config(engine, name, config))
+    return engine.topics.put(name, _engine_config(engine, name, config))
 
 
 def check_put_topic(engine: Engine, name: str, config: Mapping[str, object]) -> None:
     """Raise as ``put_topic`` would for these settings, and change nothing."""
     check_topic_config(engine, name, config)
-    engine.topic_check_put(name, _engine_config(engine, name, config))
+    engine.topics.check_put(name, _engine_config(engine, name, config))
 
 
 def check_topic_config(engine: Engine, name: str, config: Mapping[str, object]) -> None:
@@ -63,7 +63,7 @@ def check_topic_config(engine: Engine, name: str, config: Mapping[str, object]) 
             code="invalid_member",
             location="/compaction",
         )
-    if config.get("ttl_s") and (topic := engine.topic_get(name)) is not None:
+    if config.get("ttl_s") and (topic := engine.topics.get(name)) is not None:
         _check_ttl_change(topic["config"], config)
     durability = config.get("durability", "default")
     offered = engine.levels
@@ -101,13 +101,13 @@ def _check_ttl_change(current: Mapping[str, object], changes: Mapping[str, objec
 
 
 def _engine_config(engine: Engine, name: str, config: Mapping[str, object]) -> dict[str, object]:
-    """Convert a request to the argument of ``Engine.topic_put``.
+    """Convert a request to the argument of ``LogTopics.put``.
 
     The engine takes the tagged settings in a separate member, where None restores the default.
     """
     tagged: dict[str, object] = {}
     if isinstance(added := config.get(DEAD_LETTER_SOURCES), list):
-        stored = engine.stored_dead_letter_sources(name)
+        stored = engine.dead_letters.stored_sources(name)
         tagged[DEAD_LETTER_SOURCES] = _join_sources([*stored, *added])
     tagged |= {one: config[one] for one in (COUNTS_BY_NAME, CHARGED_TOPICS) if one in config}
     for setting in TOPIC_SETTINGS:
@@ -142,7 +142,7 @@ def find_key_moving_setting(
 
     A mirror follows its source, so it has none.
     """
-    if engine.mirror_topic(topic["name"]):
+    if engine.mirrors.get(topic["name"]):
         return None
     old_count, partitioner = len(topic["partitions"]), topic["config"]["partitioner"]
     count = changes.get("partitions", old_count)
@@ -160,7 +160,7 @@ async def reject_moved_compacted_keys(
 
     Raises Unavailable if a partition has no leader.
     """
-    topic = engine.topic_get(name)
+    topic = engine.topics.get(name)
     if topic is None or (field := find_key_moving_setting(engine, topic, changes)) is None:
         return
     if not Retention.of(topic["config"], changes).compacts:
@@ -184,7 +184,7 @@ async def check_remote_ttls(engine: Engine, partitions: Partitions | None, name:
     """
     if partitions is None or engine.leads_topic(name):
         return
-    topic = engine.topic_get(name)
+    topic = engine.topics.get(name)
     if topic is None or requests_compaction(topic["config"]):
         return
     keys = partition_keys(topic["topic_id"], len(topic["partitions"]))

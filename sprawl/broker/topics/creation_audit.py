@@ -14,7 +14,7 @@ async def audit_auto_created_topics(engine: Engine, node_id: str) -> None:
     """Write one record for each topic, until cancelled. The node's own publishes have no user."""
 
     async def record_new() -> None:
-        async for topic, user in paced(engine.take_auto_created_topics()):
+        async for topic, user in paced(engine.topics.take_auto_created()):
             fields = audit.request_fields(user, "", "-", f"/v1/topics/{topic}")
             audit.record("auto_create_topic", "ok", fields | {"node": node_id})
 

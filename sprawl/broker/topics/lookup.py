@@ -35,7 +35,7 @@ _PAGES_SCANNED_MAX: Final = 20
 
 def find_topic(engine: Engine, name: str) -> TopicInfo:
     """Return a topic. Raises NotFound, or InvalidRequest if the name is malformed."""
-    found = engine.topic_get(check_topic_name(name))
+    found = engine.topics.get(check_topic_name(name))
     if found is None:
         raise NotFound(f"topic {name!r} does not exist", code="topic_not_found")
     return found
@@ -67,7 +67,7 @@ def _open_transaction_offset(partition: PartitionInfo) -> int | None:
 
 def list_topics(engine: Engine, page_token: str) -> TopicList:
     """Return the largest page of topics after ``page_token``, without their statistics."""
-    entries, after = engine.topic_entries(_decode_token(page_token), TOPICS_PAGE_MAX)
+    entries, after = engine.topics.entries(_decode_token(page_token), TOPICS_PAGE_MAX)
     token = None if after is None else _encode_token(after)
     return TopicList(list(starmap(TopicEntry, entries)), token)
 
@@ -76,11 +76,11 @@ def list_granted_topics(engine: Engine, principal: Principal | None) -> list[Top
     """Return the topics under the caller's ``visible_prefixes``, or None if they may be many."""
     if "" in (prefixes := visible_prefixes(principal, "")):
         return None
-    page, after = engine.topics_page(prefixes, None, TOPICS_PAGE_MAX)
+    page, after = engine.topics.page(prefixes, None, TOPICS_PAGE_MAX)
     if after is not None:
         return None
     names = (one["name"] for one in page if not is_redrive_topic(one["name"]))
-    return [TopicEntry(*entry) for name in names if (entry := engine.topic_entry(name))]
+    return [TopicEntry(*entry) for name in names if (entry := engine.topics.entry(name))]
 
 
 def topics_page(
@@ -97,7 +97,7 @@ def topics_page(
 
     ``principal`` only narrows the scan. The caller must still check its rights.
     """
-    page, after = engine.topics_page(
+    page, after = engine.topics.page(
         visible_prefixes(principal, prefix),
         _decode_token(page_token),
         limit,
@@ -163,7 +163,7 @@ def all_topics(engine: Engine, prefix: str | tuple[str, ...] = "") -> Iterator[T
     """Yield every topic whose name starts with ``prefix``, fetching one page at a time."""
     after: tuple[int, int] | None = None
     while True:
-        page, after = engine.topics_page(prefix, after, TOPICS_PAGE_MAX)
+        page, after = engine.topics.page(prefix, after, TOPICS_PAGE_MAX)
         yield from page
         if after is None:
             return
@@ -205,7 +205,7 @@ async def topics_in_slots(engine: Engine, slots: Collection[int]) -> list[str]:
     names: list[str] = []
     after = None
     while slots:
-        topics, after = engine.topics_page("", after, TOPICS_PAGE_DEFAULT)
+        topics, after = engine.topics.page("", after, TOPICS_PAGE_DEFAULT)
         names += [
             topic["name"]
             for topic in topics

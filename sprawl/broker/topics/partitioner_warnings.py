@@ -15,7 +15,13 @@ async def log_partitioner_mismatches(engine: Engine) -> None:
     """Log the first mismatch that the engine finds in each topic, until cancelled."""
 
     async def log_new() -> None:
-        for topic, partitioner, partition, expected, count in engine.take_partitioner_mismatches():
+        for (
+            topic,
+            partitioner,
+            partition,
+            expected,
+            count,
+        ) in engine.topics.take_partitioner_mismatches():
             if count is None:
                 _log_other_partitioner(topic, partitioner, partition, expected)
             else:

@@ -56,24 +56,24 @@ class TopicQuotas:
         after = self._groups.strictest_users(old, quota)
         for name in before:
             if name not in after:
-                self._engine.quota_remove(name)
+                self._engine.quotas.remove(name)
         for name in after:
             if name == user or name not in before:
-                self._engine.quota_put(name, *self.by_user[name])
+                self._engine.quotas.put(name, *self.by_user[name])
         if not self.by_user:
             # The exchanges stop, so the totals of the other nodes become outdated.
-            self._engine.quota_set_remote_bytes({}, True)
+            self._engine.quotas.set_remote_bytes({}, True)
             self._needs_full_exchange = True
 
     def usage(self, user: str) -> TopicUsage | None:
         """Return a user's usage in the whole cluster, or None if it has no topic quota."""
         measured = self._groups.strictest_users(self.by_user.get(user))
-        used = self._engine.quota_usage(measured[0]) if measured else None
+        used = self._engine.quotas.usage(measured[0]) if measured else None
         return None if used is None else TopicUsage(*used)
 
     def highest_percent(self, field: Literal["partitions", "stored_bytes"]) -> tuple[int, str]:
         """Return the highest usage of one kind of quota, and its user."""
-        users = self._engine.quota_fullest(1)[TopicUsage._fields.index(field)]
+        users = self._engine.quotas.fullest(1)[TopicUsage._fields.index(field)]
         if not users:
             return 0, ""
         used, limit = getattr(self.usage(users[0]), field), getattr(self.by_user[users[0]], field)
@@ -83,13 +83,13 @@ class TopicQuotas:
         """Return the users to export as metrics: all, or else those closest to a limit."""
         if len(self.by_user) <= QUOTA_SERIES_MAX:
             return list(self.by_user)
-        by_partitions, by_bytes = self._engine.quota_fullest(QUOTA_SERIES_MAX // 2)
+        by_partitions, by_bytes = self._engine.quotas.fullest(QUOTA_SERIES_MAX // 2)
         return list(dict.fromkeys(by_partitions + by_bytes))
 
     def check_partitions(self, topic: str, count: int) -> None:
         """Raise RateLimited unless a topic may have ``count`` partitions."""
         if self.by_user:
-            self._engine.quota_admit_partitions(topic, count, [])
+            self._engine.quotas.admit_partitions(topic, count, [])
 
     @asynccontextmanager
     async def reserve_partitions(self, topic: str, count: object) -> AsyncIterator[None]:
@@ -119,7 +119,7 @@ class TopicQuotas:
         }
         if request.count:
             reserved = [(topic, count) for topic, (count, _) in others.items()]
-            self._engine.quota_admit_partitions(request.topic, request.count, reserved)
+            self._engine.quotas.admit_partitions(request.topic, request.count, reserved)
             others[request.topic] = request.count, now_s + _RESERVATION_TTL_S
         self._reservations = others
 
@@ -128,7 +128,7 @@ class TopicQuotas:
         return self._totals.exchange(request, time.monotonic())
 
     def _needs_reservation(self, topic: str, count: int) -> bool:
-        if not (self.by_user and self._engine.quota_limits_partitions(topic)):
+        if not (self.by_user and self._engine.quotas.limits_partitions(topic)):
             return False
         _, current = self._engine.topic_id_and_partitions(topic) or (0, 0)
         return current < count <= PARTITIONS_MAX
@@ -137,7 +137,7 @@ class TopicQuotas:
         if not self.by_user:
             return
         is_full = self._needs_full_exchange
-        by_user = self._engine.quota_measure_bytes(is_full)
+        by_user = self._engine.quotas.measure_bytes(is_full)
         self._sequence += 1
         self._needs_full_exchange, remote = False, None
         report = ExchangeStoredBytes(self._node_view.node_id, by_user, self._sequence, is_full)
@@ -146,4 +146,4 @@ class TopicQuotas:
         finally:
             self._needs_full_exchange |= remote is None
         if remote is not None:
-            self._engine.quota_set_remote_bytes(remote, is_full)
+            self._engine.quotas.set_remote_bytes(remote, is_full)

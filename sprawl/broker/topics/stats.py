@@ -56,8 +56,8 @@ def _id_and_leaders(topic: TopicDescription) -> tuple[str, list[str | None]]:
 async def current_topic(
     engine: Engine, partitions: Partitions | None, name: str
 ) -> TopicInfo | None:
-    """Like ``Engine.topic_get``, with current offsets and counts. Raises Unavailable."""
-    topic = engine.topic_get(name)
+    """Like ``LogTopics.get``, with current offsets and counts. Raises Unavailable."""
+    topic = engine.topics.get(name)
     return None if topic is None else await refresh_topic(engine, partitions, topic)
 
 

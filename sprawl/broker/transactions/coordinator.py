@@ -218,7 +218,7 @@ class Coordinator:
             or now_ns - record.started_ns < SECOND_NS
         ):
             return ""
-        topics = self._slots.engine.topics_for_segment(
+        topics = self._slots.engine.topics.for_segment(
             list({one.topic_id for one in record.partitions})
         )
         histories = {topic_id: history for topic_id, _, history in topics}
@@ -386,7 +386,7 @@ class Coordinator:
             deadline_ns = record.updated_ns + TRANSACTIONAL_ID_IDLE_S_MIN * SECOND_NS
         if record.is_open or now_ns < deadline_ns:
             return False
-        return now_ns >= self._slots.engine.kept_until(record.updated_ns, deadline_ns)
+        return now_ns >= self._slots.engine.clock.kept_until(record.updated_ns, deadline_ns)
 
     # Durability
 

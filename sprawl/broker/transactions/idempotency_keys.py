@@ -181,7 +181,7 @@ class IdempotencyKeys:
     def _is_expired(self, written_ns: int, retention_s: int) -> bool:
         deadline_ns, now_ns = written_ns + retention_s * SECOND_NS, self._slots.view.now_ns()
         # Downtime does not count.
-        return deadline_ns <= now_ns >= self._slots.engine.kept_until(written_ns, deadline_ns)
+        return deadline_ns <= now_ns >= self._slots.engine.clock.kept_until(written_ns, deadline_ns)
 
     def _require_continuity(self, slot: int, unload_count: int) -> None:
         if self._table.unload_count(slot) != unload_count:

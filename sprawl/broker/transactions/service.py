@@ -176,7 +176,7 @@ class Transactions:
     def description_of(self, record: TransactionRecord) -> TransactionDescription:
         """Describe a record of this node. Partitions of purged topics are left out."""
         topic_ids = list({one.topic_id for one in record.partitions})
-        names = {at: name for at, name, _ in self.slots.engine.topics_for_segment(topic_ids)}
+        names = {at: name for at, name, _ in self.slots.engine.topics.for_segment(topic_ids)}
         partitions = [(names.get(one.topic_id), one.partition) for one in record.partitions]
         return TransactionDescription(
             record.transactional_id,

@@ -120,8 +120,10 @@ class UnreadableSegments:
 
     def _is_retained(self, span: CloudSpan) -> bool:
         log = self._local_log
-        is_expired = 0 < log.engine.kept_until(span.oldest_ns, span.expiry_ns) < log.now_ns()
-        return not is_expired and log.engine.is_needed(span.topic_id, span.partition, span.last + 1)
+        is_expired = 0 < log.engine.clock.kept_until(span.oldest_ns, span.expiry_ns) < log.now_ns()
+        return not is_expired and log.engine.partitions.is_needed(
+            span.topic_id, span.partition, span.last + 1
+        )
 
     async def _is_repaired(self, key: str, finding: _Finding) -> bool:
         remote, path = self._prefix.remote, self._prefix.path + key

@@ -70,7 +70,7 @@ class Preparation:
         self._prepared_id, self._error = pass_id, self._describe_skipped_topics()
 
     def _describe_skipped_topics(self) -> str:
-        compacted = self._local_log.engine.compacted_partitions(self._local_log.now_ns())
+        compacted = self._local_log.engine.windows.compacted_partitions(self._local_log.now_ns())
         if not (skipped := {one.id[0] for one in compacted if one.id in self.archived_partitions}):
             return ""
         return (
@@ -81,7 +81,7 @@ class Preparation:
     async def _prepare(self) -> None:
         engine, windows, planner = self._local_log.engine, self._local_log.windows, self._planner
         # A build from before the request may have rows that were removed since.
-        evicted_lsn = engine.tail_lsn()
+        evicted_lsn = engine.storage.tail_lsn()
         while planner.is_uploading and planner.covered_lsn < evicted_lsn:
             self._expedite()
             await self._wait("waiting for running uploads")
@@ -113,7 +113,7 @@ class Preparation:
     def _led_compacted_partitions(self) -> list[CompactedPartition]:
         engine = self._local_log.engine
         led, now_ns = set(engine.led_slots()), self._local_log.now_ns()
-        return [one for one in engine.compacted_partitions(now_ns) if one.slots[0] in led]
+        return [one for one in engine.windows.compacted_partitions(now_ns) if one.slots[0] in led]
 
     async def _wait(self, reason: str, pause_s: float = _POLL_S) -> None:
         self._error = self._planner.error or reason

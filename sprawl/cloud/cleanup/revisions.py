@@ -235,7 +235,7 @@ class Revisions:
             lambda: msgspec.msgpack.encode(
                 (
                     old.encode(),
-                    self._engine.topics_for_segment(ids),
+                    self._engine.topics.for_segment(ids),
                     change.obsolete,
                     change.removals,
                 )

@@ -91,4 +91,4 @@ def expired_receipts(log: LocalLog, objects: Iterable[ObjectInfo]) -> list[str]:
 
 
 def _has_passed(log: LocalLog, since_ns: int, duration_ns: int) -> bool:
-    return log.engine.kept_until(since_ns, since_ns + duration_ns) <= log.now_ns()
+    return log.engine.clock.kept_until(since_ns, since_ns + duration_ns) <= log.now_ns()

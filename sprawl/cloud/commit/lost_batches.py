@@ -42,9 +42,11 @@ class LostBatches:
     def problems(self) -> Iterator[tuple[str, str]]:
         """Yield the problem codes and their details. Does not block."""
         engine = self._local_log.engine
-        is_needed = engine.is_needed
+        is_needed = engine.partitions.is_needed
         # No retention ends the report for a compacted topic, so it must not block rolling restarts.
-        critical = {one for one in self._recorded if not engine.may_have_compacted(one.topic_id)}
+        critical = {
+            one for one in self._recorded if not engine.topics.may_have_compacted(one.topic_id)
+        }
         advisory = self._recorded - critical
         by_code = {"data_lost": critical, "corrupt_batch_omitted": advisory}
         for code, batches in by_code.items():
@@ -64,8 +66,8 @@ class LostBatches:
             if (
                 slot is not None
                 and slot in slots
-                and engine.is_needed(topic_id, partition, end)
-                and engine.settled_ranges((topic_id, partition), first, end) != [(first, end)]
+                and engine.partitions.is_needed(topic_id, partition, end)
+                and engine.settled.ranges((topic_id, partition), first, end) != [(first, end)]
                 and catalogue.last_offset(slot, topic_id, partition) < end - 1
             ):
                 yield LostBatch(slot, topic_id, partition, first, end, append_ns)

@@ -93,7 +93,7 @@ class RecoveryPoint:
         log = self._log
         end_lsn = max((w.end_lsn for w in log.windows.all if w.oldest_ns <= target_ns), default=0)
         self._catch_up_lsn = max(self._catch_up_lsn, end_lsn)
-        if end_lsn > log.engine.tail_lsn():
+        if end_lsn > log.engine.storage.tail_lsn():
             await log.disk.evict_memory()
         self._notify_planner(plan.Requested(end_lsn))
 

@@ -25,7 +25,7 @@ async def expire_segments(
     def is_readable(part: SegmentManifest) -> bool:
         return any(
             span.last > last_expired.get(span.partition_id, -1)
-            and log.engine.is_needed(*span.partition_id, span.last + 1)
+            and log.engine.partitions.is_needed(*span.partition_id, span.last + 1)
             for span in part.partitions
         )
 
@@ -51,7 +51,9 @@ async def _skip_expired_ranges(log: LocalLog, slots: list[int]) -> dict[tuple[in
     """
     last_expired = {}
     for partition, found in await asyncio.to_thread(_find_expired_ranges, log, set(slots)):
-        log.engine.skip_cloud_ranges(SegmentManifest(found.manifest_part).spans(*partition))
+        log.engine.retention.skip_cloud_ranges(
+            SegmentManifest(found.manifest_part).spans(*partition)
+        )
         last_expired[partition] = found.last
         # Let publishes run between ranges.
         await asyncio.sleep(0)
@@ -69,11 +71,14 @@ def _find_expired_ranges(
             partition
             for partition, summary in reader.summaries()
             if partition[0] in slots
-            and (summary.ttl_ranges_count or engine.is_needed(*partition[1:], summary.start_offset))
+            and (
+                summary.ttl_ranges_count
+                or engine.partitions.is_needed(*partition[1:], summary.start_offset)
+            )
         ]
 
     def is_expired(found: CloudRange) -> bool:
-        return 0 < engine.kept_until(found.oldest_ns, found.expiry_ns) < now_ns
+        return 0 < engine.clock.kept_until(found.oldest_ns, found.expiry_ns) < now_ns
 
     return [
         (partition[1:], found)

@@ -54,8 +54,8 @@ class RemovalRules:
     def __init__(self, log: LocalLog) -> None:
         self.now_ns: Final = log.now_ns()
         self._engine: Final = log.engine
-        self._downtime: Final = log.engine.downtime()
-        self._retention: Final = cache(log.engine.segment_retention)
+        self._downtime: Final = log.engine.clock.downtime()
+        self._retention: Final = cache(log.engine.topics.segment_retention)
 
     def usage(self, part: SegmentManifest) -> SegmentUsage:
         """Return the live and the removed rows of a manifest part."""
@@ -75,7 +75,7 @@ class RemovalRules:
 
     def _removal(self, span: CloudSpan) -> Removal:
         expired_ns = max(0, self.now_ns - self._downtime_ns(span)) // SECOND_NS * SECOND_NS
-        settled = self._engine.settled_ranges(span.partition_id, span.first, span.last + 1)
+        settled = self._engine.settled.ranges(span.partition_id, span.first, span.last + 1)
         start_offset = self.start_offset(*span.partition_id)
         return *span.partition_id, start_offset, expired_ns, *chain.from_iterable(settled)
 

@@ -74,7 +74,7 @@ def scan_subscription_records(
 def iter_topics(engine: Engine) -> Iterator[tuple[int, bytes, list[tuple[int, int]]]]:
     """Yield each topic's id, its record, and the local (start, end) offsets of its partitions."""
     after = None
-    while page := engine.export_topics(after, _TOPICS_PER_LOCK):
+    while page := engine.topics.export(after, _TOPICS_PER_LOCK):
         for (_, topic_id), record, partitions in page:
             yield topic_id, record, partitions
         after = page[-1][0]
@@ -88,7 +88,7 @@ def _offsets_by_slot(engine: Engine) -> dict[int, list[tuple[int, int, int, int]
             for partition, (start, end) in enumerate(partitions)
             if start or end >= _END_OFFSET_STEP
         ]
-        if rows and (name := engine.topics_for_segment([topic_id])[0][1]) is not None:
+        if rows and (name := engine.topics.for_segment([topic_id])[0][1]) is not None:
             for row in rows:
                 offsets.setdefault(slot_of(name, row[1]), []).append(row)
     return offsets

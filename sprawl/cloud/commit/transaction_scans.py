@@ -130,7 +130,7 @@ class TransactionScanner:
         engine = self._log.engine
         with suppress(NotFound):
             if not engine.transactions.aborted_ranges(topic_id, partition, offset, offset + 1):
-                return engine.is_needed(topic_id, partition, offset + 1)
+                return engine.partitions.is_needed(topic_id, partition, offset + 1)
         return False
 
     def _read_entries(self, window: Window) -> bytes:

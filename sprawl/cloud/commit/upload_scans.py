@@ -22,7 +22,7 @@ class UploadScanner:
     async def uploaded_until_ns(self, slots: Epochs) -> int:
         """Return a time before which every message of ``slots`` is in the bucket or removed."""
         # Messages only move from the tail to a window, so the tail is checked first.
-        times = [self._log.now_ns(), self._log.engine.oldest_unsealed_ns(list(slots))]
+        times = [self._log.now_ns(), self._log.engine.storage.oldest_unsealed_ns(list(slots))]
         times.append(await self._window_queries.query(self._oldest_sealed_ns, slots))
         return min(one for one in times if one is not None)
 
@@ -46,7 +46,7 @@ class UploadScanner:
             if any(
                 one.slot in pending
                 and one.end - 1 > last_uploaded(one.slot, *one.partition_id)
-                and log.engine.is_needed(*one.partition_id, one.end)
+                and log.engine.partitions.is_needed(*one.partition_id, one.end)
                 for one in lasts
             ):
                 oldest_ns = window.oldest_ns

@@ -121,9 +121,9 @@ class _Refresh:
     ) -> Iterator[tuple[Partition, RangeRow]]:
         """Yield the ranges that have more rows than unsettled offsets."""
         engine = self._log.engine
-        for one in engine.settled_partitions():
+        for one in engine.settled.partitions():
             partition = one.slot, *one.id
-            count = engine.count_settled(one.id, 0, one.settled_end)
+            count = engine.settled.count(one.id, 0, one.settled_end)
             version = self.versions[partition] = self._changes_count, one.start_offset, count
             if self._scanned.get(partition) == version:
                 continue
@@ -131,7 +131,7 @@ class _Refresh:
                 if row.first >= one.settled_end:
                     break
                 end = row.last + 1
-                if row.records > end - row.first - engine.count_settled(one.id, row.first, end):
+                if row.records > end - row.first - engine.settled.count(one.id, row.first, end):
                     yield partition, row
 
     def step(self) -> None:
@@ -167,7 +167,7 @@ class _Refresh:
                 if whole.last < rules.start_offset(*whole.partition_id):
                     are_readable.add(False)
                     continue
-                kept_ns = self._log.engine.kept_until(whole.oldest_ns, whole.expiry_ns)
+                kept_ns = self._log.engine.clock.kept_until(whole.oldest_ns, whole.expiry_ns)
                 are_readable.add(not 0 < kept_ns < rules.now_ns)
                 spans = part.spans(*whole.partition_id)
                 times += (rules.removal_time_ns(s) for s in spans if s.expiry_ns and s.records)

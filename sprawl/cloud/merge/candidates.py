@@ -131,7 +131,7 @@ class Candidates:
         Merging them would be wasted. An age limit also removes only whole ranges, so a longer range
         would delay it. Even a few such rows therefore postpone a build.
         """
-        retention_of, ends = cache(self._local_log.engine.segment_retention), {}
+        retention_of, ends = cache(self._local_log.engine.topics.segment_retention), {}
         for build in builds:
             total_bytes = short_bytes = end_ns = age_limit_end_ns = 0
             for span in (

@@ -125,12 +125,12 @@ def _plan_request(
     """Return the worker's request without its covers, and the packed records of its topics."""
     engine = log.engine
     ids = sorted({span.topic_id for one in manifests for span in one.partitions})
-    records = pack_states([state for one in ids for state in engine.topic_states([one])])
+    records = pack_states([state for one in ids for state in engine.topics.states([one])])
     request = PlanRequest(
         prefix=source.path,
         manifests=[one.encode() for one in manifests],
-        topics=[topic for one in ids for topic in engine.topics_for_segment([one])],
-        classes={one: found[0] for one in ids if (found := engine.segment_retention(one))},
+        topics=[topic for one in ids for topic in engine.topics.for_segment([one])],
+        classes={one: found[0] for one in ids if (found := engine.topics.segment_retention(one))},
         build=new_merged_build_name(first_part),
         first_part=first_part,
         covers=[],

@@ -94,7 +94,7 @@ class UploadedWindows:
             missing: dict[Partition, int] = {}
             for place, end in ends.items():
                 if (
-                    self._engine.may_have_compacted(place[0])
+                    self._engine.topics.may_have_compacted(place[0])
                     and self._catalogue.last_offset(slot, *place) >= end - 1
                 ):
                     # Compaction explains the missing offsets, and the bucket has the end offset.
@@ -115,7 +115,7 @@ class UploadedWindows:
         the upload did not omit them deliberately.
         """
         # Usually the upload starts at offset 0, or the log start offset has passed it.
-        if not moved or not self._engine.is_needed(*place, moved):
+        if not moved or not self._engine.partitions.is_needed(*place, moved):
             return False
         first = self._windows.first_offset_in(window, *place)
         return first is not None and first < moved and self._is_intact(window, place, moved)
@@ -131,7 +131,7 @@ class UploadedWindows:
             if not isinstance(data, bytes):
                 return False
             try:
-                self._engine.last_expiry(data)
+                self._engine.retention.last_expiry(data)
             except LogDamaged:
                 return False
         return True
@@ -195,7 +195,7 @@ class UploadedWindows:
             if slot not in behind:
                 continue
             last = self._catalogue.last_offset(slot, *place)
-            if last >= end - 1 or not self._engine.is_needed(*place, end):
+            if last >= end - 1 or not self._engine.partitions.is_needed(*place, end):
                 continue
             if self._has_live_data(slot, place, now_ns):
                 # The log start offset must not skip live data in the bucket. While that data
@@ -229,7 +229,9 @@ class UploadedWindows:
             if isinstance(data, Pruned):
                 until_ns = indexed_expiry(self._windows, self._engine, place, batch)
             else:
-                until_ns = self._engine.last_expiry(data) if isinstance(data, bytes) else None
+                until_ns = (
+                    self._engine.retention.last_expiry(data) if isinstance(data, bytes) else None
+                )
             if until_ns is None or until_ns >= now_ns:
                 return False
         return True
@@ -238,6 +240,6 @@ class UploadedWindows:
         """Return whether the bucket has readable records of a partition, even if also on disk."""
         retained = self._catalogue.retained_ranges(self._engine, slot, *place)
         return any(
-            not 0 < self._engine.kept_until(found.oldest_ns, found.expiry_ns) < now_ns
+            not 0 < self._engine.clock.kept_until(found.oldest_ns, found.expiry_ns) < now_ns
             for found in takewhile(lambda found: found.first < below, retained)
         )

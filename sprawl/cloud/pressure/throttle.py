@@ -67,7 +67,9 @@ class PublishThrottle:
         elapsed_s, growth = now_s - self._granted_s, head_lsn - self._granted_lsn
         self._granted_s, self._granted_lsn = now_s, head_lsn
         # An admitted publish may reach the log only in the next interval, so the debt can be negative.
-        debt = min(max(0, self._debt_bytes + growth) - self._engine.take_admitted_bytes(), rate)
+        debt = min(
+            max(0, self._debt_bytes + growth) - self._engine.throttle.take_admitted_bytes(), rate
+        )
         allowance = rate * min(elapsed_s, _BURST_S)
         repaid = min(max(0, debt), allowance * (1 - _PUBLISHER_SHARE_MIN))
         self._debt_bytes = debt - repaid
@@ -75,7 +77,7 @@ class PublishThrottle:
         if self._timer is not None:
             self._timer.cancel()
         self._timer = loop.call_later(_INTERVAL_S, self.grant) if rate else None
-        if self._engine.grant_publish_bytes(int(allowance - repaid), rate):
+        if self._engine.throttle.grant(int(allowance - repaid), rate):
             self.throttled_s += elapsed_s
             if self._listener is not None:
                 loop.call_soon(self._listener.retry_leaderless)

@@ -59,7 +59,7 @@ class MissingSegments:
         for found in self._catalogue.retained_ranges(self._engine, slot, topic_id, partition):
             if found.first > cold.found.last:
                 break
-            if not 0 < self._engine.kept_until(found.oldest_ns, found.expiry_ns) < now_ns:
+            if not 0 < self._engine.clock.kept_until(found.oldest_ns, found.expiry_ns) < now_ns:
                 return False
-        self._engine.skip_cloud_ranges(manifest.spans(topic_id, partition))
+        self._engine.retention.skip_cloud_ranges(manifest.spans(topic_id, partition))
         return True

@@ -178,7 +178,7 @@ class SegmentBuilder:
         for manifest in build.manifests:
             ids = {span.topic_id for span in manifest.partitions}
             removals = [(*start, 0) for start in self._retention(ids)[0]]
-            if manifest.usage(removals)[1] or not all(map(self._engine.is_known, ids)):
+            if manifest.usage(removals)[1] or not all(map(self._engine.topics.is_known, ids)):
                 return True
         return False
 
@@ -362,7 +362,7 @@ class SegmentBuilder:
             if not self._is_stable(value, slots):
                 detail = f"window {window.first_lsn} has records of an open transaction"
                 raise BuildLost(detail, retry_after_s=1)
-            aborted += self._engine.aborted_batches(value)
+            aborted += self._engine.transactions.aborted_batches(value)
         return msgspec.msgpack.encode(aborted)
 
     def _is_stable(self, index_value: bytes, slots: Epochs) -> bool:
@@ -382,7 +382,7 @@ class SegmentBuilder:
         starts: list[tuple[int, int, int]] = []
         classes = []
         for topic_id in ids:
-            number, offsets = self._engine.segment_retention(topic_id) or (0, [])
+            number, offsets = self._engine.topics.segment_retention(topic_id) or (0, [])
             starts += ((topic_id, at, offset) for at, offset in enumerate(offsets) if offset)
             classes.append((topic_id, number))
         return starts, classes
@@ -390,7 +390,7 @@ class SegmentBuilder:
     def _settled_ranges(self, window: LocalWindow) -> list[tuple[int, int, int, int]]:
         """Return the settled ranges of a window's partitions, for ``build_segments``."""
         found: list[tuple[int, int, int, int]] = []
-        if not (partitions := {one.id for one in self._engine.settled_partitions()}):
+        if not (partitions := {one.id for one in self._engine.settled.partitions()}):
             return found
         for stored in self._require_windows(window):
             lasts = (
@@ -399,7 +399,7 @@ class SegmentBuilder:
             ends = {it.partition_id: it.end for it in lasts if it.partition_id in partitions}
             for partition, end in ends.items():
                 first = self._windows.first_offset_in(stored, *partition) or 0
-                ranges = self._engine.settled_ranges(partition, first, end)
+                ranges = self._engine.settled.ranges(partition, first, end)
                 found += ((*partition, *one) for one in ranges)
         return found
 
@@ -410,8 +410,8 @@ class SegmentBuilder:
         names, states = [], []
         for at in range(0, len(ids), _TOPICS_PER_LOCK):
             page = ids[at : at + _TOPICS_PER_LOCK]
-            names += self._engine.topics_for_segment(page)
-            states += self._engine.topic_states(page)
+            names += self._engine.topics.for_segment(page)
+            states += self._engine.topics.states(page)
         return {
             "retention_bytes": msgspec.msgpack.encode((*self._retention(ids), settled)),
             "topics_bytes": msgspec.json.encode(names),

@@ -82,11 +82,11 @@ class EarlyUploader:
         ours = {slot: last for slot, last in lasts.items() if slot in slots}
         self._peer_requested_sequences = ours
         end_lsn = await self._window_queries.query(self._window_queries.upload_end_lsn, ours)
-        if end_lsn is None or end_lsn > self._engine.tail_lsn():
+        if end_lsn is None or end_lsn > self._engine.storage.tail_lsn():
             await self._disk.evict_memory()
             end_lsn = await self._window_queries.query(self._window_queries.upload_end_lsn, ours)
         self._scheduler.notify(
-            plan.Requested(self._engine.tail_lsn() if end_lsn is None else end_lsn)
+            plan.Requested(self._engine.storage.tail_lsn() if end_lsn is None else end_lsn)
         )
         return self._health.error or ""
 

@@ -71,7 +71,7 @@ class Flushes:
         windows = log.windows.overlapping(covered_lsn, end_lsn) if covered_lsn < end_lsn else ()
         if not (count := sum(1 for one in windows if one.records)):
             return ""
-        if log.engine.tail_lsn() < end_lsn:
+        if log.engine.storage.tail_lsn() < end_lsn:
             await log.disk.evict_memory()
         self._request_upload(end_lsn)
         return self._fault() or f"{count} {'window' if count == 1 else 'windows'} left to upload"

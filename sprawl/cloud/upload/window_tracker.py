@@ -72,7 +72,11 @@ class WindowTracker:
 
         A window with a recent open transaction is withheld, which usually saves a second build.
         """
-        windows, tail_lsn, now_ns = self._windows.all, self._engine.tail_lsn(), self._now_ns()
+        windows, tail_lsn, now_ns = (
+            self._windows.all,
+            self._engine.storage.tail_lsn(),
+            self._now_ns(),
+        )
         await self._deferred.refresh(windows)
         self._planner.receive(
             plan.WindowsDeleted(windows[0].first_lsn if windows else self._reported_to_planner_lsn),
@@ -126,7 +130,7 @@ class WindowTracker:
             ids = {topic_id for topic_id, _ in self._window_queries.topics(window.first_lsn)}
         except LogDamaged:
             return True  # The build repairs the index.
-        retentions = filter(None, map(self._engine.segment_retention, ids))
+        retentions = filter(None, map(self._engine.topics.segment_retention, ids))
         return any(number in _SHORT_RETENTION_CLASSES for number, _ in retentions)
 
     async def report_covered(self) -> None:
@@ -181,7 +185,9 @@ class WindowTracker:
                 self._droppable_below_lsn, self._retained_for_replicas.popleft()[0]
             )
         if self._leads_any_slot():
-            self._droppable_below_lsn = max(self._droppable_below_lsn, self._engine.shared_lsn())
+            self._droppable_below_lsn = max(
+                self._droppable_below_lsn, self._engine.storage.shared_lsn()
+            )
 
 
 def local_window(window: Window) -> LocalWindow:

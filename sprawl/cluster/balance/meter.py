@@ -45,7 +45,7 @@ class Meter:
         take_delivered: Callable[[], Mapping[int, int]] = dict,
     ) -> None:
         self.rates = Rates()
-        self._log: Final = log
+        self._activity: Final = log.activity
         self._clock: Final = clock
         self._delivered: Final = delivered
         self._system: Final = system
@@ -72,7 +72,9 @@ class Meter:
         """Update ``rates`` from the activity since the previous sample."""
         now_ns, delivered = self._clock.monotonic_ns(), self._delivered()
         seconds = max(now_ns - self._sampled_ns, 1) / SECOND_NS
-        led, followed, (messages, size) = self._log.take_work(LOAD_SLOTS_MAX, BALANCE_MESSAGE_BYTES)
+        led, followed, (messages, size) = self._activity.take_work(
+            LOAD_SLOTS_MAX, BALANCE_MESSAGE_BYTES
+        )
         works = {slot: work(*done) for slot, *done in led}
         for slot, count in self._take_delivered().items():
             works[slot] = works.get(slot, 0.0) + count * DELIVERY_WORK

@@ -13,7 +13,6 @@ from typing import Final
 
 from msgspec import structs
 
-from sprawl._native import Replicas
 from sprawl.cluster.addresses import Address, format_address
 from sprawl.cluster.alone import mark_alone
 from sprawl.cluster.backup_rpc import BackupRpc
@@ -88,7 +87,7 @@ class Cluster:
         self._on_view: Final = runtime.publish_view
         self._on_fatal: Final = runtime.fail
         self._log: Final = data.log
-        self._replicas: Final = Replicas(data.engine)
+        self._replicas: Final = data.engine.replicas
         self._rng: Final = Random(os.urandom(32))  # noqa: S311 # for jitter and command ids
         self._lifecycle: Final = Lifecycle()
         # Nodes that must become replicas before this node first reports ready.

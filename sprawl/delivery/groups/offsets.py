@@ -16,7 +16,7 @@ from collections.abc import Callable, Collection, Container, Iterable, Iterator,
 from dataclasses import dataclass, replace
 from itertools import islice
 from operator import attrgetter, gt
-from typing import Any, Final, Literal, Protocol
+from typing import Any, Final, Literal
 
 import msgspec
 import orjson
@@ -24,6 +24,7 @@ import xxhash
 from msgspec import Struct, msgpack
 
 from sprawl._hot.offset_records import is_jump, offset_records, replacements
+from sprawl._native import Engine
 from sprawl.delivery.groups.configs import (
     DEFAULT_CONFIG,
     GroupConfig,
@@ -161,18 +162,6 @@ class Committed(Struct, frozen=True, gc=False):
     """The Kafka leader epoch of the last consumed record, or -1."""
 
 
-class TopicLookup(Protocol):
-    """The topic lookups that groups need from the engine."""
-
-    has_all_metadata: bool
-
-    def topic_id_and_partitions(self, name: str) -> tuple[int, int] | None:
-        """Return a topic's id and partition count, or None if it does not exist."""
-
-    def is_known(self, topic_id: int) -> bool:
-        """Return True if the topic exists or was deleted only recently."""
-
-
 class Groups:
     """The consumer groups and committed offsets in the slots that this node serves."""
 
@@ -191,7 +180,7 @@ class Groups:
         "OFFSET_HISTORY",
     )
 
-    def __init__(self, records: Records, topics: TopicLookup, *, now_ns: Callable[[], int]) -> None:
+    def __init__(self, records: Records, topics: Engine, *, now_ns: Callable[[], int]) -> None:
         self.history_count = 0
         """The number of offset history records that this node has written."""
         self.changes_count = 0
@@ -625,7 +614,7 @@ class Groups:
         """Check a few offsets in round-robin order and delete those of purged topics."""
         for place in tuple(islice(self._offsets, _OFFSETS_CHECKED_PER_CLEANUP)):
             committed = self._offsets[place]
-            if committed.topic_id and not self._topic_lookup.is_known(committed.topic_id):
+            if committed.topic_id and not self._topic_lookup.topics.is_known(committed.topic_id):
                 self.delete_offset(place)
             else:
                 self._offsets.move_to_end(place)

@@ -84,7 +84,7 @@ class RetentionHolds:
         place = saved.number, saved.partition
         self._pending_progress.pop(place, None)
         self._previous_tick_pending_progress.pop(place, None)
-        if not native.serves(saved.partition) and self._engine.is_known(saved.partition[0]):
+        if not native.serves(saved.partition) and self._engine.topics.is_known(saved.partition[0]):
             self._pending_progress[place] = native, saved.progress
         return is_valid
 

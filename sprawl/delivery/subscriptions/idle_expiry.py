@@ -107,7 +107,7 @@ class IdleExpiry:
 
     def _has_elapsed(self, live: LiveSubscription, since_ns: int, now_ns: int) -> bool:
         end_ns = since_ns + int(live.config.idle_expiry_s * SECOND_NS)
-        return end_ns <= now_ns and self._engine.kept_until(since_ns, end_ns) <= now_ns
+        return end_ns <= now_ns and self._engine.clock.kept_until(since_ns, end_ns) <= now_ns
 
 
 def _measure_local_jobs(live: LiveSubscription, now_ns: int) -> tuple[int, int]:

@@ -164,7 +164,7 @@ class LossMonitor:
         if since_ns is None or now_ns - since_ns < LOSS_LAG_S * SECOND_NS:
             return
         if one.until_ns is not None:
-            downtime_ns = self._engine.kept_until(since_ns, now_ns) - now_ns
+            downtime_ns = self._engine.clock.kept_until(since_ns, now_ns) - now_ns
             yield lost_by_age(min(since_ns + downtime_ns, now_ns), one.until_ns, now_ns)
         # The engine knows a message's own TTL only in the memory tier.
         times = self.stored_expiries.get(live.name, one) if self._has_disk else None
@@ -173,8 +173,8 @@ class LossMonitor:
         limits = self._limits_of(one.topic)
         count = one.behind
         place = (one.topic_id, one.partition)
-        holds = [self._engine.delay_hold(place)]
-        failed_from = self._engine.failure_hold(place)
+        holds = [self._engine.holds.delay_hold(place)]
+        failed_from = self._engine.holds.failure_hold(place)
         if failed_from is not None and live.native.first_failure(place) == one.floor:
             holds.append(failed_from)
         is_held = live.config.hold_retention or any(
@@ -201,7 +201,7 @@ class LossMonitor:
     def _limits_of(self, topic: str) -> _RetentionLimits:
         limits = self._limits.get(topic)
         if limits is None:
-            info = self._engine.topic_get(topic)
+            info = self._engine.topics.get(topic)
             assert info is not None, "stats exclude deleted topics"
             config = cast("dict[str, Any]", info["config"])
             retention = config["retention"]

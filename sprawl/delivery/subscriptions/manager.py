@@ -407,7 +407,7 @@ class Subscriptions:
         """Return the dead-letter topics to remember. At the limit, missing ones go first."""
         topics = [topic for topic in known.dead_letter_topics if topic != current]
         if len(topics) > FORMER_DEAD_LETTER_TOPICS_MAX:
-            missing = (topic for topic in topics if self._engine.topic_get(topic) is None)
+            missing = (topic for topic in topics if self._engine.topics.get(topic) is None)
             topics.remove(next(missing, topics[0]))
         return tuple(topics)
 
@@ -504,8 +504,8 @@ class Subscriptions:
 
     def _delete_redrive_topics(self, slot: int, number: int) -> None:
         for topic in redrive_topics(slot, number):
-            if self._engine.topic_get(topic) is not None:
-                self._engine.topic_delete(topic, self.now_ns())
+            if self._engine.topics.get(topic) is not None:
+                self._engine.topics.delete(topic, self.now_ns())
 
     def open_consumer(
         self,

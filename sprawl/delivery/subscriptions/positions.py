@@ -125,7 +125,7 @@ class PositionResolver:
         ends = {
             (topic, number): partition["high_offset"]
             for topic in {one[0] for one in offsets}
-            if (found := self._engine.topic_get(topic)) is not None
+            if (found := self._engine.topics.get(topic)) is not None
             for number, partition in enumerate(found["partitions"])
         }
         return [(topic, at, min(offset, ends.get((topic, at), 0))) for topic, at, offset in offsets]

@@ -173,7 +173,7 @@ def check_group_name(name: str) -> None:
 
 def _describe(call: Call, group: Group) -> dict[str, object]:
     def partitions(topic: str) -> int:
-        found = call.engine.topic_get(topic)
+        found = call.engine.topics.get(topic)
         # A topic that does not exist yet will be auto-created with one partition.
         return 1 if found is None else len(found["partitions"])
 

@@ -92,7 +92,7 @@ def _metric_families(context: Context, principal: Principal | None) -> Iterator[
     )
     topics = {
         name or OTHER: (messages, size)
-        for name, messages, size in context.broker.engine.topic_traffic(view.now_ns())
+        for name, messages, size in context.broker.engine.activity.topic_traffic(view.now_ns())
         if name is None or rights.may_describe(principal, name)
     }
     is_group_visible = partial(may_describe_group, principal, broker.groups)

@@ -67,7 +67,7 @@ class Context:
         gauges["transactions_open"] = transactions.open_count
         gauges["transaction_oldest_age_seconds"] = transactions.oldest_age_ms // 1000
         gauges |= broker.producers.transactions.keys.gauges()
-        stages = {**ports.stages, "publish": broker.engine.publish_latency()}
+        stages = {**ports.stages, "publish": broker.engine.activity.publish_latency()}
         if broker.tiers.disk is not None:
             disk = broker.tiers.disk.stats()
             stages["commit"] = (list(disk.commit_counts), disk.commit_sum_ns)

@@ -153,7 +153,7 @@ def _topics_left_to_read(engine: Engine, topics: Sequence[str], start: str) -> S
     if len(topics) == 1 or not start.startswith(_CURSOR_PREFIX):
         return topics
     ids = [entry[0] for entry in cursor_decode(start.removeprefix(_CURSOR_PREFIX))[:1]]
-    names = {name for _, name, _ in engine.topics_for_segment(ids)}
+    names = {name for _, name, _ in engine.topics.for_segment(ids)}
     # The read of the last topic reports a cursor that belongs to none of them.
     return topics[next((at for at, topic in enumerate(topics) if topic in names), -1) :]
 

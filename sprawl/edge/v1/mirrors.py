@@ -38,7 +38,7 @@ async def page(call: Call) -> Response:
     """Return one page of the mirrors that the caller may see. Runs on the coordinator."""
     limit = integer(call.query, "limit", TOPICS_PAGE_DEFAULT, 1, TOPICS_PAGE_MAX)
     prefix, after = call.query.get("prefix", ""), call.query.get("page_token", "")
-    names = (one[0] for one in call.engine.mirror_topics())
+    names = (one[0] for one in call.engine.mirrors.active())
     document: MirrorPage = {"mirrors": [], "next_page_token": None}
     listed, partitions_count = document["mirrors"], 0
     async for name in paced(sorted(one for one in names if one > after and one.startswith(prefix))):

@@ -114,7 +114,7 @@ async def purge(call: Call) -> Response:
     if request.deleted and below is not None:
         detail = "a deleted topic is purged whole; remove below or deleted"
         raise InvalidRequest(detail, code="invalid_member", location="/below")
-    if request.deleted or (below is None and call.engine.topic_get(name) is None):
+    if request.deleted or (below is None and call.engine.topics.get(name) is None):
         return await _purge_deleted(call, name, request.topic_id or None)
     effects, status = await call.change(PurgeTopic(name, request.topic_id or None, below))
     details = await _current_details(call, find_topic(call.engine, name))
@@ -137,7 +137,7 @@ async def undelete(call: Call) -> Response:
     """Restore a deleted topic and return it."""
     topic_id, rename = call.query.get("topic_id"), flag(call.query, "rename")
     name = call.path["topic"]
-    if rename and call.engine.topic_get(name) is not None:
+    if rename and call.engine.topics.get(name) is not None:
         rights.require_manage(call.principal, f"{name}~restored-ID")
     if not rights.is_admin(call.principal) and call.broker.admin.topics.needs_admin_to_restore(
         name, topic_id

@@ -64,7 +64,7 @@ async def describe_log_dirs(call: Call) -> Fields:
     wanted = _by_topic(call.request.topics)
     topics = []
     async for topic in paced(await describe_topics(call, wanted)):
-        if "partitions" not in topic or not (local := call.node.engine.topic_get(topic["name"])):
+        if "partitions" not in topic or not (local := call.node.engine.topics.get(topic["name"])):
             continue
         partitions = [
             {

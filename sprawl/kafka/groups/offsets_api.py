@@ -247,7 +247,7 @@ def _reject_stale_commits(
         is_recreated = current and coordinator.is_topic_recreated(
             group, member_id, name, current[0]
         )
-        if is_recreated and (found := call.node.engine.topic_get(name)):
+        if is_recreated and (found := call.node.engine.topics.get(name)):
             for number, partition in enumerate(found["partitions"]):
                 epochs[name, number] = leader_epoch(found["created_ns"], partition["epoch"])
     if not epochs:

@@ -129,7 +129,7 @@ async def _find_end(
 
 
 def _current_epochs(call: Call, name: str) -> list[int]:
-    if (topic := call.node.engine.topic_get(name)) is None:
+    if (topic := call.node.engine.topics.get(name)) is None:
         return []
     return [leader_epoch(topic["created_ns"], one["epoch"]) for one in topic["partitions"]]
 

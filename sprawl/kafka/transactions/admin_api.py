@@ -197,7 +197,7 @@ async def _abort(call: Call, marker: Any, topic: str, partition: TopicPartition 
 
 
 def _partitions_of(call: Call, name: str) -> dict[int, TopicPartition]:
-    if (topic := call.node.engine.topic_get(name)) is None:
+    if (topic := call.node.engine.topics.get(name)) is None:
         return {}
     topic_id = topic_id_parse(topic["topic_id"]) or 0
     return {

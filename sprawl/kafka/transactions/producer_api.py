@@ -197,7 +197,7 @@ def _resolve_partitions(
     for name, numbers in wanted.items():
         topic, code = None, ErrorCode.unknown_topic_or_partition
         if rights.may_publish(call.principal, name):
-            topic = call.node.engine.topic_get(name)
+            topic = call.node.engine.topics.get(name)
         else:
             call.deny(rights.forbidden(call.principal, f"publish to {name[:256]!r}").detail)
             code = ErrorCode.topic_authorization_failed

@@ -40,18 +40,20 @@ def load_cloud_totals(
 
 def has_due_expiries(engine: Engine) -> bool:
     """Return whether ``schedule_due_expiries`` has work."""
-    return bool(engine.due_expiries(_SCHEDULE_AHEAD_NS, 1))
+    return bool(engine.windows.due_expiries(_SCHEDULE_AHEAD_NS, 1))
 
 
 def schedule_due_expiries(engine: Engine, catalogue: Catalogue) -> None:
     """Give the engine the next deferred range of some partitions that may expire soon. Blocks."""
-    for partition, offsets in engine.due_expiries(_SCHEDULE_AHEAD_NS, _SCHEDULED_RANGES_MAX):
+    for partition, offsets in engine.windows.due_expiries(
+        _SCHEDULE_AHEAD_NS, _SCHEDULED_RANGES_MAX
+    ):
         ranges, due_ns = list(islice(catalogue.ranges(*partition, offsets[0]), 2)), None
         for following in ranges[1:]:
             with catalogue.reading() as reader:
                 due_ns = following.oldest_ns + reader.summary(partition).ttl_ns_min
         manifest = SegmentManifest(ranges[0].manifest_part) if ranges else None
-        engine.schedule_deferred(partition[1:], offsets, manifest, due_ns)
+        engine.windows.schedule_deferred(partition[1:], offsets, manifest, due_ns)
 
 
 class CloudRecounter:
@@ -75,7 +77,7 @@ class CloudRecounter:
             if end and self._counted.get(partition) != (end, summary):
                 count = partial(count_cloud_totals, self._catalogue, partition, start, end)
                 totals = await self._run_in_pool(count)
-                if not self._engine.recount_cloud(partition[1:], (start, end), totals):
+                if not self._engine.windows.recount_cloud(partition[1:], (start, end), totals):
                     continue
             counted[partition] = end, summary
         self._counted = counted
@@ -133,7 +135,7 @@ class _PartitionLoader:
         else:
             return
         start = reader.bisect(
-            partition, lambda row: self._engine.is_needed(*self._id, row.last + 1)
+            partition, lambda row: self._engine.partitions.is_needed(*self._id, row.last + 1)
         )
         if start <= last.last:
             reader.rebase(partition, summary, start)

@@ -22,7 +22,7 @@ class PartitionLocator:
 
     def slot(self, topic_id: int, partition: int) -> int | None:
         """Return the slot of a partition, or None if its topic has been purged."""
-        ((_, name, _),) = self._engine.topics_for_segment([topic_id])
+        ((_, name, _),) = self._engine.topics.for_segment([topic_id])
         return None if name is None else slot_of(name, partition)
 
     def find_cloud_range(

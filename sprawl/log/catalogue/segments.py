@@ -252,7 +252,7 @@ class Catalogue:
         with self.reading() as reader:
             offset = reader.bisect(
                 (slot, topic_id, partition),
-                lambda row: engine.is_needed(topic_id, partition, row.last + 1),
+                lambda row: engine.partitions.is_needed(topic_id, partition, row.last + 1),
             )
         return self.ranges(slot, topic_id, partition, offset)
 

@@ -66,7 +66,7 @@ class Checkpointer:
 
     def time_state(self) -> dict[bytes, bytes]:
         """Return the current node time and downtime intervals as a state record."""
-        return time_state(self._now_ns(), self._engine.downtime())
+        return time_state(self._now_ns(), self._engine.clock.downtime())
 
     def submit_time(self) -> bool:
         """Queue a write of the node time. Return False if the previous one is still queued."""
@@ -81,8 +81,8 @@ class Checkpointer:
 
         Call this before the node's clock jumps from ``start_ns`` to ``end_ns``.
         """
-        self._engine.add_downtime(start_ns, end_ns)
-        await self._committer.put_states(time_state(end_ns, self._engine.downtime()))
+        self._engine.clock.add_downtime(start_ns, end_ns)
+        await self._committer.put_states(time_state(end_ns, self._engine.clock.downtime()))
 
     async def save_clock_lag(self, lag_ns: int) -> None:
         """Persist how far node time is behind the wall clock."""
@@ -96,7 +96,7 @@ class Checkpointer:
         The time makes recovery purge those topics again. Otherwise a topic could be undeleted after
         its data was removed.
         """
-        if purged := self._engine.take_forgotten():
+        if purged := self._engine.storage.take_forgotten():
             self._purged_topic_ids += purged
             await self._committer.put_states(self.time_state())
         # Under load, offsets change during every write. Stop at the first partial batch, and leave
@@ -104,7 +104,7 @@ class Checkpointer:
         writes: list[asyncio.Future[None]] = []
         has_more = True
         while has_more:
-            offsets = self._engine.take_start_offsets(START_OFFSETS_TAKEN_MAX)
+            offsets = self._engine.storage.take_start_offsets(START_OFFSETS_TAKEN_MAX)
             has_more = len(offsets) == START_OFFSETS_TAKEN_MAX
             if states := start_offset_states(offsets):
                 writes.append(self._committer.submit_states(states))
@@ -118,7 +118,7 @@ class Checkpointer:
 
     def submit_start_offsets(self) -> None:
         """Queue all changed log start offsets without waiting, at shutdown."""
-        while offsets := self._engine.take_start_offsets(START_OFFSETS_TAKEN_MAX):
+        while offsets := self._engine.storage.take_start_offsets(START_OFFSETS_TAKEN_MAX):
             self._committer.submit_states(start_offset_states(offsets))
 
     async def delete_purged_topics(self) -> None:
@@ -142,7 +142,7 @@ class Checkpointer:
         self._next_trim_ns = self._now_ns() + ABORTED_RANGES_TRIM_S * SECOND_NS
         forgotten = self._engine.transactions.forget_removed_aborts()
         states, deletes = await self._run_in_pool(
-            partial(trimming_changes, self._store.state, forgotten, self._engine.is_known)
+            partial(trimming_changes, self._store.state, forgotten, self._engine.topics.is_known)
         )
         if states or deletes:
             # A crash must not bring the batches back.
@@ -155,7 +155,7 @@ class Checkpointer:
         """Persist everything that must outlive the deletion of the oldest ``windows``."""
         await self.save_start_offsets()
         pages = await self._run_in_pool(
-            lambda: list(states_of_windows(self._store, windows, self._engine.is_known))
+            lambda: list(states_of_windows(self._store, windows, self._engine.topics.is_known))
         )
         for window in windows:
             for states in await self.dedup_checkpoint(window):
@@ -202,14 +202,14 @@ class Checkpointer:
     async def _reload_job_ids(self) -> None:
         """Free the ids of settled jobs that share a group with unsettled ones."""
         for _ in range(_RELOADS_MAX):
-            if (reload := self._engine.begin_job_id_reload(self._now_ns())) is None:
+            if (reload := self._engine.dedup.begin_job_id_reload(self._now_ns())) is None:
                 return
             try:
                 await self._run_in_pool(partial(self._key_sources.reload, reload))
             except LogDamaged as error:
                 _log.warning("cannot free the ids of settled jobs: %s", error.detail)
             else:
-                self._engine.finish_job_id_reload(reload)
+                self._engine.dedup.finish_job_id_reload(reload)
 
     def _dedup_since_ns(self) -> int:
-        return self._engine.remembered_since(self._now_ns())
+        return self._engine.dedup.remembered_since(self._now_ns())

@@ -47,7 +47,7 @@ class DedupExpiry:
         """Run one round. Nothing else may rewrite checkpoints meanwhile."""
         if now_ns < self._idle_until_ns:
             return
-        since_ns = self._engine.remembered_since(now_ns)
+        since_ns = self._engine.dedup.remembered_since(now_ns)
         checkpoints = await self._run_in_pool(self._list_checkpoints)
         if not checkpoints:
             self._idle_until_ns = now_ns + _IDLE_NS
@@ -79,12 +79,12 @@ class DedupExpiry:
 
     def _has_age(self, checkpoint: DedupState, age_ns: int, now_ns: int) -> bool:
         newest_ns = checkpoint.newest_ns
-        return self._engine.kept_until(newest_ns, newest_ns + age_ns) <= now_ns
+        return self._engine.clock.kept_until(newest_ns, newest_ns + age_ns) <= now_ns
 
     async def _trim(self, names: Sequence[bytes], now_ns: int) -> None:
         states, deletes = {}, []
         for name, value in await self._run_in_pool(partial(self._read, names)):
-            if (kept := self._engine.without_expired_keys(value, now_ns)) is None:
+            if (kept := self._engine.dedup.without_expired_keys(value, now_ns)) is None:
                 deletes.append(name)
             elif len(kept) < len(value):
                 states[name] = kept

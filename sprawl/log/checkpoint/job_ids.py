@@ -30,7 +30,7 @@ ALL_JOB_IDS_STATE: Final = {_JOB_IDS_STATE: _HEADER.pack(_VERSION, 0, 0)}
 
 def backup_job_ids_state(engine: Engine, now_ns: int) -> dict[bytes, bytes]:
     """Return the record for a backup, which is the same on every node."""
-    return {} if engine.job_ids_checkpoint(now_ns) is None else ALL_JOB_IDS_STATE
+    return {} if engine.dedup.job_ids_checkpoint(now_ns) is None else ALL_JOB_IDS_STATE
 
 
 def restore_job_ids(engine: Engine, store: StateStore) -> None:
@@ -46,7 +46,7 @@ def restore_job_ids(engine: Engine, store: StateStore) -> None:
     _, since_ns, listed_before_ns = _HEADER.unpack_from(value)
     listed = _PARTITION.iter_unpack(value[_HEADER.size :])
     partitions = [((topic_id, number), offset) for topic_id, number, offset in listed]
-    engine.restore_job_ids(since_ns, listed_before_ns, partitions)
+    engine.dedup.restore_job_ids(since_ns, listed_before_ns, partitions)
 
 
 class JobIdsWriter:
@@ -64,7 +64,7 @@ class JobIdsWriter:
         """Queue a write of the record if that is due."""
         if now_ns < self._next_check_ns:
             return
-        if (checkpoint := self._engine.job_ids_checkpoint(now_ns)) is None:
+        if (checkpoint := self._engine.dedup.job_ids_checkpoint(now_ns)) is None:
             return
         self._next_check_ns = now_ns + _CHECK_INTERVAL_NS
         since_ns, listed_before_ns, listed = checkpoint

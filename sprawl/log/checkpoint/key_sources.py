@@ -61,7 +61,7 @@ class KeySources:
                 self._ranges[source] = current
             current.names.append(name)
             current.last_hash = last_hash
-            self._engine.index_keys(source, value, now_ns)
+            self._engine.dedup.index_keys(source, value, now_ns)
 
     def forget_checkpoints(self, since_ns: int) -> None:
         """Forget the checkpoints that are older than ``since_ns``."""

@@ -85,10 +85,10 @@ def apply_pending_skip(engine: Engine, log_store: LogStore) -> None:
 
 def _writable_partitions(engine: Engine, now_ns: int) -> Iterator[PartitionEnd]:
     # A mirror imports the same records at the same offsets again.
-    mirror_ids, after = set(engine.active_mirror_ids()), None
-    while topics := engine.export_topics(after, _TOPICS_PER_PAGE):
+    mirror_ids, after = set(engine.mirrors.active_ids()), None
+    while topics := engine.topics.export(after, _TOPICS_PER_PAGE):
         for (created_ns, topic_id), _, offsets in topics:
-            name = engine.topics_for_segment([topic_id])[0][1]
+            name = engine.topics.for_segment([topic_id])[0][1]
             if name is not None and topic_id not in mirror_ids:
                 for number, (_, end) in enumerate(offsets):
                     slot = slot_of(name, number)

@@ -150,7 +150,7 @@ class WindowCleaner:
         await self._run_scan(self._scan, values_max, skips_live_groups=skips_live_groups)
 
     async def _clean_recent_windows(self) -> None:
-        state = self._log.engine.settled_version(), self._sealed_lsn()
+        state = self._log.engine.settled.version(), self._sealed_lsn()
         if self._recent_scan.is_at_start:
             if not state[0] or state == self._recent_scan_state:
                 return
@@ -229,7 +229,7 @@ class WindowCleaner:
         """Make the start offsets and the settled ranges that justify a rewrite survive a crash."""
         log = self._log
         await log.checkpointer.save_start_offsets()
-        if reclaimable.resized and log.engine.settled_version():
+        if reclaimable.resized and log.engine.settled.version():
             try:
                 # On a full disk, the commit waits for the space that this round has yet to free.
                 async with asyncio.timeout(_SYNC_TIMEOUT_S):
@@ -279,7 +279,9 @@ class WindowCleaner:
         if before is not None:
             after, resized = await log.pool.run(read_ttls), reclaimable.resized
             for at in range(0, len(resized), RETIRE_BATCHES_MAX):
-                log.engine.recount_stored(resized[at : at + RETIRE_BATCHES_MAX], before, after)
+                log.engine.windows.recount_stored(
+                    resized[at : at + RETIRE_BATCHES_MAX], before, after
+                )
                 await asyncio.sleep(0)
         _log.debug("window cleaned", extra={"lsn": window.first_lsn, "end_lsn": window.end_lsn})
         return True
@@ -343,7 +345,7 @@ class _CleaningPlanner:
     def has_settled_in_memory(self, window: Window) -> bool:
         """Return whether cleaning a window may depend on evicting it. Raises IndexCorrupted."""
         engine, windows = self._engine, self._windows
-        if window.end_lsn <= engine.tail_lsn() or not engine.settled_version():
+        if window.end_lsn <= engine.storage.tail_lsn() or not engine.settled.version():
             return False
         with reporting_index_corruption(window):
             usage = measure_usage(engine, windows.partition_values(window), windows.ttls(window))
@@ -355,7 +357,7 @@ class _CleaningPlanner:
         stored_bytes = 0
         with reporting_index_corruption(window):
             for value in self._windows.partition_values(window):
-                ranges, size = self._engine.kept_ranges(value)
+                ranges, size = self._engine.windows.kept_ranges(value)
                 lengths.update((window.first_lsn + lsn, length) for lsn, length in ranges)
                 stored_bytes += size
             settled = find_settled_batches(self._windows, self._engine, window)
@@ -485,7 +487,7 @@ class _ReclaimableScan:
         for value in self._read_section(window, Section.PARTITIONS):
             start: int | None = 0
             while start is not None:
-                size, start = self._engine.live_bytes(value, ttls, start)
+                size, start = self._engine.windows.live_bytes(value, ttls, start)
                 live_bytes += size
                 if live_bytes * CLEANED_SHARE > window.end_lsn - window.first_lsn:
                     return False
@@ -501,7 +503,7 @@ class _ReclaimableScan:
 
     def _is_reclaimable(self, window: Window) -> bool:
         """Estimate from its index whether a window is worth cleaning."""
-        has_ranges = bool(self._engine.settled_version())
+        has_ranges = bool(self._engine.settled.version())
         ttls = self._windows.ttls(window) if has_ranges else TtlIndex([])
         span = window.end_lsn - window.first_lsn
         bytes_max = self._planner.live_bytes_max(span, has_settled=has_ranges)
@@ -525,7 +527,7 @@ def skip_expired_batches(windows: Windows, engine: Engine, window: Window) -> No
     for value in windows.partition_values(window):
         start: int | None = 0
         while start is not None:
-            start = engine.skip_expired_batches(value, ttls, start)
+            start = engine.windows.skip_expired_batches(value, ttls, start)
 
 
 def stage_cleaning(store: LogStore, reclaimable: Reclaimable) -> tuple[CleaningWrites, Window]:

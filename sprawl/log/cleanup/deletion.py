@@ -113,7 +113,7 @@ class WindowDeleter:
             engine = self._log.engine
             # A transaction must not commit after it has lost its first records.
             return all(
-                engine.may_discard(value) and engine.transactions.is_stable(value)
+                engine.windows.may_discard(value) and engine.transactions.is_stable(value)
                 for value in self._windows.partition_values(window)
             )
 
@@ -131,7 +131,7 @@ class WindowDeleter:
                 # partition's end.
                 spans = await log.pool.run(partial(find_lost, oldest))
                 for at in range(0, len(spans), RETIRE_RANGES_MAX):
-                    log.engine.skip_cloud_ranges(spans[at : at + RETIRE_RANGES_MAX])
+                    log.engine.retention.skip_cloud_ranges(spans[at : at + RETIRE_RANGES_MAX])
                     await asyncio.sleep(0)
             await self._checkpoint_and_drop([oldest])
 
@@ -153,7 +153,9 @@ class WindowDeleter:
     async def _remove_from_totals(self, window: Window, *, is_uploaded: bool) -> None:
         """Count a window's batches as moved to the cloud, or as removed. Call in log order."""
         log, later = self._log, self._windows.parts(window.end_lsn)
-        count = log.engine.move_to_cloud if is_uploaded else log.engine.discard_value
+        count = (
+            log.engine.windows.move_to_cloud if is_uploaded else log.engine.windows.discard_value
+        )
         # A window may be empty, or hold old entries from a snapshot.
         oldest_ns = min((w.oldest_ns for w in later if w.batches), default=window.newest_ns)
         ttls = await log.pool.run(partial(self._windows.ttls, window))
@@ -244,14 +246,18 @@ class ObsoleteWindowScan:
 
     def _is_obsolete(self, window: Window, position: _ScanPosition) -> bool:
         now_ns = self._now_ns()
-        is_blocked = position.blocker is not None and self._engine.is_needed(*position.blocker)
+        is_blocked = position.blocker is not None and self._engine.partitions.is_needed(
+            *position.blocker
+        )
         if is_blocked and self._blocks_deletion(position, now_ns):
             return False
         section = section_key(window.first_lsn, Section.PARTITIONS)
         checked = 0
         while (found := self._store.index.seek_ge(position.key, section)) is not None:
             position.key, value = found
-            while (live := self._engine.first_needed(value, position.batch_number)) is not None:
+            while (
+                live := self._engine.windows.first_needed(value, position.batch_number)
+            ) is not None:
                 position.batch_number, position.blocker, lsn, length = live
                 position.expiry_ns = self._expiry_ns(
                     window, position.blocker, window.first_lsn + lsn, length
@@ -271,7 +277,9 @@ class ObsoleteWindowScan:
         """
         if position.expiry_ns is None or now_ns <= position.expiry_ns:
             return True
-        return position.blocker is not None and self._engine.has_cloud_prefix(*position.blocker[:2])
+        return position.blocker is not None and self._engine.partitions.has_cloud_prefix(
+            *position.blocker[:2]
+        )
 
     def _expiry_ns(
         self, window: Window, blocker: tuple[int, int, int], lsn: int, length: int
@@ -294,7 +302,7 @@ class ObsoleteWindowScan:
             return indexed_expiry(self._windows, self._engine, (topic_id, partition), batch)
         try:
             if isinstance(data, bytes):
-                return self._engine.last_expiry(data)
+                return self._engine.retention.last_expiry(data)
         except LogDamaged as error:
             data = Corruption(lsn, lsn + length, error.detail)
         if isinstance(data, Corruption):

@@ -86,7 +86,7 @@ class BatchDiscarder:
                 if found := self._examine(window):
                     self._log.windows.verify_window_index(window)
                     return found
-            if window.end_lsn > self._log.engine.tail_lsn():
+            if window.end_lsn > self._log.engine.storage.tail_lsn():
                 # Its batches become discardable when they leave memory.
                 break
             self._next_lsn = window.end_lsn
@@ -98,9 +98,9 @@ class BatchDiscarder:
         discardable_bytes = kept_bytes = stored_bytes = 0
         for value in self._log.windows.partition_values(window):
             self._index_bytes_read += len(value)
-            ranges, size = engine.discardable_ranges(value)
+            ranges, size = engine.windows.discardable_ranges(value)
             offsets |= {partition: range(start, end) for partition, start, end in ranges}
-            live, settled, stored, _ = engine.settled_bytes(value, TtlIndex([]))
+            live, settled, stored, _ = engine.settled.measure(value, TtlIndex([]))
             discardable_bytes += size
             kept_bytes += live + settled - size
             stored_bytes += stored
@@ -115,7 +115,7 @@ class BatchDiscarder:
     async def _discard(self, partition: tuple[int, int], offsets: range) -> None:
         """Raise a log start offset batch by batch, because earlier windows may have some too."""
         while found := await self._log.pool.run(partial(self._next_batches, partition, offsets)):
-            self._log.engine.discard(partition, *found)
+            self._log.engine.retention.discard(partition, *found)
             base, records, _, _ = found[0][-1]
             offsets = range(base + records, offsets.stop)
 

@@ -130,7 +130,7 @@ class DiskLimit:
     def _set_rejection_lsns(self, reject_lsn: int, reject_all_lsn: int) -> None:
         self._reject_lsn = reject_lsn
         reserve_lsn = self._lsn_at_usage_percent(DISK_RESERVE_PERCENT)
-        self._engine.set_disk_limit_lsns(reject_lsn, reject_all_lsn, reserve_lsn)
+        self._engine.storage.set_disk_limit_lsns(reject_lsn, reject_all_lsn, reserve_lsn)
         head_lsn = self._engine.head_lsn()
         checks = (
             *map(self._lsn_at_usage_percent, (DISK_WARN_PERCENT, DISK_CLEAN_PERCENT)),

@@ -55,7 +55,7 @@ class WindowEraser:
             contents.has_removed_entries
             or bool(contents.partly_removed)
             or bool(contents.settled)
-            or any(map(self._log.engine.may_have_compacted, contents.topic_ids))
+            or any(map(self._log.engine.topics.may_have_compacted, contents.topic_ids))
         )
 
     async def erase(self, window: Window) -> None:
@@ -99,11 +99,11 @@ class WindowEraser:
                 entries = all_entries(value)
                 start: int | None = 0
                 while start is not None:
-                    found, start = engine.erasable_records(value, ttls, start)
+                    found, start = engine.windows.erasable_records(value, ttls, start)
                     for at, start_offset, expired in found:
                         batch = *entries[at][:4], first_lsn + entries[at][4], entries[at][5]
                         contents.partly_removed.append(_PartlyRemoved(batch, start_offset, expired))
-                ranges, size_bytes = engine.kept_ranges(value)
+                ranges, size_bytes = engine.windows.kept_ranges(value)
                 kept = dict(ranges)
                 contents.kept += ((first_lsn + at, first_lsn + at + size) for at, size in ranges)
                 contents.topic_ids.update(map(itemgetter(0), entries))

@@ -69,7 +69,7 @@ class LogMaintenance:
         if self.limit.state != "ok":
             # Upload the oldest windows early. Only evicted windows qualify. If one is already
             # waiting, sealing again would only produce many small windows, each a separate upload.
-            if not log.windows.all or log.windows.all[0].end_lsn > log.engine.tail_lsn():
+            if not log.windows.all or log.windows.all[0].end_lsn > log.engine.storage.tail_lsn():
                 self._sealer.seal_now()
                 await self._sealer.evict_sealed()
             self.make_room()
@@ -148,7 +148,7 @@ class LogMaintenance:
         unsealed_bytes = engine.head_lsn() - self._sealer.sealed_lsn
         if (
             unsealed_bytes * _WINDOWS_ON_DISK_MIN >= self.limit.bytes_max
-            and engine.settled_version()
+            and engine.settled.version()
         ):
             self._sealer.seal_now()
 
@@ -200,7 +200,7 @@ class LogMaintenance:
         windows, engine = self._log.windows.all, self._log.engine
         unsealed_bytes = engine.head_lsn() - self._sealer.sealed_lsn
         # A window's last memory chunk can be evicted only once the next window is sealed too.
-        if not windows or windows[0].end_lsn > engine.tail_lsn():
+        if not windows or windows[0].end_lsn > engine.storage.tail_lsn():
             return unsealed_bytes > 0
         # The sealed windows may have only other topics.
         return unsealed_bytes >= self.limit.bytes_max // CLEANED_FULL_SHARE

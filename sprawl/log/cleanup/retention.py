@@ -72,9 +72,9 @@ class RetentionPass:
         while has_more:
             if log.catalogue is not None and has_due_expiries(log.engine):
                 await log.pool.run(partial(schedule_due_expiries, log.engine, log.catalogue))
-            has_more = log.engine.expire()
+            has_more = log.engine.retention.expire()
             await asyncio.sleep(0)
-        found = log.engine.overdue(RETIRE_PARTITIONS_MAX)
+        found = log.engine.retention.overdue(RETIRE_PARTITIONS_MAX)
         on_disk = deque[PartitionOverRetention]()
         for overdue in found:
             if overdue.cloud_end and log.has_cloud:
@@ -108,13 +108,13 @@ async def _retire_from_cloud(log: OpenLog, overdue: PartitionOverRetention) -> N
     # Most steps remove only the first span or two.
     count = 4
     while spans := await log.pool.run(partial(log.locator.cloud_spans, *partition, offset, count)):
-        if not log.engine.retire_cloud(spans):
+        if not log.engine.retention.retire_cloud(spans):
             return
         offset, count = spans[-1].last + 1, min(4 * count, RETIRE_RANGES_MAX)
     if offset < overdue.cloud_end:
         # The leader deleted the rest from the cloud while it was still in a local window, so no
         # tier has it now.
-        log.engine.skip_cloud_ranges(
+        log.engine.retention.skip_cloud_ranges(
             [CloudSpan(*partition, slot=0, first=offset, last=overdue.cloud_end - 1)]
         )
 
@@ -150,7 +150,7 @@ async def _retire_from_disk(
         batches, ttls = found
         offset = batches[-1][0] + batches[-1][1]
         while batches:
-            removed = log.engine.retire(overdue.partition, batches, ttls)
+            removed = log.engine.retention.retire(overdue.partition, batches, ttls)
             # Let publishes run between steps.
             await asyncio.sleep(0)
             if not removed:
@@ -200,4 +200,6 @@ def indexed_expiry(
 
     Blocks, and raises IndexCorrupted.
     """
-    return engine.stored_expiry(partition, batch.summary, windows.ttls_of(*partition, [batch]))
+    return engine.retention.stored_expiry(
+        partition, batch.summary, windows.ttls_of(*partition, [batch])
+    )

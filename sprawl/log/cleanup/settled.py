@@ -40,7 +40,7 @@ def measure_usage(engine: Engine, values: Iterable[bytes], ttls: TtlIndex) -> Wi
     """Estimate the usage of a window from the partition values of its index."""
     usage = WindowUsage()
     for value in values:
-        usage = usage.plus(WindowUsage(*engine.settled_bytes(value, ttls)))
+        usage = usage.plus(WindowUsage(*engine.settled.measure(value, ttls)))
     return usage
 
 
@@ -48,7 +48,7 @@ def find_settled_batches(
     windows: Windows, engine: Engine, window: Window, *, only_evicted: bool = True
 ) -> list[SettledBatch]:
     """List a window's batches that have settled records. Only evicted ones can be changed."""
-    if not engine.settled_version():
+    if not engine.settled.version():
         return []
     ttls = windows.ttls(window)
     return [
@@ -59,7 +59,7 @@ def find_settled_batches(
         )
         for value in windows.partition_values(window)
         for (topic_id, partition, base, records, lsn, length), gain, offsets in (
-            engine.settled_batches(value, ttls, only_evicted)
+            engine.settled.batches(value, ttls, only_evicted)
         )
     ]
 

@@ -31,7 +31,7 @@ class SettledUploads:
     async def recount(self) -> None:
         """Stop counting the settled records that uploads and revisions have omitted."""
         log = self._log
-        if self._recounter is None or log.catalogue is None or not log.engine.settled_version():
+        if self._recounter is None or log.catalogue is None or not log.engine.settled.version():
             return
         # The totals change only when a manifest is applied, or when a window leaves the disk.
         state = log.catalogue.changes, log.windows.all[0].first_lsn if log.windows.all else -1
@@ -39,7 +39,7 @@ class SettledUploads:
             return
         offsets = {
             (it.slot, *it.id): (it.start_offset, it.cloud_end)
-            for it in log.engine.settled_partitions()
+            for it in log.engine.settled.partitions()
             if it.cloud_end
         }
         self._counted_state = state if await self._recounter.recount(offsets) else None
@@ -47,7 +47,7 @@ class SettledUploads:
     async def end_lsn(self) -> int:
         """Return the position up to which to upload now, or 0. Call it once per round."""
         log = self._log
-        if not (windows := log.windows.all) or not (version := log.engine.settled_version()):
+        if not (windows := log.windows.all) or not (version := log.engine.settled.version()):
             return 0
         state = version, windows[0].first_lsn, windows[-1].end_lsn
         if self._pause_rounds:

@@ -100,7 +100,7 @@ class Compactor:
 
     def partitions(self) -> list[CompactedPartition]:
         """List the partitions of all topics that have, or once had, a compacting policy."""
-        return self._engine.compacted_partitions(self._now_ns())
+        return self._engine.windows.compacted_partitions(self._now_ns())
 
     def clean_offset(self, partition: CompactedPartition) -> int:
         """Return the offset up to which the last scan found no value of a deleted key."""

@@ -45,7 +45,7 @@ class WindowRewriter:
         self, partitions: Sequence[CompactedPartition], *, is_requested: bool
     ) -> list[CompactedPartition]:
         """Limit ``partitions`` to evicted windows that no peer is likely to ask for."""
-        self._end_lsn, slots = self._engine.tail_lsn(), ALL_SLOTS
+        self._end_lsn, slots = self._engine.storage.tail_lsn(), ALL_SLOTS
         end_lsn = urgent_end_lsn = self._end_lsn
         if self._replica.is_replica:
             slots = 0 if self.unpruned_slots is None else await self.unpruned_slots()
@@ -57,7 +57,7 @@ class WindowRewriter:
             if self._maintenance.limit.state == "ok":
                 end_lsn = urgent_end_lsn = min(end_lsn, old_lsn)
                 if is_requested or any(map(_is_urgent, partitions)):
-                    allowed_lsn = max(old_lsn, self._engine.shared_lsn(), self.forced_lsn)
+                    allowed_lsn = max(old_lsn, self._engine.storage.shared_lsn(), self.forced_lsn)
                     urgent_end_lsn = min(self._end_lsn, allowed_lsn)
         self._end_lsn = urgent_end_lsn
         allowed = [
@@ -134,8 +134,10 @@ class WindowRewriter:
         entries: list[PartitionBatch] = []
         size = 0
         for value in self._windows.partition_values(window):
-            listed, live = all_entries(value), dict(self._engine.kept_ranges(value)[0])
-            topics = set(filter(self._engine.may_have_compacted, {entry[0] for entry in listed}))
+            listed, live = all_entries(value), dict(self._engine.windows.kept_ranges(value)[0])
+            topics = set(
+                filter(self._engine.topics.may_have_compacted, {entry[0] for entry in listed})
+            )
             for topic_id, partition, base, records, lsn, length in listed:
                 if topic_id in topics and lsn in live:
                     entries.append(
@@ -163,7 +165,7 @@ class WindowRewriter:
         kept = merge_adjacent(
             (window.first_lsn + lsn, window.first_lsn + lsn + length)
             for value in self._windows.partition_values(window)
-            for lsn, length in self._engine.kept_ranges(value)[0]
+            for lsn, length in self._engine.windows.kept_ranges(value)[0]
             if window.first_lsn + lsn not in replaced
         )
         # Batches that are missing from a corrupt index would look obsolete.

@@ -3,7 +3,7 @@
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Any, Final, cast
 
-from sprawl._native import Engine, SlotSnapshots, topic_id_text
+from sprawl._native import Engine, topic_id_text
 from sprawl.common.native_types import CompactedPartition
 from sprawl.log.compaction.plan import PartitionId
 from sprawl.log.index.windows import Windows
@@ -38,7 +38,7 @@ class MaxLagEvictor:
         if not partitions:
             return []
         # Searching the encoded records avoids building the description of every compacted topic.
-        records = self._engine.topic_states(list({one.id[0] for one in partitions}))
+        records = self._engine.topics.states(list({one.id[0] for one in partitions}))
         hinted = [
             int.from_bytes(key[-8:]) for key, value in records if _SEGMENT_MS.encode() in value
         ]
@@ -74,24 +74,24 @@ class MaxLagEvictor:
         evicted = {one: (now_ns, self._committed_end(one)) for one in self._evicted}
         await self._evict_memory()
         # An uncommitted entry keeps its chunk in memory. The next check then tries again.
-        if self._engine.tail_lsn() >= head_lsn:
+        if self._engine.storage.tail_lsn() >= head_lsn:
             self._evicted = evicted
 
     def _oldest_ns(self) -> int | None:
         """Return the earliest append time that compaction cannot reach, or None if it reaches all."""
-        times = self._engine.memory_times()
+        times = self._engine.storage.memory_times()
         return None if times is None else times[0]
 
     def _evicted_end(self, partition: CompactedPartition) -> int:
         return partition.end
 
     def _committed_end(self, partition: PartitionId) -> int:
-        return SlotSnapshots(self._engine).committed_end(*partition)
+        return self._engine.snapshots.committed_end(*partition)
 
     def _config(self, topic_id: int) -> dict[str, Any]:
         """Return a topic's configuration, or nothing if it is deleted or no longer compacted."""
-        [(_, name, _)] = self._engine.topics_for_segment([topic_id])
-        topic = None if name is None else self._engine.topic_get(name)
+        [(_, name, _)] = self._engine.topics.for_segment([topic_id])
+        topic = None if name is None else self._engine.topics.get(name)
         if topic is None or topic["topic_id"] != topic_id_text(topic_id):
             return {}
         return (

@@ -23,7 +23,7 @@ class KeyLookups:
         """Search for the requested keys, unless a search is in progress."""
         if self._is_stopped:
             return
-        if (search := self._log.engine.begin_key_search(self._log.now_ns())) is not None:
+        if (search := self._log.engine.dedup.begin_key_search(self._log.now_ns())) is not None:
             self._task = asyncio.create_task(self._run(search), name="log.look_up_keys")
             self._task.add_done_callback(log_task_failure)
 
@@ -46,6 +46,6 @@ class KeyLookups:
         finally:
             for source in unread:
                 search.fail(source)
-            log.engine.finish_key_search(search, log.now_ns())
+            log.engine.dedup.finish_key_search(search, log.now_ns())
             self.on_finished()
         self.start()

@@ -5,7 +5,7 @@ from functools import partial
 from itertools import islice
 from typing import Final, NamedTuple
 
-from sprawl._native import Replicas, TtlIndex, find_key_entries, key_hash
+from sprawl._native import TtlIndex, find_key_entries, key_hash
 from sprawl.common.native_types import CloudSpan
 from sprawl.limits import RETIRE_LOOKUP_BYTES
 from sprawl.log.checkpoint.key_search import find_checkpoint_values
@@ -120,7 +120,7 @@ class LogLookups:
         matches: list[tuple[int, int, int]] = []
         for value in await self._run_in_pool(search):
             # A checkpoint is kept for the longest deduplication window of any topic.
-            if (kept := self._engine.without_expired_keys(value, self._now_ns())) is not None:
+            if (kept := self._engine.dedup.without_expired_keys(value, self._now_ns())) is not None:
                 matches += reversed(find_key_entries(kept, hashed)[0])
         return matches
 
@@ -221,12 +221,12 @@ class LogLookups:
             ttls = self._windows.ttls_of(topic_id, partition, [batch])
             # With the real append time, the engine would add downtime, which only defers deletion.
             record = max(offset, batch.base), 1, batch.length, _END_OF_TIME_NS
-            expiry_ns = self._engine.stored_expiry((topic_id, partition), record, ttls)
+            expiry_ns = self._engine.retention.stored_expiry((topic_id, partition), record, ttls)
             yield MessageTimes(batch.append_ns, max(expiry_ns or 0, 0))
 
     async def slot_record(self, slot: int, key: bytes) -> bytes | None:
         """Return a committed ``$sys.subscriptions`` record. A standalone node finds only sealed ones."""
-        for _, value in Replicas(self._engine).unsealed_in([slot], [key]):
+        for _, value in self._engine.replicas.unsealed_in([slot], [key]):
             return value
         return await self._run_in_pool(
             partial(self._store.state.get, slot_state_prefix(slot) + key)

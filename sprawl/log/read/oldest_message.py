@@ -36,17 +36,17 @@ class OldestMessageTimes:
 
     async def refresh(self) -> None:
         """Refresh the oldest append time of a bounded number of partitions. Call every second."""
-        for topic_id, partition, offset, end in self._engine.take_oldest_lookups(
+        for topic_id, partition, offset, end in self._engine.retention.take_oldest_lookups(
             False, OLDEST_ON_DISK_MAX
         ):
             try:
                 await self._refresh_from_disk((topic_id, partition), offset, end)
             except IndexCorrupted as error:
-                self._engine.requeue_oldest_lookup(topic_id, partition, False)
+                self._engine.retention.requeue_oldest_lookup(topic_id, partition, False)
                 await self._repair_index(error.window)
         if self._clock.monotonic_ns() < self._cloud_paused_until_ns:
             return
-        for topic_id, partition, offset, end in self._engine.take_oldest_lookups(
+        for topic_id, partition, offset, end in self._engine.retention.take_oldest_lookups(
             True, OLDEST_IN_CLOUD_MAX
         ):
             page = await self._read_page(
@@ -57,8 +57,8 @@ class OldestMessageTimes:
                     self._clock.monotonic_ns() + OLDEST_PAUSE_S * SECOND_NS
                 )
             # The next call continues with the rest of the partition.
-            if page is None or not self._engine.find_in_cloud(page):
-                self._engine.requeue_oldest_lookup(topic_id, partition, True)
+            if page is None or not self._engine.retention.find_in_cloud(page):
+                self._engine.retention.requeue_oldest_lookup(topic_id, partition, True)
 
     async def _refresh_from_disk(
         self, partition_id: tuple[int, int], offset: int, end: int
@@ -69,7 +69,7 @@ class OldestMessageTimes:
             partial(self._next_batches, partition_id, offset, end, count)
         ):
             batches, ttls = found
-            if self._engine.find_on_disk(partition_id, batches, ttls):
+            if self._engine.retention.find_on_disk(partition_id, batches, ttls):
                 return
             offset, count = batches[-1][0] + batches[-1][1], min(8 * count, OLDEST_BATCHES_MAX)
 

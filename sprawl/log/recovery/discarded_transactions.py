@@ -12,7 +12,7 @@ _log: Final = logging.getLogger("sprawl.transactions")
 def describe_discarded(engine: Engine, transaction: tuple[int, int, int, int]) -> str:
     """Describe a topic id, a partition, a first offset and an end offset."""
     topic_id, partition, first, end = transaction
-    topic = engine.topics_for_segment([topic_id])[0][1] or f"id {topic_id:x}"
+    topic = engine.topics.for_segment([topic_id])[0][1] or f"id {topic_id:x}"
     return (
         f"a transaction between offsets {first} and {end - 1} of topic {topic} partition "
         f"{partition} may have committed, but was aborted there because log entries were lost"

@@ -178,10 +178,10 @@ def _load_log(
     if newest_ns:
         downtime.append((newest_ns, began_ns))
     for interval in downtime:
-        engine.add_downtime(*interval)
+        engine.clock.add_downtime(*interval)
     key_sources = _restore_dedup(engine, store, found, began_ns)
     # Save before any append, or a crash would make this downtime count towards retention.
-    store.state.put(time_state(began_ns, engine.downtime()))
+    store.state.put(time_state(began_ns, engine.clock.downtime()))
 
     snapshots, is_replica = engine.snapshots, store.state.get(REPLICA_STATE) is not None
     restore_slot_ends(snapshots, store.state)
@@ -202,7 +202,7 @@ def _load_log(
     while engine.sweep(began_ns):
         pass
     # On a replica, an unknown topic may simply not have been replicated yet.
-    stale = {} if is_replica else stale_progress(subscriptions, engine.is_known)
+    stale = {} if is_replica else stale_progress(subscriptions, engine.topics.is_known)
     # Withdraw a bucket offer that no replica accepted, because the cloud tier may now be off.
     offered = [] if is_replica else [CLUSTER_STATE]
     store.state.put({}, [*stale.values(), *offered])
@@ -331,9 +331,9 @@ def _restore_dedup(engine: Engine, store: LogStore, found: ScannedLog, now_ns: i
     Call this after adding all downtime intervals, which do not count towards the deduplication
     period, and before the first publish.
     """
-    producers_since_ns = engine.remembered_since(now_ns)
+    producers_since_ns = engine.dedup.remembered_since(now_ns)
     restore_job_ids(engine, store.state)
-    since_ns = engine.remembered_since(now_ns)
+    since_ns = engine.dedup.remembered_since(now_ns)
     key_sources = KeySources(engine, store)
     saved: dict[int, list[bytes]] = {}
     for first_lsn, name in dedup_state_names(store.state, since_ns):
@@ -354,7 +354,7 @@ def _restore_dedup(engine: Engine, store: LogStore, found: ScannedLog, now_ns: i
             verify_sections(store.index, window, DEDUP_SECTIONS)
         if not (window.cleaned_bytes and first_lsn in saved):
             for value in store.index.values(first_lsn, Section.KEYS):
-                engine.index_keys(first_lsn, value, now_ns)
+                engine.dedup.index_keys(first_lsn, value, now_ns)
         if window.newest_ns < producers_since_ns:
             continue
         for value in store.index.values(first_lsn, Section.PRODUCERS):

@@ -103,7 +103,7 @@ class BatchRepair:
             one
             for one in corruption.listed
             if one.topic_id > INTERNAL_ID_MAX
-            and self._engine.is_needed(one.topic_id, one.partition, one.end)
+            and self._engine.partitions.is_needed(one.topic_id, one.partition, one.end)
             and (not is_replica or corruption.is_lost(one))
         ]
 
@@ -139,7 +139,7 @@ class BatchRepair:
         batches = await log.index_repair.run(locate)
         repairs = await self.repair(topic_id, partition, batches)
         is_indexed = sum(batch.records for batch in batches) >= end - first
-        is_needed = self._engine.is_needed(topic_id, partition, end)
+        is_needed = self._engine.partitions.is_needed(topic_id, partition, end)
         if repairs.needs_snapshot or (is_needed and not is_indexed):
             self._ranges_awaiting_snapshot.add(offsets)
         elif not repairs.pending:
@@ -290,7 +290,7 @@ class BatchRepair:
                 result.lost.add(batch.lsn)
                 is_shared = any(len(one) == batch.length for one in copies.entries.corrupt)
                 is_removed = wanted and (wanted.slot, wanted.first) in copies.entries.removed
-                is_needed = self._engine.is_needed(topic_id, partition, batch.end)
+                is_needed = self._engine.partitions.is_needed(topic_id, partition, batch.end)
                 if is_removed and is_needed and not (is_shared or batch.lsn in self._losses):
                     # Compaction or retention removed it on a peer, so nothing may be lost.
                     result.needs_snapshot = True

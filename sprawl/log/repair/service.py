@@ -3,7 +3,6 @@
 from collections.abc import Sequence
 from typing import Final
 
-from sprawl._native import Replicas
 from sprawl.log.open_log import OpenLog
 from sprawl.log.repair.batches import BatchRepair
 from sprawl.log.repair.entry_parser import header_of, scan_entries
@@ -16,7 +15,7 @@ class DiskRepairs:
     """Repairs the local log and its ``quarantined`` predecessor, and serves their entries."""
 
     def __init__(self, log: OpenLog, batch_repair: BatchRepair) -> None:
-        self._replicas: Final = Replicas(log.engine)
+        self._replicas: Final = log.engine.replicas
         self._log: Final = log
         self._batch_repair: Final = batch_repair
         self.quarantined: Final = QuarantinedLog(log)

@@ -94,13 +94,13 @@ class ManifestApplier:
         for manifest in parts.values():
             for span in manifest.partitions:
                 topic_id, partition = span.partition_id
-                if self._log.engine.may_have_compacted(topic_id) and await self._run_in_pool(
+                if self._log.engine.topics.may_have_compacted(topic_id) and await self._run_in_pool(
                     partial(self._has_other_segments, removed, span.slot, topic_id, partition)
                 ):
                     # Compaction can empty a segment that follows live ones.
                     continue
                 # The leader removes only unreadable data, so advance the log start offset past it.
-                self._log.engine.skip_cloud_ranges(manifest.spans(topic_id, partition))
+                self._log.engine.retention.skip_cloud_ranges(manifest.spans(topic_id, partition))
             await asyncio.sleep(0)
         await self._log.checkpointer.save_start_offsets()
         await self._log.committer.execute(partial(self._catalogue.remove_parts, keys))

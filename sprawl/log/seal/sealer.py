@@ -128,7 +128,7 @@ class WindowSealer:
         end_lsn = head_lsn if end_lsn is None else min(end_lsn, head_lsn)
         has_more = True
         while has_more:
-            has_more = self._engine.age_out(before_ns, end_lsn)
+            has_more = self._engine.storage.age_out(before_ns, end_lsn)
             # Let publishes run between steps.
             await asyncio.sleep(0)
 
@@ -136,7 +136,7 @@ class WindowSealer:
         """Start sealing if ``bytes_min`` bytes are ready. Return True if a seal is in progress."""
         if self._is_sealing:
             return True
-        found = self._engine.window(bytes_min)
+        found = self._engine.storage.window(bytes_min)
         if found is None:
             return False
         self._sealed_event.clear()
@@ -256,13 +256,13 @@ class WindowSealer:
                 before_lsn = engine.head_lsn()
                 await asyncio.sleep(0)
                 values_left = 1 + (engine.head_lsn() - before_lsn) // _LOG_BYTES_PER_KEY_VALUE
-            engine.index_keys(window.first_lsn, value, self._log.now_ns())
+            engine.dedup.index_keys(window.first_lsn, value, self._log.now_ns())
             values_left -= 1
 
     def _finish(self, window: Window) -> None:
         self._log.windows.append(window)
         self.sealed_lsn = window.end_lsn
-        self._engine.window_sealed(window.end_lsn)
+        self._engine.storage.window_sealed(window.end_lsn)
         self._is_sealing = False
         self._sealed_event.set()
         self.seal_if_full()

@@ -13,7 +13,7 @@ from typing import Annotated, Final
 
 from msgspec import Meta, Struct, msgpack
 
-from sprawl._native import Engine, Replicas
+from sprawl._native import Engine
 from sprawl.common.model import ALL_SLOTS, Slots, slot_bits, slots_of
 from sprawl.errors import Unavailable
 from sprawl.limits import (
@@ -87,13 +87,15 @@ class SnapshotExporter:
     def __init__(self, engine: Engine, disk: DiskTier) -> None:
         self._engine = engine
         self._disk = disk
-        self._replicas = Replicas(engine)
+        self._replicas = engine.replicas
         self._slot_snapshots = self._replicas.snapshots
         self._batch_reader = BatchReader(disk.store, disk.windows, self._is_sent_as_entry)
 
     def _is_sent_as_entry(self, topic_id: int, partition: int, end: int) -> bool:
         """Select retained batches and manifest records. Other records are sent from checkpoints."""
-        return topic_id == _MANIFEST_TOPIC_ID or self._engine.is_needed(topic_id, partition, end)
+        return topic_id == _MANIFEST_TOPIC_ID or self._engine.partitions.is_needed(
+            topic_id, partition, end
+        )
 
     def corrupt_slots(self) -> Slots:
         """Return the slots with known corruption, or all slots if it cannot be attributed."""
@@ -153,7 +155,9 @@ class SnapshotExporter:
         known = 0 if request.mode == "salvage" else self.corrupt_slots()
         if corrupt := _slots_in_bitmap(slots, known):
             return Page(corrupt=corrupt)
-        content = PageContent(downtime=[] if request.cursor else list(self._engine.downtime()))
+        content = PageContent(
+            downtime=[] if request.cursor else list(self._engine.clock.downtime())
+        )
         is_backlog = cursor.lsn < cursor.head_lsn
         if cursor.phase != _Phase.ENTRIES:
             await self._read_states(slots, cursor, content)
@@ -304,7 +308,7 @@ class SnapshotExporter:
                 if end < len(written):
                     rest = written[end][0], written[end][1].to_bytes(2)
             case _Phase.DEDUP:
-                since_ns = self._engine.remembered_since(self._engine.newest_ns())
+                since_ns = self._engine.dedup.remembered_since(self._engine.clock.newest_ns())
                 lsns = range(first[0], max(cursor.lsn, 1))
                 recent = partial(states.dedup_items, store, disk.windows.all, lsns, since_ns)
                 values, rest = await run(lambda: states.take_page(recent(), first))
@@ -340,5 +344,5 @@ class SnapshotExporter:
         self, partitions: list[tuple[int, int]], content: PageContent
     ) -> None:
         """Add the topic records and the current log start offsets of a page's partitions."""
-        content.topics = self._engine.topic_states(sorted({topic for topic, _ in partitions}))
+        content.topics = self._engine.topics.states(sorted({topic for topic, _ in partitions}))
         content.starts = self._slot_snapshots.partition_offsets(partitions)

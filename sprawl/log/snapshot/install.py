@@ -11,7 +11,7 @@ from functools import partial
 from itertools import groupby
 from typing import Final
 
-from sprawl._native import Engine, Replicas, SegmentManifest, key_hash_range
+from sprawl._native import Engine, SegmentManifest, key_hash_range
 from sprawl.errors import InvalidRequest, Unavailable
 from sprawl.log.catalogue.engine_totals import load_cloud_totals
 from sprawl.log.catalogue.manifest_records import MANIFEST_PART_KEY
@@ -40,7 +40,7 @@ class SnapshotInstaller:
     def __init__(self, engine: Engine, disk: DiskTier, flush: Callable[[], None]) -> None:
         self._engine = engine
         self._disk = disk
-        self._replicas = Replicas(engine)
+        self._replicas = engine.replicas
         self._slot_snapshots = self._replicas.snapshots
         self._start_commit = flush
 
@@ -128,9 +128,11 @@ class SnapshotInstaller:
         await self._seal()
         async with disk.maintenance.suspended():
             restore_transactions(self._engine.transactions, records)
-            settled = {one.id for one in self._engine.settled_partitions()}
+            settled = {one.id for one in self._engine.settled.partitions()}
             for topic_id, partition in partitions_with_aborts(records):
-                if (topic_id, partition) in settled or self._engine.may_have_compacted(topic_id):
+                if (topic_id, partition) in settled or self._engine.topics.may_have_compacted(
+                    topic_id
+                ):
                     await disk.pool.run(partial(self._mark_missing_aborts, topic_id, partition))
             changes = await disk.pool.run(partial(snapshot_changes, disk.store.state, records))
             await disk.committer.put_states(*changes)

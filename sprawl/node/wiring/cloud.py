@@ -29,7 +29,6 @@ def build_cloud_tier(
     has_quorum: Callable[[], bool],
 ) -> CloudTier:
     """Build the cloud tier. ``peers`` returns None while this node is standalone."""
-    from sprawl._native import Replicas
     from sprawl.cloud.plan.interfaces import LocalLog, Membership
     from sprawl.cloud.plan.pipeline import expedited_builds_max
     from sprawl.cloud.pressure.monitor import DiskPressure
@@ -52,11 +51,11 @@ def build_cloud_tier(
     cloud = CloudTier(
         LocalLog(
             engine=engine,
-            disk=TieringSource(disk, engine.last_expiry),
+            disk=TieringSource(disk, engine.retention.last_expiry),
             store=disk.store,
             windows=disk.windows,
             catalogue=disk.catalogue,
-            positions=Replicas(engine).positions,
+            positions=engine.replicas.positions,
             now_ns=view.now_ns,
         ),
         remote,
@@ -66,9 +65,9 @@ def build_cloud_tier(
                 disk.compactor.run_final_disk_pass,
                 disk.window_rewriter,
                 disk.evict_memory,
-                lambda: engine.is_caught_up and Replicas(engine).has_all_metadata(),
+                lambda: engine.replicas.is_caught_up and engine.replicas.has_all_metadata(),
             ),
-            has_metadata=Replicas(engine).has_all_metadata,
+            has_metadata=engine.replicas.has_all_metadata,
             # An empty node that may join a cluster must not claim a prefix; it adopts the cluster's.
             may_claim=lambda: not may_join or engine.head_lsn() > 0,
             feature_level=lambda: directory.feature_level,

@@ -242,7 +242,7 @@ class LazyCluster:
         with suppress(StartError):
             self._directory.record_lowest_member_level(lowest_level)
         # A node that has just joined has learned this time, and leads no slot before its first view.
-        self._engine.set_holds_since(self._directory.backfill_before_ns)
+        self._engine.holds.set_since(self._directory.backfill_before_ns)
         self._view.set_cluster(cluster)
         node_id, stored = self._view.node_id, self._directory.identity.broker_ids
         if node_id in cluster.node_ids and stored.get(node_id) != cluster.broker_id(node_id):
@@ -378,7 +378,7 @@ class LazyCluster:
             appended_per_s=rates.appended_per_s,
             appended_bytes_per_s=rates.appended_bytes_per_s,
             delivered_per_s=rates.delivered_per_s,
-            is_in_sync=self._engine.is_in_sync and self._view.state == "ready",
+            is_in_sync=self._engine.replicas.is_in_sync and self._view.state == "ready",
             kafka_address=self._view.kafka_address,
             kafka_listeners={
                 one.name: one.advertised for one in self._view.kafka_listeners if one.name
@@ -458,8 +458,6 @@ class LazyCluster:
 
     async def finalize_upgrade(self, *, is_dry: bool) -> bool:
         """Raise every member to this version's feature level. Return whether one was below it."""
-        from sprawl._native import Replicas
-
         if self._cluster is not None:
             return await self._cluster.admin.finalizer.finalize(is_dry=is_dry)
         if not self.is_alone:
@@ -470,7 +468,7 @@ class LazyCluster:
                 self._directory.record_feature_level(SUPPORTED_FEATURE_LEVEL)
             except StartError as error:
                 raise Unavailable(error.detail, retry_after_s=1) from error
-            Replicas(self._engine).common_feature_level = SUPPORTED_FEATURE_LEVEL
+            self._engine.replicas.common_feature_level = SUPPORTED_FEATURE_LEVEL
             self._view.set_cluster(self._view.alone(leads=True))
             _log.info("This node now announces feature level %d", SUPPORTED_FEATURE_LEVEL)
         return is_pending

@@ -42,7 +42,7 @@ def register_limits(
     )
     register(
         "topics_max",
-        lambda: (engine.known_topics_count(), ""),
+        lambda: (engine.topics.known_count(), ""),
         "Delete unused topics, or raise SPRAWL_TOPICS_MAX. "
         "A deleted topic counts until its grace period ends.",
         maximum=settings.topics_max,
@@ -137,7 +137,7 @@ def register_read_limits(broker: LocalBroker, listener: Listener) -> None:
 
 
 def _ttl_history_usage(engine: Engine) -> Usage:
-    longest = engine.longest_ttl_history()
+    longest = engine.topics.longest_ttl_history()
     return (0, "") if longest is None else (longest[0], f"topic {longest[1]}")
 
 

@@ -51,7 +51,7 @@ def build_predictor(
         worker,
         context.directory.path / "predict",
         scaling,
-        TopicRates(engine),
+        TopicRates(engine.activity),
         growth,
         now_ns=view.now_ns,
         capacity=build_capacity_monitor(context, storage, cloud),

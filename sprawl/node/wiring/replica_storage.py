@@ -9,7 +9,7 @@ from collections.abc import Callable, Collection, Sequence
 from typing import TYPE_CHECKING, Final
 
 from sprawl import jobs
-from sprawl._native import Engine, Replicas
+from sprawl._native import Engine
 from sprawl.backup.server import BackupServer
 from sprawl.common.model import Slots
 from sprawl.delivery.ownership import Ownership
@@ -38,7 +38,7 @@ def replay(engine: Engine, data: bytes, now_ns: int, was_clean: bool = False) ->
     Unless it shut down gracefully (``was_clean``), the previous run may have had more entries in
     memory.
     """
-    replicas = Replicas(engine)
+    replicas = engine.replicas
     replicas.rest([(slot, 0) for slot in range(SLOTS_COUNT)], now_ns)
     replicas.replay(data, was_clean)
 
@@ -56,7 +56,7 @@ class ReplicaStorage:
         snapshot_bytes_per_second: int = 0,
         is_volatile: bool = False,
     ) -> None:
-        self.replicas: Final = Replicas(engine)
+        self.replicas: Final = engine.replicas
         self._engine = engine
         self._disk = disk
         self.ownership: Final = ownership

@@ -36,7 +36,7 @@ def open_storage(
 
     Unwinding ``on_failure`` closes the log.
     """
-    from sprawl._native import Engine, Replicas
+    from sprawl._native import Engine
     from sprawl.log.store.volatile import has_volatile
 
     settings, view, directory = context.settings, context.view, context.directory
@@ -57,8 +57,8 @@ def open_storage(
             is_in_memory=is_in_memory(settings),
         )
         # Recovery must already follow the level. A cluster later replaces it with its own.
-        Replicas(engine).common_feature_level = directory.feature_level
-        engine.set_holds_since(directory.backfill_before_ns)
+        engine.replicas.common_feature_level = directory.feature_level
+        engine.holds.set_since(directory.backfill_before_ns)
         return engine
 
     is_new = not has_volatile(directory.path) and is_alone(directory.path)
@@ -67,12 +67,12 @@ def open_storage(
         storage = _memory_only(new_engine(), clock)
     else:
         storage = _open_log(context, new_engine, time, clock, on_failure)
-    storage.engine.set_topic_defaults(
+    storage.engine.topics.set_defaults(
         math.ceil(settings.default_retention_age_s), settings.default_retention_bytes
     )
-    clock.has_ttls = storage.engine.has_ttls
-    clock.take_expired_in_downtime = storage.engine.take_expired_in_downtime
-    clock.report_lead_to(storage.engine.set_clock_lead)
+    clock.has_ttls = storage.engine.retention.has_ttls
+    clock.take_expired_in_downtime = storage.engine.retention.take_expired_in_downtime
+    clock.report_lead_to(storage.engine.clock.set_lead)
     return storage
 
 
@@ -83,9 +83,9 @@ def _dedup_keys_max(memory_bytes: int, processes: int) -> int:
 
 def _memory_only(engine: Engine, clock: NodeClock) -> Storage:
     async def add_downtime(start_ns: int, end_ns: int) -> None:
-        engine.add_downtime(start_ns, end_ns)
+        engine.clock.add_downtime(start_ns, end_ns)
 
-    clock.use_log(add_downtime, engine.downtime, engine.newest_ns)
+    clock.use_log(add_downtime, engine.clock.downtime, engine.clock.newest_ns)
     return Storage(engine)
 
 
@@ -156,8 +156,8 @@ def _open_log(
         record_volatile_start(location.path, number)
     clock.use_log(
         disk.checkpointer.add_downtime,
-        engine.downtime,
-        engine.newest_ns,
+        engine.clock.downtime,
+        engine.clock.newest_ns,
         lambda: disk.copied_downtime_end_ns,
     )
     clock.save_lag = disk.checkpointer.save_clock_lag

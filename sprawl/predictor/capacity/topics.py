@@ -2,10 +2,11 @@
 
 import asyncio
 from collections import deque
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from heapq import nlargest
-from typing import Any, Final, NamedTuple, Protocol
+from typing import Any, Final, NamedTuple
 
+from sprawl._native import Engine
 from sprawl.limits import BALANCE_MESSAGE_BYTES, CAPACITY_TOPICS_MAX, CAPACITY_WINDOW_S
 from sprawl.predictor.capacity.report import TopicLoad
 from sprawl.system.clock import SECOND_NS
@@ -15,21 +16,6 @@ _Json = Mapping[str, Any]
 _PAGE_TOPICS: Final = 200
 # From this share of a retention limit, the limit may already be removing messages.
 _LIMIT_REACHED_SHARE: Final = 0.9
-
-
-class TopicSource(Protocol):
-    """The methods of ``sprawl.broker.engine.Engine`` that describe local partitions."""
-
-    def topics_page(
-        self, prefix: str, after: tuple[int, int] | None, limit: int
-    ) -> tuple[Sequence[_Json], tuple[int, int] | None]:
-        """Return a page of topic summaries, and the position of the next page."""
-
-    def topic_get(self, name: str) -> _Json | None:
-        """Return a topic with its config and partitions."""
-
-    def leads_slot(self, slot: int) -> bool:
-        """Return True if this node leads the slot."""
 
 
 class _Totals(NamedTuple):
@@ -54,7 +40,7 @@ class TrackedTopic:
         # The end offset and the size of each partition.
         self._previous: list[tuple[int, int]] = []
 
-    def sample(self, topic: _Json, source: TopicSource, now_ns: int) -> None:
+    def sample(self, topic: _Json, engine: Engine, now_ns: int) -> None:
         """Update the rates from the topic's current state."""
         partitions, now_s = topic["partitions"], now_ns / SECOND_NS
         current = [(one["high_offset"], _local_bytes(one)) for one in partitions]
@@ -77,7 +63,7 @@ class TrackedTopic:
             net += size - last_size
             mean_bytes = one["bytes"] / one["records"] if one["records"] else 0
             appended += count * mean_bytes
-            if count and source.leads_slot(one["slot"]):
+            if count and engine.leads_slot(one["slot"]):
                 published, busiest = published + count, max(busiest, count)
         busiest_share = busiest / max(messages - self._totals[-1].messages, 1)
         self._totals.append(_Totals(now_s, messages, published, appended, net))
@@ -128,16 +114,16 @@ class TrackedTopic:
 class TopicTracker:
     """Tracks a bounded number of topics, and scans one page of the others in each sample."""
 
-    def __init__(self, source: TopicSource) -> None:
+    def __init__(self, engine: Engine) -> None:
         self.topics: dict[str, TrackedTopic] = {}
-        self._source: Final = source
+        self._engine: Final = engine
         self._after: tuple[int, int] | None = None
 
     async def sample(self, now_ns: int) -> None:
         """Choose the busiest topics and update their rates."""
-        page, self._after = self._source.topics_page("", self._after, _PAGE_TOPICS)
+        page, self._after = self._engine.topics.page("", self._after, _PAGE_TOPICS)
         rates = {
-            one["name"]: one["bytes"] / max((now_ns - one["oldest_ns"]) / SECOND_NS, 1)
+            one["name"]: one["bytes"] / max((now_ns - (one["oldest_ns"] or 0)) / SECOND_NS, 1)
             for one in page
             if _is_active(one, now_ns)
         }
@@ -147,9 +133,9 @@ class TopicTracker:
                 rates[name] = 2 * max(tracked.rates.appended_bytes, rates.get(name, 0))
         sampled = {}
         for name in nlargest(CAPACITY_TOPICS_MAX, rates, key=rates.__getitem__):
-            if (topic := self._source.topic_get(name)) is not None:
+            if (topic := self._engine.topics.get(name)) is not None:
                 sampled[name] = self.topics.get(name) or TrackedTopic(name)
-                sampled[name].sample(topic, self._source, now_ns)
+                sampled[name].sample(topic, self._engine, now_ns)
                 await asyncio.sleep(0)
         self.topics = sampled
 

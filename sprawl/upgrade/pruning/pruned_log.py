@@ -48,7 +48,7 @@ class PrunedLog:
     def _refiller(self) -> Refiller:
         from sprawl.upgrade.pruning.refill import Refiller
 
-        return Refiller(self._disk, self.windows, self.fetcher, self._engine.tail_lsn)
+        return Refiller(self._disk, self.windows, self.fetcher, self._engine.storage.tail_lsn)
 
     @property
     def slots(self) -> Slots:

@@ -14,7 +14,7 @@ from itertools import groupby, islice, takewhile
 from operator import or_
 from typing import Final
 
-from sprawl._native import Engine, Page, Replicas, TtlIndex
+from sprawl._native import Engine, Page, TtlIndex
 from sprawl.cluster.slot_copies import BatchIds, SlotCopies
 from sprawl.common.model import Absence, Slots, short_id
 from sprawl.common.native_types import ReadRequest
@@ -217,7 +217,7 @@ class RemoteFetcher:
         ends: dict[tuple[int, int], int] = {}
         for batch in gone:
             place = batch.topic_id, batch.partition
-            if self._engine.settled_ranges(place, batch.base, batch.base + batch.records):
+            if self._engine.settled.ranges(place, batch.base, batch.base + batch.records):
                 # The peer still has the unsettled messages before this batch.
                 continue
             ends[place] = max(ends.get(place, 0), batch.base + batch.records)
@@ -226,7 +226,7 @@ class RemoteFetcher:
             while found := await self._run_with_index_repair(
                 partial(self._next_batches_with_ttls, place, offset, end)
             ):
-                self._engine.discard(place, *found)
+                self._engine.retention.discard(place, *found)
                 offset = found[0][-1][0] + found[0][-1][1]
 
     def _next_batches_with_ttls(
@@ -269,7 +269,9 @@ class RemoteFetcher:
         return peers, peer_slots[self._peer_rotation :] + peer_slots[: self._peer_rotation]
 
     def _is_batch_needed(self, batch: Batch) -> bool:
-        return self._engine.is_needed(batch.topic_id, batch.partition, batch.base + batch.records)
+        return self._engine.partitions.is_needed(
+            batch.topic_id, batch.partition, batch.base + batch.records
+        )
 
     # --- Serving ---
 
@@ -296,7 +298,7 @@ class RemoteFetcher:
         Unavailable if the entries may be in a part of the log that cannot be sealed yet.
         """
         # This node may itself be the follower that needs them.
-        if any(one.synced <= first for one in Replicas(self._engine).positions([slot])):
+        if any(one.synced <= first for one in self._engine.replicas.positions([slot])):
             return Absence.LACKING
         read = partial(
             read_stream, self._store, self._windows, slot, first, end, REPLICA_MESSAGE_BYTES
@@ -339,7 +341,9 @@ class RemoteFetcher:
                 part if isinstance(part, bytes) else self._absence_reason(topic_id, partition, base)
             )
             is_open = batch is None and found[-1] == Absence.LACKING
-            may_be_unsealed = may_be_unsealed or (is_open and self._engine.is_known(topic_id))
+            may_be_unsealed = may_be_unsealed or (
+                is_open and self._engine.topics.is_known(topic_id)
+            )
         return found, may_be_unsealed
 
     def _locate_batches(
@@ -356,9 +360,9 @@ class RemoteFetcher:
             yield batch
 
     def _absence_reason(self, topic_id: int, partition: int, base: int) -> Absence:
-        if not self._engine.is_known(topic_id):
+        if not self._engine.topics.is_known(topic_id):
             return Absence.LACKING
-        if not self._engine.is_needed(topic_id, partition, base + 1):
+        if not self._engine.partitions.is_needed(topic_id, partition, base + 1):
             return Absence.GONE
         return (
             Absence.MOVED

@@ -171,7 +171,7 @@ def test_existing_topics_do_not_change(tmp_path):
 def test_private_topics_get_no_defaults():
     sizes = {"memory_bytes_max": 1 << 24, "chunk_bytes": 1 << 16, "dedup_keys_max": 8}
     engine = Engine(**sizes, topics_max=8, seed=1, node_id="n")
-    engine.set_topic_defaults(AGE_S, BYTES)
+    engine.topics.set_defaults(AGE_S, BYTES)
     for name in redrive_topics(1, 1):
-        engine.topic_put(name, {})
-        assert not any(engine.topic_get(name)["config"]["retention"].values())
+        engine.topics.put(name, {})
+        assert not any(engine.topics.get(name)["config"]["retention"].values())

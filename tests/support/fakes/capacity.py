@@ -13,7 +13,7 @@ class FakeStorage:
     """A disk of 1 GB. Its topics have the limits in ``retention``, but never reach them."""
 
     def __init__(self, clock):
-        self.retention = {}
+        self.topics, self.retention = self, {}
         self.is_throttled = False
         self._clock, self._started_ns, self._sizes = clock, clock.now_ns(), {}
         self.monitor = CapacityMonitor(
@@ -30,10 +30,10 @@ class FakeStorage:
                 self._sizes[name] = self._sizes.get(name, 0) + rate * step_s
             await self.monitor.update()
 
-    def topics_page(self, *_):
+    def page(self, *_):
         return [self._partition(name) | {"name": name} for name in self._sizes], None
 
-    def topic_get(self, name):
+    def get(self, name):
         config = {"retention": self.retention, "ttl_s": 0, "discard": "new"}
         return {
             "name": name,

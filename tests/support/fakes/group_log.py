@@ -1,5 +1,7 @@
 """A stand-in for the engine that stores consumer groups."""
 
+from types import SimpleNamespace
+
 from sprawl.delivery.groups.offsets import Groups
 from sprawl.delivery.state.records import Records, split_key
 from sprawl.limits import TOPIC_STATE_BYTES_MAX
@@ -11,6 +13,7 @@ class Log:
     has_all_metadata = False
 
     def __init__(self):
+        self.topics = SimpleNamespace(get=self.get_topic)
         self.records = {}
         self.slots = set()
         self._slots_by_key = {}
@@ -24,7 +27,7 @@ class Log:
             key: value for key, value in (self.records | dict(records)).items() if value
         }
 
-    def topic_get(self, _name):
+    def get_topic(self, _name):
         partition = {"low_offset": 10, "high_offset": 1000, "records": 990}
         return {
             "topic_id": "a" * 13,

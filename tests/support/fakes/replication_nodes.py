@@ -88,7 +88,7 @@ class ReplicaNode:
 
     def new_log(self) -> Replicas:
         """Create the log interface for the replicator."""
-        return Replicas(self.engine)
+        return self.engine.replicas
 
     # --- Effects of the replicator ---
 
@@ -138,7 +138,7 @@ class ReplicaNode:
 
     def read_all(self, topic: str) -> dict[str, int]:
         """Return the offset of each payload in a topic, asserting that none is duplicated."""
-        if self.engine.topic_get(topic) is None:
+        if self.engine.topics.get(topic) is None:
             return {}
         now_ns = self._now_ns()
         reader = self.engine.reader(topic, b"from=earliest", "ndjson", None, now_ns)
@@ -411,7 +411,7 @@ class World:
     def states(self) -> list[str]:
         return [
             f"{name}: {node.serves=} {len(node.waiting)} wait, awaited "
-            f"{Replicas(node.engine).awaited_bytes}"
+            f"{node.engine.replicas.awaited_bytes}"
             for name, node in self.nodes.items()
         ]
 

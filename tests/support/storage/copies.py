@@ -5,7 +5,6 @@ from collections.abc import AsyncIterator
 from pathlib import Path
 from random import Random
 
-from sprawl._native import Replicas
 from sprawl.log.checkpoint.node_time import time_state
 from sprawl.log.recovery.replica_status import (
     INSTALL_STATE,
@@ -29,10 +28,10 @@ async def lived(directory: Path, rng: Random) -> Storage:
     for number in range(1, rng.randrange(2, 4)):
         storage = Storage(directory, number)
         storage.open()
-        storage.engine.topic_put("busy", {"retention": {"count": 5}})
-        storage.engine.topic_put("gone", {"retention": {"age_s": 100}})
-        storage.engine.topic_put("short", {"ttl_s": 60})
-        storage.engine.topic_put("unsynced", {"durability": "memory"})
+        storage.engine.topics.put("busy", {"retention": {"count": 5}})
+        storage.engine.topics.put("gone", {"retention": {"age_s": 100}})
+        storage.engine.topics.put("short", {"ttl_s": 60})
+        storage.engine.topics.put("unsynced", {"durability": "memory"})
         for _ in range(rng.randrange(2, 5)):
             for topic in rng.sample(TOPICS, 3):
                 await storage.publish(topic, rng.randrange(1, 60))
@@ -70,14 +69,14 @@ async def copy_log(storage: Storage, directory: Path, start: int = 1) -> None:
             REPLICA_STATE: SHARED_REPLICA
         }
         store.put_index(
-            state=states | time_state(storage.now_ns, storage.engine.downtime()),
+            state=states | time_state(storage.now_ns, storage.engine.clock.downtime()),
             state_deletes=[LOST_LOG_STATE, UNVERIFIED_STATE, INSTALL_STATE, LOG_ID_STATE],
         )
 
 
 async def feed(storage: Storage, twin: Storage) -> None:
     """Replicate all missing entries to ``twin`` through the replication protocol."""
-    leader, follower = Replicas(storage.engine), Replicas(twin.engine)
+    leader, follower = storage.engine.replicas, twin.engine.replicas
     while (have := follower.build_position_report(0)) is not None:
         leader.handle_message(0, have, storage.now_ns)
         while bodies := [body async for body in said(storage)]:
@@ -95,7 +94,7 @@ async def feed(storage: Storage, twin: Storage) -> None:
 
 async def said(storage: Storage) -> AsyncIterator[bytes]:
     """Yield the leader's next replication messages, from memory and from disk."""
-    leader = Replicas(storage.engine)
+    leader = storage.engine.replicas
     if (body := leader.feed(0, 1 << 18)) is not None:
         yield body
     for want in leader.take_wants(0):

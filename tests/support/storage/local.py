@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from sprawl._native import Engine, Page, Replicas, decode_batches, topic_id_parse
+from sprawl._native import Engine, Page, decode_batches, topic_id_parse
 from sprawl.common.native_types import ReadRequest
 from sprawl.errors import SprawlError
 from sprawl.log.read.pages import CloudReadRequest, read_parts
@@ -88,7 +88,7 @@ class Storage:
 
     @property
     def tiering(self) -> TieringSource:
-        return TieringSource(self.tier, self.engine.last_expiry)
+        return TieringSource(self.tier, self.engine.retention.last_expiry)
 
     def open(self) -> None:
         starts = BootHistory(self.number, self.number - 1, was_clean=False)
@@ -113,7 +113,7 @@ class Storage:
         )
         self.engine = self.tier.engine
         # No subscription holds back retention.
-        Replicas(self.engine).mark_holds_loaded()
+        self.engine.replicas.mark_holds_loaded()
         self.tier.start(self)
 
     def synced(self, end_lsn: int, mark: int) -> None:
@@ -165,7 +165,7 @@ class Storage:
         return mark
 
     def held(self, topic: str) -> dict[str, Any]:
-        info: Any = self.engine.topic_get(topic)
+        info: Any = self.engine.topics.get(topic)
         (part,) = info["partitions"]
         return {"id": info["topic_id"], **part}
 

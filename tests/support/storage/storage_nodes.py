@@ -92,8 +92,8 @@ async def make_logs(folder: Path) -> None:
             leader.append(topic, 1)
         await leader.tier.evict_memory()
     follower.now_ns = leader.now_ns
-    Replicas(follower.engine).follow(_LED, 0, follower.now_ns)
-    Replicas(leader.engine).lead(_LED, [(0, True)], leader.now_ns)
+    follower.engine.replicas.follow(_LED, 0, follower.now_ns)
+    leader.engine.replicas.lead(_LED, [(0, True)], leader.now_ns)
     await feed(leader, follower)
     await follower.tier.evict_memory()
     for storage in (leader, follower):
@@ -117,7 +117,7 @@ class StorageNode(Storage):
 
     @property
     def replicas(self) -> Replicas:
-        return Replicas(self.engine)
+        return self.engine.replicas
 
     def kept_ends(self) -> dict[int, int]:
         return ReplicaStorage.kept_ends(cast(ReplicaStorage, self))

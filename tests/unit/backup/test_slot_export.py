@@ -50,13 +50,13 @@ async def delete_oldest_window(storage: Storage) -> None:
 
 
 def described(storage: Storage) -> dict[str, object]:
-    infos = {topic: storage.engine.topic_get(topic) for topic in TOPICS}
+    infos = {topic: storage.engine.topics.get(topic) for topic in TOPICS}
     topics = {
         topic: (info["topic_id"], info["config"], held["low_offset"], held["high_offset"])
         for topic, info in infos.items()
         if info and (held := storage.held(topic))
     }
-    keys = [storage.engine.message_by_key(f"key-{number}") for number in range(5)]
+    keys = [storage.engine.partitions.message_by_key(f"key-{number}") for number in range(5)]
     return {"topics": topics, "keys": keys, "records": load_subscriptions(storage.tier.store.state)}
 
 
@@ -74,7 +74,7 @@ async def test_backup_matches_the_source(
     hook = before_first_batch(lambda: delete_oldest_window(source)) if is_full else no_hook
     twin = await restored(source, tmp_path / "backup", hook)
     assert described(twin) == described(source)
-    topics = [topic for topic in TOPICS if source.engine.topic_get(topic)]
+    topics = [topic for topic in TOPICS if source.engine.topics.get(topic)]
     assert await twin.messages(*topics) == await source.messages(*topics)
     await twin.assert_intact()
     await source.tier.stop()
@@ -85,7 +85,7 @@ async def test_backup_suspends_retention_and_omits_later_messages(source, tmp_pa
     expected = await source.messages("t")
 
     async def publish_and_clean() -> None:
-        source.engine.topic_put("t", {"retention": {"count": 1}})
+        source.engine.topics.put("t", {"retention": {"count": 1}})
         await source.publish("t", 5)
         await source.tier.evict_memory()
         await source.tier.compact(60)
@@ -122,7 +122,7 @@ async def test_backup_fails_if_a_window_is_cleaned_ahead_of_the_export(source, t
 
     async def clean() -> None:
         source.tier.pins.is_backup_running = lambda: False
-        source.engine.topic_put("t", {"retention": {"count": 1}})
+        source.engine.topics.put("t", {"retention": {"count": 1}})
         await source.publish("t", 1)
         await source.tier.compact(60)
         assert source.tier.stats().cleaned_windows
@@ -137,7 +137,7 @@ async def test_backup_fails_if_a_window_is_cleaned_ahead_of_the_export(source, t
 async def test_topic_purged_with_a_deleted_window_is_not_restored(source, tmp_path) -> None:
     async def purge() -> None:
         await delete_oldest_window(source)
-        source.engine.topic_delete("t", source.now_ns)
+        source.engine.topics.delete("t", source.now_ns)
         source.now_ns += 30 * 86_400 * SECOND
         source.engine.end_tick(source.now_ns)
         while source.engine.sweep(source.now_ns):

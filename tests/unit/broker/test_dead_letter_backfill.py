@@ -16,9 +16,9 @@ def test_an_unreadable_topic_does_not_delay_the_others(monkeypatch, is_mirrored)
     topics, unreadable, stored, rounds = ["a.dead", "b.dead"], {"a.dead"}, {}, []
     engine = MagicMock()
     awaited = [(one, ["cards"]) for one in topics if is_mirrored]
-    engine.take_awaited_dead_letter_sources.return_value = awaited
-    engine.topics_page.return_value = [{"name": one} for one in topics if not is_mirrored], None
-    engine.stored_dead_letter_sources = lambda topic: stored.get(topic, [])
+    engine.dead_letters.take_awaited_sources.return_value = awaited
+    engine.topics.page.return_value = [{"name": one} for one in topics if not is_mirrored], None
+    engine.dead_letters.stored_sources = lambda topic: stored.get(topic, [])
 
     async def put_topic(request):
         if request.topic in unreadable:

@@ -107,7 +107,7 @@ async def test_a_stalled_subscription_does_not_delay_another(broker):
 
 
 async def test_new_dead_letters_are_sent_without_the_rejected_ones(broker):
-    broker.engine.topic_put("dead", {"max_message_bytes": 1_024})
+    broker.engine.topics.put("dead", {"max_message_bytes": 1_024})
     broker.publish("jobs", *jobs(20, "x" * 2_000), *jobs(1))
     await broker.terminate("work")
     await broker.until_stored("work", 1)
@@ -128,7 +128,7 @@ async def test_a_retry_in_other_batches_stores_no_duplicate(broker):
     broker.now_ns += 2 * SECOND_NS
     await broker.terminate("work")
     await broker.until_stored("work", 15)
-    assert broker.engine.topic_get("dead")["partitions"][0]["records"] == 15
+    assert broker.engine.topics.get("dead")["partitions"][0]["records"] == 15
 
 
 async def test_a_seek_during_the_publish_settles_nothing(broker):
@@ -141,7 +141,7 @@ async def test_a_seek_during_the_publish_settles_nothing(broker):
     await broker.terminate("work")
     broker.stalled_topics["dead"].set()
     await broker.until_stored("work", 1)
-    assert broker.engine.topic_get("dead")["partitions"][0]["records"] == 2
+    assert broker.engine.topics.get("dead")["partitions"][0]["records"] == 2
 
 
 async def test_the_key_is_that_of_earlier_releases(broker):

@@ -17,7 +17,7 @@ from sprawl.security.principal import Principal
 def service(topics=None, invalid=()):
     delivery = Mock(workers=WorkerTable(lambda: 0))
     delivery.table.names, delivery.table.invalid.by_id = [], dict(enumerate(invalid))
-    engine = Mock(topic_get=lambda name: {"partitions": [topics[name]]})
+    engine = Mock(topics=Mock(get=lambda name: {"partitions": [topics[name]]}))
     return Diagnoses(engine, Mock(), Mock(), delivery, Mock(consecutive_failures=lambda _: 0), None)
 
 

@@ -26,7 +26,7 @@ class Node:
 
     def restart(self):
         self.groups = self.log.open(lambda: self.now_ns)
-        engine = Mock(kept_until=lambda _, until_ns: until_ns + self.downtime_ns)
+        engine = Mock(clock=Mock(kept_until=lambda _, until_ns: until_ns + self.downtime_ns))
         keeps_messages = {"jobs", "mails"}.__contains__
         expiry = GroupExpiry(
             engine, self.groups, self.subscriptions, keeps_messages, lambda: self.now_ns

@@ -27,6 +27,7 @@ class Coordinator(Log):
         super().__init__()
         self.now_ns = self.append_ns = SECOND_NS
         self.queries, self.config, self.is_mirror = [], {}, False
+        self.mirrors = Mock(get=lambda _: self.is_mirror)
         self.partitions = [{}]
         self.groups = self.open()
         self.groups._now_ns = lambda: self.now_ns
@@ -41,8 +42,8 @@ class Coordinator(Log):
         )
         self.sampler = lag.GroupLag(self.groups, self.monitor)
 
-    def topic_get(self, name):
-        topic = super().topic_get(name) | {"config": self.config}
+    def get_topic(self, name):
+        topic = super().get_topic(name) | {"config": self.config}
         return topic | {"partitions": [topic["partitions"][0] | one for one in self.partitions]}
 
     def append(self, count, partition=0):
@@ -53,7 +54,7 @@ class Coordinator(Log):
         return dict.fromkeys(keys, Mock(at_time=1000))
 
     def list_offsets(self, position, client=("", "")):
-        topic_id, _ = partition_keys(self.topic_get("t")["topic_id"], 1)[0]
+        topic_id, _ = partition_keys(self.get_topic("t")["topic_id"], 1)[0]
         self.lookups.record(client, topic_id, is_earliest=position == "earliest")
 
     async def find_lookups(self, request):
@@ -63,9 +64,6 @@ class Coordinator(Log):
     async def lag(self):
         (status,) = await self.monitor.measure([report_group(self.groups, "g")])
         return status.lag
-
-    def mirror_topic(self, _name):
-        return self.is_mirror
 
     async def find_append_times(self, queries):
         self.queries += queries

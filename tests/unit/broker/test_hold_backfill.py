@@ -20,9 +20,9 @@ async def test_a_blocked_partition_is_logged_once_and_does_not_delay_the_others(
             raise Unavailable("the object is archived")
         return False
 
-    engine = MagicMock(backfill_holds=backfill_holds)
-    engine.partitions_to_backfill.return_value = [BLOCKED, HEALTHY]
-    engine.topics_for_segment.return_value = [(7, "orders", b"")]
+    engine = MagicMock(holds=MagicMock(backfill=backfill_holds))
+    engine.holds.partitions_to_backfill.return_value = [BLOCKED, HEALTHY]
+    engine.topics.for_segment.return_value = [(7, "orders", b"")]
     backfill = HoldBackfill(engine, MagicMock(), MagicMock())
 
     async def run_until(end_s):

@@ -92,7 +92,7 @@ def router(request: pytest.FixtureRequest, pair: Pair) -> OperationRouter:
 
 async def test_a_topic_is_created_described_and_deleted(pair: Pair, router: OperationRouter):
     created = await router.run(PutTopic(REMOTE, {"ttl_s": 60}, "create"))
-    assert created.topic_id == pair.b.engine.topic_get(REMOTE)["topic_id"]
+    assert created.topic_id == pair.b.engine.topics.get(REMOTE)["topic_id"]
     with pytest.raises(PreconditionFailed):
         await router.run(PutTopic(REMOTE, {}, "create"))
     described = await router.run(DescribeTopic(REMOTE))
@@ -131,7 +131,7 @@ async def test_a_delete_by_id_spares_a_recreated_topic(pair: Pair, router: Opera
     new = await router.run(PutTopic(REMOTE, {}))
     with pytest.raises(NotFound, match=old.topic_id):
         await router.run(DeleteTopic(REMOTE, old.topic_id))
-    assert pair.b.engine.topic_get(REMOTE)["topic_id"] == new.topic_id
+    assert pair.b.engine.topics.get(REMOTE)["topic_id"] == new.topic_id
     assert await router.run(DeleteTopic(REMOTE, new.topic_id)) == new.topic_id
 
 
@@ -155,7 +155,7 @@ async def test_records_are_published_once_read_and_purged(pair: Pair, router: Op
 async def test_a_record_goes_to_the_leader_of_its_partition(pair: Pair, is_keyed: bool):
     for node in (pair.a, pair.b):
         node.engine.set_slots(SlotTable([node.node_id], [(0, 1, [0], 1)] * SLOTS_COUNT, 1))
-        node.engine.topic_put("spread", {"partitions": 8, "partitioner": "murmur2"})
+        node.engine.topics.put("spread", {"partitions": 8, "partitioner": "murmur2"})
         node.engine.set_slots(make_table())
     for number in range(16):
         record = Record("spread", b"%d" % number if is_keyed else None, b"", [], None, f"k{number}")
@@ -227,10 +227,10 @@ async def test_lists_follow_a_slot_that_moves_during_the_request(pair):
 )
 async def test_the_leader_applies_the_callers_rights(pair: Pair, router, operation, caller):
     await router.run(PutTopic(REMOTE, {}), ADMIN)
-    before = pair.b.engine.topic_get(REMOTE)
+    before = pair.b.engine.topics.get(REMOTE)
     with pytest.raises(NotAllowed):
         await router.run(operation, caller)
-    assert pair.b.engine.topic_get(REMOTE) == before
+    assert pair.b.engine.topics.get(REMOTE) == before
 
 
 async def test_a_change_is_audited_once_by_the_leader(router, caplog):
@@ -263,7 +263,7 @@ async def test_an_operation_waits_for_an_election(pair: Pair):
     assert not creating.done()
     for node in (pair.a, pair.b):
         use_table(node, table_led_by(1, 4))
-    assert (await creating).topic_id == pair.b.engine.topic_get("late")["topic_id"]
+    assert (await creating).topic_id == pair.b.engine.topics.get("late")["topic_id"]
 
 
 async def test_nodes_that_name_each_other_as_leader_give_up(pair: Pair, monkeypatch):

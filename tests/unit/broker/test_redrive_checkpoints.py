@@ -13,7 +13,7 @@ class Store(redrive_store.RedriveStore):
     """Keeps the checkpoints in a list, whose removed entries are None."""
 
     def __init__(self, records):
-        engine = MagicMock(topic_purge=self._purge)
+        engine = MagicMock(topics=MagicMock(purge=self._purge))
         live = SimpleNamespace(slot=1, number=1)
         super().__init__(live, MagicMock(), engine, AsyncMock(), None, charged_topics=lambda _: "")
         self.records = records

@@ -10,7 +10,7 @@ from tests.unit.native.many_topics import engine_with
 
 async def test_the_node_waits_for_a_new_topic():
     engine, disk = engine_with([]), AsyncMock()
-    asyncio.get_running_loop().call_soon(engine.topic_put, "new", {})
+    asyncio.get_running_loop().call_soon(engine.topics.put, "new", {})
     await move_topic(engine, disk, None, "new", "disk", node_id="n")
     disk.evict_memory.assert_awaited_once()
 

@@ -55,7 +55,7 @@ async def test_nodes_exchange_only_changes_and_recover_from_a_lost_response(coor
         for node in nodes * rounds:
             with suppress(Timeout):
                 await node._refresh_stored_bytes()
-        stored = sum(engine.topics_page("u0.", None, 1)[0][0]["bytes"] for engine in engines)
+        stored = sum(engine.topics.page("u0.", None, 1)[0][0]["bytes"] for engine in engines)
         assert [node.usage("u0").stored_bytes for node in nodes] == [stored, stored]
 
     engines, nodes = [engine_with(f"u{user}.x" for user in range(50)) for _ in "ab"], []
@@ -105,7 +105,7 @@ def test_users_with_the_same_patterns_share_their_usage_and_the_lowest_limit():
     node = quotas.TopicQuotas(engine, None, None)
     for limit in range(2, 1_000):
         node.set_quota(f"u{limit}", TopicQuota(("team.>",), limit, 0))
-    assert engine.quota_fullest(10) == (["u2"], [])
+    assert engine.quotas.fullest(10) == (["u2"], [])
     assert node.usage("u999").partitions == 2
     assert node.highest_percent("partitions") == (100, "credential u2")
     node.set_quota("u2", TopicQuota(("other.>",), 2, 0))
@@ -114,7 +114,7 @@ def test_users_with_the_same_patterns_share_their_usage_and_the_lowest_limit():
         node.check_partitions("team.c", 2)
     for user in list(node.by_user):
         node.set_quota(user, None)
-    assert engine.quota_fullest(10) == ([], [])
+    assert engine.quotas.fullest(10) == ([], [])
 
 
 def test_only_the_users_closest_to_a_limit_have_series():
@@ -129,9 +129,9 @@ def test_only_the_users_closest_to_a_limit_have_series():
 def test_a_topic_under_many_quotas_is_limited_by_the_one_that_is_used_up():
     engine = engine_with(["shared", "free"])
     for user in range(20):
-        engine.quota_put(f"u{user}", ["shared", "free", f"u{user}"], 0, 1 << 20)
-    engine.quota_put("small", ["shared"], 0, 1)
-    engine.quota_measure_bytes(False)
+        engine.quotas.put(f"u{user}", ["shared", "free", f"u{user}"], 0, 1 << 20)
+    engine.quotas.put("small", ["shared"], 0, 1)
+    engine.quotas.measure_bytes(False)
     batch = encode_batch([(None, b"x", None, 1)])
     assert b"storage_full" in engine.publish_record("shared", batch, time.time_ns())[0]
     assert b"code" not in engine.publish_record("free", batch, time.time_ns())[0]

@@ -70,6 +70,7 @@ class Node(Log):
     def __init__(self):
         super().__init__()
         self.transactions, self.markers, self.requests = self, [], []
+        self.topics = self.clock = self.replicas = self
         self.held_commits, self.is_deposed, self.time_ns = None, False, 1
         self.before_response = None
         view = SimpleNamespace(
@@ -107,7 +108,9 @@ class Node(Log):
 
     async def run(self, operation):
         self.requests.append(operation)
-        execution = Execution(SimpleNamespace(transactions=self.service), None)
+        execution = Execution(
+            SimpleNamespace(producers=SimpleNamespace(transactions=self.service)), None
+        )
         result = await execute(execution, operation)
         if (hook := self.before_response) is not None:
             self.before_response = None
@@ -123,7 +126,7 @@ class Node(Log):
     def discarded_transactions(self):
         return []
 
-    def topics_for_segment(self, ids):
+    def for_segment(self, ids):
         return [(topic_id, "t", []) for topic_id in ids]
 
     def kept_until(self, _since_ns, until_ns):

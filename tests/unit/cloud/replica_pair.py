@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
 
-from sprawl._native import Replicas, SlotTable, slot_of
+from sprawl._native import SlotTable, slot_of
 from sprawl.cloud.store.location import StoreLocation
 from sprawl.cloud.tier import CloudTier
 from sprawl.cluster.control import ClusterState, levels
@@ -59,7 +59,7 @@ def apply_table(side: Side, table: SlotTable, *, is_counted: bool = True) -> Non
     side.storage.engine.set_slots(table)
     slots = [(slot, table.epoch(slot)) for slot in range(SLOTS_COUNT)]
     leads = [one for one in slots if table.leader_id(one[0]) == side.node.node_id]
-    replicas = Replicas(side.storage.engine)
+    replicas = side.storage.engine.replicas
     replicas.lead(leads, [(0, is_counted)], side.storage.now_ns)
     replicas.follow([one for one in slots if one not in leads], 0, side.storage.now_ns)
 
@@ -128,7 +128,7 @@ def is_equal(one: Side, other: Side) -> bool:
     """Return whether both replicas have the same entries, all committed."""
     ends = [
         {slot: (end, committed) for slot, _, _, end, _, committed in stands}
-        for stands in (Replicas(side.storage.engine).positions() for side in (one, other))
+        for stands in (side.storage.engine.replicas.positions() for side in (one, other))
     ]
     return ends[0] == ends[1] and all(end == committed for end, committed in ends[0].values())
 

@@ -42,7 +42,7 @@ async def test_uploaded_window_that_is_still_on_disk_is_replaced_by_its_segment(
     worker: Worker, place: StoreLocation, source: Storage, tmp_path: Path
 ) -> None:
     """The segment must also hold the end offset of a partition whose messages have expired."""
-    source.engine.topic_put(NEIGHBOR, {"ttl_s": 60})
+    source.engine.topics.put(NEIGHBOR, {"ttl_s": 60})
     await source.publish(NEIGHBOR, 3)
     source.now_ns += 600 * SECOND
     await source.publish("a", EACH)

@@ -7,7 +7,7 @@ from unittest.mock import AsyncMock
 
 import pytest
 
-from sprawl._native import Replicas, SlotTable, slot_of
+from sprawl._native import SlotTable, slot_of
 from sprawl.cloud.connection.binding import MARKER_GRACE_ROUNDS
 from sprawl.cloud.connection.binding_plan import BucketStatus
 from sprawl.cloud.fencing.history import put_history
@@ -196,7 +196,7 @@ async def test_cleaned_sequences_count_as_deleted_only_without_remaining_message
     storage, indexes = replica.storage, replica.cloud._uploads.builder._window_queries
     slot = slot_of("t", 0)
     storage.engine.set_slots(SlotTable.single("n", 1))
-    Replicas(storage.engine).lead([(n, 1) for n in range(SLOTS_COUNT)], [], storage.now_ns)
+    storage.engine.replicas.lead([(n, 1) for n in range(SLOTS_COUNT)], [], storage.now_ns)
     for _ in range(3):
         await storage.publish("t", 2)
         await storage.tier.evict_memory()

@@ -21,7 +21,7 @@ async def tiered_nodes(nodes, worker, place, tmp_path, monkeypatch):
     tiered = Storage(directory, 1, cloud_age_s=3_600)
     tiered.open()
     async with running(tiered, worker, place) as cloud:
-        tiered.engine.topic_put("busy", {"ttl_s": TTL_S})
+        tiered.engine.topics.put("busy", {"ttl_s": TTL_S})
         await upload(tiered, cloud, quiet=1)
         for _ in range(4):
             await upload(tiered, cloud, t=1, busy=2)

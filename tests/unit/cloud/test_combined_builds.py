@@ -92,7 +92,7 @@ async def test_retention_deletes_an_unfinished_build_only_whole(storage, worker,
             await fill_windows(storage, cloud, "ab")
             await until(lambda: commit.called)
             for topic, windows_count in (("a", 2), ("b", 0)):
-                storage.engine.topic_put(topic, {"retention": {"age_s": 60}})
+                storage.engine.topics.put(topic, {"retention": {"age_s": 60}})
                 await storage.tier.maintain()
                 assert storage.held(topic)["low_offset"] == 2
                 assert len(storage.tier.windows.all) == windows_count
@@ -100,7 +100,7 @@ async def test_retention_deletes_an_unfinished_build_only_whole(storage, worker,
 
 async def test_windows_with_a_short_age_limit_are_not_combined(storage, worker, place):
     async with running(storage, worker, place) as cloud:
-        storage.engine.topic_put("c", {"retention": {"age_s": 2 * 86_400}})
+        storage.engine.topics.put("c", {"retention": {"age_s": 2 * 86_400}})
         await fill_windows(storage, cloud, "abcc")
         await until(lambda: len(storage.tier.windows.all) <= 2)
     assert (len(segments(place)), len(in_bucket(place))) == (1, 4)

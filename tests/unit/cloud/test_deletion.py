@@ -33,7 +33,7 @@ async def storage(tmp_path):
 async def cloud(storage, worker, place):
     """A running cloud tier with one committed segment, whose messages expire after a minute."""
     async with running(storage, worker, place) as cloud:
-        storage.engine.topic_put("a", {"ttl_s": 60})
+        storage.engine.topics.put("a", {"ttl_s": 60})
         await storage.publish("a", 3)
         await upload_until(storage, cloud, lambda: cloud.stats().moved_windows > 0)
         yield cloud
@@ -105,7 +105,7 @@ async def test_a_clock_jump_ends_no_grace_period(storage, cloud, place, top):
     storage.engine.sweep(storage.now_ns)
     await cloud.janitor.clean_up()
     days_ns = 2 * grace_periods.RELEASED_GRACE_S * SECOND
-    storage.engine.add_downtime(storage.now_ns, storage.now_ns + days_ns)
+    storage.engine.clock.add_downtime(storage.now_ns, storage.now_ns + days_ns)
     for expected in ((1, True), (0, False)):
         storage.now_ns += days_ns
         await cloud.janitor.clean_up()

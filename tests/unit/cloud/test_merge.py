@@ -119,8 +119,8 @@ async def test_each_day_is_merged_once_after_its_uploads(storage, cloud, place, 
     await merge(storage, cloud)
     assert set(segments(place)) == merged
 
-    storage.engine.topic_purge("a", [12])
-    storage.engine.topic_purge("b", [6])
+    storage.engine.topics.purge("a", [12])
+    storage.engine.topics.purge("b", [6])
     await storage.tier.maintenance.step()
     for _ in range(2):
         await cloud.janitor.clean_up()
@@ -152,7 +152,7 @@ async def test_a_window_is_sealed_at_midnight(storage):
 
 
 async def test_merging_waits_for_short_retention(storage, cloud, place):
-    storage.engine.topic_put("b", {"retention": {"age_s": 7 * 86_400}})
+    storage.engine.topics.put("b", {"retention": {"age_s": 7 * 86_400}})
     await upload_builds(storage, cloud)
     await merge(storage, cloud)
     assert len(segments(place)) == 3
@@ -186,7 +186,7 @@ async def test_a_late_record_does_not_undo_an_erasure(storage, cloud, place, top
     await interrupt_merge(storage, cloud, "record")
     (record,) = top.glob("_sprawl/manifest/*/ffffffff*")
     delayed = record.rename(top / "delayed")
-    storage.engine.topic_purge("a", [1])
+    storage.engine.topics.purge("a", [1])
     await erase(cloud)
     delayed.rename(record)
     await cloud.janitor.clean_up()
@@ -197,7 +197,7 @@ async def test_a_late_record_does_not_undo_an_erasure(storage, cloud, place, top
 @pytest.mark.parametrize("step", ["stage", "record"])
 async def test_rows_erased_during_a_merge_stay_erased(storage, cloud, place, step):
     async def purge():
-        storage.engine.topic_purge("a", [3])
+        storage.engine.topics.purge("a", [3])
         await (erase(cloud) if step == "stage" else cloud.reclaimer.request_full_pass("erase"))
 
     await upload_builds(storage, cloud)
@@ -324,7 +324,7 @@ async def test_a_read_repairs_a_missed_revision(storage, cloud):
     await upload(storage, cloud, a=1, b=1)
     key, part = next(cloud.catalogue.manifest_parts(slot_of("a", 0)))
     assert not await cloud.read_repair.request(part)
-    storage.engine.topic_purge("b", [1])
+    storage.engine.topics.purge("b", [1])
     await erase(cloud)
     updates = overwriting_updates([(key, part.encode())], 0)
     await storage.tier.committer.execute(lambda: cloud.catalogue.apply(updates))
@@ -347,7 +347,7 @@ async def test_a_restored_log_that_lacks_a_merged_build_does_not_start(storage, 
 
 async def test_an_output_is_kept_for_a_slot_that_missed_its_merge(storage, cloud, top):
     await merge_and_roll_back(storage, cloud, top, "a")
-    storage.engine.topic_purge("b", [3])
+    storage.engine.topics.purge("b", [3])
     await storage.tier.maintenance.step()
     for _ in range(3):
         await cloud.janitor.clean_up()

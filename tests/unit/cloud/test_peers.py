@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from sprawl._native import Replicas, SegmentManifest, slot_of
+from sprawl._native import SegmentManifest, slot_of
 from sprawl.cloud.commit import slot_leaders
 from sprawl.cloud.commit.slot_requests import Append, SlotRequest
 from sprawl.cloud.plan.planner import List, Listed
@@ -62,7 +62,7 @@ async def test_append_retries_during_a_leader_change(
     monkeypatch.setattr(slot_leaders, "LEADER_WAIT_S", 60)
     async with two(worker, place, tmp_path) as (one, other), replicating(one, other):
         slot = slot_of(THEIRS[0], 0)
-        replicas = Replicas(other.storage.engine)
+        replicas = other.storage.engine.replicas
         replicas.rest([(slot, 1)], other.storage.now_ns)
         one.cloud.lead(1)
         watermark = slot_records([(slot, 0, 0, 0)], [])

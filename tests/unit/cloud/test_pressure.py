@@ -1,5 +1,6 @@
 """The response to a filling disk, against a model of the log and its limit."""
 
+from types import SimpleNamespace
 from typing import Any, cast
 
 import pytest
@@ -20,7 +21,6 @@ class Node:
     def __init__(self) -> None:
         self.now_s, self.lsn, self.dropped_bytes, self.ahead_bytes = 0.0, 0, 0, 0
         self.is_expedited = False
-        self.throttle = PublishThrottle(cast("Any", self), lambda: self.now_s)
         self.engine = Engine(
             memory_bytes_max=16 * MIB,
             chunk_bytes=MIB,
@@ -29,8 +29,8 @@ class Node:
             seed=1,
             node_id="n",
         )
-        self.grant_publish_bytes = self.engine.grant_publish_bytes
-        self.take_admitted_bytes = self.engine.take_admitted_bytes
+        engine = SimpleNamespace(head_lsn=self.head_lsn, throttle=self.engine.throttle)
+        self.throttle = PublishThrottle(cast("Any", engine), lambda: self.now_s)
         self.pressure = DiskPressure(self, cast("Any", self), cast("Any", self))
 
     def head_lsn(self) -> int:
@@ -52,7 +52,9 @@ class Node:
     def publish(self, size: int, replicated_bytes_per_s: int = 0) -> float:
         """Append ``size`` bytes once they are admitted, and return the time that they waited."""
         ticket, started_s = None, self.now_s
-        while ticket := self.engine.throttle_transaction(ticket, size, int(self.now_s * 1e9))[0]:
+        while ticket := self.engine.throttle.queue_transaction(ticket, size, int(self.now_s * 1e9))[
+            0
+        ]:
             self.now_s += 0.02
             self.lsn += replicated_bytes_per_s // 50
             self.throttle.grant()

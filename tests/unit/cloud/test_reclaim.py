@@ -60,7 +60,7 @@ def row_counts(place):
 
 async def test_only_a_full_pass_rewrites_a_mostly_live_segment(storage, cloud, place):
     await upload(storage, cloud, a=50)
-    storage.engine.topic_purge("a", [1])
+    storage.engine.topics.purge("a", [1])
     await cloud.reclaimer.run_periodic_pass()
     assert row_counts(place) == [50]
     assert (await poll_pass(cloud)).rewritten_segments == 1
@@ -70,7 +70,7 @@ async def test_only_a_full_pass_rewrites_a_mostly_live_segment(storage, cloud, p
 
 async def test_a_pass_waits_for_a_backup(storage, cloud, place):
     await upload(storage, cloud, a=3, b=1)
-    storage.engine.topic_purge("a", [3])
+    storage.engine.topics.purge("a", [3])
     cloud.revisions.is_backup_running = lambda: True
     progress = await poll_pass(cloud, lambda progress: "backup" in progress.error)
     assert (progress.is_done, progress.remaining_segments, row_counts(place)) == (False, 1, [4])
@@ -80,7 +80,7 @@ async def test_a_pass_waits_for_a_backup(storage, cloud, place):
 
 async def test_a_deleted_topic_stays_while_it_can_be_undeleted(storage, cloud, place):
     await upload(storage, cloud, a=3, b=1)
-    storage.engine.topic_delete("a", storage.now_ns)
+    storage.engine.topics.delete("a", storage.now_ns)
     await poll_pass(cloud)
     assert row_counts(place) == [4]
     storage.now_ns += 30 * 86_400 * SECOND
@@ -94,7 +94,7 @@ async def test_a_corrupt_segment_is_reported_and_blocks_no_other(storage, cloud,
         await upload(storage, cloud, a=3, b=1)
     corrupt = segments(place)[0]
     corrupt.write_bytes(corrupt.read_bytes()[::-1])
-    storage.engine.topic_purge("a", [9])
+    storage.engine.topics.purge("a", [9])
     progress = await poll_pass(cloud)
     assert (progress.rewritten_segments, progress.remaining_segments) == (2, 1)
     assert corrupt.name in progress.error
@@ -105,7 +105,7 @@ async def test_a_corrupt_segment_is_reported_and_blocks_no_other(storage, cloud,
 async def test_an_interrupted_batch_is_finished(storage, cloud, place, monkeypatch, method):
     for _ in range(3):
         await upload(storage, cloud, a=3, b=1)
-    storage.engine.topic_purge("a", [9])
+    storage.engine.topics.purge("a", [9])
     request, keys = getattr(cloud.recorder.prefix, method), []
 
     async def fail_once(key, *arguments, **options):
@@ -127,12 +127,12 @@ async def test_the_retry_of_a_commit_keeps_a_later_revision(storage, cloud, plac
     monkeypatch.setattr(cloud.recorder, "register_committed_segments", fail)
     await storage.publish("a", 10)
     await upload_until(storage, cloud, lambda: cloud.stats().error)
-    storage.engine.topic_purge("a", [6])
+    storage.engine.topics.purge("a", [6])
     monkeypatch.setattr("sprawl.cloud.commit.usage_tracking.SPACE_AMPLIFICATION_MAX", 1)
     await cloud.reclaimer.run_periodic_pass()
     assert row_counts(place) == [4]
     await upload(storage, cloud)
-    storage.engine.topic_purge("a", [9])
+    storage.engine.topics.purge("a", [9])
     assert ((await poll_pass(cloud)).error, row_counts(place)) == ("", [1])
 
 
@@ -141,7 +141,7 @@ async def test_a_purge_during_an_outage_reaches_the_waiting_build(
 ):
     async def fail(_keys):
         monkeypatch.undo()
-        storage.engine.topic_purge("a", [3])
+        storage.engine.topics.purge("a", [3])
         raise Unavailable("the store is down")
 
     monkeypatch.setattr(cloud.recorder, "begin_upload", fail)
@@ -151,20 +151,20 @@ async def test_a_purge_during_an_outage_reaches_the_waiting_build(
 
 async def test_busy_topics_are_separated_by_retention(storage, cloud, place):
     for topic, age_s in (("hour", 3_600), ("hours", 7_200), ("month", 30 * 86_400)):
-        storage.engine.topic_put(topic, {"retention": {"age_s": age_s}})
+        storage.engine.topics.put(topic, {"retention": {"age_s": age_s}})
     await upload(storage, cloud, hours=1, month=2, unlimited=3, hour=600)
     assert row_counts(place) == [5, 601]
 
 
 async def test_a_retry_with_fewer_segments_leaves_none_behind(storage, cloud, place, monkeypatch):
-    storage.engine.topic_put("busy", {"retention": {"age_s": 3_600}})
+    storage.engine.topics.put("busy", {"retention": {"age_s": 3_600}})
     commit, first_counts = cloud.recorder.commit_standalone, []
 
     async def commit_without_watermarks(recorded, *arguments):
         monkeypatch.undo()
         await commit([(slot, parts) for slot, (*parts, _) in recorded if parts], *arguments)
         first_counts.extend(row_counts(place))
-        storage.engine.topic_put("busy", {"retention": {"age_s": 0}})
+        storage.engine.topics.put("busy", {"retention": {"age_s": 0}})
         raise BuildLost("interrupted")
 
     monkeypatch.setattr(cloud.recorder, "commit_standalone", commit_without_watermarks)

@@ -7,7 +7,6 @@ from typing import Any
 
 import pytest
 
-from sprawl._native import Replicas
 from sprawl.cloud.commit.recorder import Recorder
 from sprawl.cloud.store.location import StoreLocation
 from sprawl.cloud.upload.window_tracker import WindowTracker
@@ -119,10 +118,10 @@ def acknowledge(storage: Storage, *late: int) -> None:
     """Deliver a follower's acknowledgement for all slots except ``late``."""
     said = b"".join(
         struct.pack("<HHIQQ", slot, 0, epoch, end, end)
-        for slot, epoch, _, end, *_ in Replicas(storage.engine).positions()
+        for slot, epoch, _, end, *_ in storage.engine.replicas.positions()
         if slot not in late
     )
-    Replicas(storage.engine).handle_message(0, bytes([1, 3, 0, 0]) + said, storage.now_ns)
+    storage.engine.replicas.handle_message(0, bytes([1, 3, 0, 0]) + said, storage.now_ns)
 
 
 @pytest.mark.parametrize("kind", ["folder"])
@@ -142,7 +141,7 @@ async def test_reappended_record_still_waits_for_its_commit(
     assert named_lsn > 0
     # Publish to other slots until memory pressure re-appends the uncommitted record.
     async with asyncio.timeout(60):
-        while storage.engine.settled_lsn() < named_lsn:
+        while storage.engine.storage.tail_lsn() < named_lsn:
             await storage.publish("t", 1, 20_000)
             acknowledge(storage, 0)
     await asyncio.wait({naming}, timeout=0.1)
@@ -226,11 +225,11 @@ async def test_next_leader_finishes_an_interrupted_upload(
     await first.tier.replica.become_replica()
     lead(first, 1, [(0, True)])
     slots = [(slot, 1) for slot in range(SLOTS_COUNT)]
-    Replicas(second.engine).follow(slots, 0, second.now_ns)
+    second.engine.replicas.follow(slots, 0, second.now_ns)
     replicating = asyncio.ensure_future(replicate(first, second))
     for topic in TOPICS:
         await first.publish(topic, EACH)
-    await until(lambda: Replicas(first.engine).awaited_bytes == 0)
+    await until(lambda: first.engine.replicas.awaited_bytes == 0)
     first.tier.pins.is_pinned = lambda: False
     await first.tier.evict_memory()
     is_dead = asyncio.Event()
@@ -254,7 +253,7 @@ async def test_next_leader_finishes_an_interrupted_upload(
     moving = asyncio.ensure_future(cloud.run())
     async with asyncio.timeout(30):
         await is_dead.wait()
-    await until(lambda: Replicas(first.engine).peer_lag(0) == 0)
+    await until(lambda: first.engine.replicas.peer_lag(0) == 0)
     await cancel_tasks(moving, replicating)
     monkeypatch.undo()
 

@@ -17,7 +17,7 @@ async def test_it_waits_until_the_recovery_point_has_passed_the_uploaded_records
     monkeypatch.setattr(module, "_POLL_S", 0)
     log, targets, compacted_ends = MagicMock(now_ns=lambda: NOW_NS), [], []
     log.engine.led_slots.return_value = [7]
-    log.engine.compacted_partitions.return_value = [PARTITION]
+    log.engine.windows.compacted_partitions.return_value = [PARTITION]
     point = SimpleNamespace(point_ns=0, request_uploads=targets.append)
     # Another leader's open transaction holds the point back at first.
     points = iter((NOW_NS - 1, NOW_NS - 1, NOW_NS))

@@ -42,10 +42,10 @@ def test_truncated_settings_are_rejected():
 
 def stored_record(config, *, name="a", is_purged=False):
     engine = new_engine(0)
-    engine.topic_put(name, config)
+    engine.topics.put(name, config)
     if is_purged:
-        engine.topic_purge(name, [7])
-    ((_, record, _),) = engine.export_topics(None, 10)
+        engine.topics.purge(name, [7])
+    ((_, record, _),) = engine.topics.export(None, 10)
     return record
 
 

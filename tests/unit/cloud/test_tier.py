@@ -4,6 +4,7 @@ import asyncio
 from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -72,6 +73,7 @@ class RecordingEngine:
 
     def __init__(self, engine: Engine) -> None:
         self._engine = engine
+        self.retention = Mock(wraps=engine.retention, skip_cloud_ranges=self.skip_cloud_ranges)
         self._turn = 0
         self.turns: list[int] = []
 
@@ -81,7 +83,7 @@ class RecordingEngine:
     def skip_cloud_ranges(self, spans: Sequence[CloudSpan]) -> None:
         self.turns.append(self._turn)
         asyncio.get_running_loop().call_soon(self._end_turn)
-        self._engine.skip_cloud_ranges(spans)
+        self._engine.retention.skip_cloud_ranges(spans)
 
     def _end_turn(self) -> None:
         self._turn += 1
@@ -98,7 +100,7 @@ async def test_expiry_yields_to_the_event_loop_between_ranges(
     storage.open()
     topics = ("a", "b", "c")
     for topic in topics:
-        storage.engine.topic_put(topic, {"ttl_s": 60})
+        storage.engine.topics.put(topic, {"ttl_s": 60})
         await storage.publish(topic, 10)
     await storage.tier.evict_memory()
     engine = RecordingEngine(storage.engine)
@@ -195,7 +197,7 @@ async def test_failures_during_shutdown_are_not_logged(
     cloud.request_sealed_upload()
     moving = asyncio.ensure_future(cloud.run())
     await _until(storage, lambda: cloud.stats().moved_windows > 0)
-    found = storage.engine.topic_get("a")
+    found = storage.engine.topics.get("a")
     assert found is not None
     topic_id = topic_id_parse(found["topic_id"])
     assert topic_id is not None

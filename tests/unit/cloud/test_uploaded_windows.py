@@ -56,7 +56,7 @@ def covered_windows(storage: Storage) -> UploadedWindows:
 async def drop_covered(storage: Storage) -> None:
     """Drop the covered windows, as a follower does."""
     covered = covered_windows(storage)
-    end_lsn = covered.end(storage.engine.tail_lsn())
+    end_lsn = covered.end(storage.engine.storage.tail_lsn())
     for window in storage.tier.windows.all:
         if window.end_lsn <= end_lsn:
             await storage.tier.maintenance.release_to_cloud(window, covered.lost)
@@ -100,7 +100,7 @@ async def test_dropping_expired_data_keeps_older_live_data_in_the_bucket(
         await until(lambda: cloud.stats().waiting_windows == 0)
         assert len(storage.tier.windows.all) == 1
     storage.tier.pins.is_pinned = lambda: False
-    storage.engine.topic_put("a", {"ttl_s": 60})
+    storage.engine.topics.put("a", {"ttl_s": 60})
     await storage.publish("a", 3)
     await storage.tier.evict_memory()
     storage.now_ns += 3_600 * SECOND
@@ -116,7 +116,7 @@ async def test_expired_window_is_dropped_when_older_uploads_have_expired_too(
     worker: Worker, place: StoreLocation, storage: Storage
 ) -> None:
     storage.open()
-    storage.engine.topic_put("a", {"ttl_s": 60})
+    storage.engine.topics.put("a", {"ttl_s": 60})
     async with running(storage, worker, place) as cloud:
         await storage.publish("a", EACH)
         await storage.publish("b", EACH)
@@ -136,7 +136,7 @@ async def test_retention_skips_data_deleted_from_the_bucket_before_the_disk(
     worker: Worker, place: StoreLocation, storage: Storage
 ) -> None:
     storage.open()
-    storage.engine.topic_put("a", {"retention": {"age_s": 600}})
+    storage.engine.topics.put("a", {"retention": {"age_s": 600}})
     async with running(storage, worker, place) as cloud:
         await storage.publish("a", 2)
         await upload_until(storage, cloud, lambda: cloud.stats().moved_windows > 0)
@@ -231,7 +231,7 @@ async def test_partition_keeps_its_end_offset_after_all_data_is_deleted(
     tmp_path: Path, storage: Storage, *, is_covered: bool
 ) -> None:
     storage.open()
-    storage.engine.topic_put("a", {"ttl_s": 60})
+    storage.engine.topics.put("a", {"ttl_s": 60})
     await storage.publish("a", 3)
     await storage.tier.evict_memory()
     storage.now_ns += 3_600 * SECOND
@@ -256,10 +256,10 @@ async def test_live_data_is_found_without_reading_all_expired_batches(
 ) -> None:
     storage.open()
     for topic in ("a", "b"):
-        storage.engine.topic_put(topic, {})
+        storage.engine.topics.put(topic, {})
     # Put the busy topic first in the index.
     busy, quiet = sorted("ab", key=lambda topic: topic_id_parse(storage.held(topic)["id"]) or 0)
-    storage.engine.topic_put(busy, {"ttl_s": 60})
+    storage.engine.topics.put(busy, {"ttl_s": 60})
     await storage.publish(busy, 100)
     await storage.publish(quiet, 1)
     await storage.tier.evict_memory()
@@ -268,7 +268,7 @@ async def test_live_data_is_found_without_reading_all_expired_batches(
     reads = watched_reads(storage, monkeypatch, 100 * SECOND)
     covered = covered_windows(storage)
     # A slow check must not be repeated immediately.
-    assert [covered.end(storage.engine.tail_lsn()) for _ in range(3)] == [0] * 3
+    assert [covered.end(storage.engine.storage.tail_lsn()) for _ in range(3)] == [0] * 3
     assert 0 < len(reads) <= 2
     await storage.tier.stop()
 
@@ -277,7 +277,7 @@ async def test_expired_batches_spanning_index_values_are_read_once(
     storage: Storage, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     storage.open()
-    storage.engine.topic_put("a", {"ttl_s": 60})
+    storage.engine.topics.put("a", {"ttl_s": 60})
     count = 4_000
     await storage.publish("a", count, 1)
     await storage.tier.evict_memory()
@@ -287,7 +287,7 @@ async def test_expired_batches_spanning_index_values_are_read_once(
     storage.engine.sweep(storage.now_ns)
     reads = watched_reads(storage, monkeypatch, 0)
     covered = covered_windows(storage)
-    assert covered.end(storage.engine.tail_lsn()) == windows[-1].end_lsn
+    assert covered.end(storage.engine.storage.tail_lsn()) == windows[-1].end_lsn
     # Each window's newest batch is read once more, ahead of the others.
     assert len(reads) == count + len(windows)
     await storage.tier.stop()
@@ -368,7 +368,7 @@ async def test_missing_segment_is_corruption_only_if_it_has_not_expired(
     worker: Worker, place: StoreLocation, storage: Storage, *, is_expired: bool
 ) -> None:
     storage.open()
-    storage.engine.topic_put("a", {"ttl_s": 60})
+    storage.engine.topics.put("a", {"ttl_s": 60})
     async with running(storage, worker, place) as cloud:
         await storage.publish("a", EACH)
         await upload_until(storage, cloud, lambda: cloud.stats().moved_windows > 0)

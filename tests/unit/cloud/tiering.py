@@ -10,7 +10,7 @@ from pathlib import Path
 from typing import Any
 from unittest.mock import Mock
 
-from sprawl._native import Replicas, SegmentManifest, SlotTable, slot_of, topic_id_parse
+from sprawl._native import SegmentManifest, SlotTable, slot_of, topic_id_parse
 from sprawl.cloud.plan.interfaces import LocalLog, Membership
 from sprawl.cloud.store.client import RemoteStore
 from sprawl.cloud.store.layout import DATA_PREFIX, MANIFESTS_PREFIX, cluster_prefix
@@ -47,7 +47,7 @@ def new_cloud_tier(
             store=tier.store,
             windows=tier.windows,
             catalogue=tier.catalogue,
-            positions=Replicas(storage.engine).positions,
+            positions=storage.engine.replicas.positions,
             now_ns=lambda: storage.now_ns,
         ),
         RemoteStore(worker, place, timeout_s=30),
@@ -64,12 +64,12 @@ def lead(storage: Storage, epoch: int, followers: list[tuple[int, bool]]) -> Non
     """Make the node the leader of all slots."""
     storage.engine.set_slots(SlotTable(["n"], [(0, epoch, [0], 1)] * SLOTS_COUNT, epoch))
     slots = [(slot, epoch) for slot in range(SLOTS_COUNT)]
-    Replicas(storage.engine).lead(slots, followers, storage.now_ns)
+    storage.engine.replicas.lead(slots, followers, storage.now_ns)
 
 
 async def replicate(leader: Storage, follower: Storage) -> None:
     """Exchange replication messages between a leader and a follower until cancelled."""
-    first, second = Replicas(leader.engine), Replicas(follower.engine)
+    first, second = leader.engine.replicas, follower.engine.replicas
     while True:
         for storage in (leader, follower):
             storage.engine.end_tick(storage.now_ns)

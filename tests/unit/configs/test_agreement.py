@@ -67,13 +67,13 @@ def test_names_are_unique_and_defaults_are_valid(table):
 )
 def test_the_engine_has_the_default_and_a_field_for_each_untagged_setting(setting):
     engine, config = new_engine(0), {}
-    engine.set_topic_defaults(0, 0)
-    engine.topic_put("t", {})
-    assert setting.read(engine.topic_get("t")["config"], setting.default) == setting.default
+    engine.topics.set_defaults(0, 0)
+    engine.topics.put("t", {})
+    assert setting.read(engine.topics.get("t")["config"], setting.default) == setting.default
     value = "disk" if setting.name == "durability" else _other_value(setting)
     setting.write(config, value)
-    engine.topic_put("t", config)
-    assert setting.read(engine.topic_get("t")["config"]) == value
+    engine.topics.put("t", config)
+    assert setting.read(engine.topics.get("t")["config"]) == value
 
 
 def test_a_subscription_has_every_setting_and_its_default():

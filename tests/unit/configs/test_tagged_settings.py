@@ -29,11 +29,11 @@ def engine(monkeypatch):
 
 
 def _values(engine):
-    return [one.read(engine.topic_get("t")["config"]) for one in SETTINGS]
+    return [one.read(engine.topics.get("t")["config"]) for one in SETTINGS]
 
 
 def _record(engine):
-    [(_, value)] = engine.topic_states([topic_id_parse(engine.topic_get("t")["topic_id"])])
+    [(_, value)] = engine.topics.states([topic_id_parse(engine.topics.get("t")["topic_id"])])
     return value
 
 
@@ -46,7 +46,7 @@ def test_settings_keep_their_types_through_other_updates(engine):
         ("cold", str),
         (7, int),
     ]
-    assert engine.topic_get("t")["config"]["retention"]["count"] == 3
+    assert engine.topics.get("t")["config"]["retention"]["count"] == 3
 
 
 def test_a_version_that_does_not_know_a_setting_keeps_it(engine, monkeypatch):
@@ -66,4 +66,4 @@ def test_defaults_restore_the_earlier_record(engine):
 
 def test_the_section_has_a_size_limit(engine):
     with pytest.raises(InvalidRequest, match="the limit is 8192"):
-        engine.topic_put("t", {"tagged": {"note": "x" * 70_000}})
+        engine.topics.put("t", {"tagged": {"note": "x" * 70_000}})

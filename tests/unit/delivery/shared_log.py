@@ -6,7 +6,7 @@ from collections.abc import Callable, Coroutine, Mapping, Sequence
 from itertools import permutations
 from typing import Any, Final
 
-from sprawl._native import Engine, Replicas, SlotTable, encode_batch, slot_of
+from sprawl._native import Engine, SlotTable, encode_batch, slot_of
 from sprawl.delivery.ownership import Ownership
 from sprawl.delivery.slot_state import SlotState
 from sprawl.delivery.state.config import SubscriptionConfig
@@ -44,7 +44,7 @@ class Node:
         )
         if disk:
             replay(self.engine, disk, log.now_ns)
-        self.replicas = Replicas(self.engine)
+        self.replicas = self.engine.replicas
         records = Records(self.engine, has_disk=True, now_ns=lambda: log.now_ns)
         state = SlotState(self.engine, records, now_ns=lambda: log.now_ns)
         self.all, self.groups = state.subscriptions, state.groups

@@ -30,12 +30,12 @@ def leader(log, partition):
 
 
 async def resize(log, partitions):
-    leader(log, 0).engine.topic_put("jobs", {"partitions": partitions})
+    leader(log, 0).engine.topics.put("jobs", {"partitions": partitions})
     await log.settle()
 
 
 async def publish(log, suffix, keys=KEYS):
-    count = len(log.owner.engine.topic_get("jobs")["partitions"])
+    count = len(log.owner.engine.topics.get("jobs")["partitions"])
     for key in keys:
         body = json.dumps({"key": key, "payload": f"{key}/{suffix}"}).encode()
         engine = leader(log, partition_of_key(key.encode(), count)).engine

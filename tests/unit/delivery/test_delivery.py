@@ -221,7 +221,7 @@ async def test_reconfiguration_loses_no_messages() -> None:
 
 async def test_reconfiguration_persists_pending_acks() -> None:
     harness = DeliveryHarness(has_disk=True)
-    harness.engine.topic_put("jobs", {"durability": "memory"})
+    harness.engine.topics.put("jobs", {"durability": "memory"})
     harness.put("work")
     harness.publish("jobs", _of_a("a1"), {"key": "b", "payload": "b1"})
     done, given_up = await harness.pull("work")
@@ -256,9 +256,9 @@ async def test_undeleted_topic_resumes_from_its_progress() -> None:
     harness.publish("jobs", {"payload": "1"})
     (done,) = await harness.pull("work")
     assert await harness.all.acks.apply("work", "ack", [done["ack_id"]]) == ["ok"]
-    assert harness.engine.topic_delete("jobs", harness.now_ns)
+    assert harness.engine.topics.delete("jobs", harness.now_ns)
     harness.put("work", replaces=True, lease_s=1)
-    assert harness.engine.topic_undelete("jobs")
+    assert harness.engine.topics.undelete("jobs")
     harness.publish("jobs", {"payload": "2"})
     assert await harness.texts("work") == ["2"]
 
@@ -282,7 +282,7 @@ async def test_seek_cancels_a_pending_dead_letter() -> None:
 
 async def test_deleted_subscription_writes_no_progress() -> None:
     harness = DeliveryHarness(has_disk=True)
-    harness.engine.topic_put("jobs", {"durability": "memory"})
+    harness.engine.topics.put("jobs", {"durability": "memory"})
     harness.put("work", ack="auto")
     harness.publish("jobs", _of_a("a1"))
     live = harness.all.table.get("work")
@@ -302,7 +302,7 @@ async def test_topic_churn_does_not_grow_state() -> None:
     for number in range(300):
         harness.publish(f"t{number}", {"payload": f"{number}"})
         assert await harness.texts("work") == [f"{number}"]
-        assert harness.engine.topic_delete(f"t{number}", harness.now_ns)
+        assert harness.engine.topics.delete(f"t{number}", harness.now_ns)
         harness.now_ns += 2 * SECOND_NS
         while harness.engine.sweep(harness.now_ns):
             pass
@@ -432,7 +432,7 @@ async def test_idle_expiry_applies_only_when_configured() -> None:
     harness.tick()
     assert {live.name for live in harness.all} == {"stays", "ends"}
     # Simulate a clock jump.
-    harness.engine.add_downtime(harness.now_ns, harness.now_ns + 86_400 * SECOND_NS)
+    harness.engine.clock.add_downtime(harness.now_ns, harness.now_ns + 86_400 * SECOND_NS)
     harness.now_ns += 86_400 * SECOND_NS
     harness.tick()
     assert {live.name for live in harness.all} == {"stays", "ends"}
@@ -621,7 +621,7 @@ async def test_queued_waiter_fails_when_the_subscription_closes() -> None:
 
 async def test_fast_ack_settles_the_listed_ids() -> None:
     harness = DeliveryHarness(has_disk=True)
-    harness.engine.topic_put("jobs", {"durability": "memory"})
+    harness.engine.topics.put("jobs", {"durability": "memory"})
     harness.put("work", order="none")
     harness.publish("jobs", {"payload": "1"}, {"payload": "2"})
     live = harness.all.table.get("work")

@@ -85,7 +85,7 @@ async def unmigrated(leads: dict[int, str]) -> tuple[SharedLog, dict[bytes, byte
     ordered = sorted(records.items(), key=lambda record: not is_config(record[0]))
     coordinator.engine.record_subscriptions(0, ordered, log.now_ns)
     log.replicate()
-    coordinator.engine.topic_put("jobs", {"retention": {"count": 1}})
+    coordinator.engine.topics.put("jobs", {"retention": {"count": 1}})
     log.replicate()
     return log, records
 

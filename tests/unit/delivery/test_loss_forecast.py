@@ -43,7 +43,7 @@ class World:
             "bytes": {"bytes": self.kept * (self.size + 200)},
             "memory": {},
         }[cause]
-        self.harness.engine.topic_put("jobs", {"retention": retention})
+        self.harness.engine.topics.put("jobs", {"retention": retention})
         self.harness.put("work", ack="none", order="none", hold_retention=holds)
         self._phase = rng.random()
 
@@ -75,7 +75,7 @@ class World:
     @property
     def low(self) -> int:
         """Return the log start offset."""
-        info = self.harness.engine.topic_get("jobs")
+        info = self.harness.engine.topics.get("jobs")
         assert info is not None
         return info["partitions"][0]["low_offset"]
 
@@ -144,7 +144,7 @@ def test_near_loss_state_lasts_until_recovery() -> None:
 def test_offsets_skipped_by_a_crash_are_not_backlog() -> None:
     harness = DeliveryHarness(has_disk=True)
     kept = {"count": 10_000, "bytes": 1 << 20}
-    harness.engine.topic_put("jobs", {"durability": "memory", "retention": kept})
+    harness.engine.topics.put("jobs", {"durability": "memory", "retention": kept})
     harness.put("work")
     live, _ = harness.all.open_consumer("work", "json", messages_max=1, bytes_max=1)
     harness.publish("jobs", *[{"payload": "x"}] * 100)
@@ -160,7 +160,7 @@ def test_offsets_skipped_by_a_crash_are_not_backlog() -> None:
 
 def test_highly_compressed_backlog_is_handled() -> None:
     harness, count = DeliveryHarness(), 10_000
-    harness.engine.topic_put("jobs", {"retention": {"bytes": 100_000}})
+    harness.engine.topics.put("jobs", {"retention": {"bytes": 100_000}})
     batch = encode_batch([(None, b"x", None, 0)] * count, codec=4)
     assert len(batch) < count
     owner = (
@@ -179,7 +179,7 @@ def test_highly_compressed_backlog_is_handled() -> None:
 
 def test_a_pass_over_many_lagging_partitions_takes_the_square_root_of_their_time() -> None:
     harness = DeliveryHarness()
-    harness.engine.topic_put("jobs", {"partitions": 1_000, "retention": {"age_s": 600}})
+    harness.engine.topics.put("jobs", {"partitions": 1_000, "retention": {"age_s": 600}})
     for number in range(10):
         harness.put(f"work-{number}")
     harness.publish("jobs", *({"payload": "", "key": str(key)} for key in range(4_000)))
@@ -210,7 +210,7 @@ async def test_the_pass_finds_the_partition_with_the_most_delayed_messages() -> 
 def test_limits_count_only_if_the_policy_deletes(policy: str, retention: dict[str, int]) -> None:
     harness = DeliveryHarness(has_disk=True)
     config = {"durability": "memory", "cleanup_policy": policy, "retention": retention}
-    harness.engine.topic_put("jobs", config)
+    harness.engine.topics.put("jobs", config)
     harness.put("work")
     harness.publish("jobs", *({"payload": "x" * 150, "key": str(key)} for key in range(90)))
     harness.now_ns += 60 * SECOND_NS

@@ -34,12 +34,12 @@ def leader(log, partition):
 
 
 async def resize(log, partitions):
-    leader(log, 0).engine.topic_put("jobs", {"partitions": partitions})
+    leader(log, 0).engine.topics.put("jobs", {"partitions": partitions})
     await log.settle()
 
 
 async def publish(log, payload, key=KEY, **options):
-    count = len(log.owner.engine.topic_get("jobs")["partitions"])
+    count = len(log.owner.engine.topics.get("jobs")["partitions"])
     body = json.dumps({"key": key, "payload": payload, **options}).encode()
     engine = leader(log, partition_of_key(key.encode(), count)).engine
     assert b'"offset"' in engine.publish_json("jobs", body, log.now_ns)[0]

@@ -35,7 +35,7 @@ async def seek(log, target):
 
 
 def cursor(log, topic, offset):
-    topic_id = topic_id_parse(log.owner.engine.topic_get(topic)["topic_id"])
+    topic_id = topic_id_parse(log.owner.engine.topics.get(topic)["topic_id"])
     return f"cursor:{cursor_encode([(topic_id, 0, 0, offset)])}"
 
 

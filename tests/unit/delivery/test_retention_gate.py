@@ -7,7 +7,7 @@ from tests.unit.delivery.shard_calls import WORK, A, B, publish, seek
 
 @pytest.fixture
 async def limited(log):
-    log.nodes["b"].engine.topic_put("jobs.b", {"retention": {"count": 1}})
+    log.nodes["b"].engine.topics.put("jobs.b", {"retention": {"count": 1}})
     await log.settle()
     return log
 
@@ -45,7 +45,7 @@ async def test_replica_that_missed_a_hold_keeps_its_messages(limited):
 
 
 async def test_replica_that_missed_a_backward_seek_keeps_its_messages(log):
-    log.nodes["b"].engine.topic_put("jobs.b", {"retention": {"age_s": 10}})
+    log.nodes["b"].engine.topics.put("jobs.b", {"retention": {"age_s": 10}})
     await log.subscribe("jobs.b", hold_retention=True)
     await publish(log, "b1", "b2")
     await log.ack(*await log.pull())

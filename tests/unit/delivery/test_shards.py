@@ -738,7 +738,7 @@ async def held(log: ShardedLog) -> list[int]:
 
 
 async def test_every_replica_holds_retention_by_shard_progress(log: ShardedLog) -> None:
-    log.nodes["b"].engine.topic_put("jobs.b", {"retention": {"count": 1}})
+    log.nodes["b"].engine.topics.put("jobs.b", {"retention": {"count": 1}})
     await log.subscribe("jobs.b", hold_retention=True)
     await publish(log, "b1", "b2", "b3", "b4")
     delivered = await log.pull()
@@ -755,7 +755,7 @@ async def test_every_replica_holds_retention_by_shard_progress(log: ShardedLog) 
 async def test_hold_uses_progress_that_preceded_its_configuration(
     log: ShardedLog,
 ) -> None:
-    log.nodes["b"].engine.topic_put("jobs.b", {"retention": {"count": 1}})
+    log.nodes["b"].engine.topics.put("jobs.b", {"retention": {"count": 1}})
     await log.settle()
     # Node c replicates the partition's slot but not the owner's.
     log.partitioned.add("ac")
@@ -774,7 +774,7 @@ async def test_hold_uses_progress_that_preceded_its_configuration(
 async def test_hold_uses_progress_that_arrived_with_its_topic(log: ShardedLog) -> None:
     await log.subscribe("jobs.b", hold_retention=True)
     log.cut_off("c")
-    log.nodes["b"].engine.topic_put("jobs.b", {"retention": {"count": 1}})
+    log.nodes["b"].engine.topics.put("jobs.b", {"retention": {"count": 1}})
     await publish(log, "b1", "b2", "b3", "b4")
     await log.ack(*await log.pull(2))
     log.partitioned.clear()
@@ -860,9 +860,9 @@ async def test_standalone_node_unshards_despite_a_crash_at_any_point(
     leased = [delivered[1]["ack_id"], delivered[3]["ack_id"]]
     for appends in range(11):
         cut = _Written(found, appends)
-        cut.start(engine.is_known)
+        cut.start(engine.topics.is_known)
         written = _Written(cut.found, 100)
-        taken = written.start(engine.is_known)
+        taken = written.start(engine.topics.is_known)
         records = Records(written, has_disk=False, now_ns=int)
         alone = SlotState(engine, records, now_ns=lambda: log.now_ns, is_restart=True)
         alone.load_standalone(written.found, has_crashed=True)

@@ -146,7 +146,7 @@ async def test_dead_records_of_a_deleted_topic_do_not_block() -> None:
     live = coordinator.all.table.get("work")
     dead = live.native.dead(9)
     assert len(dead) == 1
-    assert leader.engine.topic_delete("jobs", log.now_ns)
+    assert leader.engine.topics.delete("jobs", log.now_ns)
     log.replicate()
     view = SimpleNamespace(now_ns=lambda: log.now_ns)
     writer = DeadLetterWriter(coordinator.engine, DiskWaits(), None, view, None, None)
@@ -211,9 +211,9 @@ def test_is_caught_up_is_false_while_catching_up() -> None:
     run = leader.replicas.feed(2, 100)
     assert run is not None
     behind.receive(1, run)
-    assert not behind.engine.is_caught_up
+    assert not behind.engine.replicas.is_caught_up
     log.replicate()
-    assert behind.engine.is_caught_up
+    assert behind.engine.replicas.is_caught_up
 
 
 def test_moved_subscriptions_are_not_reported_as_deleted() -> None:
@@ -248,7 +248,7 @@ async def test_progress_past_the_end_is_clamped() -> None:
         for key, value in records
         if (place := parse_unsharded_progress_key(split_key(key)[1]))
     }
-    jobs, more = coordinator.engine.topic_get("jobs"), coordinator.engine.topic_get("more")
+    jobs, more = coordinator.engine.topics.get("jobs"), coordinator.engine.topics.get("more")
     assert jobs is not None and more is not None
     key, ahead = progress[jobs["topic_id"]][0], progress[more["topic_id"]][1]
     coordinator.engine.record_subscriptions(WORK, [(key, ahead)], log.now_ns)
@@ -303,7 +303,7 @@ def _held(log: SharedLog, *nodes: Node) -> set[int]:
 async def test_replicas_retain_unsettled_messages() -> None:
     log = SharedLog({JOBS: "b"})
     coordinator, leader, successor = log.nodes.values()
-    leader.engine.topic_put("jobs", {"retention": {"count": 1}})
+    leader.engine.topics.put("jobs", {"retention": {"count": 1}})
     log.replicate()
     coordinator.subscribe("work", "jobs", hold_retention=True)
     log.replicate()
@@ -329,7 +329,7 @@ async def test_replicas_retain_unsettled_messages() -> None:
 async def test_pause_does_not_affect_holds() -> None:
     log = SharedLog({JOBS: "b"})
     coordinator, leader, _ = log.nodes.values()
-    leader.engine.topic_put("jobs", {"retention": {"count": 1}})
+    leader.engine.topics.put("jobs", {"retention": {"count": 1}})
     coordinator.subscribe("work", "jobs", hold_retention=True)
     log.replicate()
     leader.publish("jobs", *"01234")
@@ -348,7 +348,7 @@ async def test_pause_does_not_affect_holds() -> None:
 def test_hold_is_released_on_every_replica(how: str) -> None:
     log = SharedLog({JOBS: "b"})
     coordinator, leader, _ = log.nodes.values()
-    leader.engine.topic_put("jobs", {"retention": {"count": 1}})
+    leader.engine.topics.put("jobs", {"retention": {"count": 1}})
     coordinator.subscribe("work", "jobs", hold_retention=True)
     log.replicate()
     leader.publish("jobs", *"01234")
@@ -370,7 +370,7 @@ async def test_enabling_a_hold_rewrites_progress() -> None:
     log.replicate()
     coordinator.subscribe("work", "jobs", hold_retention=True)
     log.replicate()
-    leader.engine.topic_put("jobs", {"retention": {"count": 1}})
+    leader.engine.topics.put("jobs", {"retention": {"count": 1}})
     assert _held(log, *log.nodes.values()) == {3}
 
 
@@ -381,8 +381,8 @@ def test_restarted_replica_suspends_retention_until_holds_are_known() -> None:
     leader.publish("jobs", *"01234")
     coordinator.publish("free", *"01234")
     log.replicate()
-    leader.engine.topic_put("jobs", {"retention": {"count": 1}})
-    coordinator.engine.topic_put("free", {"retention": {"count": 1}})
+    leader.engine.topics.put("jobs", {"retention": {"count": 1}})
+    coordinator.engine.topics.put("free", {"retention": {"count": 1}})
     log.replicate()
     other = log.restart("c")
     log.assign({JOBS: "b"})
@@ -397,7 +397,7 @@ def test_restarted_replica_suspends_retention_until_holds_are_known() -> None:
 def test_returning_replica_waits_for_new_holds() -> None:
     log = SharedLog({JOBS: "b"})
     coordinator, leader, _ = log.nodes.values()
-    leader.engine.topic_put("jobs", {"retention": {"count": 1}})
+    leader.engine.topics.put("jobs", {"retention": {"count": 1}})
     log.replicate()
     coordinator.subscribe("early", "jobs", hold_retention=True)
     log.replicate("ac", "bc")
@@ -417,7 +417,7 @@ def test_returning_replica_waits_for_new_holds() -> None:
 def test_former_owner_derives_holds_from_committed_records(is_there: bool) -> None:
     log = SharedLog({JOBS: "b"})
     coordinator, leader, successor = log.nodes.values()
-    leader.engine.topic_put("jobs", {"retention": {"count": 1}})
+    leader.engine.topics.put("jobs", {"retention": {"count": 1}})
     log.replicate()
     coordinator.subscribe("work", "jobs", hold_retention=True)
     if is_there:
@@ -433,7 +433,7 @@ def test_former_owner_derives_holds_from_committed_records(is_there: bool) -> No
 def test_commits_during_brief_leadership_are_applied_later() -> None:
     log = SharedLog({JOBS: "b"})
     coordinator, leader, other = log.nodes.values()
-    leader.engine.topic_put("jobs", {"retention": {"count": 1}})
+    leader.engine.topics.put("jobs", {"retention": {"count": 1}})
     coordinator.subscribe("work", "jobs", hold_retention=True)
     log.replicate()
     leader.publish("jobs", *"01234")

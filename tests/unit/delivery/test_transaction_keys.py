@@ -223,7 +223,7 @@ async def test_the_bucket_gets_every_claim_and_receipt_once_until_it_expires(tmp
     listed = [ObjectInfo(key, 0, "", 0) for key in (*objects.stored, "_sprawl/metadata")]
 
     def expired(now_s, downtime_s=0):
-        engine = Mock(kept_until=lambda _, until_ns: until_ns + downtime_s * SECOND_NS)
+        engine = Mock(clock=Mock(kept_until=lambda _, until_ns: until_ns + downtime_s * SECOND_NS))
         return expired_receipts(Mock(engine=engine, now_ns=lambda: now_s * SECOND_NS), listed)
 
     assert expired(WINDOW_S) == expired(2 * WINDOW_S, downtime_s=2 * WINDOW_S) == []

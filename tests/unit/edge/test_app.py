@@ -118,7 +118,7 @@ async def test_cross_origin_mutation_is_403(
     response = await client.put("/v1/topics/t", headers=headers)
     assert response.status_code == 403
     assert response.json()["code"] == "foreign_origin"
-    assert engine.topic_get("t") is None
+    assert engine.topics.get("t") is None
     assert (await client.get("/v1/topics", headers=headers)).status_code == 200
 
 

@@ -51,8 +51,8 @@ class Server:
             node_id="n",
             disk_lsn=0,
         )
-        engine.topic_put("t", {"durability": "disk"})
-        engine.topic_put("fast", {"durability": "memory"})
+        engine.topics.put("t", {"durability": "disk"})
+        engine.topics.put("fast", {"durability": "memory"})
         self.listener = Listener(
             engine,
             SimpleNamespace(),

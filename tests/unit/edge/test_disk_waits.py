@@ -49,8 +49,8 @@ async def test_topic_change_responds_after_sync(
     status: int,
 ) -> None:
     for name in ("t", "gone"):
-        engine.topic_put(name, {})
-    engine.topic_delete("gone", log.now_ns)
+        engine.topics.put(name, {})
+    engine.topics.delete("gone", log.now_ns)
     task = await started(client.request(method, path), lambda: watcher.unsynced)
     watcher.sync(engine.synced_mark)
     assert watcher.unsynced
@@ -62,7 +62,7 @@ async def test_topic_change_responds_after_sync(
 async def test_rejected_change_does_not_wait_for_sync(
     client: httpx.AsyncClient, engine: Engine, watcher: PlainWatcher
 ) -> None:
-    engine.topic_put("unsynced", {})
+    engine.topics.put("unsynced", {})
     assert (await client.delete("/v1/topics/none")).status_code == 404
     assert watcher.unsynced == []
 
@@ -103,7 +103,7 @@ async def test_change_survives_a_disconnect_during_sync(
         await task
     log.sync()
     watcher.sync(engine.synced_mark)
-    assert engine.topic_get("t") is not None
+    assert engine.topics.get("t") is not None
 
 
 def test_lagging_legacy_subscription_reads_from_disk(

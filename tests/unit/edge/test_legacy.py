@@ -116,7 +116,7 @@ async def test_lookup_by_publisher_id_echoes_that_id(
 
 async def test_topics_exact_body(client: httpx.AsyncClient, engine: Engine, log: LocalLog) -> None:
     log.store("test-topic", b"x")
-    engine.topic_put("empty", {})
+    engine.topics.put("empty", {})
     await client.post("/subscribe", json={"topic": "test-topic"})
     one = (
         '{"name":"test-topic","message_count":1,"has_subscribers":true,"subscriber_count":1,'
@@ -136,8 +136,8 @@ async def test_topics_exact_body(client: httpx.AsyncClient, engine: Engine, log:
 async def test_topics_list_their_replicas(
     client: httpx.AsyncClient, engine: Engine, view: PlainView
 ) -> None:
-    engine.topic_put("wide", {"partitions": 2})
-    engine.topic_put("other", {})
+    engine.topics.put("wide", {"partitions": 2})
+    engine.topics.put("other", {})
     entries: list[tuple[int | None, int, list[int], int]] = [(0, 1, [0], 1)] * SLOTS_COUNT
     for partition, replicas in enumerate(([2, 0], [1, 0])):
         entries[slot_of("wide", partition)] = (0, 1, replicas, 1)
@@ -152,7 +152,7 @@ async def test_topics_list_their_replicas(
 
 async def test_topics_pagination(client: httpx.AsyncClient, engine: Engine) -> None:
     for number in range(3):
-        engine.topic_put(f"t{number}", {})
+        engine.topics.put(f"t{number}", {})
     first = (await client.get("/topics?limit=2")).json()
     rest = (await client.get("/topics", params={"page_token": first["next_page_token"]})).json()
     assert [t["name"] for t in first["topics"] + rest["topics"]] == ["t0", "t1", "t2"]
@@ -199,20 +199,20 @@ async def test_store_tiers_exact_body(client: httpx.AsyncClient) -> None:
 async def test_set_tier_uses_legacy_error_texts(
     client: httpx.AsyncClient, engine: Engine, body: object, status: int, error: str
 ) -> None:
-    engine.topic_put("t", {})
+    engine.topics.put("t", {})
     response = await client.post("/store/tiers", json=body)
     assert response.status_code == status
     assert response.json()["error"].startswith(error)
 
 
 async def test_set_tier_to_memory_succeeds(client: httpx.AsyncClient, engine: Engine) -> None:
-    engine.topic_put("my-topic", {})
+    engine.topics.put("my-topic", {})
     response = await client.post("/store/tiers", json={"topic": "my-topic", "tier": "memory"})
     assert response.text == '{"status":"success","tier":"memory","topic":"my-topic"}\n'
 
 
 async def test_dht_is_a_cluster_of_one(client: httpx.AsyncClient, engine: Engine) -> None:
-    engine.topic_put("test-topic", {})
+    engine.topics.put("test-topic", {})
     body = (await client.get("/dht?detailed=true")).json()
     (key,) = body["topic_map"]
     assert len(key) == 64
@@ -406,7 +406,7 @@ async def test_rejected_subscribe_does_not_affect_other_subscriptions(
 ) -> None:
     await client.post("/subscribe", json={"topic": "t", "id": "a"})
     for name in ("large.a", "large.b", "large.c"):
-        engine.topic_put(name, {"partitions": 1024})
+        engine.topics.put(name, {"partitions": 1024})
     rejected = await client.post("/subscribe", json={"topics": ["t", "large.*"]})
     assert (rejected.status_code, rejected.json()["code"]) == (400, "too_many_partitions")
     message_id = log.store("t", b"m")

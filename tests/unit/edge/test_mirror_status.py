@@ -10,15 +10,16 @@ class Coordinator:
 
     def __init__(self):
         self.now_s, self.is_leader = 0, True
+        self.mirrors = self.topics = self
         self.monitor = MirrorMonitor(self, lambda: self.now_s * SECOND_NS, lambda: self.now_s)
 
-    def mirror_topic(self, name):
+    def get(self, name):
         return name, 7, 2, "east", ""
 
-    def mirror_topics(self):
-        return [self.mirror_topic("t")]
+    def active(self):
+        return [self.get("t")]
 
-    def topic_entry(self, name):
+    def entry(self, name):
         return name, "id", 0, 2
 
     def leads_slot(self, _slot):

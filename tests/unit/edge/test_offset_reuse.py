@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from sprawl._native import RemoteReads, Replicas, SlotTable, cursor_decode, cursor_encode
+from sprawl._native import RemoteReads, SlotTable, cursor_decode, cursor_encode
 from sprawl.cluster.reads.messages import Offsets
 from sprawl.errors import SprawlError
 from sprawl.limits import SLOTS_COUNT
@@ -19,7 +19,7 @@ class RemoteStream:
 
     def __init__(self):
         self.engine = World().engine
-        self.engine.topic_put("t", {"partitions": 1})
+        self.engine.topics.put("t", {"partitions": 1})
         self.key = cursor_decode(self.open("earliest").cursor)[0][:2]
         self.engine.set_slots(SlotTable(["n", "leader"], [(1, 1, [1], 1)] * SLOTS_COUNT, 2))
         self.remote = RemoteReads(self.engine)
@@ -33,7 +33,7 @@ class RemoteStream:
         return self.engine.reader("t", f"from={start}".encode(), "ndjson", None, NOW)
 
     def accept_loss(self):
-        Replicas(self.engine).expect_offset_reuse(LOSS_NS)
+        self.engine.replicas.expect_offset_reuse(LOSS_NS)
 
     def report(self, last_stable, end, started_ns=LOSS_NS, newest_ns=LATER_NS):
         self.offsets = Offsets(2, 0, 0, last_stable, end, 0, newest_ns, started_ns)
@@ -113,7 +113,7 @@ def test_a_loss_is_recorded_although_the_clock_of_the_log_is_stale():
         world.engine.reader("t", b"from=latest", "json", None, NOW).cursor
     )
     query = f"from=cursor:{cursor_encode([(*entry, end + 1)])}".encode()
-    Replicas(world.engine).expect_offset_reuse(LOSS_NS)
+    world.engine.replicas.expect_offset_reuse(LOSS_NS)
     with pytest.raises(SprawlError) as raised:
         world.engine.reader("t", query, "json", None, LOSS_NS)
     assert raised.value.code == "cursor_diverged"

@@ -126,14 +126,14 @@ def test_a_slow_kafka_request_loses_its_permit_before_the_next_one_times_out(eng
 
 @pytest.mark.medium
 def test_a_publish_is_not_throttled_again_after_a_leadership_check(engine):
-    engine.topic_put("t", {"partitions": 1})
+    engine.topics.put("t", {"partitions": 1})
     engine.is_replaceable = True
     remote = RemoteReads(engine)
     remote.enable(NOW_NS)
-    engine.grant_publish_bytes(1, MIB)
+    engine.throttle.grant(1, MIB)
     connection = engine.connection(1, True, "127.0.0.1", 0)
     connection.receive(request("POST", "/v1/topics/t/messages", bytes(100), If_Match="7"), NOW_NS)
     assert connection.awaits_retry
     remote.complete_leadership_check(remote.take_requests()[0], True)
     assert connection.release(NOW_NS + 1).startswith(b"HTTP/1.1 412 ")
-    assert engine.take_admitted_bytes() == 100
+    assert engine.throttle.take_admitted_bytes() == 100

@@ -80,7 +80,7 @@ def kinds(responses: list[dict[str, object]]) -> list[str]:
 
 
 def set_durability(log: LocalLog, level: str) -> None:
-    log.engine.topic_put("t", {"durability": level})
+    log.engine.topics.put("t", {"durability": level})
     log.sync()
 
 

@@ -57,7 +57,7 @@ async def test_invalid_field_is_400_with_its_pointer(
     response = await client.put("/v1/topics/t", json=body)
     assert response.status_code == 400
     assert (response.json()["code"], response.json().get("location")) == (code, location)
-    assert engine.topic_get("t") is None
+    assert engine.topics.get("t") is None
 
 
 @pytest.mark.parametrize(
@@ -153,12 +153,12 @@ async def test_deleted_topic_is_404_until_restored(client: httpx.AsyncClient) ->
 async def test_delete_is_local_only(
     context: Context, engine: Engine, peer: str, host: str, status: int
 ) -> None:
-    engine.topic_put("t", {})
+    engine.topics.put("t", {})
     transport = httpx.ASGITransport(build_app(context), client=(peer, 1))
     async with httpx.AsyncClient(transport=transport, base_url="http://node") as http:
         response = await http.delete("/v1/topics/t", headers={"host": host})
     assert response.status_code == status
-    assert (engine.topic_get("t") is not None) == (status == 403)
+    assert (engine.topics.get("t") is not None) == (status == 403)
 
 
 async def test_message_is_found_by_broker_id_and_publisher_id(

@@ -44,7 +44,7 @@ class Harness:
                 engine=SimpleNamespace(
                     mark=int,
                     topic_id_and_partitions=lambda _: (1, 64),
-                    has_acknowledged_topic=lambda _: False,
+                    settled=SimpleNamespace(has_acknowledged_topic=lambda _: False),
                 ),
             )
         )

@@ -26,7 +26,7 @@ from tests.support.kafka.wire import LIST_OFFSETS, METADATA, frame
 def engine():
     sizes = {"memory_bytes_max": 1 << 22, "chunk_bytes": 1 << 16, "dedup_keys_max": 10}
     made = Engine(**sizes, topics_max=10_000, seed=1, node_id="a")
-    made.topic_put("t", {"partitions": 3})
+    made.topics.put("t", {"partitions": 3})
     return made
 
 
@@ -103,7 +103,7 @@ def test_the_leader_and_the_in_sync_replicas(engine, leader, in_sync_bits, onlin
 def test_pages_list_each_topic_once(engine):
     names = [f"t{number}" for number in range(TOPICS_PAGE_MAX)]
     for name in names:
-        engine.topic_put(name, {})
+        engine.topics.put(name, {})
     first = list_topics(engine, "")
     second = list_topics(engine, first.next_page_token)
     assert [one.name for one in first.topics + second.topics] == ["t", *names]

@@ -18,7 +18,7 @@ async def test_a_repeated_topic_is_looked_up_once_and_only_if_allowed(
     monkeypatch, readable, code, lookups
 ):
     engine, names = new_engine(0), []
-    engine.topic_put("orders", {"partitions": 4})
+    engine.topics.put("orders", {"partitions": 4})
     current_epochs = offsets._current_epochs
 
     def counting(call, name):

@@ -26,7 +26,7 @@ def respond(*chunks):
         seed=1,
         node_id="a",
     )
-    engine.topic_put("t", {"partitions": 2})
+    engine.topics.put("t", {"partitions": 2})
     connection = KafkaConnection(engine, "127.0.0.1")
     Login(None, connection, "127.0.0.1", Mock())
     for chunk in (sum(map(len, chunks)).to_bytes(4), *chunks):

@@ -7,7 +7,7 @@ from unittest.mock import Mock
 import pytest
 from aiokafka.record.util import calc_crc32c
 
-from sprawl._native import Engine, KafkaConnection, LogTimestamps
+from sprawl._native import Engine, KafkaConnection
 from sprawl.broker.timestamps.index import TimeIndex
 from sprawl.broker.timestamps.pages import PageStore
 from sprawl.broker.timestamps.retention import RecordTimeRetention
@@ -131,9 +131,9 @@ class MemoryLog:
         self.now_ns = NOW_MS * 10**6
         sizes = {"memory_bytes_max": 1 << 26, "chunk_bytes": 1 << 20}
         self.engine = Engine(**sizes, dedup_keys_max=10, topics_max=10, seed=1, node_id="a")
-        self.engine.topic_put(TOPIC, config)
+        self.engine.topics.put(TOPIC, config)
         self.id = self.engine.topic_id_and_partitions(TOPIC)[0], 0
-        self.native = LogTimestamps(self.engine)
+        self.native = self.engine.timestamps
         self.timestamps = Timestamps(self.engine, Mock(), Mock(), None, lambda: self.now_ns)
         self.retention = RecordTimeRetention(self.native, self.timestamps.open_search)
 
@@ -147,7 +147,7 @@ class MemoryLog:
     def advance(self, days, *, is_downtime=False):
         start_ns, self.now_ns = self.now_ns, self.now_ns + days * DAY_MS * 10**6
         if is_downtime:
-            self.engine.add_downtime(start_ns, self.now_ns)
+            self.engine.clock.add_downtime(start_ns, self.now_ns)
         self.engine.sweep(self.now_ns)
 
     async def start_after_retention(self):

@@ -117,11 +117,12 @@ class Topics:
     """An engine that lists topics, and counts how often."""
 
     def __init__(self, names):
-        self.page, self.scans_count = [{"name": name} for name in names], 0
+        self.topics = self
+        self.listed, self.scans_count = [{"name": name} for name in names], 0
 
-    def topics_page(self, *_):
+    def page(self, *_):
         self.scans_count += 1
-        return self.page, None
+        return self.listed, None
 
 
 async def test_scans_are_limited_and_their_rejections_are_reused(monkeypatch):

@@ -11,7 +11,7 @@ from tests.support.storage.local import SECOND, Storage
 async def put(storage: Storage, topic: str, key: str, payload: str = "a") -> dict[str, Any]:
     """Publish with an idempotency key, wait for the sync and return the receipt or error."""
     line = orjson.dumps({"payload": payload, "idempotency_key": key})
-    if storage.engine.awaits_key_lookup(topic, key, storage.now_ns):
+    if storage.engine.dedup.awaits_key_lookup(topic, key, storage.now_ns):
         await storage.look_up_keys()
     answer, _ = storage.engine.publish_json(topic, line, storage.now_ns)
     mark = storage.engine.mark()

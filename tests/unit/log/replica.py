@@ -1,6 +1,6 @@
 """A ``Storage`` that can drop a slot and receive it again."""
 
-from sprawl._native import Replicas, slot_of
+from sprawl._native import slot_of
 from sprawl.limits import SLOTS_COUNT
 from tests.support.storage.copies import feed
 from tests.support.storage.local import Storage
@@ -12,7 +12,7 @@ ALL = [(slot, 1) for slot in range(SLOTS_COUNT)]
 class Replica(Storage):
     def open(self):
         super().open()
-        self.replicas = Replicas(self.engine)
+        self.replicas = self.engine.replicas
         self.tier.slot_dropper.use(self.replicas, self.end_tick)
 
     def end_tick(self):

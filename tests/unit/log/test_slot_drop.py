@@ -24,7 +24,7 @@ async def pair(tmp_path):
         node.open()
         await node.tier.replica.become_replica()
     leader.replicas.lead(ALL, [(0, False)], leader.now_ns)
-    leader.engine.topic_put("gone", {"ttl_s": 1_000})
+    leader.engine.topics.put("gone", {"ttl_s": 1_000})
     for number in range(3):
         await put(leader, "gone", f"key-{number}")
         await leader.publish("gone", 20, 8_000)
@@ -38,7 +38,7 @@ async def pair(tmp_path):
 
 async def assert_dropped(leader, follower):
     assert follower.totals("gone") == (0, 0, 0, 0)
-    assert follower.engine.topic_get("gone")["config"]["ttl_s"] == 1_000
+    assert follower.engine.topics.get("gone")["config"]["ttl_s"] == 1_000
     assert follower.replicas.positions([SLOT])[0][2:] == (0, 0, 0, 0)
     assert await follower.tier.lookups.read_stream(SLOT, 0, 9, 1 << 20) is None
     assert await follower.tier.lookups.find_key("key-1", 1 << 62) is None
@@ -215,12 +215,12 @@ async def test_drop_does_not_revive_a_purged_topic(pair):
     leader, _ = pair
     await leader.tier.maintenance.deleter.delete(leader.tier.windows.all[0])
     topic_id = topic_id_parse(leader.held("gone")["id"])
-    leader.engine.topic_delete("gone", leader.now_ns)
+    leader.engine.topics.delete("gone", leader.now_ns)
     await leader.publish("kept", 1)
     leader.now_ns += 30 * 86_400 * SECOND
     while leader.engine.sweep(leader.now_ns):
         pass
-    assert not leader.engine.is_known(topic_id)
+    assert not leader.engine.topics.is_known(topic_id)
     await leader.drop()
     await leader.restart()
-    assert not leader.engine.is_known(topic_id)
+    assert not leader.engine.topics.is_known(topic_id)

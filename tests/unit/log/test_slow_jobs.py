@@ -66,7 +66,7 @@ async def test_a_hung_job_is_a_disk_stall(storage, monkeypatch):
 
 @pytest.mark.parametrize("sealed_count", [0, 1, 50])
 async def test_discard_old_gets_backpressure_while_jobs_are_behind(storage, sealed_count):
-    storage.engine.topic_put("t", {"discard": "old"})
+    storage.engine.topics.put("t", {"discard": "old"})
     tier = storage.tier
     if sealed_count:
         await storage.publish("t", sealed_count)

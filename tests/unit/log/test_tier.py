@@ -40,7 +40,7 @@ async def storage(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Storage:
 async def test_windows_are_evicted_for_upload_near_the_size_limit(storage: Storage) -> None:
     def can_move() -> bool:
         windows = storage.tier.windows.all
-        return bool(windows) and windows[0].end_lsn <= storage.engine.tail_lsn()
+        return bool(windows) and windows[0].end_lsn <= storage.engine.storage.tail_lsn()
 
     while not can_move():
         await storage.publish("a", 1)
@@ -94,7 +94,7 @@ async def test_no_early_seal_while_a_window_awaits_upload(storage: Storage) -> N
 async def test_sealing_persists_downtime_intervals(storage: Storage) -> None:
     """Recovery takes its time from the newest window, and would otherwise count the downtime."""
     interval = (NOW, NOW + SECOND)
-    storage.engine.add_downtime(*interval)
+    storage.engine.clock.add_downtime(*interval)
     await storage.publish("a", 1)
     await storage.tier.evict_memory()
     assert interval in load_time(storage.tier.store.state, storage.tier.windows.all)[1]

@@ -32,7 +32,7 @@ def publish(engine, topics):
 
 
 def scrape(engine, minute):
-    rows = engine.topic_traffic(NOW + minute * MINUTE)
+    rows = engine.activity.topic_traffic(NOW + minute * MINUTE)
     assert all(size == 3 * count for _, count, size in rows)
     assert len({name for name, *_ in rows}) == len(rows) <= 501
     return {name: count for name, count, _ in rows}
@@ -54,7 +54,7 @@ def test_busy_topic_gets_a_series_and_no_count_moves(engine):
 def test_recreated_topic_keeps_its_series_and_a_deleted_one_loses_it(engine):
     publish(engine, ["again", "gone"])
     for name in ("again", "gone"):
-        engine.topic_delete(name, NOW)
+        engine.topics.delete(name, NOW)
     publish(engine, ["again"])
     first, *_, last = (scrape(engine, minute) for minute in range(4))
     assert (first, last) == ({"again": 2, "gone": 1, None: 0}, {"again": 2, None: 0})

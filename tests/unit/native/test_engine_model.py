@@ -185,7 +185,7 @@ def test_memory_tier_matches_ring_model(
             assert (status, body["offset"]) == (201, base)
         native.end_tick(now_ns)
         for name, end in ring.ends.items():
-            info = native.topic_get(name)
+            info = native.topics.get(name)
             assert info is not None
             part = info["partitions"][0]
             assert (part["low_offset"], part["high_offset"]) == (ring.start_offset(name), end)

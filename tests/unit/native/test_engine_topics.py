@@ -36,13 +36,13 @@ def stats(native: _native.Engine) -> Any:
 
 
 def listed(native: _native.Engine) -> dict[str, tuple[int, int | None, int | None]]:
-    page, _ = native.topics_page("", None, 100)
+    page, _ = native.topics.page("", None, 100)
     return {t["name"]: (t["records"], t["oldest_ns"], t["newest_ns"]) for t in page}
 
 
 def test_stats_exclude_expired_messages() -> None:
     native = engine()
-    native.topic_put("b", {"ttl_s": 3})
+    native.topics.put("b", {"ttl_s": 3})
     publish(native, "a", NOW)
     native.end_tick(NOW)
     publish(native, "a", NOW + SECOND, ',"ttl_s":1')
@@ -55,11 +55,11 @@ def test_stats_exclude_expired_messages() -> None:
     later = NOW + 4 * SECOND
     assert listed(native) == {"b": (0, None, None), "a": (1, NOW, NOW), "c": (1, later, later)}
     assert stats(native) == 2
-    found = native.topic_get("b")
+    found = native.topics.get("b")
     assert found is not None
     (partition,) = found["partitions"]
     assert (partition["records"], partition["bytes"], partition["low_offset"]) == (0, 0, 0)
-    native.topic_delete("a", NOW + 4 * SECOND)
+    native.topics.delete("a", NOW + 4 * SECOND)
     assert stats(native) == sum(count for count, _, _ in listed(native).values()) == 1
 
 
@@ -80,7 +80,7 @@ def test_reader_skips_expired_messages_without_gap() -> None:
 def test_pattern_partition_filter_applies_to_new_topics() -> None:
     native = engine()
     reader = native.reader("*", b"partition=1", "ndjson", None, NOW)
-    native.topic_put("wide", {"partitions": 3})
+    native.topics.put("wide", {"partitions": 3})
     publish(native, "narrow", NOW)
     _, born, _ = native.end_tick(NOW)
     assert reader.adopt(born) == native.reader("wide", b"partition=1", "ndjson", None, NOW).handles
@@ -94,7 +94,7 @@ def test_readers_of_removed_topic_do_not_see_its_replacement() -> None:
     alone = native.reader("old", b"from=offset:1", "ndjson", None, NOW)
     (old_handle,) = alone.handles
     of_pattern = native.reader("*", b"from=latest", "ndjson", None, NOW)
-    native.topic_delete("old", NOW)
+    native.topics.delete("old", NOW)
     native.end_tick(NOW)
     now_ns = NOW + (GRACE_S + 1) * SECOND
     native.sweep(now_ns)
@@ -115,7 +115,7 @@ def test_topics_max_counts_only_existing_topics() -> None:
     for at in range(3 * TOPICS_MAX):
         assert b'"offset":0' in publish(native, f"t{at}", now_ns)
         native.end_tick(now_ns)
-        assert native.topic_delete(f"t{at}", now_ns)
+        assert native.topics.delete(f"t{at}", now_ns)
         now_ns += (GRACE_S + 1) * SECOND
         native.sweep(now_ns)
     for at in range(TOPICS_MAX):
@@ -137,7 +137,7 @@ def test_topic_pages_keep_creation_order_after_restart() -> None:
     ids = [topic_id_parse(topic["topic_id"]) for topic in all_topics(native)]
     restarted = engine(topics_max=10)
     # Startup loads the topics in id order.
-    for key, state in sorted(native.topic_states([found for found in ids if found is not None])):
+    for key, state in sorted(native.topics.states([found for found in ids if found is not None])):
         restarted.recovery.restore_topic(key, state)
     assert [topic["name"] for topic in all_topics(restarted)] == names
     assert [topic["name"] for topic in topics_page(restarted, "", 10, token)[0]] == names[2:]

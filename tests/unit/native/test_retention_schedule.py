@@ -15,7 +15,7 @@ RECHECKED = 1_024
 def idle_engine(retention):
     engine = engine_with([])
     for name in NAMES:
-        engine.topic_put(name, {"retention": retention})
+        engine.topics.put(name, {"retention": retention})
     publish(engine, NAMES)
     assert sweep(engine, 1) == len(NAMES)
     return engine
@@ -35,7 +35,7 @@ def messages(engine):
 
 def test_idle_topics_are_checked_when_they_reach_their_age_limit():
     engine = idle_engine({"age_s": 100, "bytes": 1 << 20, "count": 1})
-    engine.topic_put(NAMES[-1], {"retention": {"age_s": 10}})
+    engine.topics.put(NAMES[-1], {"retention": {"age_s": 10}})
     assert sweep(engine, 2) == sweep(engine, 11) == RECHECKED + 1
     assert (sweep(engine, 99), messages(engine)) == (RECHECKED, len(NAMES) - 1)
     sweep(engine, 101)
@@ -47,13 +47,13 @@ def test_idle_topics_are_checked_when_they_reach_their_age_limit():
     assert sweep(engine, 103) <= RECHECKED + messages(engine) == RECHECKED + 40
     sweep(engine, 203)
     assert messages(engine) == 0
-    engine.recheck_retention()
+    engine.retention.recheck()
     assert sweep(engine, 204) == len(NAMES)
 
 
 def test_acknowledged_retention_lists_changed_topics_at_once_and_others_in_turn():
     def listed():
-        return {name for _, name, _ in engine.acknowledged_partitions()}
+        return {name for _, name, _ in engine.settled.acknowledged_partitions()}
 
     engine = idle_engine({"acknowledged": True})
     assert listed() == set(NAMES)
@@ -65,22 +65,22 @@ def test_acknowledged_retention_lists_changed_topics_at_once_and_others_in_turn(
 
 def test_acknowledged_retention_lists_a_waiting_topic_once_more():
     engine = idle_engine({"acknowledged": True})
-    topic_id, name, _ = engine.acknowledged_partitions()[-1]
-    engine.revisit_acknowledged(topic_id)
-    listed = [name in {one[1] for one in engine.acknowledged_partitions()} for _ in range(2)]
+    topic_id, name, _ = engine.settled.acknowledged_partitions()[-1]
+    engine.settled.revisit_acknowledged(topic_id)
+    listed = [name in {one[1] for one in engine.settled.acknowledged_partitions()} for _ in range(2)]
     assert listed == [True, False]
 
 
 async def test_acknowledged_retention_lists_a_topic_after_an_ack():
     def is_listed():
-        return "jobs" in {name for _, name, _ in harness.engine.acknowledged_partitions()}
+        return "jobs" in {name for _, name, _ in harness.engine.settled.acknowledged_partitions()}
 
     harness = DeliveryHarness(has_disk=True)
     config = {"durability": "memory", "retention": {"acknowledged": True}}
     # These fill the turns of three rounds.
     for name in NAMES[:6]:
-        harness.engine.topic_put(name, config | {"partitions": RECHECKED // 2})
-    harness.engine.topic_put("jobs", config)
+        harness.engine.topics.put(name, config | {"partitions": RECHECKED // 2})
+    harness.engine.topics.put("jobs", config)
     harness.put("work")
     harness.publish("jobs", {"payload": "m"})
     (message,) = await harness.pull("work")
@@ -91,9 +91,9 @@ async def test_acknowledged_retention_lists_a_topic_after_an_ack():
 
 def test_the_default_start_of_a_pattern_examines_few_topics():
     engine = engine_with(NAMES[:500])
-    engine.topic_put("t.queue", {"retention": {"acknowledged": True}})
+    engine.topics.put("t.queue", {"retention": {"acknowledged": True}})
     before = scanned(engine)
-    found = [engine.has_acknowledged_topic(one) for one in ("t.>", "t.queue", "t.499", "u.>")]
+    found = [engine.settled.has_acknowledged_topic(one) for one in ("t.>", "t.queue", "t.499", "u.>")]
     assert found == [True, True, False, False]
     assert scanned(engine) - before < 10
 
@@ -101,21 +101,21 @@ def test_the_default_start_of_a_pattern_examines_few_topics():
 def test_deleted_topics_are_found_by_name_and_purged_in_order():
     engine = engine_with(NAMES[:500])
     for at, name in enumerate(NAMES[:500]):
-        engine.topic_delete(name, NOW + at // 400 * 10 * SECOND)
+        engine.topics.delete(name, NOW + at // 400 * 10 * SECOND)
     before = scanned(engine)
-    assert engine.topic_undelete("t.4") == "t.4"
+    assert engine.topics.undelete("t.4") == "t.4"
     assert scanned(engine) - before == 2
-    assert len(engine.topics_page("", None, 1_000, deleted=True)[0]) == 499
-    assert (sweep(engine, 10), engine.known_topics_count()) == (0, 101)
-    assert (sweep(engine, 12), engine.known_topics_count()) == (0, 1)
+    assert len(engine.topics.page("", None, 1_000, deleted=True)[0]) == 499
+    assert (sweep(engine, 10), engine.topics.known_count()) == (0, 101)
+    assert (sweep(engine, 12), engine.topics.known_count()) == (0, 1)
 
 
 def test_the_topic_limit_also_bounds_partitions():
     engine = Engine(memory_bytes_max=1 << 24, chunk_bytes=1 << 16, dedup_keys_max=8, topics_max=100, seed=1, node_id="n")
     for name in NAMES[:65]:
-        engine.topic_put(name, {"partitions": 1_000})
-    engine.topic_put("last", {"partitions": 536})
+        engine.topics.put(name, {"partitions": 1_000})
+    engine.topics.put("last", {"partitions": 536})
     for name, count in (("new", 1), ("last", 537)):
         with pytest.raises(RateLimited, match=r"65536 partitions and cannot add 1;.*-topicsMax"):
-            engine.topic_put(name, {"partitions": count})
-    engine.topic_put("last", {"partitions": 536, "ttl_s": 5})
+            engine.topics.put(name, {"partitions": count})
+    engine.topics.put("last", {"partitions": 536, "ttl_s": 5})

@@ -45,15 +45,15 @@ def test_patterns_equal_a_full_scan_after_deletions_renames_and_purges():
     engine = engine_with(names)
     deleted = sorted(names)[300:900]
     for name in deleted:
-        engine.topic_delete(name, NOW)
+        engine.topics.delete(name, NOW)
     publish(engine, deleted[::7])
-    renamed = [engine.topic_undelete(name, rename=True) for name in deleted[::70]]
+    renamed = [engine.topics.undelete(name, rename=True) for name in deleted[::70]]
     for second in range(5):
         engine.sweep(NOW + second * 10**9)
     publish(engine, deleted[1::7])
-    engine.topic_delete(deleted[0], NOW)
+    engine.topics.delete(deleted[0], NOW)
     live = sorted({*names} - {*deleted} | {*deleted[7::7], *deleted[1::7], *renamed})
-    assert engine.known_topics_count() == len(live) + 1
+    assert engine.topics.known_count() == len(live) + 1
     for _ in range(150):
         parts = ["*", *rng.choices([*tokens, "*"], k=rng.randrange(4))]
         pattern = ".".join(rng.sample(parts, len(parts))) + rng.choice(["", ".>"])
@@ -75,7 +75,7 @@ def test_a_rare_token_after_a_wildcard_skips_the_other_users():
     alerts = [f"users.{user}.alerts" for user in (0, 55, 999)]
     engine = engine_with([*(f"users.{user}.feed" for user in range(2_000)), *alerts, "x.1.alerts"])
     assert read(engine, "users.*.alerts") == alerts
-    engine.topic_delete(alerts.pop(), NOW)
+    engine.topics.delete(alerts.pop(), NOW)
     engine.sweep(NOW + 5 * 10**9)
     publish(engine, ["users.8.alerts", "users.9.alerts.high"])
     assert read(engine, "users.*.alerts") == [*alerts, "users.8.alerts"]

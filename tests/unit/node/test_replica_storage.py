@@ -29,7 +29,7 @@ async def test_replica_with_little_memory_accepts_large_messages(tmp_path: Path,
         node_id="n",
         disk_lsn=0,
     )
-    first, second = Replicas(leader), Replicas(storage.engine)
+    first, second = Replicas(leader), storage.engine.replicas
     unused = Mock()
     replica_storage = ReplicaStorage(storage.engine, storage.tier, unused, cloud=None)
     replica_storage.use(Mock())

@@ -4,7 +4,6 @@ from pathlib import Path
 
 import pytest
 
-from sprawl._native import Replicas
 from sprawl.limits import SLOTS_COUNT
 from sprawl.predictor.growth import Growth, appended_bytes
 from tests.support.storage.copies import copy_log, feed
@@ -60,8 +59,8 @@ async def test_message_size_counts_only_on_the_leader(
     before = [grown(storage), grown(twin)]
     await storage.publish("t", 10)
     slots = [(slot, 1) for slot in range(SLOTS_COUNT)]
-    Replicas(twin.engine).follow(slots, 0, twin.now_ns)
-    Replicas(storage.engine).lead(slots, [(0, True)], storage.now_ns)
+    twin.engine.replicas.follow(slots, 0, twin.now_ns)
+    storage.engine.replicas.lead(slots, [(0, True)], storage.now_ns)
     await feed(storage, twin)
     (led_log, led), (copied_log, copied_bytes) = (
         (end - start, own - own_before)

@@ -85,48 +85,48 @@ def test_the_partition_totals_equal_a_recount(seed):
         user, name = rng.choice("uvw"), rng.choice(names)
         if rng.random() < 0.2:
             quotas[user] = rng.sample(["a.>", "a*", "*.x", "b.y", ">"], 2)
-            engine.quota_put(user, quotas[user], 9, 0)
+            engine.quotas.put(user, quotas[user], 9, 0)
         elif rng.random() < 0.1 and quotas.pop(user, None):
-            engine.quota_remove(user)
+            engine.quotas.remove(user)
         before = {one: recount(one) for one in quotas}
         with suppress(Conflict, NotFound, RateLimited):
             match rng.randrange(4):
                 case 0:
-                    engine.topic_delete(name, 1)
+                    engine.topics.delete(name, 1)
                 case 1:
-                    engine.topic_undelete(name)
+                    engine.topics.undelete(name)
                 case _:
-                    engine.topic_put(name, {"partitions": rng.randint(1, 4)})
+                    engine.topics.put(name, {"partitions": rng.randint(1, 4)})
         for one, count in before.items():
-            assert engine.quota_usage(one)[0] == recount(one) <= max(count, 9)
+            assert engine.quotas.usage(one)[0] == recount(one) <= max(count, 9)
 
 
 def engine_with_used_up_quota(*patterns):
     sizes = {"memory_bytes_max": 1 << 24, "chunk_bytes": 1 << 16, "dedup_keys_max": 8}
     engine = Engine(**sizes, topics_max=1000, seed=1, node_id="n")
-    engine.protect_dead_letters()
-    engine.quota_put("billing", patterns, 1, 0)
-    engine.topic_put("billing.own", {})
+    engine.dead_letters.protect()
+    engine.quotas.put("billing", patterns, 1, 0)
+    engine.topics.put("billing.own", {})
     return engine
 
 
 def test_dead_letters_of_other_topics_do_not_count():
     engine = engine_with_used_up_quota("billing.>")
-    engine.add_dead_letter_sources("billing.dead", ["cards"])
-    engine.topic_put("billing.dead", {"tagged": {"$dead_letter_sources": "billing.dead,cards"}})
-    assert engine.quota_usage("billing")[0] == 1
-    engine.remove_dead_letter_sources("billing.dead", ["cards"])
-    engine.quota_measure_bytes(False)
-    assert engine.quota_usage("billing")[0] == 1
-    engine.topic_put("billing.dead", {"partitions": 2})
-    assert engine.quota_usage("billing")[0] == 1
+    engine.dead_letters.add_sources("billing.dead", ["cards"])
+    engine.topics.put("billing.dead", {"tagged": {"$dead_letter_sources": "billing.dead,cards"}})
+    assert engine.quotas.usage("billing")[0] == 1
+    engine.dead_letters.remove_sources("billing.dead", ["cards"])
+    engine.quotas.measure_bytes(False)
+    assert engine.quotas.usage("billing")[0] == 1
+    engine.topics.put("billing.dead", {"partitions": 2})
+    assert engine.quotas.usage("billing")[0] == 1
     with pytest.raises(RateLimited):
-        engine.topic_put("billing.dead", {"partitions": 3, "tagged": {"$counts_by_name": True}})
+        engine.topics.put("billing.dead", {"partitions": 3, "tagged": {"$counts_by_name": True}})
 
-    engine.add_dead_letter_sources("billing.dead", ["billing.own"])
-    engine.quota_measure_bytes(False)
-    engine.quota_measure_bytes(False)
-    assert engine.quota_usage("billing")[0] == 3
+    engine.dead_letters.add_sources("billing.dead", ["billing.own"])
+    engine.quotas.measure_bytes(False)
+    engine.quotas.measure_bytes(False)
+    assert engine.quotas.usage("billing")[0] == 3
 
 
 @pytest.mark.parametrize(
@@ -139,6 +139,6 @@ def test_dead_letters_of_other_topics_do_not_count():
 )
 def test_own_dead_letters_count(patterns, sources):
     engine = engine_with_used_up_quota(*patterns)
-    engine.add_dead_letter_sources("billing.dead", sources)
+    engine.dead_letters.add_sources("billing.dead", sources)
     with pytest.raises(RateLimited):
-        engine.topic_put("billing.dead", {})
+        engine.topics.put("billing.dead", {})

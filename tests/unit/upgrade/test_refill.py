@@ -52,7 +52,7 @@ async def keep_newest(holder: StorageNode, but: tuple[str, ...] = (), count: int
     """Limit all topics except those in ``but`` to ``count`` messages, and commit their start offsets."""
     for topic in TOPICS:
         if topic not in but:
-            holder.engine.topic_put(topic, {"retention": {"count": count}})
+            holder.engine.topics.put(topic, {"retention": {"count": count}})
 
     # The settings must commit before the start offsets are proposed.
     for _ in range(3):
@@ -270,7 +270,7 @@ async def test_retention_deletes_pruned_windows_without_contacting_peers(
 async def test_indexed_expiry_matches_entry_expiry(holders: StorageCluster) -> None:
     a = holders["a"]
     for topic_ttl_s in (0, 60, 10, 600):
-        a.engine.topic_put("short", {"ttl_s": topic_ttl_s})
+        a.engine.topics.put("short", {"ttl_s": topic_ttl_s})
         for lifetimes in ([0], [5], [900], [5, 0], [0, 900, 5], [5, 900]):
             a.now_ns += SECOND + 7
             for ttl_s in lifetimes:
@@ -283,7 +283,8 @@ async def test_indexed_expiry_matches_entry_expiry(holders: StorageCluster) -> N
     place = named[0].topic_id, 0
     batches = list(a.tier.windows.batches(*place, 0))
     told = [
-        a.engine.last_expiry(a.tier.store.payloads.read(one.lsn, one.length)) for one in batches
+        a.engine.retention.last_expiry(a.tier.store.payloads.read(one.lsn, one.length))
+        for one in batches
     ]
     assert [indexed_expiry(a.tier.windows, a.engine, place, one) for one in batches] == told
     assert None in told and len(set(told)) > 10

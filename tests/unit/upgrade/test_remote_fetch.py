@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 from msgspec import msgpack
 
-from sprawl._native import Page, Replicas, slot_of
+from sprawl._native import Page, slot_of
 from sprawl.backup.leader import LeaderSession
 from sprawl.backup.protocol import BackupRequest, BatchPage, Step
 from sprawl.common.model import Absence
@@ -289,7 +289,7 @@ async def test_follower_catches_up_from_a_pruned_leader(
     before = a.stored()
     holders.prune()
     slots = [(slot, 1) for slot in range(4_096)]
-    Replicas(follower.engine).follow(slots, 0, a.now_ns)
+    follower.engine.replicas.follow(slots, 0, a.now_ns)
     a.replicas.lead(slots, [(0, True)], a.now_ns)
     follower.now_ns = a.now_ns
     await feed(a, follower)

@@ -67,10 +67,10 @@ def test_invalid_message_id_is_rejected(text: str) -> None:
 )
 def test_topic_name_validation_matches_model(name: str) -> None:
     if model.is_topic(name):
-        assert engine.topic_put(name, {}) in {"created", "same"}
+        assert engine.topics.put(name, {}) in {"created", "same"}
         return
     with pytest.raises(SprawlError) as rejected:
-        engine.topic_put(name, {})
+        engine.topics.put(name, {})
     assert rejected.value.code == "invalid_topic"
 
 

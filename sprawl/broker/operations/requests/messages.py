@@ -40,7 +40,7 @@ class PublishRecord(Operation[None], tag=6, frozen=True):
 
     def partition(self, engine: Engine) -> int | None:
         """Return the partition that the leader will choose, or None if the topic is unknown here."""
-        if (known := engine.topic_get(self.topic)) is None:
+        if (known := engine.topics.get(self.topic)) is None:
             return None
         count = len(known["partitions"])
         if self.key is None:

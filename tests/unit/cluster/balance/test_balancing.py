@@ -105,7 +105,7 @@ def test_meter_reports_append_and_delivery_rates() -> None:
 
 def test_deliveries_count_toward_the_slot_of_their_subscription() -> None:
     engine, clock = Mock(), ManualClock()
-    engine.take_work.return_value = [(1, 50, 0)], [], (50, 0)
+    engine.activity.take_work.return_value = [(1, 50, 0)], [], (50, 0)
     meter = Meter(
         engine,
         clock,

@@ -5,7 +5,7 @@ from typing import Final
 import orjson
 import pytest
 
-from sprawl._native import Connection, Engine, Replicas, SlotTable, slot_of
+from sprawl._native import Connection, Engine, SlotTable, slot_of
 from sprawl.limits import SLOTS_COUNT
 
 NOW: Final = 1_700_000_000 * 1_000_000_000
@@ -31,7 +31,7 @@ class Node:
         )
         entries = [(leads.get(slot, 0), 1, [0, 1], 3) for slot in range(SLOTS_COUNT)]
         self.engine.set_slots(SlotTable(NAMES, entries, 2))
-        self.log = Replicas(self.engine)
+        self.log = self.engine.replicas
         self.here = NAMES.index(name)
         if self.here < 2:
             slots: tuple[list[tuple[int, int]], ...] = ([], [])
@@ -169,7 +169,7 @@ def test_pipelined_reads_go_to_one_node() -> None:
 
 def test_in_sync_follower_serves_the_read(pair: tuple[Node, Node]) -> None:
     _, second = pair
-    assert second.engine.is_in_sync
+    assert second.engine.replicas.is_in_sync
     assert _payloads(second.connect().receive(_read("read=follower"), NOW)) == ["one"]
     assert _goes_to(second, "") == "a"
 
@@ -224,7 +224,7 @@ def test_read_of_one_partition_goes_to_its_leader() -> None:
     leads = {slot_of(TOPIC, other): 1}
     first, second = Node("a", leads), Node("b", leads)
     _replicate(first, second)
-    first.engine.topic_put(TOPIC, {"partitions": other + 1})
+    first.engine.topics.put(TOPIC, {"partitions": other + 1})
     _replicate(first, second)
     second.publish("theirs", other)
     assert _goes_to(first, f"partition={other}&from=offset:1") == "b"

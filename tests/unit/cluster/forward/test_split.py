@@ -24,7 +24,7 @@ def _spread(pair: Pair) -> None:
     for node in (pair.a, pair.b):
         alone = SlotTable([node.node_id], [(0, 1, [0], 1)] * SLOTS_COUNT, 1)
         node.engine.set_slots(alone)
-        assert node.engine.topic_put(TOPIC, {"partitions": PARTITIONS}) == "created"
+        assert node.engine.topics.put(TOPIC, {"partitions": PARTITIONS}) == "created"
         node.engine.set_slots(make_table())
 
 

@@ -3,7 +3,7 @@
 import orjson
 import pytest
 
-from sprawl._native import Engine, Link, Replicas, SlotTable, slot_of
+from sprawl._native import Engine, Link, SlotTable, slot_of
 from sprawl.cluster.links import Channel
 from sprawl.cluster.replication.messages import ACK_HEADER
 from sprawl.common.features import SUPPORTED_FEATURE_LEVEL
@@ -30,7 +30,7 @@ class Replica:
             disk_lsn=0,
         )
         self.engine.set_slots(SlotTable(["a", "b"], [(0, 1, [0, 1], 0b11)] * SLOTS_COUNT, 1))
-        self.log = Replicas(self.engine)
+        self.log = self.engine.replicas
         self.dispatcher = self.log.new_dispatcher()
         self.dispatcher.connect(PEER)
         self.link = Link(*keys)
@@ -198,7 +198,7 @@ def test_an_entry_at_level_quorum_is_not_deferred(pair):
     leader.engine.take_commit(1 << 30)
     leader.flush()
     assert leader.dispatcher.can_defer_flush()
-    leader.engine.topic_put("t", {"durability": "quorum"})
+    leader.engine.topics.put("t", {"durability": "quorum"})
     leader.publish(1)
     assert not leader.dispatcher.can_defer_flush()
 
@@ -229,7 +229,7 @@ def test_a_tick_with_another_leaders_entries_is_not_extended(pair):
 def test_a_tick_is_extended_only_if_its_responses_wait_for_an_fsync(pair, level):
     leader, _ = pair
     leader.log.copies, leader.log.takes_quorum = 3, True
-    leader.engine.topic_put("t", {"durability": level})
+    leader.engine.topics.put("t", {"durability": level})
     leader.publish(1)
     leader.engine.publish_json("t", b'{"payload": "x"}', NOW_NS)
     assert leader.engine.extend_tick() == (level == "quorum-disk")
@@ -249,11 +249,11 @@ def commit(leader, follower):
 def test_a_start_offset_for_a_count_limit_may_wait_for_a_later_tick(pair):
     leader, follower = pair
     leader.log.common_feature_level = SUPPORTED_FEATURE_LEVEL
-    leader.engine.topic_put("t", {"retention": {"count": 1}})
+    leader.engine.topics.put("t", {"retention": {"count": 1}})
     leader.publish(1, 1, 1)
     commit(leader, follower)
     assert not leader.engine.end_tick(NOW_NS, may_defer=True)[2]
     assert leader.engine.is_dirty()
     commit(leader, follower)
-    assert leader.engine.topic_get("t")["partitions"][0]["low_offset"] == 2
+    assert leader.engine.topics.get("t")["partitions"][0]["low_offset"] == 2
     assert not leader.engine.is_dirty()

@@ -9,7 +9,7 @@ from unittest.mock import AsyncMock, Mock, call
 
 import pytest
 
-from sprawl._native import Engine, Replicas, SlotTable
+from sprawl._native import Engine, SlotTable
 from sprawl.broker.topics.config import put_topic
 from sprawl.cluster.control import ClusterState, levels
 from sprawl.cluster.control.commands import Member, SetFeatureLevel
@@ -36,7 +36,7 @@ def replication_of(node: Node, **members: object) -> Replication:
     )
     log = SimpleNamespace(
         engine=engine,
-        replicas=Replicas(engine),
+        replicas=engine.replicas,
         is_lost=False,
         has_lost_log=False,
         may_lack_entries=False,

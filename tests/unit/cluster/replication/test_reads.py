@@ -31,11 +31,11 @@ class Reading(World):
         _, parts, end_lsn, mark = taken
         self._disk = b"".join(map(bytes, parts))
         node.engine.synced(end_lsn, mark)
-        node.engine.end_chunk()
-        node.engine.window_sealed(end_lsn)
-        while node.engine.age_out(self.now_ns + 1, end_lsn):
+        node.engine.storage.end_chunk()
+        node.engine.storage.window_sealed(end_lsn)
+        while node.engine.storage.age_out(self.now_ns + 1, end_lsn):
             pass
-        assert node.engine.tail_lsn() == end_lsn
+        assert node.engine.storage.tail_lsn() == end_lsn
 
     def turn(self) -> None:
         """Run one round on a and b, and deliver their messages."""

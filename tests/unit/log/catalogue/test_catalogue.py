@@ -46,9 +46,9 @@ class History:
 
     def __init__(self, count, ttl_uploads=(), ttl_s=1000, pause_s=0):
         self.world, self.entries = World(), []
-        self.world.engine.topic_put("t", {"partitions": 1})
-        self.id = topic_id_parse(self.world.engine.topic_get("t")["topic_id"])
-        self.topics = self.world.engine.topics_for_segment([self.id])
+        self.world.engine.topics.put("t", {"partitions": 1})
+        self.id = topic_id_parse(self.world.engine.topics.get("t")["topic_id"])
+        self.topics = self.world.engine.topics.for_segment([self.id])
         for number in range(count):
             first_lsn = len(self.world.log)
             self.world.publish("t", 3, f',"ttl_s":{ttl_s}' if number in ttl_uploads else "")
@@ -65,7 +65,7 @@ class History:
 
     def engine(self, start_offset=0):
         engine = fresh()
-        engine.recovery.restore_topic(*self.world.engine.topic_states([self.id])[0])
+        engine.recovery.restore_topic(*self.world.engine.topics.states([self.id])[0])
         engine.recovery.restore_start_offset(self.id, 0, start_offset)
         return engine
 
@@ -141,15 +141,15 @@ def test_summaries_give_the_engine_the_same_totals_as_all_ranges(store, ttl_uplo
         for now_ns in (NOW + 30 * SECOND, NOW + 1011 * SECOND):
             for engine in engines:
                 engine.sweep(now_ns)
-            assert found.topic_get("t") == expected.topic_get("t")
+            assert found.topics.get("t") == expected.topics.get("t")
 
 
 def expire_until(engine, catalogue, now_ns):
     engine.sweep(now_ns)
     while has_due_expiries(engine):
         schedule_due_expiries(engine, catalogue)
-    assert not engine.expire()
-    (partition,) = engine.topic_get("t")["partitions"]
+    assert not engine.retention.expire()
+    (partition,) = engine.topics.get("t")["partitions"]
     return partition["records"], partition["bytes"]
 
 
@@ -179,13 +179,13 @@ def test_deferred_expiries_prevent_a_clock_jump():
     world.engine.sweep(world.now_ns)
     world.seal()
     world.move()
-    assert world.engine.due_expiries(6 * DAY_S * SECOND, 1)
-    assert world.engine.has_ttls()
+    assert world.engine.windows.due_expiries(6 * DAY_S * SECOND, 1)
+    assert world.engine.retention.has_ttls()
 
 
 def test_uploads_defer_their_distant_expiries(store):
     world = World()
-    world.engine.topic_put("t", {"partitions": 1})
+    world.engine.topics.put("t", {"partitions": 1})
     for ttl_s in (10 * DAY_S, 5 * DAY_S, 60, 7 * DAY_S):
         world.publish("t", 3, f',"ttl_s":{ttl_s}')
         world.engine.sweep(world.now_ns)
@@ -193,10 +193,12 @@ def test_uploads_defer_their_distant_expiries(store):
         world.move()
     records = [dict(slot_records(one.covers, [one]))[SLOT] for one, _ in world.segments]
     engine, catalogue = world.engine, applied(store, chain(*records))
-    assert [offsets for _, offsets in engine.due_expiries(6 * DAY_S * SECOND, 9)] == [(0, 6)]
+    assert [offsets for _, offsets in engine.windows.due_expiries(6 * DAY_S * SECOND, 9)] == [
+        (0, 6)
+    ]
     assert expire_until(engine, catalogue, NOW + DAY_S * SECOND)[0] == 9
     engine.sweep(NOW + 6 * DAY_S * SECOND)
-    assert engine.expire(), "retention waits while expired records may still be counted"
+    assert engine.retention.expire(), "retention waits while expired records may still be counted"
     counts = [expire_until(engine, catalogue, NOW + d * DAY_S * SECOND)[0] for d in (6, 8, 11)]
     assert counts == [6, 3, 0]
 
@@ -327,14 +329,14 @@ async def test_usage_scans_a_settled_partition_only_after_a_change(store):
         ((partition, _),) = reader.summaries()
     settled = SettledPartition(partition[1:], SLOT, 0, cloud_end=60, settled_end=60)
     engine = mock.Mock(wraps=history.engine(0))
-    engine.settled_partitions = lambda: [settled]
-    engine.count_settled = mock.Mock(return_value=0)
+    engine.settled.partitions = lambda: [settled]
+    engine.settled.count = mock.Mock(return_value=0)
     log = SimpleNamespace(engine=engine, catalogue=catalogue, now_ns=lambda: NOW)
 
     async def count_ranges_visited():
-        engine.count_settled.reset_mock()
+        engine.settled.count.reset_mock()
         assert await refresh_usage(log, scanned)
-        return engine.count_settled.call_count - 1
+        return engine.settled.count.call_count - 1
 
     assert [await count_ranges_visited() for _ in range(2)] == [20, 0]
     catalogue.apply([])

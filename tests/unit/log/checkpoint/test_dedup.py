@@ -93,7 +93,7 @@ in_each_stage = pytest.mark.parametrize(
 @in_each_stage
 async def test_dedup_period_survives_a_crash(directory: Path, age: Age) -> None:
     storage = opened(directory, 1)
-    storage.engine.topic_put("short", {"retention": {"age_s": 60}})
+    storage.engine.topics.put("short", {"retention": {"age_s": 60}})
     first = await put(storage, "short", "k")
     known_until_ns = storage.now_ns + WINDOW
     await age(storage)
@@ -127,7 +127,7 @@ async def test_downtime_does_not_count_towards_the_dedup_period(directory: Path)
 
 async def test_expired_dedup_checkpoints_are_deleted(directory: Path) -> None:
     storage = opened(directory, 1)
-    storage.engine.topic_put("short", {"retention": {"age_s": 60}})
+    storage.engine.topics.put("short", {"retention": {"age_s": 60}})
     await put(storage, "short", "k")
     await in_a_window_that_is_gone(storage)
     assert len(storage.tier.store.state.names(b"known:")) == 1
@@ -162,7 +162,7 @@ async def test_crash_while_deleting_a_cleaned_window_keeps_dedup_state(
         yield from drop(store, *arguments)
 
     storage = opened(directory, 1)
-    storage.engine.topic_put("short", {"retention": {"age_s": 60}})
+    storage.engine.topics.put("short", {"retention": {"age_s": 60}})
     first = await put(storage, "short", "k")
     await storage.publish("short", 200)
     await put(storage, "kept", "own")
@@ -171,7 +171,7 @@ async def test_crash_while_deleting_a_cleaned_window_keeps_dedup_state(
     storage.engine.sweep(storage.now_ns)
     await storage.tier.maintain()
     assert storage.tier.maintenance.cleaner.cleaned_windows == 1
-    storage.engine.topic_put("kept", {"retention": {"age_s": 60}})
+    storage.engine.topics.put("kept", {"retention": {"age_s": 60}})
     with monkeypatch.context() as patched:
         patched.setattr(LogStore, "drop_window", copied)
         await storage.tier.maintain()
@@ -200,7 +200,7 @@ async def test_full_disk_during_a_dedup_checkpoint_aborts_cleaning_without_block
         put_states(store, states, *arguments)
 
     storage = opened(directory, 1)
-    storage.engine.topic_put("short", {"retention": {"age_s": 60}})
+    storage.engine.topics.put("short", {"retention": {"age_s": 60}})
     await put(storage, "short", "k")
     await storage.publish("short", 200)
     await storage.publish("kept", 1)
@@ -242,8 +242,8 @@ async def test_dedup_period_ends_on_time_without_a_restart(directory: Path, age:
     await put(storage, "other", "in the first window")
     await storage.tier.evict_memory()
     if age is in_a_window_that_is_gone:
-        storage.engine.topic_put("other", {"retention": {"age_s": 60}})
-    storage.engine.topic_put("short", {"retention": {"age_s": 60}})
+        storage.engine.topics.put("other", {"retention": {"age_s": 60}})
+    storage.engine.topics.put("short", {"retention": {"age_s": 60}})
     first, known_until_ns = await put(storage, "short", "k"), storage.now_ns + WINDOW
     await age(storage)
     storage.now_ns = known_until_ns - 1
@@ -257,8 +257,8 @@ async def test_dedup_period_ends_on_time_without_a_restart(directory: Path, age:
 
 async def test_a_long_window_keeps_only_its_own_keys_on_disk(directory: Path) -> None:
     storage = opened(directory, 1)
-    storage.engine.topic_put("short", {"retention": {"age_s": 60}})
-    storage.engine.topic_put("long", {"retention": {"age_s": 60}, "dedup_window_s": 86_400})
+    storage.engine.topics.put("short", {"retention": {"age_s": 60}})
+    storage.engine.topics.put("long", {"retention": {"age_s": 60}, "dedup_window_s": 86_400})
     first = await put(storage, "long", "k")
     for number in range(50):
         await put(storage, "short", f"{number}")
@@ -278,7 +278,7 @@ async def test_a_key_in_a_corrupt_checkpoint_is_rejected_and_new_keys_are_not(
     directory: Path,
 ) -> None:
     storage = opened(directory, 1)
-    storage.engine.topic_put("short", {"retention": {"age_s": 60}})
+    storage.engine.topics.put("short", {"retention": {"age_s": 60}})
     await put(storage, "short", "k")
     await in_a_window_that_is_gone(storage)
     ((name, value),) = storage.tier.store.state.items(b"known:")
@@ -293,8 +293,8 @@ async def test_a_key_in_a_corrupt_checkpoint_is_rejected_and_new_keys_are_not(
 @pytest.mark.parametrize("corrupt_part", ["index value", "state record"])
 async def test_trimming_skips_a_corrupt_checkpoint(directory: Path, corrupt_part: str) -> None:
     storage = opened(directory, 1)
-    storage.engine.topic_put("short", {"retention": {"age_s": 60}})
-    storage.engine.topic_put("long", {"retention": {"age_s": 60}, "dedup_window_s": 86_400})
+    storage.engine.topics.put("short", {"retention": {"age_s": 60}})
+    storage.engine.topics.put("long", {"retention": {"age_s": 60}, "dedup_window_s": 86_400})
     await put(storage, "long", "k")
     await storage.tier.evict_memory()
     await put(storage, "short", "k")
@@ -317,7 +317,7 @@ async def test_a_checkpoint_with_the_values_of_several_windows_is_searched(
     directory: Path,
 ) -> None:
     storage = opened(directory, 1)
-    storage.engine.topic_put("short", {"retention": {"age_s": 60}})
+    storage.engine.topics.put("short", {"retention": {"age_s": 60}})
     for number in range(40):
         await put(storage, "short", f"{number}")
         if number % 4 == 3:
@@ -401,7 +401,7 @@ async def test_a_read_by_key_reads_few_values_of_a_checkpoint_with_gaps(
     directory: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     storage, count = opened(directory, 1), 48
-    storage.engine.topic_put("short", {"retention": {"age_s": 60}})
+    storage.engine.topics.put("short", {"retention": {"age_s": 60}})
     for number in range(count):
         await put(storage, "short", f"{number}")
         await storage.tier.evict_memory()
@@ -423,7 +423,7 @@ async def test_deleted_message_is_reported_as_expired_within_the_dedup_period(
     directory: Path, age: Age
 ) -> None:
     storage = opened(directory, 1)
-    storage.engine.topic_put("short", {"retention": {"age_s": 60}})
+    storage.engine.topics.put("short", {"retention": {"age_s": 60}})
     await put(storage, "short", "k")
     await age(storage)
     for _ in range(2):
@@ -463,7 +463,7 @@ async def test_message_is_found_by_publisher_id_in_memory_and_on_disk(
     assert {name: await found(storage, name) for name in offsets} == offsets
     with pytest.raises(NotFound):
         await found(storage, "k")
-    assert storage.engine.message_by_key("k0") is None
+    assert storage.engine.partitions.message_by_key("k0") is None
     assert await storage.tier.stop()
 
 
@@ -531,9 +531,9 @@ async def test_publisher_ids_of_cloud_messages_stay_within_their_disk_budget(
 async def test_a_released_key_has_a_record_only_until_it_expires(directory: Path) -> None:
     storage = opened(directory, 1)
     await put(storage, "a", "k")
-    topic_id, partition, offset = storage.engine.message_by_key("k")
+    topic_id, partition, offset = storage.engine.partitions.message_by_key("k")
     position = topic_id_parse(topic_id), partition, offset
-    storage.engine.release_key(position, storage.now_ns, storage.now_ns)
+    storage.engine.dedup.release_key(position, storage.now_ns, storage.now_ns)
     for expected in ([b"r"], []):
         storage.now_ns += WINDOW
         storage.engine.sweep(storage.now_ns)

@@ -17,7 +17,7 @@ GENERATED = "ffe5c16789abcdef012345670"
 def opened(directory: Path) -> Storage:
     storage = Storage(directory, 1)
     storage.open()
-    storage.engine.enable_key_checks()
+    storage.engine.dedup.enable_key_checks()
     return storage
 
 
@@ -45,14 +45,14 @@ async def put(
 ) -> dict[str, Any]:
     """Publish to ``jobs``, and respond to a key check as the broker would."""
     engine, line = storage.engine, orjson.dumps({"payload": "a", "idempotency_key": key, **fields})
-    if engine.awaits_key_lookup("jobs", key, storage.now_ns):
+    if engine.dedup.awaits_key_lookup("jobs", key, storage.now_ns):
         await storage.look_up_keys()
     result = orjson.loads(engine.publish_json("jobs", line, storage.now_ns)[0])
-    for check in engine.begin_key_checks():
-        found = engine.find_keys(*check[1:], storage.now_ns)
+    for check in engine.dedup.begin_key_checks():
+        found = engine.dedup.find_keys(*check[1:], storage.now_ns)
         assert found is not None
         matches = [(*match[:4], is_job and is_unsettled) for match, is_job in found[0]]
-        engine.finish_key_check(check, matches, False, storage.now_ns)
+        engine.dedup.finish_key_check(check, matches, False, storage.now_ns)
         return {"duplicate": any(match[-1] for match in matches), "offset": matches[0][1]}
     await storage.publish("other", 1)
     return {"duplicate": False, **result}
@@ -60,8 +60,8 @@ async def put(
 
 def settle_below(storage: Storage, offset: int | None, *ranges: tuple[int, int]) -> None:
     report = None if offset is None else (offset, ranges, None, False)
-    for partition, _ in storage.engine.partitions_with_job_ids(10):
-        storage.engine.report_settled(partition, report, storage.now_ns)
+    for partition, _ in storage.engine.dedup.partitions_with_job_ids(10):
+        storage.engine.dedup.report_settled(partition, report, storage.now_ns)
     storage.engine.sweep(storage.now_ns)
 
 
@@ -117,7 +117,7 @@ async def test_settled_ids_are_forgotten(
     assert (await put(storage, "b"))["duplicate"]
     settle_below(storage, settled_below)
     assert (gauge(storage, "dedup_job_ids"), gauge(storage, "dedup_keys")) == (0, 0)
-    assert storage.engine.partitions_with_job_ids(10) == []
+    assert storage.engine.dedup.partitions_with_job_ids(10) == []
     await wait(storage, DAY)
     storage = await crashed(storage)
     assert gauge(storage, "dedup_job_ids") == 0
@@ -127,7 +127,7 @@ async def test_settled_ids_are_forgotten(
 
 async def test_a_cleaned_window_keeps_its_job_ids_until_they_are_settled(directory: Path) -> None:
     storage = opened(directory)
-    storage.engine.topic_put("short", {"retention": {"age_s": 3_600}})
+    storage.engine.topics.put("short", {"retention": {"age_s": 3_600}})
     await put(storage, "job")
     await storage.publish("short", 200)
     await storage.tier.evict_memory()
@@ -170,7 +170,7 @@ async def test_at_capacity_a_topic_keeps_its_ids_and_rejects_new_ones(
     assert "1778 ids of unsettled jobs" in str(await put(storage, "new"))
     assert await publish_for_a_day(storage, "smaller", ["new"]) == 1
     if remedy == "no-window":
-        storage.engine.topic_put("jobs", {"dedup_window_s": 0})
+        storage.engine.topics.put("jobs", {"dedup_window_s": 0})
     settle_below(storage, 2_000 if remedy == "settle" else 0)
     assert await publish_for_a_day(storage, "jobs", ["new"]) == 1
     assert await storage.tier.stop()
@@ -181,7 +181,7 @@ async def test_at_capacity_a_topic_keeps_its_ids_and_rejects_new_ones(
 async def test_waiting_jobs_keep_only_their_own_ids(directory: Path, tier: str) -> None:
     """Each turn leaves one job waiting. Together they publish more ids than the capacity."""
     storage, settled, numbers = opened(directory), [], iter(range(10))
-    storage.engine.topic_put("short", {"retention": {"age_s": 3_600}})
+    storage.engine.topics.put("short", {"retention": {"age_s": 3_600}})
     turns, count = (4, 40) if tier == "memory" else (30, 70)
     for turn in range(turns):
         for at in range(count):
@@ -231,11 +231,11 @@ async def test_a_seek_during_a_reload_keeps_the_ids_of_jobs_that_wait_again(
     storage = opened(directory)
     await publish_for_a_day(storage, "jobs", list("abcdefgh"))
     settle_below(storage, 0, (1, 8))
-    reload = storage.engine.begin_job_id_reload(storage.now_ns)
+    reload = storage.engine.dedup.begin_job_id_reload(storage.now_ns)
     assert reload is not None
     storage.tier.key_sources.reload(reload)
     settle_below(storage, 0, (1, 7))
-    storage.engine.finish_job_id_reload(reload)
+    storage.engine.dedup.finish_job_id_reload(reload)
     assert (await put(storage, "h"))["duplicate"]
     assert await storage.tier.stop()
 

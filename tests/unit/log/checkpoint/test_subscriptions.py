@@ -87,7 +87,7 @@ async def test_crash_after_any_transaction_recovers_the_latest_record_of_each_ke
 
 async def _seal_clean_and_drop(storage: Storage, writer: RecordWriter) -> None:
     """Seal, clean and delete windows that hold subscription records."""
-    storage.engine.topic_put("busy", {"retention": {"count": 1}})
+    storage.engine.topics.put("busy", {"retention": {"count": 1}})
     await storage.publish("quiet", 1)
     for number in range(4):
         # Mix new, updated, deleted and recreated keys.
@@ -101,7 +101,7 @@ async def _seal_clean_and_drop(storage: Storage, writer: RecordWriter) -> None:
     assert await storage.tier.compact(60)
     assert storage.tier.maintenance.cleaner.cleaned_windows >= 3
     # Once the oldest window is obsolete, the following ones are deleted too.
-    assert storage.engine.topic_delete("quiet", storage.now_ns)
+    assert storage.engine.topics.delete("quiet", storage.now_ns)
     storage.now_ns += 86_401 * 10**9
     storage.engine.sweep(storage.now_ns)
     assert await storage.tier.compact(60)
@@ -137,7 +137,7 @@ async def test_rebuilt_windows_do_not_override_the_subscription_checkpoint(
     storage = Storage(directory, 1)
     storage.open()
     writer = RecordWriter(storage)
-    storage.engine.topic_put("busy", {"retention": {"count": 1}})
+    storage.engine.topics.put("busy", {"retention": {"count": 1}})
     for number in range(3):
         await storage.publish(f"live-{number}", 1, 60_000 if number == 1 else 10)
         writer.write(1, {_key(1): b"%d" % number, _key(2): None if number == 2 else b"there"})
@@ -230,7 +230,7 @@ def _spread(ack_ids: Sequence[str], count: int) -> Iterator[Sequence[str]]:
 async def test_ack_records_are_reclaimed_after_sealing(directory: Path, tmp_path: Path) -> None:
     storage = Storage(directory, 1)
     storage.open()
-    storage.engine.topic_put("jobs", {"retention": {"count": 100}})
+    storage.engine.topics.put("jobs", {"retention": {"count": 100}})
     # This message prevents the deletion of the oldest window.
     await storage.publish("quiet", 1)
     queue = Queue(storage)
@@ -271,7 +271,7 @@ async def test_ack_id_keys_survive_a_crash_and_a_leader_change(
 ) -> None:
     storage = Storage(directory, 1)
     storage.open()
-    storage.engine.topic_put("jobs", {})
+    storage.engine.topics.put("jobs", {})
     queue = Queue(storage)
     queue.all.put("work", SubscriptionConfig(topics=("jobs",), start="earliest", order="none"))
     storage.now_ns += (ACK_KEY_TERM_S - LEASE_S // 2) * 10**9
@@ -308,14 +308,14 @@ async def test_startup_deletes_progress_of_purged_topics(
     storage.open()
     queue = Queue(storage)
     for topic in ("jobs", "gone"):
-        storage.engine.topic_put(topic, {})
+        storage.engine.topics.put(topic, {})
     config = SubscriptionConfig(topics=("jobs", "gone"), start="earliest")
     for name in ("work", "other"):
         queue.all.put(name, config)
     for topic in ("jobs", "gone"):
         await queue.publish(topic, 9)
     await queue.ack(await queue.pull())
-    assert storage.engine.topic_delete("gone", storage.now_ns)
+    assert storage.engine.topics.delete("gone", storage.now_ns)
     await storage.publish("jobs", 1)
     # Deleting a subscription at run time removes both of its progress records.
     queue.all.delete("other")

@@ -46,7 +46,7 @@ async def _populated(directory: Path) -> Storage:
     """Create a log with a few live messages among many that exceed their retention."""
     storage = Storage(directory, 1)
     storage.open()
-    storage.engine.topic_put("busy", {"retention": {"count": KEPT}})
+    storage.engine.topics.put("busy", {"retention": {"count": KEPT}})
     for number in range(3):
         await storage.publish("busy", 100)
         await storage.publish(f"quiet-{number}", 2)
@@ -66,7 +66,7 @@ async def test_a_purge_frees_space_if_the_log_filled_since_the_last_round(direct
     for topic in ("purged", "kept") * 20:
         await storage.publish(topic, 30)
     await storage.tier.evict_memory()
-    storage.engine.topic_purge("purged", [600])
+    storage.engine.topics.purge("purged", [600])
     await storage.publish("kept", 1)
     maintenance = storage.tier.maintenance
     assert await storage.tier.compact(60)
@@ -144,7 +144,7 @@ async def test_cleaning_resets_the_deletion_scan(
     storage.open()
     topics = [f"t-{n}" for n in range(6)]
     for topic in topics:
-        storage.engine.topic_put(topic, {"retention": {"count": 1}})
+        storage.engine.topics.put(topic, {"retention": {"count": 1}})
     # The scan runs in topic id order and stops at the first live batch.
     topics.sort(key=lambda topic: topic_id_parse(storage.held(topic)["id"]) or 0)
     busy, quiet = topics[:3], topics[3:]
@@ -196,7 +196,7 @@ async def test_ttl_indexes_count_towards_the_scan_limit(
 ) -> None:
     storage = Storage(directory, 1)
     storage.open()
-    storage.engine.topic_put("expiring", {"ttl_s": 3_600})
+    storage.engine.topics.put("expiring", {"ttl_s": 3_600})
     for _ in range(6):
         await storage.publish("expiring", 50)
         await storage.tier.evict_memory()
@@ -220,7 +220,7 @@ async def test_ttl_indexes_count_towards_the_scan_limit(
 async def test_cleaning_keeps_messages_that_expired_only_through_downtime(directory: Path) -> None:
     storage = Storage(directory, 1)
     storage.open()
-    storage.engine.topic_put("short", {"ttl_s": 3_600})
+    storage.engine.topics.put("short", {"ttl_s": 3_600})
     await storage.publish("quiet", 1)
     await storage.publish("short", 50)
     await storage.tier.evict_memory()
@@ -252,7 +252,7 @@ async def test_purged_topic_stays_purged_after_a_crash(directory: Path, tmp_path
     storage.open()
     await storage.publish("quiet", 1)
     await storage.publish("gone", 50)
-    assert storage.engine.topic_delete("gone", storage.now_ns)
+    assert storage.engine.topics.delete("gone", storage.now_ns)
     await storage.publish("quiet", 1)
     await storage.tier.evict_memory()
     # The grace period ends without any append recording that time in the log.
@@ -265,7 +265,7 @@ async def test_purged_topic_stays_purged_after_a_crash(directory: Path, tmp_path
     again = Storage(tmp_path / "crash", 2, now_ns=storage.now_ns)
     again.open()
     with pytest.raises(NotFound):
-        again.engine.topic_undelete("gone")
+        again.engine.topics.undelete("gone")
     assert await again.tier.stop()
 
 
@@ -330,8 +330,8 @@ async def test_cleaning_runs_before_dropping_or_rejecting_messages(
     monkeypatch.setattr(cleaning_module, "CLEAN_VALUES_MAX", 1)
     storage = Storage(directory, 1, disk_bytes_max=2 << 20)
     storage.open()
-    storage.engine.topic_put("live", {"discard": discard})
-    storage.engine.topic_put("busy", {"discard": discard, "retention": {"count": 1}})
+    storage.engine.topics.put("live", {"discard": discard})
+    storage.engine.topics.put("busy", {"discard": discard, "retention": {"count": 1}})
     await storage.publish("live", 2)
     await storage.tier.evict_memory()
     for _ in range(100):

@@ -18,10 +18,10 @@ async def _with_obsolete_windows(directory: Path, count: int) -> Storage:
     """Create a log whose ``count`` oldest windows are obsolete. Each also changes a topic."""
     storage = Storage(directory, 1)
     storage.open()
-    storage.engine.topic_put("busy", {"retention": {"count": 1}})
+    storage.engine.topics.put("busy", {"retention": {"count": 1}})
     for number in range(count + 1):
         if number < count:
-            storage.engine.topic_put("empty", {"retention": {"count": 100 + number}})
+            storage.engine.topics.put("empty", {"retention": {"count": 100 + number}})
         await storage.publish("busy", 10 if number < count else 1)
         await storage.tier.evict_memory()
     assert len(storage.tier.windows.all) == count + 1
@@ -50,7 +50,7 @@ async def test_a_crash_while_deleting_several_windows_loses_nothing(
     assert 4 <= len(copies) <= 8
     expected = await storage.messages("busy")
     assert [offset for offset, _ in expected["busy"]] == [80]
-    empty_topic = storage.engine.topic_get("empty")
+    empty_topic = storage.engine.topics.get("empty")
     assert await storage.tier.stop()
     for copy in copies:
         for boot in (2, 3):
@@ -59,7 +59,7 @@ async def test_a_crash_while_deleting_several_windows_loses_nothing(
             await again.tier.maintain()
             assert len(again.tier.windows.all) == 1
             assert await again.messages("busy") == expected
-            assert again.engine.topic_get("empty") == empty_topic
+            assert again.engine.topics.get("empty") == empty_topic
             await again.assert_intact()
             assert await again.tier.stop()
         shutil.rmtree(copy)

@@ -37,7 +37,7 @@ class Uploader:
 
     async def work(self, minute: int) -> None:
         (oldest, *_) = self._storage.tier.windows.all
-        is_evicted = oldest.end_lsn <= self._storage.engine.tail_lsn()
+        is_evicted = oldest.end_lsn <= self._storage.engine.storage.tail_lsn()
         if self._is_asked and is_evicted and minute >= self._free_at:
             await self._storage.tier.maintenance.release_to_cloud(oldest)
             self._free_at = minute + (oldest.end_lsn - oldest.first_lsn) / _UPLOAD_BYTES

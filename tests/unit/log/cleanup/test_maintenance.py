@@ -95,14 +95,14 @@ async def test_retention_runs_despite_an_expiry_backlog(
     # One expiry entry per partition exceeds the 4,096 that one pass handles.
     wide = [f"wide-{number}" for number in range(5)]
     for topic in wide:
-        storage.engine.topic_put(topic, {"partitions": 1_000})
+        storage.engine.topics.put(topic, {"partitions": 1_000})
         for key in range(3_000):
             line = b'{"payload":"","ttl_s":60,"key":"%d"}' % key
             storage.engine.publish_json(topic, line, storage.now_ns)
     storage.engine.end_tick(storage.now_ns)
     await storage.publish("kept", 1)
     await storage.tier.evict_memory()
-    storage.engine.topic_put("kept", {"retention": {"count": 3}})
+    storage.engine.topics.put("kept", {"retention": {"count": 3}})
     storage.now_ns += 61 * SECOND
     await storage.publish("new", 1)
     await storage.tier.maintenance.step()
@@ -117,7 +117,7 @@ async def test_retention_removes_many_batches_per_index_lookup(tmp_path: Path, m
     for _ in range(6):
         await storage.publish("t", 10, size=100_000)
         await storage.tier.evict_memory()
-    storage.engine.topic_put("t", {"retention": {"count": 2}})
+    storage.engine.topics.put("t", {"retention": {"count": 2}})
     lookups = Mock(wraps=retention.retention_candidates)
     monkeypatch.setattr(retention, "retention_candidates", lookups)
     await storage.tier.maintenance.step()
@@ -134,7 +134,7 @@ async def test_retention_is_incremental_with_many_different_ttls(tmp_path: Path)
         storage.engine.end_tick(storage.now_ns)
     await storage.publish("t", 1)
     await storage.tier.evict_memory()
-    storage.engine.topic_put("t", {"retention": {"count": 1}})
+    storage.engine.topics.put("t", {"retention": {"count": 1}})
     step = asyncio.create_task(storage.tier.maintenance.step())
     seen = set()
     while not step.done():
@@ -153,7 +153,7 @@ async def test_windows_are_deleted_while_publishes_keep_trimming_a_partition(
     monkeypatch.setattr(checkpointer, "START_OFFSETS_TAKEN_MAX", taken_max)
     storage = Storage(tmp_path, 1)
     storage.open()
-    storage.engine.topic_put("t", {"durability": "memory", "retention": {"count": 1}})
+    storage.engine.topics.put("t", {"durability": "memory", "retention": {"count": 1}})
     await storage.publish("t", 5)
     await storage.tier.sealer.seal_synced()
     submit, writes = storage.tier.committer.submit, 0
@@ -180,7 +180,7 @@ async def test_windows_are_deleted_while_publishes_keep_trimming_a_partition(
 async def test_a_round_ignores_windows_that_are_sealed_meanwhile(tmp_path, monkeypatch, work):
     storage = Storage(tmp_path, 1)
     storage.open()
-    storage.engine.topic_put("t", {"durability": "memory", "retention": {"count": 1}})
+    storage.engine.topics.put("t", {"durability": "memory", "retention": {"count": 1}})
     if work != "_checkpoint_and_drop":
         await storage.publish("kept", 1)
 
@@ -211,7 +211,7 @@ async def _with_wide_topic(directory: Path, partitions: int, **config: object) -
     """Create a log in which each partition of the topic ``wide`` has messages on disk."""
     storage = Storage(directory, 1)
     storage.open()
-    storage.engine.topic_put("wide", {"partitions": partitions, **config})
+    storage.engine.topics.put("wide", {"partitions": partitions, **config})
     await _publish_to_all_partitions(storage, partitions)
     return storage
 
@@ -293,7 +293,7 @@ async def test_purged_topics_share_a_transaction(tmp_path: Path, monkeypatch) ->
     await storage.publish("other", 1)
     await storage.tier.evict_memory()
     for topic in topics:
-        storage.engine.topic_delete(topic, storage.now_ns)
+        storage.engine.topics.delete(topic, storage.now_ns)
     await storage.publish("other", 1)
     storage.now_ns += 2 * 86_400 * SECOND
     while storage.engine.sweep(storage.now_ns):

@@ -25,7 +25,7 @@ __all__ = ["directory", "steps"]  # fixtures
 async def test_tombstone_retention_starts_when_the_value_is_removed(directory):
     storage = Storage(directory, 1)
     storage.open()
-    storage.engine.topic_put(
+    storage.engine.topics.put(
         "t", {"compaction": True, "tombstone_retention_s": 100, "min_compaction_lag_s": 500}
     )
     await publish(storage, ("a", "1" * 500), ("a", None), ("b", "1"))
@@ -44,7 +44,7 @@ async def open_with_a_delayed_value(directory):
     """Store a delayed value and its tombstone, and then an ordinary value and its tombstone."""
     storage = Storage(directory, 1)
     storage.open()
-    storage.engine.topic_put("t", {"compaction": True, "tombstone_retention_s": 100})
+    storage.engine.topics.put("t", {"compaction": True, "tombstone_retention_s": 100})
     delayed = b'{"key": "a", "payload": "1", "delay_s": 5000}'
     storage.engine.publish_json("t", delayed, storage.now_ns)
     await publish(storage, ("a", None), ("b", "1" * 500), ("b", None), ("c", "1"))
@@ -88,7 +88,7 @@ async def test_waiting_for_a_stopped_replica_does_not_repeat_full_passes(directo
         return [0] * len(wanted)
 
     compactor.peer_clean_offsets = ask_stopped_replica
-    storage.engine.topic_put("t", {"compaction": True, "tombstone_retention_s": 0})
+    storage.engine.topics.put("t", {"compaction": True, "tombstone_retention_s": 0})
     await publish(storage, ("a", None), *((f"key {number}", "1") for number in range(20)))
     await offsets_after(storage, 1)
     monkeypatch.setattr(rewriter, "rewrite", record)
@@ -102,7 +102,7 @@ async def test_waiting_for_a_stopped_replica_does_not_repeat_full_passes(directo
 async def test_compaction_resumes_after_a_crash_at_any_transaction(directory, steps):
     storage = Storage(directory, 1)
     storage.open()
-    storage.engine.topic_put("t", {"compaction": True})
+    storage.engine.topics.put("t", {"compaction": True})
     await publish(storage, ("a", "1"), ("b", "1"), ("a", "2"))
     assert await offsets_after(storage, 0) == [1, 2]
     await storage.tier.stop()
@@ -115,7 +115,7 @@ async def test_compaction_resumes_after_a_crash_at_any_transaction(directory, st
         await storage.tier.maintenance.step(full_scan=True)
         assert (await storage.messages("t"))["t"][-2:] == [(1, "1"), (2, "2")]
         assert await offsets_after(storage, 0) == [1, 2]
-        storage.engine.expire()
+        storage.engine.retention.expire()
         assert storage.held("t")["records"] == 2
         await storage.assert_intact()
         await storage.tier.stop()

@@ -16,7 +16,7 @@ LAG = {"max_compaction_lag_s": 100}
 def open_storage(directory, kafka, **options):
     storage = Storage(directory, 1, **options)
     storage.open()
-    storage.engine.topic_put("t", {"compaction": True, "kafka": kafka})
+    storage.engine.topics.put("t", {"compaction": True, "kafka": kafka})
     return storage
 
 
@@ -39,15 +39,15 @@ async def test_only_new_records_at_the_maximum_lag_cause_an_eviction(directory, 
     await publish(storage)
     assert await offsets_after(storage, 99) == []
     assert await offsets_after(storage, 1) == [1]
-    tail_lsn = storage.engine.tail_lsn()
+    tail_lsn = storage.engine.storage.tail_lsn()
     assert tail_lsn == storage.engine.head_lsn()
 
-    storage.engine.topic_put("other", {})
+    storage.engine.topics.put("other", {})
     await publish(storage, "other")
     await offsets_after(storage, 1000)
     await publish(storage)
     assert await offsets_after(storage, 99) == [1]
-    assert storage.engine.tail_lsn() == tail_lsn
+    assert storage.engine.storage.tail_lsn() == tail_lsn
     assert await offsets_after(storage, 1) == [3]
     await storage.tier.stop()
 
@@ -66,10 +66,10 @@ async def test_only_new_records_at_the_maximum_lag_cause_an_eviction(directory, 
 async def test_other_topics_stay_in_memory(directory, kafka, change, cloud_age_s):
     storage = open_storage(directory, kafka, cloud_age_s=cloud_age_s)
     await publish(storage)
-    storage.engine.topic_put("t", change)
-    tail_lsn = storage.engine.tail_lsn()
+    storage.engine.topics.put("t", change)
+    tail_lsn = storage.engine.storage.tail_lsn()
     await offsets_after(storage, 1000)
-    assert storage.engine.tail_lsn() == tail_lsn
+    assert storage.engine.storage.tail_lsn() == tail_lsn
     await storage.tier.stop()
 
 

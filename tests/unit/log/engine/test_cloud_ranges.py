@@ -49,7 +49,7 @@ def test_each_message_is_counted_in_exactly_one_tier(world: World) -> None:
     }
     stats = world.engine.stats()["gauges"]
     assert [stats[n] for n in ("messages", "moved_messages", "cold_messages")] == [6, 2, 3]
-    ((summary,), _) = world.engine.topics_page("", None, 10)
+    ((summary,), _) = world.engine.topics.page("", None, 10)
     assert summary["records"] == 6
     assert summary["tiers"]["cloud"]["records"] == 3
     assert (summary["oldest_ns"], summary["newest_ns"]) == (NOW + SECOND, NOW + 6 * SECOND)
@@ -95,13 +95,13 @@ def test_read_finds_cloud_only_messages() -> None:
 
 
 def test_a_message_is_looked_up_in_the_cloud(world: World) -> None:
-    info = world.engine.topic_get("t")
+    info = world.engine.topics.get("t")
     assert info is not None
     for offset in range(6):
-        found = world.engine.message(info["topic_id"], 0, offset)
+        found = world.engine.partitions.message(info["topic_id"], 0, offset)
         if isinstance(found, tuple):
             assert offset < 5, "memory has it"
-            found = world.engine.message(info["topic_id"], 0, offset, world.page(found))
+            found = world.engine.partitions.message(info["topic_id"], 0, offset, world.page(found))
         assert isinstance(found, dict)
         assert found["payload"] == b"%d" % (offset + 1)
 
@@ -143,14 +143,14 @@ def test_fully_uploaded_topic_survives_a_restart() -> None:
 
 
 def test_retention_removes_the_oldest_cloud_messages(world: World) -> None:
-    world.engine.topic_put("t", {"retention": {"count": 4}})
-    ((place, low, end, before_ns, size, records, cold_end),) = world.engine.overdue(10)
+    world.engine.topics.put("t", {"retention": {"count": 4}})
+    ((place, low, end, before_ns, size, records, cold_end),) = world.engine.retention.overdue(10)
     assert (low, end, before_ns < 0, size, records, cold_end) == (0, 5, True, 0, 2, 3)
     bytes_each = world.held("t")["cloud"][1] // 3
-    assert not world.engine.retire_cloud(world.spans(place))
-    assert world.engine.overdue(10) == []
+    assert not world.engine.retention.retire_cloud(world.spans(place))
+    assert world.engine.retention.overdue(10) == []
     assert world.held("t")["cloud"] == (1, bytes_each)
-    assert world.engine.has_cloud_prefix(*place)
+    assert world.engine.partitions.has_cloud_prefix(*place)
     assert world.read("t", b"from=earliest") == [3, 4, 5, 6]
     with pytest.raises(Expired):
         world.engine.reader("t", b"from=offset:1", "ndjson", None, world.now_ns)
@@ -162,7 +162,7 @@ def test_retention_removes_the_oldest_cloud_messages(world: World) -> None:
 
 def test_cloud_messages_expire_on_time() -> None:
     world = World()
-    world.engine.topic_put("t", {"ttl_s": 60})
+    world.engine.topics.put("t", {"ttl_s": 60})
     world.publish("t", 2)
     world.publish("t", 1, ',"ttl_s":3600')
     world.seal()
@@ -204,7 +204,7 @@ def test_expired_window_is_kept_while_older_messages_are_in_the_cloud() -> None:
     world.publish("t", 1, ',"ttl_s":1')
     world.seal()
     world.move()
-    info = world.engine.topic_get("t")
+    info = world.engine.topics.get("t")
     assert info is not None
     topic_id = topic_id_parse(info["topic_id"])
     assert topic_id is not None
@@ -215,7 +215,7 @@ def test_expired_window_is_kept_while_older_messages_are_in_the_cloud() -> None:
     assert scan.obsolete_windows(1) == []
     assert scan_of(world).obsolete_windows(1) == []
     # Once the older data is gone, the log start offset can pass the window.
-    world.engine.skip_cloud_ranges(world.spans((topic_id, 0)))
+    world.engine.retention.skip_cloud_ranges(world.spans((topic_id, 0)))
     for looked in (scan, scan_of(world)):
         (found,) = looked.obsolete_windows(1)
         assert found.first_lsn == world.windows[0].first_lsn
@@ -268,16 +268,16 @@ def test_invalid_manifest_records_are_rejected(
 
 def test_batches_still_in_memory_cannot_move_to_the_cloud(world: World) -> None:
     world.sync()
-    window = world.engine.window(1)
+    window = world.engine.storage.window(1)
     assert window is not None
     _, items = build_window(window[0], window[1], True)
     before = world.held("t")
     (value,) = (value for key, value in items if key[8] == PARTITION_ORDER)
     with pytest.raises(InvalidRequest, match="in memory"):
-        world.engine.move_to_cloud(value, TtlIndex([]), NOW, 0)
+        world.engine.windows.move_to_cloud(value, TtlIndex([]), NOW, 0)
     assert world.held("t") == before
     with pytest.raises(LogDamaged):
-        world.engine.move_to_cloud(b"", TtlIndex([]), NOW, 0)
+        world.engine.windows.move_to_cloud(b"", TtlIndex([]), NOW, 0)
     with pytest.raises(LogDamaged):
         world.engine.recovery.restore_cloud(b"", (9, 0), 0)
 
@@ -295,7 +295,7 @@ def test_discarding_for_space_is_incremental() -> None:
     start: int | None = 0
     for low in STEPS:
         assert start is not None
-        start = world.engine.discard_value(value, window.ttl_index, world.now_ns, start)
+        start = world.engine.windows.discard_value(value, window.ttl_index, world.now_ns, start)
         world.publish("t", 1)
         world.sync()
         held = world.held("t")
@@ -308,7 +308,7 @@ def test_discarding_for_space_is_incremental() -> None:
 def test_skipping_expired_batches_is_incremental() -> None:
     world = World()
     # Put the topic's config record in its own window.
-    world.engine.topic_put("t", {})
+    world.engine.topics.put("t", {})
     world.seal()
     world.publish_long_batches()
     world.seal()
@@ -318,7 +318,7 @@ def test_skipping_expired_batches_is_incremental() -> None:
     def live_bytes() -> list[int]:
         sizes, start = [], 0
         while start is not None:
-            size, start = world.engine.live_bytes(value, window.ttl_index, start)
+            size, start = world.engine.windows.live_bytes(value, window.ttl_index, start)
             sizes.append(size)
         return sizes
 
@@ -330,19 +330,19 @@ def test_skipping_expired_batches_is_incremental() -> None:
     start: int | None = 0
     for low in STEPS:
         assert start is not None
-        start = world.engine.skip_expired_batches(value, window.ttl_index, start)
+        start = world.engine.windows.skip_expired_batches(value, window.ttl_index, start)
         world.publish("t", 1)
-        assert [found[2] for found in world.engine.take_start_offsets(10)] == [low]
+        assert [found[2] for found in world.engine.storage.take_start_offsets(10)] == [low]
         assert world.held("t")["memory"][0] == STEPS.index(low) + 1
     assert start is None
 
 
 def test_cloud_tier_is_reported_once_enabled() -> None:
     engine = fresh()
-    engine.topic_put("t", {})
+    engine.topics.put("t", {})
 
     def tiers() -> Any:
-        info = engine.topic_get("t")
+        info = engine.topics.get("t")
         assert info is not None
         return info["partitions"][0]["tiers"]
 
@@ -354,14 +354,14 @@ def test_cloud_tier_is_reported_once_enabled() -> None:
 
 def test_topics_for_segment_includes_ttl_history() -> None:
     engine = fresh()
-    engine.topic_put("t", {"ttl_s": 60})
-    info = engine.topic_get("t")
+    engine.topics.put("t", {"ttl_s": 60})
+    info = engine.topics.get("t")
     assert info is not None
     topic_id = topic_id_parse(info["topic_id"])
     assert topic_id is not None
-    assert engine.topics_for_segment([topic_id, 99]) == [
+    assert engine.topics.for_segment([topic_id, 99]) == [
         (topic_id, "t", [(-(2**63), 60)]),
         (99, None, []),
     ]
-    ((key, _),) = engine.topic_states([99, topic_id])
+    ((key, _),) = engine.topics.states([99, topic_id])
     assert key == topic_id.to_bytes(8, "big")

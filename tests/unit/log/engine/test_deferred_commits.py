@@ -9,7 +9,7 @@ from tests.support.storage.local import Storage
 async def storage(tmp_path):
     storage = Storage(tmp_path, 1)
     storage.open()
-    storage.engine.topic_put("fast", {"durability": "memory"})
+    storage.engine.topics.put("fast", {"durability": "memory"})
     await storage.publish("safe", 1)
     yield storage
     assert await storage.tier.stop()
@@ -52,7 +52,7 @@ async def test_at_most_one_mebibyte_is_deferred(storage):
 async def test_a_stop_commits_deferred_messages(tmp_path):
     storage = Storage(tmp_path, 1)
     storage.open()
-    storage.engine.topic_put("fast", {"durability": "memory"})
+    storage.engine.topics.put("fast", {"durability": "memory"})
     await storage.publish("safe", 1)
     assert not publish(storage, "fast")
     assert await storage.tier.stop()

@@ -13,7 +13,7 @@ def test_downtime_postpones_window_deletion() -> None:
     world.now_ns += 30 * SECOND
     assert scan.obsolete_windows(1) == []
     # Node time jumps after the scan has cached an expiry time.
-    world.engine.add_downtime(world.now_ns, world.now_ns + DAY)
+    world.engine.clock.add_downtime(world.now_ns, world.now_ns + DAY)
     world.now_ns += DAY + 29 * SECOND
     world.engine.sweep(world.now_ns)
     assert world.read("t", b"from=earliest") == [], "delivery goes by node time"
@@ -27,18 +27,18 @@ def test_retention_by_age_ignores_downtime() -> None:
     for is_on_disk in (False, True):
         world = World()
         world.publish("t", 1)
-        world.engine.topic_put("t", {"retention": {"age_s": 60}})
+        world.engine.topics.put("t", {"retention": {"age_s": 60}})
         world.sync()
         if is_on_disk:
             world.seal()
-        world.engine.add_downtime(world.now_ns, world.now_ns + DAY)
+        world.engine.clock.add_downtime(world.now_ns, world.now_ns + DAY)
         world.now_ns += DAY + 59 * SECOND
         world.engine.sweep(world.now_ns)
         assert world.read("t", b"from=earliest") == [1]
-        assert world.engine.overdue(10) == []
+        assert world.engine.retention.overdue(10) == []
         world.now_ns += 2 * SECOND
         world.engine.sweep(world.now_ns)
-        assert len(world.engine.overdue(10)) == is_on_disk
+        assert len(world.engine.retention.overdue(10)) == is_on_disk
         assert world.held("t")["memory"][0] == 0
 
 
@@ -46,9 +46,9 @@ def test_undelete_grace_period_ignores_downtime() -> None:
     world = World()
     world.publish("t", 1)
     world.sync()
-    assert world.engine.topic_delete("t", world.now_ns)
-    world.engine.add_downtime(world.now_ns, world.now_ns + 2 * DAY)
+    assert world.engine.topics.delete("t", world.now_ns)
+    world.engine.clock.add_downtime(world.now_ns, world.now_ns + 2 * DAY)
     world.now_ns += 2 * DAY + 60 * SECOND
     world.engine.sweep(world.now_ns)
-    assert world.engine.topic_undelete("t")
+    assert world.engine.topics.undelete("t")
     assert world.read("t", b"from=earliest") == [1]

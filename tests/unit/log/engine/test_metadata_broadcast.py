@@ -5,7 +5,7 @@ import shutil
 
 import pytest
 
-from sprawl._native import Replicas, slot_of, topic_id_parse
+from sprawl._native import slot_of, topic_id_parse
 from sprawl.client.routing import partition_of
 from sprawl.errors import InvalidRequest
 from sprawl.limits import SLOTS_COUNT
@@ -24,7 +24,7 @@ KEY_OF_PARTITION_1 = next(
 class Node(Storage):
     def open(self):
         super().open()
-        self.log = Replicas(self.engine)
+        self.log = self.engine.replicas
         self.tier.slot_dropper.use(self.log, self.end_tick)
 
     def end_tick(self):
@@ -56,26 +56,26 @@ class Node(Storage):
         self.engine.record_subscriptions(SLOT, [(key, value)], self.now_ns)
 
     async def change(self, number):
-        self.engine.topic_put("orders", {"dedup_window_s": number})
+        self.engine.topics.put("orders", {"dedup_window_s": number})
         self.record(CONFIG, b"%d" % number)
         await self.sync()
 
     async def fill_partition_1(self):
-        self.engine.topic_put("orders", {"partitions": 2})
+        self.engine.topics.put("orders", {"partitions": 2})
         await self.sync()
         line = b'{"key":"%s","payload":"x"}' % KEY_OF_PARTITION_1
         assert b'"partition":1' in self.engine.publish_json("orders", line, self.now_ns)[0]
         await self.sync()
 
     async def purge(self):
-        self.engine.topic_delete("orders", self.now_ns)
+        self.engine.topics.delete("orders", self.now_ns)
         await self.sync()
         self.now_ns += 30 * 86_400 * SECOND
         while self.engine.sweep(self.now_ns):
             pass
 
     def state(self):
-        topic = self.engine.topic_get("orders")
+        topic = self.engine.topics.get("orders")
         records = load_subscriptions(self.tier.store.state) | dict(
             self.log.unsealed_subscriptions()
         )
@@ -86,7 +86,9 @@ class Node(Storage):
         return topic and topic["config"]["dedup_window_s"], live
 
     def counts(self):
-        return [partition["records"] for partition in self.engine.topic_get("orders")["partitions"]]
+        return [
+            partition["records"] for partition in self.engine.topics.get("orders")["partitions"]
+        ]
 
 
 @pytest.fixture
@@ -138,7 +140,7 @@ def disconnect(*nodes):
 async def test_only_committed_metadata_is_sent(pair):
     leader, node = pair
     await leader.change(1)
-    leader.engine.topic_put("orders", {"dedup_window_s": 2})
+    leader.engine.topics.put("orders", {"dedup_window_s": 2})
     leader.record(CONFIG, b"2")
     assert not node.log.has_metadata(SLOT)
     broadcast(*pair)
@@ -156,11 +158,11 @@ async def test_only_committed_metadata_is_sent(pair):
 async def test_resync_without_changes_sends_and_writes_no_records(pair):
     leader, node = pair
     for number in range(100):
-        leader.engine.topic_put(f"t{number}", {})
+        leader.engine.topics.put(f"t{number}", {})
     leader.record(CONFIG, bytes(30_000))
     await leader.sync()
     assert max(broadcast(*pair, 10_000, range(SLOTS_COUNT))) == 10_004
-    assert all(node.engine.topic_get(f"t{number}") for number in range(100))
+    assert all(node.engine.topics.get(f"t{number}") for number in range(100))
     assert node.state() == leader.state()
     disconnect(*pair)
     assert not node.log.has_metadata(SLOT)
@@ -252,7 +254,7 @@ async def test_batch_of_a_purged_topic_does_not_block_its_slot(pair):
     replicate(*pair)
     await node.crash()
     assert node.log.positions([DATA_SLOT])[0].end == 1
-    assert node.engine.topic_get("orders") is None
+    assert node.engine.topics.get("orders") is None
 
 
 async def test_unassignment_keeps_a_topic_that_other_slots_need(pair):
@@ -273,17 +275,17 @@ async def test_unassignment_keeps_a_topic_that_other_slots_need(pair):
 async def test_deleted_topic_is_purged_only_with_current_metadata(pair):
     leader, node = pair
     await leader.change(1)
-    topic_id = topic_id_parse(leader.engine.topic_get("orders")["topic_id"])
-    leader.engine.topic_delete("orders", leader.now_ns)
+    topic_id = topic_id_parse(leader.engine.topics.get("orders")["topic_id"])
+    leader.engine.topics.delete("orders", leader.now_ns)
     await leader.sync()
     broadcast(*pair)
     disconnect(*pair)
     node.now_ns += 30 * 86_400 * SECOND
     node.engine.sweep(node.now_ns)
-    assert node.engine.is_known(topic_id)
+    assert node.engine.topics.is_known(topic_id)
     broadcast(*pair)
     node.engine.sweep(node.now_ns)
-    assert not node.engine.is_known(topic_id)
+    assert not node.engine.topics.is_known(topic_id)
 
 
 async def test_local_records_survive_cleaning_and_window_deletion(pair):
@@ -291,7 +293,7 @@ async def test_local_records_survive_cleaning_and_window_deletion(pair):
     await leader.change(1)
     node.store(slot_of("short", 0))
     broadcast(*pair)
-    leader.engine.topic_put("short", {"retention": {"count": 1}})
+    leader.engine.topics.put("short", {"retention": {"count": 1}})
     await leader.publish("short", 100)
     leader.engine.sweep(leader.now_ns)
     await leader.sync()

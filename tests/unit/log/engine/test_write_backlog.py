@@ -18,7 +18,7 @@ def post(engine, body):
 
 def test_a_batch_is_rejected_unverified_until_the_disk_catches_up():
     engine = new_engine(0)
-    engine.topic_put("t", {"durability": "memory"})
+    engine.topics.put("t", {"durability": "memory"})
     corrupt = BATCH[:-1] + b"\1"
     assert b"bad_checksum" in post(engine, corrupt)
     responses = [post(engine, BATCH) for _ in range(21)]
@@ -37,7 +37,7 @@ def test_a_batch_is_rejected_unverified_until_the_disk_catches_up():
 )
 def test_a_retry_gets_its_receipt_while_the_disk_is_behind(headers, producer):
     engine = new_engine(0)
-    engine.topic_put("t", {"durability": "memory"})
+    engine.topics.put("t", {"durability": "memory"})
     retried = encode_batch([(None, bytes(100_000), headers, 0)], producer=producer)
     post(engine, retried)
     assert b"disk_behind" in [post(engine, BATCH) for _ in range(21)][-1]

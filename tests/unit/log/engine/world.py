@@ -99,22 +99,22 @@ class World:
     def seal(self) -> None:
         """Seal everything into a window and evict it from memory."""
         self.sync()
-        window = self.engine.window(1)
+        window = self.engine.storage.window(1)
         assert window is not None
         first_lsn, slices, end_lsn, _ = window
         _, items = build_window(first_lsn, slices, True)
         self.windows.append(Window(first_lsn, end_lsn, items))
-        self.engine.window_sealed(end_lsn)
-        while self.engine.age_out(self.now_ns + 1, end_lsn):
+        self.engine.storage.window_sealed(end_lsn)
+        while self.engine.storage.age_out(self.now_ns + 1, end_lsn):
             pass
-        assert self.engine.tail_lsn() == end_lsn
+        assert self.engine.storage.tail_lsn() == end_lsn
 
     def move(self) -> None:
         """Upload the oldest window and append its manifest records."""
         window = self.windows[0]
         part = self.log[window.first_lsn : window.end_lsn]
         ids = {fields.topic_id for fields in envelopes(part)} - {1, 2}
-        _, built = build_segments([part], self.engine.topics_for_segment(sorted(ids)))
+        _, built = build_segments([part], self.engine.topics.for_segment(sorted(ids)))
         for described, data in built:
             manifest = SegmentManifest(described)
             self.segments.append((manifest, bytes(data)))
@@ -128,7 +128,7 @@ class World:
             start: int | None = 0
             while start is not None:
                 oldest_ns = self.now_ns if not later else NOW
-                start = self.engine.move_to_cloud(value, window.ttl_index, oldest_ns, start)
+                start = self.engine.windows.move_to_cloud(value, window.ttl_index, oldest_ns, start)
         self.windows = later
 
     def spans(self, place: tuple[int, int]) -> list[CloudSpan]:
@@ -172,7 +172,7 @@ class World:
 
     def held(self, topic: str) -> dict[str, tuple[int, int]]:
         """Return a topic's records and bytes by tier, checking them against the totals."""
-        info = self.engine.topic_get(topic)
+        info = self.engine.topics.get(topic)
         assert info is not None
         (partition,) = info["partitions"]
         tiers: Any = partition["tiers"]
@@ -186,10 +186,10 @@ class World:
     def restart(self) -> None:
         """Recover a new engine from the disk and the cloud."""
         old, self.engine = self.engine, fresh(len(self.log))
-        ids = [topic_id_parse(t["topic_id"]) for t in old.topics_page("", None, 100)[0]]
-        for key, state in old.topic_states([topic_id for topic_id in ids if topic_id is not None]):
+        ids = [topic_id_parse(t["topic_id"]) for t in old.topics.page("", None, 100)[0]]
+        for key, state in old.topics.states([topic_id for topic_id in ids if topic_id is not None]):
             self.engine.recovery.restore_topic(key, state)
-        for topic_id, partition, low in old.take_start_offsets(100):
+        for topic_id, partition, low in old.storage.take_start_offsets(100):
             self.engine.recovery.restore_start_offset(topic_id, partition, low)
         for end_lsn, piece in self.pieces:
             for span in SegmentManifest(piece).partitions:

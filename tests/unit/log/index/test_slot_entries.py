@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from sprawl._native import Replicas, slot_of
+from sprawl._native import slot_of
 from tests.support.storage import local
 from tests.support.storage.local import Storage
 
@@ -57,11 +57,11 @@ def test_unsealed_replica_tail_is_uncommitted_after_a_restart(tmp_path: Path) ->
         assert tier.windows.all == ()
         # The config record and three messages are present, but invisible until a quorum confirms
         # them.
-        assert max(end for _, _, _, end, _, _ in Replicas(engine).positions()) == 4
-        info = engine.topic_get("t")
+        assert max(end for _, _, _, end, _, _ in engine.replicas.positions()) == 4
+        info = engine.topics.get("t")
         assert info is not None
         assert [part["high_offset"] for part in info["partitions"]] == [0]
-        assert engine.window(1) is None
+        assert engine.storage.window(1) is None
         await tier.stop()
 
     asyncio.run(live())

@@ -40,7 +40,7 @@ async def test_obsolete_window_is_deleted_after_its_index_is_rebuilt(
 ) -> None:
     storage = Storage(directory, 1)
     storage.open()
-    storage.engine.topic_put("short", {"ttl_s": 86_400, "retention": {"age_s": 60}})
+    storage.engine.topics.put("short", {"ttl_s": 86_400, "retention": {"age_s": 60}})
     for _ in range(2):
         await storage.publish("short", 20)
         await storage.tier.evict_memory()
@@ -63,7 +63,7 @@ async def test_batches_hidden_by_a_corrupt_index_are_not_removed(
 ) -> None:
     storage = Storage(directory, 1)
     storage.open()
-    storage.engine.topic_put("short", {"ttl_s": 86_400, "retention": {"age_s": 60}})
+    storage.engine.topics.put("short", {"ttl_s": 86_400, "retention": {"age_s": 60}})
     await storage.publish("kept", 2)
     await storage.publish("short", 200)
     await storage.tier.evict_memory()

@@ -5,7 +5,6 @@ from pathlib import Path
 
 import pytest
 
-from sprawl._native import Replicas
 from sprawl.errors import LogDamaged
 from sprawl.log.recovery import staged_log
 from sprawl.log.recovery.staged_log import install_copy, quarantine_log
@@ -76,7 +75,7 @@ def test_corrupt_replica_stays_empty_until_a_snapshot_arrives(tmp_path: Path) ->
         storage = Storage(first, 2)
         storage.open()
         # The leader, here the only replica, commits the unsealed tail.
-        Replicas(storage.engine).lead([(slot, 1) for slot in range(4096)], [], storage.now_ns)
+        storage.engine.replicas.lead([(slot, 1) for slot in range(4096)], [], storage.now_ns)
         storage.engine.end_tick(storage.now_ns)
         storage.tier.committer.wake()
         await copy_log(storage, second / "copied", 3)

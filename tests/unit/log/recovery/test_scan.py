@@ -38,7 +38,7 @@ async def populated(directory: Path) -> Storage:
     storage = Storage(directory, 1)
     storage.open()
     for number in range(3):
-        storage.engine.topic_put(f"new-{number}", {"ttl_s": 86_400})
+        storage.engine.topics.put(f"new-{number}", {"ttl_s": 86_400})
         await storage.publish(f"new-{number}", 5)
         await storage.publish("all", 20)
         await storage.tier.evict_memory()

@@ -63,14 +63,14 @@ def record_calls(monkeypatch, owner, name):
 
 def describe(node, topics):
     """Return the engine's totals, and the results of index lookups at many positions."""
-    while node.engine.sweep(node.now_ns) or node.engine.expire():
+    while node.engine.sweep(node.now_ns) or node.engine.retention.expire():
         pass
     tier, stats = node.tier, node.tier.stats()
     found = [node.replicas.positions(None), stats.cleaned_bytes, stats.oldest_ns, stats.newest_ns]
-    for topic in filter(node.engine.topic_get, topics):
+    for topic in filter(node.engine.topics.get, topics):
         partition, slot = (topic_id_parse(node.held(topic)["id"]), 0), slot_of(topic, 0)
         batches = list(tier.windows.batches(*partition, 0))
-        found += [node.engine.topic_get(topic), batches]
+        found += [node.engine.topics.get(topic), batches]
         for number, batch in list(enumerate(batches))[::5]:
             assert list(tier.windows.batches(*partition, batch.base)) == batches[number:]
             found.append(next(tier.windows.batches_since(*partition, batch.append_ns)))
@@ -116,7 +116,7 @@ async def test_log_with_ttls_retention_and_crashes(tmp_path, monkeypatch, seed):
 
 
 async def test_offsets_that_compaction_removed_are_not_counted(node):
-    node.engine.topic_put("state", {"compaction": True})
+    node.engine.topics.put("state", {"compaction": True})
     for number in range(2 * GROUP_SIZE):
         for keys in (["shared", f"own-{number}"], ["shared"]):
             for key in keys:
@@ -134,7 +134,7 @@ async def test_startup_reads_only_the_group_that_has_a_start_offset(node, monkey
     verified = record_calls(monkeypatch, scan, "verify_index")
     await node.restart()
     assert (len(verified), groups_count(node)) == (0, 4)
-    node.engine.topic_put("t", {"retention": {"count": 17}})
+    node.engine.topics.put("t", {"retention": {"count": 17}})
     node.end_tick()
     await node.tier.evict_memory()
     await node.tier.maintenance.retention.run_round(is_full=True)
@@ -170,7 +170,7 @@ async def test_scan_for_the_disk_limit_skips_groups_without_obsolete_batches(nod
     monkeypatch.setattr(cleaning, "_SKIPPED_OBSOLETE_PERCENT", 50)
     maintenance, windows = node.tier.maintenance, node.tier.windows.all
     monkeypatch.setattr(type(maintenance.limit), "bytes_max", 1 << 40)
-    node.engine.topic_put("t", {"retention": {"count": 27}})
+    node.engine.topics.put("t", {"retention": {"count": 27}})
     node.end_tick()
     await node.tier.evict_memory()
     await maintenance.retention.run_round(is_full=True)
@@ -206,7 +206,7 @@ async def test_summary_does_not_revive_a_dropped_slot_of_a_corrupt_index(
         monkeypatch.setattr(node.tier.scrubber, "repair_index", AsyncMock(side_effect=TimeoutError))
         await node.drop()
     await node.restart()
-    assert node.engine.topic_get("gone") is None or node.totals("gone") == (0, 0, 0, 0)
+    assert node.engine.topics.get("gone") is None or node.totals("gone") == (0, 0, 0, 0)
 
 
 async def test_deleting_a_window_deletes_its_summary(node):

@@ -53,12 +53,12 @@ async def test_log_with_retention_and_crashes(nodes, tmp_path, seed):
         await receiver.snapshots.install(page)
 
     assert await copy(source, receiver, repeat_after_restart if seed % 2 else None) is None
-    await assert_equal(source, receiver, [one for one in TOPICS if source.engine.topic_get(one)])
+    await assert_equal(source, receiver, [one for one in TOPICS if source.engine.topics.get(one)])
 
 
 async def test_receiver_follows_and_can_lead(nodes):
     source, receiver = nodes
-    source.engine.topic_put("t", {"retention": {"count": 2}})
+    source.engine.topics.put("t", {"retention": {"count": 2}})
     first = await put(source, "t", "retired")
     progress = {b"/" + SLOT.to_bytes(2) + b"o" + bytes([at]) * 16: b"1" for at in range(7)}
     source.engine.record_subscriptions(SLOT, list(progress.items()), source.now_ns)
@@ -91,7 +91,7 @@ async def test_retention_overtakes_the_transfer(nodes):
     async def retire(_):
         if len(source.tier.windows.all) == 3:
             await receiver.tier.evict_memory()
-            source.engine.topic_put("t", {"retention": {"count": 5}})
+            source.engine.topics.put("t", {"retention": {"count": 5}})
             source.end_tick()
             await source.tier.evict_memory()
             await source.apply_retention()
@@ -129,7 +129,7 @@ async def test_snapshot_larger_than_memory(nodes, monkeypatch):
 @pytest.mark.parametrize("ttl", [{}, {"ttl_s": 1_000}])
 async def test_compacted_batches(nodes, ttl):
     source, receiver = nodes
-    source.engine.topic_put("t", {"compaction": True, **ttl})
+    source.engine.topics.put("t", {"compaction": True, **ttl})
     await publish(source, ("a", "1" * 500), ("b", "1"), ("c", "1" * 500))
     await publish(source, ("a", "2"), ("c", "2"))
     assert await offsets_after(source, 0) == [1, 3, 4]
@@ -140,7 +140,7 @@ async def test_compacted_batches(nodes, ttl):
 @pytest.mark.usefixtures("one_window_per_page")
 async def test_compaction_ahead_of_the_transfer_restarts_it(nodes):
     source, receiver = nodes
-    source.engine.topic_put("t", {"compaction": True, "tombstone_retention_s": 1})
+    source.engine.topics.put("t", {"compaction": True, "tombstone_retention_s": 1})
     await publish(source, ("a", "1" * 500))
     await publish(source, ("a", None), ("b", "1"))
 

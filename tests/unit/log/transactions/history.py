@@ -13,7 +13,7 @@ class History:
     """The writes of the leader ``node``, and the state that they should result in."""
 
     def __init__(self, node: Storage, **config: object) -> None:
-        node.engine.topic_put("t", config)
+        node.engine.topics.put("t", config)
         topic_id = topic_id_parse(node.held("t")["id"])
         assert topic_id is not None
         self.node, self.partition = node, (topic_id, 0)

@@ -115,7 +115,7 @@ async def test_count_with_compacted_aborts_survives_a_failover_and_a_purge(nodes
     await receiver.tier.synced.wait(receiver.engine.head_lsn())
     assert receiver.held("t")["records"] == committed_count
     # The last batch is a committed record, followed by its marker.
-    receiver.engine.topic_purge("t", [history.end - 2])
+    receiver.engine.topics.purge("t", [history.end - 2])
     await receiver.apply_retention()
     assert receiver.held("t")["low_offset"] == history.end - 2
     assert receiver.held("t")["records"] == 1
@@ -177,12 +177,12 @@ async def test_rebuilt_index_has_the_same_transactions(node):
 
 async def test_deleted_windows_keep_fences_and_free_aborted_ranges(node):
     history = History(node)
-    node.engine.topic_put("other", {"retention": {"age_s": 1}})
+    node.engine.topics.put("other", {"retention": {"age_s": 1}})
     await write_windows(history, Random(3))
     await history.finish_all(is_commit=False)
     await node.tier.evict_memory()
     first_end_lsn = node.tier.windows.all[0].end_lsn
-    node.engine.topic_purge("t", [history.end])
+    node.engine.topics.purge("t", [history.end])
     await trim(node)
     # The other topic keeps the last window, which is cleaned instead.
     oldest = node.tier.windows.all[0]
@@ -200,7 +200,7 @@ async def test_aborted_batch_that_contains_the_start_offset_stays_hidden(node):
     history.publish()
     await history.sync()
     await node.tier.evict_memory()
-    node.engine.topic_purge("t", [2])
+    node.engine.topics.purge("t", [2])
     await trim(node)
     assert history.aborted() == {2, 3}
     page = await node.tier.reader.page(ReadRequest(*history.partition, 2, 0, history.end, 0))
@@ -244,8 +244,8 @@ async def test_purged_topic_leaves_no_state(node):
     await write_windows(history, Random(5), 1)
     history.append(9)
     await history.sync()
-    node.engine.topic_delete("t", node.now_ns)
-    node.engine.topic_purge_deleted("t", None)
+    node.engine.topics.delete("t", node.now_ns)
+    node.engine.topics.purge_deleted("t", None)
     node.engine.sweep(node.now_ns + SECOND)
     await trim(node)
     assert (stored_keys(node), history.log.open_transactions()) == ([], [])
@@ -330,7 +330,7 @@ async def test_snapshot_with_a_checkpoint_ahead_of_its_entries(nodes, restarts):
     history, rng = History(source), Random(8)
     await write_windows(history, rng)
     await history.finish_all(is_commit=False)
-    source.engine.topic_purge("t", [history.end])
+    source.engine.topics.purge("t", [history.end])
     await write_windows(history, rng, 2)
     await source.apply_retention()
     pages = []
@@ -361,7 +361,7 @@ async def test_snapshot_starts_over_if_aborted_ranges_were_forgotten(nodes):
     await write_windows(history, Random(9))
     await history.finish_all(is_commit=False)
     page = await source.snapshots.read("b", Request(SLOTS, "copy"))
-    source.engine.topic_purge("t", [history.end])
+    source.engine.topics.purge("t", [history.end])
     await source.apply_retention()
     await trim(source)
     while page.cursor:

@@ -144,21 +144,21 @@ async def test_markers_pass_the_disk_limit_and_reach_deleted_topics(history):
     engine = history.node.engine
     history.append(7)
     history.append(8)
-    engine.set_disk_limit_lsns(0, 0, 0)
+    engine.storage.set_disk_limit_lsns(0, 0, 0)
     with rejected("storage_full"):
         history.append(7)
     history.finish(7, is_commit=False)
-    engine.topic_delete("t", history.node.now_ns)
+    engine.topics.delete("t", history.node.now_ns)
     with rejected("topic_not_found"):
         history.append(8)
     history.finish(8, is_commit=True)
     await history.sync()
-    engine.topic_undelete("t")
+    engine.topics.undelete("t")
     history.assert_matches()
 
 
 async def test_memory_topic_waits_for_the_disk(history):
-    history.node.engine.topic_put("t", {"durability": "memory"})
+    history.node.engine.topics.put("t", {"durability": "memory"})
     *_, mark = history.log.append(*history.partition, history.batch(7, 0, 0), history.guard(7), NOW)
     assert not history.node.engine.has_reached(mark)
     await history.sync()

@@ -71,7 +71,7 @@ async def test_a_cut_is_what_retention_removes(history, monkeypatch, seed, cause
     monkeypatch.setattr(cuts, "_BATCHES_MAX", 1)
     bounded = (await finder.find(messages, retention, limit, node.now_ns)).offset
 
-    node.engine.topic_put("t", {"retention": {_SETTINGS[limit]: value}})
+    node.engine.topics.put("t", {"retention": {_SETTINGS[limit]: value}})
     for _ in range(20):
         node.engine.sweep(node.now_ns)
         await node.tier.maintenance.step()

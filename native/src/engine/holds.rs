@@ -1,18 +1,12 @@
-//! The claims on a partition that the log itself knows.
-use super::Engine;
+//! The delayed and failed messages that suspend a partition's retention limits.
+use super::LogHolds;
 use crate::reader::{Page, read_request};
 use pyo3::IntoPyObjectExt;
 use pyo3::prelude::*;
 use sprawl_core::log::HoldCause;
 
 #[pymethods]
-impl Engine {
-    fn partition_bounds(&self, partition_id: (u64, u16)) -> Option<(u64, u64, u64)> {
-        let log = &self.lock().edge.log;
-        let partition = log.partition(log.topics().find_partition(partition_id.0, partition_id.1)?);
-        Some((partition.start_offset(), partition.last_stable_offset(), partition.visible))
-    }
-
+impl LogHolds {
     fn delay_hold(&self, partition_id: (u64, u16)) -> Option<u64> {
         self.held_from(partition_id, HoldCause::Delay)
     }
@@ -36,7 +30,7 @@ impl Engine {
         }
     }
 
-    fn set_holds_since(&self, since_ns: i64) {
+    fn set_since(&self, since_ns: i64) {
         self.lock().edge.log.set_holds_since(since_ns);
     }
 
@@ -44,12 +38,7 @@ impl Engine {
         self.lock().edge.log.partitions_to_backfill()
     }
 
-    fn backfill_holds(
-        &self,
-        py: Python<'_>,
-        partition_id: (u64, u16),
-        page: Option<&Page>,
-    ) -> PyResult<Py<PyAny>> {
+    fn backfill(&self, py: Python<'_>, partition_id: (u64, u16), page: Option<&Page>) -> PyResult<Py<PyAny>> {
         let step = {
             let log = &mut self.lock().edge.log;
             let handle = log.topics().find_partition(partition_id.0, partition_id.1);
@@ -65,38 +54,16 @@ impl Engine {
         self.lock().edge.log.partitions_held_by_delays(count_max)
     }
 
-    fn release_holds(&self, partition_id: (u64, u16), delay_offset: u64, failure_offset: u64) {
+    fn release(&self, partition_id: (u64, u16), delay_offset: u64, failure_offset: u64) {
         let log = &mut self.lock().edge.log;
         if let Some(handle) = log.topics().find_partition(partition_id.0, partition_id.1) {
             log.release_holds(handle, HoldCause::Delay, delay_offset);
             log.release_holds(handle, HoldCause::Failure, failure_offset);
         }
     }
-
-    fn partition_limits(&self, partition_id: (u64, u16)) -> Option<(u64, u64, i64, u64)> {
-        let log = &self.lock().edge.log;
-        let limits = log.partition_limits(log.topics().find_partition(partition_id.0, partition_id.1)?)?;
-        Some((limits.count_max, limits.bytes_max, limits.cutoff_ns, limits.end))
-    }
-
-    fn offset_of_newest(&self, partition_id: (u64, u16), count: u64, jumps: Vec<(u64, u64)>) -> u64 {
-        let log = &self.lock().edge.log;
-        let handle = log.topics().find_partition(partition_id.0, partition_id.1);
-        handle.map_or(0, |handle| log.message_offsets(handle, 0).likely_offset_of_newest(count, &jumps))
-    }
-
-    fn batch_sizes(
-        &self,
-        partition_id: (u64, u16),
-        offset: u64,
-        count_max: usize,
-    ) -> Option<Vec<(u64, u64, i64)>> {
-        let log = &self.lock().edge.log;
-        log.batch_sizes(log.topics().find_partition(partition_id.0, partition_id.1)?, offset, count_max)
-    }
 }
 
-impl Engine {
+impl LogHolds {
     fn held_from(&self, partition_id: (u64, u16), cause: HoldCause) -> Option<u64> {
         let log = &self.lock().edge.log;
         let handle = log.topics().find_partition(partition_id.0, partition_id.1)?;
