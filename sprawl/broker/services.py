@@ -10,7 +10,6 @@ from typing import Any, ClassVar, Final, Protocol
 from sprawl.broker.activity.recorder import ActivityRecorder
 from sprawl.broker.atomic_publish.appender import TransactionAppender
 from sprawl.broker.atomic_publish.publisher import AtomicPublisher
-from sprawl.broker.cancellation import Cancellation
 from sprawl.broker.claims.acknowledged import AcknowledgedRetention
 from sprawl.broker.claims.backfill import HoldBackfill
 from sprawl.broker.claims.delays import DelayHolds
@@ -37,7 +36,6 @@ from sprawl.broker.node_view import NodeView
 from sprawl.broker.operations.requests.base import Caller, Operation
 from sprawl.broker.operations.router import OperationRouter, Table
 from sprawl.broker.peers import Peers
-from sprawl.broker.promotion import Promotion
 from sprawl.broker.replies import ReplyStore
 from sprawl.broker.reply_forwarder import ReplyForwarder
 from sprawl.broker.schedules.admin import ScheduleAdmin
@@ -347,8 +345,6 @@ class ConsumerServices:
         self.acks.complete_late_acks = LateAcks(delivery, search, redrives, broker.spawn).complete
         self.idempotent_pulls: Final = IdempotentPulls(self.pulls, self.acks, broker.spawn)
         self.push: Final = push
-        self.cancellation: Final = Cancellation(engine, waits, delivery, broker.operations)
-        self.promotion: Final = Promotion(engine, waits, delivery, broker.operations)
         self.replies: Final = ReplyStore()
         self.reply_forwarder: Final = ReplyForwarder(self.replies, engine, broker.operations)
 

@@ -33,7 +33,7 @@ _CANCEL_RESULT_BY_STATE: Final[Mapping[str, CancelResult]] = {
 async def predict_cancel(
     broker: BrokerServices, message_id: str, names: Sequence[str]
 ) -> dict[str, CancelResult]:
-    """Return the results that ``Cancellation.cancel`` would have now. Raises as it does."""
+    """Return the results that a cancellation would have now. Raises as it does."""
     results: dict[str, CancelResult] = {}
     for name in sorted(names):
         found = await broker.operations.run(ExplainDelivery(name, message_id))

@@ -49,10 +49,6 @@ async def _publish_records(
         )
 
 
-def _check_message_change(it: Execution, op: Any) -> None:
-    access.require_change_messages(it.principal, it.broker.delivery, op.subscription)
-
-
 async def _pull(it: Execution, op: subscriptions.PullMessages) -> subscriptions.PullResult:
     pulls, has_acked = it.broker.consumers.pulls, op.has_acked or bool(op.ack_ids)
     live, options = pulls.open(
@@ -115,13 +111,6 @@ async def _inspect_jobs(it: Execution, op: keys.InspectJobs) -> object:
 
 
 _publish: Final = partial(Row[Any], is_write=True, permission="publish", check=_check_auto_create)
-_change: Final = partial(
-    Row[Any],
-    route=BY_SUBSCRIPTION,
-    is_write=True,
-    permission="consume",
-    check=_check_message_change,
-)
 _find: Final = partial(
     Row[Any],
     route=_BY_FIRST_QUERY,
@@ -170,22 +159,6 @@ ROWS: Final[tuple[Row[Any], ...]] = (
         permission="consume",
         is_routine=True,
         audit=Audit("ack", "POST", f"{PATH}:ack"),
-    ),
-    _change(
-        subscriptions.RetryMessages,
-        handler=lambda it, op: it.broker.consumers.promotion.promote_retries(
-            it.broker.delivery.table.get(op.subscription)
-        ),
-        audit=Audit("retry_messages", "POST", f"{PATH}:retry"),
-        audit_fields=lambda _: {},
-    ),
-    _change(
-        subscriptions.CancelDelivery,
-        handler=lambda it, op: it.broker.consumers.cancellation.cancel_as_owner(op),
-    ),
-    _change(
-        subscriptions.PromoteDelivery,
-        handler=lambda it, op: it.broker.consumers.promotion.promote_as_owner(op),
     ),
     Row(
         subscriptions.ExplainDelivery,

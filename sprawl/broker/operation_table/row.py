@@ -8,7 +8,9 @@ from sprawl.broker.effects.model import Effects
 from sprawl.broker.operation_table.permissions import Permission
 from sprawl.broker.operations.requests.base import Caller, Operation
 from sprawl.broker.operations.routing import Routing
+from sprawl.broker.peers import Peers
 from sprawl.broker.services import BrokerServices
+from sprawl.errors import NotAvailable
 from sprawl.security.acls import AclOperation
 from sprawl.security.principal import Principal
 
@@ -33,6 +35,13 @@ class Execution:
         """The caller's identity, or None if it has all rights."""
         return None if self.caller is None else self.caller.principal
 
+    @property
+    def peers(self) -> Peers:
+        """The other nodes. Raises NotAvailable if this node has no cluster."""
+        if self.broker.peers is None:
+            raise NotAvailable("this node is not part of a cluster")
+        return self.broker.peers
+
 
 class Audit(NamedTuple):
     """An operation's action in the audit log, and the route under which it is recorded."""
@@ -40,6 +49,18 @@ class Audit(NamedTuple):
     name: str
     method: str
     path: str
+
+
+class Http(NamedTuple):
+    """Makes the HTTP server derive an endpoint from a row, at the route in its ``audit``.
+
+    The path's parameters and a field named ``body`` fill the request. Its other fields are boolean
+    query parameters. The response is the result as JSON.
+    """
+
+    summary: str
+    errors: tuple[str, ...] = ()
+    status: int = 200
 
 
 @dataclass(frozen=True)
@@ -57,6 +78,7 @@ class Row[Request: Operation[Any]](Routing[Request]):
     is_host_only: bool = False
     """Whether, with authentication off, the client must be on its node's host."""
     audit: Audit | None = None
+    http: Http | None = None
     is_routine: bool = False
     """Whether it is message traffic, of which the audit log records only denials."""
     audit_fields: Callable[[Request], Mapping[str, object]] | None = None

@@ -3,8 +3,11 @@
 from typing import Any, Final
 
 from sprawl.broker.operation_table import (
+    cancellation,
     cluster,
+    members,
     messages,
+    promotion,
     subscriptions,
     tiers,
     topics,
@@ -13,10 +16,20 @@ from sprawl.broker.operation_table import (
 from sprawl.broker.operation_table.row import Row
 from sprawl.broker.operations.requests.base import Operation
 
+_SUBJECTS: Final = (
+    cancellation,
+    cluster,
+    members,
+    messages,
+    promotion,
+    subscriptions,
+    tiers,
+    topics,
+    transactions,
+)
+
 OPERATIONS: Final[dict[type[Operation[Any]], Row[Any]]] = {
-    row.request: row
-    for subject in (cluster, messages, subscriptions, tiers, topics, transactions)
-    for row in subject.ROWS
+    row.request: row for subject in _SUBJECTS for row in subject.ROWS
 }
 BY_AUDIT_NAME: Final = {row.audit.name: row for row in OPERATIONS.values() if row.audit}
 """The audit name is also the name of the operation's HTTP endpoint, if it has one."""

@@ -8,7 +8,7 @@ from contextlib import suppress
 
 from sprawl._native import message_id_parse
 from sprawl.broker.disk_waits import DiskWaits
-from sprawl.delivery.rpc.messages import RejectedLetter
+from sprawl.delivery.rpc.messages import FlushDeadLetters, RejectedLetter
 from sprawl.delivery.subscriptions.consumer import changed_error
 from sprawl.delivery.subscriptions.live import LiveSubscription
 from sprawl.delivery.subscriptions.manager import Subscriptions
@@ -26,8 +26,8 @@ async def flush_dead_letters(
     the dead-letter topic cannot accept them now. Raises Conflict if a seek to ``before_seek`` would
     skip a rejected one.
     """
-    live = delivery.table.get(name)
-    local = [] if delivery.broker is None else await delivery.broker.flush_dead_letters(live)
+    live, broker = delivery.table.get(name), delivery.broker
+    local = [] if broker is None else (await broker.serve_shard(live, FlushDeadLetters())).rejected
     rejected = [*local, *await delivery.flush_remote_dead_letters(live)]
     targets = {one[:2]: one[2] for one in before_seek}
     for letter in rejected:

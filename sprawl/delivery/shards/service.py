@@ -21,26 +21,21 @@ from sprawl.delivery.rpc.messages import (
     AcknowledgeLate,
     Address,
     AwaitDeadLetters,
-    Cancel,
     ClampOffsets,
     CommitLeases,
     Delegation,
     Directive,
     FindClaims,
     FindGroupOffsets,
-    FlushDeadLetters,
     GetLeasedBatch,
     GetStats,
     GetStatsWithLeases,
-    Inspect,
     LeaderEnd,
     ListHolds,
-    ListMessages,
     ListTotals,
     NextChunk,
+    Poll,
     Prefetch,
-    Promote,
-    PromoteRetries,
     Pull,
     Query,
     ReadStarts,
@@ -238,34 +233,21 @@ class LocalShards:
                 native.seek_to(positions)
                 response.has_more = True
                 await self.await_commit(delivery.writer.write_soon(live))
-            case FlushDeadLetters():
-                response.rejected = await self._broker.flush_dead_letters(live)
             case AwaitDeadLetters():
                 if (attempt := delivery.scheduler.dead_letter_attempt(live)) is not None:
                     await asyncio.wait([attempt], timeout=SHARD_POLL_S)
                 response.has_more = True
-            case Cancel():
-                response.inspected = await self._broker.cancel_message(live, request)
-                response.has_more = True
-            case Promote():
-                response.inspected = await self._broker.promote_message(live, request)
-                response.has_more = True
-            case PromoteRetries():
-                response.data = encode(await self._broker.promote_retries(live, request))
-                response.has_more = True
-            case ListMessages():
-                response.data = (await self._broker.list_messages(live, request)).encode()
             case ListTotals():
                 response.data = encode(native.partition_totals())
-            case Inspect():
-                response.inspected = await self._broker.inspect_message(live, request)
             case GetStats():
                 leases_max = request.leases_max if isinstance(request, GetStatsWithLeases) else 1
                 response.stats = await collect_stats(live, leases_max)
                 response.leased_for_ns = max(0, native.leased_until_ns - self._now_ns())
-            case _:
+            case Poll():
                 live.expire_leases()
                 response.has_more = True
+            case _:
+                response = await self._broker.serve_shard(live, request)
         self._fill_delivery_status(
             live, response, wants_in_flight=address.wants_in_flight and not is_own
         )

@@ -19,22 +19,16 @@ from sprawl._native import Engine as NativeEngine
 from sprawl._native import Subscription, write_progress
 from sprawl.delivery.registry import Registry, SubscriptionInfo
 from sprawl.delivery.rpc.messages import (
-    Cancel,
     CursorEntry,
     FindClaims,
     FindGroupOffsets,
     Form,
     GetLeasedBatch,
-    Inspect,
-    ListMessages,
-    MessagePage,
-    MessageState,
     PartitionTotals,
-    Promote,
-    PromotedRetries,
-    PromoteRetries,
     RejectedLetter,
+    Request,
     ReservePullId,
+    Response,
 )
 from sprawl.delivery.rpc.router import CommitConfirmation
 from sprawl.delivery.rpc.stats import SubscriptionStats, collect_stats
@@ -119,28 +113,11 @@ class Broker(Protocol):
     async def wait_durable(self) -> None:
         """Wait until all changes so far are committed. Raises Timeout."""
 
-    async def flush_dead_letters(self, live: LiveSubscription) -> list[RejectedLetter]:
-        """Store pending dead letters and return the rejected ones. Raises Unavailable or Timeout."""
+    async def serve_shard(self, live: LiveSubscription, request: Request) -> Response:
+        """Run a request on the local partitions. Raises Unavailable or Timeout."""
 
     async def locate_delays(self, live: LiveSubscription) -> None:
         """Find the restored delayed messages of the local partitions, before a seek skips them."""
-
-    async def inspect_message(self, live: LiveSubscription, request: Inspect) -> MessageState:
-        """Return the state of a message in a local partition. Raises Unavailable."""
-
-    async def cancel_message(self, live: LiveSubscription, request: Cancel) -> MessageState:
-        """Durably cancel a message in a local partition. Raises Unavailable or Timeout."""
-
-    async def promote_message(self, live: LiveSubscription, request: Promote) -> MessageState:
-        """Durably promote a message in a local partition. Raises Unavailable or Timeout."""
-
-    async def promote_retries(
-        self, live: LiveSubscription, request: PromoteRetries
-    ) -> PromotedRetries:
-        """Durably promote the retries in the local partitions. Raises Unavailable or Timeout."""
-
-    async def list_messages(self, live: LiveSubscription, request: ListMessages) -> MessagePage:
-        """List the unsettled messages of the local partitions. Raises Unavailable."""
 
     async def rewind_cursor(self, entries: Sequence[CursorEntry]) -> list[CursorEntry]:
         """Return the diverged entries of local partitions, rewound. Raises Unavailable."""

@@ -57,24 +57,18 @@ def endpoints() -> Iterator[Endpoint]:
         responses={200: Explanation},
         errors=(*_LOOKUP_ERRORS, "invalid_parameter", "invalid_topic", "search_limit_exceeded"),
     )
-    yield Endpoint(
-        method="POST",
-        path="/v1/messages/{id}:cancel",
-        name="cancel_message",
+    yield operation_endpoint(
+        "cancel_message",
         summary="Withdraw a delayed or waiting message from its subscriptions.",
-        permission="read",
         handler=messages.cancel,
         has_preview=True,
         request=CancelRequest,
         responses={200: Cancellation},
         errors=(*_CHANGE_ERRORS, "subscription_conflict"),
     )
-    yield Endpoint(
-        method="POST",
-        path="/v1/messages/{id}:promote",
-        name="promote_message",
+    yield operation_endpoint(
+        "promote_message",
         summary="Make a delayed or retrying message due now.",
-        permission="read",
         handler=messages.promote,
         request=PromoteRequest,
         responses={200: Promotion},

@@ -7,15 +7,14 @@ from msgspec import Meta
 
 from sprawl.backup.protocol import BackupRequest
 from sprawl.broker.operations.requests.monitoring import ActivityScope
-from sprawl.broker.storage.compaction import Compaction
 from sprawl.edge.endpoints import openapi
 from sprawl.edge.endpoints.endpoint import Endpoint, Parameter, integer
+from sprawl.edge.endpoints.operations import operation_endpoint
 from sprawl.edge.schemas import responses
 from sprawl.edge.schemas.activity import Activity
 from sprawl.edge.schemas.capacity import Capacity
 from sprawl.edge.schemas.credentials import Caller, IssuedTicket, TicketRequest
 from sprawl.edge.schemas.fields import JsonObject
-from sprawl.edge.schemas.tiers import Flush, FlushRequest
 from sprawl.edge.v1 import activity, capacity, cluster, credentials
 from sprawl.edge.v1 import node as v1_node
 from sprawl.edge.v1 import tiers as v1_tiers
@@ -139,51 +138,23 @@ def endpoints() -> Iterator[Endpoint]:
         ),
         responses={200: responses.Slots},
     )
-    yield Endpoint(
-        method="GET",
-        path="/v1/cluster/moves",
-        name="list_leader_moves",
+    yield operation_endpoint(
+        "list_leader_moves",
         summary="List the recent leader moves of load balancing, with their reasons.",
-        permission="monitor",
         handler=cluster.moves,
         responses={200: responses.LeaderMoves},
     )
-    yield Endpoint(
-        method="POST",
-        path="/v1/cluster:rebalance",
-        name="rebalance",
+    yield operation_endpoint(
+        "rebalance",
         summary="Transfer leadership of busy slots to less loaded nodes. Host-only without authentication.",
-        permission="admin",
         handler=cluster.rebalance,
         parameters=(Parameter("dry_run", bool, "Show the first step without applying it."),),
         responses={200: responses.Rebalance},
         errors=("forbidden", "invalid_parameter", "no_leader"),
-        guard="local",
     )
-    yield Endpoint(
-        method="POST",
-        path="/v1/cluster:upgrade",
-        name="finish_upgrade",
-        summary="Finalize an upgrade, which ends the option to roll it back. Host-only without authentication.",
-        permission="admin",
-        handler=cluster.upgrade,
-        parameters=(Parameter("dry_run", bool, "Only check that every node is ready."),),
-        responses={200: responses.Upgrade},
-        errors=(
-            "forbidden",
-            "invalid_parameter",
-            "no_leader",
-            "older_version",
-            "operation_in_progress",
-        ),
-        guard="local",
-    )
-    yield Endpoint(
-        method="POST",
-        path="/v1/cluster/members/{id}:remove",
-        name="remove_member",
+    yield operation_endpoint(
+        "remove_member",
         summary="Remove a member permanently. Host-only without authentication.",
-        permission="admin",
         handler=cluster.remove,
         parameters=(
             Parameter(
@@ -203,38 +174,26 @@ def endpoints() -> Iterator[Endpoint]:
             "unavailable",
             "publish_timeout",
         ),
-        guard="local",
         has_preview=True,
     )
-    yield Endpoint(
-        method="POST",
-        path="/v1/cluster/members/{id}:drain",
-        name="drain_member",
+    yield operation_endpoint(
+        "drain_member",
         summary="Transfer leadership away from a member until it restarts. Host-only without authentication.",
-        permission="admin",
         handler=cluster.drain,
         responses={200: responses.MemberMarked},
         errors=("member_not_found", "last_replica", "unavailable", "publish_timeout"),
-        guard="local",
     )
-    yield Endpoint(
-        method="POST",
-        path="/v1/cluster:accept-data-loss",
-        name="accept_data_loss",
+    yield operation_endpoint(
+        "accept_data_loss",
         summary="Elect leaders without corrupt logs. Host-only without authentication.",
-        permission="admin",
         handler=cluster.accept_data_loss,
         responses={200: responses.DataLossAccepted},
         errors=("last_replica", "older_version", "unavailable", "not_available"),
-        guard="local",
         has_preview=True,
     )
-    yield Endpoint(
-        method="POST",
-        path="/v1/cluster/members/{id}:decommission",
-        name="decommission_member",
+    yield operation_endpoint(
+        "decommission_member",
         summary="Start moving all replicas off a member. Host-only without authentication.",
-        permission="admin",
         handler=cluster.decommission,
         parameters=(Parameter("cancel", bool, "Let the member store slots again."),),
         responses={200: responses.MemberMarked},
@@ -245,7 +204,6 @@ def endpoints() -> Iterator[Endpoint]:
             "unavailable",
             "publish_timeout",
         ),
-        guard="local",
     )
     yield Endpoint(
         method="POST",
@@ -274,48 +232,6 @@ def endpoints() -> Iterator[Endpoint]:
         permission="monitor",
         handler=v1_tiers.get,
         responses={200: responses.Tiers},
-    )
-    yield Endpoint(
-        method="POST",
-        path="/v1/tiers/cloud:fork",
-        name="fork_cloud_tier",
-        summary="Start copying a fenced cloud tier to a new prefix. Host-only without authentication.",
-        permission="admin",
-        handler=v1_tiers.fork,
-        responses={200: responses.ForkStarted},
-        errors=("invalid_parameter", "not_available", "unavailable"),
-        guard="local",
-    )
-    yield Endpoint(
-        method="POST",
-        path="/v1/tiers/cloud:flush",
-        name="flush_cloud_tier",
-        summary="Start or poll the upload of all current messages to the bucket.",
-        permission="admin",
-        handler=v1_tiers.flush,
-        request=FlushRequest,
-        responses={200: Flush},
-        errors=("bad_json", "invalid_member", "not_available"),
-    )
-    yield Endpoint(
-        method="POST",
-        path="/v1/compactions",
-        name="start_compaction",
-        summary="Start erasing removed messages from all nodes and the bucket.",
-        permission="admin",
-        handler=v1_tiers.start_compaction,
-        responses={202: Compaction},
-        errors=("not_available", "unavailable"),
-    )
-    yield Endpoint(
-        method="GET",
-        path="/v1/compactions/{compaction}",
-        name="get_compaction",
-        summary="Show the progress of a full compaction.",
-        permission="admin",
-        handler=v1_tiers.get_compaction,
-        responses={200: Compaction},
-        errors=("not_found",),
     )
     yield Endpoint(
         method="GET",

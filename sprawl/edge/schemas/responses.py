@@ -454,14 +454,6 @@ class Rebalance(TypedDict):
     nodes: list[NodeWork]
 
 
-class Upgrade(TypedDict):
-    """The result of finalizing an upgrade. `status` is `finished`, or `pending` in a dry run."""
-
-    status: str
-    changed: bool
-    feature_level: Count
-
-
 class DataLossAccepted(WithEffects):
     """The number of slots that may have lost messages, and the topics with a partition in them."""
 
@@ -515,9 +507,3 @@ class Tiers(TypedDict):
     """The enabled storage tiers."""
 
     tiers: list[Tier]
-
-
-class ForkStarted(TypedDict):
-    """The state of the cloud tier after a fork has started."""
-
-    state: str

@@ -7,19 +7,18 @@ from itertools import chain, groupby
 from starlette.responses import Response
 
 from sprawl.broker.effects.cluster import preview_data_loss, preview_member_removal
-from sprawl.broker.peers import Peers
+from sprawl.broker.operation_table import members as requests
 from sprawl.broker.topics.lookup import topics_in_slots
 from sprawl.cluster.load import Load
 from sprawl.cluster.upgrade_status import upgrade_state
 from sprawl.cluster.view import ClusterView, Reassignment
-from sprawl.common.features import SUPPORTED_FEATURE_LEVEL
 from sprawl.common.model import start_of
 from sprawl.edge.request.call import Call
 from sprawl.edge.request.cluster_health import health_fields
 from sprawl.edge.request.formats import json_response, rfc3339
 from sprawl.edge.request.previews import effects_response, is_dry_run
 from sprawl.edge.request.query import flag
-from sprawl.errors import NotAvailable, NotFound
+from sprawl.errors import NotFound
 from sprawl.limits import SLOTS_COUNT, TOPIC_NAMES_LISTED_MAX
 from sprawl.security import rights
 
@@ -65,14 +64,7 @@ async def _fetch_member_loads(call: Call) -> Mapping[str, Load] | None:
         return None
     if not rights.may_monitor(call.principal):
         raise rights.forbidden(call.principal, "see the load of nodes without the monitor right")
-    return await _require_cluster(call).loads()
-
-
-def _require_cluster(call: Call) -> Peers:
-    """Return the cluster interface. Raises NotAvailable if the node has no cluster."""
-    if call.broker.peers is None:
-        raise NotAvailable("this node is not part of a cluster")
-    return call.broker.peers
+    return await call.execution().peers.loads()
 
 
 def _describe_members(
@@ -171,14 +163,14 @@ async def slots(call: Call) -> Response:
 
 async def remove(call: Call) -> Response:
     """Remove a member permanently. It can rejoin only as a new node."""
-    node_id, is_forced, peers = call.path["id"], flag(call.query, "force"), _require_cluster(call)
+    node_id, is_forced = call.path["id"], flag(call.query, "force")
     cluster = call.view.cluster
     effects = preview_member_removal(node_id, cluster.slots(), is_forced=is_forced)
     if is_dry_run(call):
         if all(member.node_id != node_id for member in cluster.members):
             raise NotFound(f"{node_id} is not a member", code="member_not_found")
         return effects_response(call, effects, {"node_id": node_id, "status": "unchanged"})
-    removal = await peers.remove(node_id, is_forced=is_forced)
+    removal = await call.run(requests.RemoveMember(node_id, is_forced))
     status = "pending" if removal.is_pending else "removed"
     fields: dict[str, object] = {"node_id": node_id, "status": status}
     if removal.detail:
@@ -193,25 +185,24 @@ async def remove(call: Call) -> Response:
 async def drain(call: Call) -> Response:
     """Transfer all slot leadership away from a member, for maintenance."""
     node_id = call.path["id"]
-    await _require_cluster(call).drain(node_id)
+    await call.run(requests.DrainMember(node_id))
     return json_response({"node_id": node_id, "status": "draining"})
 
 
 async def decommission(call: Call) -> Response:
     """Start moving all replicas off a member, or stop that with ``?cancel``."""
     node_id, is_cancelled = call.path["id"], flag(call.query, "cancel")
-    await _require_cluster(call).decommission(node_id, is_cancelled=is_cancelled)
+    await call.run(requests.DecommissionMember(node_id, is_cancelled))
     status = "active" if is_cancelled else "decommissioning"
     return json_response({"node_id": node_id, "status": status})
 
 
 async def accept_data_loss(call: Call) -> Response:
     """Let the slots that wait for corrupt logs continue from the replicas that remain."""
-    peers = _require_cluster(call)
     if is_dry_run(call):
         slots = set(call.view.cluster.slots_by_leader().get(None, ()))
     else:
-        slots = await peers.accept_data_loss()
+        slots = await call.run(requests.AcceptDataLoss())
     topics = await topics_in_slots(call.engine, slots) if slots else []
     fields = {
         "slots": len(slots),
@@ -219,19 +210,6 @@ async def accept_data_loss(call: Call) -> Response:
         "affected_topics_count": len(topics),
     }
     return effects_response(call, preview_data_loss(len(slots)), fields)
-
-
-async def upgrade(call: Call) -> Response:
-    """Finalize an upgrade, or only check that this is possible with ``?dry_run``."""
-    is_dry = flag(call.query, "dry_run")
-    was_pending = await _require_cluster(call).finalize_upgrade(is_dry=is_dry)
-    return json_response(
-        {
-            "status": "pending" if was_pending and is_dry else "finished",
-            "changed": was_pending and not is_dry,
-            "feature_level": SUPPORTED_FEATURE_LEVEL,
-        }
-    )
 
 
 async def moves(call: Call) -> Response:
@@ -246,7 +224,7 @@ async def moves(call: Call) -> Response:
             "cause": move.cause,
             "reason": move.reason,
         }
-        for move in await _require_cluster(call).leader_moves()
+        for move in await call.run(requests.ListLeaderMoves())
     ]
     return json_response({"moves": rows})
 
@@ -254,7 +232,7 @@ async def moves(call: Call) -> Response:
 async def rebalance(call: Call) -> Response:
     """Transfer slot leadership to even out the load, or only plan it with ``?dry_run``."""
     is_dry = flag(call.query, "dry_run")
-    plan = _require_cluster(call).rebalance(is_dry=is_dry)
+    plan = await call.run(requests.Rebalance(is_dry))
     return json_response(
         {
             "dry_run": is_dry,

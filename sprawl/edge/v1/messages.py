@@ -9,18 +9,23 @@ from msgspec import UNSET
 from starlette.responses import Response
 
 from sprawl.broker.dead_letters.headers import origin_of
-from sprawl.broker.effects.messages import cancel_effects, predict_cancel, preview_released_holds
 from sprawl.broker.explain.message import expiry_of
 from sprawl.broker.messages.lookup import FoundMessage
+from sprawl.broker.operation_table.cancellation import CancelMessage
+from sprawl.broker.operation_table.message_ids import (
+    MessageTarget,
+    find_subscribers,
+    is_visible,
+    search_scope,
+)
+from sprawl.broker.operation_table.promotion import PromoteMessage
 from sprawl.broker.operations.requests.subscriptions import DeliveryStatus, ExplainDelivery
 from sprawl.broker.schedules.message import NAME_HEADER
-from sprawl.broker.subscriptions.access import may_change_messages, visible_status
+from sprawl.broker.subscriptions.access import visible_status
 from sprawl.broker.topics.lookup import find_topic
-from sprawl.broker.topics.subscribers import subscribers_of
 from sprawl.client._header_names import header_values
 from sprawl.client.replies import REPLY_HEADER, parse_reply_id
 from sprawl.client.timestamps import format_timestamp
-from sprawl.delivery.registry import SubscriptionInfo
 from sprawl.edge.request.call import Call
 from sprawl.edge.request.formats import json_response, rfc3339_or_none, text_or_base64
 from sprawl.edge.request.json_body import decode
@@ -34,15 +39,8 @@ from sprawl.edge.schemas.explain import (
     PromoteRequest,
     Promotion,
 )
-from sprawl.edge.v1.message_ids import (
-    choose_unsettled,
-    find_candidates,
-    search_scope,
-    subscription_not_found,
-)
 from sprawl.errors import SprawlError
 from sprawl.limits import EXPLAIN_SUBSCRIPTIONS_MAX
-from sprawl.security import rights
 from sprawl.system.clock import SECOND_NS
 
 _REQUESTS_AT_ONCE: Final = 16
@@ -51,7 +49,8 @@ _REQUESTS_AT_ONCE: Final = 16
 async def get(call: Call) -> Response:
     """Return one message by id, in the same format as a topic read."""
     form = choice(call.query, "value", "text", ("text", "base64", "json"))
-    scope = search_scope(call, call.query["topic"]) if "topic" in call.query else None
+    topic = call.query.get("topic")
+    scope = None if topic is None else search_scope(call.execution(), call.path["id"], topic)
     found = await call.find_message(call.path["id"], scope)
     return json_response(_describe(found, form))
 
@@ -123,13 +122,13 @@ def _value(payload: bytes, form: str) -> dict[str, object]:
 async def explain_message(call: Call) -> Response:
     """Return a message's location, expiry and state in each subscription."""
     wanted = call.query.get("subscription")
-    scope = search_scope(call, call.query.get("topic"), wanted)
+    scope = search_scope(call.execution(), call.path["id"], call.query.get("topic"), wanted)
     found = await call.find_message(call.path["id"], scope, includes_uncommitted=True)
     topic = find_topic(call.engine, found.stored["topic"])
     (slot,) = call.view.cluster.slots([topic["partitions"][found.partition]["slot"]])
     expires_ns, expires_by = expiry_of(call.engine, call.principal, topic, found.stored)
-    subscribers = await _subscriptions(call, topic["name"], wanted)
-    names = [one.name for one in subscribers if _is_visible(call, one)]
+    subscribers = await find_subscribers(call.execution(), topic["name"], wanted)
+    names = [one.name for one in subscribers if is_visible(call.execution(), one)]
     schedule = dict(found.stored["headers"]).get(NAME_HEADER)
     document: Explanation = {
         "id": found.message_id,
@@ -166,12 +165,8 @@ async def explain_delivery(call: Call) -> Response:
 
 async def cancel(call: Call) -> Response:
     """Cancel a message in all of its subscriptions or in one, and report where it was too late."""
-    message_id, names = await _authorize_change(call, decode(call.body, CancelRequest), "cancel")
-    released = await preview_released_holds(call.broker, call.principal, message_id, names)
-    if is_dry_run(call):
-        results = await predict_cancel(call.broker, message_id, names)
-    else:
-        results = await call.broker.consumers.cancellation.cancel(message_id, names)
+    target = _target(call, decode(call.body, CancelRequest))
+    message_id, results, effects = await call.run(CancelMessage(target, is_dry_run(call)))
     document: Cancellation = {
         "id": message_id,
         "cancelled": set(results.values()) == {"cancelled"},
@@ -182,16 +177,13 @@ async def cancel(call: Call) -> Response:
             for name, result in results.items()
         ],
     }
-    if effects := cancel_effects(results):
-        effects.add(*released)
     return effects_response(call, effects, document)
 
 
 async def promote(call: Call) -> Response:
     """Make a delayed or retrying message due now, in all of its subscriptions or in one."""
-    request = decode(call.body, PromoteRequest)
-    message_id, names = await _authorize_change(call, request, "promote")
-    results = await call.broker.consumers.promotion.promote(message_id, names)
+    target = _target(call, decode(call.body, PromoteRequest))
+    message_id, results = await call.run(PromoteMessage(target))
     document: Promotion = {
         "id": message_id,
         "promoted": "promoted" in results.values(),
@@ -200,34 +192,10 @@ async def promote(call: Call) -> Response:
     return json_response(document)
 
 
-async def _authorize_change(call: Call, request: CancelRequest, verb: str) -> tuple[str, list[str]]:
-    """Return the broker id of the message to change, and the subscriptions in which to do so."""
+def _target(call: Call, request: CancelRequest) -> MessageTarget:
     topic = None if request.topic is UNSET else request.topic
-    wanted = None if request.subscription is UNSET else request.subscription
-    candidates = await find_candidates(call, search_scope(call, topic, wanted))
-    subscribers = await _subscriptions(call, candidates[0].topic, wanted)
-    if not all(may_change_messages(call.principal, one.name, one.config) for one in subscribers):
-        action = f"{verb} the message in that subscription"
-        if wanted is None:
-            action = f"{verb} the message in all of its subscriptions; name one in `subscription`"
-        raise rights.forbidden(call.principal, action)
-    names = [one.name for one in subscribers]
-    return await choose_unsettled(call, candidates, names), names
-
-
-def _is_visible(call: Call, subscription: SubscriptionInfo) -> bool:
-    name, topics = subscription.name, subscription.config.topics
-    return rights.may_describe_subscription(call.principal, name, topics)
-
-
-async def _subscriptions(call: Call, topic: str, wanted: str | None) -> list[SubscriptionInfo]:
-    """Return all subscriptions of a topic, or only ``wanted``, which the caller must be able to see."""
-    found = await subscribers_of(call.broker.delivery, topic)
-    if wanted is None:
-        return found
-    if not (found := [one for one in found if one.name == wanted and _is_visible(call, one)]):
-        raise subscription_not_found(wanted)
-    return found
+    subscription = None if request.subscription is UNSET else request.subscription
+    return MessageTarget(call.path["id"], topic, subscription)
 
 
 async def _explain_in_subscriptions(

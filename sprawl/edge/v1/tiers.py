@@ -1,8 +1,5 @@
-"""Handlers for ``/v1/tiers`` and ``/v1/compactions``."""
+"""The handler of ``GET /v1/tiers``."""
 
-import secrets
-
-from msgspec import to_builtins
 from starlette.responses import Response
 
 from sprawl._native import topic_id_text
@@ -10,9 +7,6 @@ from sprawl.broker.storage.usage import TierReport, store_report
 from sprawl.cloud.stats import NON_ATOMIC_FENCING, CloudStats, describe_blocked_uploads
 from sprawl.edge.request.call import Call
 from sprawl.edge.request.formats import json_response, rfc3339_or_none
-from sprawl.edge.request.json_body import decode
-from sprawl.edge.schemas.tiers import FlushRequest
-from sprawl.errors import NotAvailable
 from sprawl.log.stats import DiskStats
 from sprawl.metrics.registry import gauge
 
@@ -70,38 +64,6 @@ async def get(call: Call) -> Response:
             | _corruption(cloud_stats)
         )
     return json_response({"tiers": tiers})
-
-
-async def fork(call: Call) -> Response:
-    """Start moving the cloud tier to a new bucket prefix after it was fenced from its own.
-
-    ``GET /v1/tiers`` reports the progress.
-    """
-    if (cloud := call.broker.tiers.cloud) is None:
-        raise NotAvailable(f"the cloud tier is off on node {call.view.node_id}")
-    await cloud.fork()
-    return json_response({"state": cloud.stats().state})
-
-
-async def flush(call: Call) -> Response:
-    """Start or poll the upload of all messages that were published before the first request."""
-    if (cloud := call.broker.tiers.cloud) is None:
-        raise NotAvailable(f"the cloud tier is off on node {call.view.node_id}")
-    flush_id = decode(call.body or b"{}", FlushRequest).id or secrets.token_hex(8)
-    progress = await cloud.poll_flush(flush_id)
-    return json_response({"id": flush_id, "state": progress.state, "detail": progress.detail})
-
-
-def start_compaction(call: Call) -> Response:
-    """Start erasing removed messages from all nodes and the bucket."""
-    return json_response(to_builtins(call.broker.storage.compactions.start()), 202)
-
-
-async def get_compaction(call: Call) -> Response:
-    """Return the progress of a full compaction."""
-    return json_response(
-        to_builtins(await call.broker.storage.compactions.get(call.path["compaction"]))
-    )
 
 
 def _tier(tier: TierReport) -> dict[str, object]:

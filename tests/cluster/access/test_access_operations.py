@@ -20,7 +20,10 @@ from websockets.exceptions import InvalidStatus
 from websockets.sync.client import connect as connect_websocket
 
 from sprawl.broker.messages.publish import Record
+from sprawl.broker.operation_table.cancellation import CancelMessage
 from sprawl.broker.operation_table.execution import authorize
+from sprawl.broker.operation_table.members import ListLeaderMoves
+from sprawl.broker.operation_table.promotion import PromoteMessage
 from sprawl.broker.operation_table.row import Execution
 from sprawl.broker.operation_table.rows import BY_AUDIT_NAME, OPERATIONS
 from sprawl.broker.operations.requests import (
@@ -480,6 +483,9 @@ def test_a_denied_legacy_subscription_creates_no_topic_on_any_leader(cluster):
 
 def test_every_operation_has_a_case_or_needs_an_admin():
     covered = {type(one) for case in CASES.values() for one in case.operations}
+    # Only HTTP can send these, and the cases that change messages use their routes.
+    covered |= {CancelMessage, PromoteMessage}
+    covered.add(ListLeaderMoves)  # `test_access_routes` checks the right of its endpoint.
     everything = dict.fromkeys(("publish", "read", "manage"), (">",))
     caller = Caller(Principal("app", monitor=True, subscriptions=("*",), **everything), "")
     execution = Execution(SimpleNamespace(delivery=None), caller)

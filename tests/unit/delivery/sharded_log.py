@@ -8,7 +8,7 @@ from typing import Any, Final
 from sprawl.broker.disk_waits import DiskWaits
 from sprawl.broker.follower_commits import FollowerCommits
 from sprawl.common.model import Slots, slots_of
-from sprawl.delivery.rpc.messages import Request, Verb, decode_request
+from sprawl.delivery.rpc.messages import FlushDeadLetters, Request, Response, Verb, decode_request
 from sprawl.delivery.state.records import SlotRecords, by_slot
 from sprawl.delivery.subscriptions.consumer import PulledBatch
 from sprawl.delivery.subscriptions.live import LiveSubscription
@@ -78,11 +78,12 @@ class Host:
     async def locate_delays(self, live: LiveSubscription) -> None:
         assert live.native.locate_delays(None) == (True, None)
 
-    async def flush_dead_letters(self, live: LiveSubscription):
+    async def serve_shard(self, live: LiveSubscription, request: Request):
+        assert isinstance(request, FlushDeadLetters)
         for topic_id, partition, offset, *_ in live.native.dead(100):
             self.letters.append(offset)
             live.native.settle_dead(topic_id, partition, offset)
-        return []
+        return Response()
 
 
 class ShardedLog(SharedLog):

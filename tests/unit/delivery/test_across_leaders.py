@@ -8,6 +8,7 @@ from dataclasses import replace
 import pytest
 
 from sprawl._native import encode_batch, partition_of_key, slot_of
+from sprawl.delivery.rpc.messages import FlushDeadLetters
 from tests.unit.delivery.sharded_log import ShardedLog, messages_of, texts
 
 # The subscription's owner is node a.
@@ -137,7 +138,7 @@ async def test_the_counts_of_a_removed_topic_are_kept_from_all_leaders(log):
     delivery = log.owner.all
     for name, node in log.nodes.items():
         for live in node.all.table.loaded_subscriptions:
-            await log.hosts[name].flush_dead_letters(live)
+            await log.hosts[name].serve_shard(live, FlushDeadLetters())
     config = replace(delivery.table.get("work").config, topics=("other",))
     totals = await log.done(delivery.remote_totals("work", config))
     delivery.put("work", config, replaces=True, remote_totals=totals)

@@ -6,7 +6,7 @@ from types import SimpleNamespace
 
 import msgspec
 
-from sprawl.delivery.rpc.messages import Acknowledge, AwaitDeadLetters, GetStats
+from sprawl.delivery.rpc.messages import Acknowledge, AwaitDeadLetters, FlushDeadLetters, GetStats
 from tests.unit.delivery.shard_calls import filled
 from tests.unit.delivery.sharded_log import ShardedLog, messages_of, texts
 
@@ -37,7 +37,7 @@ async def test_stored_dead_letters_wake_a_consumer_without_a_poll(log: ShardedLo
     assert sum(isinstance(sent, AwaitDeadLetters) for _, sent in log.requests) == 1
 
     (live,) = shard.scheduler.active
-    await log.hosts["b"].flush_dead_letters(live)
+    await log.hosts["b"].serve_shard(live, FlushDeadLetters())
     attempt.set_result(None)
     # The clock stands still, so no poll becomes due.
     assert texts(messages_of(await asyncio.wait_for(waiting, 60))) == ["b2"]

@@ -1,0 +1,108 @@
+"""Cancel a message, so that its subscriptions do not deliver it.
+
+The node that gets the request asks each subscription's owner, which asks the leader of the message's
+partition. Every step can be repeated.
+"""
+
+from typing import Any, Final
+
+from sprawl.broker.effects.messages import cancel_effects, predict_cancel, preview_released_holds
+from sprawl.broker.effects.model import Effects
+from sprawl.broker.explain.message_state import find_requested, ordering_key, state_of
+from sprawl.broker.operation_table.message_changes import (
+    change_in_subscription,
+    message_change_row,
+    run_in_subscriptions,
+)
+from sprawl.broker.operation_table.message_ids import MessageTarget, authorize_change
+from sprawl.broker.operation_table.row import Audit, Execution, Row
+from sprawl.broker.operations.requests.base import Operation
+from sprawl.broker.operations.requests.subscriptions import CancelDelivery, CancelResult
+from sprawl.broker.services import BrokerServices
+from sprawl.delivery.rpc.messages import Cancel, MessageState
+from sprawl.delivery.subscriptions.consumer import not_leader_error
+from sprawl.delivery.subscriptions.live import LiveSubscription
+from sprawl.errors import Conflict
+
+_CANCEL_RESULT_BY_STATE: Final[dict[str, CancelResult]] = {
+    "cancelled": "cancelled",
+    "uncertain": "uncertain",
+    "leased": "leased",
+    "settled": "settled",
+    "filtered": "settled",
+}
+
+
+class CancelMessage(Operation[tuple[str, dict[str, CancelResult], Effects]], frozen=True):
+    """Cancel a message. Return its broker id, each subscription's result, and the effects."""
+
+    target: MessageTarget
+    is_dry: bool
+
+
+async def _cancel(it: Execution, op: CancelMessage) -> tuple[str, dict[str, CancelResult], Effects]:
+    message_id, names = await authorize_change(it, op.target, "cancel")
+    released = await preview_released_holds(it.broker, it.principal, message_id, names)
+    if op.is_dry:
+        results = await predict_cancel(it.broker, message_id, names)
+    else:
+        operations = {name: CancelDelivery(name, message_id) for name in names}
+        results = await run_in_subscriptions(it.broker.operations, operations, "cancelled")
+    if effects := cancel_effects(results):
+        effects.add(*released)
+    return message_id, results, effects
+
+
+async def _cancel_as_owner(it: Execution, op: CancelDelivery) -> CancelResult:
+    live = it.broker.delivery.table.get(op.subscription)
+    state = await change_in_subscription(it.broker, live, op.message_id, Cancel, cancel_as_leader)
+    if state.name == "limit":
+        raise Conflict(
+            f"subscription {live.name} is at its limit of cancelled messages after its oldest "
+            "unsettled one in this partition; settle or cancel that message first",
+            code="subscription_conflict",
+        )
+    if state.name == "invalid_progress":
+        raise Conflict(
+            f"the stored progress of subscription {live.name} in this partition is invalid; "
+            "seek the subscription first",
+            code="subscription_conflict",
+        )
+    return _CANCEL_RESULT_BY_STATE[state.name]
+
+
+async def cancel_as_leader(
+    broker: BrokerServices, live: LiveSubscription, request: Cancel
+) -> MessageState:
+    """Durably cancel a message in a partition that ``live`` serves on this node."""
+    found = await find_requested(broker.engine, broker.disk_waits, request)
+    if isinstance(found, MessageState):
+        return found
+    state = await state_of(broker.engine, broker.disk_waits, live, request, found)
+    if state.name in {"missing", "filtered", "settled", "invalid_progress"}:
+        return state
+    if live.is_closed:
+        raise not_leader_error()
+    place, due_ns = (request.topic_id, request.partition), found.stored["due_ns"]
+    name = live.native.cancel(place, request.offset, ordering_key(found), due_ns, live.now_ns())
+    if name in {"cancelled", "uncertain"}:
+        live.mark_busy()
+        live.wake_unblocked_consumers()
+        # The release goes first, so that no failure leaves a cancelled message with its key.
+        append_ns = found.stored["append_ns"]
+        broker.engine.dedup.release_key((*place, request.offset), append_ns, live.now_ns())
+        await broker.delivery.writer.wait_until_appended(live)
+        await broker.wait_durable()
+    return MessageState(name or "missing")
+
+
+ROWS: Final[tuple[Row[Any], ...]] = (
+    Row(
+        CancelMessage,
+        None,
+        _cancel,
+        permission="read",
+        audit=Audit("cancel_message", "POST", "/v1/messages/{id}:cancel"),
+    ),
+    message_change_row(CancelDelivery, handler=_cancel_as_owner),
+)
