@@ -2,15 +2,17 @@
 
 import asyncio
 import logging
+import sys
 from collections.abc import AsyncIterator, Awaitable
-from types import SimpleNamespace
+from pathlib import Path
+from types import ModuleType, SimpleNamespace
 
 import pytest
 
 from sprawl._native import SlotTable
 from sprawl.broker.messages.publish import Record, publish
 from sprawl.broker.messages.read import read_partition
-from sprawl.broker.operation_table.rows import OPERATIONS
+from sprawl.broker.operation_table.rows import BY_AUDIT_NAME, OPERATIONS
 from sprawl.broker.operations.requests import subscriptions
 from sprawl.broker.operations.requests.base import Caller
 from sprawl.broker.operations.requests.groups import ListGroups
@@ -23,6 +25,8 @@ from sprawl.broker.operations.requests.topics import (
 )
 from sprawl.broker.operations.router import OperationRouter
 from sprawl.cluster.view import ClusterView, MemberView
+from sprawl.edge import app
+from sprawl.edge.endpoints.operations import endpoints
 from sprawl.errors import (
     ConnectionFailed,
     InvalidRequest,
@@ -304,3 +308,20 @@ async def test_a_leader_without_a_quorum_reads_only_if_it_cannot_be_replaced(
 async def test_an_unknown_operation_is_rejected(pair: Pair):
     with pytest.raises(InvalidRequest, match="invalid operation request"):
         await pair.b.broker.operations.serve(b"\x93\x91\x7f\xc0\x01")
+
+
+async def test_the_guides_admin_request_needs_only_its_module_and_its_row(monkeypatch) -> None:
+    guide = (Path(__file__).parents[3] / "docs/contributing/requests.md").read_text()
+    monkeypatch.setitem(sys.modules, "example", module := ModuleType("example"))
+    exec(guide.split("```python")[1].partition("```")[0], vars(module))
+    (row,) = module.ROWS
+    monkeypatch.setitem(OPERATIONS, row.request, row)
+    monkeypatch.setitem(BY_AUDIT_NAME, row.audit.name, row)
+    monkeypatch.setattr(app, "ENDPOINTS", tuple(endpoints()))
+    async with joined() as nodes:
+        for node, peer in ((nodes.a, nodes.b), (nodes.b, nodes.a)):
+            use_table(node, table_led_by(1, epoch=3))
+            node.broker.operations.connect(DirectRpc(peer))
+        await nodes.a.broker.operations.run(PutTopic("orders", {}, "create"))
+        response = await nodes.http.get("/v1/topic-count")
+    assert response.json() == {"topics": 1, "node_id": B}

@@ -111,7 +111,14 @@ def test_deleted_topics_are_found_by_name_and_purged_in_order():
 
 
 def test_the_topic_limit_also_bounds_partitions():
-    engine = Engine(memory_bytes_max=1 << 24, chunk_bytes=1 << 16, dedup_keys_max=8, topics_max=100, seed=1, node_id="n")
+    engine = Engine(
+        memory_bytes_max=1 << 24,
+        chunk_bytes=1 << 16,
+        dedup_keys_max=8,
+        topics_max=100,
+        seed=1,
+        node_id="n",
+    )
     for name in NAMES[:65]:
         engine.topics.put(name, {"partitions": 1_000})
     engine.topics.put("last", {"partitions": 536})
