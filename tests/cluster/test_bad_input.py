@@ -8,7 +8,7 @@ from random import Random
 import httpx
 import pytest
 
-from tests.support.api.calls import ask, loads, payloads, publish, store
+from tests.support.api.calls import ask, payloads, publish, store
 from tests.support.nodes.cluster import Nodes
 from tests.support.nodes.process import NodeProcess, StartFailed
 from tests.support.nodes.sharded import until_settled
@@ -93,25 +93,6 @@ def test_a_member_given_the_seeds_of_another_cluster_stays_in_its_own(nodes: Nod
     assert other.stop() == 0
 
 
-@pytest.mark.no_failover
-def test_a_joiner_with_a_wrong_clock_reports_it_and_uses_the_clusters_time(nodes: Nodes) -> None:
-    first = nodes.start("one")
-    second = nodes.make("two", first)
-    second.program = "ahead"
-    second.start()
-    until(lambda: is_logged(second, "the system clock is 86", " s ahead of the cluster's time"))
-
-    def suspects() -> set[str]:
-        problems = ask(first, "/v1/cluster?load")["problems"]
-        return {one["node_id"] for one in problems if one["code"] == "clock_suspect"}
-
-    until(lambda: suspects() == {"two"})
-    assert all(abs(load["clock_ahead_s"]) < 5 for load in loads(first))
-    # TTLs follow the leader's clock.
-    store(second, "t", "0", headers={"Sprawl-TTL": "3600"})
-    assert payloads(first, "t") == payloads(second, "t") == ["0"]
-
-
 @pytest.mark.long
 def test_a_member_restarted_with_the_wrong_secret_reports_it(nodes: Nodes) -> None:
     first = nodes.start("one", SPRAWL_CLUSTER_SECRET="right" * 4)
@@ -174,30 +155,6 @@ def test_a_clone_of_a_running_node_exits_with_an_error(nodes: Nodes, tmp_path: P
     assert is_logged(copy, "stopping", line)
     assert any(is_logged(node, "it is node one at 127.0.0.2:") for node in trio)
     assert payloads(first, "t") == [str(number) for number in range(published)]
-
-
-@pytest.mark.long
-def test_a_node_without_gossip_stays_alive_while_connected(nodes: Nodes) -> None:
-    first, second = nodes.start("one"), nodes.make("two")
-    second.program = "muted"
-    second.settings["SPRAWL_CLUSTER_SEEDS"] = f"127.0.0.1:{first.bind_port}"
-    second.start()
-    third = nodes.start("three", first)
-    trio = first, second, third
-    until(
-        lambda: (
-            [[m[2:] for m in view] for view in cluster_views(*trio)] == [[(4_096, True)] * 3] * 3
-        )
-    )
-    for node in (first, third):
-        until(
-            lambda node=node: is_logged(
-                node, "Node two is connected but does not respond to gossip"
-            )
-        )
-    until(lambda: cluster_views(first, third) == ALL_WELL[:2])
-    store(second, "t", "0")
-    assert not is_logged(first, "failing over its slots")
 
 
 def noise(rng: Random) -> bytes:

@@ -2,7 +2,6 @@
 
 import json
 import secrets
-from pathlib import Path
 
 import pytest
 
@@ -10,6 +9,7 @@ from sprawl.cloud.store.layout import TRASH_PREFIX
 from sprawl.cloud.tools.verify import verify
 from tests.support.api.calls import ask, call, store
 from tests.support.api.compaction import read
+from tests.support.api.erasure import tier_compact
 from tests.support.api.subscriptions import pull, subscribe, texts
 from tests.support.api.tiers import post, publish_lines, tiers
 from tests.support.cloud.payloads import open_bucket, stored_payloads
@@ -21,6 +21,7 @@ from tests.support.polling import until
 __all__ = ["cloud", "minio_place"]  # fixtures
 pytestmark = [
     pytest.mark.long,
+    pytest.mark.no_failover,
     pytest.mark.needs("duckdb"),
     pytest.mark.timeout(600),
     pytest.mark.parametrize(
@@ -33,11 +34,11 @@ pytestmark = [
 ]
 
 
-def start(nodes, count, **settings):
+def start(nodes, count, program, **settings):
     if count > 1:
-        return start_sharded(nodes, count, "reclaiming", **settings)
+        return start_sharded(nodes, count, program, **settings)
     node = nodes.make("n0", **settings)
-    node.program = "reclaiming"
+    node.program = program
     node.start()
     return [node]
 
@@ -56,9 +57,7 @@ def run_full_pass(cluster):
     """Request the pass from a node that is not the coordinator, if there is one."""
     coordinator = slot_rows(cluster[0])[0]["leader"]
     node = min(cluster, key=lambda node: node.name == coordinator)
-    trigger = Path(f"{node.directory}.pass")
-    trigger.write_text(secrets.token_hex(8))
-    until(lambda: not trigger.exists())
+    tier_compact(node)
 
 
 def publish_random(node, topic, count):
@@ -82,7 +81,7 @@ def assert_serves(node, expected):
 
 
 def test_the_bucket_shrinks_to_its_live_messages(nodes, cloud, count):
-    cluster = start(nodes, count, RECLAIM_S="1", **cloud)
+    cluster = start(nodes, count, "fast-reclaim", **cloud)
     node, expected, busy = cluster[0], {f"quiet{n}": [] for n in range(6)}, []
     for _ in range(2):
         for topic, values in expected.items():
@@ -102,7 +101,7 @@ def test_the_bucket_shrinks_to_its_live_messages(nodes, cloud, count):
 
 
 def test_a_full_pass_erases_every_removed_payload(nodes, cloud, count):
-    cluster = start(nodes, count, **cloud)
+    cluster = start(nodes, count, "fast-trash", **cloud)
     node = cluster[0]
     call(node, "PUT", "topics/state", cleanup_policy="compact")
     call(node, "PUT", "topics/ttl", partitions=1)
@@ -166,7 +165,7 @@ def test_a_full_pass_erases_every_removed_payload(nodes, cloud, count):
 
 
 def test_removed_messages_are_not_uploaded(nodes, cloud, count):
-    cluster = start(nodes, count, **cloud)
+    cluster = start(nodes, count, "fast-trash", **cloud)
     node = cluster[0]
     for topic in ("purged", "emptied", "deleted", "limited"):
         publish_lines(node, topic, [{"payload": f"{topic}{number}"} for number in range(3)])

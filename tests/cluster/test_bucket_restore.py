@@ -10,7 +10,7 @@ from sprawl._native import state_entries
 from sprawl.cloud.commit.metadata import decode_metadata
 from sprawl.cloud.store.layout import METADATA_KEY, RECEIPTS_PREFIX, unpack_values
 from sprawl.log.checkpoint.kinds import RECEIPTS_KIND
-from tests.cluster.uploads import move, request_move, restore
+from tests.cluster.uploads import move, restore
 from tests.support.api.calls import ask, call, payloads, publish, retry_unavailable, store
 from tests.support.api.tiers import partition, to_disk
 from tests.support.api.transactions import commit
@@ -201,35 +201,6 @@ def test_subscriptions_are_restored_after_a_shutdown_with_an_open_lease(nodes, t
         assert page["messages"] or page.get("gaps")
         pulled += [message["payload"] for message in page["messages"]]
     assert pulled == ["last"]
-
-
-def test_an_uncommitted_upload_does_not_revert_later_changes(nodes, tmp_path):
-    objects = tmp_path / "objects"
-    node = nodes.make("first", **settings_of(objects))
-    node.program = "stalled-commit"
-    node.start()
-    call(node, "PUT", "topics/a", partitions=1)
-    call(node, "PUT", "subscriptions/removed", topics=["a"])
-    store(node, "a", "committed")
-    move(node, objects, 1)
-    store(node, "a", "uncommitted")
-    request_move(node)
-    until(lambda: len(list(objects.glob("*/sprawl/*/_sprawl/topics/*/*"))) == 2)
-    call(node, "DELETE", "subscriptions/removed")
-    call(node, "PUT", "subscriptions/added", topics=["a"])
-    call(node, "POST", "subscriptions/added:seek", **{"from": "earliest"})
-    call(node, "PUT", "topics/a", ttl_s=86_400)
-    call(node, "POST", "topics/a:purge", below=[1])
-    expected = topics(node)
-    assert node.stop() == 0
-
-    node = start_restored(nodes, "restored", objects)
-    assert topics(node) == expected
-    assert [one["name"] for one in ask(node, "/v1/subscriptions")["subscriptions"]] == ["added"]
-    assert payloads(node, "a") == ["uncommitted"]
-    # A page can report only the gap that the purge left.
-    pulled = until(lambda: call(node, "POST", "subscriptions/added:pull").json()["messages"])
-    assert [message["payload"] for message in pulled] == ["uncommitted"]
 
 
 @pytest.mark.long

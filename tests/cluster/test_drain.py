@@ -8,7 +8,6 @@ from tests.support.api.calls import ask, payloads, publish, store
 from tests.support.api.cluster_status import leaders, replicas
 from tests.support.nodes.cluster import Nodes
 from tests.support.nodes.sprawlctl import ctl
-from tests.support.nodes.three_nodes import start_three
 from tests.support.polling import until
 
 
@@ -40,16 +39,3 @@ def test_failover_skips_a_drained_node(nodes: Nodes) -> None:
     until(lambda: leaders(made[leader]) == {other})
     assert leaders(made[other]) == {other}
     assert payloads(made[leader], "t") == ["before", "after"]
-
-
-@pytest.mark.long
-@pytest.mark.single_leader
-def test_a_stopping_node_retries_leadership_transfer(nodes: Nodes) -> None:
-    made = start_three(nodes, "hesitant")
-    store(made["one"], "t", "before")
-    assert leaders(made["two"]) == {"one"}
-    assert made["one"].stop() == 0
-    assert "before leadership transfer completed" not in made["one"].log.read_text()
-    until(lambda: leaders(made["two"]) <= {"two", "three"})
-    assert "Node one is down" not in made["two"].log.read_text() + made["three"].log.read_text()
-    assert payloads(made["two"], "t") == ["before"]

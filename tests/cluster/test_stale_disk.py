@@ -1,7 +1,6 @@
 """A node started from a stale copy of its directory resyncs if the cluster can spare it."""
 
 import shutil
-import signal
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -15,7 +14,6 @@ from tests.support.api.calls import ask, payloads, publish, store
 from tests.support.api.cluster_status import starts
 from tests.support.nodes.cluster import DISKLESS, Nodes, until_both_replicate
 from tests.support.nodes.process import NodeProcess
-from tests.support.nodes.variants.resync_crash import STEPS
 from tests.support.polling import until
 
 pytestmark = pytest.mark.timeout(180)
@@ -119,28 +117,6 @@ def test_a_stale_disk_is_archived_and_the_node_resyncs(
     published.publish(three)
     for node in (one, three):
         assert payloads(node, "t") == published.sent
-
-
-@pytest.mark.long
-def test_resync_survives_a_crash_after_each_step(nodes: Nodes) -> None:
-    made = three_of(nodes)
-    one, two, three = made
-    copy, published = copy_of(one, two), Publisher()
-    published.publish(one)
-    put_back(one, copy)
-    one.program = "resync-crash"
-    for step in STEPS:
-        one.settings["CRASH_AFTER_STEP"] = step
-        one.spawn()
-        assert one.wait(60) == -signal.SIGKILL, one.log.read_text()
-        published.publish(two)
-    one.program = "sprawl"
-    one.spawn()
-    until_rejoined(made, one)
-    assert [path.name for path in one.directory.glob("old.*")] == ["old.1"]
-    two.kill()
-    published.publish(three)
-    assert payloads(one, "t") == published.sent
 
 
 @pytest.mark.parametrize("comes", ["the right disk", "the third node"])

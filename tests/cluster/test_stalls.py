@@ -1,4 +1,4 @@
-"""A hung Raft leader is replaced, but a slow one does not cause one election after another."""
+"""A slow Raft leader does not cause one election after another."""
 
 import signal
 import time
@@ -20,16 +20,6 @@ def leader_of(cluster):
     """Return the one of these nodes that all of them follow, or None."""
     names = {ask(node, "/v1/cluster")["leader"] for node in cluster}
     return next((node for node in cluster if names == {node.name}), None)
-
-
-def test_a_leader_whose_raft_thread_hangs_is_replaced(nodes):
-    cluster = start_sharded(nodes, 4, "hung-raft")
-    leader = until(lambda: leader_of(cluster))
-    (leader.directory / "hang").touch()
-    until(lambda: leader_of([node for node in cluster if node is not leader]))
-    (leader.directory / "hang").unlink()
-    until(lambda: leader_of(cluster))
-    until_settled(cluster)
 
 
 def test_repeated_stalls_of_the_raft_leader_cause_few_elections(nodes):

@@ -861,29 +861,3 @@ def test_obsolete_segments_are_deleted(tmp_path: Path) -> None:
         assert offsets(node, "b") == list(range(10))
         assert read(node, "short", "offset:3").status_code == 410
         assert sum(counts(node)) == 11
-
-
-@pytest.mark.long
-def test_partly_recorded_upload_is_recovered_at_startup(tmp_path: Path) -> None:
-    settings = START | settings_of(f"file://{tmp_path}/objects", "sprawl-half")
-    with NodeProcess(tmp_path / "data", tmp_path / "log", settings, "half-recorded") as node:
-        node.start()
-        put(node, "a", partitions=5)
-        publish(node, "a", 100)
-        publish(node, "b", 10)
-        post(node, "/store/tiers", {"topic": "a", "tier": "cloud"})
-        assert node.wait(60) == -9
-        node.program = "sprawl"
-        node.start()
-        until(lambda: counts(node) == (0, 0, 110), "the upload state is recovered")
-        # Nothing was uploaded again, because the log's record of the bucket is trusted.
-        assert metric(node, "sprawl_cloud_uploaded_bytes_total") == 0
-        assert tiers(node)["cloud"]["segments"] == 1
-        assert len(everything(node, "a")) == 100
-        assert offsets(node, "b") == list(range(10))
-        # If the recovered state is not yet persisted, the next startup recovers it again.
-        node.kill()
-        node.start()
-        until(lambda: counts(node) == (0, 0, 110), "the upload state is recovered")
-        assert metric(node, "sprawl_cloud_uploaded_bytes_total") == 0
-        assert len(everything(node, "a")) == 100

@@ -60,7 +60,6 @@ ASIDE: Final = "aside"
 _AGES: Final = ("SPRAWL_STORAGE_MEMORY_TO_DISK_AGE", "SPRAWL_STORAGE_DISK_TO_CLOUD_AGE")
 _DEATHS: Final = ("was declared dead", "is connected but does not respond to gossip")
 _TRANSFERRING: Final = ("transferring", "transferring-fast-janitor")
-_RETURN: Final = "responds to gossip again"
 Cuts = Sequence[tuple[NodeProcess, Sequence[NodeProcess]]]
 
 
@@ -292,25 +291,6 @@ class Cluster:
         """Return the log lines in which a node declared a peer dead."""
         written = "".join(node.log.read_text() for node in self.nodes)
         return [line for line in written.splitlines() if any(death in line for death in _DEATHS)]
-
-    @staticmethod
-    def is_heard(nodes: Iterable[NodeProcess], name: str) -> bool:
-        """Return True if gossip on all these nodes sees the member as alive, ignoring connections."""
-        for node in nodes:
-            written = node.log.read_text()
-            last_death = max(written.rfind(f"Node {name} {death}") for death in _DEATHS)
-            if last_death > written.rfind(f"Node {name} {_RETURN}"):
-                return False
-        return True
-
-    @staticmethod
-    def believe(nodes: Iterable[NodeProcess], name: str, liveness: str) -> bool:
-        """Return True if these nodes report the given state for a member."""
-        for node in nodes:
-            members = httpx.get(f"{node.url}/v1/cluster", timeout=60).json()["members"]
-            if liveness not in {m["liveness"] for m in members if m["node_id"] == name}:
-                return False
-        return True
 
     def judge(self, row: str, title: str, count: int, **more: object) -> Report:
         """Assert that the history is valid and record its stats."""

@@ -174,23 +174,6 @@ class Reset(Fault[Space]):
         run(*target.command, *RESET, "state", "established")
 
 
-class LostDatagrams(Fault[Path]):
-    """Drop a fraction of a lossy-gossip node's datagrams. The target is its loss rate file."""
-
-    is_armed = True
-
-    def __init__(self, history: History, share: float) -> None:
-        super().__init__(history)
-        self._share = share
-
-    def _begin(self, target: Path) -> None:
-        self._file, self._before = target, target.read_text()
-        put_text(target, str(self._share))
-
-    def _end(self) -> None:
-        put_text(self._file, self._before)
-
-
 class Partition(Fault[Space]):
     """Partition a namespace from ``others``.
 

@@ -15,6 +15,10 @@ from sprawl.errors import ObjectArchived, StoreRefused, StoreUnreachable
 from tests.simulation.scheduler import Scheduler
 
 
+class RequestHeld(Exception):
+    """Makes the worker run its request again later."""
+
+
 class Buckets:
     """Opens the stores of all nodes. ``error_rate`` is the probability that a request fails."""
 
@@ -25,6 +29,8 @@ class Buckets:
         """The probability that an upload that its caller reads back stores only half of its bytes."""
         self.on_request: Callable[[str, str], None] = lambda _method, _key: None
         """Called with the method and the key of each request, as an event of its node."""
+        self.is_held: Callable[[str, str], bool] = lambda _method, _key: False
+        """Whether a request with that method and key has to wait, while the others go on."""
         self.archived: Final[set[str]] = set()
         """The keys of the objects that cannot be read or copied until they are overwritten."""
         self.read_only_nodes: Final[set[str]] = set()
@@ -53,6 +59,8 @@ def _unreliable(request: Callable[..., Any]) -> Callable[..., Any]:
 
     @wraps(request)
     def send(store: _Store, key: str, *arguments: Any, **options: Any) -> Any:
+        if store.buckets.is_held(request.__name__, key):
+            raise RequestHeld
         store.buckets.scheduler.trace(f"bucket {request.__name__}", key.encode())
         store.buckets.on_request(request.__name__, key)
         store.buckets.maybe_fail()

@@ -10,6 +10,7 @@ import random
 import socket
 import threading
 import time
+from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
 from pathlib import Path
 from stat import S_ISDIR
@@ -51,6 +52,7 @@ def redirect(network: Network, folder: Path) -> None:
     threading.Thread.start = _reject_real_thread
     _redirect_pools(scheduler)
     _number_directories(folder)
+    os.rename, os.replace = (_reporting_renames(one, scheduler) for one in (os.rename, os.replace))
     portable.boot_id = lambda: "simulation"
     transports = http.Transport
     httpx.HTTPTransport.__init__ = transports.__init__
@@ -83,6 +85,15 @@ def _redirect_pools(scheduler: Scheduler) -> None:
         return future
 
     ThreadPoolExecutor.submit = submit
+
+
+def _reporting_renames(rename: Callable[..., None], scheduler: Scheduler) -> Callable[..., None]:
+    def rename_and_report(*arguments: Any, **options: Any) -> None:
+        rename(*arguments, **options)
+        if scheduler.current is not None:
+            scheduler.current.on_rename()
+
+    return rename_and_report
 
 
 def _number_directories(folder: Path) -> None:

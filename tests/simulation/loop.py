@@ -140,7 +140,7 @@ class Loop(asyncio.AbstractEventLoop):
         network = self._network
         await asyncio.sleep(2 * network.draw_latency_ns() / SECOND_NS)
         while (listener := network.sockets.get((socket.SOCK_STREAM, port))) and (
-            network.is_partitioned(self._process, listener.process)
+            network.blocks_tcp(self._process, listener.process)
         ):
             await asyncio.sleep(_CONNECT_RETRY_S)
         transport, protocol = network.connect(self._process, host, port), protocol_factory()

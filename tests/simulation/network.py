@@ -18,6 +18,7 @@ from tests.simulation.scheduler import Process, Scheduler
 
 HOST: Final = "127.0.0.1"
 _LATENCIES_NS: Final = (100_000, 500_000, 2_000_000)
+_JITTER_NS: Final = (100_000_000, 300_000_000)
 _END, _RESET = "end of stream", "reset"
 
 
@@ -28,6 +29,12 @@ class Network:
         self.scheduler: Final = scheduler
         self.isolated: Final[set[str]] = set()
         """The nodes that reach only each other and the clients."""
+        self.blocked_links: Final[set[frozenset[str]]] = set()
+        """The pairs of nodes between which gossip passes, but TCP does not."""
+        self.datagram_loss: Final[dict[str, float]] = {}
+        """The fraction of each node's outgoing datagrams that is dropped."""
+        self.has_datagram_jitter = False
+        """Whether datagrams take 100 to 300 ms, and one in ten arrives twice."""
         self.sockets: Final[dict[tuple[int, int], Socket]] = {}
         self.transports: Final[dict[Transport, None]] = {}
         self._latency_ns = scheduler.random.choice(_LATENCIES_NS)
@@ -49,8 +56,22 @@ class Network:
         is_split = (one.name in self.isolated) != (other.name in self.isolated)
         return is_split and one.is_node and other.is_node
 
+    def blocks_tcp(self, one: Process, other: Process) -> bool:
+        return self.is_partitioned(one, other) or {one.name, other.name} in self.blocked_links
+
+    def draw_datagram_delays_ns(self, sender: Process) -> list[int]:
+        """Return the delay of each copy of a datagram that arrives."""
+        random, loss = self.scheduler.random, self.datagram_loss.get(sender.name)
+        if self.has_datagram_jitter:
+            copies = range(2 if random.random() < 0.1 else 1)
+            delays_ns = [random.randrange(*_JITTER_NS) for _ in copies]
+        else:
+            delays_ns = [self.draw_latency_ns()]
+        return [delay_ns for delay_ns in delays_ns if not loss or random.random() >= loss]
+
     def heal(self) -> None:
         self.isolated.clear()
+        self.blocked_links.clear()
         for transport in self.transports:
             self.scheduler.after(self.draw_latency_ns(), transport.process, transport.deliver)
 
@@ -129,9 +150,8 @@ class Socket:
         target = network.sockets.get((socket.SOCK_DGRAM, address[1]))
         if target is not None and not network.is_partitioned(self.process, target.process):
             datagram = data, self.getsockname()
-            network.scheduler.after(
-                network.draw_latency_ns(), target.process, target.enqueue, datagram
-            )
+            for delay_ns in network.draw_datagram_delays_ns(self.process):
+                network.scheduler.after(delay_ns, target.process, target.enqueue, datagram)
 
 
 class Transport(asyncio.Transport):
@@ -230,7 +250,8 @@ class Transport(asyncio.Transport):
     def deliver(self) -> None:
         """Pass the received data to the protocol, if it can take any."""
         network, received = self._network, self.received
-        if network.isolated and network.is_partitioned(self.process, self.peer.process):
+        has_faults = network.isolated or network.blocked_links
+        if has_faults and network.blocks_tcp(self.process, self.peer.process):
             return
         while received and self._protocol and not (self._is_paused or self._is_closing):
             item, protocol = received.popleft(), self._protocol

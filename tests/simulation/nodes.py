@@ -4,6 +4,7 @@ import asyncio
 import gc
 import io
 import logging
+import shutil
 import signal
 import socket
 import traceback
@@ -116,6 +117,8 @@ class SimulatedNode:
         self._processes: Final[list[Process]] = []
         self._clock_offset_ns = 0
         self._fatal_request = "", 0
+        self._renames_until_kill = 0
+        self._crash_image: Path | None = None
         self.log.touch()
 
     def is_running(self) -> bool:
@@ -129,6 +132,7 @@ class SimulatedNode:
         loaded = load(parse_flags(flags), self.settings)
         process, self.status = Process(self.name, is_node=True), None
         process.clock_offset_ns, process.kill = self._clock_offset_ns, self.kill
+        process.on_rename = self._on_rename
         self._processes.append(process)
         network = self._nodes.network
         loop = Loop(network, process)
@@ -181,7 +185,15 @@ class SimulatedNode:
         """Call ``kill_after`` when the node's worker next runs the request ``name``."""
         self._fatal_request = name, events_count
 
+    def kill_after_renames(self, count: int) -> None:
+        """Kill the node when it has renamed that many more files, also across restarts.
+
+        A running callback cannot be interrupted, so its later changes to files are undone.
+        """
+        self._renames_until_kill = count
+
     def cancel_kill(self) -> None:
+        self._renames_until_kill = 0
         self._fatal_request, self._processes[-1].events_until_kill = ("", 0), 0
 
     def send_together(self, requests: Iterable[httpx.Request]) -> list[httpx.Response]:
@@ -206,6 +218,14 @@ class SimulatedNode:
 
     def step_clock(self, seconds: float) -> None:
         self.set_clock_offset(self._clock_offset_ns / SECOND_NS + seconds)
+
+    def pause(self, seconds: float) -> None:
+        """Run nothing for that long, as between SIGSTOP and SIGCONT."""
+        self._processes[-1].resumes_ns = self._scheduler.now_ns + int(seconds * SECOND_NS)
+
+    def stall_raft(self, seconds: float) -> None:
+        """Block the Raft thread in its next piece of work, until that much time has passed."""
+        self._processes[-1].raft_resumes_ns = self._scheduler.now_ns + int(seconds * SECOND_NS)
 
     def stall_syncs(self, seconds: float) -> None:
         """Complete no new commit of the log for that long."""
@@ -232,6 +252,13 @@ class SimulatedNode:
             self.kill_after(self._fatal_request[1])
             self._fatal_request = "", 0
 
+    def _on_rename(self) -> None:
+        if self._renames_until_kill == 1:
+            image = self.directory.with_suffix(".crash")
+            self._crash_image = shutil.copytree(self.directory, image, symlinks=True)
+            self.kill_after(0)
+        self._renames_until_kill = max(0, self._renames_until_kill - 1)
+
     def _on_exit(self, task: asyncio.Task[int]) -> None:
         if isinstance(error := task.exception(), SprawlError):
             self.write_log("ERROR", error.detail)
@@ -245,10 +272,14 @@ class SimulatedNode:
         """End the process, and release what the kernel would: sockets, file locks and LMDB."""
         if not self.is_running():
             return
-        self.status = status
+        self.status = status = -signal.SIGKILL if self._crash_image else status
         self.write_log("INFO", f"the process ended with status {status}")
         self._processes[-1].loop.close()
         self._nodes.release_files(self.directory)
+        if self._crash_image is not None:
+            shutil.rmtree(self.directory)
+            self._crash_image.rename(self.directory)
+            self._crash_image = None
 
 
 class _LogHandler(logging.Handler):

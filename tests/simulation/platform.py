@@ -17,11 +17,13 @@ from sprawl.node.platform import Platform
 from sprawl.settings import Settings
 from sprawl.settings.kafka_listeners import kafka_listeners
 from sprawl.worker.work import Call, Response
+from tests.simulation.bucket import RequestHeld
 from tests.simulation.network import HOST, Network
 from tests.simulation.scheduler import Process, Scheduler
 from tests.simulation.threads import SimulatedThreads
 
 _WORKER_LATENCY_NS: Final = 3_000_000
+_HELD_RETRY_NS: Final = 100_000_000
 
 
 class SimulatedPlatform(Platform):
@@ -123,8 +125,8 @@ class _Worker:
     def _execute(self, name: str, call: Call, response: asyncio.Future[Response]) -> None:
         if self.is_stopped:
             return
+        arguments = self._scheduler.run_off_loop, self._execute, name, call, response
         if (stalled_ns := self._process.worker_resumes_ns - self._scheduler.now_ns) > 0:
-            arguments = self._scheduler.run_off_loop, self._execute, name, call, response
             self._scheduler.after(stalled_ns, self._process, *arguments)
             return
         self._on_request(name)
@@ -132,6 +134,9 @@ class _Worker:
         try:
             result = self._handlers[name](call)
             result = Response(_through_json(result.members), memoryview(bytes(result.body)))
+        except RequestHeld:
+            self._scheduler.after(_HELD_RETRY_NS, self._process, *arguments)
+            return
         except SprawlError as error:
             result = error
         except Exception as error:  # noqa: BLE001 # the worker process survives it too

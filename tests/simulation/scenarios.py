@@ -14,17 +14,21 @@ import httpx
 
 from tests.accounting.deployment import Deployment
 from tests.simulation.bucket_scenarios import BUCKET_SCENARIOS
+from tests.simulation.clock_scenarios import CLOCK_SCENARIOS
 from tests.simulation.cloud_scenarios import CLOUD_SCENARIOS
+from tests.simulation.crash_scenarios import CRASH_SCENARIOS
 from tests.simulation.delivery_scenarios import DELIVERY_SCENARIOS
 from tests.simulation.direct_pull_scenarios import DIRECT_PULL_SCENARIOS
 from tests.simulation.guarantee_scenarios import GUARANTEE_SCENARIOS
 from tests.simulation.membership_scenarios import MEMBERSHIP_SCENARIOS
+from tests.simulation.network_scenarios import NETWORK_SCENARIOS
 from tests.simulation.nodes import SimulatedNodes
 from tests.simulation.preview_scenarios import PREVIEW_SCENARIOS
 from tests.simulation.replication_scenarios import REPLICATION_SCENARIOS
 from tests.simulation.restore_scenarios import RESTORE_SCENARIOS
 from tests.simulation.slot_state_scenarios import slot_tables_survive_every_event
 from tests.simulation.space_scenarios import SPACE_SCENARIOS
+from tests.simulation.stall_scenarios import STALL_SCENARIOS
 from tests.simulation.transaction_scenarios import TRANSACTION_SCENARIOS
 from tests.support.api.calls import ask, payloads
 from tests.support.kafka.nodes import connect
@@ -169,3 +173,4 @@ SCENARIOS: Final = {
 SCENARIOS.update(DIRECT_PULL_SCENARIOS)
 SCENARIOS.update(CLOUD_SCENARIOS | DELIVERY_SCENARIOS | GUARANTEE_SCENARIOS | TRANSACTION_SCENARIOS)
 SCENARIOS.update(PREVIEW_SCENARIOS | REPLICATION_SCENARIOS | SPACE_SCENARIOS)
+SCENARIOS.update(CLOCK_SCENARIOS | CRASH_SCENARIOS | NETWORK_SCENARIOS | STALL_SCENARIOS)

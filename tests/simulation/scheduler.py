@@ -18,6 +18,7 @@ START_NS: Final = 1_000 * SECOND_NS
 _WALL_OFFSET_NS: Final = 1_790_000_000 * SECOND_NS - START_NS
 # Clocks must advance between events, as they do on a real host.
 _EVENT_NS: Final = 1_000
+_STEP_TIMEOUT_S: Final = 60
 
 
 class Event:
@@ -50,11 +51,14 @@ class Process:
         self.clock_offset_ns = 0
         self.syncs_resume_ns = self.worker_resumes_ns = 0
         """The times before which no commit is synced, and no worker request runs."""
+        self.resumes_ns = self.raft_resumes_ns = 0
+        """The times before which no event runs, and the Raft thread finishes no work."""
         self.fails_next_sync = False
         self.has_ended = False
         self.events_until_kill = 0
         """If positive, ``kill`` is called instead of the event that brings this to zero."""
         self.kill: Callable[[], None] = lambda: None
+        self.on_rename: Callable[[], None] = lambda: None
         self.retained: Final[list[object]] = []
         """Objects that must never be finalized, because a killed process runs no ``finally``."""
 
@@ -128,6 +132,9 @@ class Scheduler:
                 if process.has_ended:
                     process.retained.append(event)
                     continue
+                if due_ns < process.resumes_ns:
+                    heappush(queue, (process.resumes_ns, next(self._numbers), process, event))
+                    continue
                 clock.value = self.now_ns = max(due_ns, self.now_ns + _EVENT_NS)
                 if process is not self.current:
                     self._switch_to(process)
@@ -145,6 +152,11 @@ class Scheduler:
             return True
         finally:
             self._switch_to(None)
+
+    def step(self, events_count: int) -> None:
+        """Run that many events, of any process."""
+        end = self.events_count + events_count
+        self.run(_STEP_TIMEOUT_S, lambda: self.events_count >= end)
 
     def run_off_loop(self, work: Callable[..., object], *arguments: object) -> None:
         """Call ``work``, which may wait for the results of a thread pool."""

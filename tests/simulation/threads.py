@@ -16,6 +16,7 @@ from tests.simulation.scheduler import Event, Process, Scheduler
 _WAKEUP_NS: Final = 200_000
 _SYNC_TIMES_NS: Final = (200_000, 1_000_000, 5_000_000)
 _FOREVER_S: Final = 1e9
+_RAFT_THREAD: Final = "sprawl-control"
 
 
 class SimulatedThreads(Threads):
@@ -27,7 +28,7 @@ class SimulatedThreads(Threads):
         self._sync_ns: Final = scheduler.random.choice(_SYNC_TIMES_NS)
 
     def new_thread(self, name: str, work: Callable[[], object]) -> Any:
-        thread = _Thread(self._scheduler, self._process, work)
+        thread = _Thread(self._scheduler, self._process, name, work)
         self._process.retained.append(thread)
         return thread
 
@@ -35,7 +36,7 @@ class SimulatedThreads(Threads):
         return _Flag()
 
     def new_queue(self) -> Any:
-        return _Queue()
+        return _Queue(self._wait_for_raft_stall)
 
     def new_commit_signal(self) -> Any:
         return _CommitSignal()
@@ -50,6 +51,11 @@ class SimulatedThreads(Threads):
             if not signal.wakeup.wait(timeout_s):
                 break
         return None
+
+    def _wait_for_raft_stall(self) -> None:
+        stalled_ns = self._process.raft_resumes_ns - self._scheduler.now_ns
+        if stalled_ns > 0 and getcurrent().name == _RAFT_THREAD:
+            getcurrent().sleep(stalled_ns / SECOND_NS)
 
     def _wait_for_sync(self, commit: Any) -> None:
         scheduler, process = self._scheduler, self._process
@@ -66,8 +72,11 @@ class SimulatedThreads(Threads):
 
 
 class _Thread(greenlet):
-    def __init__(self, scheduler: Scheduler, process: Process, work: Callable[[], object]) -> None:
+    def __init__(
+        self, scheduler: Scheduler, process: Process, name: str, work: Callable[[], object]
+    ) -> None:
         super().__init__()
+        self.name: Final = name
         self.ident: int | None = None
         self._scheduler, self._process, self._work = scheduler, process, work
         self._ended: Final = _Flag()
@@ -139,9 +148,10 @@ class _Flag:
 
 
 class _Queue:
-    """A ``queue.SimpleQueue`` with one consumer."""
+    """A ``queue.SimpleQueue`` with one consumer, which calls ``on_poll`` while it is busy."""
 
-    def __init__(self) -> None:
+    def __init__(self, on_poll: Callable[[], None]) -> None:
+        self._on_poll: Final = on_poll
         self._items: Final[deque[object]] = deque()
         self._has_items: Final = _Flag()
 
@@ -156,9 +166,13 @@ class _Queue:
         if not self._items:
             self._has_items.clear()
             self._has_items.wait(timeout)
-        return self.get_nowait()
+        return self._pop()
 
     def get_nowait(self) -> object:
+        self._on_poll()
+        return self._pop()
+
+    def _pop(self) -> object:
         if not self._items:
             raise queue.Empty
         return self._items.popleft()

@@ -72,11 +72,9 @@ def test_other_topics_are_uploaded_and_the_transaction_is_named(nodes, tmp_path,
     assert run_ctl("tier", "move", "--to", "cloud", "-n", cluster[-1].url).returncode == 0
 
 
-@pytest.mark.parametrize("variant", [None, "stalled-commit"])
-def test_a_restart_neither_drops_nor_duplicates_deferred_messages(nodes, tmp_path, variant):
+def test_a_restart_neither_drops_nor_duplicates_deferred_messages(nodes, tmp_path):
     node = nodes.make("n0", **settings_of(objects := tmp_path / "objects"))
-    node.tolerates_stalls, usual = False, node.program
-    node.program = variant or usual
+    node.tolerates_stalls = False
     node.start()
     call(node, "PUT", "topics/orders", partitions=1)
     assert not (producer := start_producer([node], 2)).send("orders", "committed")
@@ -90,7 +88,6 @@ def test_a_restart_neither_drops_nor_duplicates_deferred_messages(nodes, tmp_pat
     request_upload(node)
     until(lambda: uploaded(objects, "payments") == ["a", "b", "c"])
     node.kill()
-    node.program = usual
     node.start()
     assert not producer.commit()
     request_upload(node)

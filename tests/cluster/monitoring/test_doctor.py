@@ -13,7 +13,6 @@ from tests.support.cloud import servers
 from tests.support.cloud.s3_proxy import Rule, S3Proxy, reset_at
 from tests.support.cloud.tier import settings_of
 from tests.support.nodes.cluster import DISKLESS
-from tests.support.nodes.sharded import start_sharded
 from tests.support.polling import until
 
 
@@ -93,17 +92,3 @@ def test_bucket_that_one_idle_node_cannot_reach(nodes, doctor, tmp_path):
             until(lambda: ("bucket_unreachable", "n2") in doctor(first), timeout_s=120)
             outage.count = 0
             until(lambda: not doctor(first))
-
-
-@pytest.mark.long
-@pytest.mark.parametrize("count", [3, 4])
-def test_missing_link_between_two_other_nodes(nodes, doctor, count):
-    first, *_, last = start_sharded(nodes, count)
-    until(lambda: not doctor(first))
-    for unlinked in ("n1", ""):
-        assert last.stop() == 0
-        last.program, last.settings["UNLINKED_PEER"] = "impaired", unlinked
-        last.start()
-        until(
-            lambda cut=unlinked: ("link_down", "n1") in doctor(first) if cut else not doctor(first)
-        )

@@ -30,12 +30,12 @@ NOT_LEADER = ErrorCode.not_leader_or_follower
 def cluster(tmp_path_factory, minio_place):
     """Four nodes, each in a zone that has its name."""
     folder = tmp_path_factory.mktemp("racks")
-    settings = Cloud(replace(minio_place, bucket=new_bucket())).settings | {"TOLERATE_STALLS": "1"}
+    settings = Cloud(replace(minio_place, bucket=new_bucket())).settings
     with closing(KafkaNodes(folder)) as nodes:
         for name in "abcd":
             hold = str(folder / f"{name}.hold")
             node = nodes.make(name, *nodes.all[:1], SPRAWL_ZONE=name, HOLD_ACKS=hold, **settings)
-            node.program = "impaired"
+            node.program = "held-replication"
             node.spawn()
         yield nodes.all
         assert not any("Traceback" in node.log.read_text() for node in nodes.all)

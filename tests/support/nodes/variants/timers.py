@@ -1,4 +1,4 @@
-"""The timers that tests shorten or lengthen, in named profiles."""
+"""The timers and limits that tests change, in named profiles."""
 
 import sys
 from dataclasses import replace
@@ -8,6 +8,14 @@ from typing import Final
 
 from sprawl.system.clock import SECOND_NS
 
+_FAST_TRASH: Final = {
+    "cloud.cleanup.reclaimer._SCAN_PAUSE_FACTOR": 0,
+    "cloud.commit.grace_periods.ABORTED_GRACE_S": 0,
+    "limits.COMPACTION_INTERVAL_S": 3_600,
+    "limits.COVERED_KEPT_S": 0,
+    "limits.JANITOR_INTERVAL_S": 2,
+    "limits.JANITOR_LATE_S": 2,
+}
 # Constants by their path below ``sprawl``.
 PROFILES: Final = {
     # Reassigns an offline node's replicas after two seconds instead of five minutes.
@@ -18,6 +26,9 @@ PROFILES: Final = {
         "cloud.plan.planner.JANITOR_LATE_S": 1,
         "cloud.commit.grace_periods.RELEASED_GRACE_S": 0,
     },
+    # Empties the bucket's trash at once, and rewrites segments on request, or else every second.
+    "fast-trash": {**_FAST_TRASH, "limits.CLOUD_RECLAIM_INTERVAL_S": 3_600},
+    "fast-reclaim": {**_FAST_TRASH, "limits.CLOUD_RECLAIM_INTERVAL_S": 1},
     # Steps down seconds after losing the bucket instead of a minute.
     "fast-step-down": {
         "cloud.connection.outage.CLOUD_OUTAGE_POLL_S": 1,
@@ -48,6 +59,16 @@ PROFILES: Final = {
         "limits.COLD_TIMEOUT_S": 3_600,
         "limits.CLOUD_ACCESS_CHECK_TIMEOUT_S": 0.3,
         "cloud.connection.session.CLOUD_OPEN_TIMEOUT_S": 3_600,
+    },
+    # Reports each progress page for the bucket in a response of its own.
+    "small-reports": {
+        "cloud.commit.remainders._CHUNK_BYTES": 1,
+        "cloud.commit.slot_scans._PROGRESS_PAGES_BYTES_MAX": 1,
+    },
+    # Packs every redrive ledger, and splits its checkpoints.
+    "small-checkpoints": {
+        "broker.dead_letters.redrive_runner._UNPACKED_RANGES_MAX": 0,
+        "broker.dead_letters.redrive_store._PART_BYTES_MAX": 100,
     },
     # Has tables that a few requests fill.
     "small-tables": {
