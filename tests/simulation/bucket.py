@@ -30,7 +30,7 @@ class Buckets:
         self.on_request: Callable[[str, str], None] = lambda _method, _key: None
         """Called with the method and the key of each request, as an event of its node."""
         self.is_held: Callable[[str, str], bool] = lambda _method, _key: False
-        """Whether a request with that method and key has to wait, while the others go on."""
+        """Whether a request with that method and key is delayed, while other requests continue."""
         self.archived: Final[set[str]] = set()
         """The keys of the objects that cannot be read or copied until they are overwritten."""
         self.read_only_nodes: Final[set[str]] = set()

@@ -20,6 +20,7 @@ from tests.simulation.shrink import shrink
 pytestmark = pytest.mark.timeout(900)
 
 REGRESSIONS = sorted(Path(__file__).with_name("regressions").glob("*.json"))
+MEDIUM = {"joiner_with_a_wrong_clock", "restore_after_an_uncommitted_upload"}
 
 
 def simulate(output: Path, *arguments: object, status: int = 0) -> str:
@@ -51,8 +52,10 @@ def test_a_seed_has_the_same_trace_alone_and_after_another_seed(tmp_path, is_clu
     assert "POST /v1/topics" in (tmp_path / f"seed-{seed}" / "trace").read_text()
 
 
-@pytest.mark.long
-@pytest.mark.parametrize("name", SCENARIOS)
+@pytest.mark.parametrize(
+    "name",
+    [pytest.param(name, marks=() if name in MEDIUM else pytest.mark.long) for name in SCENARIOS],
+)
 def test_scenario(tmp_path, name):
     assert f"{name}: passed" in simulate(tmp_path, "--scenario", name)
 
