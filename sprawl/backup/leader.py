@@ -12,14 +12,14 @@ from sprawl._native import Engine
 from sprawl.backup.protocol import BackupRequest, BatchPage, LedSlots, RelayedRequest
 from sprawl.backup.slot_export import SlotExport
 from sprawl.common.features import IMPLIED_LEVEL, SUPPORTED_FEATURE_LEVEL
-from sprawl.errors import Conflict, InvalidRequest, LinkBroken, NotFound, Unavailable
+from sprawl.errors import Conflict, InvalidRequest, NotFound, Unavailable
 from sprawl.limits import SNAPSHOT_HOLD_S
 from sprawl.log.catalogue.locator import PartitionLocator
 from sprawl.log.checkpoint.node_time import time_state
 from sprawl.log.index.slot_entries import Batch
 from sprawl.log.index.windows import IndexCorrupted
 from sprawl.log.tier import DiskTier
-from sprawl.util.decoding import prepared
+from sprawl.rpc.request import decode_message
 
 # Longest time for which a backup blocks commits to the bucket.
 _PAUSE_S: Final = 30.0
@@ -89,10 +89,7 @@ class LeaderSession:
 
     async def handle(self, body: bytes) -> bytes:
         """Run an encoded step, and return its encoded response."""
-        try:
-            request = msgspec.msgpack.decode(body, type=prepared(RelayedRequest))
-        except (msgspec.MsgspecError, UnicodeDecodeError) as error:
-            raise LinkBroken(f"invalid backup request: {error}") from error
+        request = decode_message(body, RelayedRequest)
         return msgspec.msgpack.encode(await self._run_backup_step(request))
 
     async def _run_backup_step(self, request: BackupRequest) -> object:

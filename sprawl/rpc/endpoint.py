@@ -7,16 +7,15 @@ from functools import partial
 from inspect import isawaitable
 from typing import Any, Final, Protocol
 
-from msgspec import Struct, msgpack
-
 from sprawl.errors import LinkBroken
 from sprawl.rpc.channels import Channel
-from sprawl.rpc.request import DECODE_ERRORS, PeerRequest
+from sprawl.rpc.request import PeerRequest
 
 type Handler[Request, Result] = Callable[[str, Request], Result | Awaitable[Result]]
 """Takes the sender's node id and its request. An error that it raises is raised in the sender."""
 
 _PREFIX_CHARACTERS: Final = re.compile(rb"[a-z :]*")
+_LONG_ARRAY_MARKER: Final = b"\xdc"
 
 
 class Transport(Protocol):
@@ -31,13 +30,6 @@ class Transport(Protocol):
         self, channel: Channel, handler: Callable[[str, bytes], bytes | Awaitable[bytes]]
     ) -> None:
         """Set the handler of a channel's requests."""
-
-
-class _Tagged(Struct, array_like=True):
-    tag: int
-
-
-_tag_decoder: Final = msgpack.Decoder(_Tagged)
 
 
 class RpcEndpoint:
@@ -55,6 +47,8 @@ class RpcEndpoint:
         """Serve the peers' requests of a type. A handler that is not async needs no task."""
         wire = kind.wire
         key = wire.channel, wire.prefix, wire.tag_of(kind)
+        if isinstance(key[2], int) and key[2] >= 128:
+            raise ValueError(f"the tag of {kind.__name__} must be below 128")
         if self._handlers.get(key, (kind,))[0] is not kind:
             raise ValueError(f"{kind.__name__} has the encoding of another request: {key}")
         self._handlers[key] = kind, handler
@@ -64,11 +58,13 @@ class RpcEndpoint:
         """Return a peer's result. Raises its error, LinkBroken, or an error of ``Links.call``."""
         return request.decode_result(await self.send(node_id, request))
 
-    def send(self, node_id: str, request: PeerRequest[Any]) -> asyncio.Future[bytes]:
+    def send(
+        self, node_id: str, request: PeerRequest[Any], timeout_s: float = 0
+    ) -> asyncio.Future[bytes]:
         """Send a request now, as ``Links.call`` does. The response is for ``decode_result``."""
         wire = request.wire
         body = wire.prefix + wire.encode(request)
-        return self._transport.call(node_id, wire.channel, body, wire.timeout_s)
+        return self._transport.call(node_id, wire.channel, body, timeout_s or wire.timeout_s)
 
     def dispatch(self, channel: Channel, sender: str, body: bytes) -> bytes | Awaitable[bytes]:
         """Run the handler of an encoded request. Raises LinkBroken if it is unknown or malformed."""
@@ -84,10 +80,9 @@ class RpcEndpoint:
 
 
 def _tag(body: bytes) -> int | None:
-    try:
-        return _tag_decoder.decode(body).tag
-    except DECODE_ERRORS:
-        return None
+    """Return the first element of a MessagePack array, without decoding it. Tags are below 128."""
+    at = 3 if body.startswith(_LONG_ARRAY_MARKER) else 1
+    return body[at] if len(body) > at else None
 
 
 async def _encode_later(encode: Callable[[object], bytes], result: Awaitable[object]) -> bytes:

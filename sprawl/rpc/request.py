@@ -1,8 +1,9 @@
 """The base class of requests between nodes, and their encodings. See docs/design/protocols.md."""
 
 from dataclasses import dataclass
+from functools import cache
 from types import ModuleType, NoneType
-from typing import Any, ClassVar, Final, get_args, override
+from typing import Any, ClassVar, Final, cast, get_args, override
 
 import msgspec
 from msgspec import Struct, msgpack
@@ -21,6 +22,7 @@ class PeerRequest[Result](Struct, array_like=True, frozen=True):
     wire: ClassVar[Wire]
 
     @classmethod
+    @cache
     def result_type(cls) -> Any:
         """Return the type argument that the subclass gave for ``Result``."""
         return get_args(vars(cls)["__orig_bases__"][0])[0]
@@ -35,11 +37,16 @@ class PeerRequest[Result](Struct, array_like=True, frozen=True):
 def decode_message[T](body: bytes, kind: type[T], codec: ModuleType = msgpack) -> T:
     """Decode a peer's message. Raises LinkBroken if it is malformed."""
     try:
-        message: T = codec.decode(body, type=prepared(kind))
+        message: T = _decoder(cast("Any", kind), codec).decode(body)
     except DECODE_ERRORS as error:
         name = getattr(kind, "__name__", "message")
         raise LinkBroken(f"invalid {name} from a peer: {error}") from error
     return message
+
+
+@cache
+def _decoder(kind: Any, codec: ModuleType) -> Any:
+    return codec.Decoder(prepared(kind))
 
 
 @dataclass

@@ -228,10 +228,10 @@ def _parts() -> dict[str, Mapping[str, bytes]]:
     }
     return {
         "read_request": {
-            "read": read_messages.encode(
+            "read": msgspec.msgpack.encode(
                 read_messages.Read([read_messages.Target((77, 1), 9, 0, 5, 10)])
             ),
-            "search": read_messages.encode(read_messages.Search("key", frozenset({"orders"}))),
+            "search": msgspec.msgpack.encode(read_messages.Search("key", frozenset({"orders"}))),
         },
         "shard_request": _named(questions, (shard_rpc.encode((address, one)) for one in questions))
         | {"key-rates": shard_rpc.encode((limited, questions[0]))},

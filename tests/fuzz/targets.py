@@ -356,6 +356,14 @@ def copy(data: bytes) -> bool:
     return _is_read(partial(decode_message, kind=snapshot_pages.Request), LinkBroken, data)
 
 
+_ReadRequest = (
+    read_messages.Read
+    | read_messages.Describe
+    | read_messages.Search
+    | read_messages.CountCommitted
+)
+
+
 def cloud(data: bytes) -> bool:
     """Fuzz a tiering request."""
     table = SlotTable.single("node-a", 1)
@@ -502,9 +510,9 @@ TARGETS: Final[Mapping[str, Callable[[bytes], bool]]] = {
     "forward": forward,
     "operation": partial(_is_read, request_decoder(OPERATIONS), InvalidRequest),
     "kafka_request": kafka_request,
-    "read_request": lambda data: _is_read(
-        lambda body: read_messages.decode(read_messages.REQUEST, body), LinkBroken, data
-    ),
+    "read_request": partial(_is_read, partial(decode_message, kind=_ReadRequest), LinkBroken),
     "shard_request": lambda data: _is_read(messages.decode_request, LinkBroken, data),
-    "shard_response": lambda data: _is_read(messages.decode_response, LinkBroken, data),
+    "shard_response": partial(
+        _is_read, partial(decode_message, kind=messages.Response), LinkBroken
+    ),
 }

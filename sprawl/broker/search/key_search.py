@@ -5,10 +5,10 @@ from collections import Counter
 from collections.abc import Awaitable, Callable
 from functools import partial
 from operator import attrgetter
-from typing import Final, Literal, cast
+from typing import Literal, cast
 
-import msgspec
 from msgspec import Struct
+from msgspec.msgpack import encode
 from msgspec.structs import replace
 
 from sprawl._native import pattern_covers, pattern_matches
@@ -28,10 +28,11 @@ from sprawl.broker.messages.lookup import (
 from sprawl.broker.node_view import NodeView
 from sprawl.broker.search.cloud_scan import CloudKeyScan
 from sprawl.broker.topics.names import subscribed_names
-from sprawl.cluster.reads.messages import Search, decode, encode
+from sprawl.cluster.reads.messages import Search
 from sprawl.cluster.reads.partitions import Partitions
 from sprawl.errors import Conflict, Expired, SprawlError
 from sprawl.limits import KEY_MATCHES_MAX
+from sprawl.rpc.request import decode_message
 
 
 class KeyMatch(Struct, frozen=True, array_like=True):
@@ -53,7 +54,6 @@ class _Newest(Struct, frozen=True):
 
 
 _Response = _Newest | list[KeyMatch] | None
-_RESPONSE_DECODER: Final[msgspec.msgpack.Decoder[_Response]] = msgspec.msgpack.Decoder(_Response)
 
 
 class MessageSearch(Struct, frozen=True):
@@ -202,7 +202,7 @@ class MessageSearch(Struct, frozen=True):
 
     async def _send(self, node_id: str, request: Search) -> FoundMessage | list[KeyMatch] | None:
         assert self.partitions is not None
-        found = decode(_RESPONSE_DECODER, await self.partitions.search(node_id, request))
+        found: _Response = decode_message(await self.partitions.search(node_id, request), _Response)  # type: ignore[arg-type]
         if not isinstance(found, _Newest):
             return found
         stored = cast("StoredMessage", found.stored)

@@ -5,11 +5,11 @@ A response lists one result per requested partition, which is None if the node c
 
 from typing import Annotated, Final, NamedTuple
 
-import msgspec
 from msgspec import Meta, Struct
 
-from sprawl.errors import LinkBroken
 from sprawl.limits import OFFSET_MAX, PARTITIONS_MAX, SLOTS_COUNT
+from sprawl.rpc.channels import Channel
+from sprawl.rpc.request import PeerRequest, Wire
 
 TARGETS_MAX: Final = 4_096
 """The most partitions in one request."""
@@ -19,6 +19,9 @@ WATCH_LEASE_S: Final = 4.0
 
 WATCH_LEASE_S_MAX: Final = 60.0
 """The longest lease that a node with many watches may request instead."""
+
+STORAGE_TIMEOUT_S: Final = 30.0
+"""The timeout of a page or a search, which may need the cloud tier."""
 
 STALE: Final = "is_stale"
 """The key that marks the counts of a replica which is not known to be current."""
@@ -56,47 +59,6 @@ class Target(Struct, frozen=True, array_like=True):
 _Targets = Annotated[list[Target], Meta(max_length=TARGETS_MAX)]
 
 
-class Read(Struct, frozen=True, array_like=True, tag=1):
-    """Requests a ``Result`` per target. With ``watch``, lists of ``Change`` follow."""
-
-    targets: _Targets
-    watch: bool = False
-    lease_s: Annotated[float, Meta(ge=0, le=WATCH_LEASE_S_MAX)] = WATCH_LEASE_S
-
-
-class Describe(Struct, frozen=True, array_like=True, tag=2):
-    """Requests each target's counts and usage. An empty map stands for an unknown partition.
-
-    With ``marks_stale``, counts that may lack committed messages have the entry ``STALE``.
-    """
-
-    targets: _Targets
-    with_ttls: bool = False
-    marks_stale: bool = False
-
-
-class Search(Struct, frozen=True, array_like=True, tag=3):
-    """Requests the newest message with an idempotency key, outside the ``excluded`` topics.
-
-    ``patterns`` limits the topics, and adds a scan of the cloud tier. ``lists_matches`` requests the
-    ids of all matches. A peer below feature level 10 ignores both.
-    """
-
-    idempotency_key: str
-    excluded: frozenset[str]
-    patterns: tuple[str, ...] | None = None
-    lists_matches: bool = False
-
-
-class CountCommitted(Struct, frozen=True, array_like=True, tag=4):
-    """Requests the number of stable offsets from each target's ``offset`` that are not hidden.
-
-    It is sent only for partitions with transactions, so every peer knows it.
-    """
-
-    targets: _Targets
-
-
 class Result(Struct, frozen=True, array_like=True):
     """A partition's offsets, and the offset at the requested time or the requested page.
 
@@ -109,26 +71,54 @@ class Result(Struct, frozen=True, array_like=True):
     page: tuple[bytes, _Offset, list[tuple[_Offset, _Offset]]] | None = None
 
 
+class Read(PeerRequest[list[Result | None]], frozen=True, tag=1):
+    """Requests a ``Result`` per target. With ``watch``, lists of ``Change`` follow."""
+
+    wire = Wire(Channel.READS, 5.0)
+    targets: _Targets
+    watch: bool = False
+    lease_s: Annotated[float, Meta(ge=0, le=WATCH_LEASE_S_MAX)] = WATCH_LEASE_S
+
+
+class Describe(PeerRequest[list[dict[str, object] | None]], frozen=True, tag=2):
+    """Requests each target's counts and usage. An empty map stands for an unknown partition.
+
+    With ``marks_stale``, counts that may lack committed messages have the entry ``STALE``.
+    """
+
+    # A follower's counts are an acceptable substitute for those of a slow leader.
+    wire = Wire(Channel.READS, 2.0)
+    targets: _Targets
+    with_ttls: bool = False
+    marks_stale: bool = False
+
+
+class Search(PeerRequest[bytes], frozen=True, tag=3):
+    """Requests the newest message with an idempotency key, outside the ``excluded`` topics.
+
+    ``patterns`` limits the topics, and adds a scan of the cloud tier. ``lists_matches`` requests the
+    ids of all matches. A peer below feature level 10 ignores both.
+    """
+
+    wire = Wire(Channel.READS, STORAGE_TIMEOUT_S)
+    idempotency_key: str
+    excluded: frozenset[str]
+    patterns: tuple[str, ...] | None = None
+    lists_matches: bool = False
+
+
+class CountCommitted(PeerRequest[list[_Offset | None]], frozen=True, tag=4):
+    """Requests the number of stable offsets from each target's ``offset`` that are not hidden.
+
+    It is sent only for partitions with transactions, so every peer knows it.
+    """
+
+    wire = Describe.wire
+    targets: _Targets
+
+
 class Change(Struct, frozen=True, array_like=True):
     """The new offsets of a watched partition."""
 
     key: Key
     offsets: Offsets
-
-
-_Request = Read | Describe | Search | CountCommitted
-REQUEST: Final[msgspec.msgpack.Decoder[_Request]] = msgspec.msgpack.Decoder(_Request)
-COUNTS: Final = msgspec.msgpack.Decoder(list[_Offset | None])
-RESULTS: Final = msgspec.msgpack.Decoder(list[Result | None])
-DESCRIPTIONS: Final = msgspec.msgpack.Decoder(list[dict[str, object] | None])
-CHANGES: Final = msgspec.msgpack.Decoder(list[Change])
-
-encode: Final = msgspec.msgpack.encode
-
-
-def decode[T](decoder: msgspec.msgpack.Decoder[T], body: bytes) -> T:
-    """Decode a peer's message. Raises LinkBroken if it is malformed."""
-    try:
-        return decoder.decode(body)
-    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
-        raise LinkBroken(f"invalid message on the reads channel: {error}") from error

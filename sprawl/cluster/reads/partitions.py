@@ -3,17 +3,15 @@
 import asyncio
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Iterable, Sequence
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from msgspec import structs
 
 from sprawl._native import Engine, RemoteReads
 from sprawl.cluster.reads.local import LocalPartitions, ReadPage
 from sprawl.cluster.reads.messages import (
-    COUNTS,
-    DESCRIPTIONS,
-    RESULTS,
     STALE,
+    STORAGE_TIMEOUT_S,
     TARGETS_MAX,
     CountCommitted,
     Describe,
@@ -22,25 +20,17 @@ from sprawl.cluster.reads.messages import (
     Result,
     Search,
     Target,
-    decode,
-    encode,
 )
-from sprawl.errors import ConnectionFailed, SprawlError, Unavailable
+from sprawl.errors import ConnectionFailed, SprawlError
+from sprawl.rpc.leaders import no_leader_error
+from sprawl.rpc.request import PeerRequest
 
 if TYPE_CHECKING:
-    from msgspec.msgpack import Decoder
-
-Call = Callable[[str, bytes, float], Awaitable[bytes]]
-"""Sends a request to a node, with a timeout in seconds."""
+    from sprawl.cluster.links import Links
 
 Routes = dict[str | None, list[Target]]
 """Targets by the node that serves them. The key None has those that no node can serve."""
 
-_OFFSETS_TIMEOUT_S: Final = 5.0
-# A page or a search may need the cloud tier.
-_STORAGE_TIMEOUT_S: Final = 30.0
-# A follower's counts are an acceptable substitute for those of a slow leader.
-_DESCRIBE_TIMEOUT_S: Final = 2.0
 _RETRY_DELAYS_S: Final = (0, 0.02, 0.08, 0.3, 0.6)
 
 
@@ -54,7 +44,7 @@ class PartitionOffsets(NamedTuple):
 
 
 class Partitions:
-    """The state of any partition. Until ``connect``, only local replicas are used."""
+    """The state of any partition. Without ``links``, only local replicas are used."""
 
     def __init__(self, engine: Engine, node_id: str, read_page: ReadPage | None = None) -> None:
         self.native: Final = RemoteReads(engine)
@@ -62,12 +52,8 @@ class Partitions:
         self.node_id: Final = node_id
         self.search_local: Callable[[Search], Awaitable[bytes]] | None = None
         """Serves a search. The broker sets it and defines the response."""
-        self._call: Call | None = None
-        self._is_linked: Callable[[str], bool] = lambda _: False
-
-    def connect(self, call: Call, is_linked: Callable[[str], bool]) -> None:
-        """Start using the other nodes."""
-        self._call, self._is_linked = call, is_linked
+        self.links: Links | None = None
+        """Set once this node has a cluster."""
 
     async def offsets(self, keys: Iterable[Key], at_ns: int = 0) -> dict[Key, PartitionOffsets]:
         """Return the leaders' offsets, and make them known to the readers that are opened next.
@@ -93,8 +79,9 @@ class Partitions:
             await asyncio.gather(*(ask(*route) for route in self.route(missing).items()))
             if not (missing := [target for target in missing if target.key not in found]):
                 return found
-        detail = f"partition {missing[0].key[1]} has no reachable leader at the moment"
-        raise Unavailable(detail, code="no_leader", retry_after_s=1)
+        raise no_leader_error(
+            f"partition {missing[0].key[1]} has no reachable leader at the moment"
+        )
 
     async def describe(
         self, keys: Iterable[Key], *, with_ttls: bool = False
@@ -115,9 +102,7 @@ class Partitions:
             if node_id == self.node_id:
                 infos = self.local.describe(new_request(targets))
             else:
-                infos = await self._request(
-                    node_id, targets, new_request, DESCRIPTIONS, _DESCRIBE_TIMEOUT_S
-                )
+                infos = await self._request(node_id, targets, new_request)
             for target, info in zip(targets, infos, strict=True):
                 if info is not None:
                     (stale if STALE in info else found).setdefault(target.key, info)
@@ -147,9 +132,7 @@ class Partitions:
             if node_id == self.node_id:
                 counts = self.local.count_committed(targets)
             else:
-                counts = await self._request(
-                    node_id, targets, CountCommitted, COUNTS, _DESCRIBE_TIMEOUT_S
-                )
+                counts = await self._request(node_id, targets, CountCommitted)
             for target, count in zip(targets, counts, strict=True):
                 if count is not None:
                     found[target.key, target.offset] = count
@@ -161,7 +144,7 @@ class Partitions:
     async def search(self, node_id: str, request: Search) -> bytes:
         """Run a search on a node and return its response. Raises SprawlError."""
         if node_id != self.node_id:
-            return await self._send(node_id, encode(request), _STORAGE_TIMEOUT_S)
+            return await self._send(node_id, request)
         assert self.search_local is not None, "the edge starts before the cluster"
         return await self.search_local(request)
 
@@ -188,25 +171,23 @@ class Partitions:
         if node_id == self.node_id:
             return await self.local.read(targets)
         needs_storage = any(target.records or target.at_ns for target in targets)
-        timeout_s = _STORAGE_TIMEOUT_S if needs_storage else _OFFSETS_TIMEOUT_S
+        timeout_s = STORAGE_TIMEOUT_S if needs_storage else 0
         return await self._request(
-            node_id, targets, lambda some: Read(some, watch_s > 0, watch_s), RESULTS, timeout_s
+            node_id, targets, lambda some: Read(some, watch_s > 0, watch_s), timeout_s
         )
 
     async def _request[T](
         self,
         node_id: str | None,
         targets: Sequence[Target],
-        new_request: Callable[[list[Target]], object],
-        decoder: Decoder[list[T | None]],
-        timeout_s: float,
+        new_request: Callable[[list[Target]], PeerRequest[list[T | None]]],
+        timeout_s: float = 0,
     ) -> list[T | None]:
         results: list[T | None] = []
         while some := list(targets[len(results) : len(results) + TARGETS_MAX]):
             try:
-                found = decode(
-                    decoder, await self._send(node_id, encode(new_request(some)), timeout_s)
-                )
+                request = new_request(some)
+                found = request.decode_result(await self._send(node_id, request, timeout_s))
             except SprawlError:
                 break
             if len(found) != len(some):
@@ -214,7 +195,12 @@ class Partitions:
             results += found
         return results + [None] * (len(targets) - len(results))
 
-    def _send(self, node_id: str | None, body: bytes, timeout_s: float) -> Awaitable[bytes]:
-        if node_id is None or self._call is None:
+    def _send(
+        self, node_id: str | None, request: PeerRequest[Any], timeout_s: float = 0
+    ) -> Awaitable[bytes]:
+        if node_id is None or self.links is None:
             raise ConnectionFailed("there is no link to the partition's leader")
-        return self._call(node_id, body, timeout_s)
+        return self.links.rpc.send(node_id, request, timeout_s)
+
+    def _is_linked(self, node_id: str) -> bool:
+        return self.links is not None and node_id in self.links.node_ids

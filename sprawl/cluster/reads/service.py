@@ -7,7 +7,7 @@ from typing import Final
 from sprawl import jobs
 from sprawl.cluster.links import Channel, Links
 from sprawl.cluster.reads.interfaces import Listener
-from sprawl.cluster.reads.messages import REQUEST, CountCommitted, Describe, Search, decode, encode
+from sprawl.cluster.reads.messages import CountCommitted, Describe, Read, Result, Search
 from sprawl.cluster.reads.pages import RemotePages
 from sprawl.cluster.reads.partitions import Partitions
 from sprawl.cluster.reads.watermarks import (
@@ -44,11 +44,13 @@ class ReadService:
             partitions, listener, lambda node_id, body: links.send(node_id, Channel.READS, body)
         )
         pages = RemotePages(partitions, self._watermarks, self._start_task, listener.schedule_tick)
-        partitions.connect(
-            lambda node_id, body, timeout_s: links.call(node_id, Channel.READS, body, timeout_s),
-            lambda node_id: node_id in links.node_ids,
+        partitions.links = links
+        links.rpc.register(Read, self._serve_read)
+        links.rpc.register(Search, lambda _, one: partitions.search(partitions.node_id, one))
+        links.rpc.register(Describe, lambda _, one: partitions.local.describe(one))
+        links.rpc.register(
+            CountCommitted, lambda _, one: partitions.local.count_committed(one.targets)
         )
-        links.on_request(Channel.READS, self._handle)
         links.on_message(Channel.READS, self._watermarks.receive)
         listener.use_remote_reads(self._watermarks.send_requests, pages.fetch)
         partitions.native.enable(now_ns)
@@ -82,17 +84,10 @@ class ReadService:
             for task in self._tasks:
                 task.cancel()
 
-    async def _handle(self, node_id: str, body: bytes) -> bytes:
-        request, partitions = decode(REQUEST, body), self._partitions
-        if isinstance(request, Search):
-            return await partitions.search(partitions.node_id, request)
-        if isinstance(request, Describe):
-            return encode(partitions.local.describe(request))
-        if isinstance(request, CountCommitted):
-            return encode(partitions.local.count_committed(request.targets))
+    async def _serve_read(self, node_id: str, request: Read) -> list[Result | None]:
         if request.watch:
             self._notifier.watch(node_id, request.targets, request.lease_s)
-        return encode(await partitions.local.read(request.targets))
+        return await self._partitions.local.read(request.targets)
 
     def _start_task(self, work: Coroutine[None, None, None]) -> asyncio.Task[None]:
         self._idle_timer.interrupt()

@@ -13,18 +13,19 @@ from functools import partial
 from math import inf
 from typing import Final
 
+from msgspec.msgpack import encode
+
 from sprawl.cluster.reads.interfaces import Listener
 from sprawl.cluster.reads.messages import (
-    CHANGES,
     WATCH_LEASE_S,
     WATCH_LEASE_S_MAX,
+    Change,
     Key,
     Offsets,
     Target,
-    decode,
-    encode,
 )
 from sprawl.cluster.reads.partitions import Partitions
+from sprawl.rpc.request import decode_message
 
 _RENEWALS_PER_LEASE: Final = 4
 RENEW_INTERVAL_S: Final = WATCH_LEASE_S / _RENEWALS_PER_LEASE
@@ -136,7 +137,7 @@ class Watermarks:
 
     def receive(self, _node_id: str, body: bytes) -> None:
         """Apply a leader's notification."""
-        for change in decode(CHANGES, body):
+        for change in decode_message(body, list[Change]):
             self._native.apply(change.key, change.offsets)
         self._listener.schedule_tick()
 

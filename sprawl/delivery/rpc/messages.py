@@ -13,7 +13,6 @@ from msgspec import Meta, Struct
 from sprawl.common.native_types import ListedRecord
 from sprawl.delivery.rpc.states import UnsettledState
 from sprawl.delivery.rpc.stats import SubscriptionStats
-from sprawl.errors import LinkBroken
 from sprawl.limits import (
     DELAY_S_MAX,
     MESSAGE_LIST_PAGE_MAX,
@@ -23,7 +22,9 @@ from sprawl.limits import (
     SLOTS_COUNT,
     STATS_LEASES_MAX,
 )
-from sprawl.rpc.request import DECODE_ERRORS
+from sprawl.rpc.request import (
+    decode_message,
+)
 
 Verb = Literal["ack", "nack", "defer", "extend", "start", "term"]
 """Ack actions. ``defer`` is a nack that does not count as a delivery attempt, and ``start`` is an
@@ -461,22 +462,9 @@ class _AddressedRequest(Struct, array_like=True, gc=False):
 
 
 encode: Final = msgspec.msgpack.Encoder().encode
-_request_decoder: Final = msgspec.msgpack.Decoder(_AddressedRequest)
-_response_decoder: Final = msgspec.msgpack.Decoder(Response)
 
 
 def decode_request(body: bytes) -> tuple[Address, Request]:
     """Decode a request and its shard address. Raises LinkBroken if it is malformed."""
-    try:
-        message = _request_decoder.decode(body)
-    except DECODE_ERRORS as error:
-        raise LinkBroken(f"malformed subscription shard request: {error}") from error
+    message = decode_message(body, _AddressedRequest)
     return message.address, message.request
-
-
-def decode_response(body: bytes) -> Response:
-    """Decode a shard's response. Raises LinkBroken if it is malformed."""
-    try:
-        return _response_decoder.decode(body)
-    except DECODE_ERRORS as error:
-        raise LinkBroken(f"malformed subscription shard response: {error}") from error

@@ -47,7 +47,6 @@ from sprawl.delivery.rpc.messages import (
     Seek,
     Sent,
     decode_request,
-    decode_response,
     encode,
 )
 from sprawl.delivery.rpc.stats import collect_stats
@@ -68,6 +67,7 @@ from sprawl.limits import (
     SHARD_RESPONSE_BYTES_MAX,
     SHARD_RPC_TIMEOUT_S,
 )
+from sprawl.rpc.request import decode_message
 from sprawl.system.clock import SECOND_NS
 
 _DEAD_LETTER_POLL_NS: Final = int(SHARD_DEAD_LETTER_POLL_S * SECOND_NS)
@@ -172,9 +172,8 @@ class LocalShards:
             if isinstance(request, Pull | GetStats | Query)
             else SHARD_COMMIT_TIMEOUT_S
         )
-        return decode_response(
-            await self._leaders.call(node_id, encode((address, request)), timeout_s)
-        )
+        body = await self._leaders.call(node_id, encode((address, request)), timeout_s)
+        return decode_message(body, Response)
 
     # Shard side
 

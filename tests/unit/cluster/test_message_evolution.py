@@ -4,20 +4,26 @@ import pkgutil
 from importlib import import_module
 
 import msgspec
-import pytest
 from msgspec import inspect, msgpack
 
+from sprawl.broker.operations.requests.base import Operation
 from sprawl.cluster.gossip import messages as gossip
 from sprawl.cluster.links import connection
-from sprawl.cluster.slot_copies import is_copies_request
 from sprawl.delivery.rpc import messages
+from sprawl.rpc.request import PeerRequest
 
 _PACKAGES = tuple(
     f"sprawl.{name}"
     for name in ("backup", "broker", "cloud", "cluster", "delivery", "log", "upgrade")
 )
 # HTTP request bodies and an object in the bucket, which are strict on purpose.
-_NOT_PEER_MESSAGES = {"BackupRequest", "History", "MirrorOffset", "MirrorPartitionReport"}
+_NOT_PEER_MESSAGES = {
+    "BackupRequest",
+    "FlushRequest",
+    "History",
+    "MirrorOffset",
+    "MirrorPartitionReport",
+}
 _ADDED = {"from_a_later_version": [1, "text"]}
 
 
@@ -98,16 +104,26 @@ def test_added_fields_are_ignored_at_every_depth():
         except NameError, TypeError, msgspec.ValidationError:
             # It is never serialised, or a minimal value breaks a rule that relates its fields.
             continue
-        if struct.__name__ not in _NOT_PEER_MESSAGES:
+        is_local = issubclass(struct, Operation) and struct.__struct_config__.tag is None
+        if struct.__name__ not in _NOT_PEER_MESSAGES and not is_local:
             assert _round_trip(struct, is_extended=True) == today, name
             checked += 1
     assert checked > 150
 
 
 def test_no_decoder_expects_an_array_of_fixed_length():
-    assert len(_DECODERS) > 15
-    for name, decoder in _DECODERS.items():
-        kind = inspect.type_info(decoder.type)
+    types = {name: decoder.type for name, decoder in _DECODERS.items()} | {
+        name: struct.result_type()
+        for name, struct in _STRUCTS.items()
+        if issubclass(struct, PeerRequest)
+        and not issubclass(struct, Operation)
+        and not struct.__type_params__
+    }
+    # This result is a list of tuples, which cannot grow.
+    del types["sprawl.cloud.connection.peer_requests.GetBucketStatus"]
+    assert len(types) > 40
+    for name, one in types.items():
+        kind = inspect.type_info(one)
         message = kind.item_type if isinstance(kind, inspect.CollectionType) else kind
         assert not isinstance(message, inspect.TupleType | inspect.NamedTupleType), name
 
@@ -127,8 +143,3 @@ def test_an_unknown_error_code_keeps_its_detail():
     error = connection._decode_error(b'["later_code", "what went wrong", "", null, {}]')
     assert error.code == "internal_error"
     assert "later_code" in error.detail and "what went wrong" in error.detail
-
-
-@pytest.mark.parametrize("added", [0, 1, 11, 12])
-def test_a_longer_refill_request_reaches_its_handler(added):
-    assert is_copies_request(msgpack.encode([3, 0, 0, 1, *[0] * added]))

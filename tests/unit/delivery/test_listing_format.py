@@ -3,7 +3,8 @@
 import msgspec
 
 from sprawl.common.native_types import ListedRecord, RecordState
-from sprawl.delivery.rpc.messages import MessagePage, decode_result
+from sprawl.delivery.rpc.messages import MessagePage
+from sprawl.rpc.request import decode_message
 
 
 def test_record_state_has_seven_fields_between_nodes():
@@ -11,4 +12,4 @@ def test_record_state_has_seven_fields_between_nodes():
     page = MessagePage([ListedRecord(state, "jobs", 9, b"key")], None, True, [(b"job", 3)])
     ((encoded_state, *_),), *_ = msgspec.msgpack.decode(page.encode())
     assert len(encoded_state) == 7
-    assert decode_result(page.encode(), MessagePage).records == page.records
+    assert decode_message(page.encode(), MessagePage).records == page.records

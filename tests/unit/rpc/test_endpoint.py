@@ -17,6 +17,7 @@ from sprawl.cluster.control import ClusterState
 from sprawl.cluster.load_gossip import Exchange
 from sprawl.cluster.membership import peer_monitor
 from sprawl.cluster.membership.admin import finalization, operations, quorum_recovery
+from sprawl.cluster.reads.messages import CountCommitted, Search, Target
 from sprawl.cluster.replication.drivers.repair_rpc import AcceptLoss, LossAccepted
 from sprawl.cluster.tiering_rpc import TieringRpc
 from sprawl.common.model import CLOUD_TIER_OFF, Absence
@@ -96,7 +97,12 @@ REPLICATION = [
         encode([b"", b"", 0, 0, [], []]),
     ),
 ]
+READS = [
+    (CountCommitted([Target((9, 0))]), encode([4, [[[9, 0], 0, 0, 0, 0]]]), [None], encode([None])),
+    (Search("k", frozenset()), encode([3, "k", [], None, False]), b"found", b"found"),
+]
 CASES = [
+    *((Channel.READS, *case) for case in READS),
     *((Channel.TABLE, *case) for case in TABLE),
     *((Channel.CLOUD, *case) for case in CLOUD),
     *((Channel.REPLICATION, *case) for case in REPLICATION),
@@ -137,10 +143,11 @@ async def test_an_unknown_or_malformed_request_is_rejected(body):
         await Loopback().serve(Channel.TABLE, body)
 
 
-async def test_a_request_may_have_fields_of_a_later_release():
+@pytest.mark.parametrize("added", [0, 1, 11, 12])
+async def test_a_request_may_have_fields_of_a_later_release(added):
     links = Loopback()
-    await links.serve(Channel.CLOUD, encode([3, 9, 0, 7, *range(20)]))
-    assert links.received == cloud.ReadEntry(9, 0, 7)
+    await links.serve(Channel.TABLE, encode([3, 7, 1, 9, *[0] * added]))
+    assert links.received == slot_copies._Stream(7, 1, 9)
 
 
 def test_two_requests_cannot_share_an_encoding():
