@@ -24,5 +24,5 @@ def replacements[Committed](
 ) -> tuple[dict[_Place, Committed], list[tuple[bytes, bytes | None]]] | None:
     """Return a request's commits and records, or None unless each only replaces a stored offset.
 
-    Each key starts with ``key_prefix``. ``Groups.replace_offsets`` describes the other arguments.
+    Each key starts with ``key_prefix``. ``CommittedOffsets.replace`` describes the other arguments.
     """

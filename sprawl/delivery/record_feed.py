@@ -11,7 +11,7 @@ from typing import Final, Protocol
 
 from sprawl._native import Replicas
 from sprawl.common.model import COORDINATOR_SLOT
-from sprawl.delivery.groups.offsets import is_group, read_group
+from sprawl.delivery.groups.definitions import is_group, read_group
 from sprawl.delivery.registry import SubscriptionInfo
 from sprawl.delivery.shards.retention_holds import RetentionHolds
 from sprawl.delivery.state.ack_keys import AckKeys

@@ -8,7 +8,8 @@ from collections.abc import Callable, Collection, Container, Iterator
 from typing import Final, NamedTuple
 
 from sprawl._native import TopicTrie, valid_pattern
-from sprawl.delivery.groups.offsets import Group, slot_of_group
+from sprawl.delivery.groups.definitions import Group
+from sprawl.delivery.groups.names import slot_of_group
 from sprawl.delivery.state.config import SubscriptionConfig
 
 

@@ -9,7 +9,7 @@ from collections.abc import Callable, Collection, Mapping
 from typing import Final, Protocol
 
 from sprawl._native import Engine
-from sprawl.delivery.groups.offsets import Groups
+from sprawl.delivery.groups.table import Groups
 from sprawl.delivery.reply_records import ReplyRecords
 from sprawl.delivery.schedules.table import ScheduleTable
 from sprawl.delivery.state.mirrors import MirrorRecords

@@ -8,12 +8,9 @@ They are ignored once the slot has the marker, because a replica may receive the
 from collections.abc import Mapping
 from typing import Final
 
-from sprawl.delivery.groups.offsets import (
-    group_slots,
-    group_subscription_name,
-    is_group,
-    read_group,
-)
+from sprawl.delivery.groups.definitions import is_group, read_group
+from sprawl.delivery.groups.names import group_subscription_name
+from sprawl.delivery.groups.table import group_slots
 from sprawl.delivery.state.decoding import decode_or_log
 from sprawl.delivery.state.reader import RecordReader
 from sprawl.delivery.state.records import (

@@ -7,7 +7,7 @@ from typing import Any
 import httpx
 import pytest
 
-from sprawl.delivery.groups.offsets import slot_of_group
+from sprawl.delivery.groups.names import slot_of_group
 from tests.support.api.calls import ask, payloads, publish, retry_unavailable, store
 from tests.support.api.subscriptions import pull, respond, subscribe, texts
 from tests.support.nodes.cluster import Nodes, until_all_vote

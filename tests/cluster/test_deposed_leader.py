@@ -12,7 +12,7 @@ import httpx
 import pytest
 
 from sprawl._native import slot_of
-from sprawl.delivery.groups.offsets import slot_of_group
+from sprawl.delivery.groups.names import slot_of_group
 from sprawl.delivery.state.records import slot_of_subscription
 from sprawl.testing.ports import reserve_port
 from tests.support.api.calls import DEADLINE_S, ask, payloads, publish, retry_unavailable, store

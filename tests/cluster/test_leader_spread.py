@@ -10,7 +10,7 @@ from confluent_kafka import Consumer, Producer, TopicPartition
 
 from bench.nodes import is_spread
 from sprawl._native import slot_of
-from sprawl.delivery.groups.offsets import slot_of_group
+from sprawl.delivery.groups.names import slot_of_group
 from sprawl.delivery.transactions.records import slot_of_transaction
 from tests.support.kafka.deployment import TIMEOUT_S
 from tests.support.kafka.nodes import KafkaNodes, address, connect, http

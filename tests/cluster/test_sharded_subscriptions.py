@@ -8,7 +8,7 @@ import httpx
 import pytest
 
 from sprawl._native import slot_of
-from sprawl.delivery.groups.offsets import slot_of_group
+from sprawl.delivery.groups.names import slot_of_group
 from tests.support.api.calls import ask, payloads, retry_unavailable, store
 from tests.support.api.subscriptions import pull, respond, subscribe, texts
 from tests.support.nodes.cluster import Nodes, until_all_vote

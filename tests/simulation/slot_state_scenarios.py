@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from sprawl.client.replies import ReplyAddress
-from sprawl.delivery.groups.offsets import Groups
+from sprawl.delivery.groups.table import Groups
 from sprawl.delivery.reply_records import ReplyRecords
 from sprawl.delivery.schedules.table import ScheduleTable
 from sprawl.delivery.state.mirrors import MirrorRecords

@@ -3,7 +3,8 @@
 from heapq import nsmallest
 
 from sprawl.broker.pacing import paced
-from sprawl.delivery.groups.offsets import Groups, group_subscription_name
+from sprawl.delivery.groups.names import group_subscription_name
+from sprawl.delivery.groups.table import Groups
 from sprawl.delivery.subscriptions.manager import Subscriptions
 
 GroupOffsets = dict[int, list[tuple[int, str]]]
@@ -21,10 +22,10 @@ async def slowest_groups(
         # HTTP consumers that share a subscription advance that, and not the offsets.
         if not has_joined and group_subscription_name(name) in delivery:
             continue
-        committed = groups.offsets_in(name, topic).items()
+        committed = groups.offsets.in_topic(name, topic).items()
         offsets = {number: one.offset for number, one in committed if one.offset >= 0}
         is_subscribed = name in groups.memberships.subscribers(topic)
-        has_members = has_joined or topic in groups.topics_of(name)
+        has_members = has_joined or topic in groups.definitions.topics_of(name)
         for number in partitions if committed or is_subscribed else ():
             # Members get every partition, but commit only where they have received a record.
             if has_members or number in offsets:

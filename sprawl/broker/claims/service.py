@@ -27,7 +27,7 @@ from sprawl.broker.operations.requests.previews import Move
 from sprawl.broker.pacing import paced
 from sprawl.broker.topics.subscribers import subscribers_by_id
 from sprawl.common.model import ALL_SLOTS, Slots, slots_of
-from sprawl.delivery.groups.offsets import Groups
+from sprawl.delivery.groups.table import Groups
 from sprawl.delivery.registry import SubscriptionInfo
 from sprawl.delivery.rpc.messages import FindClaims, FindGroupOffsets
 from sprawl.delivery.rpc.router import at_all_leaders, query_leader

@@ -15,7 +15,7 @@ from sprawl.broker.operations.requests.previews import Bounds, Cause, PartitionO
 from sprawl.broker.services import BrokerServices
 from sprawl.broker.topics.retention import Retention
 from sprawl.broker.topics.subscribers import subscribers_of
-from sprawl.delivery.groups.offsets import slot_of_group
+from sprawl.delivery.groups.names import slot_of_group
 from sprawl.delivery.state.config import SubscriptionConfig
 from sprawl.errors import SprawlError
 from sprawl.security import rights

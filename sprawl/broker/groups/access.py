@@ -16,7 +16,8 @@ from collections.abc import Callable, Collection, Iterable, Iterator
 from contextlib import contextmanager
 
 from sprawl.delivery.groups.consumer_protocol import CONSUMER
-from sprawl.delivery.groups.offsets import Groups, group_subscription_name
+from sprawl.delivery.groups.names import group_subscription_name
+from sprawl.delivery.groups.table import Groups
 from sprawl.errors import NotAllowed
 from sprawl.security import rights
 from sprawl.security.acls import AclOperation, ResourceType
@@ -216,7 +217,7 @@ def claim_group(
     if (
         owner is not None
         and groups.memberships.stored(name).owner_credential == previous
-        and (groups.committed_topics(name) or groups.definition(name) is not None)
+        and (groups.offsets.topics(name) or groups.definitions.names.get(name) is not None)
     ):
         groups.memberships.set_owner(name, owner)
 
@@ -224,10 +225,10 @@ def claim_group(
 def _covers_topics(groups: Groups, name: str, is_allowed: Callable[[str], bool]) -> bool | None:
     """Return whether all topics of the group are allowed, or None if it has no topics."""
     listed, is_covered = groups.listed_topics(name), None
-    for topic in listed | groups.committed_topics(name):
+    for topic in listed | groups.offsets.topics(name):
         if is_allowed(topic):
             is_covered = True
-        elif topic in listed or groups.offsets_in(name, topic):
+        elif topic in listed or groups.offsets.in_topic(name, topic):
             return False
     return is_covered
 
@@ -274,6 +275,6 @@ def _is_unused(groups: Groups, name: str) -> bool:
     return (
         groups.memberships.stored(name).protocol_type in ("", CONSUMER)
         and not groups.memberships.members_count(name)
-        and groups.definition(name) is None
-        and not any(groups.offsets_in(name, topic) for topic in groups.committed_topics(name))
+        and groups.definitions.names.get(name) is None
+        and not any(groups.offsets.in_topic(name, topic) for topic in groups.offsets.topics(name))
     )

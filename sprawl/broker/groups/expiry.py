@@ -13,7 +13,8 @@ from typing import Final
 from sprawl import jobs
 from sprawl.broker.engine import Engine
 from sprawl.broker.pacing import paced
-from sprawl.delivery.groups.offsets import Groups, group_subscription_name
+from sprawl.delivery.groups.names import group_subscription_name
+from sprawl.delivery.groups.table import Groups
 from sprawl.limits import (
     GROUP_ABANDONED_S,
     GROUP_EXPIRY_GRACE_S,
@@ -64,11 +65,11 @@ class GroupExpiry:
         checked_count = 0
         async for name in paced(names):
             checked_count, self._last_checked_name = checked_count + 1, name
-            for topic in groups.committed_topics(name):
+            for topic in groups.offsets.topics(name):
                 if self._keeps_messages(topic) and self._is_unused(
-                    name, groups.unused_since_ns(name, topic)
+                    name, self._unused_since_ns(name, topic)
                 ):
-                    groups.delete_offsets_in(name, topic)
+                    groups.offsets.delete_in(name, topic)
                     _log.warning(
                         "deleted the offsets of consumer group %r in topic %s, which were unused for "
                         "%d days and delayed its acknowledged retention",
@@ -84,7 +85,7 @@ class GroupExpiry:
     async def expire(self) -> int:
         """Delete abandoned groups, oldest first, if a table is nearly full. Return how many."""
         groups, deleted_count = self._groups, 0
-        if groups.used_percent() < GROUP_EXPIRY_PERCENT:
+        if groups.offsets.used_percent() < GROUP_EXPIRY_PERCENT:
             return 0
         candidates = [
             (used_ns, name)
@@ -92,7 +93,7 @@ class GroupExpiry:
             if (used_ns := self._abandoned_since_ns(name)) is not None
         ]
         async for _, name in paced(sorted(candidates)):
-            if groups.used_percent() <= GROUP_EXPIRY_TARGET_PERCENT:
+            if groups.offsets.used_percent() <= GROUP_EXPIRY_TARGET_PERCENT:
                 break
             # A consumer may have joined or committed during the scan.
             if self._abandoned_since_ns(name) is not None:
@@ -112,23 +113,54 @@ class GroupExpiry:
         groups = self._groups
         return (
             groups.memberships.is_idle(name)
-            and not groups.offsets_count(name)
-            and groups.definition(name) is None
+            and not groups.offsets.count(name)
+            and name not in groups.definitions.names
             and name not in groups.pending.names
             and self._has_elapsed(groups.memberships.stored(name).saved_at_ns, GROUP_ABANDONED_S)
         )
 
     def _abandoned_since_ns(self, name: str) -> int | None:
         """Return the time of a group's last use, or None if the group must be kept."""
-        used_ns = self._groups.last_used_ns(name) if self._groups.is_expirable(name) else None
+        groups, stored = self._groups, self._groups.memberships.stored(name)
+        if (
+            any(
+                name in table.names
+                for table in (groups.definitions, groups.configs, groups.pending)
+            )
+            or groups.memberships.members_count(name)
+            # A node without a Kafka listener has no live members, but the next leader may.
+            or stored.members
+            or not groups.offsets.is_in_large_topic(name)
+        ):
+            return None
+        commits_ns = (
+            groups.offsets.last_commit_ns(name, one) for one in groups.offsets.names[name]
+        )
+        used_ns = max(stored.saved_at_ns, *commits_ns)
         return used_ns if self._is_unused(name, used_ns) else None
+
+    def _unused_since_ns(self, name: str, topic: str) -> int | None:
+        """Return when the retention of a group's offsets in a topic began, or None if it has not.
+
+        As in Kafka, that is when the group became empty, or else its last commit in a topic to which
+        no member subscribes.
+        """
+        groups, stored = self._groups, self._groups.memberships.stored(name)
+        is_subscribed = topic in groups.memberships.topics(name) or topic in stored.topics
+        if is_subscribed or name in groups.pending.names:
+            return None
+        # The subscriptions of other protocols, such as Kafka Connect's, are unknown.
+        if stored.members and stored.protocol_type not in ("", "consumer"):
+            return None
+        committed_ns = groups.offsets.last_commit_ns(name, topic)
+        return committed_ns if stored.members else max(committed_ns, stored.saved_at_ns)
 
     def _is_unused(self, name: str, used_ns: int | None) -> bool:
         """Return True if a group's last use at ``used_ns`` is long enough ago. None means in use."""
         if used_ns is None or group_subscription_name(name) in self._subscription_names:
             return False
         # Members that the stored snapshot lacks need time to rejoin after a failover or restore.
-        loaded_ns = self._groups.loaded_at_ns(name)
+        loaded_ns = self._groups.offsets.loaded_at_ns(name)
         if loaded_ns is not None and not self._has_elapsed(loaded_ns, GROUP_EXPIRY_GRACE_S):
             return False
         return self._has_elapsed(used_ns, GROUP_ABANDONED_S)

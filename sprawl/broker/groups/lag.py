@@ -14,7 +14,7 @@ from sprawl import jobs
 from sprawl.broker.groups.monitor import GroupMonitor, GroupStatus
 from sprawl.broker.groups.report import GroupReport, report_group
 from sprawl.broker.pacing import paced
-from sprawl.delivery.groups.offsets import Groups
+from sprawl.delivery.groups.table import Groups
 from sprawl.limits import SUBSCRIPTION_SERIES_MAX
 from sprawl.metrics.labeled import OTHER, GroupValues
 from sprawl.system.clock import SECOND_NS
@@ -114,7 +114,9 @@ class GroupLag:
 
     async def _select_names(self) -> list[str]:
         """Advance both rotations. A selected group returns to ``_in_use`` once it is measured."""
-        async for name in paced([*self._groups.take_changed_names(), *self._values_by_group]):
+        async for name in paced(
+            [*self._groups.writer.take_changed_names(), *self._values_by_group]
+        ):
             if self._groups.exists(name):
                 self._in_use[name] = None
             else:
@@ -135,7 +137,7 @@ class GroupLag:
             if work >= _PASS_OFFSETS_MAX:
                 return taken, True
             taken.append(name)
-            work += _GROUP_OFFSETS + self._groups.offsets_count(name)
+            work += _GROUP_OFFSETS + self._groups.offsets.count(name)
         return taken, False
 
     def _is_in_use(self, report: GroupReport) -> bool:

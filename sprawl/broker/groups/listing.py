@@ -14,7 +14,7 @@ from sprawl.broker.operations.requests.base import Caller
 from sprawl.broker.operations.requests.groups import GroupEntry, GroupList, ListGroups
 from sprawl.broker.operations.router import OperationRouter
 from sprawl.broker.pacing import paced
-from sprawl.delivery.groups.offsets import Groups
+from sprawl.delivery.groups.table import Groups
 from sprawl.delivery.subscriptions.consumer import not_leader_error
 from sprawl.delivery.subscriptions.manager import Subscriptions
 from sprawl.errors import InvalidRequest, Unavailable

@@ -20,7 +20,8 @@ from sprawl.broker.operations.requests.monitoring import Diagnosis
 from sprawl.broker.pacing import paced
 from sprawl.broker.timestamps.lookup import Query, TimeLookup
 from sprawl.cluster.reads.partitions import Partitions
-from sprawl.delivery.groups.offsets import MIRRORED_EPOCH, group_subscription_name
+from sprawl.delivery.groups.names import group_subscription_name
+from sprawl.delivery.groups.offset_format import MIRRORED_EPOCH
 from sprawl.delivery.state.name_map import NameMap
 from sprawl.limits import GROUP_ABANDONED_S
 from sprawl.security import rights

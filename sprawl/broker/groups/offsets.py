@@ -8,7 +8,10 @@ from collections.abc import Mapping
 from sprawl.broker.pacing import paced
 from sprawl.broker.subscriptions.access import require_manage
 from sprawl.broker.subscriptions.admin import flush_dead_letters, seek_subscription
-from sprawl.delivery.groups.offsets import Commit, Committed, Groups, Place, group_subscription_name
+from sprawl.delivery.groups.names import group_subscription_name
+from sprawl.delivery.groups.offset_format import Committed, Place
+from sprawl.delivery.groups.offsets import Commit
+from sprawl.delivery.groups.table import Groups
 from sprawl.delivery.subscriptions.manager import Subscriptions
 from sprawl.delivery.subscriptions.positions import Offsets
 from sprawl.security.principal import Principal

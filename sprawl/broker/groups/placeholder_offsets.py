@@ -8,7 +8,8 @@ from collections.abc import Iterable
 from typing import Final
 
 from sprawl.broker.engine import Engine
-from sprawl.delivery.groups.offsets import Commit, Groups
+from sprawl.delivery.groups.offsets import Commit
+from sprawl.delivery.groups.table import Groups
 from sprawl.errors import RateLimited
 
 _log: Final = logging.getLogger("sprawl.delivery")
@@ -19,10 +20,10 @@ def store_placeholder_offsets(
 ) -> None:
     """Store a placeholder in those of ``topics`` in which the group needs one."""
     for topic in sorted(topics):
-        if groups.offsets_in(name, topic) or not engine.settled.has_acknowledged_topic(topic):
+        if groups.offsets.in_topic(name, topic) or not engine.settled.has_acknowledged_topic(topic):
             continue
         try:
-            groups.store_offsets(name, {topic: {0: Commit(-1)}})
+            groups.offsets.store(name, {topic: {0: Commit(-1)}})
         except RateLimited as error:
             _log.warning(
                 "consumer group %r has no offset in topic %s, and acknowledged retention "

@@ -15,7 +15,8 @@ from sprawl.broker.topics.stats import current_topic, partition_keys
 from sprawl.cluster.reads.partitions import Partitions
 from sprawl.delivery.groups.consumer_protocol import CONSUMER, assigned_partitions
 from sprawl.delivery.groups.jumps import OffsetJump
-from sprawl.delivery.groups.offsets import Committed, Groups
+from sprawl.delivery.groups.offset_format import Committed
+from sprawl.delivery.groups.table import Groups
 from sprawl.delivery.transactions.records import TopicPartition
 from sprawl.errors import SprawlError, Unavailable
 
@@ -134,7 +135,7 @@ class GroupReport(Struct, frozen=True, kw_only=True):
 
 def report_group(groups: Groups, name: str) -> GroupReport:
     """Describe a group that this node coordinates, without its assignments."""
-    membership, legacy = groups.memberships.current(name), groups.definition(name)
+    membership, legacy = groups.memberships.current(name), groups.definitions.names.get(name)
     generation = membership.generation
     members = [
         MemberReport(one.member_id, (), one.instance_id, one.client_id, one.client_host)
@@ -143,18 +144,18 @@ def report_group(groups: Groups, name: str) -> GroupReport:
     if legacy is not None and not members:
         generation = legacy.generation
         members = [MemberReport(member_id, ()) for member_id in legacy.members]
-    offsets = groups.offsets_of(name)
+    offsets = groups.offsets.of_group(name)
     is_settled = membership.state in ("Empty", "Stable")
     return GroupReport(
         name=name,
         state=("stable" if members else "empty") if is_settled else "rebalancing",
         generation=generation,
         assignor=membership.protocol or None,
-        topics=sorted(membership.topics.union(offsets, groups.topics_of(name))),
+        topics=sorted(membership.topics.union(offsets, groups.definitions.topics_of(name))),
         members=members,
         subscribed_topics=groups.listed_topics(name) if members else (),
         rebalanced_ns=groups.memberships.stored(name).saved_at_ns,
-        last_jump=groups.last_jump(name),
+        last_jump=groups.offsets.last_jump(name),
         partitions=[
             PartitionReport(topic, number, None, committed)
             for topic, by_partition in offsets.items()
@@ -167,7 +168,7 @@ def report_group(groups: Groups, name: str) -> GroupReport:
 async def report_with_assignments(engine: Engine, groups: Groups, name: str) -> GroupReport:
     """Like ``report_group``, with each member's partitions and each partition's member."""
     report = report_group(groups, name)
-    membership, legacy = groups.memberships.current(name), groups.definition(name)
+    membership, legacy = groups.memberships.current(name), groups.definitions.names.get(name)
     counts = {
         one: len(_partition_bounds(engine.topics.get(one))) async for one in paced(report.topics)
     }

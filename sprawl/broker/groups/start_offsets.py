@@ -21,7 +21,7 @@ from sprawl.broker.groups.report import Bounds, GroupReport, PartitionBounds, Pa
 from sprawl.broker.operations.requests.groups import FindOffsetLookups, LookupTimes
 from sprawl.broker.pacing import paced
 from sprawl.cluster.reads.partitions import Partitions
-from sprawl.delivery.groups.offsets import Committed
+from sprawl.delivery.groups.offset_format import Committed
 from sprawl.errors import SprawlError
 from sprawl.system.clock import SECOND_NS
 

@@ -7,13 +7,10 @@ from msgspec import Meta, Struct
 
 from sprawl.broker.engine import Engine
 from sprawl.broker.mirrors.status import Offset, PartitionNumber
-from sprawl.delivery.groups.offsets import (
-    MIRRORED_EPOCH,
-    Commit,
-    Groups,
-    group_subscription_name,
-    is_name_too_long,
-)
+from sprawl.delivery.groups.names import group_subscription_name, is_name_too_long
+from sprawl.delivery.groups.offset_format import MIRRORED_EPOCH
+from sprawl.delivery.groups.offsets import Commit
+from sprawl.delivery.groups.table import Groups
 from sprawl.delivery.subscriptions.manager import Subscriptions
 from sprawl.errors import InvalidRequest
 from sprawl.limits import GROUP_NAME_LENGTH_MAX, OFFSET_METADATA_BYTES_MAX, TOPIC_BYTES_MAX
@@ -70,7 +67,7 @@ async def store_mirrored_offsets(
     results: list[MirrorOffsetResult] = []
     for one in offsets:
         topic, partition, offset = one.topic, one.partition, one.offset
-        known = groups.offsets_in(group, topic, [partition]).get(partition)
+        known = groups.offsets.in_topic(group, topic, [partition]).get(partition)
         result: _Result
         if (topic, partition) not in limits or not is_mirrored(one):
             result = "not_mirror"
@@ -84,5 +81,5 @@ async def store_mirrored_offsets(
                 commit = Commit(offset, one.metadata, MIRRORED_EPOCH)
                 commits.setdefault(topic, {})[partition] = commit
         results.append({"topic": topic, "partition": partition, "offset": offset, "result": result})
-    groups.store_offsets(group, commits)
+    groups.offsets.store(group, commits)
     return results

@@ -9,7 +9,7 @@ from sprawl.broker.operation_table.row import Audit, Execution, Row
 from sprawl.broker.operations.requests import groups, monitoring, schedules, users
 from sprawl.broker.operations.routing import BY_SLOT, COORDINATOR, Route
 from sprawl.delivery.groups.configs import GroupConfig
-from sprawl.delivery.groups.offsets import group_subscription_name, slot_of_group
+from sprawl.delivery.groups.names import group_subscription_name, slot_of_group
 from sprawl.delivery.state.records import slot_of_subscription
 from sprawl.errors import NotAvailable
 from sprawl.predictor.capacity.report import NodeReport

@@ -16,7 +16,7 @@ from sprawl.broker.subscriptions.default_start import default_start, mixed_start
 from sprawl.broker.subscriptions.legacy import IDLE_EXPIRY_S
 from sprawl.broker.topics.admin import ensure_topic
 from sprawl.broker.topics.names import check_topic_name, is_pattern
-from sprawl.delivery.groups.offsets import is_group_subscription
+from sprawl.delivery.groups.names import is_group_subscription
 from sprawl.delivery.state.config import SubscriptionConfig, read_config
 from sprawl.delivery.subscriptions.consumer import not_leader_error
 from sprawl.delivery.subscriptions.delegations import wait_until_in_effect
@@ -62,7 +62,7 @@ async def subscribe(
         config = authorized_config()
         before = _topics_of(delivery, name)
         added = set(config.topics) - set(before)
-        committed = it.broker.groups.committed_in(group, added) if group else ()
+        committed = it.broker.groups.offsets.committed_in(group, added) if group else ()
         offsets = await delivery.positions.clamp(committed)
         resolver, mixed = delivery.positions, None
         if added and _has_legacy_settings(config):

@@ -12,7 +12,7 @@ from msgspec import Struct
 from sprawl.broker.engine import Engine, TierUsage, TopicSummary
 from sprawl.broker.tiers import Cloud, Disk
 from sprawl.broker.topics.lookup import all_topics
-from sprawl.delivery.groups.offsets import Groups
+from sprawl.delivery.groups.table import Groups
 from sprawl.delivery.state.redrive_topics import is_redrive_topic
 from sprawl.limits import TOPIC_NAMES_LISTED_MAX
 from sprawl.metrics.registry import gauge

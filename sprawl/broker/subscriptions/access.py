@@ -12,7 +12,7 @@ from sprawl._native import pattern_covers
 from sprawl.broker.engine import Engine
 from sprawl.broker.messages.lookup import parse_message_id
 from sprawl.broker.operations.requests.subscriptions import DeliveryStatus
-from sprawl.delivery.groups.offsets import is_group_subscription
+from sprawl.delivery.groups.names import is_group_subscription
 from sprawl.delivery.state.config import DEAD_LETTER_SUFFIX, PushConfig, SubscriptionConfig
 from sprawl.delivery.state.redrive_topics import is_redrive_topic, redrive_topics
 from sprawl.delivery.subscriptions.live import LiveSubscription

@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from sprawl.broker.operations.requests.transactions import Participants, WriteMarkers
 from sprawl.broker.operations.router import OperationRouter
 from sprawl.broker.transactions.served_slots import ServedSlots
-from sprawl.delivery.groups.offsets import slot_of_group
+from sprawl.delivery.groups.names import slot_of_group
 from sprawl.delivery.transactions.records import TransactionRecord, slot_of_producer
 from sprawl.delivery.transactions.state_machine import marker_of
 from sprawl.errors import SprawlError

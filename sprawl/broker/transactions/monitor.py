@@ -12,7 +12,8 @@ from sprawl.broker.operations.requests.transactions import FindOrphans, Particip
 from sprawl.broker.operations.router import OperationRouter
 from sprawl.broker.transactions.participant import Participant
 from sprawl.broker.transactions.served_slots import ServedSlots
-from sprawl.delivery.groups.offsets import Groups, slot_of_group
+from sprawl.delivery.groups.names import slot_of_group
+from sprawl.delivery.groups.table import Groups
 from sprawl.delivery.transactions.records import Marker, Producer, TopicPartition
 from sprawl.errors import SprawlError
 from sprawl.system.clock import SECOND_NS

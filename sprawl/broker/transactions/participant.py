@@ -13,7 +13,9 @@ from sprawl.broker.operations.requests.transactions import (
 from sprawl.broker.operations.router import OperationRouter
 from sprawl.broker.transactions.served_slots import ServedSlots, not_leader_error
 from sprawl.common.model import slots_of
-from sprawl.delivery.groups.offsets import Commit, Groups, slot_of_group
+from sprawl.delivery.groups.names import slot_of_group
+from sprawl.delivery.groups.offsets import Commit
+from sprawl.delivery.groups.table import Groups
 from sprawl.delivery.transactions.records import Marker, Producer, TopicPartition
 from sprawl.delivery.transactions.state_machine import TransactionRejected
 from sprawl.errors import Conflict, SprawlError
@@ -88,7 +90,7 @@ class Participant:
         if slot not in self._slots or self._slots.leader_of(slot) != leader:
             raise not_leader_error(slot)
         if offsets := validate():
-            self._groups.store_pending_offsets(group, request.producer, offsets)
+            self._groups.offsets.store_pending(group, request.producer, offsets)
         await self._slots.disk_waits.synced(self._slots.engine.mark())
 
     async def _verify_commit(self, key: tuple[str, int], request: VerifyParticipants) -> bool:
@@ -159,7 +161,7 @@ class Participant:
     def end_offsets(self, group: str, marker: Marker) -> bool:
         """Apply a marker to a consumer group. Return False if the transaction has no offsets."""
         self._verifying_commits.pop((group, marker.producer.producer_id), None)
-        return self._groups.end_transaction(
+        return self._groups.offsets.end_transaction(
             group,
             marker.producer,
             is_commit=marker.is_commit,

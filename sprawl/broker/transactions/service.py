@@ -29,7 +29,7 @@ from sprawl.broker.transactions.monitor import OrphanMonitor
 from sprawl.broker.transactions.participant import Participant, aborted_error
 from sprawl.broker.transactions.served_slots import ServedSlots, not_leader_error
 from sprawl.cloud.stats import TransactionWrites
-from sprawl.delivery.groups.offsets import Groups
+from sprawl.delivery.groups.table import Groups
 from sprawl.delivery.push.endpoint import Spawn
 from sprawl.delivery.transactions.records import Producer, TransactionRecord, slot_of_producer
 from sprawl.delivery.transactions.state_machine import HttpSummary, Reason, TransactionRejected
@@ -93,7 +93,7 @@ class Transactions:
         return TransactionWrites(
             markers=self.participant.markers_count,
             records=self.keys.claims_count + self.coordinator.stats().committed_total,
-            offsets=self._groups.history_count,
+            offsets=self._groups.offsets.history_count,
         )
 
     async def commit(self, request: EndTransaction) -> None:

@@ -1,11 +1,12 @@
 """Store the settings of consumer groups that use Kafka's consumer protocol (KIP-848)."""
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping
 from typing import Final
 
 import xxhash
 from msgspec import Struct, json
 
+from sprawl.delivery.groups.writer import GroupWriter
 from sprawl.delivery.state.decoding import decode_or_log
 from sprawl.delivery.state.name_map import NameMap
 from sprawl.errors import InvalidRequest
@@ -50,18 +51,13 @@ DEFAULT_CONFIG: Final = GroupConfig()
 class GroupConfigs:
     """The configs in the slots that this node serves. A default config has no record."""
 
-    def __init__(self, write: Callable[[str, Sequence[tuple[bytes, bytes | None]]], None]) -> None:
-        self._write: Final = write
-        self._configs: Final[NameMap[GroupConfig]] = NameMap()
-
-    @property
-    def names(self) -> NameMap[GroupConfig]:
-        """The names of the groups whose config is not the default."""
-        return self._configs
+    def __init__(self, writer: GroupWriter) -> None:
+        self._write: Final = writer.write
+        self.names: Final[NameMap[GroupConfig]] = NameMap()
 
     def get(self, name: str) -> GroupConfig:
         """Return a group's config."""
-        return self._configs.get(name, DEFAULT_CONFIG)
+        return self.names.get(name, DEFAULT_CONFIG)
 
     def put(self, name: str, config: GroupConfig) -> None:
         """Replace a group's config. Raises InvalidRequest."""
@@ -74,18 +70,18 @@ class GroupConfigs:
             self.unload(name)
         else:
             self._write(name, [(key, json.encode((name, config)))])
-            self._configs[name] = config
+            self.names[name] = config
 
     def load(self, found: Mapping[bytes, bytes]) -> None:
         """Load the configs among a slot's records."""
         for key in (key for key in found if key[:1] == _RECORD_KEY_PREFIX):
             if decoded := decode_or_log("group config", key, found[key], read_group_config):
                 name, config = decoded
-                self._configs[name] = config
+                self.names[name] = config
 
     def unload(self, name: str) -> None:
         """Drop a group's config from memory."""
-        self._configs.discard(name)
+        self.names.discard(name)
 
 
 def read_group_config(value: bytes) -> tuple[str, GroupConfig]:

@@ -12,6 +12,8 @@ from typing import Final, Literal, NamedTuple, Protocol
 import xxhash
 from msgspec import DecodeError, Struct, field, msgpack, structs
 
+from sprawl.delivery.groups.names import slot_of_group
+from sprawl.delivery.groups.writer import GroupWriter
 from sprawl.delivery.state.name_map import NameMap
 from sprawl.limits import TOPIC_STATE_BYTES_MAX
 from sprawl.log.checkpoint.kinds import kind_code
@@ -149,34 +151,23 @@ class Coordinator(Protocol):
 class Memberships:
     """The membership snapshots in the slots that this node serves."""
 
-    def __init__(
-        self,
-        slot_of: Callable[[str], int],
-        write: Callable[[str, Sequence[tuple[bytes, bytes | None]]], None],
-        now_ns: Callable[[], int],
-    ) -> None:
-        self._slot_of: Final = slot_of
-        self._write: Final = write
+    def __init__(self, writer: GroupWriter, now_ns: Callable[[], int]) -> None:
+        self._write: Final = writer.write
         self._now_ns: Final = now_ns
-        self._stored_by_group: Final[NameMap[Membership]] = NameMap()
+        self.names: Final[NameMap[Membership]] = NameMap()
         self._chunk_counts: Final[dict[str, int]] = {}
         self._names_by_topic: Final[dict[str, set[str]]] = {}
         self._coordinator: Coordinator | None = None
 
-    @property
-    def names(self) -> NameMap[Membership]:
-        """The names of the groups that have a snapshot."""
-        return self._stored_by_group
-
     def attach(self, coordinator: Coordinator) -> None:
         """Pass all current and future groups to ``coordinator``."""
         self._coordinator = coordinator
-        for stored in tuple(self._stored_by_group.values()):
+        for stored in tuple(self.names.values()):
             coordinator.load(stored)
 
     def stored(self, name: str) -> Membership:
         """Return a group's latest snapshot, or that of a new group."""
-        return self._stored_by_group.get(name) or Membership(name)
+        return self.names.get(name) or Membership(name)
 
     def current(self, name: str) -> Membership:
         """Return a group's live state. Without a coordinator, no member can be connected."""
@@ -197,7 +188,7 @@ class Memberships:
 
     def _cache(self, membership: Membership) -> None:
         self._unindex(membership.name)
-        self._stored_by_group[membership.name] = membership
+        self.names[membership.name] = membership
         for topic in membership.topics:
             self._names_by_topic.setdefault(topic, set()).add(membership.name)
 
@@ -235,7 +226,7 @@ class Memberships:
     def unload(self, name: str) -> None:
         """Drop a group from memory."""
         self._unindex(name)
-        self._stored_by_group.discard(name)
+        self.names.discard(name)
         self._chunk_counts.pop(name, None)
         if self._coordinator is not None:
             self._coordinator.unload(name)
@@ -258,17 +249,17 @@ class Memberships:
 
     def is_idle(self, name: str) -> bool:
         """Return True if a group has a snapshot without members, and no state machine."""
-        stored = self._stored_by_group.get(name)
+        stored = self.names.get(name)
         return stored is not None and not stored.members and self._active_group(name) is None
 
     def delete(self, name: str) -> None:
         """Delete a group's snapshot, if it has one."""
-        if name in self._stored_by_group:
+        if name in self.names:
             self._replace_chunks(name, [])
         self.unload(name)
 
     def _replace_chunks(self, name: str, chunks: Sequence[bytes]) -> None:
-        slot, digest = self._slot_of(name), xxhash.xxh3_128_digest(name.encode())
+        slot, digest = slot_of_group(name), xxhash.xxh3_128_digest(name.encode())
         tombstones = [None] * (self._chunk_counts.get(name, 0) - len(chunks))
         values = enumerate([*chunks, *tombstones])
         self._write(

@@ -1,11 +1,12 @@
 """Store the offsets that transactions have committed for consumer groups, until their markers."""
 
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from typing import Final
 
 import xxhash
 from msgspec import Struct, msgpack
 
+from sprawl.delivery.groups.writer import GroupWriter
 from sprawl.delivery.state.decoding import decode_or_log
 from sprawl.delivery.state.name_map import NameMap
 from sprawl.errors import RateLimited
@@ -35,19 +36,14 @@ _decoder: Final = msgpack.Decoder(PendingOffset)
 
 
 class PendingOffsets:
-    """The pending offsets of the groups that this node serves. ``write`` appends to a group's slot."""
+    """The pending offsets of the groups that this node serves."""
 
-    def __init__(self, write: Callable[[str, Sequence[tuple[bytes, bytes | None]]], None]) -> None:
-        self._write: Final = write
+    def __init__(self, writer: GroupWriter) -> None:
+        self._write: Final = writer.write
         # By group, producer id and record key.
-        self._offsets: Final[NameMap[dict[int, dict[bytes, PendingOffset]]]] = NameMap()
+        self.names: Final[NameMap[dict[int, dict[bytes, PendingOffset]]]] = NameMap()
         self._count = 0
         self._metadata_bytes = 0
-
-    @property
-    def names(self) -> NameMap[dict[int, dict[bytes, PendingOffset]]]:
-        """The names of the groups that have pending offsets."""
-        return self._offsets
 
     def load(self, found: Mapping[bytes, bytes]) -> None:
         """Load the pending offsets among a slot's records."""
@@ -57,23 +53,23 @@ class PendingOffsets:
 
     def unload(self, group: str) -> None:
         """Drop a group's pending offsets from memory."""
-        for producer_id in tuple(self._offsets.get(group, ())):
+        for producer_id in tuple(self.names.get(group, ())):
             self._uncache(group, producer_id)
 
     def of_group(self, group: str) -> Iterator[PendingOffset]:
         """Yield a group's pending offsets."""
-        for offsets in self._offsets.get(group, {}).values():
+        for offsets in self.names.get(group, {}).values():
             yield from offsets.values()
 
     def of_producer(self, group: str, producer_id: int) -> list[PendingOffset]:
         """Return the offsets of one transaction in a group."""
-        return list(self._offsets.get(group, {}).get(producer_id, {}).values())
+        return list(self.names.get(group, {}).get(producer_id, {}).values())
 
     def one_per_transaction(self) -> list[PendingOffset]:
         """Return an offset of each transaction in each group."""
         return [
             next(iter(offsets.values()))
-            for by_producer in self._offsets.values()
+            for by_producer in self.names.values()
             for offsets in by_producer.values()
         ]
 
@@ -90,19 +86,19 @@ class PendingOffsets:
 
     def delete(self, group: str, producer_id: int) -> None:
         """Delete the offsets of one transaction in a group, if it has any."""
-        if keys := self._offsets.get(group, {}).get(producer_id):
+        if keys := self.names.get(group, {}).get(producer_id):
             self._write(group, [(key, None) for key in keys])
             self._uncache(group, producer_id)
 
     def delete_group(self, group: str) -> None:
         """Delete all pending offsets of a group."""
-        for producer_id in tuple(self._offsets.get(group, ())):
+        for producer_id in tuple(self.names.get(group, ())):
             self.delete(group, producer_id)
 
     def _cache(self, pending: PendingOffset) -> None:
-        if pending.group not in self._offsets:
-            self._offsets[pending.group] = {}
-        offsets = self._offsets[pending.group].setdefault(pending.producer_id, {})
+        if pending.group not in self.names:
+            self.names[pending.group] = {}
+        offsets = self.names[pending.group].setdefault(pending.producer_id, {})
         key = _key_of(pending)
         replaced = [offsets[key]] if key in offsets else []
         self._count += 1 - len(replaced)
@@ -110,11 +106,11 @@ class PendingOffsets:
         offsets[key] = pending
 
     def _uncache(self, group: str, producer_id: int) -> None:
-        offsets = self._offsets[group].pop(producer_id)
+        offsets = self.names[group].pop(producer_id)
         self._count -= len(offsets)
         self._metadata_bytes -= _metadata_bytes(offsets.values())
-        if not self._offsets[group]:
-            del self._offsets[group]
+        if not self.names[group]:
+            del self.names[group]
 
 
 def is_pending_offset(key: bytes) -> bool:

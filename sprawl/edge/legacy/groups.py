@@ -11,14 +11,10 @@ from sprawl.broker.groups.placeholder_offsets import store_placeholder_offsets
 from sprawl.broker.pacing import paced
 from sprawl.broker.subscriptions import access
 from sprawl.broker.topics.names import check_topic_name
-from sprawl.delivery.groups.offsets import (
-    Committed,
-    Group,
-    Groups,
-    Place,
-    group_subscription_name,
-    is_name_too_long,
-)
+from sprawl.delivery.groups.definitions import Group
+from sprawl.delivery.groups.names import group_subscription_name, is_name_too_long
+from sprawl.delivery.groups.offset_format import Committed, Place
+from sprawl.delivery.groups.table import Groups
 from sprawl.edge.legacy.bodies import invalid_body, missing, parse_fields, text_field
 from sprawl.edge.request.call import Call
 from sprawl.edge.request.formats import json_response, rfc3339
@@ -68,10 +64,10 @@ async def put(call: Call) -> Response:
     count = call.broker.delivery.registry.groups_count
     groups = _authorized_groups(call, name, topics)
     with claim_group(call.principal, call.broker.authenticator, groups, name):
-        outcome = groups.put(name, topics, consumers, metadata, registered_count=count)
+        outcome = groups.definitions.put(name, topics, consumers, metadata, registered_count=count)
         store_placeholder_offsets(call.broker.engine, call.broker.groups, name, topics)
     # Build the response first: the group may change, move or be deleted during the wait.
-    group = _describe(call, _authorized_groups(call, name).get(name))
+    group = _describe(call, _authorized_groups(call, name).definitions.get(name))
     await call.broker.wait_propagated()
     return json_response(group, 201 if outcome == "created" else 200)
 
@@ -79,13 +75,16 @@ async def put(call: Call) -> Response:
 def get(call: Call) -> Response:
     """Return one consumer group."""
     name = call.path["group"]
-    return json_response(_describe(call, _authorized_groups(call, name).get(name)))
+    return json_response(_describe(call, _authorized_groups(call, name).definitions.get(name)))
 
 
 async def page(call: Call) -> Response:
     """List all consumer groups, ordered by name."""
     delivery = call.broker.delivery
-    found = (*call.broker.groups, *delivery.registry.groups(delivery.table.slots))
+    found = (
+        *call.broker.groups.definitions.names.values(),
+        *delivery.registry.groups(delivery.table.slots),
+    )
     # Groups are encoded one by one, because stored metadata may be as deep as the encoder allows.
     groups = [
         orjson.Fragment(orjson.dumps(_describe(call, group)))
@@ -146,7 +145,7 @@ def offset(call: Call) -> Response:
     rights.require_read(call.principal, call.path["topic"])
     place = (call.path["group"], call.path["topic"], partition)
     return json_response(
-        _describe_offset(place, _authorized_groups(call, place[0]).committed(place))
+        _describe_offset(place, _authorized_groups(call, place[0]).offsets.committed(place))
     )
 
 

@@ -3,7 +3,7 @@
 from starlette.responses import Response
 
 from sprawl.broker.operation_table import legacy_subscriptions
-from sprawl.delivery.groups.offsets import group_subscription_name
+from sprawl.delivery.groups.names import group_subscription_name
 from sprawl.delivery.state.config import check_name
 from sprawl.edge.legacy.bodies import invalid_body, missing, parse_fields, text_field
 from sprawl.edge.legacy.groups import check_group_name

@@ -26,12 +26,8 @@ from sprawl.broker.groups.offsets import seek_shared_subscription
 from sprawl.broker.groups.report import Bounds, PartitionReport, fetch_bounds, report_group
 from sprawl.broker.subscriptions.access import require_manage
 from sprawl.broker.topics.lookup import find_topic
-from sprawl.delivery.groups.offsets import (
-    Commit,
-    group_not_found,
-    group_subscription_name,
-    is_name_too_long,
-)
+from sprawl.delivery.groups.names import group_not_found, group_subscription_name, is_name_too_long
+from sprawl.delivery.groups.offsets import Commit
 from sprawl.edge.request.call import Call
 from sprawl.edge.request.json_body import decode
 from sprawl.edge.request.previews import effects_response, is_dry_run
@@ -80,7 +76,7 @@ async def reset(call: Call) -> Response:
         )
         _require_resettable(call, commits)
         with claim_group(call.principal, broker.authenticator, broker.groups, name):
-            broker.groups.store_offsets(name, commits)
+            broker.groups.offsets.store(name, commits)
         await broker.wait_durable()
     return effects_response(call, effects, {"offsets": changes})
 
@@ -91,7 +87,7 @@ def _require_resettable(call: Call, topics: Collection[str]) -> None:
     rights.require_read(call.principal, *topics)
     require_group(call.principal, broker.authenticator, broker.groups, name, topics)
     broker.groups.require_no_members(name)
-    broker.groups.check_new_topics(name, topics)
+    broker.groups.offsets.check_new_topics(name, topics)
 
 
 def _select_positions(call: Call, request: OffsetReset) -> dict[_Partition, _Position]:
@@ -114,7 +110,7 @@ def _select_positions(call: Call, request: OffsetReset) -> dict[_Partition, _Pos
     _require_resettable(call, topics)
     if not (topics or groups.exists(name)):
         raise group_not_found(name)
-    if not (topics := topics or list(groups.offsets_of(name))):
+    if not (topics := topics or list(groups.offsets.of_group(name))):
         raise _invalid("topic", f"consumer group {name[:64]!r} has no offsets; name a topic")
     if request.partitions is not UNSET and len(topics) > 1:
         raise _invalid("topic", "the group has several topics; name the one with these partitions")
@@ -155,7 +151,7 @@ async def _plan_changes(
         if one.is_time
     }
     found = await call.broker.storage.time_lookup.find_offsets(queries.values())
-    committed = call.broker.groups.committed_in(call.path["group"], bounds)
+    committed = call.broker.groups.offsets.committed_in(call.path["group"], bounds)
     previous = {(topic, number): offset for topic, number, offset in committed}
     changes: list[OffsetChange] = []
     for (topic, number), one in sorted(positions.items()):

@@ -15,7 +15,7 @@ from sprawl.broker.groups.report import (
     report_with_assignments,
 )
 from sprawl.broker.operations.requests.groups import GroupEntry, ListGroups
-from sprawl.delivery.groups.offsets import group_not_found, group_subscription_name
+from sprawl.delivery.groups.names import group_not_found, group_subscription_name
 from sprawl.edge.request.call import Call
 from sprawl.edge.request.formats import json_response, rfc3339
 from sprawl.edge.request.previews import effects_response, is_dry_run

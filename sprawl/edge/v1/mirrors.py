@@ -10,7 +10,7 @@ from sprawl.broker.mirrors.group_offsets import store_mirrored_offsets
 from sprawl.broker.mirrors.status import MirrorSource
 from sprawl.broker.pacing import paced
 from sprawl.broker.topics.names import check_topic_name
-from sprawl.delivery.groups.offsets import group_subscription_name
+from sprawl.delivery.groups.names import group_subscription_name
 from sprawl.edge.request.call import Call
 from sprawl.edge.request.formats import json_response
 from sprawl.edge.request.json_body import decode

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 
 from sprawl.broker.operations.requests.groups import ConfigureGroup, DescribeGroupConfig
 from sprawl.delivery.groups.configs import GroupConfig
-from sprawl.delivery.groups.offsets import is_name_too_long
+from sprawl.delivery.groups.names import is_name_too_long
 from sprawl.errors import NotAllowed
 from sprawl.kafka.api import Call
 from sprawl.kafka.errors import ErrorCode

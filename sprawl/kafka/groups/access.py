@@ -11,7 +11,7 @@ from sprawl.broker.groups.access import (
     require_describe_group,
 )
 from sprawl.delivery.groups.memberships import Member
-from sprawl.delivery.groups.offsets import is_name_too_long
+from sprawl.delivery.groups.names import is_name_too_long
 from sprawl.errors import SprawlError
 from sprawl.kafka.api import Call, Fields
 from sprawl.kafka.errors import ErrorCode

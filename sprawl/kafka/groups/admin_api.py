@@ -5,7 +5,7 @@ from typing import Final
 from sprawl.broker.groups.access import may_describe_group, require_delete_group
 from sprawl.broker.pacing import paced
 from sprawl.delivery.groups.memberships import Member, Membership
-from sprawl.delivery.groups.offsets import group_not_found
+from sprawl.delivery.groups.names import group_not_found
 from sprawl.kafka.api import Call, Fields
 from sprawl.kafka.errors import ErrorCode
 from sprawl.kafka.groups.access import (

@@ -11,7 +11,8 @@ from typing import Any, Final
 
 from sprawl._hot.kafka_codec import Rows
 from sprawl.broker.disk_waits import leader_lost
-from sprawl.delivery.groups.offsets import TopicCommits, group_subscription_name
+from sprawl.delivery.groups.names import group_subscription_name
+from sprawl.delivery.groups.offsets import TopicCommits
 from sprawl.errors import SprawlError
 from sprawl.kafka.api import Call, Fields
 from sprawl.kafka.groups.access import (
@@ -40,7 +41,7 @@ def try_commit(
     changes = bytearray() if request.generation_id_or_member_epoch < 0 else None
     try:
         topics = _check(coordinator, call)
-        if not topics or not node.groups.replace_offsets(request.group_id, topics, changes):
+        if not topics or not node.groups.offsets.replace(request.group_id, topics, changes):
             return None
     except Rejected, SprawlError:
         return None

@@ -26,7 +26,7 @@ from sprawl.broker.groups.placeholder_offsets import store_placeholder_offsets
 from sprawl.broker.local_broker import LocalBroker
 from sprawl.broker.pacing import paced
 from sprawl.delivery.groups.memberships import Member, Membership
-from sprawl.delivery.groups.offsets import group_subscription_name
+from sprawl.delivery.groups.names import group_subscription_name
 from sprawl.errors import RateLimited, SprawlError
 from sprawl.kafka.errors import ErrorCode
 from sprawl.kafka.groups.classic_group import ClassicGroup, Join, Reply
@@ -132,13 +132,13 @@ class GroupCoordinator:
 
     async def wait_durable(self) -> None:
         """Wait until everything appended so far is synced on a majority. Raises Timeout."""
-        changes_count = self._node.groups.changes_count
+        changes_count = self._node.groups.writer.changes_count
         await self._node.disk_waits.synced(self._node.engine.mark())
         self._durable_changes_count = changes_count
 
     def when_durable(self, callback: Callable[[bool], None]) -> None:
         """Like ``wait_durable``, but call ``callback`` with whether the records are durable."""
-        changes_count = self._node.groups.changes_count
+        changes_count = self._node.groups.writer.changes_count
 
         def on_synced(is_durable: bool) -> None:
             if is_durable:
@@ -154,7 +154,7 @@ class GroupCoordinator:
     @property
     def is_durable(self) -> bool:
         """Whether all group records that this node has appended are known to be durable."""
-        return self._durable_changes_count == self._node.groups.changes_count
+        return self._durable_changes_count == self._node.groups.writer.changes_count
 
     async def wait_saved(self, name: str) -> None:
         """Like ``wait_durable``, but include the group's current members. Also raises Rejected."""
@@ -291,7 +291,7 @@ class GroupCoordinator:
     def load(self, stored: Membership) -> None:
         """Resume a group, giving each member a full session to find this node."""
         self.unload(stored.name)
-        if stored.members or not self._node.groups.committed_topics(stored.name):
+        if stored.members or not self._node.groups.offsets.topics(stored.name):
             self._set_timer(self._activate_group(self._group(stored.name)))
             self._needs_recheck.set()
 
@@ -452,7 +452,7 @@ class GroupCoordinator:
             if group.members_count or group.next_deadline_s < inf:
                 with self._mutate_group(group):
                     group.expire(self._loop.time())
-            elif groups.committed_topics(group.name) or groups.definition(group.name):
+            elif groups.offsets.topics(group.name) or groups.definitions.names.get(group.name):
                 self.unload(group.name)
             else:
                 self._store.delete(group.name)

@@ -7,7 +7,7 @@ from typing import Final
 from sprawl.broker.operations.requests.groups import ListGroups
 from sprawl.broker.pacing import paced
 from sprawl.broker.transactions.access import may_find_coordinator
-from sprawl.delivery.groups.offsets import slot_of_group
+from sprawl.delivery.groups.names import slot_of_group
 from sprawl.delivery.transactions.records import slot_of_transaction
 from sprawl.kafka.api import Call, Fields
 from sprawl.kafka.brokers import Broker

@@ -10,11 +10,8 @@ from sprawl.broker.groups.offsets import seek_shared_subscription
 from sprawl.broker.operations.requests.transactions import Participants, VerifyParticipants
 from sprawl.broker.pacing import paced
 from sprawl.delivery.groups.consumer_protocol import CONSUMER
-from sprawl.delivery.groups.offsets import (
-    Commit,
-    group_not_found,
-    group_subscription_name,
-)
+from sprawl.delivery.groups.names import group_not_found, group_subscription_name
+from sprawl.delivery.groups.offsets import Commit
 from sprawl.delivery.transactions.records import Producer
 from sprawl.delivery.transactions.state_machine import TransactionRejected
 from sprawl.kafka.api import Call, Fields
@@ -78,7 +75,7 @@ async def offset_commit(coordinator: GroupCoordinator, call: Call) -> Fields:
         require_usable(coordinator, call, name, commits)
         changes = ""
         if identity.generation < 0:
-            call.node.groups.check_new_topics(name, commits)
+            call.node.groups.offsets.check_new_topics(name, commits)
             changes = _describe_changes(call, name, commits)
             await seek_shared_subscription(
                 call.principal, call.node.delivery, call.node.groups, name, commits
@@ -87,7 +84,7 @@ async def offset_commit(coordinator: GroupCoordinator, call: Call) -> Fields:
             coordinator.require_serving(name)
             check_sender(coordinator, call, identity)
         owner = owner_after_commit(call) if commits else None
-        call.node.groups.store_offsets(name, commits)
+        call.node.groups.offsets.store(name, commits)
         if owner is not None:
             coordinator.set_owner(name, owner)
         if not commits and ErrorCode.offset_metadata_too_large in errors.values():
@@ -189,7 +186,7 @@ async def offset_delete(coordinator: GroupCoordinator, call: Call) -> Fields:
                 if topic.name in subscribed:
                     errors.setdefault(place, ErrorCode.group_subscribed_to_topic)
                 elif place not in errors:
-                    groups.delete_offset((name, *place))
+                    groups.offsets.delete((name, *place))
                     deleted.append(f"{topic.name}:{place[1]}")
         if deleted:
             # As in Kafka, a group outlives its last offset.
@@ -286,7 +283,7 @@ def _describe_changes(call: Call, name: str, commits: _Commits) -> str:
     seeks = group_subscription_name(name) in call.node.delivery
     changes = []
     for topic, offsets in commits.items():
-        current = {} if seeks else call.node.groups.offsets_in(name, topic, offsets)
+        current = {} if seeks else call.node.groups.offsets.in_topic(name, topic, offsets)
         changes += [
             f"{topic}:{at}={one.offset}"
             for at, one in offsets.items()
@@ -348,7 +345,7 @@ def _read_offsets(call: Call, request: Any, group_code: ErrorCode = ErrorCode.no
             call.principal, topic
         ):
             code = ErrorCode.topic_authorization_failed
-        offsets = {} if code else groups.offsets_in(name, topic, numbers)
+        offsets = {} if code else groups.offsets.in_topic(name, topic, numbers)
         rows = [
             (at, ErrorCode.unstable_offset_commit, *_NO_OFFSET)
             if unstable and not code and (topic, at) in unstable
@@ -369,7 +366,7 @@ def _wanted_partitions(call: Call, request: Any) -> dict[tuple[str, UUID | None]
             key = name, getattr(topic, "topic_id", None)
             wanted.setdefault(key, []).extend(topic.partition_indexes)
         return wanted
-    stored = call.node.groups.offsets_of(request.group_id)
+    stored = call.node.groups.offsets.of_group(request.group_id)
     for name in rights.visible_topics(call.principal, stored):
         if call.version < TOPIC_ID_VERSION:
             wanted[name, None] = list(stored[name])

@@ -9,7 +9,7 @@ from sprawl._native import KafkaConnection, topic_id_parse
 from sprawl.broker.local_broker import LocalBroker
 from sprawl.broker.operations.requests.transactions import Participants, VerifyParticipants
 from sprawl.common.native_types import ProduceVerification
-from sprawl.delivery.groups.offsets import is_name_too_long
+from sprawl.delivery.groups.names import is_name_too_long
 from sprawl.delivery.transactions.records import HTTP_ID_PREFIX, Producer, TopicPartition
 from sprawl.delivery.transactions.state_machine import TransactionRejected
 from sprawl.errors import SprawlError

@@ -10,7 +10,7 @@ import time
 from typing import Final
 
 from sprawl.broker.node_view import NodeView
-from sprawl.delivery.groups.offsets import slot_of_group
+from sprawl.delivery.groups.names import slot_of_group
 from sprawl.errors import NotFound, SprawlError
 from sprawl.kafka.api import Call
 from sprawl.kafka.errors import ErrorCode

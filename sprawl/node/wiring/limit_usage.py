@@ -115,10 +115,10 @@ def register_limits(
         "Run sprawlctl mirror forget for the promoted topics that their source no longer has.",
     )
     register("groups_max", groups.groups_usage, _DELETE_GROUPS)
-    register("group_offsets_max", groups.offsets_usage, _DELETE_GROUPS)
+    register("group_offsets_max", groups.offsets.usage, _DELETE_GROUPS)
     register(
         "group_commit_metadata_bytes_max",
-        groups.metadata_usage,
+        groups.offsets.metadata_usage,
         "Commit offsets with less metadata, or delete unused consumer groups.",
     )
     register(

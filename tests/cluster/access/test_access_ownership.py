@@ -5,7 +5,7 @@ import re
 import httpx
 import pytest
 
-from sprawl.delivery.groups.offsets import group_subscription_name
+from sprawl.delivery.groups.names import group_subscription_name
 from sprawl.security.principal import Principal
 from tests.cluster.access.conftest import Secured
 from tests.support.nodes.sharded import leader_first

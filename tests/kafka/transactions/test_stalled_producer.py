@@ -8,7 +8,7 @@ import pytest
 from confluent_kafka import Consumer, Producer, TopicPartition
 
 from sprawl._native import slot_of
-from sprawl.delivery.groups.offsets import slot_of_group
+from sprawl.delivery.groups.names import slot_of_group
 from sprawl.delivery.transactions.records import slot_of_transaction
 from sprawl.limits import KAFKA_STALLED_PRODUCER_TIMEOUT_S
 from tests.support.kafka.deployment import TIMEOUT_S

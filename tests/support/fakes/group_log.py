@@ -2,7 +2,7 @@
 
 from types import SimpleNamespace
 
-from sprawl.delivery.groups.offsets import Groups
+from sprawl.delivery.groups.table import Groups
 from sprawl.delivery.state.records import Records, split_key
 from sprawl.limits import TOPIC_STATE_BYTES_MAX
 

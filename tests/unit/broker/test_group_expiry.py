@@ -6,10 +6,11 @@ import pytest
 
 from sprawl.broker.groups import expiry as expiry_module
 from sprawl.broker.groups.expiry import GroupExpiry
-from sprawl.delivery.groups import offsets
+from sprawl.delivery.groups import offsets, table
 from sprawl.delivery.groups.configs import GroupConfig
 from sprawl.delivery.groups.memberships import Member, Membership
-from sprawl.delivery.groups.offsets import Commit, group_subscription_name
+from sprawl.delivery.groups.names import group_subscription_name
+from sprawl.delivery.groups.offsets import Commit
 from sprawl.errors import RateLimited
 from sprawl.limits import GROUP_ABANDONED_S, GROUP_EXPIRY_GRACE_S
 from sprawl.system.clock import SECOND_NS
@@ -36,7 +37,7 @@ class Node:
     def commit(self, group, topic, partitions=1, metadata=""):
         self.now_ns += 1
         commits = dict.fromkeys(range(partitions), Commit(0, metadata))
-        self.groups.store_offsets(group, {topic: commits})
+        self.groups.offsets.store(group, {topic: commits})
 
 
 @pytest.mark.parametrize(
@@ -45,6 +46,7 @@ class Node:
 )
 def test_a_topic_that_reaches_a_limit_does_not_block_other_topics(monkeypatch, limit, value):
     monkeypatch.setattr(offsets, limit, value)
+    monkeypatch.setattr(table, limit, value, raising=False)
     node = Node()
     for number in range(50):
         node.commit(f"random-{number}", "clicks", 2, "abc")
@@ -54,7 +56,7 @@ def test_a_topic_that_reaches_a_limit_does_not_block_other_topics(monkeypatch, l
     node.groups.require_capacity("billing")
     node.commit("billing", "orders", 2, "abc")
     for groups in (node.groups, node.log.open()):
-        usages = groups.groups_usage(), groups.offsets_usage(), groups.metadata_usage()
+        usages = groups.groups_usage(), groups.offsets.usage(), groups.offsets.metadata_usage()
         assert (value * 51 // 50, f"topic clicks, with {value}") in usages
     for number in range(2):
         node.groups.delete(f"random-{number}")
@@ -65,7 +67,7 @@ async def test_the_oldest_abandoned_groups_of_a_large_topic_expire_near_the_limi
     monkeypatch.setattr(offsets, "GROUPS_MAX", 200)
     node = Node()
     node.commit("monthly", "orders")
-    node.groups.put("defined", ["clicks"], [], None)
+    node.groups.definitions.put("defined", ["clicks"], [], None)
     node.commit("defined", "clicks")
     for number in range(187):
         node.commit(f"random-{number}", "clicks")
@@ -129,7 +131,7 @@ async def topics_after(node, days, name="billing"):
     """Let time pass, expire offsets, and return the topics in which the group still has some."""
     node.now_ns += days * 86_400 * SECOND_NS
     await node.expire_offsets()
-    return node.groups.committed_topics(name)
+    return node.groups.offsets.topics(name)
 
 
 async def test_only_offsets_that_keep_messages_expire_seven_days_after_their_last_commit():
@@ -165,7 +167,7 @@ async def test_offsets_in_a_subscribed_topic_expire_seven_days_after_the_group_b
 async def test_neither_a_config_nor_a_definition_keeps_offsets_that_keep_messages():
     node = Node()
     node.groups.configure("billing", GroupConfig(session_timeout_ms=9_000))
-    node.groups.put("reports", [], ["a"], None)
+    node.groups.definitions.put("reports", [], ["a"], None)
     for name in ("billing", "reports"):
         node.commit(name, "jobs")
         node.commit(name, "clicks")
@@ -191,7 +193,7 @@ async def test_an_owner_is_kept_only_while_its_group_has_offsets():
     await node.expire_offsets()
     node.restart()
     assert node.groups.memberships.stored("billing").owner_credential == "app"
-    node.groups.delete_offsets_in("billing", "orders")
+    node.groups.offsets.delete_in("billing", "orders")
     node.now_ns += 2 * GROUP_ABANDONED_S * SECOND_NS
     await node.expire_offsets()
     assert not node.groups.exists("billing") and not node.log.records

@@ -13,7 +13,8 @@ from sprawl.broker.groups.report import report_group
 from sprawl.broker.groups.start_offsets import StartOffsets
 from sprawl.broker.topics.stats import partition_keys
 from sprawl.delivery.groups.memberships import Member, Membership
-from sprawl.delivery.groups.offsets import MIRRORED_EPOCH, Commit
+from sprawl.delivery.groups.offset_format import MIRRORED_EPOCH
+from sprawl.delivery.groups.offsets import Commit
 from sprawl.limits import GROUP_ABANDONED_S, SUBSCRIPTION_SERIES_MAX
 from sprawl.metrics.labeled import OTHER
 from sprawl.system.clock import SECOND_NS
@@ -30,7 +31,7 @@ class Coordinator(Log):
         self.mirrors = Mock(get=lambda _: self.is_mirror)
         self.partitions = [{}]
         self.groups = self.open()
-        self.groups._now_ns = lambda: self.now_ns
+        self.groups.offsets._now_ns = lambda: self.now_ns
         self.lookups, self.lookup_requests_count = OffsetLookups(lambda: self.now_ns), 0
         self.monitor = GroupMonitor(
             engine=self,
@@ -75,7 +76,7 @@ class Coordinator(Log):
         self.groups.memberships.attach(Mock(active_group=lambda _: group))
 
     def commit(self, offset, name="g", epoch=-1):
-        self.groups.store_offsets(name, {"t": {0: Commit(offset, "", epoch)}})
+        self.groups.offsets.store(name, {"t": {0: Commit(offset, "", epoch)}})
 
     async def after(self, seconds):
         self.now_ns += seconds * SECOND_NS
@@ -303,7 +304,7 @@ async def test_a_gap_after_the_committed_offset_is_reported(node):
 async def test_a_gap_is_reported_for_a_day_after_the_group_has_crossed_it(node, records, expected):
     node.partitions = [{"high_offset": (end := 1000 + 2**24), "records": records}]
     node.commit(999)
-    assert not node.groups.replace_offsets("g", [("t", (0, 1), ((0, end, None),))])
+    assert not node.groups.offsets.replace("g", [("t", (0, 1), ((0, end, None),))])
     node.commit(end - 1)
     node.commit(end)
     assert await node.after(60) == expected

@@ -235,7 +235,7 @@ async def test_a_new_coordinator_repeats_markers_and_an_overtaken_one_is_ignored
     await node.commit_offsets(producer)
     late = next(one for one in node.requests if isinstance(one, WriteMarkers))
     assert await node.run(late) == []
-    assert len(node.markers) == 2 and not node.groups.offsets_of("g")
+    assert len(node.markers) == 2 and not node.groups.offsets.of_group("g")
 
 
 async def test_a_deposed_coordinator_reports_neither_success_nor_a_definite_error(node):
@@ -280,7 +280,7 @@ async def test_only_offsets_that_the_coordinator_does_not_know_are_aborted(node)
     assert list(node.groups.pending.names) == ["g"]
     node.is_deposed = False
     await node.service.orphans.check()
-    assert not node.groups.pending.names and not node.groups.offsets_of("g")
+    assert not node.groups.pending.names and not node.groups.offsets.of_group("g")
 
 
 async def test_a_partition_aborts_only_what_the_coordinator_does_not_know(node):

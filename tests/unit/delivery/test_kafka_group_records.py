@@ -12,7 +12,8 @@ from hypothesis import strategies as st
 from sprawl._hot.offset_records import is_jump
 from sprawl.delivery.groups.consumer_protocol import assigned_partitions, subscribed_topics
 from sprawl.delivery.groups.memberships import Member, Membership
-from sprawl.delivery.groups.offsets import Commit, slot_of_group
+from sprawl.delivery.groups.names import slot_of_group
+from sprawl.delivery.groups.offsets import Commit
 from sprawl.upgrade.subscription_records import UNPREFIXED_KINDS, by_owner_slot
 from tests.support.fakes.group_log import Log
 
@@ -36,9 +37,9 @@ def test_snapshots_of_any_size_replace_each_other():
 def test_all_records_move_with_the_slot_and_are_deleted_with_the_group():
     groups = (log := Log()).open()
     groups.memberships.save(membership(10))
-    groups.store_offsets("g", {"t": {0: Commit(5, "kept"), 1: Commit(6, "replaced")}})
+    groups.offsets.store("g", {"t": {0: Commit(5, "kept"), 1: Commit(6, "replaced")}})
     groups.reset_offset(("g", "t", 1), 2)
-    assert [one.metadata for one in log.open().offsets_of("g")["t"].values()] == ["kept", ""]
+    assert [one.metadata for one in log.open().offsets.of_group("g")["t"].values()] == ["kept", ""]
     assert log.slots == {slot_of_group("g")}
     assert all(key.startswith(UNPREFIXED_KINDS) for key in log.records)
     assert by_owner_slot(log.records) == {slot_of_group("g"): log.records}
@@ -59,11 +60,11 @@ def test_leader_epochs_and_negative_offsets_survive_a_restart():
     log = Log()
     groups = log.open()
     for commit in (Commit(5, "a", 7), Commit(-1, "b"), Commit(6), Commit(-2, "", 3)):
-        groups.store_offsets("g", {"t": {0: commit}})
-        found = log.open().offsets_of("g")["t"][0]
+        groups.offsets.store("g", {"t": {0: commit}})
+        found = log.open().offsets.of_group("g")["t"][0]
         assert Commit(found.offset, found.metadata, found.leader_epoch) == commit
         has_position = commit.offset >= 0
-        assert bool(groups.committed_in("g", {"t"})) == has_position
+        assert bool(groups.offsets.committed_in("g", {"t"})) == has_position
         # Older versions read only this kind of record, and expect no negative offset.
         assert any(key.startswith(b"o") for key in log.records) == has_position
     groups.delete("g")
@@ -73,14 +74,14 @@ def test_leader_epochs_and_negative_offsets_survive_a_restart():
 def test_names_are_paged_in_order_while_groups_change(monkeypatch):
     groups = Log().open()
     for name in ("h", "g3", "g", "f", "g1"):
-        groups.store_offsets(name, {"t": {0: Commit(5, "")}})
+        groups.offsets.store(name, {"t": {0: Commit(5, "")}})
     groups.memberships.save(membership(10))
     with monkeypatch.context() as patch:
         patch.delattr(type(groups), "names")
         names = groups.sorted_names("g")
         assert next(names) == "g"
     groups.delete("g1")
-    groups.store_offsets("g2", {"t": {0: Commit(5, "")}})
+    groups.offsets.store("g2", {"t": {0: Commit(5, "")}})
     assert list(names) == ["g2", "g3"]
     assert list(groups.sorted_names(after="g2")) == ["g3", "h"]
     groups.unload({slot_of_group("g")})
@@ -90,10 +91,10 @@ def test_names_are_paged_in_order_while_groups_change(monkeypatch):
 def test_replacing_offsets_keeps_the_order_of_their_cleanup():
     groups = Log().open()
     for topic in "abc":
-        groups.store_offsets("g", {topic: {0: Commit(1)}})
-    groups._offsets.move_to_end(("g", "a", 0))
-    assert groups.replace_offsets("g", [(topic, (0, 1), ((0, 2, None),)) for topic in "ab"])
-    found = [(topic, one.offset) for (_, topic, _), one in groups._offsets.items()]
+        groups.offsets.store("g", {topic: {0: Commit(1)}})
+    groups.offsets.by_place.move_to_end(("g", "a", 0))
+    assert groups.offsets.replace("g", [(topic, (0, 1), ((0, 2, None),)) for topic in "ab"])
+    found = [(topic, one.offset) for (_, topic, _), one in groups.offsets.by_place.items()]
     assert found == [("b", 2), ("c", 1), ("a", 2)]
 
 
@@ -112,12 +113,12 @@ def test_replaced_and_stored_offsets_have_the_documented_records(name, requests)
     log, topic_id, at_ns, latest = Log(), 2**64 - 2, 2**62, {}
     log.topic_id_and_partitions = lambda _: (topic_id, 2)
     groups = log.open()
-    groups._now_ns = lambda: at_ns
+    groups.offsets._now_ns = lambda: at_ns
     has_jumped = False
     for rows in requests:
         commits = {at: Commit(offset, text or "", epoch) for at, offset, epoch, text in rows}
-        if not groups.replace_offsets(name, [("t", (topic_id, 2), tuple(rows))]):
-            groups.store_offsets(name, {"t": commits})
+        if not groups.offsets.replace(name, [("t", (topic_id, 2), tuple(rows))]):
+            groups.offsets.store(name, {"t": commits})
         has_jumped |= any(
             is_jump(latest[at].offset, commits[at].offset) for at in commits.keys() & latest.keys()
         )
@@ -139,5 +140,5 @@ def test_replaced_and_stored_offsets_have_the_documented_records(name, requests)
     jump_key = b"J" + xxhash.xxh3_128_digest(name.encode())
     assert (jump_key in log.records) == has_jumped
     assert {key: value for key, value in log.records.items() if key != jump_key} == expected
-    assert log.open().offsets_of(name) == groups.offsets_of(name)
-    assert log.open().metadata_usage() == groups.metadata_usage()
+    assert log.open().offsets.of_group(name) == groups.offsets.of_group(name)
+    assert log.open().offsets.metadata_usage() == groups.offsets.metadata_usage()

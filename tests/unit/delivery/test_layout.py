@@ -5,7 +5,7 @@ from typing import Final
 import pytest
 
 from sprawl._native import Engine
-from sprawl.delivery.groups.offsets import slot_of_group
+from sprawl.delivery.groups.names import slot_of_group
 from sprawl.delivery.slot_state import SlotState
 from sprawl.delivery.state.config import SubscriptionConfig
 from sprawl.delivery.state.records import (
@@ -75,7 +75,7 @@ async def unmigrated(leads: dict[int, str]) -> tuple[SharedLog, dict[bytes, byte
         each.replicate()
     node = current.nodes["a"]
     node.subscribe("work", "jobs", hold_retention=True)
-    node.groups.put("readers", ["jobs"], [], None)
+    node.groups.definitions.put("readers", ["jobs"], [], None)
     node.groups.reset_offset(("readers", "jobs", 0), 2)
     await node.ack("work", node.take("work")[0])
     current.replicate()
@@ -133,7 +133,7 @@ def test_standalone_log_stays_empty_until_its_first_subscription() -> None:
         pass
     assert not appends.records
     subscriptions.put("work", SubscriptionConfig(topics=("jobs",)))
-    state.groups.put("readers", ["jobs"], [], None)
+    state.groups.definitions.put("readers", ["jobs"], [], None)
     keys = [key for key, _ in appends.records]
     assert keys[:3] == [*MARKERS, ACK_KEYS_KEY]
     assert by_slot(dict(appends.records[3:]))[0].keys() == {WORK, READERS}
@@ -171,7 +171,7 @@ async def test_migration_keeps_progress_leases_and_holds() -> None:
     log.now_ns += 31 * SECOND_NS
     delivered = leader.take("work")
     assert [message["payload"] for message in delivered] == ["2", "3"]
-    assert other.groups.committed(("readers", "jobs", 0)).offset == 2
+    assert other.groups.offsets.committed(("readers", "jobs", 0)).offset == 2
     await leader.ack("work", *delivered)
     assert kept(log) == {1}
     # The next leader loads the copies and not the originals.

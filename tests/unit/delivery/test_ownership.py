@@ -6,7 +6,7 @@ from typing import Any, Final
 import pytest
 
 from sprawl._native import decode_envelopes
-from sprawl.delivery.groups.offsets import slot_of_group
+from sprawl.delivery.groups.names import slot_of_group
 from sprawl.delivery.registry import Registry, SubscriptionInfo
 from sprawl.delivery.state.config import PushConfig, SubscriptionConfig
 from sprawl.delivery.state.records import by_slot, slot_of_subscription
@@ -264,23 +264,23 @@ def test_truncated_subscription_is_not_listed() -> None:
 def test_group_and_offsets_move_with_their_slot() -> None:
     log = loaded_cluster({READERS: "b"})
     coordinator, leader, successor = log.nodes.values()
-    leader.groups.put("readers", ["jobs"], ["one"], None)
+    leader.groups.definitions.put("readers", ["jobs"], ["one"], None)
     leader.groups.reset_offset(("readers", "jobs", 0), 7)
-    coordinator.groups.put("stays", ["jobs"], [], None)
+    coordinator.groups.definitions.put("stays", ["jobs"], [], None)
     log.replicate()
     assert [
         group.name for group in coordinator.all.registry.groups(coordinator.all.table.slots)
     ] == ["readers"]
     log.assign({READERS: "c"})
     load(log)
-    assert successor.groups.get("readers").members == ("one",)
-    assert successor.groups.committed(("readers", "jobs", 0)).offset == 7
-    assert [[group.name for group in node.groups] for node in (coordinator, leader)] == [
+    assert successor.groups.definitions.get("readers").members == ("one",)
+    assert successor.groups.offsets.committed(("readers", "jobs", 0)).offset == 7
+    assert [list(node.groups.definitions.names) for node in (coordinator, leader)] == [
         ["stays"],
         [],
     ]
     with pytest.raises(NotFound):
-        leader.groups.committed(("readers", "jobs", 0))
+        leader.groups.offsets.committed(("readers", "jobs", 0))
 
 
 async def test_slot_regained_during_loading_is_reloaded() -> None:

@@ -215,17 +215,17 @@ def test_an_aborted_http_transaction_expires_early(name, state, retention_s):
 
 def test_pending_offsets_survive_a_reload_and_apply_only_to_their_epoch():
     log, producer = Log(), Producer(5, 1)
-    log.open().store_pending_offsets("g", producer, {"t": {0: Commit(3, "note", 2)}})
+    log.open().offsets.store_pending("g", producer, {"t": {0: Commit(3, "note", 2)}})
     groups = log.open()
-    assert not groups.offsets_of("g")
-    assert not groups.end_transaction("g", Producer(5, 0), is_commit=True)
-    assert groups.end_transaction("g", producer, is_commit=True)
-    found = log.open().committed(("g", "t", 0))
+    assert not groups.offsets.of_group("g")
+    assert not groups.offsets.end_transaction("g", Producer(5, 0), is_commit=True)
+    assert groups.offsets.end_transaction("g", producer, is_commit=True)
+    found = log.open().offsets.committed(("g", "t", 0))
     assert (found.offset, found.metadata, found.leader_epoch) == (3, "note", 2)
-    groups.store_pending_offsets("g", producer, {"t": {0: Commit(4)}})
-    assert groups.end_transaction("g", Producer(5, 2), is_commit=True)
-    assert log.open().committed(("g", "t", 0)).offset == 3
-    groups.store_pending_offsets("g", producer, {"t": {0: Commit(5)}})
+    groups.offsets.store_pending("g", producer, {"t": {0: Commit(4)}})
+    assert groups.offsets.end_transaction("g", Producer(5, 2), is_commit=True)
+    assert log.open().offsets.committed(("g", "t", 0)).offset == 3
+    groups.offsets.store_pending("g", producer, {"t": {0: Commit(5)}})
     groups.delete("g")
     assert not log.records
 

@@ -9,7 +9,7 @@ import pytest
 from sprawl._native import Engine
 from sprawl.broker.local_broker import LocalBroker
 from sprawl.broker.subscriptions.legacy import Delivery, LegacySubscriptionLogger
-from sprawl.delivery.groups.offsets import Groups
+from sprawl.delivery.groups.table import Groups
 from sprawl.delivery.push.connector import Connector
 from sprawl.delivery.push.manager import PushManager
 from sprawl.delivery.slot_state import SlotState

@@ -8,7 +8,7 @@ import pytest
 
 from sprawl._native import pattern_matches, valid_pattern
 from sprawl.broker.transactions.access import may_describe_id, may_use_id
-from sprawl.delivery.groups.offsets import group_subscription_name
+from sprawl.delivery.groups.names import group_subscription_name
 from sprawl.security import rights
 from sprawl.security.acls import AclSet
 from sprawl.security.principal import Principal, with_acls
