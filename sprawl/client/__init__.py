@@ -6,7 +6,7 @@ not import server code.
 
 A request passes through ``client`` (public API), ``caller`` (retries and failover), ``pool`` and
 ``http``. A batched message passes through ``producer``, ``dispatcher`` and ``partition_sender``.
-A ``worker`` leases messages through ``worker_puller`` and handles each in ``job_runner``.
+A ``worker`` leases messages as ``_scheduler`` decides, and handles each in ``job_runner``.
 
 | Subject | Modules |
 |---|---|
@@ -21,10 +21,10 @@ A ``worker`` leases messages through ``worker_puller`` and handles each in ``job
 | Message fields | ``validation``, ``_values``, ``delay``, ``timestamps``, ``reserved_headers`` |
 | Codecs | ``codec``, ``backend``, ``pure`` |
 | Reads | ``reader``, ``gap`` |
-| Subscriptions | ``subscription``, ``lease``, ``ack_batcher``, ``seeks`` |
+| Subscriptions | ``subscription``, ``_pull_request``, ``lease``, ``ack_batcher``, ``seeks`` |
 | Silently dropped connections | ``_stale_connection`` |
-| Workers | ``worker``, ``worker_setup``, ``worker_puller``, ``_worker_name``, ``stop_signals`` |
-| A worker's buffers | ``_worker_source``, ``_prefetch`` |
+| Workers | ``worker``, ``worker_setup``, ``_worker_source``, ``_worker_name``, ``stop_signals`` |
+| Scheduling, also for Celery | ``_scheduler``, ``_prefetch``, ``_puller`` |
 | Handlers | ``job_runner``, ``handler_threads``, ``final_failure`` |
 | Administration | ``topics``, ``subscriptions``, ``schedules``, ``dead_letters``, ``admin_requests`` |
 | Result types | ``explain``, ``cancellation``, ``effects``, ``_jobs``, ``_record`` |

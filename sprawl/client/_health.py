@@ -6,13 +6,19 @@ if that check times out and another node then passes one, which rules out a stal
 
 A load balancer can also drop connections silently. If a reused connection stays silent after the node
 has passed a check on a new one, its idempotent requests are resent once.
+
+The clients of a process share their checks of a node. Otherwise each waiting worker would send
+far more checks than polls.
 """
 
 import asyncio
+import math
+import time
 from collections.abc import Callable
 from contextlib import closing
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from typing import Final
+from weakref import WeakValueDictionary
 
 from sprawl.client import bounds
 from sprawl.client.http import Connection, Request, connect
@@ -22,6 +28,29 @@ from sprawl.errors import SprawlError
 _HEALTH_REQUEST: Final = Request("GET", "/healthz")
 # Covers a timer that fires early, and the upload of a small request.
 _TIMER_SLACK_S: Final = 0.1
+# The time for which a client waits for another client's check before it sends its own.
+_SHARED_CHECK_WAIT_S: Final = 0.25
+
+
+@dataclass
+class _SharedChecks:
+    """When a node last responded to a check of this process, and when the first check since then began."""
+
+    responded_s: float = -math.inf
+    began_s: float = -math.inf
+
+    def claim(self) -> float:
+        """Return the time until the next check is due, or 0 if the caller must send it now."""
+        now_s = time.monotonic()
+        if self.began_s > self.responded_s:
+            return max(self.began_s + _SHARED_CHECK_WAIT_S - now_s, 0)
+        if (left_s := self.responded_s + bounds.HEALTH_INTERVAL_S - now_s) <= 0:
+            self.began_s = now_s
+        return max(left_s, 0)
+
+
+# By the node's URL and the proxy. A race between threads causes only an additional check.
+_shared_checks: Final[WeakValueDictionary[tuple[str, str], _SharedChecks]] = WeakValueDictionary()
 
 
 class HealthMonitor:
@@ -44,6 +73,7 @@ class HealthMonitor:
         self._checks: dict[Pool, asyncio.Task[bool]] = {}
         self._connection_checks: dict[Pool, asyncio.Task[None]] = {}
         self._idle_connections: dict[Pool, Connection] = {}
+        self._shared_checks: dict[Pool, _SharedChecks] = {}
         self._is_closed = False
         for pool in pools:
             pool.on_request = self.watch
@@ -90,9 +120,19 @@ class HealthMonitor:
             del self._timers[pool]
         elif (left_s := since_s + bounds.HEALTH_INTERVAL_S - self._loop.time()) > 0:
             self._schedule(pool, left_s)
+        elif self._pools == [pool]:  # There is no node to fail over to.
+            self._schedule(pool, bounds.HEALTH_INTERVAL_S)
+        elif left_s := self._checks_of(pool).claim():
+            self._schedule(pool, left_s)
         else:
             self._start_check(pool)
             self._schedule(pool, bounds.HEALTH_INTERVAL_S)
+
+    def _checks_of(self, pool: Pool) -> _SharedChecks:
+        if pool not in self._shared_checks:
+            key = pool.address.url, repr(pool.address.proxy)
+            self._shared_checks[pool] = _shared_checks.setdefault(key, _SharedChecks())
+        return self._shared_checks[pool]
 
     def _start_check(self, pool: Pool) -> asyncio.Task[bool]:
         if pool not in self._checks or self._checks[pool].done():
@@ -146,6 +186,7 @@ class HealthMonitor:
             if connection is None or not connection.is_open:
                 connection = await _connect(pool)
             response = await connection.send(_HEALTH_REQUEST)
+            self._checks_of(pool).responded_s = time.monotonic()
             if not self._is_closed and pool not in self._idle_connections:
                 self._idle_connections[pool], connection = connection, None
         except SprawlError:

@@ -63,12 +63,14 @@ class PrefetchWindow:
         if self._limit < self._size_max:
             self._limit += 1
 
-    def record_pull(self, duration_s: float, requested_count: int, received_count: int) -> None:
-        """Record a pull that did not wait. After a short one, other workers may be idle."""
+    def record_round_trip(self, duration_s: float) -> None:
+        """Record the duration of a pull that did not wait."""
         self._pulls_s.append(duration_s)
         self._horizon_s = min(_ROUND_TRIPS * min(self._pulls_s), _HORIZON_S_MAX)
-        if received_count < requested_count:
-            self._limit = min(self._limit, received_count // 2)
+
+    def record_short_response(self, received_count: int) -> None:
+        """Shrink the window after a pull that was not full, because other workers may be idle."""
+        self._limit = min(self._limit, received_count // 2)
 
     def reset(self) -> None:
         """Stop prefetching until enough jobs have finished for a new estimate."""

@@ -142,6 +142,19 @@ class Caller:
         """Send a request that may be slow, such as a long poll, on a dedicated connection."""
         return await self._call_with_retries(_exchange_alone, request, retry, answer_timeout_s)
 
+    async def long_poll(
+        self, request: Request, wait_s: float, without_wait: Callable[[], Request], retry: Retry
+    ) -> Response:
+        """Send a request that the node may hold for ``wait_s``. Retries send ``without_wait()``.
+
+        The time limit of ``retry`` starts at the first failure. A retry that waited could exceed it
+        on a healthy node.
+        """
+        retry = replace(retry, timeout_s=retry.timeout_s + wait_s)
+        return await self._call_with_retries(
+            _exchange_alone, request, retry, wait_s + self.answer_timeout_s, resend=without_wait
+        )
+
     async def call_json[T](
         self, method: str, target: str, body: object, model: type[T], *, idempotency_key: str = ""
     ) -> T:
@@ -197,6 +210,8 @@ class Caller:
         answer_timeout_s: float | None,
         to: Pool | None = None,
         elapsed_s: float = 0,
+        *,
+        resend: Callable[[], Request] | None = None,
     ) -> Response:
         retry = retry or self.retry
         answer_timeout_s = answer_timeout_s or self.answer_timeout_s
@@ -224,6 +239,10 @@ class Caller:
             except SprawlError as error:
                 error.may_be_done = error.may_be_done or is_unknown
                 is_unknown = is_unknown or error.outcome == "unknown"
+                if resend is not None:
+                    deadline_s = min(deadline_s, loop.time() + retry.timeout_s - held_s)
+                    request, resend = resend(), None
+                    answer_timeout_s, held_s = self.answer_timeout_s, 0
                 if isinstance(error, StaleConnection) and loop.time() < deadline_s:
                     held_s = math.inf  # The request may only be slow, so it is resent once.
                     continue  # The node is healthy, so this needs no failover and no backoff.

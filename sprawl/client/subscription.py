@@ -10,17 +10,14 @@ next extension. If the node cannot afford to learn that late, it asks for a conf
 """
 
 import asyncio
-import time
 from collections import deque
 from collections.abc import Sequence
-from dataclasses import replace
 from types import TracebackType
 from typing import Final, Self
 from weakref import WeakValueDictionary
 
-import msgspec
-
 from sprawl.client import bounds
+from sprawl.client._pull_request import Page, PulledMessage, PullRequest
 from sprawl.client._values import plain_text
 from sprawl.client._worker_name import check_worker_name, consumer_headers
 from sprawl.client.ack_batcher import AckBatcher, Effect
@@ -30,7 +27,7 @@ from sprawl.client.durations import Seconds, to_seconds
 from sprawl.client.encryption import Encryption
 from sprawl.client.http import Request
 from sprawl.client.lease import Lease, LeasedMessage, is_failure
-from sprawl.client.message import Wire, members_of
+from sprawl.client.message import members_of
 from sprawl.client.outage_log import retry_during_outage
 from sprawl.client.retry import Retry
 from sprawl.client.subscriptions import (
@@ -41,26 +38,6 @@ from sprawl.client.subscriptions import (
 )
 from sprawl.client.worker_setup import declare_subscription
 from sprawl.errors import BadAnswer, Closed, InvalidRequest
-
-
-class _PulledMessage(Wire, frozen=True, kw_only=True):
-    attempt: int
-    ack_id: str
-    confirm_start: bool = False
-
-
-class _Page(msgspec.Struct, frozen=True):
-    messages: list[_PulledMessage]
-    gaps: list[msgspec.Raw] = []
-    # Set if the subscription has only one topic, which its messages then omit.
-    topic: str = ""
-    results: list[str] = []
-    prefetched: bool = False
-    # Set by the client if the response took so long that its leases may have expired.
-    is_late: bool = False
-
-
-_PAGE_DECODER: Final = msgspec.json.Decoder(_Page)
 
 
 class Subscription:
@@ -309,15 +286,21 @@ class Subscription:
                 return messages
 
     async def ack_and_fetch(
-        self, finished: Sequence[LeasedMessage], count: int
-    ) -> tuple[list[LeasedMessage], list[LeasedMessage]]:
-        """Acknowledge messages and pull up to ``count`` more in one request, without waiting.
+        self,
+        finished: Sequence[LeasedMessage],
+        count: int,
+        wait_s: float,
+        stop: asyncio.Future[None] | None,
+        *,
+        prefetch: bool = True,
+    ) -> tuple[list[LeasedMessage], list[tuple[LeasedMessage, Effect]]]:
+        """Acknowledge messages and pull up to ``count`` more in one request, as a worker does.
 
-        Called by the worker, whose pulls are all prefetches. After an exception,
-        the ``finished`` messages are still unsettled.
+        The wait ends early once ``stop`` is done. After an exception, the ``finished`` messages are
+        still unsettled.
 
         Returns:
-            The new messages, and those of ``finished`` whose leases had expired.
+            The new messages, and each of ``finished`` that was unsettled, with the result of its ack.
         """
         if not self._is_open:
             raise Closed(f"subscription {self.name} is closed")
@@ -325,15 +308,17 @@ class Subscription:
         for message in finished:
             message.lease.is_settled = True
         try:
-            page = await self._request_page(
-                count, 0, [one.lease.ack_id for one in finished], prefetch=True
-            )
+            ack_ids = [message.lease.ack_id for message in finished]
+            page = await self._request_page(count, wait_s, ack_ids, prefetch=prefetch, stop=stop)
         except BaseException:
             for message in finished:
                 message.lease.is_settled = False
             raise
-        expired = [m for m, result in zip(finished, page.results, strict=False) if result != "ok"]
-        return self._lease_messages(page), expired
+        # After a lost response, a stale ack id may have been settled by the first attempt.
+        stale = None if page.is_repeat else False
+        effects = [result == "ok" or stale for result in page.results]
+        messages = self._lease_messages(page, is_started=not prefetch)
+        return messages, list(zip(finished, effects, strict=False))
 
     # Pulling.
 
@@ -374,22 +359,18 @@ class Subscription:
         )
 
     async def _pull(self, count: int, wait_s: float, *, prefetch: bool) -> list[LeasedMessage]:
-        messages = self._lease_messages(
-            await self._request_page(count, wait_s, (), prefetch=prefetch)
-        )
-        if not prefetch:
-            for message in messages:
-                message.lease.is_started = True
-        return messages
+        page = await self._request_page(count, wait_s, (), prefetch=prefetch)
+        return self._lease_messages(page, is_started=not prefetch)
 
     async def _request_page(
-        self, count: int, wait_s: float, ack_ids: Sequence[str], *, prefetch: bool
-    ) -> _Page:
-        # Pin the lease duration, in case the subscription's setting changes.
-        fields: dict[str, object] = {"max": count, "wait_s": wait_s, "lease_s": self._lease_s}
-        if ack_ids:
-            fields["ack_ids"] = ack_ids
-        body = msgspec.json.encode(fields)
+        self,
+        count: int,
+        wait_s: float,
+        ack_ids: Sequence[str],
+        *,
+        prefetch: bool,
+        stop: asyncio.Future[None] | None = None,
+    ) -> Page:
         headers = self._acks.headers
         if self._is_explicit:
             # A resent pull gets the leases of the first attempt, whose response may be lost.
@@ -397,30 +378,11 @@ class Subscription:
             if prefetch:
                 headers += (("Prefetch", "true"),)
         # Without explicit acks, the messages in an abandoned response are never redelivered.
-        request = Request(
-            "POST", f"{self._path}:pull", headers, body, is_idempotent=self._is_explicit
-        )
-        retry = self.outage_retry
-        if wait_s:
-            retry = replace(retry, timeout_s=retry.timeout_s + wait_s)
-        began_s = time.monotonic()
-        response = await self._caller.call_alone(
-            request,
-            retry=retry,
-            answer_timeout_s=wait_s + self._caller.answer_timeout_s,
-        )
-        try:
-            page = _PAGE_DECODER.decode(response.body)
-        except msgspec.DecodeError as error:
-            raise BadAnswer(f"invalid pull response for {self.name}: {error}") from error
-        return msgspec.structs.replace(
-            page,
-            # After a lost response, a stale ack id may have been settled by the first attempt.
-            results=[] if response.is_repeat else page.results,
-            is_late=time.monotonic() - began_s > self._lease_s / 2,
-        )
+        template = Request("POST", f"{self._path}:pull", headers, is_idempotent=self._is_explicit)
+        request = PullRequest(self._caller, template, self.outage_retry, self._lease_s)
+        return await request.send(count, wait_s, ack_ids, stop)
 
-    def _lease_messages(self, page: _Page) -> list[LeasedMessage]:
+    def _lease_messages(self, page: Page, *, is_started: bool) -> list[LeasedMessage]:
         try:
             self.gaps_count += len(page.gaps)
             messages = [
@@ -430,6 +392,9 @@ class Subscription:
             ]
         except ValueError as error:
             raise BadAnswer(f"invalid pull response for {self.name}: {error}") from error
+        if is_started:
+            for message in messages:
+                message.lease.is_started = True
         if self._encryption is None:
             return messages
         decrypted = decrypt_or_nack(self._encryption, self.name, messages)
@@ -438,7 +403,7 @@ class Subscription:
 
     # Lease management.
 
-    def _track_lease(self, pulled: _PulledMessage, page: _Page) -> Lease | None:
+    def _track_lease(self, pulled: PulledMessage, page: Page) -> Lease | None:
         """Start tracking a pulled message's lease and return it.
 
         If the message is a redelivery of one that this consumer still holds, renew that lease and

@@ -15,8 +15,10 @@ from typing import TYPE_CHECKING, Any, Final
 from sprawl.client import bounds
 from sprawl.client._logging import get_logger
 from sprawl.client._prefetch import PrefetchWindow
+from sprawl.client._puller import Puller
 from sprawl.client._threads import is_gevent_patched
 from sprawl.client._worker_source import Source, release
+from sprawl.client.ack_batcher import Effect
 from sprawl.client.final_failure import FinalFailures, JobRejected, with_traceback
 from sprawl.client.job_runner import AsyncHandler, JobRunner
 from sprawl.client.lease import Lease, LeasedMessage
@@ -24,7 +26,6 @@ from sprawl.client.replies import reply_id_of
 from sprawl.client.stop_signals import is_raised_by_signal, on_stop_signal
 from sprawl.client.subscription import Subscription
 from sprawl.client.subscriptions import SubscriptionConfig, SubscriptionOptions, Subscriptions
-from sprawl.client.worker_puller import Puller
 from sprawl.client.worker_setup import ensure_subscription
 from sprawl.errors import InvalidRequest, Timeout
 
@@ -39,9 +40,8 @@ WorkerTopics = Sequence[str] | Mapping[str, Sequence[str]]
 
 _log: Final = get_logger(__name__)
 
-# Cancelling a pull could strand the messages in its response until their leases expire. A stopping
-# worker waits for its last pull instead, so pulls are short.
-_PULL_WAIT_S: Final = 1.0
+# The time for which a cancelled worker waits for its pulls, whose messages would stay leased.
+_CANCEL_WAIT_S: Final = 2.0
 
 
 class Worker:
@@ -102,10 +102,14 @@ class Worker:
         # Attempts that have timed out in a thread that still runs, each with the call that fails it.
         self._overdue: dict[Lease, Callable[[], object]] = {}
         self._changed = asyncio.Event()
-        self._puller: Puller | None = None
+        self._puller = Puller(self._free_count)
+        # Tasks that wait for a node before they start handlers. No other message starts meanwhile.
+        self._confirming: set[asyncio.Task[None]] = set()
+        # The pending acks of messages with confirmed starts, which may have no attempt left.
+        self._acks_before_start: set[asyncio.Future[Effect]] = set()
         self._threads: HandlerThreads | None = None
-        self._fatal_error: Exception | None = None
-        self._is_stopping = False
+        self._fatal_error: BaseException | None = None
+        self._is_connected = self._is_stopping = self._has_failed = False
         self._signals_count = 0
 
     async def run(self, *, handle_signals: bool = True) -> None:
@@ -127,7 +131,8 @@ class Worker:
         """
         if self._loop is not None:
             raise _invalid(f"the worker of {self.name} is already running")
-        self._changed = asyncio.Event()
+        self._changed, self._puller = asyncio.Event(), Puller(self._free_count)
+        self._fatal_error, self._has_failed = None, False
         self._loop = asyncio.get_running_loop()
         self._run_task = asyncio.current_task()
         try:
@@ -136,7 +141,6 @@ class Worker:
                     stack.enter_context(on_stop_signal(self._on_signal))
                 if (configs := await self._connect()) is None:
                     return
-                sources: list[Source] = []
                 for subscription, config in zip(self._subscriptions, configs, strict=True):
                     _check_ack_mode(config.ack)
                     if self._final_failures is not None:
@@ -144,8 +148,6 @@ class Worker:
                             subscription.name, config.max_attempts
                         )
                     stack.push_async_exit(subscription.open_with(config, for_worker=True))
-                    window = PrefetchWindow(config, self._concurrency, self._max_prefetch)
-                    sources.append(Source(subscription, len(sources), window, config))
                 handler = self._handler
                 if not _is_async(handler):
                     # Imported here because it loads uvloop, which slows the start of sprawlctl.
@@ -155,7 +157,7 @@ class Worker:
                     threads.on_late_return = self._on_late_return
                     stack.callback(threads.close)
                     handler = threads.handle
-                await self._consume(sources, handler)
+                await self._consume(configs, handler)
         finally:
             self._loop = self._run_task = None
 
@@ -196,47 +198,73 @@ class Worker:
             for one in self._subscriptions
         ]
 
-    async def _consume(self, sources: Sequence[Source], handler: AsyncHandler) -> None:
-        self._puller = Puller(
-            sources, self._free_count, partial(self._start, handler), _PULL_WAIT_S
-        )
-        puller = asyncio.create_task(self._puller.run(), name=f"worker of {self.name}")
-        puller.add_done_callback(lambda _: self._changed.set())
-        watchers = [asyncio.create_task(source.watch_config(self._admin)) for source in sources]
+    async def _consume(self, configs: Sequence[SubscriptionConfig], handler: AsyncHandler) -> None:
+        puller, watchers = self._puller, []
+        for rank, config in enumerate(configs):
+            source = Source(
+                self._subscriptions[rank],
+                config,
+                rank=rank,
+                window=PrefetchWindow(config, self._concurrency, self._max_prefetch),
+                puller=puller,
+                on_start=partial(self._start, handler),
+                on_failure=self._fail,
+            )
+            puller.add(source)
+            watchers.append(asyncio.create_task(source.watch_config(self._admin)))
+        self._is_connected, has_drained = True, False
         try:
-            await self._wait_until(lambda: self._is_stopping or puller.done())
-            self._puller.stop()
+            await self._wait_until(lambda: self._is_ending)
+            puller.close()
+            for task in (requests := puller.tasks | self._confirming):
+                task.add_done_callback(lambda _: self._changed.set())
             await asyncio.gather(
                 self._drain(lambda: not self._running and not self._overdue, self._drain_timeout_s),
-                self._drain(puller.done, bounds.DRAIN_S_MAX),
+                self._drain(lambda: all(task.done() for task in requests), bounds.DRAIN_S_MAX),
             )
+            has_drained = self._signals_count < 2
         finally:
-            self._puller.stop()
-            if self._running:
-                _log.warning(
-                    "Worker %s: releasing %d unfinished message(s)", self.name, len(self._running)
-                )
-            tasks, unfinished = [puller, *watchers, *self._running], dict(self._running)
-            for message in unfinished.values():
-                message.lease.is_interrupted = True
-            for task in (*watchers, *self._running):
-                task.cancel()
-            try:
-                try:
-                    await self._puller.wait_for_refills()
-                finally:
-                    puller.cancel()
-                await asyncio.wait(tasks, timeout=bounds.DRAIN_S_MAX)
-            finally:
-                # A handler may not have started, or may ignore its cancellation.
-                for task, message in unfinished.items():
-                    release(message, is_running=not task.done())
-                while self._overdue:
-                    self._overdue.popitem()[1]()
-        if not puller.cancelled():
-            puller.result()
+            puller.close()
+            await self._interrupt(watchers, 0 if has_drained else _CANCEL_WAIT_S)
         if self._fatal_error is not None:
             raise self._fatal_error
+
+    async def _interrupt(self, watchers: list[asyncio.Task[None]], pulls_wait_s: float) -> None:
+        """Cancel the remaining handlers and requests, and release their messages."""
+        if self._running:
+            _log.warning(
+                "Worker %s: releasing %d unfinished message(s)", self.name, len(self._running)
+            )
+        unfinished, pulls = dict(self._running), set(self._puller.tasks)
+        for message in unfinished.values():
+            message.lease.is_interrupted = True
+        for task in (tasks := [*watchers, *self._confirming, *unfinished]):
+            task.cancel()
+        try:
+            try:
+                if pulls and pulls_wait_s:
+                    await asyncio.wait(pulls, timeout=pulls_wait_s)
+            finally:
+                for task in pulls:
+                    task.cancel()
+            await asyncio.wait([*tasks, *pulls], timeout=bounds.DRAIN_S_MAX)
+        finally:
+            # A handler may not have started, or may ignore its cancellation.
+            for task, message in unfinished.items():
+                release(message, is_running=not task.done())
+            while self._overdue:
+                self._overdue.popitem()[1]()
+
+    def _fail(self, error: BaseException) -> None:
+        """End this run, and make it raise ``error`` unless that is a cancellation."""
+        if not isinstance(error, asyncio.CancelledError):
+            self._fatal_error = self._fatal_error or error
+        self._has_failed = True
+        self._changed.set()
+
+    @property
+    def _is_ending(self) -> bool:
+        return self._is_stopping or self._has_failed
 
     async def _drain(self, is_done: Callable[[], bool], timeout_s: float) -> None:
         with suppress(TimeoutError):
@@ -249,20 +277,58 @@ class Worker:
             await self._changed.wait()
 
     def _free_count(self) -> int:
-        return 0 if self._is_stopping else self._concurrency - len(self._running)
+        return 0 if self._is_ending or self._confirming else self._concurrency - len(self._running)
 
-    def _start(self, handler: AsyncHandler, source: Source, message: LeasedMessage) -> None:
+    def _start(self, handler: AsyncHandler, source: Source, messages: list[LeasedMessage]) -> None:
+        if self._acks_before_start or any(one.lease.needs_confirmation for one in messages):
+            task = asyncio.create_task(self._confirm_and_start(handler, source, messages))
+            self._confirming.add(task)
+            task.add_done_callback(partial(self._on_confirmed, messages))
+        else:
+            self._start_handlers(handler, source, messages)
+
+    async def _confirm_and_start(
+        self, handler: AsyncHandler, source: Source, messages: list[LeasedMessage]
+    ) -> None:
+        """Wait for the confirmations that these messages need, and for the urgent acks."""
+        acks, confirm = list(self._acks_before_start), source.subscription.confirm_start
+        await asyncio.gather(*(confirm(one) for one in messages if one.lease.needs_confirmation))
+        if acks:
+            await asyncio.wait(acks)
+        now_s = asyncio.get_running_loop().time()
+        for message in messages:  # The wait may have lasted as long as an outage.
+            message.lease.is_lost |= message.lease.until_s <= now_s
+        self._start_handlers(handler, source, messages)
+
+    def _on_confirmed(self, messages: list[LeasedMessage], task: asyncio.Task[None]) -> None:
+        self._confirming.discard(task)
+        if error := asyncio.CancelledError() if task.cancelled() else task.exception():
+            for message in messages:
+                release(message)
+            self._fail(error)
+        self._puller.wake()
+
+    def _start_handlers(
+        self, handler: AsyncHandler, source: Source, messages: list[LeasedMessage]
+    ) -> None:
         assert self._loop is not None
-        task = self._loop.create_task(self._process(handler, source, message))
-        self._running[task] = message
-        task.add_done_callback(partial(self._on_task_done, source, time.monotonic()))
+        on_done = partial(self._on_task_done, source, time.monotonic())
+        for message in messages:
+            lease = message.lease
+            if lease.is_lost or lease.needs_confirmation or self._is_ending:
+                release(message)
+                self._puller.wake()
+            else:
+                lease.is_started = True
+                task = self._loop.create_task(self._process(handler, source, message))
+                self._running[task] = message
+                task.add_done_callback(on_done)
 
     def _on_task_done(self, source: Source, began_s: float, task: asyncio.Task[None]) -> None:
-        assert self._puller is not None
         del self._running[task]
         source.window.record_job(time.monotonic() - began_s)
         self._puller.wake()
-        if not self._running and self._puller.is_stopping:
+        if not self._running and self._is_ending:
             self._changed.set()
 
     async def _process(self, handler: AsyncHandler, source: Source, message: LeasedMessage) -> None:
@@ -327,11 +393,10 @@ class Worker:
         self, source: Source, message: LeasedMessage, failure: str | None, *, is_request: bool
     ) -> None:
         """Send the outcome of an attempt, unless the handler has settled the message itself."""
-        assert self._puller is not None
         lease = message.lease
         if lease.result is not None:
             await asyncio.wait([source.track(message, lease.result)])
-        if lease.is_settled or (failure is None and self._puller.defer_ack(source, message)):
+        if lease.is_settled or (failure is None and self._defer_ack(source, message)):
             return
         if failure is None:
             await asyncio.wait([source.track(message, message.ack())])
@@ -343,6 +408,18 @@ class Worker:
             self._overdue[lease] = fail
         elif (result := fail()) is not None:
             await asyncio.wait([result])
+
+    def _defer_ack(self, source: Source, message: LeasedMessage) -> bool:
+        """Acknowledge a message in the background. Return False if the caller has to do it."""
+        if self._is_ending:
+            return False
+        if not message.lease.requires_start_confirmation:
+            return self._puller.acknowledge(source, message)
+        # If the next handler crashed the worker first, this message could become a dead letter.
+        result = source.track(message, message.ack())
+        self._acks_before_start.add(result)
+        result.add_done_callback(self._acks_before_start.discard)
+        return True
 
     def _on_late_return(self, message: LeasedMessage) -> None:
         """Fail a timed-out attempt whose thread has ended."""

@@ -42,7 +42,7 @@ async def run_until_empty_async(
     """
     if hasattr(worker, "_worker"):
         raise TypeError("run_until_empty_async needs an asyncio worker; call run_until_empty")
-    worker._puller = None
+    worker._is_connected = False
     running = asyncio.create_task(worker.run(handle_signals=False))
     remaining, empty_polls = "it has not connected", 0
     try:
@@ -50,7 +50,7 @@ async def run_until_empty_async(
             # A handler can publish to a subscription that the same poll has already found empty.
             while empty_polls < 2 and not running.done():
                 await asyncio.wait([running], timeout=_POLL_S)
-                if worker._puller is not None and not running.done():
+                if worker._is_connected and not running.done():
                     remaining = await _describe_remaining(worker, wait_for_delayed=wait_for_delayed)
                     empty_polls = 0 if remaining else empty_polls + 1
         worker.stop()

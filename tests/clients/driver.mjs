@@ -63,6 +63,7 @@ export class Driver {
     this.client = new this.Client(urls, options);
     this.log = [];
     this.warningLog = [];
+    this.otherClients = [];
     this.hangsEnd = new Promise((resolve) => (this.end_hangs = resolve));
     this.stopFollowing = new AbortController();
   }
@@ -70,7 +71,7 @@ export class Driver {
   async close() {
     this.stopFollowing.abort();
     this.end_hangs();
-    await this.client.close();
+    await Promise.all([this.client, ...this.otherClients].map((client) => client.close()));
     await this.task;
     if (this.realNow) Date.now = this.realNow;
   }
@@ -115,6 +116,11 @@ export class Driver {
       await client.close();
     }
     return receipts;
+  }
+
+  start_idle_workers(urls, name, count) {
+    this.otherClients = Array.from({ length: count }, () => new this.Client(urls));
+    for (const client of this.otherClients) client.worker(name, () => {}).run();
   }
 
   set_clock_offset(offsetMs) {

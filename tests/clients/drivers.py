@@ -97,6 +97,7 @@ class PythonDriver:
         options = {} if timeout_ms is None else {"timeout_s": timeout_ms / 1000}
         self.client = Client(urls, token=tokens and token, **options)
         self.log, self.task, self.worker = [], None, None
+        self.idle_workers = []
         self.hangs_end = threading.Event()
         self.warning_log = logging.StreamHandler(io.StringIO())
         logging.getLogger("sprawl.client").addHandler(self.warning_log)
@@ -106,6 +107,10 @@ class PythonDriver:
         logging.getLogger("sprawl.client").removeHandler(self.warning_log)
         if self.worker:
             await self.stop_worker()
+        for client, worker, task in self.idle_workers:
+            worker.stop()
+            await task
+            await client.close()
         await self.client.close()
         if self.task:
             await self.task
@@ -214,6 +219,13 @@ class PythonDriver:
         handler = handle_in_thread if options.pop("may_hang", False) else handle
         self.worker = self.client.worker(name, handler, topics=topics, **options)
         self.task = asyncio.create_task(run())
+
+    async def start_idle_workers(self, urls, name, count):
+        """Start workers that each have a client of their own."""
+        for _ in range(count):
+            worker = (client := Client(urls)).worker(name, lambda _: None)
+            task = asyncio.create_task(worker.run(handle_signals=False))
+            self.idle_workers.append((client, worker, task))
 
     async def end_hangs(self):
         self.hangs_end.set()

@@ -312,7 +312,7 @@ test("one slow job does not split all later pulls", async (context) => {
   });
   await createQueue(client, "split", Array(1000).fill("x"));
   const handle = () => (pullsCount <= 10 ? sleep(startedCount++ ? 0 : 20) : undefined);
-  const worker = client.worker("split", handle, { concurrency: 50 });
+  const worker = client.worker("split", handle, { concurrency: 50, maxPrefetch: 0 });
   worker.run();
   await until(() => pullsCount > 10);
   await worker.stop();
@@ -324,7 +324,7 @@ test("a job that arrives while the worker is full is released without using an a
   const { promise: started, resolve: onStart } = Promise.withResolvers();
   const client = connect(context, async ({ url, body }) => {
     isReleased ||= url.endsWith("first:nack");
-    if (url.endsWith("first:pull") && JSON.parse(body).wait_s === 1) {
+    if (url.endsWith("first:pull") && JSON.parse(body).wait_s === 10) {
       await started;
       await client.publish("first", "x");
     }

@@ -5,7 +5,7 @@ import select
 import socket
 import threading
 import time
-from contextlib import closing, contextmanager, suppress
+from contextlib import closing, contextmanager, nullcontext, suppress
 from http.client import HTTPConnection
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from socketserver import BaseRequestHandler, ThreadingTCPServer
@@ -42,7 +42,9 @@ class _Handler(BaseHTTPRequestHandler):
         body = self.rfile.read(int(self.headers.get("Content-Length", 0)))
         if self.command == "POST":
             time.sleep(proxy.delay_s)
-        with proxy.lock, closing(HTTPConnection(proxy.target.removeprefix("http://"))) as upstream:
+        # A long poll must not hold up the other requests.
+        lock = nullcontext() if self.path.endswith(":pull") else proxy.lock
+        with lock, closing(HTTPConnection(proxy.target.removeprefix("http://"))) as upstream:
             if status := proxy.rejections.get(self.command) or proxy.rejections.get(self.path):
                 self.respond(status, [("Access-Control-Allow-Origin", "*")], b"")
                 return
@@ -78,6 +80,8 @@ class Relay(ThreadingTCPServer):
         rejected_count: Number of connections that were closed because of ``is_down``.
         delay_s: Time for which data is held in each direction.
         pull_sizes: The ``max`` of each pull.
+        requests: The last word of each request's path, such as ``ack``, or ``poll`` for a long poll.
+        poll_delay_s: Additional time for which a long poll is held.
         starts_count: Number of requests that report started jobs.
         response_delays_s: Times for which the next responses that deliver messages are held.
         release_delay_s: Additional time for which a request that releases jobs is held.
@@ -86,13 +90,22 @@ class Relay(ThreadingTCPServer):
     request_queue_size = 128
     daemon_threads = True
     is_frozen = is_down = False
-    rejected_count = starts_count = generation = delay_s = release_delay_s = 0
+    rejected_count = starts_count = generation = delay_s = release_delay_s = poll_delay_s = 0
 
     def __init__(self, target):
         super().__init__(("127.0.0.1", 0), _RelayHandler)
         self.url = f"http://127.0.0.1:{self.server_address[1]}"
         self.target = ("127.0.0.1", int(target.rpartition(":")[2]))
-        self.pull_sizes, self.response_delays_s = [], []
+        self.pull_sizes, self.requests, self.response_delays_s = [], [], []
+
+    def record_request(self, data):
+        """Record the requests that start in ``data``. A pull is recorded with its body."""
+        words = re.findall(rb"(\w+)(?:\?\S*)? HTTP/1\.1\r\n", data)
+        self.requests.extend(word.decode() for word in words if word != b"pull")
+        for wait_s in re.findall(rb'"wait_s":([\d.]+)', data):
+            self.requests.append("poll" if float(wait_s) else "pull")
+            if float(wait_s):
+                time.sleep(self.poll_delay_s)
 
     def server_close(self):
         self.is_down = True
@@ -110,6 +123,8 @@ class _RelayHandler(BaseRequestHandler):
                         time.sleep(0.05)
                     elif data := source.recv(65_536):
                         relay.pull_sizes.extend(map(int, re.findall(rb'{"max":(\d+)', data)))
+                        if source is self.request:
+                            relay.record_request(data)
                         relay.starts_count += data.count(b'"started":true')
                         if relay.response_delays_s and b'"ack_id":' in data:
                             time.sleep(relay.response_delays_s.pop(0))

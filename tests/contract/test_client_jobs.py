@@ -48,8 +48,7 @@ def name():
 
 
 @pytest.fixture
-async def client(node, monkeypatch):
-    monkeypatch.setattr("sprawl.client.worker._PULL_WAIT_S", 0.05)
+async def client(node):
     async with Client(node.url) as opened:
         yield opened
 

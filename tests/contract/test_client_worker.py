@@ -27,8 +27,7 @@ def name():
 
 
 @pytest.fixture
-async def client(node, monkeypatch):
-    monkeypatch.setattr("sprawl.client.worker._PULL_WAIT_S", 0.05)
+async def client(node):
     async with Client(node.url) as opened:
         yield opened
 
@@ -251,8 +250,7 @@ async def test_lease_is_extended_while_a_stopping_worker_waits(client, name):
     assert (await client.subscriptions().get(name)).backlog == 0
 
 
-async def test_message_that_arrives_during_a_stop_keeps_its_attempt(client, name, monkeypatch):
-    monkeypatch.setattr("sprawl.client.worker._PULL_WAIT_S", 15)
+async def test_message_that_arrives_during_a_stop_keeps_its_attempt(client, name):
     await client.subscriptions().put(name, topics=[name])
     handled = []
     async with running(client.worker(name, handled.append)) as worker:

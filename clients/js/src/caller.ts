@@ -32,6 +32,8 @@ export interface CallOptions {
   headers?: Record<string, string>;
   /** The time for which the node may hold the request. */
   waitMs?: number;
+  /** Replaces `body` in retries, and asks for no wait. Their deadline then counts from the first failure. */
+  retryBody?: unknown;
   /** The deadline, including retries. */
   timeoutMs?: number;
   signal?: AbortSignal;
@@ -77,8 +79,11 @@ export class Caller {
   /** Sends a request until it succeeds, and returns the decoded response. */
   call<T>(method: string, path: string, options: CallOptions = {}): Promise<T> {
     const body = options.body === undefined ? undefined : JSON.stringify(options.body);
+    let attemptsCount = 0;
     const attempt = (url: string, leftMs: number, ageMs?: number) =>
-      this.send<T>(method, url + path, body, leftMs, asResend(options, ageMs));
+      attemptsCount++ && options.retryBody
+        ? this.send<T>(method, url + path, JSON.stringify(options.retryBody), leftMs, { ...options, waitMs: 0 })
+        : this.send<T>(method, url + path, body, leftMs, asResend(options, ageMs));
     return this.retry(attempt, options);
   }
 
@@ -93,10 +98,10 @@ export class Caller {
    */
   async retry<T>(
     attempt: (url: string, leftMs: number, ageMs?: number) => Promise<T>,
-    { timeoutMs = this.timeoutMs, signal, isIdempotent = true, onRetry }: CallOptions = {},
+    { timeoutMs = this.timeoutMs, waitMs: heldMs = 0, retryBody, signal, isIdempotent = true, onRetry }: CallOptions = {},
   ): Promise<T> {
     const beganMs = performance.now();
-    const deadlineMs = beganMs + timeoutMs;
+    let deadlineMs = beganMs + timeoutMs;
     let isUnknown = false;
     for (let failures = 1, backoffs = 0; ; failures++) {
       if (!isIdempotent) await this.nodes.findResponsive((deadlineMs - performance.now()) / 2);
@@ -108,6 +113,7 @@ export class Caller {
         return await attempt(url, deadlineMs - nowMs, isUnknown ? nowMs - beganMs : undefined);
       } catch (error) {
         if (!(error instanceof SprawlError)) throw error;
+        if (retryBody) deadlineMs = Math.min(deadlineMs, performance.now() + timeoutMs - heldMs);
         if (isRequestQuotaError(error)) this.#throttledUntilMs = performance.now() + THROTTLED_MS;
         isUnknown ||= error.outcome === "unknown";
         if (isUnknown) error.outcome = "unknown";

@@ -1,10 +1,13 @@
 /** A worker's requests to one subscription: pulls, lease extensions and settlements. */
 import type { CallOptions, Caller } from "./caller.js";
+import { Condition } from "./condition.js";
 import { decryptAll } from "./encrypted-messages.js";
 import { ACK, Lease } from "./job.js";
 import type { Settlement, WireJob } from "./job.js";
 import { randomHex } from "./message.js";
 import { PrefetchWindow } from "./prefetch.js";
+import { pollWaitMs, REQUEST_MESSAGES_MAX, SourceState } from "./scheduler.js";
+import type { Pull } from "./scheduler.js";
 import { subscriptionPath } from "./subscriptions.js";
 import type { SubscriptionConfig } from "./subscriptions.js";
 
@@ -21,6 +24,8 @@ export interface ConsumerContext {
   track(request: Promise<unknown>): void;
 }
 
+type RequestHeaders = Record<string, string>;
+
 interface Results {
   results?: string[];
 }
@@ -34,9 +39,17 @@ interface Page extends Results {
 /** What the messages of one pull have in common. */
 interface Delivery {
   topic: string;
-  holdMs: number;
+  untilMs: number;
   isPrefetched: boolean;
   isLate: boolean;
+}
+
+/** The response to a pull. `Scheduler.complete` describes the fields. */
+interface PullResult {
+  leases: Lease[];
+  receivedCount: number;
+  holdMs: number;
+  hasStaleAck: boolean;
 }
 
 /** An attempt whose handler has run. */
@@ -47,48 +60,36 @@ interface Finished {
 }
 
 const RELEASE: Settlement = { verb: "nack", fields: { untried: true } };
-// Aborting a pull could strand the messages in its response, so a stopping worker waits for it.
-const PULL_WAIT_S = 1;
-const REQUEST_MESSAGES_MAX = 10_000;
 const UNCONFIRMED_MAX = 2 * REQUEST_MESSAGES_MAX;
-const BUFFER_MS_MIN = 1_000;
 const CONFIG_REFRESH_MS = 10_000;
-const RELEASE_WAIT_MS = 2_000;
+// The least time that a request gets in addition to `outageTimeoutMs`.
+const REQUEST_MS_MIN = 1_000;
+const STOP_TIMEOUT_MS = 2_000;
+const STOP_PAUSES_MS = [100, 200, 500, 1_000, 2_000, 4_000];
 
 export class Consumer {
-  /** Leased messages whose handlers have not started. */
-  readonly buffer: Lease[] = [];
-  readonly window: PrefetchWindow;
-  /** The background pull that refills the buffer. */
-  refill?: Promise<void>;
-  /** Whether the last pull prefetched, and returned all that it asked for. */
-  canRefill = false;
-  isLongPolling = false;
+  readonly state: SourceState<Lease>;
   /** The pending acks of messages with confirmed starts, which may have no attempt left. */
   readonly acksBeforeStart = new Set<Promise<unknown>>();
   readonly #context: ConsumerContext;
   readonly #path: string;
-  readonly #headers: Record<string, string>;
+  readonly #headers: RequestHeaders;
   /** The buffered and running messages, by id. */
   readonly #leases = new Map<string, Lease>();
   /** The acks and terms that no node has confirmed, by message id. */
   readonly #unconfirmed = new Map<string, Finished>();
-  /** Messages to acknowledge with the next pull. */
-  readonly #finished: Lease[] = [];
   /** Messages to acknowledge at the end of this microtask. */
   readonly #urgent: Lease[] = [];
+  /** Ends the wait of each long poll. */
+  readonly #pollStops = new Map<Pull<Lease>, () => void>();
   readonly #pullIdPrefix = randomHex(12);
   readonly #extender: ReturnType<typeof setInterval>;
   readonly #closed = new AbortController();
   #configLoadedMs = performance.now();
   #configReload?: Promise<void>;
   #maxAttempts?: number;
-  /** The buffer's last release, until `waitForRelease` has waited for it. */
-  #lastRelease?: Promise<unknown>;
   #extensionsCount = 0;
-  #hasPrefetched = false;
   #pullsCount = 0;
-  #isStopping = false;
 
   constructor(
     context: ConsumerContext,
@@ -96,7 +97,8 @@ export class Consumer {
     readonly config: SubscriptionConfig,
   ) {
     this.#context = context;
-    this.window = new PrefetchWindow(config, context.concurrency, context.maxPrefetch);
+    const window = new PrefetchWindow(config, context.concurrency, context.maxPrefetch);
+    this.state = new SourceState(pollWaitMs(config.lease_s * 1000), window, context.caller.isInBrowser ? 1 : undefined);
     this.#maxAttempts = config.max_attempts;
     this.#path = subscriptionPath(name);
     this.#headers = { "Worker-Name": context.workerName };
@@ -104,91 +106,104 @@ export class Consumer {
     this.#extender = setInterval(extend, (config.lease_s * 1000) / 4);
   }
 
-  get hasPendingAcks(): boolean {
-    return this.#finished.length > 0;
-  }
-
-  /** Whether a pull or the release of the buffer will soon send the pending acks. */
-  get isPrefetching(): boolean {
-    return !!this.refill || (this.#hasPrefetched && this.buffer.length > 0);
-  }
-
-  /** Acknowledges the finished messages, and leases up to `count` into the buffer. */
-  async pull(count: number, { waitS = 0, isPrefetch = false } = {}): Promise<void> {
-    if (this.#isStopping) return;
+  /** Sends a pull with its acks, and tracks the leases that it returns. */
+  async pull(pull: Pull<Lease>): Promise<PullResult> {
     const { lease_s, max_rate, max_rate_per_key } = this.config;
-    const body = { max: Math.min(count, REQUEST_MESSAGES_MAX), wait_s: waitS, lease_s };
-    const beganMs = performance.now();
-    if (isPrefetch && beganMs - this.#configLoadedMs > CONFIG_REFRESH_MS) this.#configReload = this.#reloadConfig();
-    const page = await this.#post<Page>("pull", body, this.#finished.splice(0, REQUEST_MESSAGES_MAX));
+    const { caller } = this.#context;
+    const isPrefetch = pull.count > pull.reservedCount;
+    if (isPrefetch && pull.beganMs - this.#configLoadedMs > CONFIG_REFRESH_MS) this.#configReload = this.#reloadConfig();
+    // In a browser, a poll can wait for a connection first.
+    if (pull.waitMs && caller.isInBrowser) this.ack(pull.acks.splice(0));
+    const page = await caller.longPoll(pull.waitMs / 1000, (waitS) => this.#requestPage(pull, waitS));
+    const receivedCount = page.messages.length;
     const topic = page.topic ?? "";
-    const { encryption } = this.#context.caller;
-    if (encryption) {
-      page.messages = await decryptAll(encryption, page.messages, (wire, error) => {
+    if (caller.encryption) {
+      page.messages = await decryptAll(caller.encryption, page.messages, (wire, error) => {
         this.#context.report(error);
         this.#settle({ verb: "nack", fields: { reason: error.message } }, [new Lease(wire, topic)]);
       });
     }
-    const pullMs = performance.now() - beganMs;
-    if (!waitS) this.window.recordPull(pullMs, body.max, page.messages.length);
-    // A seek may have revoked the leases of the buffered messages too.
-    if (page.results?.includes("stale")) this.releaseBuffer();
     // A released message has used up its share of a rate limit, so it is kept until the next is due.
     const hasKey = page.messages.some((wire) => wire.key || wire.key_base64);
-    const intervalsMs = [max_rate, hasKey && max_rate_per_key].map((rate) => (rate ? 1000 / rate : 0));
-    const holdMs = isPrefetch ? this.window.holdMs(pullMs) : Math.max(BUFFER_MS_MIN, ...intervalsMs);
+    const holdMs = Math.max(...[max_rate, hasKey && max_rate_per_key].map((rate) => (rate ? 1000 / rate : 0)));
+    const nowMs = performance.now();
     // The leases in a late response may have expired, so their starts are confirmed too.
-    const delivery = { topic, holdMs, isPrefetched: !!page.prefetched, isLate: pullMs > lease_s * 500 };
-    for (const wire of page.messages) this.#accept(wire, delivery);
-    this.#hasPrefetched = isPrefetch;
-    this.canRefill = isPrefetch && page.messages.length === body.max;
-    if (this.#isStopping) this.releaseBuffer();
+    const isLate = nowMs - pull.beganMs > lease_s * 500;
+    const delivery = { topic, untilMs: nowMs + lease_s * 1000, isPrefetched: !!page.prefetched, isLate };
+    const leases = page.messages.map((wire) => this.#accept(wire, delivery)).filter((lease) => !!lease);
+    return { leases, receivedCount, holdMs, hasStaleAck: !!page.results?.includes("stale") };
   }
 
-  /** Waits for messages. Acks are sent separately meanwhile. */
-  async longPoll(count: number): Promise<void> {
-    this.isLongPolling = true;
-    try {
-      await this.#context.caller.longPoll(PULL_WAIT_S, (waitS) => this.pull(count, { waitS }));
-    } finally {
-      this.isLongPolling = false;
+  /** Ends a long poll early. */
+  stopPoll(pull: Pull<Lease>): void {
+    this.#pollStops.get(pull)?.();
+  }
+
+  async #requestPage(pull: Pull<Lease>, waitS: number): Promise<Page> {
+    if (pull.isStopping) return { messages: [] };
+    // A message uses an attempt only once it may have started. A resent pull gets the leases of the first.
+    const headers = { ...this.#headers, Prefetch: "true", "Pull-Id": this.#pullIdPrefix + ++this.#pullsCount };
+    const fields = { max: pull.count, wait_s: waitS, lease_s: this.config.lease_s };
+    const request = this.#post<Page>("pull", fields, pull.acks, headers);
+    if (!waitS) return request;
+    let repeats: Promise<Page[]> | undefined;
+    this.#pollStops.set(pull, () => (repeats = this.#repeatPull(request, headers)));
+    let page = await request.finally(() => this.#pollStops.delete(pull));
+    // A repeat is an ordinary pull if nothing was leased, so it can have other messages.
+    for (const repeated of repeats ? await repeats : []) {
+      const known = new Set(page.messages.map((wire) => wire.ack_id));
+      const added = repeated.messages.filter((wire) => !known.has(wire.ack_id));
+      if (added.length) page = { ...repeated, messages: [...page.messages, ...added], results: page.results };
     }
+    return page;
   }
 
-  /** Removes the next message that may start from the buffer. */
-  take(): Lease | undefined {
-    // No timer fires while handlers block the event loop.
-    if (this.#hasPrefetched && this.buffer[0] && this.buffer[0].startByMs <= performance.now()) this.releaseBuffer();
-    return this.buffer[0]?.needsConfirmation ? undefined : this.buffer.shift();
+  /**
+   * Ends a long poll by repeating it without a wait. Aborting it could strand the messages in its
+   * response. A repeat can overtake the poll, so this continues until the poll has ended.
+   */
+  async #repeatPull(poll: Promise<unknown>, headers: RequestHeaders): Promise<Page[]> {
+    const ended = new Condition();
+    let hasEnded = false;
+    const end = () => {
+      hasEnded = true;
+      ended.notify();
+    };
+    poll.then(end, end);
+    const body = { max: 1, wait_s: 0, lease_s: this.config.lease_s };
+    const options = { body, headers, timeoutMs: STOP_TIMEOUT_MS };
+    const pages: Page[] = [];
+    for (const pauseMs of STOP_PAUSES_MS) {
+      if (hasEnded) break;
+      // The poll reports an outage.
+      const page = await this.#context.caller.call<Page>("POST", `${this.#path}:pull`, options).catch(() => {});
+      if (page) pages.push(page);
+      await ended.waitFor(() => hasEnded, pauseMs);
+    }
+    return pages;
   }
 
-  /** Returns whether any of the next `count` messages needs a confirmed start. */
-  needsConfirmation(count: number): boolean {
-    return this.buffer.slice(0, count).some((lease) => lease.needsConfirmation);
-  }
-
-  /** Confirms the starts that the next `count` messages need, and drops those whose leases have ended. */
-  async confirmStarts(count: number): Promise<void> {
-    const leases = this.buffer.slice(0, Math.min(count, REQUEST_MESSAGES_MAX));
-    const pending = leases.filter((lease) => lease.needsConfirmation);
-    if (!pending.length) return;
+  /** Confirms the starts that these messages need, and drops those whose leases have ended. */
+  async confirmStarts(leases: Lease[]): Promise<void> {
     const { lease_s } = this.config;
-    const ackIds = pending.map((lease) => lease.ackId);
-    const beganMs = performance.now();
-    const { response } = await this.#send<Results>("extend", { lease_s, started: true }, pending);
-    const lost = new Set<Lease>();
-    pending.forEach((lease, index) => {
-      // A redelivery during the request replaces the lease, which needs its own confirmation.
-      if (lease.isReleased || lease.ackId !== ackIds[index]) return;
-      if (response.results?.[index] === "ok") lease.isPrefetched = false;
-      else lost.add(lease);
-    });
-    // The request does not count as waiting, or a slow node would never let a job start.
-    const startByMs = performance.now() + this.window.holdMs(performance.now() - beganMs);
-    for (const lease of leases) lease.startByMs = Math.max(lease.startByMs, startByMs);
-    if (!lost.size) return;
-    for (const lease of lost) this.#leases.delete(lease.wire.id);
-    this.buffer.push(...this.buffer.splice(0).filter((lease) => !lost.has(lease)));
+    for (const unsent = leases.filter((lease) => lease.needsConfirmation); unsent.length; ) {
+      const pending = unsent.splice(0, REQUEST_MESSAGES_MAX);
+      const ackIds = pending.map((lease) => lease.ackId);
+      const { response } = await this.#send<Results>("extend", { lease_s, started: true }, pending);
+      pending.forEach((lease, index) => {
+        if (lease.isReleased) return;
+        // A redelivery during the request replaces the lease, which needs its own confirmation.
+        if (lease.ackId !== ackIds[index]) {
+          if (lease.needsConfirmation) unsent.push(lease);
+        } else if (response.results?.[index] === "ok") {
+          lease.isPrefetched = false;
+          lease.untilMs = performance.now() + lease_s * 1000;
+        } else {
+          lease.isReleased = true;
+          this.#leases.delete(lease.wire.id);
+        }
+      });
+    }
   }
 
   /** Compares the attempt with `max_attempts`, which is reloaded because it can be edited. */
@@ -206,15 +221,14 @@ export class Consumer {
     if (this.#unconfirmed.size > UNCONFIRMED_MAX) {
       this.#unconfirmed.delete(this.#unconfirmed.keys().next().value!);
     }
-    if (settlement !== ACK) this.#settle(settlement, [lease]);
-    else if (lease.requiresStartConfirmation) this.#ackBeforeNextStart(lease);
-    else if (this.#finished.push(lease) === 1 && (this.isLongPolling || this.#isStopping)) {
-      // Handlers that finish together share the request.
-      this.#context.track(Promise.resolve().then(() => this.flushAcks()));
-    }
+    if (settlement !== ACK) return void this.#settle(settlement, [lease]);
+    // A stale ack must be repeated at once, but a long poll reports it only when it ends.
+    const isExpiring = lease.untilMs - performance.now() < this.state.waitMs;
+    // If the next handler crashed the worker first, a message with a confirmed start could become a dead letter.
+    if (lease.requiresStartConfirmation || isExpiring || this.state.isClosed) this.#ackBeforeNextStart(lease);
+    else this.state.acks.push(lease);
   }
 
-  /** If the next handler crashed the worker before this ack, the message could become a dead letter. */
   #ackBeforeNextStart(lease: Lease): void {
     if (this.#urgent.push(lease) > 1) return;
     // Handlers that finish together share the request.
@@ -225,15 +239,16 @@ export class Consumer {
     this.#context.track(request);
   }
 
-  flushAcks(): void {
-    this.#settle(ACK, this.#finished.splice(0));
+  /** Acknowledges messages in a request of their own. */
+  ack(leases: Lease[]): void {
+    this.#settle(ACK, leases);
   }
 
   /** Sends the pending acks, extends the other leases, and reports which of them have started. */
   async extendLeases(): Promise<void> {
     const leases = [...this.#leases.values()];
     const isNewStart = (lease: Lease) => lease.isStarted && lease.isPrefetched;
-    this.flushAcks();
+    this.ack(this.state.acks.splice(0));
     this.#extensionsCount++;
     // The next round retries a failure, and the pull reports an outage.
     await Promise.allSettled([
@@ -250,9 +265,12 @@ export class Consumer {
     // Returns the leases that have expired.
     const send = async (batch: Lease[], late?: true) => {
       const body = { ack_ids: batch.map((lease) => lease.ackId), lease_s, started, late };
+      const untilMs = performance.now() + lease_s * 1000;
       const { results } = await this.#context.caller.call<Results>("POST", `${this.#path}:extend`, { ...options, body });
       batch.forEach((lease, index) => {
-        if (started && results?.[index] === "ok" && lease.ackId === body.ack_ids[index]) lease.isPrefetched = false;
+        if (results?.[index] !== "ok" || lease.ackId !== body.ack_ids[index]) return;
+        lease.untilMs = untilMs;
+        if (started) lease.isPrefetched = false;
       });
       return batch.filter((_, index) => results?.[index] === "stale");
     };
@@ -261,30 +279,6 @@ export class Consumer {
       // A failure must not keep the other leases from being extended.
       if (stale.length) await send(stale, true).catch(() => {});
     }
-  }
-
-  releaseBuffer(): void {
-    this.flushAcks();
-    this.window.reset();
-    if (this.buffer.length) this.#lastRelease = Promise.all(this.#release(this.buffer.splice(0)));
-  }
-
-  /** Waits briefly for a release of the buffer since the previous call. Returns false if there was none. */
-  async waitForRelease(): Promise<boolean> {
-    const request = this.#lastRelease;
-    if (!request) return false;
-    this.#lastRelease = undefined;
-    await new Promise((resolve) => {
-      const timer = setTimeout(resolve, RELEASE_WAIT_MS);
-      void request.then(() => resolve(clearTimeout(timer)));
-    });
-    return true;
-  }
-
-  /** Stops pulling. Running handlers keep their leases. */
-  stop(): void {
-    this.#isStopping = true;
-    this.releaseBuffer();
   }
 
   /** Aborts the signals of the handlers that are still running. Their results no longer apply. */
@@ -309,8 +303,8 @@ export class Consumer {
     }
     const unfinished = [...this.#leases.values()];
     const isRunning = (lease: Lease) => lease.isStarted && !lease.hasEnded;
-    this.#release(unfinished.filter(isRunning), { verb: "nack", fields: { untried: true, delay_s: lease_s } });
-    this.#release(unfinished.filter((lease) => !isRunning(lease)));
+    void this.release(unfinished.filter(isRunning), { verb: "nack", fields: { untried: true, delay_s: lease_s } });
+    void this.release(unfinished.filter((lease) => !isRunning(lease)));
   }
 
   /** Reloads the settings, because an edit can forbid prefetching. */
@@ -319,36 +313,38 @@ export class Consumer {
     const options = { signal: this.#closed.signal, timeoutMs: CONFIG_REFRESH_MS };
     try {
       const { config } = await this.#context.caller.call<{ config: SubscriptionConfig }>("GET", this.#path, options);
-      this.window.applyConfig(config);
+      this.state.window.applyConfig(config);
       this.#maxAttempts = config.max_attempts;
     } catch {
       // Pulls report an outage or a deleted subscription.
     }
   }
 
-  #accept(wire: WireJob, { topic, holdMs, isPrefetched, isLate }: Delivery): void {
+  /** Tracks a delivery, and returns its lease if its handler has yet to be scheduled. */
+  #accept(wire: WireJob, { topic, untilMs, isPrefetched, isLate }: Delivery): Lease | undefined {
     // A message that is still held has come back because its lease expired.
     const held = this.#leases.get(wire.id);
     const lease = held ?? new Lease(wire, topic);
     lease.ackId = wire.ack_id;
+    lease.untilMs = untilMs;
     lease.isPrefetched = isPrefetched;
     lease.requiresStartConfirmation = isPrefetched && (isLate || !!wire.confirm_start);
-    if (held) return;
+    if (held) return undefined;
     const earlier = this.#unconfirmed.get(wire.id);
     // The handler has already run, but its result came too late.
-    if (earlier && isRedelivery(wire, earlier)) return this.finish(lease, earlier.settlement);
+    if (earlier && isRedelivery(wire, earlier)) return void this.finish(lease, earlier.settlement);
     if (earlier) this.#unconfirmed.delete(wire.id);
     this.#leases.set(wire.id, lease);
-    lease.startByMs = lease.sinceMs + holdMs;
-    this.buffer.push(lease);
+    return lease;
   }
 
-  #release(leases: Lease[], settlement = RELEASE): Promise<unknown>[] {
+  /** Returns messages without using an attempt. Never rejects. */
+  release(leases: Lease[], settlement = RELEASE): Promise<unknown> {
     for (const lease of leases) {
       lease.isReleased = true;
       this.#leases.delete(lease.wire.id);
     }
-    return this.#settle(settlement, leases);
+    return Promise.all(this.#settle(settlement, leases));
   }
 
   #settle({ verb, fields }: Settlement, leases: Lease[]): Promise<unknown>[] {
@@ -363,8 +359,8 @@ export class Consumer {
   }
 
   /** Sends a pull or a settlement. Expired leases are settled again in the background. */
-  async #post<T extends Results>(verb: string, fields: object | undefined, leases: Lease[]): Promise<T> {
-    const { response, stale, isRepeat } = await this.#send<T>(verb, fields, leases);
+  async #post<T extends Results>(verb: string, fields: object | undefined, leases: Lease[], headers?: RequestHeaders): Promise<T> {
+    const { response, stale, isRepeat } = await this.#send<T>(verb, fields, leases, headers);
     const settlement = verb === "pull" ? ACK : ({ verb, fields } as Settlement);
     if (stale.length) this.#context.track(this.#settleLate(settlement, stale, isRepeat));
     return response;
@@ -386,19 +382,19 @@ export class Consumer {
     }
   }
 
-  /** Every pull is marked as a prefetch, so a message uses an attempt only once it may have started. */
-  #pullHeaders(): Record<string, string> {
-    // A resent pull gets the leases of the first attempt, whose response may be lost.
-    return { ...this.#headers, Prefetch: "true", "Pull-Id": this.#pullIdPrefix + ++this.#pullsCount };
-  }
-
-  async #send<T extends Results>(verb: string, fields: object | undefined, leases: Lease[]) {
+  async #send<T extends Results>(verb: string, fields: object | undefined, leases: Lease[], headers = this.#headers) {
     let isRepeat = false;
+    const body: { wait_s?: number; ack_ids?: string[] } = {
+      ...fields,
+      ack_ids: leases.length ? leases.map((lease) => lease.ackId) : undefined,
+    };
+    const waitMs = (body.wait_s ?? 0) * 1000;
     const response = await this.#context.caller.call<T>("POST", `${this.#path}:${verb}`, {
-      body: { ...fields, ack_ids: leases.length ? leases.map((lease) => lease.ackId) : undefined },
-      headers: verb === "pull" ? this.#pullHeaders() : this.#headers,
-      waitMs: PULL_WAIT_S * 1000,
-      timeoutMs: this.#context.outageTimeoutMs + PULL_WAIT_S * 1000,
+      body,
+      headers,
+      waitMs,
+      retryBody: waitMs ? { ...body, wait_s: 0 } : undefined,
+      timeoutMs: this.#context.outageTimeoutMs + Math.max(waitMs, REQUEST_MS_MIN),
       onRetry: (error, failures) => {
         isRepeat = true;
         this.#context.onRetry(error, failures);

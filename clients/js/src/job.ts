@@ -38,9 +38,8 @@ export class Lease {
   overdueSettlement?: Settlement;
   /** Whether the worker has given the message up before its handler could end. */
   isReleased = false;
-  /** When to release the message to other workers if its handler has not started. */
-  startByMs = 0;
-  readonly sinceMs = performance.now();
+  /** When the lease ends unless it is extended. */
+  untilMs = 0;
   #controller?: AbortController;
 
   constructor(

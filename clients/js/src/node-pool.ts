@@ -4,6 +4,9 @@
  * A short timeout cannot do that, because long polls and slow commits are silent too. Instead, a
  * silent node gets a health check. It is unresponsive if that is overdue and another node responds
  * first, so a slow network or a blocked event loop causes no failover.
+ *
+ * The clients of a process share their checks of a node. Otherwise each waiting worker would send far
+ * more checks than polls.
  */
 import { Condition } from "./condition.js";
 import type { Transport } from "./transport.js";
@@ -12,11 +15,23 @@ const SILENCE_MS_MAX = 1_000;
 const PROBE_OVERDUE_MS = 1_000;
 const PROBE_TIMEOUT_MS = 5_000;
 const RECENT_RESPONSE_MS = 10_000;
+// The time for which a client waits for another client's check before it sends its own.
+const SHARED_PROBE_WAIT_MS = 250;
+const SHARED_URLS_MAX = 1_000;
+
+/** When a node last responded to a check of this process, and when the first check since then began. */
+interface SharedProbes {
+  respondedMs: number;
+  beganMs: number;
+}
+
+const sharedProbes = new Map<string, SharedProbes>();
 
 interface NodeState {
   readonly url: string;
   /** The requests to abort if the node is unresponsive. */
   readonly requests: Set<AbortController>;
+  readonly shared: SharedProbes;
   lastResponseMs: number;
   isUnresponsive: boolean;
   timer?: ReturnType<typeof setTimeout>;
@@ -32,7 +47,7 @@ export class NodePool {
 
   constructor(urls: string[], transport: Transport) {
     const initial = { lastResponseMs: -Infinity, isUnresponsive: false };
-    this.#nodes = urls.map((url) => ({ url, requests: new Set(), ...initial }));
+    this.#nodes = urls.map((url) => ({ url, requests: new Set(), shared: probesOf(url, transport), ...initial }));
     this.#preferred = this.#nodes[0]!;
     this.#transport = transport;
   }
@@ -111,6 +126,8 @@ export class NodePool {
     if (!node.requests.size || this.#isClosed) return;
     node.timer ??= setTimeout(async () => {
       node.timer = undefined;
+      const dueMs = claimProbe(node);
+      if (dueMs > 0) return this.#scheduleCheck(node, dueMs);
       await this.#check(node, PROBE_TIMEOUT_MS);
       const leftMs = node.lastResponseMs + SILENCE_MS_MAX - performance.now();
       this.#scheduleCheck(node, leftMs > 0 ? leftMs : SILENCE_MS_MAX);
@@ -146,6 +163,7 @@ export class NodePool {
     const url = `${node.url}/healthz`;
     const send = async () => {
       await this.#transport.send({ method: "GET", url, headers: {}, timeoutMs: PROBE_TIMEOUT_MS });
+      node.shared.respondedMs = performance.now();
       this.#recordResponse(node);
     };
     const end = () => {
@@ -160,4 +178,22 @@ export class NodePool {
     node.isUnresponsive = false;
     this.#changed.notify();
   }
+}
+
+function probesOf(url: string, transport: Transport): SharedProbes {
+  const probes = { respondedMs: -Infinity, beganMs: -Infinity };
+  if (!transport.isBuiltIn) return probes;
+  if (sharedProbes.size >= SHARED_URLS_MAX) sharedProbes.clear();
+  if (!sharedProbes.has(url)) sharedProbes.set(url, probes);
+  return sharedProbes.get(url)!;
+}
+
+/** Returns the time until a node's next check is due. If that is not positive, the caller must send it. */
+function claimProbe({ shared, lastResponseMs }: NodeState): number {
+  const nowMs = performance.now();
+  const leftMs = Math.max(lastResponseMs, shared.respondedMs) + SILENCE_MS_MAX - nowMs;
+  if (leftMs > 0) return leftMs;
+  if (shared.beganMs > shared.respondedMs) return shared.beganMs + SHARED_PROBE_WAIT_MS - nowMs;
+  shared.beganMs = nowMs;
+  return 0;
 }

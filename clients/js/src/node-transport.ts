@@ -11,6 +11,7 @@ const IDLE_MS_MAX = 60_000;
 
 /** The transport of Node.js, where `node:http` takes less CPU time per request than `fetch`. */
 export class NodeTransport implements Transport {
+  readonly isBuiltIn = true;
   readonly #http: http.Agent;
   readonly #https: https.Agent;
   readonly #staleHttp: StaleSockets;

@@ -58,11 +58,15 @@ export class PrefetchWindow {
     if (this.#limit < this.#sizeMax) this.#limit++;
   }
 
-  /** Records a pull that did not wait. After a short one, other workers may be idle. */
-  recordPull(durationMs: number, requestedCount: number, receivedCount: number): void {
+  /** Records the duration of a pull that did not wait. */
+  recordRoundTrip(durationMs: number): void {
     if (this.#pullsMs.push(durationMs) > PULL_SAMPLES) this.#pullsMs.shift();
     this.#horizonMs = Math.min(ROUND_TRIPS * Math.min(...this.#pullsMs), HORIZON_MS_MAX);
-    if (receivedCount < requestedCount) this.#limit = Math.min(this.#limit, Math.floor(receivedCount / 2));
+  }
+
+  /** Shrinks the window after a pull that was not full, because other workers may be idle. */
+  recordShortResponse(receivedCount: number): void {
+    this.#limit = Math.min(this.#limit, Math.floor(receivedCount / 2));
   }
 
   /** Stops prefetching until enough jobs have finished for a new estimate. */

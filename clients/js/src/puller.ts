@@ -1,14 +1,8 @@
-/**
- * Fills a worker's free capacity from its subscriptions, in priority order.
- *
- * A subscription with a backlog is pulled without waiting, and that request also acknowledges the
- * messages that have finished since the last one. An empty one has a long poll in the background.
- * If handlers are quick, a pull also prefetches, and further pulls refill the buffer in the
- * background. Priorities apply when a message starts.
- */
-import { Condition } from "./condition.js";
+/** Runs the actions of a `Scheduler` for a worker. */
 import type { Consumer } from "./consumer.js";
 import type { Lease } from "./job.js";
+import { Scheduler } from "./scheduler.js";
+import type { Pull, SourceState } from "./scheduler.js";
 
 /** How the puller runs handlers. */
 export interface Executor {
@@ -19,162 +13,111 @@ export interface Executor {
   track(request: Promise<unknown>): void;
 }
 
-// The second subscription gets one message for this many from the first, so that it cannot starve.
-const PRIORITY_RATIO = 10;
-const WAIT_MS_MAX = 60_000;
-const LINGER_MS_MAX = 50;
+const TIMER_MS_MAX = 60_000;
 
 export class Puller {
-  readonly #consumers: Consumer[];
+  readonly #consumers: Map<SourceState<Lease>, Consumer>;
   readonly #executor: Executor;
-  /** For each consumer, the messages started at higher priorities since its last turn. */
-  readonly #skippedCounts: number[];
+  readonly #scheduler: Scheduler<Lease>;
   /** The time for which handlers may block the event loop before the leases are extended. */
   readonly #blockedMsMax: number;
-  readonly #changed = new Condition();
-  #hasChanged = false;
+  /** Messages that have capacity, but whose handlers have not started. No others get any meanwhile. */
+  readonly #starting: [Consumer, Lease[]][] = [];
+  #isAwake = false;
   #isStopping = false;
+  #timer?: ReturnType<typeof setTimeout>;
+  #timerMs = Infinity;
 
   /** @param consumers Highest priority first. */
   constructor(consumers: Consumer[], executor: Executor) {
-    this.#consumers = consumers;
+    this.#consumers = new Map(consumers.map((consumer) => [consumer.state, consumer]));
     this.#executor = executor;
-    this.#skippedCounts = consumers.map(() => 0);
+    this.#scheduler = new Scheduler([...this.#consumers.keys()]);
     this.#blockedMsMax = Math.min(...consumers.map(({ config }) => (config.lease_s * 1000) / 8));
   }
 
-  /** Pulls until `stop`. Rejects with the error of a pull that cannot be retried. */
-  async run(): Promise<void> {
-    while (!this.#isStopping) {
-      this.#hasChanged = false;
-      if ((await this.#fillCapacity()) || this.#hasChanged) continue;
-      for (const consumer of this.#consumers) if (!consumer.isPrefetching) consumer.flushAcks();
-      await this.#changed.waitFor(() => this.#hasChanged, this.#expireBuffers());
-    }
-  }
-
-  /** Reports that a handler or a long poll has finished. */
+  /** Reports a change, such as free capacity. Handlers that finish together share requests. */
   wake(): void {
-    if (this.#hasChanged) return;
-    this.#hasChanged = true;
-    this.#changed.notify();
+    if (this.#isAwake) return;
+    this.#isAwake = true;
+    queueMicrotask(() => {
+      this.#isAwake = false;
+      this.#advance();
+    });
   }
 
+  /** Ends the polls, sends the pending acks and releases the messages that have not started. */
   stop(): void {
     this.#isStopping = true;
-    for (const consumer of this.#consumers) consumer.stop();
+    clearTimeout(this.#timer);
+    this.#scheduler.close(performance.now());
+    this.#advance();
+  }
+
+  #advance(nowMs = performance.now()): void {
+    const scheduler = this.#scheduler;
+    for (const action of scheduler.advance(this.#starting.length ? 0 : this.#executor.freeCount(), nowMs)) {
+      const consumer = this.#consumers.get(action.source)!;
+      if (action.kind === "pull") this.#executor.track(this.#pull(consumer, action));
+      else if (action.kind === "stop") consumer.stopPoll(action.pull);
+      else if (action.kind === "ack") consumer.ack(action.messages);
+      else if (action.kind === "release") void this.#release(consumer, action.messages);
+      else if (this.#starting.push([consumer, action.messages]) === 1) this.#executor.track(this.#startAll());
+    }
+    // A timer that fires early is harmless, and cheaper than a new one for each message.
+    if (scheduler.wakeMs >= this.#timerMs) return;
+    clearTimeout(this.#timer);
+    this.#timerMs = scheduler.wakeMs;
+    const onTimer = () => {
+      this.#timerMs = Infinity;
+      this.#advance();
+    };
+    this.#timer = setTimeout(onTimer, Math.min(scheduler.wakeMs - nowMs, TIMER_MS_MAX));
+  }
+
+  async #pull(consumer: Consumer, pull: Pull<Lease>): Promise<void> {
+    const { leases, receivedCount, holdMs, hasStaleAck } = await consumer.pull(pull);
+    const nowMs = performance.now();
+    // A seek may have revoked the leases of the buffered messages too.
+    if (hasStaleAck) this.#scheduler.releaseBuffer(pull.source, nowMs);
+    this.#scheduler.complete(pull, leases, receivedCount, holdMs, nowMs);
+    this.#advance(nowMs);
+  }
+
+  async #release(consumer: Consumer, leases: Lease[]): Promise<void> {
+    await consumer.release(leases);
+    this.#scheduler.confirmRelease(consumer.state);
     this.wake();
   }
 
-  get #freeCount(): number {
-    return this.#isStopping ? 0 : this.#executor.freeCount();
+  async #startAll(): Promise<void> {
+    await Promise.resolve(); // A handler may call the worker, which must not interrupt `#advance`.
+    for (const [consumer, leases] of this.#starting) await this.#startHandlers(consumer, leases);
+    this.#starting.length = 0;
+    this.wake();
   }
 
-  /** Offers the free capacity to each subscription. Returns true as soon as one may have more. */
-  async #fillCapacity(): Promise<boolean> {
-    const lastRank = this.#consumers.length - 1;
-    for (let rank = lastRank; rank > 0 && this.#freeCount; rank--) {
-      const turnsCount = Math.floor(this.#skippedCounts[rank]! / (PRIORITY_RATIO * rank));
-      if (turnsCount) await this.#pull(rank, turnsCount);
+  async #startHandlers(consumer: Consumer, leases: Lease[]): Promise<void> {
+    const consumers = [...this.#consumers.values()];
+    const acks = consumers.flatMap(({ acksBeforeStart }) => [...acksBeforeStart]);
+    if (acks.length || leases.some((lease) => lease.needsConfirmation)) {
+      await Promise.all([consumer.confirmStarts(leases), ...acks]);
     }
-    for (const [rank, consumer] of this.#consumers.entries()) {
-      // A long poll returns a backlog at once too, but a lower priority would not wait for it.
-      const needsPull = rank < lastRank || consumer.hasPendingAcks || consumer.buffer.length || consumer.refill;
-      if (this.#freeCount && needsPull && (await this.#pull(rank, Infinity))) return true;
-      if (!this.#freeCount) break;
-      // The pull may have overtaken a release, whose messages still precede the lower priorities.
-      if (rank < lastRank && (await consumer.waitForRelease())) return true;
-      if (consumer.hasPendingAcks || consumer.isLongPolling || consumer.buffer.length || consumer.refill) continue;
-      this.#executor.track(consumer.longPoll(this.#freeCount).then(() => this.wake()));
-    }
-    return false;
-  }
-
-  /** Starts up to `countMax` messages of a subscription. Returns whether it may have more. */
-  async #pull(rank: number, countMax: number): Promise<boolean> {
-    const consumer = this.#consumers[rank]!;
-    const count = Math.min(this.#freeCount, countMax);
-    const wasBuffered = consumer.buffer.length > 0;
-    this.#skippedCounts[rank] = 0;
-    const beganMs = performance.now();
-    consumer.window.share = countMax === Infinity ? 1 : 1 / (PRIORITY_RATIO * rank);
-    if (!wasBuffered && !consumer.isLongPolling) {
-      if (!consumer.refill && consumer.window.size) this.#startRefill(consumer, count + consumer.window.size);
-      await (consumer.refill ?? consumer.pull(count));
-    }
-    const pullMs = performance.now() - beganMs;
-    const startedCount = await this.#startHandlers(consumer, count);
-    if (!startedCount) return wasBuffered;
-    this.#refill(consumer);
-    this.#consumers.forEach((other, otherRank) => {
-      if (otherRank > rank) this.#skippedCounts[otherRank]! += startedCount;
-      if (other !== consumer && !other.isPrefetching) other.flushAcks(); // Its next pull may be far off.
-    });
-    if (startedCount === count && !consumer.isPrefetching) await this.#linger(count, pullMs / 2);
-    return wasBuffered || startedCount === count || consumer.canRefill;
-  }
-
-  /** Pulls in the background once a third of the prefetch window is unused. */
-  #refill(consumer: Consumer): void {
-    if (consumer.refill || !consumer.canRefill || consumer.isLongPolling || this.#isStopping) return;
-    const size = consumer.window.size;
-    const count = size + Math.floor(this.#freeCount * consumer.window.share) - consumer.buffer.length;
-    if (size && count >= size / 3) this.#startRefill(consumer, count);
-  }
-
-  #startRefill(consumer: Consumer, count: number): void {
-    consumer.refill = consumer.pull(count, { isPrefetch: true }).then(() => {
-      consumer.refill = undefined;
-      this.#refill(consumer);
-      this.wake();
-    });
-    this.#executor.track(consumer.refill);
-  }
-
-  /**
-   * Waits briefly for handlers to finish if the next pull would be much smaller than the last.
-   * Otherwise small and large pulls keep alternating, which halves the throughput of quick handlers.
-   */
-  async #linger(lastCount: number, timeoutMs: number): Promise<void> {
-    if (this.#freeCount >= Math.floor(lastCount / 2)) return;
-    const endMs = performance.now() + Math.min(timeoutMs, LINGER_MS_MAX);
-    while (this.#freeCount && this.#freeCount < lastCount && endMs - performance.now() >= 1) {
-      this.#hasChanged = false;
-      await this.#changed.waitFor(() => this.#hasChanged, endMs - performance.now());
-      this.#hasChanged = true;
-    }
-  }
-
-  async #startHandlers(consumer: Consumer, countMax: number): Promise<number> {
-    const acks = this.#consumers.flatMap(({ acksBeforeStart }) => [...acksBeforeStart]);
-    if (consumer.buffer.length && (acks.length || consumer.needsConfirmation(countMax))) {
-      await Promise.all([consumer.confirmStarts(countMax), ...acks]);
-      this.#hasChanged = true; // Messages may have been dropped, or have arrived meanwhile.
-    }
-    let count = 0;
-    for (let sinceMs = performance.now(); count < countMax; count++) {
-      const lease = consumer.take();
-      if (!lease) break;
-      lease.isStarted = true;
-      this.#executor.start(consumer, lease);
-      if (performance.now() - sinceMs < this.#blockedMsMax) continue;
+    const unusable: Lease[] = [];
+    let sinceMs = performance.now();
+    for (const lease of leases) {
       // No timer fires while handlers block the event loop, so the leases would expire.
-      await new Promise((resolve) => setTimeout(resolve));
-      await Promise.all(this.#consumers.map((one) => one.extendLeases()));
-      sinceMs = performance.now();
+      if (performance.now() - sinceMs >= this.#blockedMsMax) {
+        await new Promise((resolve) => setTimeout(resolve));
+        await Promise.all(consumers.map((one) => one.extendLeases()));
+        sinceMs = performance.now();
+      }
+      if (this.#isStopping || lease.needsConfirmation || lease.untilMs <= sinceMs) unusable.push(lease);
+      else {
+        lease.isStarted = true;
+        this.#executor.start(consumer, lease);
+      }
     }
-    return count;
-  }
-
-  /** Releases the messages that have waited too long for capacity. Returns when to check again. */
-  #expireBuffers(): number | undefined {
-    let nextMs: number | undefined;
-    for (const consumer of this.#consumers) {
-      if (!consumer.buffer.length) continue;
-      const leftMs = consumer.buffer[0]!.startByMs - performance.now();
-      if (leftMs <= 0) consumer.releaseBuffer();
-      else nextMs = Math.min(nextMs ?? WAIT_MS_MAX, leftMs);
-    }
-    return nextMs;
+    void consumer.release(unusable.filter((lease) => !lease.isReleased));
   }
 }

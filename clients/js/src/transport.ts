@@ -34,10 +34,13 @@ export interface Transport {
   sendBinary?(request: BinaryHttpRequest): Promise<HttpResponse>;
   /** Closes all connections. */
   close?(): void;
+  /** @internal Whether a URL reaches the same node as in the other clients of this process. */
+  readonly isBuiltIn?: boolean;
 }
 
 /** The transport of browsers, and of other runtimes that have `fetch`. */
 export class FetchTransport implements Transport {
+  readonly isBuiltIn = true;
   readonly #requests = new Set<AbortController>();
 
   async send(given: HttpRequest | BinaryHttpRequest): Promise<HttpResponse> {

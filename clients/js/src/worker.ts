@@ -157,7 +157,7 @@ export class Worker {
       track: this.#track,
       start: (consumer, lease) => void this.#process(consumer, lease),
     });
-    this.#track(this.#puller.run());
+    this.#puller.wake();
     await this.#changed.waitFor(() => signal.aborted);
     await this.#changed.waitFor(() => !this.#runningCount && !this.#overdueCount, this.#drainTimeoutMs);
     for (const consumer of consumers) consumer.interrupt();
@@ -171,7 +171,7 @@ export class Worker {
     this.#runningCount++;
     const beganMs = performance.now();
     const settlement = await this.#runner.run(lease, consumer);
-    consumer.window.recordJob(performance.now() - beganMs);
+    consumer.state.window.recordJob(performance.now() - beganMs);
     this.#runningCount--;
     if (lease.handlerEnd) await this.#waitForOverdue(lease, settlement);
     if (!lease.isReleased) consumer.finish(lease, settlement);

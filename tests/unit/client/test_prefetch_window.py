@@ -10,7 +10,7 @@ CONFIG = SubscriptionConfig(["jobs"], "earliest", "explicit", 30, 1_000, [1], 10
 
 def window_after(jobs_count, job_s, pull_s):
     window = PrefetchWindow(CONFIG, concurrency=8, size_max=256)
-    window.record_pull(pull_s, 8, 8)
+    window.record_round_trip(pull_s)
     for _ in range(jobs_count):
         window.record_job(job_s)
     return window
@@ -36,7 +36,7 @@ def test_a_lower_priority_opens_its_share_of_the_window_at_the_same_pace(jobs_co
 
 def test_a_short_pull_or_a_slow_job_shrinks_the_window():
     window = window_after(1_000, 0, 0.002)
-    window.record_pull(0.002, 256, 10)
+    window.record_short_response(10)
     assert window.size == 5
     window.record_job(1)
     assert window.size == 0
