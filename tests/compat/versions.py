@@ -20,7 +20,7 @@ PREVIOUS = "0.6.0"
 _MISUNDERSTOOD = re.compile(
     r"Traceback|is down: (invalid|malformed|unknown|no handler)|invalid Raft frames"
     r"|does not know type|invalid_progress|invalid_config|cannot be decoded|is corrupt|malformed"
-    r"|invalid cloud tier (message|response)"
+    r"|invalid cloud tier (message|response)|invalid \w+ from a peer|unknown request"
 )
 
 
