@@ -1,7 +1,7 @@
 import { KeyBudget } from "./key-budget.js";
 import type { Publisher, PublishOptions } from "./publisher.js";
 import { TopicSender } from "./topic-sender.js";
-import type { Delivery } from "./topic-sender.js";
+import type { Delivery } from "./partition-queue.js";
 
 // Senders kept before idle ones are evicted.
 const SENDERS_MAX = 8_192;

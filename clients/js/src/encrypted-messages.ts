@@ -3,9 +3,8 @@ import type { Encryption } from "./encryption.js";
 import { invalid } from "./errors.js";
 import type { SprawlError } from "./errors.js";
 import { Message } from "./message.js";
-import type { WireMessage } from "./message.js";
+import type { Reply, WireMessage } from "./message.js";
 import type { MessageFields } from "./publisher.js";
-import type { Reply } from "./replies.js";
 
 /** Validates the client's `encryption` option. */
 export function checkEncryption(encryption: Encryption | undefined): Encryption | undefined {

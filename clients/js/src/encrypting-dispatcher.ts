@@ -2,7 +2,7 @@ import { Dispatcher } from "./dispatcher.js";
 import { encryptFields } from "./encrypted-messages.js";
 import type { PublishOptions } from "./publisher.js";
 import { toRecord } from "./record-batch.js";
-import type { Delivery } from "./topic-sender.js";
+import type { Delivery } from "./partition-queue.js";
 
 /** Encrypts the messages of a client's producers before it queues them. Retries resend the same envelopes. */
 export class EncryptingDispatcher extends Dispatcher {

@@ -4,8 +4,8 @@ import { callFailureHook, rejectionError, withTraceback } from "./final-failure.
 import type { FailureHook } from "./final-failure.js";
 import { ACK, Job } from "./job.js";
 import type { Lease, Settlement } from "./job.js";
+import type { Reply } from "./message.js";
 import { replyIdOf, resultReply, sendReply } from "./replies.js";
-import type { Reply } from "./replies.js";
 
 /** Processes one message. Its result is the reply if the message is a request. */
 export type Handler = (job: Job) => unknown;

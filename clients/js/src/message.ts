@@ -91,3 +91,10 @@ export class Message {
 export function randomHex(bytes: number): string {
   return crypto.getRandomValues(new Uint8Array(bytes)).toHex();
 }
+
+export interface Reply {
+  json?: unknown;
+  base64?: string;
+  error?: { type: string; message: string };
+  encrypted?: string;
+}

@@ -1,12 +1,24 @@
 import { hasCode, isRequestQuotaError, isUnavailable, SprawlError } from "./errors.js";
 import type { PartitionSender } from "./partition-sender.js";
 import { BATCH_LENGTH_MAX, BATCH_MESSAGES_MAX } from "./publisher.js";
-import type { Delivery } from "./topic-sender.js";
+import type { MessageFields, Receipt } from "./publisher.js";
+import type { BatchRecord } from "./record-batch.js";
 
 // Errors with which a node rejects a whole batch because of a single record.
 const RECORD_ERRORS = ["invalid_batch", "too_large", "idempotency_conflict", "not_available"];
 // Time after a failure during which a partition gets no keyless messages and shares no request.
 const UNAVAILABLE_MS = 5_000;
+
+/** A message that waits for its result. The sender calls one of the two methods; only the first call counts. */
+export interface Delivery {
+  readonly fields: MessageFields;
+  /** Undefined if the message is invalid. */
+  readonly record: BatchRecord | undefined;
+  /** True before the sender has a result if the producer has given the message up. */
+  readonly isSettled: boolean;
+  resolve(receipt: Receipt): void;
+  reject(error: unknown): void;
+}
 
 /** A message in a topic's queues. */
 export interface Queued {

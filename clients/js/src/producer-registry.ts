@@ -1,5 +1,4 @@
 /** Tracks the messages and failures that an application has not waited for. */
-import type { Producer } from "./producer.js";
 import type { Receipt } from "./publisher.js";
 import { logError, REPORT_INTERVAL_MS } from "./reporting.js";
 
@@ -23,6 +22,11 @@ export class ObservedPromise<T> extends Promise<T> {
   suppressUnhandledRejection(): void {
     super.then(undefined, () => {});
   }
+}
+
+interface Producer {
+  readonly pendingCount: number;
+  close(): Promise<void>;
 }
 
 export interface Failure {

@@ -9,7 +9,7 @@ import type { MessageFields, MessageOptions, Publishable, PublishOptions, Receip
 import { toRecord } from "./record-batch.js";
 import type { BatchRecord } from "./record-batch.js";
 import { callOnError } from "./reporting.js";
-import type { Delivery } from "./topic-sender.js";
+import type { Delivery } from "./partition-queue.js";
 
 export interface ProducerOptions extends Pick<PublishOptions, "durability"> {
   /** Time that a batch waits for more messages. The default is 5. */

@@ -8,7 +8,7 @@ import { decryptReply, encryptReply } from "./encrypted-messages.js";
 import { SprawlError } from "./errors.js";
 import { findLoss } from "./json.js";
 import { randomHex } from "./message.js";
-import type { WireMessage } from "./message.js";
+import type { Reply, WireMessage } from "./message.js";
 import { sha256 } from "./sha256.js";
 
 /** Its value is `TOPIC/ID`. A copy of the message in another topic is not a request. */
@@ -16,13 +16,6 @@ export const REPLY_HEADER = "sprawl-reply-to";
 
 const POLL_S = 2;
 const REPLY_BYTES_MAX = 1024 * 1024;
-
-export interface Reply {
-  json?: unknown;
-  base64?: string;
-  error?: { type: string; message: string };
-  encrypted?: string;
-}
 
 /** Returns a new secret, and the value of `REPLY_HEADER` that belongs to it. */
 export function newReplyAddress(topic: string): { secret: string; header: string } {

@@ -2,7 +2,7 @@ import { Condition } from "./condition.js";
 import { isUnavailable, SprawlError } from "./errors.js";
 import type { KeyBudget } from "./key-budget.js";
 import { countWithin, needsSequence, PartitionQueue } from "./partition-queue.js";
-import type { Queued, QueueOwner } from "./partition-queue.js";
+import type { Delivery, Queued, QueueOwner } from "./partition-queue.js";
 import { PartitionSender } from "./partition-sender.js";
 import { xxh3Partitioner } from "./partitioner.js";
 import { BATCH_LENGTH_MAX, BATCH_MESSAGES_MAX } from "./publisher.js";
@@ -10,17 +10,6 @@ import type { MessageFields, Publisher, PublishOptions, Receipt, Result } from "
 import type { BatchRecord } from "./record-batch.js";
 import { MetadataCache } from "./topic-metadata.js";
 import type { TopicMetadata } from "./topic-metadata.js";
-
-/** A message that waits for its result. The sender calls one of the two methods; only the first call counts. */
-export interface Delivery {
-  readonly fields: MessageFields;
-  /** Undefined if the message is invalid. */
-  readonly record: BatchRecord | undefined;
-  /** True before the sender has a result if the producer has given the message up. */
-  readonly isSettled: boolean;
-  resolve(receipt: Receipt): void;
-  reject(error: unknown): void;
-}
 
 // A request that retries an unavailable partition does not count.
 const REQUESTS_IN_FLIGHT_MAX = 16;
