@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 #[pyfunction]
 pub fn pattern_covers(granted: &str, requested: &str) -> bool {
-    access::pattern_covers(granted.as_bytes(), requested.as_bytes())
+    sprawl_core::ids::pattern_covers(granted.as_bytes(), requested.as_bytes())
 }
 
 #[pyclass(frozen, module = "sprawl._native")]
@@ -53,7 +53,7 @@ pub fn acls_name_topic(indexes: Vec<PyRef<'_, AclIndex>>, topic: &str, operation
 
 #[pyfunction]
 pub fn has_dead_letter_suffix(name: &str) -> bool {
-    sprawl_core::log::has_dead_letter_suffix(name.as_bytes())
+    sprawl_core::ids::has_dead_letter_suffix(name.as_bytes())
 }
 
 #[pyclass(frozen, module = "sprawl._native")]

@@ -6,11 +6,11 @@ use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 use pyo3::types::PyBytes;
 use sprawl_core::edge::read::encode::Form;
-use sprawl_core::edge::read::page::{self, Want};
 use sprawl_core::edge::read::reader::Pulled;
 use sprawl_core::edge::{Edge, PendingRead, Progress};
 use sprawl_core::http::response;
 use sprawl_core::log::Partition;
+use sprawl_core::log::page::{self, Want};
 use sprawl_core::problem::{Code, Problem};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 

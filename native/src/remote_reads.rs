@@ -5,9 +5,9 @@ use crate::partition_info::partition_info;
 use crate::reader::{self, PyPage, export_page, read_request};
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyDict};
-use sprawl_core::edge::read::hidden_ranges::write_placeholders;
-use sprawl_core::edge::read::page::{Page, Want};
 use sprawl_core::log::Offsets;
+use sprawl_core::log::page::hidden_ranges::write_placeholders;
+use sprawl_core::log::page::{Page, Want};
 use sprawl_core::log::{Log, SlotLeader};
 use std::sync::Arc;
 

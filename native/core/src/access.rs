@@ -3,41 +3,12 @@
 use crate::acls::{
     ALTER_CONFIGS, Acls, CLUSTER, CLUSTER_NAME, CREATE, DELETE, READ, TOPIC, TRANSACTIONAL_ID, WRITE,
 };
-use crate::log::{Log, has_dead_letter_suffix};
+use crate::ids::{has_dead_letter_suffix, pattern_covers};
+use crate::log::Log;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 
 const SECOND_NS: i64 = 1_000_000_000;
-
-/// Returns true if every topic that `requested` names or matches also matches the pattern `granted`.
-///
-/// Unlike a topic pattern, `granted` may end in a prefix such as `orders-*`, which matches the rest
-/// of a name, including further tokens.
-///
-/// `requested` is not validated, so the caller must still reject a malformed name. No pattern covers
-/// an internal topic.
-#[must_use]
-pub fn pattern_covers(granted: &[u8], requested: &[u8]) -> bool {
-    if is_internal(requested) {
-        return false;
-    }
-    let mut tokens = requested.split(|&byte| byte == b'.');
-    for allowed in granted.split(|&byte| byte == b'.') {
-        match (allowed, tokens.next()) {
-            (b">", Some(_)) => return true,
-            (_, None | Some(b">")) => return false,
-            (_, Some(token)) if allowed != b"*" && allowed != token => {
-                return allowed.strip_suffix(b"*").is_some_and(|prefix| token.starts_with(prefix));
-            }
-            _ => {}
-        }
-    }
-    tokens.next().is_none()
-}
-
-pub(crate) fn is_internal(topic: &[u8]) -> bool {
-    topic.starts_with(b"$") || topic.starts_with(b"~redrive.")
-}
 
 /// A token bucket that holds one second of traffic, stored as the time at which it is full again.
 #[derive(Debug, Default)]

@@ -98,7 +98,7 @@ impl Resources {
 
     /// Returns what is allowed on all topics that `pattern` can match, and denied on any of them.
     fn of_topics(&self, pattern: &[u8]) -> Operations {
-        if crate::access::is_internal(pattern) {
+        if crate::ids::is_internal(pattern) {
             return Operations::default();
         }
         let Some(wildcard) = pattern.iter().position(|byte| matches!(byte, b'*' | b'>')) else {

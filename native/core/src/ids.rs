@@ -248,6 +248,43 @@ fn unexpected(name: &[u8], index: usize) -> String {
     )
 }
 
+/// Returns true if a topic name or pattern has the suffix of a default dead-letter topic.
+#[inline]
+#[must_use]
+pub fn has_dead_letter_suffix(name: &[u8]) -> bool {
+    original_name(name).ends_with(b".dead")
+}
+
+pub(crate) fn is_internal(topic: &[u8]) -> bool {
+    topic.starts_with(b"$") || topic.starts_with(b"~redrive.")
+}
+
+/// Returns true if every topic that `requested` names or matches also matches the pattern `granted`.
+///
+/// Unlike a topic pattern, `granted` may end in a prefix such as `orders-*`, which matches the rest
+/// of a name, including further tokens.
+///
+/// `requested` is not validated, so the caller must still reject a malformed name. No pattern covers
+/// an internal topic.
+#[must_use]
+pub fn pattern_covers(granted: &[u8], requested: &[u8]) -> bool {
+    if is_internal(requested) {
+        return false;
+    }
+    let mut tokens = requested.split(|&byte| byte == b'.');
+    for allowed in granted.split(|&byte| byte == b'.') {
+        match (allowed, tokens.next()) {
+            (b">", Some(_)) => return true,
+            (_, None | Some(b">")) => return false,
+            (_, Some(token)) if allowed != b"*" && allowed != token => {
+                return allowed.strip_suffix(b"*").is_some_and(|prefix| token.starts_with(prefix));
+            }
+            _ => {}
+        }
+    }
+    tokens.next().is_none()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

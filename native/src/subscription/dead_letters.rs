@@ -7,7 +7,7 @@ use crate::reader::{Page, read_request};
 use pyo3::prelude::*;
 use pyo3::types::PyBytes;
 use sprawl_core::delivery::dead_letters::{Copier, LetterBatch, Origin, Sender};
-use sprawl_core::edge::read::page::Want;
+use sprawl_core::log::page::Want;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {

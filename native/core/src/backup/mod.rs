@@ -7,10 +7,10 @@ pub mod checksums;
 
 use crate::compaction::erase_entry;
 use crate::disk::{PartitionEntries, SlotBits, has_slot};
-use crate::edge::read::hidden_ranges::entry_offsets;
 use crate::envelope::{ENVELOPE_LEN, Envelope};
 use crate::limits::SLOTS_COUNT;
 use crate::log::INTERNAL_ID_MAX;
+use crate::log::page::hidden_ranges::entry_offsets;
 use crate::problem::{Code, Problem};
 use hashbrown::HashMap;
 use std::ops::Range;

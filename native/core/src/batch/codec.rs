@@ -4,7 +4,7 @@
 //! so a forged length cannot force a larger allocation.
 use std::io::{ErrorKind, Read, Write};
 
-use super::BatchError;
+use super::{BatchError, HEADER_LEN, Header};
 use crate::limits::INFLATED_BYTES_MAX;
 use crate::problem::Code;
 
@@ -36,6 +36,13 @@ pub enum Codec {
     Lz4 = 3,
     /// Zstandard (RFC 8878).
     Zstd = 4,
+}
+
+impl Header {
+    /// Returns the compression codec, or `UnsupportedMediaType` if it is unknown.
+    pub fn codec(&self) -> Result<Codec, BatchError> {
+        Codec::from_attributes(self.attributes)
+    }
 }
 
 impl Codec {
@@ -113,7 +120,7 @@ impl Codec {
 
 #[cold]
 fn corrupt(codec: Codec, reason: impl std::fmt::Display) -> BatchError {
-    BatchError::invalid(super::HEADER_LEN, format!("{} records: {reason}", codec.as_str()))
+    BatchError::invalid(HEADER_LEN, format!("{} records: {reason}", codec.as_str()))
 }
 
 fn check_size(inflated: usize) -> Result<(), BatchError> {
@@ -121,7 +128,7 @@ fn check_size(inflated: usize) -> Result<(), BatchError> {
         return Ok(());
     }
     let reason = format!("decompressed records exceed inflated_bytes_max {INFLATED_BYTES_MAX} bytes");
-    Err(BatchError::new(Code::TooLarge, super::HEADER_LEN, reason))
+    Err(BatchError::new(Code::TooLarge, HEADER_LEN, reason))
 }
 
 fn read_limited(codec: Codec, decoder: impl Read, out: &mut Vec<u8>) -> Result<(), BatchError> {

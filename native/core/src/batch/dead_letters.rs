@@ -3,7 +3,7 @@
 //! The broker appends them without the limits of HTTP publishes, so that every stored record can be
 //! copied. A client's HTTP batch of the same form has those limits.
 
-use super::{Codec, Header, records};
+use super::{Codec, Header, RecordRef, records};
 
 /// See `delivery/dead_letters/letter.rs` and `sprawl/broker/dead_letters/headers.py`.
 const LETTER_ORIGIN: &[u8] = b"dead-letter-origin";
@@ -26,4 +26,17 @@ pub fn is_copy(bytes: &[u8]) -> bool {
     first.is_some_and(|mut record| {
         record.headers.any(|(name, _)| name == LETTER_ORIGIN || name == REDRIVE_ORIGIN)
     })
+}
+
+/// A redriven copy keeps this header.
+pub(crate) const DEAD_LETTER_KEY: &[u8] = b"dead-letter-idempotency-key";
+
+/// Returns a record's idempotency key or, for a redriven copy, that of the original.
+#[inline]
+pub(crate) fn original_idempotency_key<'a>(record: &RecordRef<'a>, is_copy: bool) -> Option<&'a [u8]> {
+    if is_copy {
+        record.headers.filter(|(name, _)| *name == DEAD_LETTER_KEY).last().map(|(_, value)| value)
+    } else {
+        record.idempotency_key
+    }
 }

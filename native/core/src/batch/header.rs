@@ -1,5 +1,5 @@
 //! The 61 bytes before the records.
-use super::{BatchError, Codec};
+use super::BatchError;
 use crate::limits::BATCH_BYTES_MAX;
 
 /// Bytes before the first record.
@@ -105,11 +105,6 @@ impl Header {
         } else {
             i64::from(self.records_count)
         }
-    }
-
-    /// Returns the compression codec, or `UnsupportedMediaType` if it is unknown.
-    pub fn codec(&self) -> Result<Codec, BatchError> {
-        Codec::from_attributes(self.attributes)
     }
 
     /// Whether `batch`, which holds at least [`Self::length`] bytes, has the checksum that its

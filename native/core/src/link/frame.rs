@@ -3,10 +3,14 @@
 //! A frame never spans records. Its length is therefore checked against bytes already received, and
 //! never determines an allocation.
 
-use super::{Channel, ProtocolError};
+use super::Channel;
 
 /// Bytes of a frame without its body.
 pub const HEADER_LEN: usize = 16;
+
+/// The peer violated the protocol, so the connection must be closed.
+#[derive(Debug, PartialEq, Eq)]
+pub struct ProtocolError(pub String);
 
 /// The type of a frame. The numbers are part of the wire protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

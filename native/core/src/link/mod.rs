@@ -16,7 +16,7 @@ mod send_queue;
 pub use body::Body;
 pub use channel::Channel;
 pub use cipher::KEY_LEN;
-pub use frame::{Frame, HEADER_LEN, Kind};
+pub use frame::{Frame, HEADER_LEN, Kind, ProtocolError};
 
 use crate::limits::{LINK_BODY_BYTES_MAX, LINK_REQUESTS_MAX};
 use cipher::{Cipher, LENGTH_LEN, TAG_LEN};
@@ -37,10 +37,6 @@ const CONTROL: Channel = Channel::RAFT;
 const RECEIVED: u8 = 1;
 const PONG: u8 = 2;
 const IN_USE: u8 = 4;
-
-/// The peer violated the protocol, so the connection must be closed.
-#[derive(Debug, PartialEq, Eq)]
-pub struct ProtocolError(pub String);
 
 /// A body of this many bytes exceeds [`LINK_BODY_BYTES_MAX`].
 #[derive(Debug, PartialEq, Eq)]

@@ -5,8 +5,7 @@
 
 use super::topics::name_hash;
 use super::{Log, TaggedValue};
-use crate::access::pattern_covers;
-use crate::ids::{original_name, valid_topic};
+use crate::ids::{has_dead_letter_suffix, original_name, pattern_covers, valid_topic};
 use crate::problem::{Code, Problem};
 use crate::trie::pattern_matches;
 use hashbrown::HashSet;
@@ -15,13 +14,6 @@ use std::ops::Bound;
 
 /// The tagged setting that stores the sources, separated by commas.
 const DEAD_LETTER_SOURCES_SETTING: &str = "$dead_letter_sources";
-
-/// Returns true if a topic name or pattern has the suffix of a default dead-letter topic.
-#[inline]
-#[must_use]
-pub fn has_dead_letter_suffix(name: &[u8]) -> bool {
-    original_name(name).ends_with(b".dead")
-}
 
 /// The sources according to the subscriptions that exist.
 #[derive(Default)]

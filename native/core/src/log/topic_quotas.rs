@@ -2,8 +2,8 @@
 
 use super::topics::name_hash;
 use super::topics::quota_table::{Attribution, Footprint, may_hold_dead_letters};
-use super::{Config, Log, TaggedValue, has_dead_letter_suffix};
-use crate::ids::original_name;
+use super::{Config, Log, TaggedValue};
+use crate::ids::{has_dead_letter_suffix, original_name};
 use crate::problem::Problem;
 
 /// The partitions that each periodic measurement visits besides those of changed topics. This

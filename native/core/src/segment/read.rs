@@ -15,9 +15,9 @@ use super::manifest::{Group, Manifest, PartitionRange, Seek};
 use super::page_compression::PageDecompressor;
 use super::schema::{Index, PACKED_NAME, RAW_NAME};
 use crate::batch::{Builder, Headers, Producer, Record};
-use crate::edge::read::hidden_ranges::write_placeholders;
 use crate::envelope::{Envelope, KIND_BATCH};
 use crate::limits::BATCH_RECORDS_MAX;
+use crate::log::page::hidden_ranges::write_placeholders;
 
 /// Bytes after which a batch made from rows ends.
 const BATCH_BYTES: usize = 256 * 1024;

@@ -5,13 +5,13 @@ use sha2::{Digest, Sha256};
 
 use super::*;
 use crate::batch::{self, Builder, Codec, HEADER_LEN, Producer, Record};
-use crate::edge::read::hidden_ranges::entry_offsets;
-use crate::edge::read::page::{Page, Want};
 use crate::envelope::{
     ENVELOPE_LEN, Envelope, FLAG_CONTROL, FLAG_TRANSACTIONAL, KIND_BATCH, KIND_MANIFEST, KIND_TOPICS,
     KIND_TRUNCATION,
 };
 use crate::ids;
+use crate::log::page::hidden_ranges::entry_offsets;
+use crate::log::page::{Page, Want};
 use crate::log::whole_second;
 
 /// Timestamp, key, value, headers, TTL, content type and idempotency key of a record.

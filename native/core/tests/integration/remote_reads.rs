@@ -1,10 +1,10 @@
 //! Reads of a topic whose partition 1 is stored only on another node.
 
-use sprawl_core::edge::read::page::Page;
 use sprawl_core::edge::{Connection, Edge, PendingRead, Progress, Step};
 use sprawl_core::ids::slot_of;
 use sprawl_core::limits::SLOTS_COUNT;
 use sprawl_core::log::Config;
+use sprawl_core::log::page::Page;
 use sprawl_core::log::{Log, Setup};
 use sprawl_core::problem::Code;
 use sprawl_core::slot_table::{SlotEntry, SlotTable};

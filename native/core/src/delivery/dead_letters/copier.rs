@@ -11,7 +11,7 @@ use super::path::Path;
 use crate::batch::{self, Builder, RecordRef};
 use crate::delivery::subscription::{Dead, PartitionId, Subscription};
 use crate::edge::read::encode::write_id;
-use crate::edge::read::page::{Page, Want};
+use crate::log::page::{Page, Want};
 use crate::log::{Batch, Log, NewRecord, Options, expiry_ns, given_ttl_s, name_hash};
 use crate::problem::Problem;
 use std::collections::{BTreeMap, VecDeque};

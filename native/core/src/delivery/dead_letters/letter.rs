@@ -3,8 +3,8 @@
 //! The broker replaces headers that have these exact names, and keeps all others. The limits of HTTP
 //! publishes do not apply; see `batch/dead_letters.rs`.
 
-use super::path::Path;
-use crate::batch::{BatchError, Builder, Record, RecordRef};
+use super::path::{ORIGIN, PATH, Path, ROOT, TOPIC};
+use crate::batch::{BatchError, Builder, DEAD_LETTER_KEY, Record, RecordRef, original_idempotency_key};
 use crate::delay::is_delay_header;
 use crate::delivery::ack_id::AckId;
 use crate::delivery::progress::{Cause, SEEKS_MAX};
@@ -17,23 +17,7 @@ use blake2::digest::{KeyInit, Mac, consts::U16};
 const CAUSE: &[u8] = b"dead-letter-cause";
 const REASON: &[u8] = b"dead-letter-reason";
 const ATTEMPTS: &[u8] = b"dead-letter-attempts";
-pub(super) const ORIGIN: &[u8] = b"dead-letter-origin";
-pub(super) const TOPIC: &[u8] = b"dead-letter-topic";
 const SUBSCRIPTION: &[u8] = b"dead-letter-subscription";
-pub(super) const PATH: &[u8] = b"dead-letter-path";
-pub(super) const ROOT: &[u8] = b"dead-letter-root";
-/// A redriven copy keeps this header.
-const IDEMPOTENCY_KEY: &[u8] = b"dead-letter-idempotency-key";
-
-/// Returns a record's idempotency key or, for a redriven copy, that of the original.
-#[inline]
-pub(crate) fn original_idempotency_key<'a>(record: &RecordRef<'a>, is_copy: bool) -> Option<&'a [u8]> {
-    if is_copy {
-        record.headers.filter(|(name, _)| *name == IDEMPOTENCY_KEY).last().map(|(_, value)| value)
-    } else {
-        record.idempotency_key
-    }
-}
 
 /// The subscription whose dead letters are built.
 #[derive(Clone, Copy, Debug)]
@@ -106,7 +90,7 @@ impl Letter<'_> {
             (SUBSCRIPTION, Some(self.subscription.as_bytes())),
             (PATH, is_forwarded.then_some(&earlier_topics[..])),
             (ROOT, is_forwarded.then_some(self.path.root_id)),
-            (IDEMPOTENCY_KEY, original_idempotency_key(self.record, redrive_slot(self.topic).is_some())),
+            (DEAD_LETTER_KEY, original_idempotency_key(self.record, redrive_slot(self.topic).is_some())),
         ];
         let kept = self.record.headers.nullable().filter(|(name, value)| {
             !is_delay_header(name, value.unwrap_or_default()) && added.iter().all(|(own, _)| own != name)

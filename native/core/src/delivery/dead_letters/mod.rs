@@ -9,7 +9,6 @@ mod letter;
 mod path;
 
 pub use copier::{Copier, LetterBatch, Origin, Step};
-pub(super) use letter::original_idempotency_key;
 pub use letter::{Sender, key_of_delivery};
 
 use super::subscription::PartitionId;

@@ -3,9 +3,13 @@
 //! Subscriptions whose patterns match each other's dead-letter topics would otherwise forward a
 //! failing message without end. The path travels in the dead letter's headers.
 
-use super::letter::{ORIGIN, PATH, ROOT, TOPIC};
 use crate::batch::Headers;
 use crate::limits::TOPIC_BYTES_MAX;
+
+pub(super) const ORIGIN: &[u8] = b"dead-letter-origin";
+pub(super) const TOPIC: &[u8] = b"dead-letter-topic";
+pub(super) const PATH: &[u8] = b"dead-letter-path";
+pub(super) const ROOT: &[u8] = b"dead-letter-root";
 
 /// Times that one message is forwarded from a topic to a dead-letter topic.
 const HOPS_MAX: usize = 16;

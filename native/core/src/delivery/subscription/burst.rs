@@ -1,7 +1,6 @@
 //! Gives idle consumers time to take a burst before `drop_oldest` discards any of it.
 
-use super::local_partition::Source;
-use crate::delivery::progress::Policy;
+use crate::delivery::progress::{Policy, Progress};
 use crate::log::Log;
 
 /// How long a burst may wait for consumers, from the append of its first record.
@@ -36,30 +35,27 @@ impl Burst {
         }
         is_over
     }
-}
 
-impl Source {
     /// Starts a burst if records have arrived while the consumers were idle.
-    pub(super) fn begin_burst(&mut self, log: &Log, now_ns: i64) {
-        let (partition, next) = (log.partition(self.handle), self.progress.next());
-        if self.burst == Burst::Idle && next < partition.last_stable_offset() {
-            let first = log.partitions().committed_batches(self.handle, next, &log.storage.memory).next();
+    pub fn begin(&mut self, log: &Log, handle: u32, next: u64, now_ns: i64) {
+        let partition = log.partition(handle);
+        if *self == Self::Idle && next < partition.last_stable_offset() {
+            let first = log.partitions().committed_batches(handle, next, &log.storage.memory).next();
             // Evicted records are not recent.
             let first = first.filter(|_| next >= partition.memory_start());
-            self.burst = first.map_or(Burst::Behind, |it| Burst::Until(it.envelope.append_ns + GRACE_NS));
-            self.burst.expire(now_ns);
+            *self = first.map_or(Self::Behind, |it| Self::Until(it.envelope.append_ns + GRACE_NS));
+            self.expire(now_ns);
         }
     }
 
     /// Notes whether a pull that could have taken more has left the consumers idle.
-    pub(super) fn note_pull(&mut self, log: &Log, policy: &Policy) {
-        let progress = &self.progress;
+    pub fn note_pull(&mut self, log: &Log, handle: u32, progress: &Progress, policy: &Policy) {
         if policy.drops_oldest
-            && progress.next() >= log.partition(self.handle).last_stable_offset()
+            && progress.next() >= log.partition(handle).last_stable_offset()
             && progress.first_ready(0).is_none()
             && progress.is_below_drop_limit(policy)
         {
-            self.burst = Burst::Idle;
+            *self = Self::Idle;
         }
     }
 }

@@ -5,8 +5,8 @@
 use super::local_partition::Source;
 use super::{PartitionId, Subscription};
 use crate::delivery::progress::{DeliveryState, RecordState};
-use crate::edge::read::page::{Page, Want};
 use crate::limits::READ_SCAN_BYTES_MAX;
+use crate::log::page::{Page, Want};
 use crate::log::{Batch, Log};
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;

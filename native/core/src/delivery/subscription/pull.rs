@@ -105,14 +105,14 @@ impl Subscription {
             let is_behind = source.progress.rescan_from().is_some() || source.progress.has_deferred();
             let has_fenced = source.progress.open.fenced_count() > 0;
             if !has_new && !is_behind && !has_fenced && source.progress.first_ready(0).is_none() {
-                source.note_pull(log, &self.policy);
+                source.burst.note_pull(log, source.handle, &source.progress, &self.policy);
                 continue;
             }
-            source.begin_burst(log, now_ns);
+            source.burst.begin(log, source.handle, source.progress.next(), now_ns);
             let (is_done, _) = self.scan(log, at, &mut pass, ScanKind::Pull);
             let source = &mut self.sources[at as usize];
             if is_done {
-                source.note_pull(log, &self.policy);
+                source.burst.note_pull(log, source.handle, &source.progress, &self.policy);
             }
             let has_more = source.progress.next() < log.partition(source.handle).last_stable_offset();
             let is_blocked = !source.progress.has_room(&self.policy) && has_more

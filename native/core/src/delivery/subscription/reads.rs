@@ -5,8 +5,8 @@ use super::batch_index::BatchIndex;
 use super::page_reader::{Purpose, Read};
 use super::record_cache::CachedRecord;
 use crate::delivery::record_read::LoadedRecords;
-use crate::edge::read::page::Page;
 use crate::log::Log;
+use crate::log::page::Page;
 use std::sync::Arc;
 
 impl Subscription {

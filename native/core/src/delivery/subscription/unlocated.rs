@@ -4,10 +4,10 @@
 
 use super::scan::key_hash;
 use super::{PartitionId, Subscription};
-use crate::edge::read::page::{Page, Want};
 use crate::envelope::ENVELOPE_LEN;
 use crate::limits::READ_SCAN_BYTES_MAX;
 use crate::log::Log;
+use crate::log::page::{Page, Want};
 use crate::{batch, delay};
 use std::sync::Arc;
 

@@ -1,7 +1,7 @@
 //! Looks up one message by offset, in memory or in a page read from a lower tier.
 
-use crate::edge::read::page::{Page, Want};
 use crate::edge::state::Edge;
+use crate::log::page::{Page, Want};
 use crate::log::{Log, OwnedRecord, Partition};
 use crate::problem::{Code, Problem};
 use std::ops::Range;

@@ -10,9 +10,9 @@
 //! The stamp is stored in each entry's `epoch`: the top bit, then the time in ticks modulo 2^31 (6.8 years). Entries
 //! without the top bit are not checked. Append times are replicated, so every node reaches the same result.
 
-use super::page::{Page, Want};
 use super::reader_partition::{Check, ReadPosition, Recheck};
 use crate::cursor::{self, Entry};
+use crate::log::page::{Page, Want};
 use crate::log::{LOST_TAIL_OFFSETS, Log};
 use crate::problem::{Code, Problem};
 

@@ -3,12 +3,9 @@
 //!
 //! `query_params` parses `from` and the other parameters, and `encode` formats messages.
 
-mod compacted;
 pub mod divergence;
 pub mod encode;
 pub mod encode_cache;
-pub mod hidden_ranges;
-pub mod page;
 pub mod query_params;
 pub mod read_plan;
 pub mod reader;

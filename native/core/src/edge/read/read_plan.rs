@@ -4,9 +4,9 @@
 //! A partition gets only consecutive batches from its requested offset on. A gap, a missing index
 //! value or a move to the cloud tier therefore ends its page, and never makes it skip an offset.
 
-use super::page::Want;
 use crate::disk::{Corruption, PartitionEntries, PartitionEntry};
 use crate::envelope::ENVELOPE_LEN;
+use crate::log::page::Want;
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 use std::ops::Range;

@@ -10,7 +10,6 @@ mod remote;
 
 use super::divergence;
 use super::encode::{self, Form, Origin};
-use super::page::{Page, Want};
 use super::reader_partition::{Check, ReadPosition, check_size, position_at};
 use crate::arena::Slice;
 use crate::batch::{self, Builder, RecordRef};
@@ -20,6 +19,7 @@ use crate::http::response::write_number;
 use crate::import::times::{needs_times, push_with_times};
 use crate::limits::{READ_GAPS_MAX, READ_SCAN_BYTES_MAX};
 use crate::log::Extent;
+use crate::log::page::{Page, Want};
 use crate::log::{Batch, Isolation, Log};
 use crate::log::{expiry_ns, given_ttl_s};
 use crate::time_format::Clock;

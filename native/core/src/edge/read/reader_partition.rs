@@ -1,8 +1,8 @@
 //! A reader's position in one partition.
 
-use super::page::Want;
 use crate::cursor;
 use crate::log::Log;
+use crate::log::page::Want;
 use crate::problem::Problem;
 
 /// A reader's position in one partition.

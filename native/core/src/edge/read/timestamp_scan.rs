@@ -1,8 +1,8 @@
 //! Scans a range of offsets for a record timestamp. The time index selects the range.
 
-use super::page::{Page, Want};
 use crate::batch;
 use crate::limits::READ_SCAN_BYTES_MAX;
+use crate::log::page::{Page, Want};
 use crate::log::time_spans::{EMPTY_SPAN, NO_TIMESTAMP, scan_cost};
 use crate::log::{Batch, Isolation, Log, expiry_ns, given_ttl_s};
 use std::ops::Range;

@@ -14,23 +14,8 @@ use crate::envelope::{Envelope, KIND_BATCH};
 use crate::limits::SLOTS_COUNT;
 use std::cmp::Reverse;
 use std::collections::HashMap;
+pub use traffic::WriteCounts;
 use traffic::{RANK_INTERVAL_S, Traffic};
-
-/// A count of appended records and bytes.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct WriteCounts {
-    /// Records.
-    pub records: u64,
-    /// Bytes of their batches.
-    pub bytes: u64,
-}
-
-impl WriteCounts {
-    /// Returns a single load score, in which `record_bytes` bytes weigh as much as one record.
-    fn amount(self, record_bytes: u64) -> u64 {
-        self.records + self.bytes / record_bytes
-    }
-}
 
 /// Appends per slot since the last [`Activity::take_slot_load`].
 pub(super) struct SlotWriteCounts(Box<[WriteCounts]>);

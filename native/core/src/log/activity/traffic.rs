@@ -3,11 +3,26 @@
 //! Only the leader that appends a message counts it, and in exactly one series. Counts never move
 //! between series, so the rates of all series on all nodes add up to the rate of the cluster.
 
-use super::WriteCounts;
 use crate::ids::redrive_slot;
 use crate::log::topics::{Topic, Topics, name_hash};
 use std::cmp::Reverse;
 use std::collections::HashMap;
+
+/// A count of appended records and bytes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct WriteCounts {
+    /// Records.
+    pub records: u64,
+    /// Bytes of their batches.
+    pub bytes: u64,
+}
+
+impl WriteCounts {
+    /// Returns a single load score, in which `record_bytes` bytes weigh as much as one record.
+    pub(super) fn amount(self, record_bytes: u64) -> u64 {
+        self.records + self.bytes / record_bytes
+    }
+}
 
 /// Maximum number of topics with a series of their own.
 const SERIES_MAX: usize = 500;

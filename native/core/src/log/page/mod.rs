@@ -1,11 +1,13 @@
 //! Batches of one partition that were read from disk, cloud storage or another node for a reader.
 
-use super::compacted;
-use super::hidden_ranges::{HiddenRanges, entry_offsets, write_placeholders};
+mod compacted;
+pub mod hidden_ranges;
+
 use crate::arena::Slice;
 use crate::batch;
 use crate::envelope::{ENVELOPE_LEN, Envelope, FLAG_PLAIN, KIND_BATCH};
 use crate::log::{Batch, Partition};
+use hidden_ranges::{HiddenRanges, entry_offsets, write_placeholders};
 use std::borrow::Cow;
 use std::ops::Range;
 use std::sync::Arc;

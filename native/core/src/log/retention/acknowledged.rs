@@ -3,9 +3,9 @@
 //! The log does not know which subscriptions read a topic. `sprawl/broker/claims/acknowledged.py`
 //! finds the offset from their progress.
 
+use crate::ids::has_dead_letter_suffix;
 use crate::ids::redrive_slot;
 use crate::log::Log;
-use crate::log::dead_letter_sources::has_dead_letter_suffix;
 use crate::log::topics::config::CleanupPolicy;
 use crate::trie::pattern_matches;
 use std::ops::Range;

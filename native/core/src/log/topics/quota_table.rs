@@ -4,9 +4,7 @@
 //! stale, so no check has to visit the others. `log::topic_quotas` takes the measurements.
 
 use super::pending_creations::PendingCreations;
-use crate::access::pattern_covers;
-use crate::ids::{original_name, redrive_slot};
-use crate::log::has_dead_letter_suffix;
+use crate::ids::{has_dead_letter_suffix, original_name, pattern_covers, redrive_slot};
 use crate::problem::{Code, Problem};
 use hashbrown::{HashMap, HashSet};
 use std::collections::{BTreeMap, BTreeSet};

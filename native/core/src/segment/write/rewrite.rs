@@ -9,9 +9,9 @@ use super::{
     Bounds, FileKey, Files, Manifest, Open, Rows, Segment, SegmentError, Source, Topic, expiry_runs,
     topic_texts,
 };
-use crate::edge::read::hidden_ranges::entry_offsets;
 use crate::envelope::{ENVELOPE_LEN, Envelope};
 use crate::limits::SEGMENT_GROUP_BYTES;
+use crate::log::page::hidden_ranges::entry_offsets;
 use crate::segment::expiry_runs::Run;
 use crate::segment::removal::NO_REMOVAL;
 use crate::segment::{FileDigest, PartitionRange, Removals, Seek, page};

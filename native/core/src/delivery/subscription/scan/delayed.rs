@@ -4,10 +4,10 @@ use super::{Scan, Tier, Unwritten};
 use crate::batch::RecordRef;
 use crate::delivery::progress::Progress;
 use crate::delivery::record_read::BatchInfo;
-use crate::edge::read::page::Page;
 use crate::envelope::ENVELOPE_LEN;
 use crate::limits::READ_SCAN_BYTES_MAX;
 use crate::log::Batch;
+use crate::log::page::Page;
 use crate::{batch, delay};
 use std::ops::Range;
 

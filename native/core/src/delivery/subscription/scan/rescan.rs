@@ -1,9 +1,9 @@
 //! Reads the log again for held records that were evicted from memory, or not loaded after a restore.
 
 use super::{Scan, Tier, Unwritten, key_hash};
-use crate::edge::read::page::Page;
 use crate::envelope::ENVELOPE_LEN;
 use crate::log::Batch;
+use crate::log::page::Page;
 use crate::{batch, delay};
 
 impl Scan<'_> {

@@ -9,9 +9,9 @@ use crate::batch::{self, RecordRef};
 use crate::delivery::record_read::{BatchInfo, RecordRead};
 use crate::delivery::subscription::page_reader::Read;
 use crate::delivery::subscription::record_cache::CachedRecord;
-use crate::edge::read::page::Page;
 use crate::envelope::ENVELOPE_LEN;
 use crate::limits::{READ_SCAN_BYTES_MAX, SUBSCRIPTION_CACHE_BYTES_MAX};
+use crate::log::page::Page;
 use crate::log::{Batch, given_ttl_s};
 use std::sync::Arc;
 

@@ -6,8 +6,8 @@
 
 use super::Reader;
 use crate::edge::read::divergence;
-use crate::edge::read::page::{Page, Want};
 use crate::edge::read::reader_partition::{Check, ReadPosition};
+use crate::log::page::{Page, Want};
 use crate::log::{Log, SlotLeader};
 use hashbrown::HashMap;
 use std::sync::Arc;

@@ -6,8 +6,8 @@
 
 use super::delays::HoldCause;
 use crate::batch;
-use crate::edge::read::page::{Page, Want};
 use crate::limits::READ_SCAN_BYTES_MAX;
+use crate::log::page::{Page, Want};
 use crate::log::replication::Replication;
 use crate::log::retention::schedule::next_check_ns;
 use crate::log::storage::Storage;
