@@ -9,7 +9,7 @@ message, and ``search`` finds one by key. Start with ``operation_table``, whose 
 Publishing to and reading from a topic are implemented in Rust, behind ``engine.Engine``. HTTP
 requests for these two operations never enter Python; see ``messages.publish``.
 
-``claims`` computes who still needs a message.
+``interests`` computes who still needs a message.
 ``diagnosis`` explains stuck subscriptions, ``effects`` previews destructive changes, and
 ``activity`` has recent rates. ``mirrors`` promotes and monitors mirror topics.
 """

@@ -10,10 +10,6 @@ from typing import Any, ClassVar, Final, Protocol
 from sprawl.broker.activity.recorder import ActivityRecorder
 from sprawl.broker.atomic_publish.appender import TransactionAppender
 from sprawl.broker.atomic_publish.publisher import AtomicPublisher
-from sprawl.broker.claims.acknowledged import AcknowledgedRetention
-from sprawl.broker.claims.backfill import HoldBackfill
-from sprawl.broker.claims.delays import DelayHolds
-from sprawl.broker.claims.service import Claims
 from sprawl.broker.dead_letters.depth import DeadLetterDepth
 from sprawl.broker.dead_letters.protection import DeadLetterProtection
 from sprawl.broker.dead_letters.redrive_manager import RedriveManager
@@ -29,6 +25,10 @@ from sprawl.broker.groups.offset_lookups import OffsetLookups
 from sprawl.broker.groups.start_offsets import StartOffsets
 from sprawl.broker.idempotency.key_checks import KeyChecks
 from sprawl.broker.idempotency.settled_offsets import SettledOffsets
+from sprawl.broker.interests.acknowledged import AcknowledgedRetention
+from sprawl.broker.interests.backfill import HoldBackfill
+from sprawl.broker.interests.delays import DelayHolds
+from sprawl.broker.interests.service import Interests
 from sprawl.broker.late_acks import LateAcks
 from sprawl.broker.mirrors.history import MirrorHistory
 from sprawl.broker.mirrors.status import MirrorMonitor
@@ -128,7 +128,7 @@ class BrokerServices(ABC):
             self.operations.forwarding = authenticator.forwarding
         self.storage: Final = StorageServices(self)
         self.admin: Final = AdminServices(self)
-        self.producers: Final = ProducerServices(self, self.admin.topics, self.storage.claims)
+        self.producers: Final = ProducerServices(self, self.admin.topics, self.storage.interests)
         self.dead_letters: Final = DeadLetterServices(self, self.admin.topics)
         self.consumers: Final = ConsumerServices(
             self, delivery.push, self.storage.search, self.dead_letters.redrives
@@ -174,7 +174,9 @@ class StorageServices:
         )
         cloud_scan = CloudKeyScan(engine, waits, delivery, broker.tiers.keys_indexed_since_ns)
         self.search: Final = MessageSearch(engine, waits, view, broker.partitions, cloud_scan)
-        self.claims: Final = Claims(engine, delivery, broker.groups, waits, broker.authenticator)
+        self.interests: Final = Interests(
+            engine, delivery, broker.groups, waits, broker.authenticator
+        )
         self.compactions: Final = Compactions(
             view, broker.tiers, broker.peers, broker.operations, broker.spawn
         )
@@ -183,18 +185,18 @@ class StorageServices:
 
     def start(self, broker: BrokerServices) -> None:
         """Start retention and indexing."""
-        engine, claims = broker.engine, self.claims
+        engine, interests = broker.engine, self.interests
         subscriptions = broker.delivery.table.by_name
         group_expiry = GroupExpiry(
-            engine, broker.groups, subscriptions, claims.waits_for_groups, broker.view.now_ns
+            engine, broker.groups, subscriptions, interests.waits_for_groups, broker.view.now_ns
         )
-        retention = AcknowledgedRetention(engine, claims)
+        retention = AcknowledgedRetention(engine, interests)
         broker.start_task("broker.group-expiry", group_expiry.run())
         broker.start_task("broker.acknowledged-retention", retention.run())
-        broker.start_task("broker.unsettled-offsets", claims.locator.run())
-        broker.start_task("broker.delay-holds", DelayHolds(engine, claims).run())
+        broker.start_task("broker.unsettled-offsets", interests.locator.run())
+        broker.start_task("broker.delay-holds", DelayHolds(engine, interests).run())
         broker.start_task(
-            "broker.hold-backfill", HoldBackfill(engine, claims, broker.disk_waits).run()
+            "broker.hold-backfill", HoldBackfill(engine, interests, broker.disk_waits).run()
         )
         broker.start_task("broker.time-index", self.timestamps.run_indexing())
         broker.start_task("broker.record-time-retention", self.timestamps.run_retention())
@@ -249,7 +251,7 @@ class AdminServices:
 class ProducerServices:
     """Serves the publishes that create a topic, repeat a key or belong to a transaction."""
 
-    def __init__(self, broker: BrokerServices, topics: TopicAdmin, claims: Claims) -> None:
+    def __init__(self, broker: BrokerServices, topics: TopicAdmin, interests: Interests) -> None:
         engine, view, router, waits = (
             broker.engine,
             broker.view,
@@ -260,7 +262,9 @@ class ProducerServices:
         self.auto_creations: Final = AutoCreations(
             engine, topics.quotas, waits, wait_propagated=broker.wait_propagated, spawn=spawn
         )
-        self.settled_offsets: Final = SettledOffsets(engine, view, broker.delivery, router, claims)
+        self.settled_offsets: Final = SettledOffsets(
+            engine, view, broker.delivery, router, interests
+        )
         self.key_checks: Final = KeyChecks(self.settled_offsets, waits, spawn)
         self.transactions: Final = Transactions(
             broker.slots,

@@ -15,7 +15,7 @@ Terms:
 - Build: the segments and metadata objects created from one window, or by one merge.
 - Cover, or upload watermark: the last sequence of a slot that is committed to the bucket.
 - History id: a random id, stored in the log and the bucket, that ties the two together.
-- Claim: a cluster id followed by a history id, which nodes use to compare their buckets.
+- Bucket identity: a cluster id followed by a history id, which nodes use to compare their buckets.
 
 A node imports minio only in its worker process. Every store call has a deadline, and credentials
 never appear in logs or errors. See docs/design/cloud.md.

@@ -28,7 +28,7 @@ def register_handlers(rpc: RpcEndpoint, cloud: CloudTier, peers: Peers) -> None:
         return cloud.slots.serve(request)
 
     async def report_status(_: str, request: requests.GetBucketStatus) -> list[BucketStatus]:
-        return [await cloud.binding.status(peers.cluster_id, request.claim)]
+        return [await cloud.binding.status(peers.cluster_id, request.identity)]
 
     recorder, register = cloud.recorder, rpc.register
     register(SlotRequest, serve_slots)

@@ -35,7 +35,7 @@ class TransactionWrites(Struct, frozen=True):
 
     markers: int = 0
     records: int = 0
-    """Claims and commit decisions."""
+    """Reservations and commit decisions."""
     offsets: int = 0
     """Records of the offset history."""
 

@@ -109,10 +109,10 @@ class TieringRpc:
         others = sorted(self._state().members.keys() - {self.node_id})
         return [node_id for node_id in others if self.uploads(node_id)]
 
-    async def bucket_statuses(self, claim: str) -> dict[str, BucketStatus]:
+    async def bucket_statuses(self, identity: str) -> dict[str, BucketStatus]:
         """Ask every peer with a disk tier which bucket it sees and which one its log uses.
 
-        ``claim`` is a proposed bucket identity (cluster id and history id), or empty. A peer that
+        ``identity`` is a proposed bucket identity (cluster id and history id), or empty. A peer that
         has none yet adopts it permanently if its bucket matches. Raises Unavailable while the
         member list may be outdated.
         """
@@ -120,12 +120,14 @@ class TieringRpc:
             raise Unavailable("the cluster's members are not known yet", retry_after_s=1)
         self._require_slot_table()
         others = sorted(self._state().members.keys() - {self.node_id})
-        statuses = await asyncio.gather(*(self._peer_status(node_id, claim) for node_id in others))
+        statuses = await asyncio.gather(
+            *(self._peer_status(node_id, identity) for node_id in others)
+        )
         return {name: one for name, one in zip(others, statuses, strict=True) if one is not None}
 
-    async def _peer_status(self, node_id: str, claim: str) -> BucketStatus | None:
+    async def _peer_status(self, node_id: str, identity: str) -> BucketStatus | None:
         try:
-            statuses = await self.call(node_id, GetBucketStatus(claim))
+            statuses = await self.call(node_id, GetBucketStatus(identity))
         except SprawlError as error:
             _log.debug(
                 "node %s did not report its bucket status: %s", short_id(node_id), error.detail

@@ -102,7 +102,7 @@ class OpenLog:
 
         self.corruption: Final = CorruptionRegistry(self.windows, engine.topics.is_known)
         for found in recovered.corrupt:
-            self.corruption.record_unindexed(found.lsn, found.claim, found.why)
+            self.corruption.record_unindexed(found.lsn, found.header, found.why)
         self.scrubber: Final = Scrubber(
             store, self.windows, self.committer, run=self.pool.run, corruption=self.corruption
         )

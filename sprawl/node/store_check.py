@@ -72,7 +72,7 @@ class StoreCheck:
     async def _check(self) -> None:
         settings = self._settings
         with inspect_directory(settings.directory, settings.bind_port) as (path, cluster_id):
-            claim = (
+            identity = (
                 read_bucket_identity(path) if cluster_id else BucketIdentity("", has_segments=False)
             )
         place = object_store(settings)
@@ -87,7 +87,7 @@ class StoreCheck:
         await asyncio.gather(reach(place), store.load())
         async with asyncio.timeout(CLOUD_ACCESS_CHECK_TIMEOUT_S):
             try:
-                await check_before_start(store, cluster_id, claim)
+                await check_before_start(store, cluster_id, identity)
             except ForeignPrefix:
                 if not settings.start_fenced:
                     raise

@@ -53,7 +53,7 @@ def test_a_new_cluster_with_a_cloud_tier_replicates_immediately(
         node.spawn()
     for node in made:
         until(node.is_ready)
-    # Nothing was published: the cluster claims the bucket on first contact.
+    # Nothing was published: the cluster acquires the bucket on first contact.
     until(lambda: all(len(row["replicas"]) == 3 for row in ask(made[0], "/v1/slots")["slots"]))
 
 

@@ -185,7 +185,7 @@ def _parts() -> dict[str, Mapping[str, bytes]]:
         shard_rpc.ReadStarts([1, last]),
         shard_rpc.ListHolds(),
         shard_rpc.ClampOffsets([("jobs.eu", 3, 9)]),
-        shard_rpc.FindClaims(7, {0: None, 3: 9}),
+        shard_rpc.FindInterests(7, {0: None, 3: 9}),
         shard_rpc.FindGroupOffsets({7: [0, 3]}, 1),
         shard_rpc.CheckCursor([(last, 3, 0, 9)]),
         shard_rpc.ReportPulls(

@@ -284,9 +284,9 @@ class _Log:
     def binding(self) -> _Log:
         return self
 
-    async def status(self, cluster_id: str, claim: str) -> tuple[str, str, str, str, bool]:
-        assert len(bytes.fromhex(claim)) in {0, 32}
-        return "", "bucket", claim, claim, False
+    async def status(self, cluster_id: str, identity: str) -> tuple[str, str, str, str, bool]:
+        assert len(bytes.fromhex(identity)) in {0, 32}
+        return "", "bucket", identity, identity, False
 
     async def grant_permit(
         self, node_id: str, epochs: Mapping[int, int], lasts: Mapping[int, int]

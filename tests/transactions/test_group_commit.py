@@ -8,7 +8,7 @@ from contextlib import closing
 import httpx
 import pytest
 
-from sprawl.log.checkpoint.kinds import KEY_CLAIMS_KIND, RECEIPT_INDEX_KIND, RECEIPTS_KIND
+from sprawl.log.checkpoint.kinds import KEY_RESERVATIONS_KIND, RECEIPT_INDEX_KIND, RECEIPTS_KIND
 from sprawl.log.checkpoint.records import load_subscriptions
 from sprawl.log.store.log_store import LogStore
 from sprawl.system.clock import SystemClock
@@ -128,7 +128,7 @@ def test_receipts_are_read_from_disk_after_a_restart(nodes, topics):
     with LogStore(node.directory, disk_bytes_max=0, is_new=False, clock=SystemClock()) as store:
         everything = {key[3:4] for key in load_subscriptions(store.state, skipped_kinds=())}
         by_default = {key[3:4] for key in load_subscriptions(store.state)}
-    assert everything - by_default == {KEY_CLAIMS_KIND, RECEIPT_INDEX_KIND, RECEIPTS_KIND}
+    assert everything - by_default == {KEY_RESERVATIONS_KIND, RECEIPT_INDEX_KIND, RECEIPTS_KIND}
     node.start()
     assert metric(node, "sprawl_transaction_keys") == COUNT
     assert [commit(node, *one) for one in transactions] == receipts

@@ -123,12 +123,12 @@ impl ExtentReader {
 
     fn scan(&self, py: Python<'_>, lsn: u64, end_lsn: u64) -> PyResult<(usize, Vec<PyCorruption>)> {
         let (read_bytes, found) = py.detach(|| self.scan_range(lsn..end_lsn)).map_err(os_error)?;
-        let found = found.into_iter().map(|CorruptRange { start, end, reason, claim }| {
+        let found = found.into_iter().map(|CorruptRange { start, end, reason, header }| {
             (
                 start,
                 end,
                 reason,
-                claim.map(|claim| (claim.topic_id, claim.partition, claim.base, claim.records)),
+                header.map(|header| (header.topic_id, header.partition, header.base, header.records)),
             )
         });
         Ok((read_bytes, found.collect()))

@@ -174,21 +174,21 @@ class GroupCommit:
             if found.receipts is not None and not await self._may_reuse(request, found.receipts):
                 request.replay(found.receipts)
             elif request.is_resend_only and (found.receipts is not None or error is not None):
-                is_first_try = error is None and not request.replaced_claims
+                is_first_try = error is None and not request.replaced_reservations
                 if (
                     is_first_try
                     and found.producer_ids
                     and request.may_replace(found.receipts or b"")
                 ):
                     # Take the key over, so that a resend of this call is recognized too.
-                    request.replaced_claims = found.producer_ids
+                    request.replaced_reservations = found.producer_ids
                 else:
-                    # The key cannot be claimed, and topics without a window must not reject it.
+                    # The key cannot be reserved, and topics without a window must not reject it.
                     request.window_s = 0
                 self.add(request)
             elif error is not None:
                 request.fail(error)
             else:
-                request.replaced_claims = found.producer_ids
+                request.replaced_reservations = found.producer_ids
                 detail = "other attempts with this idempotency key are in progress"
                 self.retry(request, Unavailable(detail, retry_after_s=1), is_alone=False)

@@ -68,7 +68,7 @@ class TransactionRequest:
         "owner",
         "principal",
         "received_s",
-        "replaced_claims",
+        "replaced_reservations",
         "result",
         "size_bytes",
         "topics",
@@ -99,8 +99,8 @@ class TransactionRequest:
         """Whether the topics have no deduplication window, so that the key may be reused."""
         self.first_attempt_ns: int | None = None
         """The earliest time of the first attempt, if the request is marked as a resend."""
-        self.replaced_claims: tuple[int, ...] = ()
-        """The producer ids of transactions that have claimed the key, but cannot commit it."""
+        self.replaced_reservations: tuple[int, ...] = ()
+        """The producer ids of transactions that have reserved the key, but cannot commit it."""
         self.received_s: Final = time.monotonic()
         self.result: Final[asyncio.Future[TransactionResult]] = asyncio.Future()
         self._on_finished: Final = on_finished

@@ -1,4 +1,4 @@
-"""Run one transaction for a group of requests: begin, claim the keys, append, and commit."""
+"""Run one transaction for a group of requests: begin, reserve the keys, append, and commit."""
 
 import asyncio
 import secrets
@@ -23,10 +23,10 @@ from sprawl.broker.atomic_publish.writer import (
 )
 from sprawl.broker.operations.requests.transactions import (
     BeginSharedTransaction,
-    ClaimKeys,
     EndTransaction,
-    KeyClaim,
+    KeyReservation,
     Participants,
+    ReserveKeys,
 )
 from sprawl.broker.operations.router import OperationRouter
 from sprawl.broker.transactions.receipts import KeyedRequest, SharedReceipts
@@ -110,7 +110,7 @@ class SharedTransaction:
                 self._scheduler.look_up(request, error)
             return
         if self._window_s:
-            await self._claim_keys(producer)
+            await self._reserve_keys(producer)
             if not self._requests:
                 await self._transactions.abort(EndTransaction(self._id, producer, None, 0, ()))
                 return
@@ -141,16 +141,19 @@ class SharedTransaction:
                 )
             )
 
-    async def _claim_keys(self, producer: Producer) -> None:
-        """Keep only the requests whose keys this transaction has durably claimed."""
+    async def _reserve_keys(self, producer: Producer) -> None:
+        """Keep only the requests whose keys this transaction has durably reserved."""
         requests = self._requests
 
-        def claim(group: list[int]) -> ClaimKeys:
-            claims = [KeyClaim(requests[at].key_id, requests[at].replaced_claims) for at in group]
-            return ClaimKeys(producer.producer_id, self._owner, self._window_s, claims)
+        def reserve(group: list[int]) -> ReserveKeys:
+            reservations = [
+                KeyReservation(requests[at].key_id, requests[at].replaced_reservations)
+                for at in group
+            ]
+            return ReserveKeys(producer.producer_id, self._owner, self._window_s, reservations)
 
         groups = self._writer.group_by_leader([slot_of_transaction(one.key_id) for one in requests])
-        outcomes = await gather_outcomes(lambda group: self._writer.claim(claim(group)), groups)
+        outcomes = await gather_outcomes(lambda group: self._writer.reserve(reserve(group)), groups)
         rejected: dict[int, SprawlError | None] = {}
         for group, outcome in zip(groups, outcomes, strict=True):
             if isinstance(outcome, SprawlError):
@@ -214,7 +217,7 @@ class SharedTransaction:
         # may fit in storage that the whole batch does not.
         applies_to_all = error.retryable and not isinstance(error, StorageFull)
         for request, numbers in zip(requests, layout.batch_numbers, strict=True):
-            request.replaced_claims += (producer.producer_id,)
+            request.replaced_reservations += (producer.producer_id,)
             index = next((at for at, number in enumerate(numbers) if number in failed), None)
             if index is not None and applies_to_all:
                 request.fail(located(error, index) if error.location else error)

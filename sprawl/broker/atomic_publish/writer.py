@@ -11,9 +11,9 @@ from sprawl.broker.operations.requests.transactions import (
     AppendResult,
     AppendTransaction,
     BatchReceipt,
-    ClaimKeys,
+    ReserveKeys,
     TransactionBatch,
-    UnconfirmedClaims,
+    UnconfirmedReservations,
 )
 from sprawl.broker.operations.router import OperationRouter
 from sprawl.broker.transactions.served_slots import ServedSlots
@@ -59,12 +59,14 @@ class TransactionWriter:
             groups.setdefault(table.leader_id(slot) or slot, []).append(index)
         return list(groups.values())
 
-    async def claim(self, request: ClaimKeys) -> list[int]:
-        """Durably claim keys of one leader, and return the indexes of the rejected ones."""
-        slots = slots_of(slot_of_transaction(claim.key_id) for claim in request.claims)
+    async def reserve(self, request: ReserveKeys) -> list[int]:
+        """Durably reserve keys of one leader, and return the indexes of the rejected ones."""
+        slots = slots_of(
+            slot_of_transaction(reservation.key_id) for reservation in request.reservations
+        )
         confirms = self._commits.can_confirm(slots)
         result = await self._router.run(replace(request, sender_confirms=confirms))
-        if not isinstance(result, UnconfirmedClaims):
+        if not isinstance(result, UnconfirmedReservations):
             return result
         await self._commits.confirm(result.unconfirmed)
         return result.rejected

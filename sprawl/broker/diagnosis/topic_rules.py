@@ -7,8 +7,8 @@ from typing import Final
 
 from msgspec import Struct
 
-from sprawl.broker.claims.model import Claim, PartitionClaims
 from sprawl.broker.diagnosis.findings import finding, format_messages
+from sprawl.broker.interests.model import Interest, PartitionInterests
 from sprawl.broker.operations.requests.monitoring import Diagnosis
 from sprawl.broker.topics.retention import Retention
 from sprawl.limits import MIB
@@ -24,7 +24,7 @@ class TopicObservation(Struct, frozen=True, kw_only=True):
 
     - ``is_large``: whether its size is worth a warning.
     - ``expires``: whether a TTL or ``discard=old`` bounds it.
-    - ``may_see``: whether the caller may see the name of a claim's subscription or group.
+    - ``may_see``: whether the caller may see the name of an interest's subscription or group.
     """
 
     name: str
@@ -33,8 +33,8 @@ class TopicObservation(Struct, frozen=True, kw_only=True):
     size_bytes: int
     is_large: bool
     expires: bool
-    partitions: Sequence[PartitionClaims]
-    may_see: Callable[[Claim], bool]
+    partitions: Sequence[PartitionInterests]
+    may_see: Callable[[Interest], bool]
 
     @property
     def size(self) -> str:
@@ -44,9 +44,11 @@ class TopicObservation(Struct, frozen=True, kw_only=True):
     def counts(self, *kinds: str) -> Counter[tuple[str, str]]:
         """Return the messages that each consumer of these kinds needs, by its kind and name."""
         counts = Counter[tuple[str, str]]()
-        for claim in (claim for one in self.partitions for claim in one.claims):
-            if claim.kind in kinds:
-                counts[claim.kind, claim.name if self.may_see(claim) else ""] += claim.count
+        for interest in (interest for one in self.partitions for interest in one.interests):
+            if interest.kind in kinds:
+                counts[interest.kind, interest.name if self.may_see(interest) else ""] += (
+                    interest.count
+                )
         return counts
 
 

@@ -1,6 +1,6 @@
 """Diagnose the topics that grow although their subscriptions finish the messages.
 
-Nothing runs in the background. A topic's totals show whether its claims are worth collecting.
+Nothing runs in the background. A topic's totals show whether its interests are worth collecting.
 """
 
 import asyncio
@@ -10,8 +10,6 @@ from typing import Final
 
 from msgspec import Struct
 
-from sprawl.broker.claims.model import Claim
-from sprawl.broker.claims.service import Claims
 from sprawl.broker.diagnosis.topic_rules import (
     TopicObservation,
     diagnose_topic,
@@ -19,6 +17,8 @@ from sprawl.broker.diagnosis.topic_rules import (
     has_celery_dead_letter_limit,
 )
 from sprawl.broker.engine import Engine, TopicSummary
+from sprawl.broker.interests.model import Interest
+from sprawl.broker.interests.service import Interests
 from sprawl.broker.node_view import NodeView
 from sprawl.broker.operations.requests.monitoring import Diagnosis
 from sprawl.broker.topics.retention import Retention
@@ -41,7 +41,7 @@ class TopicDiagnoses(Struct, frozen=True):
     engine: Engine
     view: NodeView
     delivery: Subscriptions
-    claims: Claims
+    interests: Interests
     principal: Principal | None
 
     async def check(self, topics: Sequence[TopicSummary]) -> tuple[dict[str, Diagnosis], bool]:
@@ -83,7 +83,7 @@ class TopicDiagnoses(Struct, frozen=True):
             or (
                 retention.is_acknowledged
                 and not any(
-                    self.claims.releases(it, name) for it in subscribers if not it.config.headers
+                    self.interests.releases(it, name) for it in subscribers if not it.config.headers
                 )
             )
             or exceeds_limits(retention, records, size_bytes, topic["partitions"])
@@ -92,11 +92,13 @@ class TopicDiagnoses(Struct, frozen=True):
             return None
         topics_by_name = {one.name: one.config.topics for one in subscribers}
 
-        def may_see(claim: Claim) -> bool:
+        def may_see(interest: Interest) -> bool:
             read = (
-                topics_by_name.get(claim.name, (">",)) if claim.kind == "subscription" else [name]
+                topics_by_name.get(interest.name, (">",))
+                if interest.kind == "subscription"
+                else [name]
             )
-            return rights.may_describe_subscription(self.principal, claim.name, read)
+            return rights.may_describe_subscription(self.principal, interest.name, read)
 
         return TopicObservation(
             name=name,
@@ -105,6 +107,6 @@ class TopicDiagnoses(Struct, frozen=True):
             size_bytes=size_bytes,
             is_large=is_large,
             expires=bool(config["ttl_s"]) or config["discard"] == "old",
-            partitions=await self.claims.of_topic(name),
+            partitions=await self.interests.of_topic(name),
             may_see=may_see,
         )

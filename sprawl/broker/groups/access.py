@@ -115,8 +115,8 @@ def require_delete_group(
     if verdict is None:
         principal = without_acls(principal)
         require_group(principal, rules, groups, name)
-        if _must_claim_first(principal, groups, name):
-            raise _unclaimed_denial(principal, "delete", name)
+        if _must_acquire_first(principal, groups, name):
+            raise _unowned_denial(principal, "delete", name)
     elif not verdict:
         raise rights.forbidden(principal, f"delete consumer group {name[:256]!r}")
 
@@ -124,8 +124,8 @@ def require_delete_group(
 def require_reset_group(principal: Principal | None, groups: Groups, name: str) -> None:
     """Raise NotAllowed if a caller that may use the group may not reset its offsets yet."""
     has_acl = rights.check_acls(principal, ResourceType.GROUP, name, AclOperation.READ)
-    if not has_acl and _must_claim_first(principal, groups, name):
-        raise _unclaimed_denial(principal, "reset", name)
+    if not has_acl and _must_acquire_first(principal, groups, name):
+        raise _unowned_denial(principal, "reset", name)
 
 
 def may_participate(
@@ -145,7 +145,7 @@ def may_participate(
     if operation != AclOperation.READ:
         # A Read ACL must not allow the other operations that the read right includes.
         principal = without_acls(principal)
-    if operation == AclOperation.DELETE and _must_claim_first(principal, groups, name):
+    if operation == AclOperation.DELETE and _must_acquire_first(principal, groups, name):
         return False
     is_owner = (
         principal is not None
@@ -201,7 +201,7 @@ def owner_after_write(
 
 
 @contextmanager
-def claim_group(
+def acquire_group(
     principal: Principal | None,
     rules: RuleAuthenticator | None,
     groups: Groups,
@@ -250,7 +250,7 @@ def _is_protected_without_owner(principal: Principal, groups: Groups, name: str)
     )
 
 
-def _must_claim_first(principal: Principal | None, groups: Groups, name: str) -> bool:
+def _must_acquire_first(principal: Principal | None, groups: Groups, name: str) -> bool:
     """Return True if the caller must become the group's owner before it deletes or resets it."""
     return (
         principal is not None
@@ -259,7 +259,7 @@ def _must_claim_first(principal: Principal | None, groups: Groups, name: str) ->
     )
 
 
-def _unclaimed_denial(principal: Principal | None, action: str, name: str) -> NotAllowed:
+def _unowned_denial(principal: Principal | None, action: str, name: str) -> NotAllowed:
     return rights.forbidden(
         principal,
         f"{action} consumer group {name[:256]!r}, which has no owner yet; that needs a matching "

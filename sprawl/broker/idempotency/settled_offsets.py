@@ -14,9 +14,9 @@ from msgspec import Struct
 
 from sprawl import jobs
 from sprawl._native import slot_of
-from sprawl.broker.claims.model import PartitionClaims
-from sprawl.broker.claims.service import Claims
 from sprawl.broker.engine import Engine
+from sprawl.broker.interests.model import PartitionInterests
+from sprawl.broker.interests.service import Interests
 from sprawl.broker.messages.lookup import topic_name
 from sprawl.broker.node_view import NodeView
 from sprawl.broker.operations.requests.idempotency_keys import FindSettledOffsets, SettledRanges
@@ -41,7 +41,7 @@ class _Request(NamedTuple):
     ranges_from: int
 
 
-def _has_unsettled(found: PartitionClaims) -> bool:
+def _has_unsettled(found: PartitionInterests) -> bool:
     return (offset := found.settled_offset) is not None and offset < found.end
 
 
@@ -52,7 +52,7 @@ class SettledOffsets(Struct, frozen=True):
     view: NodeView
     delivery: Subscriptions
     router: OperationRouter
-    claims: Claims
+    interests: Interests
 
     async def run(self) -> None:
         """Update the offsets of some partitions every two seconds, until cancelled."""
@@ -60,7 +60,7 @@ class SettledOffsets(Struct, frozen=True):
 
     async def serve(self, operation: FindSettledOffsets) -> list[_Report]:
         """Return the settled offsets of partitions that this node leads, with the requested ranges."""
-        found = [self.claims.local(one) async for one in paced(operation.partitions)]
+        found = [self.interests.local(one) async for one in paced(operation.partitions)]
         searched_count = sum(map(_has_unsettled, found))
         count_max = max(_VISITED_PER_PARTITION_MIN, _VISITED_MAX // max(1, searched_count))
         requests = zip_longest(found, operation.ranges_from[: len(found)])
@@ -68,15 +68,15 @@ class SettledOffsets(Struct, frozen=True):
 
     def local_offset(self, partition: Partition) -> int | None:
         """Return None unless the partition has subscriptions, and all have their progress here."""
-        return self.claims.local(partition).settled_offset
+        return self.interests.local(partition).settled_offset
 
-    def _report(self, found: PartitionClaims, first: int | None, count_max: int) -> _Report:
+    def _report(self, found: PartitionInterests, first: int | None, count_max: int) -> _Report:
         if (offset := found.settled_offset) is None or first is None or offset >= found.end:
             return offset
         # After a restart or in a long backlog, only the log may show which messages are unsettled.
-        is_partial = self.claims.locate_unsettled(found.partition) is not None
+        is_partial = self.interests.locate_unsettled(found.partition) is not None
         first, end = max(first, offset), found.needed_from("transaction")
-        ranges, next_offset = self.claims.settled_ranges(found.partition, first, end, count_max)
+        ranges, next_offset = self.interests.settled_ranges(found.partition, first, end, count_max)
         return SettledRanges(offset, ranges, next_offset, is_partial)
 
     async def _update(self) -> None:
@@ -90,7 +90,7 @@ class SettledOffsets(Struct, frozen=True):
         ):
             if (topic := topic_name(engine, partition[0])) is None:
                 continue
-            if self.claims.has_subscriptions(topic):
+            if self.interests.has_subscriptions(topic):
                 slot = slot_of(topic, partition[1])
                 leader = self.view.cluster.slots([slot])[0].leader
                 by_leader[leader].append(_Request(slot, partition, first))

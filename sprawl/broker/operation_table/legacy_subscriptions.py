@@ -8,7 +8,7 @@ from dataclasses import replace
 from functools import partial
 from typing import Final
 
-from sprawl.broker.groups.access import claim_group, require_group
+from sprawl.broker.groups.access import acquire_group, require_group
 from sprawl.broker.operation_table.row import Execution
 from sprawl.broker.services import BrokerServices
 from sprawl.broker.subscriptions import access
@@ -74,7 +74,7 @@ async def subscribe(
         if (authorized_config(), _topics_of(delivery, name)) == (config, before):
             break
     rules = broker.authenticator
-    with claim_group(it.principal, rules, broker.groups, group) if group else nullcontext():
+    with acquire_group(it.principal, rules, broker.groups, group) if group else nullcontext():
         outcome = delivery.put(
             name,
             config,

@@ -51,7 +51,7 @@ class ShardHandlers:
     def __init__(self, broker: BrokerServices) -> None:
         self._broker: Final = broker
         self.follower_commits: Final = broker.slots.follower_commits
-        self.claims: Final = broker.storage.claims
+        self.interests: Final = broker.storage.interests
         self.idempotent_pulls: Final = broker.consumers.idempotent_pulls
         self.wait_durable: Final = broker.wait_durable
 

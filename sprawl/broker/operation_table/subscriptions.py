@@ -112,7 +112,7 @@ async def _with_unconsumed_topics(
         added,
         engine=broker.engine,
         partitions=broker.partitions,
-        claims=broker.storage.claims,
+        interests=broker.storage.interests,
         now_ns=broker.view.now_ns(),
     )
     if unconsumed:

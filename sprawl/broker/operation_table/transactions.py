@@ -51,9 +51,9 @@ ROWS: Final[tuple[Row[Any], ...]] = (
     Row(requests.ListOpenTransactions, BY_SLOT, _serve(Transactions.serve_list)),
     _write(requests.BeginSharedTransaction, _BY_ID, _serve(Transactions.serve_begin_shared)),
     _write(
-        requests.ClaimKeys,
-        Route(lambda op, _: slot_of_transaction(op.claims[0].key_id)),
-        lambda it, op: it.broker.producers.transactions.keys.claim(op),
+        requests.ReserveKeys,
+        Route(lambda op, _: slot_of_transaction(op.reservations[0].key_id)),
+        lambda it, op: it.broker.producers.transactions.keys.reserve(op),
     ),
     _write(
         requests.FindReceipts,

@@ -6,9 +6,9 @@ from typing import Literal, NamedTuple
 
 from msgspec.structs import replace
 
-from sprawl.broker.claims.counts import Backlog, Messages
-from sprawl.broker.claims.model import PartitionClaims
-from sprawl.broker.claims.service import LISTED_GROUPS_MAX, Claims
+from sprawl.broker.interests.counts import Backlog, Messages
+from sprawl.broker.interests.model import PartitionInterests
+from sprawl.broker.interests.service import LISTED_GROUPS_MAX, Interests
 from sprawl.broker.messages.lookup import topic_name
 from sprawl.broker.operations.requests.previews import (
     Bounds,
@@ -47,7 +47,7 @@ class _Partition:
     rule: RemovalRule
     before: State
     after: State
-    needs_claims: bool = False
+    needs_interests: bool = False
     moved: MoveOutcome = field(default_factory=MoveOutcome)
     ranges: list[RemovedRange] = field(default_factory=list)
 
@@ -65,32 +65,36 @@ class _Partition:
         """Whether the change can make acknowledged retention remove more."""
         is_new = not self.before.retention.is_acknowledged
         is_relevant = is_new or bool(self.moved.skipped.most)
-        is_on = self.after.retention.is_acknowledged and self.after.claims.release_start is not None
+        is_on = (
+            self.after.retention.is_acknowledged and self.after.interests.release_start is not None
+        )
         return is_on and is_relevant
 
 
 async def find_outcomes(broker: BrokerServices, request: PreviewChanges) -> list[PartitionOutcome]:
     """Return the outcome of each change. Raises Unavailable."""
-    engine, claims = broker.engine, broker.storage.claims
+    engine, interests = broker.engine, broker.storage.interests
     if not all(engine.leads_all or engine.leads_slot(one.target.slot) for one in request.changes):
         raise not_leader_error()
-    cuts = Cuts(engine, broker.storage.timestamps, claims.excess.lookups)
+    cuts = Cuts(engine, broker.storage.timestamps, interests.excess.lookups)
     topic_ids = {one.target.topic_id for one in request.changes}
     settings = {number: _read_settings(broker, request, number) for number in topic_ids}
     partitions = [
         await _open_partition(broker, cuts, one, settings[one.target.topic_id])
         async for one in paced(request.changes)
     ]
-    await claims.load(one.messages.partition for one in partitions if one.needs_claims)
+    await interests.load(one.messages.partition for one in partitions if one.needs_interests)
     async for one in paced(partitions):
-        await _find_ranges(claims, one)
+        await _find_ranges(interests, one)
     # Groups hold no limit, so they are asked only if something goes.
     affected = [one for one in partitions if one.ranges or one.releases_settled]
     if not request.is_worst_case:
-        found = await claims.with_groups([one.after.claims for one in affected], LISTED_GROUPS_MAX)
+        found = await interests.with_groups(
+            [one.after.interests for one in affected], LISTED_GROUPS_MAX
+        )
         for one, with_groups in zip(affected, found, strict=True):
-            one.after = one.after._replace(claims=with_groups)
-    return [_count_outcome(claims, one) async for one in paced(partitions)]
+            one.after = one.after._replace(interests=with_groups)
+    return [_count_outcome(interests, one) async for one in paced(partitions)]
 
 
 def _read_settings(broker: BrokerServices, request: PreviewChanges, topic_id: int) -> _Settings:
@@ -106,21 +110,21 @@ def _read_settings(broker: BrokerServices, request: PreviewChanges, topic_id: in
 async def _open_partition(
     broker: BrokerServices, cuts: Cuts, change: PartitionChange, settings: _Settings
 ) -> _Partition:
-    """Return a partition without claims, and decide whether they matter."""
+    """Return a partition without interests, and decide whether they matter."""
     partition = change.target.topic_id, change.target.partition
     messages = await cuts.open_messages(partition)
     rule = RemovalRule(cuts, messages, broker.view.now_ns(), settings.is_worst_case)
     start, _, end = broker.engine.partitions.bounds(partition) or (0, 0, 0)
-    unclaimed = PartitionClaims(partition, start, end, [])
+    unneeded = PartitionInterests(partition, start, end, [])
     found = _Partition(
-        change, rule, State(settings.before, unclaimed), State(settings.after, unclaimed)
+        change, rule, State(settings.before, unneeded), State(settings.after, unneeded)
     )
     if found.has_action("cancel"):
         # Cancellations are frequent, and matter only if the partition exceeds a limit.
-        unlimited = State(Retention(compacts=not _ends_hold(broker, change)), unclaimed)
-        found.needs_claims = bool(await rule.compare(unlimited, found.after, ages=False))
+        unlimited = State(Retention(compacts=not _ends_hold(broker, change)), unneeded)
+        found.needs_interests = bool(await rule.compare(unlimited, found.after, ages=False))
     elif not (settings.is_worst_case or found.has_action("start")):
-        found.needs_claims = bool(change.purges_below) or any(settings.after)
+        found.needs_interests = bool(change.purges_below) or any(settings.after)
     return found
 
 
@@ -134,33 +138,33 @@ def _ends_hold(broker: BrokerServices, change: PartitionChange) -> bool:
     return any(one.config.hold_retention and one.name in names for one in subscribers)
 
 
-async def _find_ranges(claims: Claims, found: _Partition) -> None:
+async def _find_ranges(interests: Interests, found: _Partition) -> None:
     change, messages, is_worst_case = found.change, found.messages, found.rule.is_worst_case
     if change.moves:
-        found.moved = await _find_moved(claims, messages, change.moves[0])
-    if found.needs_claims:
-        before = claims.local(messages.partition)
-        after = claims.local(messages.partition, change.moves) if change.moves else before
-        found.before = found.before._replace(claims=before)
-        found.after = found.after._replace(claims=after)
+        found.moved = await _find_moved(interests, messages, change.moves[0])
+    if found.needs_interests:
+        before = interests.local(messages.partition)
+        after = interests.local(messages.partition, change.moves) if change.moves else before
+        found.before = found.before._replace(interests=before)
+        found.after = found.after._replace(interests=after)
     ranges = []
     if change.purges_below:
         cut = Cut(Bounds.exactly(change.purges_below))
         ranges = [RemovedRange("request", "now", Bounds(), cut, is_certain=True)]
-    elif found.needs_claims or is_worst_case:
+    elif found.needs_interests or is_worst_case:
         ages = not (is_worst_case or found.has_action("cancel"))
         ranges = await found.rule.compare(found.before, found.after, ages=ages)
     found.ranges = [one for one in ranges if _count(Backlog.whole(messages), one).most]
 
 
-async def _find_moved(claims: Claims, messages: Messages, move: Move) -> MoveOutcome:
+async def _find_moved(interests: Interests, messages: Messages, move: Move) -> MoveOutcome:
     """Count what a move skips and repeats for its own consumer. Raises Unavailable."""
     if move.action not in {"start", "seek", "leave"}:
         return MoveOutcome()
     if move.kind == "group" or move.action == "start":
         skipped = messages.count((move.previous, move.offset))
         return MoveOutcome(skipped, messages.count((move.offset, move.previous)))
-    live = await claims.load_subscription(move.subscription_id, messages.partition)
+    live = await interests.load_subscription(move.subscription_id, messages.partition)
     start, end, _ = messages.engine.partitions.bounds(messages.partition) or (0, 0, 0)
     backlog = Backlog.of_subscription(messages, live, (start, end))
     if move.action == "leave":
@@ -187,22 +191,22 @@ def _count_seek(live: LiveSubscription, backlog: Backlog, offset: int, end: int)
     )
 
 
-def _count_outcome(claims: Claims, found: _Partition) -> PartitionOutcome:
-    after, is_affected = found.after.claims, bool(found.ranges) or found.releases_settled
+def _count_outcome(interests: Interests, found: _Partition) -> PartitionOutcome:
+    after, is_affected = found.after.interests, bool(found.ranges) or found.releases_settled
     # A subscription of unknown position can hold a removal, or lose messages to it.
     unknown: list[str | None] = [
         one.name
-        for one in after.claims
+        for one in after.interests
         if one.offset is None and (is_affected or one.holds_retention)
     ]
     if not is_affected:
         return PartitionOutcome([], found.moved, unknown)
     if (
         not after.has_all_groups
-        or sum(one.kind == "group" for one in after.claims) >= LISTED_GROUPS_MAX
+        or sum(one.kind == "group" for one in after.interests) >= LISTED_GROUPS_MAX
     ):
         unknown.append(None)
-    backlogs = dict(_backlogs(claims, found))
+    backlogs = dict(_backlogs(interests, found))
     # A pull applies a cancellation, a filter or `drop_oldest`, and settles messages as it goes.
     is_certain = not found.has_action("cancel", "discard")
     removals = []
@@ -216,16 +220,16 @@ def _count_outcome(claims: Claims, found: _Partition) -> PartitionOutcome:
         removals.append(Removal(one.cause, one.stage, stored, unread, one.cut.excess_bytes))
     if found.releases_settled and (count := _count_released(found, backlogs)):
         removals.append(Removal("acknowledged", "now", Bounds(0, count), []))
-    return PartitionOutcome(removals, found.moved, unknown, _ended_retries(claims, found))
+    return PartitionOutcome(removals, found.moved, unknown, _ended_retries(interests, found))
 
 
-def _ended_retries(claims: Claims, found: _Partition) -> list[str]:
+def _ended_retries(interests: Interests, found: _Partition) -> list[str]:
     """Return the subscriptions without ``max_attempts`` whose failed messages come to exceed a limit."""
     ends = (one.cut.offset.most for one in found.ranges if one.stage == "postponed")
     end, partition = max(ends, default=0), found.messages.partition
     return [
         name
-        for name, live in claims.loaded_subscriptions(partition).items()
+        for name, live in interests.loaded_subscriptions(partition).items()
         if live is not None
         and not live.config.max_attempts
         and (offset := live.native.first_failure(partition)) is not None
@@ -233,26 +237,26 @@ def _ended_retries(claims: Claims, found: _Partition) -> list[str]:
     ]
 
 
-def _backlogs(claims: Claims, found: _Partition) -> Iterator[tuple[_Consumer, Backlog]]:
+def _backlogs(interests: Interests, found: _Partition) -> Iterator[tuple[_Consumer, Backlog]]:
     """Yield what each consumer has not read after the change."""
-    after, messages = found.after.claims, found.messages
+    after, messages = found.after.interests, found.messages
     stable = after.start, after.needed_from("transaction")
     moves: dict[tuple[str, str], Move] = {(one.kind, one.name): one for one in found.change.moves}
-    loaded = claims.loaded_subscriptions(after.partition)
-    for claim in after.claims:
-        move = moves.get((claim.kind, claim.name))
-        if claim.offset is None or (move is not None and move.action == "leave"):
+    loaded = interests.loaded_subscriptions(after.partition)
+    for interest in after.interests:
+        move = moves.get((interest.kind, interest.name))
+        if interest.offset is None or (move is not None and move.action == "leave"):
             continue
-        if claim.kind == "group":
-            offset = claim.offset if move is None else move.offset
-            yield ("group", claim.name), Backlog(messages, [(offset, after.end)])
-        elif claim.kind == "subscription" and (live := loaded.get(claim.name)) is not None:
+        if interest.kind == "group":
+            offset = interest.offset if move is None else move.offset
+            yield ("group", interest.name), Backlog(messages, [(offset, after.end)])
+        elif interest.kind == "subscription" and (live := loaded.get(interest.name)) is not None:
             backlog = Backlog.of_subscription(messages, live, stable)
             if move is not None and move.action == "seek":
                 backlog = Backlog(messages, [(move.offset, stable[1])], is_contiguous=False)
             elif move is not None and move.action == "cancel":
                 backlog = backlog.without(move.offset)
-            yield ("subscription", claim.name), backlog
+            yield ("subscription", interest.name), backlog
 
 
 def _count(backlog: Backlog, removed: RemovedRange) -> Bounds:
@@ -268,7 +272,7 @@ def _count(backlog: Backlog, removed: RemovedRange) -> Bounds:
 
 def _count_released(found: _Partition, backlogs: Mapping[_Consumer, Backlog]) -> int:
     """Return an upper bound for the messages that acknowledged retention removes after the change."""
-    after, messages = found.after.claims, found.messages
+    after, messages = found.after.interests, found.messages
     groups = (it.ranges[0][0] for (kind, _), it in backlogs.items() if kind == "group")
     start, end = after.release_start or 0, min([after.needed_from("transaction"), *groups])
     needed = [

@@ -1,10 +1,10 @@
-"""Find the offsets that a change makes retention remove, from the settings and claims before and after."""
+"""Find the offsets that a change makes retention remove, from the settings and interests before and after."""
 
 from collections.abc import Iterator
 from typing import Final, NamedTuple
 
-from sprawl.broker.claims.counts import Messages
-from sprawl.broker.claims.model import PartitionClaims
+from sprawl.broker.interests.counts import Messages
+from sprawl.broker.interests.model import PartitionInterests
 from sprawl.broker.operations.requests.previews import Bounds, Cause, Limit, Stage
 from sprawl.broker.removal.cuts import Cut, Cuts
 from sprawl.broker.topics.retention import Retention
@@ -16,10 +16,10 @@ _STAGES: Final[tuple[Stage, ...]] = "now", "postponed", "aged"
 
 
 class State(NamedTuple):
-    """Everything that decides what a partition loses: its topic's settings, and its claims."""
+    """Everything that decides what a partition loses: its topic's settings, and its interests."""
 
     retention: Retention
-    claims: PartitionClaims
+    interests: PartitionInterests
 
     def has(self, limit: Limit) -> bool:
         """Return whether a limit is set."""
@@ -27,7 +27,7 @@ class State(NamedTuple):
 
     def held_from(self, stage: Stage) -> int:
         """Return the first offset that the limits must keep at a stage."""
-        return self.claims.held_from(includes_temporary=stage == "now")
+        return self.interests.held_from(includes_temporary=stage == "now")
 
 
 class RemovedRange(NamedTuple):
@@ -54,7 +54,7 @@ class RemovalRule(NamedTuple):
     async def find_cut(self, state: State, limit: Limit, stage: Stage, ahead_s: int) -> Cut:
         """Return the offset below which a limit removes messages. Raises Unavailable."""
         held = state.held_from(stage)
-        if not state.has(limit) or held <= state.claims.start:
+        if not state.has(limit) or held <= state.interests.start:
             return Cut()
         at_ns = self.now_ns + (LOSS_WARNING_S if self.is_worst_case else ahead_s) * SECOND_NS
         is_eventual = self.is_worst_case or stage != "now"
@@ -70,7 +70,7 @@ class RemovalRule(NamedTuple):
         With ``ages``, that includes what an age limit removes as the stored messages grow older.
         """
         found: list[RemovedRange] = []
-        end = after.claims.start
+        end = after.interests.start
         # A lower age limit also matters for the messages that the old one would have removed later.
         is_age_lowered = bool(after.retention.stricter_than(before.retention).age_s)
         for stage in _STAGES if ages else _STAGES[:-1]:

@@ -173,7 +173,7 @@ def require_put(
         action = f"send dead letters to {target!r}: that needs Write on the topic"
         raise rights.forbidden(principal, action)
     if current is None or current.dead_letter != target:
-        _require_unclaimed_dead_letter(principal, rules, engine, name)
+        _require_unowned_dead_letter(principal, rules, engine, name)
 
 
 def visible_config(
@@ -254,7 +254,7 @@ def _require_earlier_sources(principal: Principal, engine: Engine, name: str) ->
         raise rights.forbidden(principal, action)
 
 
-def _require_unclaimed_dead_letter(
+def _require_unowned_dead_letter(
     principal: Principal, rules: RuleAuthenticator | None, engine: Engine, name: str
 ) -> None:
     """Raise NotAllowed if the default dead-letter topic may belong to another application."""

@@ -7,9 +7,9 @@ subscription receives them. Older ones may be a history that must not run, so th
 from collections.abc import Iterable
 from typing import Final
 
-from sprawl.broker.claims.model import PartitionClaims
-from sprawl.broker.claims.service import Claims
 from sprawl.broker.engine import Engine, TopicInfo
+from sprawl.broker.interests.model import PartitionInterests
+from sprawl.broker.interests.service import Interests
 from sprawl.broker.pacing import paced
 from sprawl.broker.topics.stats import current_topic, partition_keys
 from sprawl.cluster.reads.partitions import Partitions
@@ -24,7 +24,7 @@ async def find_unconsumed_topics(
     *,
     engine: Engine,
     partitions: Partitions | None,
-    claims: Claims,
+    interests: Interests,
     now_ns: int,
 ) -> frozenset[str]:
     """Return the named topics that have messages, but no subscription or consumer group.
@@ -34,12 +34,12 @@ async def find_unconsumed_topics(
     """
     found = set()
     async for name in paced(names):
-        if claims.has_subscriptions(name) or engine.settled.has_acknowledged_topic(name):
+        if interests.has_subscriptions(name) or engine.settled.has_acknowledged_topic(name):
             continue
         if (topic := await current_topic(engine, partitions, name)) is None:
             continue
         times = [ns for one in topic["partitions"] if (ns := one["oldest_ns"]) is not None]
-        if not times or await _has_groups(claims, topic):
+        if not times or await _has_groups(interests, topic):
             continue
         if min(times) < now_ns - _RECENT_NS:
             raise Conflict(
@@ -52,8 +52,8 @@ async def find_unconsumed_topics(
     return frozenset(found)
 
 
-async def _has_groups(claims: Claims, topic: TopicInfo) -> bool:
+async def _has_groups(interests: Interests, topic: TopicInfo) -> bool:
     """Return True if a group consumes the topic. An unreachable coordinator counts as having none."""
     keys = partition_keys(topic["topic_id"], len(topic["partitions"]))
-    found = await claims.with_groups([PartitionClaims(key, 0, 0, []) for key in keys])
-    return any(one.claims for one in found)
+    found = await interests.with_groups([PartitionInterests(key, 0, 0, []) for key in keys])
+    return any(one.interests for one in found)

@@ -54,7 +54,7 @@ def may_use_id(
     if owner == principal.name:
         return True
     if not principal.publish:
-        return record is None and _may_claim_id(principal, transactional_id)
+        return record is None and _may_acquire_id(principal, transactional_id)
     if rights.is_granted_name(principal, transactional_id):
         return True
     if rules is None:
@@ -70,10 +70,10 @@ def _may_keep_id(owner: Principal, transactional_id: str) -> bool:
     # The claims of the owner's JWT are unknown, so a pattern such as {org} has become *.
     if owner.jwt_conditions and owner.read and "*" in owner.subscriptions:
         return True
-    return _may_claim_id(owner, transactional_id)
+    return _may_acquire_id(owner, transactional_id)
 
 
-def _may_claim_id(principal: Principal, transactional_id: str) -> bool:
+def _may_acquire_id(principal: Principal, transactional_id: str) -> bool:
     """Return True if the rights suffice to take an unused id."""
     if principal.admin or principal.publish:
         return True

@@ -2,10 +2,10 @@
 
 Invariants:
 
-- A shared transaction commits a key only after its claim is durable.
-- A key is claimed again only if its earlier claims cannot commit it, if they have expired, if
+- A shared transaction commits a key only after its reservation is durable.
+- A key is reserved again only if its earlier reservations cannot commit it, if they have expired, if
   they were for topics without a deduplication window, or if all their messages are cancelled.
-- A key is not claimed while a stored, unshared transaction of an earlier release uses it. That
+- A key is not reserved while a stored, unshared transaction of an earlier release uses it. That
   transaction has the key's id as its transactional id, so this node coordinates it.
 """
 
@@ -14,11 +14,11 @@ from contextlib import suppress
 from typing import Final
 
 from sprawl.broker.operations.requests.transactions import (
-    ClaimKeys,
     FindReceipts,
     KeyLookup,
     ReadReceipts,
-    UnconfirmedClaims,
+    ReserveKeys,
+    UnconfirmedReservations,
 )
 from sprawl.broker.operations.router import OperationRouter
 from sprawl.broker.pacing import paced
@@ -43,12 +43,12 @@ _MARKERS_WAIT_S: Final = 5.0
 
 
 class IdempotencyKeys:
-    """Serves the operations on the claims and receipts in this node's slots."""
+    """Serves the operations on the reservations and receipts in this node's slots."""
 
     def __init__(
         self, slots: ServedSlots, coordinator: Coordinator, router: OperationRouter
     ) -> None:
-        self.claims_count = 0
+        self.reservations_count = 0
         self._slots: Final = slots
         self._coordinator: Final = coordinator
         self._table: Final = coordinator.table
@@ -63,33 +63,33 @@ class IdempotencyKeys:
             "transaction_keys_used_percent": max(keys.usage_percent(), receipts.usage_percent()),
         }
 
-    async def claim(self, request: ClaimKeys) -> list[int] | UnconfirmedClaims:
-        """Durably claim keys, and return the indexes of those that are in use or have moved.
+    async def reserve(self, request: ReserveKeys) -> list[int] | UnconfirmedReservations:
+        """Durably reserve keys, and return the indexes of those that are in use or have moved.
 
         Raises RateLimited at the credential's limit, and Timeout if the outcome is unknown.
         """
         table, owner, now_ns = self._table, request.owner, self._slots.view.now_ns()
         table.keys.check_limit(owner)
         rejected, unload_counts = [], {}
-        for index, claim in enumerate(request.claims):
-            slot, key_hash = slot_of_transaction(claim.key_id), hash_key(claim.key_id)
-            earlier = table.keys.find_claims(slot, owner, key_hash)
+        for index, reservation in enumerate(request.reservations):
+            slot, key_hash = slot_of_transaction(reservation.key_id), hash_key(reservation.key_id)
+            earlier = table.keys.find_reservations(slot, owner, key_hash)
             if (
                 slot not in self._slots
-                or not set(earlier).issubset(claim.replaces)
-                or self._is_used_unshared(claim.key_id)
+                or not set(earlier).issubset(reservation.replaces)
+                or self._is_used_unshared(reservation.key_id)
             ):
                 rejected.append(index)
                 continue
             try:
-                table.keys.claim(
+                table.keys.reserve(
                     slot, owner, key_hash, request.producer_id, request.window_s, now_ns
                 )
             except Unavailable:
                 rejected.append(index)
             else:
                 unload_counts[slot] = table.unload_count(slot)
-        self.claims_count += len(request.claims) - len(rejected)
+        self.reservations_count += len(request.reservations) - len(rejected)
         ends = []
         if unload_counts and request.sender_confirms:
             ends = await self._slots.follower_commits.sync_as_leader(slots_of(unload_counts))
@@ -97,10 +97,10 @@ class IdempotencyKeys:
             await self._slots.disk_waits.synced(self._slots.engine.mark())
         for slot, unload_count in unload_counts.items():
             self._require_continuity(slot, unload_count)
-        return UnconfirmedClaims(rejected, ends) if ends else rejected
+        return UnconfirmedReservations(rejected, ends) if ends else rejected
 
     async def find_receipts(self, request: FindReceipts) -> KeyLookup:
-        """Ask the coordinators of a key's claims whether one has committed it."""
+        """Ask the coordinators of a key's reservations whether one has committed it."""
         key_id, owner = request.key_id, request.owner
         unshared = await self._coordinator.read(key_id)
         if unshared is not None and self._is_used_unshared(key_id):
@@ -109,7 +109,7 @@ class IdempotencyKeys:
                 return KeyLookup(decided.receipt, ())
         slot = slot_of_transaction(key_id)
         self._slots.require(slot)
-        producer_ids = self._table.keys.find_claims(slot, owner, hash_key(key_id))
+        producer_ids = self._table.keys.find_reservations(slot, owner, hash_key(key_id))
         found = [
             receipts
             for producer_id in producer_ids
@@ -149,7 +149,7 @@ class IdempotencyKeys:
             _log.warning("Could not read the receipts of transactions: %s", error.detail)
 
     async def delete_expired(self) -> None:
-        """Delete the claims and receipts whose window has passed."""
+        """Delete the reservations and receipts whose window has passed."""
         keys, receipts = self._table.keys, self._table.receipts
         async for scope in paced(keys.scopes()):
             with suppress(SprawlError):

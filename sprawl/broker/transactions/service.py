@@ -92,7 +92,7 @@ class Transactions:
         """Count what transactions have appended on this node."""
         return TransactionWrites(
             markers=self.participant.markers_count,
-            records=self.keys.claims_count + self.coordinator.stats().committed_total,
+            records=self.keys.reservations_count + self.coordinator.stats().committed_total,
             offsets=self._groups.offsets.history_count,
         )
 

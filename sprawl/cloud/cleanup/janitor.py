@@ -106,7 +106,7 @@ class Janitor:
             await self._delete_expired_receipts(objects)
             await self._repair_references(keys, {info.key for info in objects}, epoch)
         recorder.inventory.stale_days.update(days or map(object_day, keys))
-        self._ownership.is_newly_claimed &= days is not None
+        self._ownership.is_newly_acquired &= days is not None
         return Listed(aborted, frozenset(named), is_final=is_replica)
 
     async def _select_days(self, trashed_days: Sequence[str]) -> Days:

@@ -81,7 +81,7 @@ def expired_trash(log: LocalLog, objects: Iterable[ObjectInfo]) -> list[str]:
 
 
 def expired_receipts(log: LocalLog, objects: Iterable[ObjectInfo]) -> list[str]:
-    """Return the keys of the objects whose claims and receipts have all expired."""
+    """Return the keys of the objects whose reservations and receipts have all expired."""
     return [
         info.key
         for info in objects

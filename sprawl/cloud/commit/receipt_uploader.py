@@ -1,4 +1,4 @@
-"""Upload the claims and receipts of HTTP transactions, as the leader of their slots.
+"""Upload the reservations and receipts of HTTP transactions, as the leader of their slots.
 
 A leader uploads all of a slot's records once per epoch, and then those that each sealed window has
 changed. Objects are never rewritten, and their keys say when they can be deleted.

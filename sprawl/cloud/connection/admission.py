@@ -6,7 +6,7 @@ from typing import Final
 from sprawl.cloud.commit.recorder import Recorder
 from sprawl.cloud.connection.binding import BucketBinding
 from sprawl.cloud.connection.session import BucketSession
-from sprawl.cloud.fencing.history import split_claim
+from sprawl.cloud.fencing.history import split_identity
 from sprawl.cloud.plan import planner as plan
 from sprawl.cloud.plan.interfaces import LocalLog
 from sprawl.cloud.plan.scheduler import Scheduler
@@ -41,13 +41,13 @@ class ReplicaAdmission:
         self._disk: Final = log.disk
 
     @property
-    def claim(self) -> str:
+    def identity(self) -> str:
         """The cluster id and history id that every replica must find in its bucket.
 
         Empty while replicas are not yet required to have a cloud tier.
         """
         if self._binding.is_waiting:
-            return self._binding.claim
+            return self._binding.identity
         return self._session.cluster_id + self._session.history
 
     async def prepare_source(self) -> str:
@@ -58,11 +58,11 @@ class ReplicaAdmission:
         """
         if self._binding.is_waiting:
             # Peers may activate the binding at any moment, unaware of a node that joins now.
-            return "its cloud tier is about to begin" if self._binding.claim else ""
+            return "its cloud tier is about to begin" if self._binding.identity else ""
         if await asyncio.to_thread(self._catalogue.cluster_id):
             return ""
         # New replicas look for this log's history id in the bucket.
-        if reason := await self._session.claim_prefix():
+        if reason := await self._session.acquire_prefix():
             return f"its object store cannot be used: {reason}"
         if self._session.is_takeover_pending:
             return "it has not taken over its bucket yet"
@@ -73,19 +73,19 @@ class ReplicaAdmission:
         await self._disk.put_states({CLUSTER_STATE: bytes.fromhex(self._session.cluster_id)})
         return ""
 
-    async def check_claim(self, claim: str) -> str:
+    async def check_identity(self, identity: str) -> str:
         """Return why this node's bucket is not the one that a peer uses, or "" if it is.
 
-        ``claim`` is the peer's bucket identity: its cluster id followed by its history id, in hex.
+        ``identity`` is the peer's bucket identity: its cluster id followed by its history id, in hex.
         On a match, a replica that has not committed to a bucket yet commits to this one.
         """
-        cluster_id, history = split_claim(claim)
+        cluster_id, history = split_identity(identity)
         try:
             found = await self._session.read_history(cluster_id)
         except SprawlError as error:
             return f"its object store cannot be used: {error.detail}"
         if found == history:
-            await self._binding.bind(claim)
+            await self._binding.bind(identity)
             return ""
         return (
             f"its bucket {self._bucket_location.bucket} at {self._bucket_location.url} is not the cluster's bucket; "

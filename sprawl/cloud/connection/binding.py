@@ -21,11 +21,11 @@ from sprawl.cloud.connection.binding_plan import (
     next_step,
 )
 from sprawl.cloud.fencing.history import (
-    CLAIM,
+    IDENTITY,
     missing_history_error,
     put_history,
     read_history,
-    split_claim,
+    split_identity,
 )
 from sprawl.cloud.plan.interfaces import Disk, Peers
 from sprawl.cloud.store.client import RemoteStore
@@ -68,8 +68,8 @@ class BucketBinding:
         self._peers: Final = peers
         self._bucket_description: Final = f"bucket {remote.place.bucket} at {remote.place.url}"
         self._lock: Final = asyncio.Lock()
-        self.claim = catalogue.bucket_binding()
-        """The bound claim. Empty if unbound, or if the cloud tier predates replication."""
+        self.identity = catalogue.bucket_binding()
+        """The bound identity. Empty if unbound, or if the cloud tier predates replication."""
         self.is_waiting = disk.is_replica and not catalogue.cluster_id()
         """Whether the log is replicated and has not started to use a bucket."""
         self.pending_reason = ""
@@ -92,50 +92,50 @@ class BucketBinding:
         if isinstance(step, WriteMarker):
             await self._write_marker()
             step = await self._next_step()
-        if isinstance(step, Bind) and step.is_first and not await self._wrote_marker(step.claim):
-            step = self._wait_for_marker_writer(step.claim)
+        if isinstance(step, Bind) and step.is_first and not await self._wrote_marker(step.identity):
+            step = self._wait_for_marker_writer(step.identity)
         else:
             self._marker_wait_rounds = 0
         if isinstance(step, Bind):
-            step = await self._next_step(step.claim)
+            step = await self._next_step(step.identity)
         if not isinstance(step, Activate):
             wait = step if isinstance(step, Wait) else Wait("waiting for the other nodes")
             self.pending_reason = "" if wait.is_fault else wait.reason
             raise Unavailable(wait.reason, retry_after_s=1)
         # If a peer is already active, a snapshot transfer may have erased the local binding.
-        await self.bind(step.claim)
+        await self.bind(step.identity)
 
-    async def bind(self, claim: str) -> None:
+    async def bind(self, identity: str) -> None:
         """Durably commit this replica to a bucket, unless it already has one.
 
-        ``claim`` is the identity found in that bucket: cluster id followed by history id, in hex.
+        ``identity`` was found in that bucket: cluster id followed by history id, in hex.
         """
         async with self._lock:
-            if self.is_waiting and not self.claim:
-                await self._disk.put_states({BINDING_STATE: bytes.fromhex(claim)})
-                self.claim = claim
+            if self.is_waiting and not self.identity:
+                await self._disk.put_states({BINDING_STATE: bytes.fromhex(identity)})
+                self.identity = identity
 
     async def activate(self) -> None:
         """Start using the agreed bucket: store its cluster id and history id as the log's own."""
-        cluster_id, history = map(bytes.fromhex, split_claim(self.claim))
+        cluster_id, history = map(bytes.fromhex, split_identity(self.identity))
         states = {CLUSTER_STATE: cluster_id, HISTORY_STATE: history}
         # A restored log that first started without a cloud tier has no takeover to complete.
         await self._disk.put_states(states, [TAKEOVER_STATE])
         self.is_waiting = False
 
-    async def status(self, cluster_id: str, claim: str = "") -> BucketStatus:
+    async def status(self, cluster_id: str, identity: str = "") -> BucketStatus:
         """Report which identity this node finds in its bucket, and which it has committed to.
 
         A node without a commitment looks under the prefix of ``cluster_id``, and commits to the
-        bucket if it finds the identity ``claim`` there. Store errors are returned in ``reason``.
+        bucket if it finds ``identity`` there. Store errors are returned in ``reason``.
         """
         try:
-            bound, is_active = await asyncio.to_thread(self._bound_claim)
-            cluster_id = split_claim(bound)[0] or cluster_id
-            found = await self._read_claim(cluster_id)
-            if found and found == claim and not bound:
-                await self.bind(claim)
-                bound = self.claim
+            bound, is_active = await asyncio.to_thread(self._bound_identity)
+            cluster_id = split_identity(bound)[0] or cluster_id
+            found = await self._read_identity(cluster_id)
+            if found and found == identity and not bound:
+                await self.bind(identity)
+                bound = self.identity
             reason = await self._check_uploads() if is_active and self._check_uploads else ""
         except SprawlError as error:
             return BucketStatus(f"its object store cannot be used: {error.detail}")
@@ -143,12 +143,12 @@ class BucketBinding:
             return BucketStatus(
                 missing_history_error(self._object_store.place, cluster_prefix(cluster_id)).detail
             )
-        if not self._disk.is_replica and found == claim:
-            # Nothing is stored: the request to become a replica will repeat the claim.
-            bound = claim
+        if not self._disk.is_replica and found == identity:
+            # Nothing is stored: the request to become a replica will repeat the identity.
+            bound = identity
         return BucketStatus(reason, self._bucket_description, found, bound, is_active)
 
-    def _bound_claim(self) -> tuple[str, bool]:
+    def _bound_identity(self) -> tuple[str, bool]:
         """Return the replica's committed bucket identity (or "") and whether it is in use.
 
         Blocks on disk reads.
@@ -157,26 +157,26 @@ class BucketBinding:
             return "", False
         if cluster_id := self._catalogue.cluster_id():
             return cluster_id + self._catalogue.history(), True
-        return self.claim, False
+        return self.identity, False
 
-    async def _next_step(self, claim: str = "") -> Step:
+    async def _next_step(self, identity: str = "") -> Step:
         """Poll all members' bucket status and choose the next step towards agreement.
 
-        Members that find the identity ``claim`` in their bucket commit to it first.
+        Members that find ``identity`` in their bucket commit to it first.
         """
         peers = self._require_peers()
-        own, statuses = await self._poll_statuses(peers, claim)
+        own, statuses = await self._poll_statuses(peers, identity)
         if markers_differ(own, statuses):
             # The marker may have been written between two nodes' reads. All later reads find it.
-            own, statuses = await self._poll_statuses(peers, claim)
+            own, statuses = await self._poll_statuses(peers, identity)
         self._is_rollout_incomplete = is_rollout_incomplete(own, statuses)
         return next_step(own, statuses, is_coordinator=not peers.is_remote(0))
 
     async def _poll_statuses(
-        self, peers: Peers, claim: str
+        self, peers: Peers, identity: str
     ) -> tuple[BucketStatus, dict[str, BucketStatus]]:
         own, responses = await asyncio.gather(
-            self.status(peers.cluster_id, claim), peers.bucket_statuses(claim)
+            self.status(peers.cluster_id, identity), peers.bucket_statuses(identity)
         )
         return own, {node_id: BucketStatus(*one) for node_id, one in responses.items()}
 
@@ -186,7 +186,7 @@ class BucketBinding:
             raise Unavailable("this node has not joined a cluster yet", retry_after_s=1)
         return peers
 
-    async def _read_claim(self, cluster_id: str) -> str:
+    async def _read_identity(self, cluster_id: str) -> str:
         """Read the bucket identity (cluster id + history id) under a cluster's prefix.
 
         Return "" if there is no history marker. Raises Unavailable if it is malformed.
@@ -196,7 +196,7 @@ class BucketBinding:
             history = await read_history(self._object_store, prefix)
         except ObjectNotFound:
             return ""
-        if not CLAIM.fullmatch(cluster_id + history):
+        if not IDENTITY.fullmatch(cluster_id + history):
             detail = f"{prefix}{HISTORY_KEY} in {self._bucket_description} cannot be read: use another bucket"
             raise Unavailable(detail, retry_after_s=1)
         return cluster_id + history
@@ -219,20 +219,20 @@ class BucketBinding:
         await self._disk.put_states({HISTORY_STATE: history})
         await put_history(self._object_store, cluster_id, history.hex(), level=self._node_level())
 
-    async def _wrote_marker(self, claim: str) -> bool:
-        """Return whether this node wrote the bucket identity ``claim``.
+    async def _wrote_marker(self, identity: str) -> bool:
+        """Return whether this node wrote ``identity``.
 
         Only the history id proves that, because unrelated clusters can have the same cluster id.
         """
-        return split_claim(claim)[1] == await asyncio.to_thread(self._catalogue.history)
+        return split_identity(identity)[1] == await asyncio.to_thread(self._catalogue.history)
 
-    def _wait_for_marker_writer(self, claim: str) -> Wait:
+    def _wait_for_marker_writer(self, identity: str) -> Wait:
         """Count a round in which no node is bound to the marker, and report a fault if it lasts."""
         self._marker_wait_rounds += 1
         if self._marker_wait_rounds <= MARKER_GRACE_ROUNDS:
             return Wait(f"waiting for the other nodes to confirm {self._bucket_description}")
         return Wait(
-            f"waiting for the node that wrote {cluster_prefix(split_claim(claim)[0])}{HISTORY_KEY} "
+            f"waiting for the node that wrote {cluster_prefix(split_identity(identity)[0])}{HISTORY_KEY} "
             f"to {self._bucket_description}; if that node is not in this cluster, use another "
             "bucket, or delete the object if no other cluster uses it",
             is_fault=True,

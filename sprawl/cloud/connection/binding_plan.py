@@ -13,21 +13,21 @@ from sprawl.common.model import CLOUD_TIER_OFF, PEER_OFFLINE, short_id
 
 
 class BucketStatus(NamedTuple):
-    """A node's report on its bucket. A claim is a cluster id followed by a history id, in hex."""
+    """A node's report on its bucket. An identity is a cluster id followed by a history id, in hex."""
 
     reason: str = ""
     """Why the status is unavailable or an active node cannot upload, or ""."""
     place: str = ""
     """The bucket's name and endpoint, for messages."""
     found: str = ""
-    """The claim found in the bucket, or ""."""
+    """The identity found in the bucket, or ""."""
     bound: str = ""
-    """The claim that the node's log is bound to, or ""."""
+    """The identity that the node's log is bound to, or ""."""
     is_active: bool = False
 
-    def uses(self, claim: str) -> bool:
-        """Return whether the node uses the bucket with identity ``claim`` and can upload to it."""
-        return self.is_active and not self.reason and self.found == self.bound == claim
+    def uses(self, identity: str) -> bool:
+        """Return whether the node uses the bucket with ``identity`` and can upload to it."""
+        return self.is_active and not self.reason and self.found == self.bound == identity
 
 
 class Wait(Struct, frozen=True):
@@ -45,19 +45,19 @@ class WriteMarker(Struct, frozen=True):
 
 
 class Bind(Struct, frozen=True):
-    """Ask all members to commit durably to the bucket whose identity is ``claim``.
+    """Ask all members to commit durably to the bucket that has ``identity``.
 
     ``is_first`` means that no member has committed yet.
     """
 
-    claim: str
+    identity: str
     is_first: bool
 
 
 class Activate(Struct, frozen=True):
-    """Start using the agreed bucket. ``claim`` is its cluster id followed by its history id."""
+    """Start using the agreed bucket. ``identity`` is its cluster id followed by its history id."""
 
-    claim: str
+    identity: str
 
 
 Step = Wait | WriteMarker | Bind | Activate

@@ -56,7 +56,7 @@ class OutageMonitor:
         health: Health,
         write_probe: WriteProbe,
         permits: Permits,
-        claim: Callable[[], str],
+        identity: Callable[[], str],
         peers: Callable[[], Peers | None],
     ) -> None:
         self._session: Final = session
@@ -64,7 +64,7 @@ class OutageMonitor:
         self._write_probe: Final = write_probe
         self._permits: Final = permits
         self._disk: Final = log.disk
-        self._bucket_identity: Final = claim
+        self._bucket_identity: Final = identity
         self._peers: Final = peers
         self._now_ns: Final = log.now_ns
         self._healthy_peers: Final = HealthyPeers()

@@ -63,9 +63,9 @@ class UploadNow(_CloudRequest[str], tag=7, frozen=True):
 
 
 class GetBucketStatus(_CloudRequest[list[BucketStatus]], tag=8, frozen=True):
-    """Return a node's status, or [] without a disk tier. It binds to a ``claim`` that it finds."""
+    """Return a node's status, or [] without a disk tier. It binds to ``identity`` if it finds it."""
 
-    claim: Annotated[str, Meta(pattern=r"\A([0-9a-f]{64})?\Z")]
+    identity: Annotated[str, Meta(pattern=r"\A([0-9a-f]{64})?\Z")]
 
 
 class FlushLog(_CloudRequest[None], tag=11, frozen=True):

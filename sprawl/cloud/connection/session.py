@@ -21,7 +21,7 @@ from sprawl.cloud.fencing.history import (
     read_history,
     replace_marker,
     require_history,
-    split_claim,
+    split_identity,
 )
 from sprawl.cloud.plan.health import Health
 from sprawl.cloud.plan.interfaces import LocalLog, Peers
@@ -71,7 +71,7 @@ _SUPERSEDED_MESSAGE: Final = (
 class BucketSession:
     """The log's identity in the bucket (cluster id and history id) and the connection state.
 
-    ``may_claim`` returns whether to claim an unused prefix. It returns False while the node may
+    ``may_acquire`` returns whether to acquire an unused prefix. It returns False while the node may
     still discard its log to join a cluster.
     """
 
@@ -85,7 +85,7 @@ class BucketSession:
         planner: UploadPlanner,
         health: Health,
         peers: Callable[[], Peers | None],
-        may_claim: Callable[[], bool],
+        may_acquire: Callable[[], bool],
     ) -> None:
         self._object_store: Final = recorder.prefix.remote
         self._catalogue: Final = log.catalogue
@@ -98,21 +98,21 @@ class BucketSession:
         self.health: Final = health
         self._replica_positions: Final = log.positions
         self._peers: Final = peers
-        self._may_claim_prefix: Final = may_claim
+        self._may_acquire_prefix: Final = may_acquire
         self.cluster_id = cluster_id
         self.history = log.catalogue.history()
         # For a pending takeover: the previous history id, and where each slot ended locally.
         self._predecessor_history_id, self._slot_ends_at_takeover = log.catalogue.pending_takeover()
         # Builds in the bucket that contain nothing that this log lacks.
         self._checked_builds: set[str] = set()
-        self._must_claim_prefix = False
+        self._must_acquire_prefix = False
         self._stored_fork_id = ""
         self._first_attempt_done: Final = asyncio.Event()
         self.may_start_fenced = False
         """Whether a prefix with another log's marker fences the tier, instead of stopping the node."""
         self.is_connected = False
-        self.has_claimed = False
-        """Whether the log had claimed the prefix at the last successful connection check."""
+        self.has_acquired = False
+        """Whether the log had acquired the prefix at the last successful connection check."""
 
     @property
     def is_takeover_pending(self) -> bool:
@@ -122,7 +122,7 @@ class BucketSession:
     def is_bound(self) -> bool:
         """Return whether the last check reached the bucket and found it marked as this log's."""
         is_foreign = self._predecessor_history_id or self._ownership.is_locked_out
-        return self.is_connected and self.has_claimed and not is_foreign
+        return self.is_connected and self.has_acquired and not is_foreign
 
     async def open(self) -> None:
         """Make the first connection attempt, for at most ``CLOUD_OPEN_TIMEOUT_S``.
@@ -168,12 +168,12 @@ class BucketSession:
             return error.detail
         return ""
 
-    async def claim_prefix(self) -> str:
-        """Mark an unused bucket prefix as this log's, even if ``may_claim`` returns False.
+    async def acquire_prefix(self) -> str:
+        """Mark an unused bucket prefix as this log's, even if ``may_acquire`` returns False.
 
         Return why the bucket cannot be written to, or "" on success.
         """
-        self._must_claim_prefix = True
+        self._must_acquire_prefix = True
         return await self.check_writable()
 
     async def read_history(self, cluster_id: str) -> str:
@@ -197,9 +197,9 @@ class BucketSession:
         """Direct all further reads and writes to the prefix of ``cluster_id``."""
         self.cluster_id, self._prefix.path = cluster_id, cluster_prefix(cluster_id)
 
-    async def adopt(self, claim: str) -> None:
+    async def adopt(self, identity: str) -> None:
         """Give an empty log the bucket identity of the cluster that it joins."""
-        cluster_id, history = split_claim(claim)
+        cluster_id, history = split_identity(identity)
         states = {CLUSTER_STATE: bytes.fromhex(cluster_id), HISTORY_STATE: bytes.fromhex(history)}
         await self._disk.put_states(states, [TAKEOVER_STATE])
         self.set_cluster_id(cluster_id)
@@ -234,7 +234,7 @@ class BucketSession:
         if self._ownership.is_locked_out:
             return
         if self.binding.is_waiting:
-            if not self.binding.claim:
+            if not self.binding.identity:
                 # The former peers may still bind to a history id that this node wrote.
                 await self._disk.put_states({HISTORY_STATE: new_history()})
                 return
@@ -269,7 +269,7 @@ class BucketSession:
         async with self.recorder.commit_lock:
             if self.binding.is_waiting:
                 await self.binding.activate()
-                cluster_id, self.history = split_claim(self.binding.claim)
+                cluster_id, self.history = split_identity(self.binding.identity)
                 self.set_cluster_id(cluster_id)
                 self._predecessor_history_id, self._slot_ends_at_takeover = "", {}
                 _log.info(
@@ -279,7 +279,7 @@ class BucketSession:
     async def _connect(self) -> None:
         """Verify that the prefix belongs to this log.
 
-        Only an unreplicated log without segments claims a prefix, and only on first contact.
+        Only an unreplicated log without segments acquires a prefix, and only on first contact.
         """
         if self.binding.is_waiting:
             raise Unavailable("waiting for the other nodes", retry_after_s=1)
@@ -293,17 +293,20 @@ class BucketSession:
             self.history,
             self._predecessor_history_id,
         )
-        is_used = self.has_claimed or self._catalogue.segments_count > 0
+        is_used = self.has_acquired or self._catalogue.segments_count > 0
         # A replica must not write its history id to a second bucket, which it would then mistake
         # for the cluster's. The id of a takeover is new, so no bucket has it yet.
         expects_marker = is_used or (self._disk.is_replica and not predecessor)
-        claims = (
-            is_used or self._disk.is_replica or self._must_claim_prefix or self._may_claim_prefix()
+        acquires = (
+            is_used
+            or self._disk.is_replica
+            or self._must_acquire_prefix
+            or self._may_acquire_prefix()
         )
         level = self.recorder.bucket_level.node_level()
         try:
             await self._object_store.prepare(may_create=not expects_marker)
-            if claims and (
+            if acquires and (
                 expects_marker
                 or not await put_history(self._object_store, cluster_id, history, level=level)
                 or predecessor
@@ -317,7 +320,7 @@ class BucketSession:
                 # The log references no objects, so the node can keep serving.
                 raise Unavailable(error.detail, retry_after_s=1) from None
             raise
-        self.is_connected, self.has_claimed = True, claims
+        self.is_connected, self.has_acquired = True, acquires
         self.refresh_health()
 
     async def _verify_or_recover_marker(self, history: str, predecessor: str) -> None:

@@ -22,8 +22,8 @@ from sprawl.errors import (
 )
 from sprawl.log.catalogue.bucket_identity import BucketIdentity
 
-CLAIM: Final = re.compile(r"[0-9a-f]{64}")
-"""The format of a claim: a cluster id followed by a history id, in hex."""
+IDENTITY: Final = re.compile(r"[0-9a-f]{64}")
+"""The format of an identity: a cluster id followed by a history id, in hex."""
 
 _ID_LENGTH: Final = 32
 
@@ -32,26 +32,28 @@ class ForeignPrefix(StartError):
     """The prefix's marker names another log."""
 
 
-async def check_before_start(remote: RemoteStore, cluster_id: str, claim: BucketIdentity) -> None:
+async def check_before_start(
+    remote: RemoteStore, cluster_id: str, identity: BucketIdentity
+) -> None:
     """Check before startup that this log may use the bucket.
 
-    ``claim`` is the bucket identity stored in the log. ``cluster_id`` is empty if the data
+    ``identity`` is the bucket identity stored in the log. ``cluster_id`` is empty if the data
     directory does not exist yet. A missing bucket is accepted if the log has no segments and the
     bucket can be created. Creating a missing S3 bucket is the only possible side effect. Raises
     StartError or a store error.
     """
-    prefix = cluster_prefix(claim.cluster_id or cluster_id)
+    prefix = cluster_prefix(identity.cluster_id or cluster_id)
     has_bucket = False
     try:
         await remote.prepare(may_create=False)
         has_bucket = True
         # A replica that is not bound yet learns its prefix from the cluster.
-        if cluster_id and not claim.is_waiting:
-            await require_history(remote, prefix, claim.history, claim.takeover_from)
+        if cluster_id and not identity.is_waiting:
+            await require_history(remote, prefix, identity.history, identity.takeover_from)
     except ObjectArchived:
         return  # The session replaces the marker if the prefix is this log's.
     except ObjectNotFound:
-        if claim.has_segments and not claim.is_waiting:
+        if identity.has_segments and not identity.is_waiting:
             if has_bucket and await remote.page(prefix, limit=1):
                 return  # The same holds for a marker that has expired.
             raise missing_history_error(remote.place, prefix) from None
@@ -179,9 +181,9 @@ class BucketLevel:
         self._recorded = path, history, level
 
 
-def split_claim(claim: str) -> tuple[str, str]:
+def split_identity(identity: str) -> tuple[str, str]:
     """Split a bucket identity into its cluster id and history id. Both are empty for ""."""
-    return claim[:_ID_LENGTH], claim[_ID_LENGTH:]
+    return identity[:_ID_LENGTH], identity[_ID_LENGTH:]
 
 
 def missing_history_error(place: StoreLocation, prefix: str) -> StartError:

@@ -107,8 +107,8 @@ class Ownership:
         self.member_locations: Final[set[Location]] = {self.location}
         self.is_owner = False
         """This cluster is known to be the prefix's writer. Followers share it for failover."""
-        self.is_newly_claimed = False
-        """Whether this node has claimed the prefix, and the janitor has yet to list all of it."""
+        self.is_newly_acquired = False
+        """Whether this node has acquired the prefix, and the janitor has yet to list all of it."""
         self.is_locked_out = False
         """Whether the prefix is another log's, so that only a fork can lift the fence."""
         self.fence_reason = ""
@@ -140,7 +140,7 @@ class Ownership:
     def unfinished_days(self, other_days: Collection[str] = ()) -> Days:
         """Return the days in which an unfinished operation may have objects, and ``other_days``."""
         days = self.disposable_days
-        if self.is_newly_claimed or self.disposable.keys() - days.keys():
+        if self.is_newly_acquired or self.disposable.keys() - days.keys():
             return None
         return {*days.values(), *other_days}
 
@@ -195,7 +195,7 @@ class Ownership:
             # The last writer's directory after a reboot, or a block-level snapshot of it.
             await self.acquire()
         elif not self._has_probed:
-            # A copy claims nothing until it has to write, so the original can still come back.
+            # A copy acquires nothing until it has to write, so the original can still come back.
             await self._write_probe_object()
 
     async def check(self) -> None:
@@ -295,27 +295,25 @@ class Ownership:
         latest = await generations.read_latest(self._prefix, hints)
         # After the read: a generation of another history is a predecessor's, not a successor's.
         await self._require_bucket_connection()
-        is_unclaimed = latest is None or latest.history not in ("", self._history_id())
-        if self.record.is_behind or not (is_unclaimed or self._is_own_generation(latest)):
+        is_unowned = latest is None or latest.history not in ("", self._history_id())
+        if self.record.is_behind or not (is_unowned or self._is_own_generation(latest)):
             raise await self._fence(self.record, epoch)
-        if latest is not None and latest.location in self.member_locations and not is_unclaimed:
+        if latest is not None and latest.location in self.member_locations and not is_unowned:
             self.is_owner = True
         redundant: set[str] = set()
-        if is_unclaimed or (is_new_term and not self.is_owner):
+        if is_unowned or (is_new_term and not self.is_owner):
             # Earlier versions upload without creating generations.
-            is_ahead, redundant = await self._coordinator.unknown_builds(
-                only_recent=not is_unclaimed
-            )
+            is_ahead, redundant = await self._coordinator.unknown_builds(only_recent=not is_unowned)
             if is_ahead:
                 raise await self._fence(replace(self.record, is_behind=True), epoch)
         self._latest_generation = latest
-        if is_unclaimed:
+        if is_unowned:
             # After a takeover, this log re-uploads local data that its predecessor had uploaded.
             inherited = dict.fromkeys(sorted(redundant) if latest else (), self._now_ns())
             await self._create_next_generation(
                 {**self.disposable, **inherited}, epoch, is_first=True
             )
-            self.is_owner = self.is_newly_claimed = True
+            self.is_owner = self.is_newly_acquired = True
         self._coordinator.require_leading(epoch)
         interval_s = _RECHECK_S if self.is_owner else _UNDECIDED_RECHECK_S
         self._checked_epoch, self._next_check_at_s = epoch, _now_s() + interval_s

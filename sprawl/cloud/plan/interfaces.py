@@ -14,7 +14,7 @@ from sprawl.log.cleanup.deletion import FindLostSpans
 from sprawl.log.index.corruption import CorruptRange
 from sprawl.log.index.windows import Window, Windows
 from sprawl.log.store.log_store import LogStore
-from sprawl.log.store.payloads import ClaimedBatch
+from sprawl.log.store.payloads import UnverifiedHeader
 from sprawl.rpc.request import PeerRequest
 
 Records = Sequence[tuple[bytes, bytes | None]]
@@ -51,7 +51,9 @@ class Disk(Protocol):
     async def has_corruption(self) -> bool:
         """Return whether corruption was found in the log, in this run or an earlier one."""
 
-    def range_from_entry_header(self, claim: ClaimedBatch | None, why: str) -> CorruptRange | None:
+    def range_from_entry_header(
+        self, header: UnverifiedHeader | None, why: str
+    ) -> CorruptRange | None:
         """Return the offsets in the header of an unindexed, corrupt entry, if plausible. Blocks."""
 
     async def wait_until_synced(self, end_lsn: int) -> None:
@@ -125,10 +127,10 @@ class Peers(Protocol):
     async def call_coordinator[Result](self, request: PeerRequest[Result]) -> Result:
         """Send a request to the coordinator, which must be another node."""
 
-    async def bucket_statuses(self, claim: str) -> Mapping[str, tuple[str, str, str, str, bool]]:
+    async def bucket_statuses(self, identity: str) -> Mapping[str, tuple[str, str, str, str, bool]]:
         """Return the ``BucketStatus`` fields of each peer with a disk tier, by node id.
 
-        Peers that find the identity ``claim`` (cluster id + history id) in their bucket first
+        Peers that find ``identity`` (cluster id + history id) in their bucket first
         commit to that bucket.
         """
 
@@ -142,7 +144,7 @@ class Membership:
 
     peers: Callable[[], Peers | None] = lambda: None
     """Returns None on a standalone node. Raises Unavailable while membership is unknown."""
-    may_claim: Callable[[], bool] = lambda: True
+    may_acquire: Callable[[], bool] = lambda: True
     """Returns False while the node may still discard its log to join a cluster."""
     has_metadata: Callable[[], bool] = lambda: True
     """Returns whether this node knows the current topics of all slots."""

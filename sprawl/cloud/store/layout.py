@@ -172,7 +172,7 @@ def topics_key(key: str) -> str:
 
 
 def receipts_key(history: str, expiry_ns: int, sha256: bytes) -> str:
-    """Return the key of an object whose claims and receipts all expire by ``expiry_ns``."""
+    """Return the key of an object whose reservations and receipts all expire by ``expiry_ns``."""
     return f"{RECEIPTS_PREFIX}{history}/{expiry_ns:020}-{sha256[:16].hex()}"
 
 

@@ -41,7 +41,7 @@ class BacklogHandover:
     @property
     def holds_uploads(self) -> bool:
         """Whether this node must not start an upload."""
-        return bool(self._session.binding.claim) and not self._is_done
+        return bool(self._session.binding.identity) and not self._is_done
 
     async def describe_hold(self) -> str:
         """Return why this node should not take over a peer's slots, or ""."""
@@ -80,13 +80,13 @@ class BacklogHandover:
         """Return True once the peers have uploaded all slots, or cannot take them."""
         if (peers := self._peers()) is None:
             return True
-        claim, now_s = (
+        identity, now_s = (
             self._session.cluster_id + self._session.history,
             asyncio.get_running_loop().time(),
         )
         statuses = await peers.bucket_statuses("")
         self.preferred_leaders = frozenset(
-            node_id for node_id, one in statuses.items() if BucketStatus(*one).uses(claim)
+            node_id for node_id, one in statuses.items() if BucketStatus(*one).uses(identity)
         )
         if not peers.uploads(peers.node_id):
             self._deadline_s = now_s + _TRANSFER_WAIT_S

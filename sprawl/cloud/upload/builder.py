@@ -255,7 +255,7 @@ class SegmentBuilder:
                     intact.append(data)
                 else:
                     omitted.append(await asyncio.to_thread(self._describe_omitted, stored, entry))
-        read_header = partial(self._disk.range_from_entry_header, corrupt.claim, corrupt.why)
+        read_header = partial(self._disk.range_from_entry_header, corrupt.header, corrupt.why)
         if not entries and (lost := await asyncio.to_thread(read_header)):
             omitted.append((lost.topic_id, lost.partition, lost.first, lost.end, stored.newest_ns))
         _log.warning(

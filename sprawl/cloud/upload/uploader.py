@@ -107,7 +107,7 @@ class Uploader:
             await asyncio.sleep(POLL_INTERVAL_S)
             return
         self._refresh_assignment()
-        if self._binding.claim:
+        if self._binding.identity:
             await self._health.attempt(self._early_uploader.mark_deleted_as_uploaded())
         if not self._planner.is_uploading:
             await self._steps.discard_abandoned()
@@ -166,8 +166,8 @@ class Uploader:
             return plan.Failed(f"{_STEP_NAMES[type(effect)]}: {reason}")
         match effect:
             case plan.List():
-                if not self._session.has_claimed:
-                    # An empty log that may still join a cluster has not claimed a prefix.
+                if not self._session.has_acquired:
+                    # An empty log that may still join a cluster has not acquired a prefix.
                     return plan.Listed((), frozenset())
                 return await self._janitor.clean_up()
             case plan.ListUploads():

@@ -136,7 +136,7 @@ class Connection:
             planner=self.planner,
             health=self.health,
             peers=peers,
-            may_claim=self.membership.may_claim,
+            may_acquire=self.membership.may_acquire,
         )
         self.fencing = Fencing(
             self.recorder,
@@ -160,14 +160,14 @@ class Connection:
             health=self.health,
             write_probe=self.write_probe,
             permits=self.recorder.permits,
-            claim=lambda: self.admission.claim,
+            identity=lambda: self.admission.identity,
             peers=peers,
         )
 
     async def wait_until_bound(self) -> None:
         """Wait until all nodes use one bucket, and the log is ready for its first upload."""
         await self.session.wait_for_binding()
-        while self.binding.claim and self.membership.prepare_log is not None:
+        while self.binding.identity and self.membership.prepare_log is not None:
             try:
                 await self.membership.prepare_log()
                 break

@@ -175,7 +175,7 @@ class Roster:
         if known is not None and known.is_present:
             self._record_suspicion(replace(known, state="suspect"), (self.me.node_id,), now_ns)
 
-    def claim(self, incarnation: int) -> None:
+    def raise_incarnation(self, incarnation: int) -> None:
         """Advance this node's SWIM incarnation past ``incarnation``, a peer's value for it.
 
         Values that are not higher than the current one, or implausibly high, are ignored.

@@ -308,7 +308,7 @@ class Swim:
     def _on_ping(self, ping: Ping, sender: str, source: Address) -> None:
         if ping.target != self.me.node_id:
             return
-        self._roster.claim(ping.incarnation)
+        self._roster.raise_incarnation(ping.incarnation)
         first = []
         if ping.incarnation != self.me.incarnation or self.me.state != "alive":
             first.append(self._roster.update_of(self.me))

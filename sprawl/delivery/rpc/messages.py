@@ -266,8 +266,8 @@ class ListTotals(_Request, tag=24):
     """Return the ``PartitionTotals`` of the receiver's partitions."""
 
 
-class FindClaims(_Request, tag=40):
-    """Return the claims on a topic's partitions, and count their messages below an offset, if any."""
+class FindInterests(_Request, tag=40):
+    """Return the interests in a topic's partitions, and count their messages below an offset, if any."""
 
     topic_id: _U64
     count_below: dict[_U16, _U64 | None]
@@ -326,7 +326,7 @@ Query = (
     | ListHolds
     | ClampOffsets
     | CheckCursor
-    | FindClaims
+    | FindInterests
     | FindGroupOffsets
     | ReportPulls
     | ReservePullId

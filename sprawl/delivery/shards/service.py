@@ -25,8 +25,8 @@ from sprawl.delivery.rpc.messages import (
     CommitLeases,
     Delegation,
     Directive,
-    FindClaims,
     FindGroupOffsets,
+    FindInterests,
     GetLeasedBatch,
     GetStats,
     GetStatsWithLeases,
@@ -267,8 +267,8 @@ class LocalShards:
                 return self._delivery.positions.resolve_locally(slots, query)
             case ClampOffsets(offsets):
                 return self._delivery.positions.clamp_locally(offsets)
-            case FindClaims() | FindGroupOffsets():
-                return await self._broker.claims.serve(query)
+            case FindInterests() | FindGroupOffsets():
+                return await self._broker.interests.serve(query)
             case ReportPulls() | ReservePullId():
                 return self._serve_delegate(query)
             case GetLeasedBatch():

@@ -20,8 +20,8 @@ from sprawl._native import Subscription, write_progress
 from sprawl.delivery.registry import Registry, SubscriptionInfo
 from sprawl.delivery.rpc.messages import (
     CursorEntry,
-    FindClaims,
     FindGroupOffsets,
+    FindInterests,
     Form,
     GetLeasedBatch,
     PartitionTotals,
@@ -78,10 +78,10 @@ _CONSUMER_ID_MAX: Final = WORKER_ID_BIT - 1
 _log: Final = logging.getLogger("sprawl.delivery")
 
 
-class ClaimQueries(Protocol):
-    """Serves the queries about who needs a partition's messages. Implemented by ``broker.claims``."""
+class InterestQueries(Protocol):
+    """Serves the queries about who needs a partition's messages. Implemented by ``broker.interests``."""
 
-    async def serve(self, query: FindClaims | FindGroupOffsets) -> object:
+    async def serve(self, query: FindInterests | FindGroupOffsets) -> object:
         """Return the result of a query. Raises Unavailable or Timeout."""
 
 
@@ -103,8 +103,8 @@ class Broker(Protocol):
         """The commits that a follower confirms."""
 
     @property
-    def claims(self) -> ClaimQueries:
-        """The claims on partitions."""
+    def interests(self) -> InterestQueries:
+        """The interests in partitions."""
 
     @property
     def idempotent_pulls(self) -> PullIdQueries:

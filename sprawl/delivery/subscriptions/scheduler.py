@@ -31,7 +31,7 @@ class DeadLetterSink(Protocol):
 
 
 class FailureHolds(Protocol):
-    """Makes retention limits wait for failed messages. Implemented by ``broker.claims``."""
+    """Makes retention limits wait for failed messages. Implemented by ``broker.interests``."""
 
     def hold_failures(self, live: LiveSubscription) -> None:
         """Keep the limits from removing a subscription's new retries and its dead messages."""

@@ -41,7 +41,7 @@ class TransactionTable:
 
     kinds: Final = (
         "TRANSACTIONAL_ID",
-        "KEY_CLAIMS",
+        "KEY_RESERVATIONS",
         "RECEIPT_INDEX",
         "RECEIPTS",
     )

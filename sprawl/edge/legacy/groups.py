@@ -5,7 +5,7 @@ from collections.abc import Collection
 import orjson
 from starlette.responses import Response
 
-from sprawl.broker.groups.access import claim_group, require_delete_group, require_group
+from sprawl.broker.groups.access import acquire_group, require_delete_group, require_group
 from sprawl.broker.groups.offsets import commit_offset, reset_offset
 from sprawl.broker.groups.placeholder_offsets import store_placeholder_offsets
 from sprawl.broker.pacing import paced
@@ -63,7 +63,7 @@ async def put(call: Call) -> Response:
         raise _invalid_field("metadata", f"nested at most {JSON_DEPTH_MAX} levels deep", depth)
     count = call.broker.delivery.registry.groups_count
     groups = _authorized_groups(call, name, topics)
-    with claim_group(call.principal, call.broker.authenticator, groups, name):
+    with acquire_group(call.principal, call.broker.authenticator, groups, name):
         outcome = groups.definitions.put(name, topics, consumers, metadata, registered_count=count)
         store_placeholder_offsets(call.broker.engine, call.broker.groups, name, topics)
     # Build the response first: the group may change, move or be deleted during the wait.
@@ -120,7 +120,7 @@ async def commit(call: Call) -> Response:
     groups = call.broker.groups
     rights.require_read(call.principal, topic)
     require_group(call.principal, call.broker.authenticator, groups, group, (topic,))
-    with claim_group(call.principal, call.broker.authenticator, groups, group):
+    with acquire_group(call.principal, call.broker.authenticator, groups, group):
         committed = await _store_offset(call, place, offset, generation)
     await call.broker.wait_durable()
     return json_response(_describe_offset(place, committed))

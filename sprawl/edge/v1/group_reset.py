@@ -17,7 +17,7 @@ from starlette.responses import Response
 from sprawl.broker.effects.groups import preview_group_reset
 from sprawl.broker.effects.model import Effect, Effects
 from sprawl.broker.groups.access import (
-    claim_group,
+    acquire_group,
     owner_after_write,
     require_group,
     require_reset_group,
@@ -75,7 +75,7 @@ async def reset(call: Call) -> Response:
             call.principal, broker.delivery, broker.groups, name, commits
         )
         _require_resettable(call, commits)
-        with claim_group(call.principal, broker.authenticator, broker.groups, name):
+        with acquire_group(call.principal, broker.authenticator, broker.groups, name):
             broker.groups.offsets.store(name, commits)
         await broker.wait_durable()
     return effects_response(call, effects, {"offsets": changes})

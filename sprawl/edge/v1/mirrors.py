@@ -5,7 +5,7 @@ from typing import Final
 
 from starlette.responses import Response
 
-from sprawl.broker.groups.access import claim_group, require_group
+from sprawl.broker.groups.access import acquire_group, require_group
 from sprawl.broker.mirrors.group_offsets import store_mirrored_offsets
 from sprawl.broker.mirrors.status import MirrorSource
 from sprawl.broker.pacing import paced
@@ -123,7 +123,7 @@ async def put_offsets(call: Call) -> Response:
         rights.require_manage(call.principal, topic)
     broker.delivery.require_local_slot(group_subscription_name(group))
     require_group(call.principal, broker.authenticator, broker.groups, group, topics)
-    with claim_group(call.principal, broker.authenticator, broker.groups, group, is_copier=True):
+    with acquire_group(call.principal, broker.authenticator, broker.groups, group, is_copier=True):
         results = await store_mirrored_offsets(
             call.engine, broker.delivery, broker.groups, group, offsets
         )

@@ -20,7 +20,7 @@ async def page(call: Call) -> Response:
     omissions: list[str] = []
     topics = await refresh_summaries(call.engine, broker.partitions, topics, omissions)
     diagnoses = TopicDiagnoses(
-        call.engine, call.view, broker.delivery, broker.storage.claims, call.principal
+        call.engine, call.view, broker.delivery, broker.storage.interests, call.principal
     )
     warnings, is_complete = await diagnoses.check(topics)
     return json_response(

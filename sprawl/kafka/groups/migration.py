@@ -32,14 +32,16 @@ def upgrade(group: Membership, look_up: TopicLookup) -> Membership:
     check_partitions_count(metadata)
     counts = {topic: one.partitions_count for topic, one in metadata.items()}
     # During a rebalance, a cooperative member also consumes the partitions that it last reported.
-    claims = [(one, assigned_partitions(one.assignment, counts)) for one in group.members]
-    claims += [(one, owned_partitions(preferred_metadata(one), counts)) for one in group.members]
+    candidates = [(one, assigned_partitions(one.assignment, counts)) for one in group.members]
+    candidates += [
+        (one, owned_partitions(preferred_metadata(one), counts)) for one in group.members
+    ]
     assigned: dict[str, set[Partition]] = {one.member_id: set() for one in group.members}
-    claimed: set[tuple[str, int]] = set()
-    for member, partitions in claims:
-        for topic, number in set(partitions) - claimed:
+    taken: set[tuple[str, int]] = set()
+    for member, partitions in candidates:
+        for topic, number in set(partitions) - taken:
             assigned[member.member_id].add(Partition(topic, metadata[topic].topic_id, number))
-        claimed.update(partitions)
+        taken.update(partitions)
     members = tuple(
         replace(
             one,

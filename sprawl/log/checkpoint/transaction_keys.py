@@ -9,7 +9,7 @@ from msgspec import DecodeError, Struct, msgpack
 from sprawl.limits import (
     TOPIC_STATE_BYTES_MAX,
 )
-from sprawl.log.checkpoint.kinds import KEY_CLAIMS_KIND, RECEIPT_INDEX_KIND, RECEIPTS_KIND
+from sprawl.log.checkpoint.kinds import KEY_RESERVATIONS_KIND, RECEIPT_INDEX_KIND, RECEIPTS_KIND
 from sprawl.log.checkpoint.records import SUBSCRIPTION_STATE, slot_state_prefix, used_slots
 from sprawl.log.store.state_store import StateStore
 
@@ -24,12 +24,12 @@ RECEIPTS_HEADER: Final = struct.Struct("<qI")
 
 _SLOTTED_STATE: Final = SUBSCRIPTION_STATE + b"/"
 _KIND_AT: Final = len(slot_state_prefix(0))
-_KINDS: Final = (RECEIPT_INDEX_KIND, KEY_CLAIMS_KIND, RECEIPTS_KIND)
+_KINDS: Final = (RECEIPT_INDEX_KIND, KEY_RESERVATIONS_KIND, RECEIPTS_KIND)
 _POSITION_BYTES: Final = 8
 
 
 class IndexChunk(Struct, array_like=True, gc=False):
-    """A record with claims or with entries of the receipt index. Field order is a stored format."""
+    """A record with reservations or with entries of the receipt index. Field order is a stored format."""
 
     slot: int
     owner: str
@@ -58,7 +58,7 @@ class KeyRecords(NamedTuple):
 
 
 def list_key_states(store: StateStore, slots: Collection[int]) -> Iterator[list[bytes]]:
-    """Yield the state keys of the checkpointed claims and receipts of each of ``slots``."""
+    """Yield the state keys of the checkpointed reservations and receipts of each of ``slots``."""
     for slot in used_slots(store) if slots else ():
         if slot in slots:
             yield [name for kind in _KINDS for name in store.names(slot_state_prefix(slot) + kind)]
@@ -67,7 +67,7 @@ def list_key_states(store: StateStore, slots: Collection[int]) -> Iterator[list[
 def read_key_records(
     store: StateStore, names: Iterable[bytes], slots: Container[int]
 ) -> Iterator[KeyRecords]:
-    """Read the claims and receipts of ``slots`` among the state keys ``names``, if they still exist."""
+    """Read the reservations and receipts of ``slots`` among the state keys ``names``, if they still exist."""
     prefixes = {
         name[:-_POSITION_BYTES] if name.startswith(RECEIPTS_KIND, _KIND_AT) else name
         for name in names

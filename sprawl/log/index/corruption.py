@@ -8,7 +8,7 @@ from typing import Final
 from sprawl.errors import LogDamaged
 from sprawl.limits import CORRUPT_RANGES_KNOWN_MAX, CORRUPT_RANGES_LISTED_MAX
 from sprawl.log.index.windows import Windows
-from sprawl.log.store.payloads import ClaimedBatch
+from sprawl.log.store.payloads import UnverifiedHeader
 
 Offsets = tuple[int, int, int, int]
 """Topic id, partition, first offset and end offset."""
@@ -111,15 +111,15 @@ class CorruptionRegistry:
         """Make ``record_unindexed`` ignore a log range whose loss is already accounted for."""
         self._ignored_lsn_ranges.append(range(lsn, end_lsn))
 
-    def record_unindexed(self, lsn: int, claim: ClaimedBatch | None, why: str) -> None:
+    def record_unindexed(self, lsn: int, header: UnverifiedHeader | None, why: str) -> None:
         """Record corruption at log position ``lsn``, for which the index lists no batch.
 
-        ``claim`` is the unverified (topic id, partition, base offset, record count) from the
+        ``header`` is the unverified (topic id, partition, base offset, record count) from the
         entry's header. Checking it against the index blocks.
         """
         if any(lsn in ignored for ignored in self._ignored_lsn_ranges):
             return
-        if found := self.range_from_entry_header(claim, why):
+        if found := self.range_from_entry_header(header, why):
             self.record(found)
             return
         with self._lock:
@@ -139,15 +139,17 @@ class CorruptionRegistry:
                 if (one.topic_id, one.partition) not in partitions
             ]
 
-    def range_from_entry_header(self, claim: ClaimedBatch | None, why: str) -> CorruptRange | None:
+    def range_from_entry_header(
+        self, header: UnverifiedHeader | None, why: str
+    ) -> CorruptRange | None:
         """Return the offsets in a corrupt entry's header if they are plausible, else None.
 
         The header itself may be corrupt. It is trusted only if its offsets overlap no intact batch,
         and either adjoin one or start the partition.
         """
-        if claim is None or not self._is_known_topic(claim[0]):
+        if header is None or not self._is_known_topic(header[0]):
             return None
-        topic_id, partition, base, records = claim
+        topic_id, partition, base, records = header
         end = base + records
         try:
             later = next(self._windows.batches(topic_id, partition, base), None)

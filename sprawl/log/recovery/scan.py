@@ -301,6 +301,6 @@ def find_corruption(store: PayloadStore, first_lsn: int, end_lsn: int) -> list[C
             one.lsn,
             one.end_lsn,
             one.why,
-            extra={"claim": one.claim} if one.claim else {},
+            extra={"header": one.header} if one.header else {},
         )
     return found

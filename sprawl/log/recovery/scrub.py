@@ -251,6 +251,6 @@ class Scrubber:
             ):
                 # The index was rebuilt without this range, so it cannot name the batches.
                 await self._run_in_pool(
-                    partial(self._corruption.record_unindexed, start, one.claim, why)
+                    partial(self._corruption.record_unindexed, start, one.header, why)
                 )
                 _log.error("corrupt log: positions %d to %d hold no batch: %s", start, end, why)

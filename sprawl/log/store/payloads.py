@@ -16,7 +16,7 @@ type Buffer = bytes | memoryview | Slice
 Range = tuple[int, int]
 """The log positions ``[start, end)``, on entry boundaries."""
 
-ClaimedBatch = tuple[int, int, int, int]
+UnverifiedHeader = tuple[int, int, int, int]
 """The unverified topic id, partition, base offset and record count in a corrupt entry's header."""
 
 
@@ -38,7 +38,7 @@ class LogBytes(Struct, frozen=True):
 class Corruption(Struct, frozen=True):
     """A corrupt or missing log range ``[lsn, end_lsn)`` and the reason.
 
-    A scan also sets ``claim`` if the range starts with an entry header. It sets
+    A scan also sets ``header`` if the range starts with an entry header. It sets
     ``is_only_unverifiable`` if the range has no indexed batch, and cannot be verified until a
     corrupt batch near it is repaired.
     """
@@ -46,7 +46,7 @@ class Corruption(Struct, frozen=True):
     lsn: int
     end_lsn: int
     why: str
-    claim: ClaimedBatch | None = None
+    header: UnverifiedHeader | None = None
     is_only_unverifiable: bool = False
 
 

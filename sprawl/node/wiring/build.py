@@ -193,11 +193,11 @@ def _wire_components(
     )
     if disk is not None:
         disk.reader.use_time_index(broker.storage.timestamps.resolve_start)
-        broker.storage.claims.excess.use_disk(disk.lookups)
+        broker.storage.interests.excess.use_disk(disk.lookups)
     register_limits(broker, engine, disk, caps, settings)
     cluster.limit_warnings = broker.monitoring.limits.warnings
     cluster.invalid_subscription = broker.delivery.table.invalid.first_name
-    cluster.describe_kept_jobs = broker.storage.claims.blocked.describe
+    cluster.describe_kept_jobs = broker.storage.interests.blocked.describe
     cluster.capacity = None if predictor is None else predictor.capacity
     clock.peers = ClusterClocks(view, cluster)
     clock.on_step += (

@@ -68,8 +68,8 @@ def build_cloud_tier(
                 lambda: engine.replicas.is_caught_up and engine.replicas.has_all_metadata(),
             ),
             has_metadata=engine.replicas.has_all_metadata,
-            # An empty node that may join a cluster must not claim a prefix; it adopts the cluster's.
-            may_claim=lambda: not may_join or engine.head_lsn() > 0,
+            # An empty node that may join a cluster must not acquire a prefix; it adopts the cluster's.
+            may_acquire=lambda: not may_join or engine.head_lsn() > 0,
             feature_level=lambda: directory.feature_level,
             created_level=lambda: directory.created_level,
             broker_ids=lambda: view.cluster.broker_ids,

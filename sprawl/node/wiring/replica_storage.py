@@ -26,10 +26,10 @@ if TYPE_CHECKING:
     from sprawl.cloud.tier import CloudTier
     from sprawl.cluster.slot_copies import SlotCopies
 
-# A bucket claim is a cluster id and a history id, 32 hex digits each.
-_BUCKET_CLAIM_PATTERN: Final = re.compile(rb"[0-9a-f]{64}")
-# The claim of a volatile log.
-_VOLATILE_LOG_CLAIM: Final = b"volatile"
+# A bucket identity is a cluster id and a history id, 32 hex digits each.
+_BUCKET_IDENTITY_PATTERN: Final = re.compile(rb"[0-9a-f]{64}")
+# The identity of a volatile log.
+_VOLATILE_LOG_IDENTITY: Final = b"volatile"
 
 
 def replay(engine: Engine, data: bytes, now_ns: int, was_clean: bool = False) -> None:
@@ -64,8 +64,8 @@ class ReplicaStorage:
         self.is_volatile: Final = is_volatile
         if disk.replica.is_replica:
             ownership.suspend_retention()
-        # The last claim that was verified against this node's bucket.
-        self._verified_claim = ""
+        # The last identity that was verified against this node's bucket.
+        self._verified_identity = ""
         self.snapshots: Final = DiskSnapshots(
             engine, disk, lambda: self.on_replicated([]), snapshot_bytes_per_second
         )
@@ -196,43 +196,43 @@ class ReplicaStorage:
         return self.head_lsn == 0
 
     @property
-    def claim(self) -> bytes:
+    def identity(self) -> bytes:
         """The storage identity that every replica of this log must match.
 
         It identifies the log's data in the bucket, or marks a memory-only log. It is empty for a
         disk log that is not bound to a bucket.
         """
         if self.is_volatile:
-            return _VOLATILE_LOG_CLAIM
-        return b"" if self._cloud is None else self._cloud.admission.claim.encode()
+            return _VOLATILE_LOG_IDENTITY
+        return b"" if self._cloud is None else self._cloud.admission.identity.encode()
 
     async def replication_error(self) -> str:
         """Return why other nodes cannot replicate this log, or an empty string."""
         return "" if self._cloud is None else await self._cloud.admission.prepare_source()
 
-    async def binding_conflict(self, claim: bytes) -> str:
+    async def binding_conflict(self, identity: bytes) -> str:
         """Return why this node cannot replicate a peer's log, or an empty string if it can.
 
-        ``claim`` is the peer's storage identity. Both nodes must enable the same tiers and see the
+        ``identity`` is the peer's storage identity. Both nodes must enable the same tiers and see the
         same bucket. Raises InvalidRequest if it is malformed.
         """
-        if self.is_volatile != (claim == _VOLATILE_LOG_CLAIM):
+        if self.is_volatile != (identity == _VOLATILE_LOG_IDENTITY):
             here, there = ("off", "on") if self.is_volatile else ("on", "off")
             return f"its disk tier is {here}, and that of the cluster is {there}"
         if self.is_volatile:
             return ""
         if self._cloud is None:
-            return "its cloud tier is off, and that of the cluster is on" if claim else ""
-        if not claim:
+            return "its cloud tier is off, and that of the cluster is on" if identity else ""
+        if not identity:
             why = "its cloud tier is on, and that of the cluster is off"
             return "" if self._cloud.binding.is_waiting else why
-        if not _BUCKET_CLAIM_PATTERN.fullmatch(claim):
-            raise InvalidRequest(f"invalid bucket claim of {len(claim)} bytes")
-        asked = claim.decode()
-        if asked != self._verified_claim:
-            if why := await self._cloud.admission.check_claim(asked):
+        if not _BUCKET_IDENTITY_PATTERN.fullmatch(identity):
+            raise InvalidRequest(f"invalid bucket identity of {len(identity)} bytes")
+        asked = identity.decode()
+        if asked != self._verified_identity:
+            if why := await self._cloud.admission.check_identity(asked):
                 return why
-            self._verified_claim = asked
+            self._verified_identity = asked
         return ""
 
     async def inherit(self) -> None:
@@ -250,13 +250,13 @@ class ReplicaStorage:
             # Wait for a standalone upload to be recorded: it has no id by which another leader or
             # the next boot could complete it.
             async with self._cloud.recorder.commit_lock:
-                is_joining = bool(self._verified_claim) and self.is_empty
+                is_joining = bool(self._verified_identity) and self.is_empty
                 if is_joining:
                     self._cloud.follow()
                 await self._disk.replica.become_replica()
                 if is_joining:
                     # After a crash at this point, the binding protocol supplies the identity.
-                    await self._cloud.session.adopt(self._verified_claim)
+                    await self._cloud.session.adopt(self._verified_identity)
         self._disk.watch_progress(changed)
 
     def schedule_tick(self) -> None:

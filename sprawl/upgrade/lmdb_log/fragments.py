@@ -75,7 +75,7 @@ class FragmentReader:
             else:
                 fragment = self._from_header(value, end_lsn, lsn, next_lsn)
             if fragment is not None and end_lsn <= fragment.lsn and fragment.end_lsn <= _LSN_MAX:
-                self._claim_pages(value)
+                self._assign_pages(value)
                 end_lsn = fragment.end_lsn
                 yield fragment
 
@@ -140,7 +140,7 @@ class FragmentReader:
             return None
         return Fragment(lsn, lsn + length, value.offset + data_at, [one for one in spans if one[1]])
 
-    def _claim_pages(self, value: Value) -> None:
+    def _assign_pages(self, value: Value) -> None:
         """Check that no page is used twice, because releasing one extent would destroy the other."""
         if value.is_overflow and not self._reads_all_headers:
             first = value.offset // self._file.page_bytes

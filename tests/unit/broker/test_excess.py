@@ -7,7 +7,7 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 
-from sprawl.broker.claims import excess
+from sprawl.broker.interests import excess
 from sprawl.log.read.lookups import LogLookups
 
 

@@ -14,13 +14,13 @@ from sprawl.broker.operation_table.row import Execution
 from sprawl.broker.operations.requests.transactions import (
     BatchReceipt,
     BeginSharedTransaction,
-    ClaimKeys,
     EndTransaction,
     FindReceipts,
-    KeyClaim,
     KeyLookup,
+    KeyReservation,
     Participants,
     ReadReceipts,
+    ReserveKeys,
     VerifyParticipants,
     WriteMarkers,
 )
@@ -164,8 +164,8 @@ class Node(Log):
         name = SHARED_ID_PREFIX + name
         return self.run(BeginSharedTransaction(name, (PARTITION,), "", 60_000, WINDOW_S))
 
-    async def claim(self, producer, replaces=()):
-        request = ClaimKeys(producer.producer_id, "", WINDOW_S, [KeyClaim(KEY, replaces)])
+    async def reserve(self, producer, replaces=()):
+        request = ReserveKeys(producer.producer_id, "", WINDOW_S, [KeyReservation(KEY, replaces)])
         return not await self.run(request)
 
     def commit_shared(self, name, producer, key_id=KEY):
@@ -335,48 +335,50 @@ async def test_a_loaded_transaction_times_out_and_its_idle_id_expires(node):
 async def test_a_stored_unshared_transaction_keeps_its_key_until_it_expires(node):
     node.reload(UNSHARED_COMMITTED)
     shared = await node.begin_shared("a")
-    assert not await node.claim(shared)
+    assert not await node.reserve(shared)
     assert (await node.find_receipts()).receipts == b"of 0.3.0"
     node.time_ns += 2 * SECOND_NS
-    assert await node.claim(shared)
+    assert await node.reserve(shared)
 
 
 async def test_an_unshared_transaction_that_was_left_open_frees_its_key_by_timeout(node):
     node.reload(UNSHARED_OPEN)
-    assert not await node.claim(await node.begin_shared("a"))
+    assert not await node.reserve(await node.begin_shared("a"))
     node.time_ns += 61 * SECOND_NS
     node.reload(UNSHARED_OPEN)
     await async_until(lambda: node.table.by_id[KEY].state == "CompleteAbort")
-    assert await node.claim(await node.begin_shared("b"))
+    assert await node.reserve(await node.begin_shared("b"))
 
 
-async def test_a_claim_is_replaced_only_after_its_transaction_cannot_commit(node, monkeypatch):
+async def test_a_reservation_is_replaced_only_after_its_transaction_cannot_commit(
+    node, monkeypatch
+):
     monkeypatch.setattr("sprawl.broker.transactions.idempotency_keys._DECISION_WAIT_S", 0)
     stalled, retry, late = [await node.begin_shared(name) for name in "abc"]
-    assert await node.claim(stalled)
-    assert not await node.claim(retry)
+    assert await node.reserve(stalled)
+    assert not await node.reserve(retry)
     found = await node.find_receipts()
     assert found == KeyLookup(None, (stalled.producer_id,))
     with pytest.raises(Conflict):
         await node.commit_shared("a", stalled)
-    assert await node.claim(retry, found.producer_ids)
-    assert not await node.claim(late, found.producer_ids)
+    assert await node.reserve(retry, found.producer_ids)
+    assert not await node.reserve(late, found.producer_ids)
     await node.commit_shared("b", retry)
     assert (await node.find_receipts()).receipts == RECEIPTS
 
 
 async def test_a_key_is_free_if_its_transaction_committed_without_it(node):
     producer = await node.begin_shared("a")
-    assert await node.claim(producer)
+    assert await node.reserve(producer)
     await node.commit_shared("a", producer, key_id="$http/other")
     assert await node.find_receipts() == KeyLookup(None, (producer.producer_id,))
 
 
-async def test_a_claim_that_was_lost_with_the_slot_is_not_acknowledged(node):
+async def test_a_reservation_that_was_lost_with_the_slot_is_not_acknowledged(node):
     producer = await node.begin_shared("a")
     committed = dict(node.records)
     with node.holding_commits(are_durable=True):
-        attempt = asyncio.create_task(node.claim(producer))
+        attempt = asyncio.create_task(node.reserve(producer))
         await settle()
         node.reload(committed)
     with pytest.raises(Unavailable):
@@ -385,7 +387,7 @@ async def test_a_claim_that_was_lost_with_the_slot_is_not_acknowledged(node):
 
 async def test_a_lost_transaction_is_reported_only_after_a_commit_in_its_slot(node):
     producer = await node.begin_shared("a")
-    await node.claim(producer)
+    await node.reserve(producer)
     node.reload({key: value for key, value in node.records.items() if key[:1] != b"y"})
     node.slots.clear()
     assert await node.find_receipts() == KeyLookup(None, (producer.producer_id,))
@@ -407,7 +409,7 @@ async def test_receipts_outlive_their_transactional_id_and_expire_with_the_windo
         node.reload(node.records)
 
     producer = await node.begin_shared("a")
-    await node.claim(producer)
+    await node.reserve(producer)
     await node.commit_shared("a", producer)
     await advance(WINDOW_S - 1)
     assert not node.table.by_id

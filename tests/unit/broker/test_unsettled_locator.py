@@ -3,8 +3,9 @@
 import asyncio
 from unittest.mock import MagicMock
 
-from sprawl.broker.claims import blocked
-from sprawl.broker.claims.locator import UnsettledLocator
+from sprawl.broker.interests.locator import UnsettledLocator
+
+from sprawl.broker.interests import blocked
 from sprawl.errors import Unavailable
 
 PARTITION = 7, 2

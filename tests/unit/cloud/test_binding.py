@@ -32,7 +32,7 @@ from tests.unit.cloud.tiering import new_cloud_tier, replica_storage_of
 
 pytestmark = pytest.mark.parametrize("kind", ["folder", "moto"])
 CLUSTER, HISTORY = "c" * 32, "d" * 32
-CLAIM = CLUSTER + HISTORY
+IDENTITY = CLUSTER + HISTORY
 
 
 @dataclass
@@ -40,12 +40,12 @@ class Members:
     """A cluster view with one peer. The node under test is the coordinator."""
 
     cluster_id: str = CLUSTER
-    other: BucketStatus = field(default_factory=lambda: BucketStatus(found=CLAIM))
+    other: BucketStatus = field(default_factory=lambda: BucketStatus(found=IDENTITY))
 
     def is_remote(self, slot: int) -> bool:
         return False
 
-    async def bucket_statuses(self, claim: str) -> dict[str, BucketStatus]:
+    async def bucket_statuses(self, identity: str) -> dict[str, BucketStatus]:
         return {"b": self.other}
 
 
@@ -96,13 +96,13 @@ async def test_binding_survives_a_restart_and_stays_inactive(replica: Replica) -
     with pytest.raises(Unavailable, match="waiting for"):
         await replica.cloud.binding.require_consensus()
     await replica.start()
-    assert (replica.cloud.admission.claim, replica.cloud.binding.is_waiting) == (CLAIM, True)
+    assert (replica.cloud.admission.identity, replica.cloud.binding.is_waiting) == (IDENTITY, True)
     assert await replica.cloud.check_store()
     assert await replica.cloud.admission.prepare_source()
-    replica.members.other = BucketStatus(found=CLAIM, bound=CLAIM)
+    replica.members.other = BucketStatus(found=IDENTITY, bound=IDENTITY)
     await replica.cloud.session.wait_for_binding()
     assert replica.cloud.stats().prefix == cluster_prefix(CLUSTER)
-    assert replica.cloud.catalogue.cluster_id() + replica.cloud.catalogue.history() == CLAIM
+    assert replica.cloud.catalogue.cluster_id() + replica.cloud.catalogue.history() == IDENTITY
 
 
 async def _start_without_its_bucket(replica: Replica, remote: RemoteStore) -> None:
@@ -113,7 +113,7 @@ async def _start_without_its_bucket(replica: Replica, remote: RemoteStore) -> No
     await replica.start()
 
 
-async def test_replica_without_segments_does_not_claim_another_bucket(
+async def test_replica_without_segments_does_not_acquire_another_bucket(
     replica: Replica, remote: RemoteStore
 ) -> None:
     await _start_without_its_bucket(replica, remote)
@@ -124,13 +124,13 @@ async def test_replica_without_segments_does_not_claim_another_bucket(
     assert await replica.cloud.check_store() == ""
 
 
-async def test_rebootstrapped_log_without_segments_claims_a_new_bucket_once(
+async def test_rebootstrapped_log_without_segments_acquires_a_new_bucket_once(
     replica: Replica, remote: RemoteStore
 ) -> None:
     await _start_without_its_bucket(replica, remote)
     await replica.cloud.session.begin_takeover()
     assert await replica.cloud.session.reconnect() == ""
-    assert replica.cloud.admission.claim != CLAIM
+    assert replica.cloud.admission.identity != IDENTITY
     await remote.delete(cluster_prefix(CLUSTER) + HISTORY_KEY)
     await replica.start()
     assert "does not belong to this log" in await replica.cloud.check_store()
@@ -159,32 +159,38 @@ async def test_unbound_node_gives_up_its_history_id_on_rebootstrap(
             await replica.cloud.binding.require_consensus()
     with pytest.raises(Unavailable, match="not in this cluster"):
         await replica.cloud.binding.require_consensus()
-    assert replica.cloud.admission.claim == replica.cloud.binding.pending_reason == ""
+    assert replica.cloud.admission.identity == replica.cloud.binding.pending_reason == ""
 
 
 async def test_marker_written_between_two_reads_is_no_mismatch(
     replica: Replica, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    statuses = BucketStatus(), BucketStatus(found=CLAIM), BucketStatus(found=CLAIM, bound=CLAIM)
+    statuses = (
+        BucketStatus(),
+        BucketStatus(found=IDENTITY),
+        BucketStatus(found=IDENTITY, bound=IDENTITY),
+    )
     poll = AsyncMock(side_effect=[{"b": one} for one in statuses])
     monkeypatch.setattr(replica.members, "bucket_statuses", poll)
     await replica.cloud.binding.require_consensus()
-    assert replica.cloud.binding.claim == CLAIM
+    assert replica.cloud.binding.identity == IDENTITY
 
 
-async def test_waiting_replica_binds_to_a_claim_that_matches_its_bucket(replica: Replica) -> None:
+async def test_waiting_replica_binds_to_a_identity_that_matches_its_bucket(
+    replica: Replica,
+) -> None:
     held = replica_storage_of(replica.storage, replica.cloud)
     assert await held.binding_conflict(b"") == ""
     assert "is not the cluster's bucket" in await held.binding_conflict(
         (CLUSTER + "e" * 32).encode()
     )
-    assert held.claim == b""
-    assert await held.binding_conflict(CLAIM.encode()) == ""
-    assert held.claim == CLAIM.encode()
+    assert held.identity == b""
+    assert await held.binding_conflict(IDENTITY.encode()) == ""
+    assert held.identity == IDENTITY.encode()
 
 
 async def test_rebootstrapped_node_takes_over_its_bound_bucket(replica: Replica) -> None:
-    await replica.cloud.binding.bind(CLAIM)
+    await replica.cloud.binding.bind(IDENTITY)
     await replica.cloud.session.begin_takeover()
     assert replica.cloud.catalogue.pending_takeover()[0] == HISTORY
     assert replica.cloud.catalogue.cluster_id() == CLUSTER

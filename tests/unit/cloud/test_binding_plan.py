@@ -89,11 +89,11 @@ def test_no_step_can_lead_to_two_buckets() -> None:
         match next_step(own, dict(zip("bc", peers, strict=True)), is_coordinator=True):
             case WriteMarker():
                 assert not any(one.reason or one.found or one.bound for one in members)
-            case Bind(claim):
-                assert all(one.found == claim and one.bound in {"", claim} for one in members)
-            case Activate(claim):
-                assert own.found == claim == OURS
-                assert ACTIVE in peers or all(one.bound == claim for one in members)
+            case Bind(identity):
+                assert all(one.found == identity and one.bound in {"", identity} for one in members)
+            case Activate(identity):
+                assert own.found == identity == OURS
+                assert ACTIVE in peers or all(one.bound == identity for one in members)
 
 
 @pytest.mark.parametrize(

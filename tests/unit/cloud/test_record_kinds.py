@@ -30,7 +30,7 @@ PREFIX = b"/" + SLOT.to_bytes(2)
 CHUNK = msgpack.encode(IndexChunk(SLOT, "", 3_600, NOW, b""))
 # The values that are decoded on the way. The others are opaque.
 VALUES = {
-    "KEY_CLAIMS": CHUNK,
+    "KEY_RESERVATIONS": CHUNK,
     "RECEIPT_INDEX": CHUNK,
     "RECEIPTS": RECEIPTS_HEADER.pack(NOW, 3_600) + msgpack.encode([[]]),
     "TRANSACTIONAL_ID": msgpack.encode(["id", *[None] * 12]),

@@ -41,18 +41,18 @@ async def test_node_with_a_different_bucket_cannot_become_a_replica(
     storage.open()
     cloud = new_cloud_tier(storage, worker, place)
     await cloud.open()
-    assert await cloud.admission.check_claim(cloud.admission.claim) == ""
-    another = "1" * 32 + cloud.admission.claim[32:]
-    for claim in (another, cloud.admission.claim[:32] + "1" * 32):
-        assert "is not the cluster's bucket" in await cloud.admission.check_claim(claim)
+    assert await cloud.admission.check_identity(cloud.admission.identity) == ""
+    another = "1" * 32 + cloud.admission.identity[32:]
+    for identity in (another, cloud.admission.identity[:32] + "1" * 32):
+        assert "is not the cluster's bucket" in await cloud.admission.check_identity(identity)
     held = [replica_storage_of(storage, one) for one in (cloud, None)]
-    assert [one.claim for one in held] == [cloud.admission.claim.encode(), b""]
-    assert [await one.binding_conflict(one.claim) for one in held] == ["", ""]
+    assert [one.identity for one in held] == [cloud.admission.identity.encode(), b""]
+    assert [await one.binding_conflict(one.identity) for one in held] == ["", ""]
     assert (
         await held[0].binding_conflict(b"")
         == "its cloud tier is on, and that of the cluster is off"
     )
-    assert await held[1].binding_conflict(held[0].claim) == (
+    assert await held[1].binding_conflict(held[0].identity) == (
         "its cloud tier is off, and that of the cluster is on"
     )
     with pytest.raises(InvalidRequest):

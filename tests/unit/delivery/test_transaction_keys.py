@@ -1,4 +1,4 @@
-"""The key claims and the receipts of shared transactions: what they store, read and keep in memory."""
+"""The key reservations and the receipts of shared transactions: what they store, read and keep in memory."""
 
 import asyncio
 import tracemalloc
@@ -70,12 +70,12 @@ def expired_at(now_s):
     return lambda written_ns, retention_s: written_ns / SECOND_NS + retention_s <= now_s
 
 
-def claim(keys, number, at_s, owner="", window_s=WINDOW_S):
-    keys.claim(SLOT, owner, hash_key(str(number)), number, window_s, int(at_s * SECOND_NS))
+def reserve(keys, number, at_s, owner="", window_s=WINDOW_S):
+    keys.reserve(SLOT, owner, hash_key(str(number)), number, window_s, int(at_s * SECOND_NS))
 
 
-def claims_of(keys, number, owner=""):
-    return keys.find_claims(SLOT, owner, hash_key(str(number)))
+def reservations_of(keys, number, owner=""):
+    return keys.find_reservations(SLOT, owner, hash_key(str(number)))
 
 
 def committed(number, receipt, owner=""):
@@ -88,7 +88,7 @@ def test_a_key_costs_a_fixed_number_of_bytes(count):
     log = Log()
     keys = log.load(KeyIndex)
     for number in range(count):
-        claim(keys, number, number / count)
+        reserve(keys, number, number / count)
     assert len(log.records) <= count / 15
     assert log.written_bytes <= 160 * count
     tracemalloc.start()
@@ -96,19 +96,21 @@ def test_a_key_costs_a_fixed_number_of_bytes(count):
     memory_bytes, _ = tracemalloc.get_traced_memory()
     tracemalloc.stop()
     assert memory_bytes <= 24 * count
-    assert [claims_of(loaded, one) for one in (0, count - 1, count)] == [[0], [count - 1], []]
+    assert [reservations_of(loaded, one) for one in (0, count - 1, count)] == [[0], [count - 1], []]
 
 
 def test_keys_last_for_their_window_and_are_then_deleted():
     log = Log()
     keys = log.load(KeyIndex)
     for second in range(0, 3_000, 10):
-        claim(keys, second, second)
-        claim(keys, second, second, "brief", window_s=30)
+        reserve(keys, second, second)
+        reserve(keys, second, second, "brief", window_s=30)
         for scope in keys.scopes():
             keys.delete_expired(scope, expired_at(second))
         keys = log.load(KeyIndex)
-        assert all(claims_of(keys, one) for one in range(max(0, second - WINDOW_S), second, 10))
+        assert all(
+            reservations_of(keys, one) for one in range(max(0, second - WINDOW_S), second, 10)
+        )
         assert keys.usage[""] <= 2 * WINDOW_S / 10
         assert keys.usage["brief"] <= 10
     for scope in keys.scopes():
@@ -116,29 +118,29 @@ def test_keys_last_for_their_window_and_are_then_deleted():
     assert (log.records, keys.scopes(), dict(keys.usage)) == ({}, [], {})
 
 
-def test_the_latest_claim_of_each_window_counts_even_if_the_clock_goes_back():
+def test_the_latest_reservation_of_each_window_counts_even_if_the_clock_goes_back():
     log, key_hash = Log(), hash_key("key")
     keys = log.load(KeyIndex)
     for producer_id in range(40):
-        keys.claim(SLOT, "", key_hash, producer_id, WINDOW_S, 1_000 - producer_id)
-    keys.claim(SLOT, "", key_hash, 99, 2 * WINDOW_S, 0)
+        keys.reserve(SLOT, "", key_hash, producer_id, WINDOW_S, 1_000 - producer_id)
+    keys.reserve(SLOT, "", key_hash, 99, 2 * WINDOW_S, 0)
     keys = log.load(KeyIndex)
-    assert sorted(keys.find_claims(SLOT, "", key_hash)) == [39, 99]
-    assert keys.find_claims(SLOT, "another credential", key_hash) == []
+    assert sorted(keys.find_reservations(SLOT, "", key_hash)) == [39, 99]
+    assert keys.find_reservations(SLOT, "another credential", key_hash) == []
     keys.unload({SLOT})
-    assert (keys.find_claims(SLOT, "", key_hash), dict(keys.usage)) == ([], {})
+    assert (keys.find_reservations(SLOT, "", key_hash), dict(keys.usage)) == ([], {})
 
 
 def test_a_rejected_write_changes_nothing():
     log = Log()
     keys = log.load(KeyIndex)
-    claim(keys, 1, 0)
+    reserve(keys, 1, 0)
     log.is_leader = False
     with pytest.raises(Unavailable):
-        claim(keys, 2, 0)
+        reserve(keys, 2, 0)
     with pytest.raises(Unavailable):
         keys.delete_expired(keys.scopes()[0], expired_at(4_000))
-    assert (claims_of(keys, 1), claims_of(keys, 2), keys.usage[""]) == ([1], [], 1)
+    assert (reservations_of(keys, 1), reservations_of(keys, 2), keys.usage[""]) == ([1], [], 1)
 
 
 async def test_receipts_leave_memory_once_they_are_sealed():
@@ -190,7 +192,7 @@ class Objects:
         return self.stored[key]
 
 
-async def test_the_bucket_gets_every_claim_and_receipt_once_until_it_expires(tmp_path):
+async def test_the_bucket_gets_every_reservation_and_receipt_once_until_it_expires(tmp_path):
     log, objects, receipt = Log(), Objects(), msgpack.encode([[], bytes(70_000)])
     keys, receipts = log.load(KeyIndex), log.load(ReceiptStore)
     with open_store(tmp_path) as store:
@@ -204,7 +206,7 @@ async def test_the_bucket_gets_every_claim_and_receipt_once_until_it_expires(tmp
         for first in (0, 50, 100):
             before = dict(log.records)
             for number in range(first, first + 50):
-                claim(keys, number, at_s=number)
+                reserve(keys, number, at_s=number)
                 receipts.add(committed(number, receipt))
             store.state.put(
                 changed := subscription_states(dict(log.records.items() - before.items()))

@@ -10,14 +10,14 @@ use crate::envelope::{self, ENVELOPE_LEN};
 use std::ops::Range;
 
 /// Size of an envelope with the base offset and the length of its batch.
-const CLAIM_LEN: usize = ENVELOPE_LEN + 12;
+const HEADERS_LEN: usize = ENVELOPE_LEN + 12;
 
 /// Why a span whose hash does not match is corrupt.
 pub const STALE_REASON: &str = "the entries are not the ones that were written here";
 
 /// Unverified fields read from the header of a corrupt entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Claim {
+pub struct UnverifiedHeader {
     /// The topic.
     pub topic_id: u64,
     /// The partition.
@@ -38,7 +38,7 @@ pub struct CorruptRange {
     /// Why verification failed.
     pub reason: String,
     /// The unverified header fields of the entry at `start`, if it is long enough to have them.
-    pub claim: Option<Claim>,
+    pub header: Option<UnverifiedHeader>,
 }
 
 /// Returns the corrupt ranges of `spans`, which start at `lsn`. `bytes` is their data.
@@ -65,7 +65,7 @@ pub fn scan_within(mut lsn: u64, mut bytes: &[u8], spans: &[Span], range: &Range
     }
     found.retain(|one| one.start < range.end && range.start < one.end);
     for one in &mut found {
-        one.claim = one.claim.filter(|_| one.start >= range.start);
+        one.header = one.header.filter(|_| one.start >= range.start);
         (one.start, one.end) = (one.start.max(range.start), one.end.min(range.end));
     }
     found
@@ -87,7 +87,7 @@ pub fn is_stale(lsn: u64, bytes: &[u8], span: Span) -> bool {
 fn add_missing(found: &mut Vec<CorruptRange>, Range { start, end }: Range<u64>) {
     match found.last_mut() {
         Some(last) if last.end == start => last.end = end,
-        _ => found.push(CorruptRange { start, end, reason: "the bytes are missing".into(), claim: None }),
+        _ => found.push(CorruptRange { start, end, reason: "the bytes are missing".into(), header: None }),
     }
 }
 
@@ -150,10 +150,13 @@ impl<'a> Run<'a> {
             at = next;
         }
         if stored.finish() != hash && recomputed.finish() != hash {
-            let claim =
-                found.drain(found_before..).next().filter(|one| one.start == start).and_then(|one| one.claim);
+            let header = found
+                .drain(found_before..)
+                .next()
+                .filter(|one| one.start == start)
+                .and_then(|one| one.header);
             let reason = STALE_REASON.into();
-            found.push(CorruptRange { start, end, reason, claim });
+            found.push(CorruptRange { start, end, reason, header });
         }
     }
 
@@ -165,23 +168,26 @@ impl<'a> Run<'a> {
             Ok((_, length)) => return (at + length, true),
             Err(corruption) => corruption.reason,
         };
-        let (head, limit) = (bytes.get(at..at + CLAIM_LEN), self.boundary_after(at).min(within.end));
+        let (head, limit) = (bytes.get(at..at + HEADERS_LEN), self.boundary_after(at).min(within.end));
         let stated_lengths = head.into_iter().flat_map(|head| {
-            [u32_at(head, 0) as usize, CLAIM_LEN + u32::from_be_bytes(field(head, ENVELOPE_LEN + 8)) as usize]
+            [
+                u32_at(head, 0) as usize,
+                HEADERS_LEN + u32::from_be_bytes(field(head, ENVELOPE_LEN + 8)) as usize,
+            ]
         });
         let stated_end = stated_lengths
             .map(|length| at + length)
-            .filter(|end| (at + CLAIM_LEN..=limit).contains(end))
+            .filter(|end| (at + HEADERS_LEN..=limit).contains(end))
             .filter(|&end| end == limit || verify_all(&bytes[end..]).is_ok())
             .min();
         let end = stated_end.unwrap_or(limit);
-        let claim = head.map(|head| Claim {
+        let header = head.map(|head| UnverifiedHeader {
             topic_id: u64_at(head, 32),
             partition: u16_at(head, 20),
             base: u64::from_be_bytes(field(head, ENVELOPE_LEN)),
             records: u32_at(head, 56),
         });
-        found.push(CorruptRange { start: self.lsn + at as u64, end: self.lsn + end as u64, reason, claim });
+        found.push(CorruptRange { start: self.lsn + at as u64, end: self.lsn + end as u64, reason, header });
         (end, stated_end.is_some())
     }
 

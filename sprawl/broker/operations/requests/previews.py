@@ -48,7 +48,7 @@ class Bounds(Struct, frozen=True, array_like=True):
 
 
 class Move(Struct, frozen=True, array_like=True):
-    """A proposed change of a consumer's claim on a partition.
+    """A proposed change of a consumer's interest in a partition.
 
     - ``start``: it begins to read at ``offset``.
     - ``seek``: it moves to ``offset``. A group comes from ``previous``.

@@ -17,15 +17,15 @@ from sprawl.delivery.transactions.state_machine import Reason
 from sprawl.security.principal import Principal
 
 
-class KeyClaim(Struct, array_like=True, frozen=True, gc=False):
-    """An idempotency key, and the producer ids of earlier claims that cannot have committed it."""
+class KeyReservation(Struct, array_like=True, frozen=True, gc=False):
+    """An idempotency key, and the producer ids of earlier reservations that cannot have committed it."""
 
     key_id: str
     replaces: tuple[int, ...]
 
 
 class KeyLookup(Struct, array_like=True, frozen=True):
-    """The receipts of the transaction that committed a key, if any, and the claims examined."""
+    """The receipts of the transaction that committed a key, if any, and the reservations examined."""
 
     receipts: bytes | None
     producer_ids: tuple[int, ...]
@@ -91,7 +91,7 @@ class AppendResult(Struct, array_like=True, frozen=True):
     unconfirmed: list[LeaderEnd] = []
 
 
-class UnconfirmedClaims(Struct, frozen=True):
+class UnconfirmedReservations(Struct, frozen=True):
     """The indexes of the rejected keys, and the ends that the sender must confirm for the others."""
 
     rejected: list[int]
@@ -141,13 +141,13 @@ class BeginSharedTransaction(Operation[Producer], tag=50, frozen=True):
     window_s: Annotated[int, Meta(ge=0)]
 
 
-class ClaimKeys(Operation[list[int] | UnconfirmedClaims], tag=51, frozen=True):
-    """Durably claim keys of one leader for a transaction. Return the indexes of the rejected ones."""
+class ReserveKeys(Operation[list[int] | UnconfirmedReservations], tag=51, frozen=True):
+    """Durably reserve keys of one leader for a transaction. Return the indexes of the rejected ones."""
 
     producer_id: int
     owner: str
     window_s: Annotated[int, Meta(ge=1)]
-    claims: Annotated[list[KeyClaim], Meta(min_length=1)]
+    reservations: Annotated[list[KeyReservation], Meta(min_length=1)]
     sender_confirms: bool = False
 
 

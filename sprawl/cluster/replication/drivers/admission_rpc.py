@@ -46,7 +46,7 @@ class AdmissionRpc:
         the response is not UTF-8.
         """
         try:
-            request = _REPLICATE + self._storage.claim
+            request = _REPLICATE + self._storage.identity
             response = await self._links.call(node_id, Channel.ACKS, request, _REQUEST_TIMEOUT_S)
             return response.decode()
         except SprawlError as error:
@@ -57,10 +57,10 @@ class AdmissionRpc:
 
     async def handle(self, _node_id: str, body: bytes) -> bytes:
         """Return why this node cannot replicate the sender's log, or an empty response."""
-        request, claim = body[: len(_REPLICATE)], body[len(_REPLICATE) :]
+        request, identity = body[: len(_REPLICATE)], body[len(_REPLICATE) :]
         if request not in (_CAN_REPLICATE, _REPLICATE):
             raise LinkBroken("unknown replication request type")
-        why = await self._storage.binding_conflict(claim)
+        why = await self._storage.binding_conflict(identity)
         if not why and not self._storage.is_replica and not self._storage.is_empty:
             why = "its log contains data from before it joined"
         if why:

@@ -101,17 +101,17 @@ class ReplicatedLog(Protocol):
         """Return why this log cannot be replicated, or an empty string if it can."""
 
     @property
-    def claim(self) -> bytes:
+    def identity(self) -> bytes:
         """The storage identity that all replicas must share, sent with replication requests.
 
         It is the bucket's cluster id and history id, a fixed marker if there is no disk tier, or
         else empty without a cloud tier.
         """
 
-    async def binding_conflict(self, claim: bytes) -> str:
+    async def binding_conflict(self, identity: bytes) -> str:
         """Return why this node's storage is incompatible with a peer's log, or "" if it is not.
 
-        ``claim`` is that log's storage identity, which gives its tiers and its bucket.
+        ``identity`` is that log's storage identity, which gives its tiers and its bucket.
         """
 
     async def become_replica(self, changed: Callable[[], None]) -> None:

@@ -66,13 +66,13 @@ class RangeReader:
             span, entries = self._verify_span(one.lsn, reader)
             for start, end, is_intact in _split(one.lsn, one.end_lsn, entries.intact):
                 if not is_intact:
-                    claim = one.claim if start == one.lsn else None
+                    header = one.header if start == one.lsn else None
                     is_unverifiable = (
                         bool(entries.corrupt)
                         and end <= span.lsn + len(span.data)
                         and not any(start <= at < end for at, _ in entries.corrupt)
                     )
-                    corrupt.append(Corruption(start, end, one.why, claim, is_unverifiable))
+                    corrupt.append(Corruption(start, end, one.why, header, is_unverifiable))
         return ScanStep(read_bytes, corrupt)
 
     def _reread(

@@ -93,7 +93,7 @@ def test_large_incarnation_jump_is_ignored(roster: Roster, reported: State) -> N
         roster.merge(Update(replace(member, state=reported, incarnation=leap)), "n1", 0)
     assert roster.get("n0") == N0
     assert roster.me == ME
-    roster.claim(leap)
+    roster.raise_incarnation(leap)
     assert roster.me == ME
 
 

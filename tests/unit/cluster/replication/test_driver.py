@@ -50,7 +50,7 @@ def replication_of(node: Node, **members: object) -> Replication:
             repairs=Mock(repair_batches=AsyncMock(), **{"quarantined.is_repairing": False}),
         ),
         head_lsn=0,
-        claim=b"",
+        identity=b"",
         replication_error=AsyncMock(return_value=""),
         binding_conflict=AsyncMock(return_value=""),
         **{"ownership": Mock(holds_retention=False, run=AsyncMock())} | members,

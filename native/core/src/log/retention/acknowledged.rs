@@ -1,6 +1,6 @@
 //! Acknowledged retention: raises a partition's start offset past the records that are settled.
 //!
-//! The log does not know which subscriptions read a topic. `sprawl/broker/claims/acknowledged.py`
+//! The log does not know which subscriptions read a topic. `sprawl/broker/interests/acknowledged.py`
 //! finds the offset from their progress.
 
 use crate::ids::has_dead_letter_suffix;

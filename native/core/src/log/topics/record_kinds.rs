@@ -120,7 +120,7 @@ record_kinds! {
     /// A chunk of a transactional id's state.
     TRANSACTIONAL_ID = b'y', 17, Slot, Explicit;
     /// A chunk of the idempotency keys of HTTP transactions.
-    KEY_CLAIMS = b'K', 17, Bulk, Explicit;
+    KEY_RESERVATIONS = b'K', 17, Bulk, Explicit;
     /// A chunk of the index of their receipts.
     RECEIPT_INDEX = b'I', 17, Bulk, Explicit;
     /// A part of their receipts.

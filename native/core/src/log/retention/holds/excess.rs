@@ -1,6 +1,6 @@
 //! Describes what a partition's limits would remove if no record were held.
 //!
-//! `sprawl/broker/claims/excess.py` finds the offsets for the age and size limits from the batch sizes, and
+//! `sprawl/broker/interests/excess.py` finds the offsets for the age and size limits from the batch sizes, and
 //! the offset jumps that the count limit must ignore.
 
 use crate::log::{Limits, Log};

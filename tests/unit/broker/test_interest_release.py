@@ -1,6 +1,7 @@
 """A subscription whose creator's rights are unknown causes no removal."""
 
-from sprawl.broker.claims.release import may_hold_failures, releases_messages
+from sprawl.broker.interests.release import may_hold_failures, releases_messages
+
 from sprawl.delivery.registry import SubscriptionInfo
 from sprawl.delivery.state.config import SubscriptionConfig
 from sprawl.security.authenticator import RuleAuthenticator

@@ -8,8 +8,9 @@ import asyncio
 from collections.abc import Iterable
 from typing import Final
 
+from sprawl.broker.interests.blocked import Cause
+
 from sprawl import jobs
-from sprawl.broker.claims.blocked import Cause
 from sprawl.broker.disk_waits import DiskWaits
 from sprawl.delivery.state.records import Partition
 from sprawl.delivery.subscriptions.live import LiveSubscription

@@ -1,4 +1,4 @@
-"""The claims on a partition, and what retention may remove given them. Does no I/O."""
+"""The interests in a partition, and what retention may remove given them. Does no I/O."""
 
 from collections.abc import Sequence
 from typing import Literal
@@ -11,7 +11,7 @@ Range = tuple[int, int]
 """The offsets from a start up to an exclusive end."""
 
 
-class Claim(Struct, frozen=True, array_like=True):
+class Interest(Struct, frozen=True, array_like=True):
     """The messages of a partition that one consumer, or its delays, failures or transactions need.
 
     A ``failure`` is a message that waits for a retry or for its dead letter. An ``unmatched`` one
@@ -20,9 +20,9 @@ class Claim(Struct, frozen=True, array_like=True):
     - ``name``: the subscription or the group; empty for the other kinds.
     - ``offset``: the first offset that it needs. None means unknown, which keeps every message.
     - ``count``: an upper bound on the messages that it needs, or a lower one if they are unmatched.
-      Only ``Claims.of_topic`` sets it.
+      Only ``Interests.of_topic`` sets it.
     - ``release_start``: the offset from which a subscription's acknowledgements can cause a removal.
-      None for a claim that can only delay one.
+      None for an interest that can only delay one.
     - ``holds_retention``: whether it also suspends the topic's age, size and count limits.
     - ``is_bound``: whether ``count`` may be too high. Only the previews of 0.6.0 read it.
     """
@@ -36,8 +36,8 @@ class Claim(Struct, frozen=True, array_like=True):
     is_bound: bool = False
 
 
-class PartitionClaims(Struct, frozen=True, array_like=True):
-    """The claims on a partition whose messages have the offsets from ``start`` up to ``end``.
+class PartitionInterests(Struct, frozen=True, array_like=True):
+    """The interests in a partition whose messages have the offsets from ``start`` up to ``end``.
 
     ``has_all_groups`` is False if the group coordinators were not asked, or one did not respond.
     """
@@ -45,24 +45,24 @@ class PartitionClaims(Struct, frozen=True, array_like=True):
     partition: Partition
     start: int
     end: int
-    claims: list[Claim]
+    interests: list[Interest]
     has_all_groups: bool = False
 
     @property
     def is_complete(self) -> bool:
-        """Whether every claim and its offset are known."""
-        return self.has_all_groups and all(one.offset is not None for one in self.claims)
+        """Whether every interest and its offset are known."""
+        return self.has_all_groups and all(one.offset is not None for one in self.interests)
 
     @property
     def settled_offset(self) -> int | None:
         """The offset below which all subscriptions have settled; None if unknown or there are none."""
-        offsets = [one.offset for one in self.claims if one.kind == "subscription"]
+        offsets = [one.offset for one in self.interests if one.kind == "subscription"]
         return None if None in offsets else min((one or 0 for one in offsets), default=None)
 
     @property
     def release_start(self) -> int | None:
         """The first offset that acknowledged retention can remove, or None if it removes nothing."""
-        starts = (one.release_start for one in self.claims)
+        starts = (one.release_start for one in self.interests)
         return min((one for one in starts if one is not None), default=None)
 
     @property
@@ -85,14 +85,14 @@ class PartitionClaims(Struct, frozen=True, array_like=True):
 
         The holds of delays, failures and transactions are temporary.
         """
-        holds = (one for one in self.claims if includes_temporary or one.kind == "subscription")
+        holds = (one for one in self.interests if includes_temporary or one.kind == "subscription")
         return min([self.end, *(one.offset or 0 for one in holds if one.holds_retention)])
 
     def needed_from(self, *kinds: str) -> int:
-        """Return the first offset that a claim of these kinds may need, or else ``end``."""
+        """Return the first offset that an interest of these kinds may need, or else ``end``."""
         if "group" in kinds and not self.has_all_groups:
             return 0
-        return min([self.end, *(one.offset or 0 for one in self.claims if one.kind in kinds)])
+        return min([self.end, *(one.offset or 0 for one in self.interests if one.kind in kinds)])
 
 
 def intersect_ranges(left: Sequence[Range], right: Sequence[Range]) -> list[Range]:

@@ -8,8 +8,9 @@ import asyncio
 import logging
 from typing import Final, NamedTuple
 
+from sprawl.broker.interests.service import Interests
+
 from sprawl import jobs
-from sprawl.broker.claims.service import Claims
 from sprawl.broker.disk_waits import DiskWaits
 from sprawl.broker.engine import Engine
 from sprawl.broker.pacing import paced
@@ -35,9 +36,9 @@ class _Backoff(NamedTuple):
 class HoldBackfill:
     """Reads the old messages of the led partitions, shortly before a limit would remove them."""
 
-    def __init__(self, engine: Engine, claims: Claims, disk: DiskWaits) -> None:
+    def __init__(self, engine: Engine, interests: Interests, disk: DiskWaits) -> None:
         self._engine: Final = engine
-        self._claims: Final = claims
+        self._interests: Final = interests
         self._disk_waits: Final = disk
         self._step_counts: Final[dict[Partition, int]] = {}
         self._backoffs: dict[Partition, _Backoff] = {}
@@ -84,7 +85,7 @@ class HoldBackfill:
         count, page = self._step_counts.pop(partition, 1), None
         steps_left = count
         # The leader may change during a wait, so each step needs the failures to be held again.
-        while steps_left and self._claims.hold_stored_failures(partition):
+        while steps_left and self._interests.hold_stored_failures(partition):
             step = self._engine.holds.backfill(partition, page)
             if isinstance(step, ReadRequest):
                 page = await self._disk_waits.page(step)

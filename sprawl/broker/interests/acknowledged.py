@@ -1,6 +1,6 @@
 """Remove the messages that no consumer needs any more, from topics that ask for it.
 
-Each partition's leader does this, from the partition's claims. It raises the log start offset, and
+Each partition's leader does this, from the partition's interests. It raises the log start offset, and
 records the settled ranges above it. Both apply only once the subscriptions' progress is durable, so
 a failover cannot return to a removed message.
 """
@@ -12,11 +12,11 @@ from itertools import chain
 from typing import Final
 
 from msgspec.structs import replace
+from sprawl.broker.interests.blocked import Cause
+from sprawl.broker.interests.model import PartitionInterests, Range, intersect_ranges
+from sprawl.broker.interests.service import Interests
 
 from sprawl import jobs
-from sprawl.broker.claims.blocked import Cause
-from sprawl.broker.claims.model import PartitionClaims, Range, intersect_ranges
-from sprawl.broker.claims.service import Claims
 from sprawl.broker.engine import Engine
 from sprawl.broker.pacing import paced
 from sprawl.delivery.state.records import Partition
@@ -52,9 +52,9 @@ class _Sweep:
 class AcknowledgedRetention:
     """Removes settled messages from the led partitions that have acknowledged retention."""
 
-    def __init__(self, engine: Engine, claims: Claims) -> None:
+    def __init__(self, engine: Engine, interests: Interests) -> None:
         self._engine: Final = engine
-        self._claims: Final = claims
+        self._interests: Final = interests
         self._round = 0
         self._sweeps: dict[Partition, _Sweep] = {}
 
@@ -67,11 +67,11 @@ class AcknowledgedRetention:
         candidates, causes = await self._find_candidates(
             (topic_id, number)
             for topic_id, name, partitions in self._engine.settled.acknowledged_partitions()
-            if self._claims.has_subscriptions(name)
+            if self._interests.has_subscriptions(name)
             for number, _ in partitions
         )
         found, durable = [], {}
-        async for one in paced(await self._collect_claims(candidates)):
+        async for one in paced(await self._collect_interests(candidates)):
             group_offset = one.needed_from("group")
             findings = [it for it in candidates[one.partition] if it[0][0] < group_offset]
             is_unfinished = findings or (candidates[one.partition] and not one.has_all_groups)
@@ -85,16 +85,16 @@ class AcknowledgedRetention:
             if findings or one.removable_end > one.start:
                 found.append(one)
                 durable[one.partition] = one, findings
-        self._claims.blocked.update(causes)
+        self._interests.blocked.update(causes)
         if not found:
             return
-        await self._claims.persist(found)
+        await self._interests.persist(found)
         await asyncio.sleep(_CONFIRM_DELAY_S)
         # A seek, a new subscription or a group may need the messages again.
-        async for one in paced(await self._collect_claims(durable)):
+        async for one in paced(await self._collect_interests(durable)):
             before, findings = durable[one.partition]
             end = min(before.removable_end, one.removable_end)
-            end = min(end, self._claims.local(one.partition).settled_end)
+            end = min(end, self._interests.local(one.partition).settled_end)
             ranges = [*chain.from_iterable(self._confirm(one, it) for it in findings)]
             if ranges and ranges[-1][1] > (group_offset := before.needed_from("group")):
                 ranges = intersect_ranges(ranges, [(0, group_offset)])
@@ -115,11 +115,11 @@ class AcknowledgedRetention:
         """
         candidates, causes = {}, {}
         async for partition in paced(partitions):
-            one = replace(self._claims.local(partition), has_all_groups=True)
+            one = replace(self._interests.local(partition), has_all_groups=True)
             findings: _Findings = []
             cause = None if one.is_complete else Cause.NOT_LOADED
             if cause is None and one.release_start is not None and one.removable_end < one.end:
-                cause = self._claims.locate_unsettled(partition)
+                cause = self._interests.locate_unsettled(partition)
                 findings = await self._search(one, is_complete=cause is None)
             else:
                 self._sweeps.pop(partition, None)
@@ -135,7 +135,7 @@ class AcknowledgedRetention:
                 self._engine.settled.revisit_acknowledged(partition[0])
         return candidates, causes
 
-    async def _search(self, found: PartitionClaims, *, is_complete: bool) -> _Findings:
+    async def _search(self, found: PartitionInterests, *, is_complete: bool) -> _Findings:
         """Continue a partition's sweep if it is due, and search its newest messages."""
         sweep = self._sweeps.setdefault(found.partition, _Sweep())
         findings: _Findings = []
@@ -155,11 +155,13 @@ class AcknowledgedRetention:
         sweep.partition_end = found.end
         return findings
 
-    async def _take_steps(self, found: PartitionClaims, first: int) -> tuple[_Findings, int | None]:
+    async def _take_steps(
+        self, found: PartitionInterests, first: int
+    ) -> tuple[_Findings, int | None]:
         """Search from ``first`` on. Also returns the offset at which to continue, if any."""
         findings: _Findings = []
         async for _ in paced(range(_STEPS_MAX)):
-            ranges, more = self._claims.removable_ranges(found, first)
+            ranges, more = self._interests.removable_ranges(found, first)
             if ranges:
                 findings.append(ranges)
             if more is None:
@@ -169,11 +171,11 @@ class AcknowledgedRetention:
                 break
         return findings, first
 
-    async def _collect_claims(self, partitions: Iterable[Partition]) -> list[PartitionClaims]:
-        local = [self._claims.local(one) async for one in paced(partitions)]
-        return await self._claims.with_groups(local)
+    async def _collect_interests(self, partitions: Iterable[Partition]) -> list[PartitionInterests]:
+        local = [self._interests.local(one) async for one in paced(partitions)]
+        return await self._interests.with_groups(local)
 
-    def _confirm(self, found: PartitionClaims, ranges: list[Range]) -> list[Range]:
+    def _confirm(self, found: PartitionInterests, ranges: list[Range]) -> list[Range]:
         """Return the part of one step's ranges that is still removable."""
-        current, _ = self._claims.removable_ranges(found, ranges[0][0])
+        current, _ = self._interests.removable_ranges(found, ranges[0][0])
         return ranges if current == ranges else intersect_ranges(ranges, current)

@@ -1,16 +1,17 @@
 """Keep a partition's retention limits working while they stop at a delayed or failed message.
 
 The engine holds such a message, and everything after it, until some minutes after it is due. It does
-not know what the subscriptions have settled, so the leader tells it from the claims.
+not know what the subscriptions have settled, so the leader tells it from the interests.
 """
 
 import asyncio
 from itertools import islice
 from typing import Final, NamedTuple
 
+from sprawl.broker.interests.model import PartitionInterests, Range, intersect_ranges
+from sprawl.broker.interests.service import Interests
+
 from sprawl import jobs
-from sprawl.broker.claims.model import PartitionClaims, Range, intersect_ranges
-from sprawl.broker.claims.service import Claims
 from sprawl.broker.engine import Engine
 from sprawl.broker.pacing import paced
 from sprawl.delivery.state.records import Partition
@@ -34,7 +35,7 @@ class _Release(NamedTuple):
 class _Step(NamedTuple):
     """The settled ranges from ``first`` up to ``end``, below which a partition exceeds a limit."""
 
-    found: PartitionClaims
+    found: PartitionInterests
     release: _Release
     first: int
     end: int
@@ -45,9 +46,9 @@ class _Step(NamedTuple):
 class DelayHolds:
     """Releases the holds on settled messages, and removes settled messages behind the other holds."""
 
-    def __init__(self, engine: Engine, claims: Claims) -> None:
+    def __init__(self, engine: Engine, interests: Interests) -> None:
         self._engine: Final = engine
-        self._claims: Final = claims
+        self._interests: Final = interests
         # Where the search continues, in the partitions that have many unsettled messages.
         self._next_offsets: Final[dict[Partition, int]] = {}
         # The end of the ranges that were recorded for each partition, until its log start passes it.
@@ -63,10 +64,10 @@ class DelayHolds:
         async for partition in paced(engine.holds.partitions_held_by_delays(_PARTITIONS_PER_ROUND)):
             step = self._find_settled(partition, 0, 0)
             if not self._resumes_limits(step):
-                end = await self._claims.excess.find_end(partition, step.found.start)
-                self._claims.end_unlimited_retries(step.found, end)
+                end = await self._interests.excess.find_end(partition, step.found.start)
+                self._interests.end_unlimited_retries(step.found, end)
                 if end > step.found.start:
-                    self._claims.locate_unsettled(partition)
+                    self._interests.locate_unsettled(partition)
                 step = self._find_settled(partition, self._next_offsets.pop(partition, 0), end)
             if step.next_offset is not None:
                 self._next_offsets[partition] = step.next_offset
@@ -78,7 +79,7 @@ class DelayHolds:
             del self._next_offsets[next(iter(self._next_offsets))]
         if not steps:
             return
-        await self._claims.persist(one.found for one in steps)
+        await self._interests.persist(one.found for one in steps)
         await asyncio.sleep(_CONFIRM_DELAY_S)
         # A seek or a new subscription may need the messages again.
         async for durable in paced(steps):
@@ -117,8 +118,8 @@ class DelayHolds:
         return [(held, released) for held, released in pairs if held is not None]
 
     def _find_settled(self, partition: Partition, first: int, end: int) -> _Step:
-        found = self._claims.local(partition)
-        failure = next((one.offset for one in found.claims if one.kind == "failure"), _NO_OFFSET)
+        found = self._interests.local(partition)
+        failure = next((one.offset for one in found.interests if one.kind == "failure"), _NO_OFFSET)
         release = _Release(found.settled_end, failure or 0)
         has_delays = self._engine.holds.delay_hold(partition) is not None
         if has_delays and found.release_start is None:
@@ -126,5 +127,7 @@ class DelayHolds:
             return _Step(found, release, first, end, [], None)
         # The limit itself removes the settled prefix, once its hold is released.
         start = max(first, found.settled_end, (found.release_start or 0) if has_delays else 0)
-        ranges, next_offset = self._claims.settled_ranges(partition, start, end, _STEP_MESSAGES_MAX)
+        ranges, next_offset = self._interests.settled_ranges(
+            partition, start, end, _STEP_MESSAGES_MAX
+        )
         return _Step(found, release, first, end, ranges, next_offset)

@@ -1,4 +1,4 @@
-"""Collect the claims on a partition, on its leader.
+"""Collect the interests in a partition, on its leader.
 
 The leader has the progress of every subscription in the partition. A group's offsets are on its
 coordinator, so the leader asks every node that serves slots, once for a whole list of partitions.
@@ -11,15 +11,15 @@ from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from typing import Final
 
 from msgspec.structs import replace
+from sprawl.broker.interests.blocked import BlockedPartitions, Cause
+from sprawl.broker.interests.counts import Backlog, Messages
+from sprawl.broker.interests.excess import Excess
+from sprawl.broker.interests.groups import GroupOffsets, slowest_groups
+from sprawl.broker.interests.locator import UnsettledLocator
+from sprawl.broker.interests.model import Interest, PartitionInterests, Range, intersect_ranges
+from sprawl.broker.interests.release import may_hold_failures, releases_messages
 
 from sprawl._native import Subscription, slot_of
-from sprawl.broker.claims.blocked import BlockedPartitions, Cause
-from sprawl.broker.claims.counts import Backlog, Messages
-from sprawl.broker.claims.excess import Excess
-from sprawl.broker.claims.groups import GroupOffsets, slowest_groups
-from sprawl.broker.claims.locator import UnsettledLocator
-from sprawl.broker.claims.model import Claim, PartitionClaims, Range, intersect_ranges
-from sprawl.broker.claims.release import may_hold_failures, releases_messages
 from sprawl.broker.disk_waits import DiskWaits
 from sprawl.broker.engine import Engine
 from sprawl.broker.messages.lookup import topic_name
@@ -29,7 +29,7 @@ from sprawl.broker.topics.subscribers import subscribers_by_id
 from sprawl.common.model import ALL_SLOTS, Slots, slots_of
 from sprawl.delivery.groups.table import Groups
 from sprawl.delivery.registry import SubscriptionInfo
-from sprawl.delivery.rpc.messages import FindClaims, FindGroupOffsets
+from sprawl.delivery.rpc.messages import FindGroupOffsets, FindInterests
 from sprawl.delivery.rpc.router import at_all_leaders, query_leader
 from sprawl.delivery.state.records import Partition
 from sprawl.delivery.subscriptions.consumer import not_leader_error
@@ -48,8 +48,8 @@ _LOAD_POLLS_MAX: Final = 10
 _LOAD_POLL_S: Final = 0.05
 
 
-class Claims:
-    """The claims on partitions. Only ``of_topic`` works for those that another node leads."""
+class Interests:
+    """The interests in partitions. Only ``of_topic`` works for those that another node leads."""
 
     def __init__(
         self,
@@ -69,12 +69,12 @@ class Claims:
         self._rules: Final = rules
         delivery.scheduler.failure_holds = self
 
-    def local(self, partition: Partition, moves: Sequence[Move] = ()) -> PartitionClaims:
-        """Return all claims on a led partition except those of groups, as they are after ``moves``."""
+    def local(self, partition: Partition, moves: Sequence[Move] = ()) -> PartitionInterests:
+        """Return all interests in a led partition except those of groups, as they are after ``moves``."""
         topic = topic_name(self._engine, partition[0])
         if topic is None or (bounds := self._engine.partitions.bounds(partition)) is None:
-            return PartitionClaims(partition, 0, 0, [])
-        (start, stable_offset, end), table, claims = bounds, self._delivery.table, []
+            return PartitionInterests(partition, 0, 0, [])
+        (start, stable_offset, end), table, interests = bounds, self._delivery.table, []
         workers, moved = [], {one.name: one for one in moves if one.kind == "subscription"}
         for number, one in subscribers_by_id(self._delivery, topic).items():
             live, release_start, move = table.find(number), None, moved.get(one.name)
@@ -86,24 +86,26 @@ class Claims:
             elif self.releases(one, topic):
                 release_start = live.native.start_position(partition)
                 workers.append(live.native)
-            claim = Claim(
+            interest = Interest(
                 "subscription", one.name, offset, 0, release_start, one.config.hold_retention
             )
-            claims.append(
-                claim if move is None or live is None else _moved(claim, move, live, partition)
+            interests.append(
+                interest
+                if move is None or live is None
+                else _moved(interest, move, live, partition)
             )
         if stable_offset < end:
-            claims.append(Claim("transaction", "", stable_offset, holds_retention=True))
-        found = PartitionClaims(partition, start, end, claims)
+            interests.append(Interest("transaction", "", stable_offset, holds_retention=True))
+        found = PartitionInterests(partition, start, end, interests)
         if (offset := _first_unmatched(found, workers)) is not None:
-            claims.append(Claim("unmatched", "", offset))
+            interests.append(Interest("unmatched", "", offset))
         held = self._engine.holds.first_delay_from(partition, found.settled_end)
         if held is not None and held < end:
-            claims.append(Claim("delay", "", held, holds_retention=True))
+            interests.append(Interest("delay", "", held, holds_retention=True))
         if (held := self._engine.holds.failure_hold(partition)) is not None and (
             offset := self._first_failure(partition, topic, moved)
         ) is not None:
-            claims.append(Claim("failure", "", max(held, offset), holds_retention=True))
+            interests.append(Interest("failure", "", max(held, offset), holds_retention=True))
         return found
 
     async def load(self, partitions: Iterable[Partition]) -> None:
@@ -114,7 +116,8 @@ class Claims:
                 one
                 async for one in paced(pending)
                 if any(
-                    it.offset is None and not invalid.find(it.name) for it in self.local(one).claims
+                    it.offset is None and not invalid.find(it.name)
+                    for it in self.local(one).interests
                 )
             ]
             if not pending:
@@ -179,7 +182,7 @@ class Claims:
         """Return True if a subscription's acknowledgements can cause a removal from a topic."""
         return releases_messages(subscription, topic, self._rules)
 
-    def end_unlimited_retries(self, found: PartitionClaims, end: int) -> None:
+    def end_unlimited_retries(self, found: PartitionInterests, end: int) -> None:
         """Make the next failure the last one below ``end``, where a partition exceeds its limits.
 
         This affects only subscriptions without ``max_attempts``, whose holds would never end.
@@ -199,9 +202,9 @@ class Claims:
         return self._engine.settled.has_acknowledged_topic(topic) and self.has_subscriptions(topic)
 
     async def with_groups(
-        self, found: Sequence[PartitionClaims], groups_max: int = 1
-    ) -> list[PartitionClaims]:
-        """Add the claims of each coordinator's ``groups_max`` slowest groups to results of ``local``."""
+        self, found: Sequence[PartitionInterests], groups_max: int = 1
+    ) -> list[PartitionInterests]:
+        """Add the interests of each coordinator's ``groups_max`` slowest groups to results of ``local``."""
         if not found:
             return []
         numbers: defaultdict[int, list[int]] = defaultdict(list)
@@ -215,11 +218,11 @@ class Claims:
         except SprawlError:
             return list(found)
 
-        def add_groups(one: PartitionClaims) -> PartitionClaims:
+        def add_groups(one: PartitionInterests) -> PartitionInterests:
             topic_id, number = one.partition
             offsets = (each for it in responses for each in it.get(topic_id, {}).get(number, ()))
-            groups = [Claim("group", name, offset) for offset, name in sorted(offsets)]
-            return replace(one, claims=[*one.claims, *groups], has_all_groups=True)
+            groups = [Interest("group", name, offset) for offset, name in sorted(offsets)]
+            return replace(one, interests=[*one.interests, *groups], has_all_groups=True)
 
         return [add_groups(one) async for one in paced(found)]
 
@@ -229,9 +232,9 @@ class Claims:
         return self.locator.request(partition, filter(None, loaded))
 
     def removable_ranges(
-        self, found: PartitionClaims, first: int
+        self, found: PartitionInterests, first: int
     ) -> tuple[list[Range], int | None]:
-        """Return the unrecorded, released ranges at or above ``first`` that no claim needs, in order.
+        """Return the unrecorded, released ranges at or above ``first`` that no interest needs, in order.
 
         ``found`` is a result of ``with_groups``. The search has a bounded cost, and also returns the
         offset at which to continue, if any. It omits what the log start offset can pass.
@@ -239,7 +242,7 @@ class Claims:
         loaded = self.loaded_subscriptions(found.partition)
         if (release_start := found.release_start) is None or None in loaded.values():
             return [], None
-        names = {one.name for one in found.claims if one.release_start is not None}
+        names = {one.name for one in found.interests if one.release_start is not None}
         natives = {name: live.native for name, live in loaded.items() if live is not None}
         return Subscription.unrecorded_ranges(
             [native for name, native in natives.items() if name in names],
@@ -266,7 +269,7 @@ class Claims:
             next_offset = next_offset if more is None else min(next_offset, more)
         return ranges, next_offset if next_offset < end else None
 
-    async def persist(self, found: Iterable[PartitionClaims]) -> None:
+    async def persist(self, found: Iterable[PartitionInterests]) -> None:
         """Make the current progress of the partitions' subscriptions durable. Raises Timeout."""
         writes = set()
         async for one in paced(found):
@@ -277,32 +280,32 @@ class Claims:
             await asyncio.shield(written)
         await self._disk_waits.synced(self._engine.mark())
 
-    async def of_topic(self, name: str) -> list[PartitionClaims]:
-        """Return the claims on each partition of a topic, with their counts. Raises Unavailable."""
+    async def of_topic(self, name: str) -> list[PartitionInterests]:
+        """Return the interests in each partition of a topic, with their counts. Raises Unavailable."""
         if (known := self._engine.topic_id_and_partitions(name)) is None:
             return []
         topic_id, slots = known[0], {number: slot_of(name, number) for number in range(known[1])}
 
-        def query(led: Slots) -> FindClaims:
+        def query(led: Slots) -> FindInterests:
             numbers = (number for number, slot in slots.items() if led >> slot & 1)
-            return FindClaims(topic_id, dict.fromkeys(numbers))
+            return FindInterests(topic_id, dict.fromkeys(numbers))
 
         responses = await self._ask_leaders(
             slots_of(slots.values()),
             query,
-            self._serve_claims,
-            list[PartitionClaims],
+            self._serve_interests,
+            list[PartitionInterests],
             SHARD_LEADER_WAIT_S,
         )
         return sorted((one for some in responses for one in some), key=lambda one: one.partition)
 
-    async def serve(self, query: FindClaims | FindGroupOffsets) -> object:
+    async def serve(self, query: FindInterests | FindGroupOffsets) -> object:
         """Handle a peer's query. Raises Unavailable or Timeout."""
-        if isinstance(query, FindClaims):
-            return await self._serve_claims(query)
+        if isinstance(query, FindInterests):
+            return await self._serve_interests(query)
         return await self._serve_group_offsets(query)
 
-    async def _ask_leaders[Query: (FindClaims, FindGroupOffsets), T](
+    async def _ask_leaders[Query: (FindInterests, FindGroupOffsets), T](
         self,
         slots: Slots,
         query: Callable[[Slots], Query],
@@ -338,7 +341,7 @@ class Claims:
             raise not_leader_error()
         return found
 
-    async def _serve_claims(self, query: FindClaims) -> list[PartitionClaims]:
+    async def _serve_interests(self, query: FindInterests) -> list[PartitionInterests]:
         partitions = [(query.topic_id, number) for number in query.count_below]
         await self.load(partitions)
         found = [self.local(one) async for one in paced(partitions)]
@@ -348,31 +351,31 @@ class Claims:
             async for one in paced(found)
         ]
 
-    def _with_counts(self, found: PartitionClaims, below: int | None) -> PartitionClaims:
+    def _with_counts(self, found: PartitionInterests, below: int | None) -> PartitionInterests:
         end = found.end if below is None else min(below, found.end)
         subscriptions = self.loaded_subscriptions(found.partition)
         messages = Messages(self._engine, found.partition)
         stable = found.start, found.needed_from("transaction")
 
-        def with_count(claim: Claim) -> Claim:
-            first = max(claim.offset or 0, found.start)
-            if claim.kind == "unmatched" and first < end:
+        def with_count(interest: Interest) -> Interest:
+            first = max(interest.offset or 0, found.start)
+            if interest.kind == "unmatched" and first < end:
                 ranges, _ = Subscription.unmatched_ranges(
                     self._workers(found), found.partition, first, end, _COUNTED_MESSAGES_MAX
                 )
-                return replace(claim, count=sum(stop - start for start, stop in ranges))
-            live = subscriptions.get(claim.name) if claim.kind == "subscription" else None
+                return replace(interest, count=sum(stop - start for start, stop in ranges))
+            live = subscriptions.get(interest.name) if interest.kind == "subscription" else None
             if live is None:
                 count = messages.count((first, end))
             else:
                 count = Backlog.of_subscription(messages, live, stable).count(first, end)
-            return replace(claim, count=count.most, is_bound=not count.is_exact)
+            return replace(interest, count=count.most, is_bound=not count.is_exact)
 
-        return replace(found, claims=[with_count(one) for one in found.claims])
+        return replace(found, interests=[with_count(one) for one in found.interests])
 
-    def _workers(self, found: PartitionClaims) -> list[Subscription]:
-        """Return the loaded subscriptions whose claims can cause a removal."""
-        names = {one.name for one in found.claims if one.release_start is not None}
+    def _workers(self, found: PartitionInterests) -> list[Subscription]:
+        """Return the loaded subscriptions whose interests can cause a removal."""
+        names = {one.name for one in found.interests if one.release_start is not None}
         loaded = self.loaded_subscriptions(found.partition)
         return [live.native for name in names if (live := loaded.get(name)) is not None]
 
@@ -387,15 +390,19 @@ class Claims:
         return found
 
 
-def _moved(claim: Claim, move: Move, live: LiveSubscription, partition: Partition) -> Claim:
-    """Return a subscription's claim after a move, or one that keeps less."""
-    claim = replace(claim, holds_retention=claim.holds_retention and not move.ends_hold)
-    if claim.offset is None or move.action == "stay":
-        return claim
+def _moved(
+    interest: Interest, move: Move, live: LiveSubscription, partition: Partition
+) -> Interest:
+    """Return a subscription's interest after a move, or one that keeps less."""
+    interest = replace(interest, holds_retention=interest.holds_retention and not move.ends_hold)
+    if interest.offset is None or move.action == "stay":
+        return interest
     if move.action == "cancel":
-        return replace(claim, offset=live.native.kept_from_without(partition, move.offset))
-    release_start = None if claim.release_start is None else min(claim.release_start, move.offset)
-    return replace(claim, offset=move.offset, release_start=release_start)
+        return replace(interest, offset=live.native.kept_from_without(partition, move.offset))
+    release_start = (
+        None if interest.release_start is None else min(interest.release_start, move.offset)
+    )
+    return replace(interest, offset=move.offset, release_start=release_start)
 
 
 def _may_end_failure(move: Move | None, offset: int) -> bool:
@@ -405,7 +412,7 @@ def _may_end_failure(move: Move | None, offset: int) -> bool:
     return move.action != "cancel" or move.offset == offset
 
 
-def _first_unmatched(found: PartitionClaims, workers: list[Subscription]) -> int | None:
+def _first_unmatched(found: PartitionInterests, workers: list[Subscription]) -> int | None:
     """Return a lower bound for the settled messages that no worker's filter has matched, if any."""
     first, end = max(found.start, found.release_start or 0), found.needed_from("subscription")
     if not workers or first >= end:

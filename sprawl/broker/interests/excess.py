@@ -11,7 +11,8 @@ from dataclasses import dataclass, field
 from operator import attrgetter
 from typing import Final, NamedTuple
 
-from sprawl.broker.claims.model import Range
+from sprawl.broker.interests.model import Range
+
 from sprawl.broker.engine import Engine
 from sprawl.delivery.state.records import Partition
 from sprawl.log.read.lookups import BatchSize, LogLookups

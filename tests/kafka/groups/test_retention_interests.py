@@ -101,7 +101,7 @@ def leader_of(sprawl, topic):
 
 @pytest.fixture(scope="module", params=[1, 4], ids=["one-node", "four-nodes"])
 def deployment(request, tmp_path_factory):
-    folder = tmp_path_factory.mktemp("claims")
+    folder = tmp_path_factory.mktemp("interests")
     (secret := folder / "secret").touch(0o600)
     secret.write_text("s" * 32)
     tokens = {one.name: create_token(folder / "auth", one) for one in PRINCIPALS}

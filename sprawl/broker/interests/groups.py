@@ -1,4 +1,4 @@
-"""Find the claims of the consumer groups that this node coordinates."""
+"""Find the interests of the consumer groups that this node coordinates."""
 
 from heapq import nsmallest
 
@@ -30,4 +30,4 @@ async def slowest_groups(
             # Members get every partition, but commit only where they have received a record.
             if has_members or number in offsets:
                 found.setdefault(number, []).append((offsets.get(number, 0), name))
-    return {number: nsmallest(count_max, claims) for number, claims in found.items()}
+    return {number: nsmallest(count_max, interests) for number, interests in found.items()}
