@@ -4,6 +4,9 @@ An *envelope* is a log entry: a 64-byte header and a record batch. An *LSN* is a
 the local log, and a *window* is a sealed, indexed range of it. A *tick* is one event loop
 iteration, and a *mark* is the tick number that a response waits on for durability.
 
+Every method is synchronous, returns within a millisecond, and raises errors from ``sprawl.errors``.
+Times are nanoseconds since the Unix epoch.
+
 Long tuples are named in ``sprawl.common.native_types``, unless they are created per message or per batch.
 """
 
@@ -11,8 +14,7 @@ import os
 from collections.abc import Callable, Iterable, Sequence
 from typing import ClassVar, Final, Literal, Self, TypedDict, final
 
-from sprawl.broker.engine import Stats, StoredMessage, TopicInfo, TopicSummary
-from sprawl.broker.operations.requests.topics import TopicEntry
+from sprawl.common.engine_types import Stats, StoredMessage, TopicEntry, TopicInfo, TopicSummary
 from sprawl.common.native_types import (
     CloudSpan,
     CompactedPartition,

@@ -3,7 +3,8 @@
 The server side is layered: ``listener`` (one per port) manages each ``protocol`` (one per
 connection), which forwards requests through ``upstream`` and serves reads through ``log_read``. All
 three write to the ``client_socket``. Below it, ``port`` and ``watches`` call back only through
-``callbacks``. The ``.pxd`` files keep calls between these modules at the C level.
+``callbacks``. The ``.pxd`` files keep calls between these modules at the C level, and
+``interfaces`` describes the Python objects that they call.
 
 ``link`` reads and writes peer connections, and ``streams`` multiplexes forwarded connections over
 them. ``collect`` is the client's producer fast path. ``kafka_codec`` decodes and encodes the Kafka

@@ -3,7 +3,7 @@
 from typing_extensions import disjoint_base
 
 from sprawl._hot.callbacks import ConnectionCallbacks
-from sprawl.edge.transport.interfaces import Guard
+from sprawl._hot.interfaces import Guard
 
 @disjoint_base
 class ClientSocket(ConnectionCallbacks):

@@ -1,12 +1,10 @@
-"""The per-message fast path of the client's producer."""
+"""The per-message fast path of the client's producer. Type checkers see its Python version instead."""
 
 from collections.abc import Callable, Generator, Mapping
 from datetime import datetime
 
 from typing_extensions import disjoint_base
 
-from sprawl.client._values import TextLike
-from sprawl.client.message import Receipt
 from sprawl.errors import SprawlError
 
 type _Extra = list[tuple[bytes, bytes]]
@@ -30,10 +28,10 @@ class Delivery:
     """The future of one published message: await it for the receipt."""
 
     def __init__(self, batch: Collected, index: int) -> None: ...
-    def __await__(self) -> Generator[object, None, Receipt]: ...
+    def __await__(self) -> Generator[object, None, object]: ...
     def done(self) -> bool: ...
     def exception(self) -> SprawlError | None: ...
-    def result(self) -> Receipt: ...
+    def result(self) -> object: ...
     def add_done_callback(self, callback: Callable[[Delivery], object]) -> None: ...
 
 @disjoint_base
@@ -62,13 +60,13 @@ class Collector[B: Collected]:
         data: bytes | str | None = None,
         *,
         json: object = ...,
-        key: bytes | TextLike | None = None,
-        headers: Mapping[str, TextLike | bytes] | None = None,
+        key: object = None,
+        headers: Mapping[str, object] | None = None,
         content_type: str | None = None,
         ttl_s: int | None = None,
         delay_s: float | None = None,
         at: datetime | str | None = None,
-        idempotency_key: TextLike | None = None,
+        idempotency_key: object = None,
         tombstone: bool = False,
     ) -> Delivery:
         """Buffer one message without waiting. See ``Producer.publish`` for the arguments."""

@@ -5,11 +5,11 @@ from collections.abc import Callable
 
 from typing_extensions import disjoint_base
 
+from sprawl._hot.interfaces import OpenStream, RequestHandler
 from sprawl._hot.timing import NodeTime
 from sprawl._native import LoadedRecords, Page, Reader, RecordRead
 from sprawl.common.native_types import ReadRequest
-from sprawl.edge.transport.connection_limits import ConnectionCaps
-from sprawl.edge.transport.interfaces import OpenStream, RequestHandler
+from sprawl.security.connection_limits import ConnectionCaps
 
 @disjoint_base
 class Listener:

@@ -14,7 +14,7 @@ cdef long long FIRST_REQUEST_TIMEOUT_NS = <long long>FIRST_REQUEST_TIMEOUT_S * S
 
 
 cdef class Listener:
-    """Manages all connections of one port. Implements ``sprawl.edge.transport.interfaces.Listener``."""
+    """Manages all connections of one port. Implements ``sprawl._hot.interfaces.Listener``."""
 
     cdef Port port
     cdef double heartbeats_due

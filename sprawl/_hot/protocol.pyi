@@ -5,11 +5,11 @@ import asyncio
 from typing_extensions import disjoint_base
 
 from sprawl._hot.client_socket import ClientSocket
-from sprawl.edge.transport.interfaces import UpgradeHandler
+from sprawl._hot.interfaces import UpgradeHandler
 
 @disjoint_base
 class Protocol(ClientSocket):
-    """One client connection. Implements ``sprawl.edge.transport.interfaces.Connection``."""
+    """One client connection. Implements ``sprawl._hot.interfaces.Connection``."""
 
     @property
     def handler(self) -> UpgradeHandler | None: ...

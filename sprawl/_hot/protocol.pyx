@@ -42,7 +42,7 @@ cdef Py_ssize_t DEFERRED_BYTES_MAX = DEFERRED_RESPONSE_BYTES_MAX
 
 
 cdef class Protocol(ClientSocket):
-    """One client connection. Implements ``sprawl.edge.transport.interfaces.Connection``."""
+    """One client connection. Implements ``sprawl._hot.interfaces.Connection``."""
 
     # asyncio.Protocol
 
@@ -297,7 +297,7 @@ cdef class Protocol(ClientSocket):
             self.read.stop()
         self.dismiss()
 
-    # ``sprawl.edge.transport.connection_limits.Evictable``
+    # ``sprawl.security.connection_limits.Evictable``
 
     @property
     def client_address(self):

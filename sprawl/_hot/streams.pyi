@@ -4,7 +4,7 @@ from collections.abc import Callable
 
 from typing_extensions import disjoint_base
 
-from sprawl.cluster.forward.sink import Sink
+from sprawl._hot.interfaces import Sink
 
 @disjoint_base
 class Stream:

@@ -2,7 +2,7 @@
 """Multiplexes forwarded connections over one link to another node.
 
 Writes become frames, and received frames become calls of each stream's sink
-(``sprawl.cluster.forward.sink.Sink``). Each stream is ordered, and gets no callbacks after it
+(``sprawl._hot.interfaces.Sink``). Each stream is ordered, and gets no callbacks after it
 closes. Only a large write exceeds its stream's credit, within a limit that all streams share. This
 module does no I/O. Its reference model is ``tests/models/streams.py``.
 """

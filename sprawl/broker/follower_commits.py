@@ -9,8 +9,8 @@ import asyncio
 from collections.abc import Sequence
 from typing import Final
 
+from sprawl._native import Engine
 from sprawl.broker.disk_waits import DiskWaits, leader_lost
-from sprawl.broker.engine import Engine
 from sprawl.common.model import Slots, slot_bits
 from sprawl.delivery.rpc.messages import LeaderEnd
 from sprawl.limits import PUBLISH_TIMEOUT_S

@@ -5,7 +5,7 @@ from contextlib import suppress
 from typing import Final
 
 from sprawl import jobs
-from sprawl.broker.engine import Engine
+from sprawl._native import Engine
 from sprawl.broker.operations.requests.messages import PutReply
 from sprawl.broker.operations.router import OperationRouter
 from sprawl.broker.replies import ReplyStore

@@ -18,6 +18,7 @@ from starlette.responses import Response
 from starlette.routing import Route, Router
 from starlette.types import Receive, Scope, Send
 
+from sprawl._hot.interfaces import Guard
 from sprawl.broker.leadership_check import confirm_slot_table, depends_on_replicated_state
 from sprawl.broker.operation_table.permissions import authorize
 from sprawl.edge.access.origin import SAFE_METHODS, check_local, check_origin
@@ -38,7 +39,6 @@ from sprawl.edge.request.paths import decode_parameters, normalize_path, reject_
 from sprawl.edge.request.problems import ErrorFormat, error_response, request_ids
 from sprawl.edge.request.query import flag
 from sprawl.edge.transport.asgi import BODY, GUARD, TABLE_EPOCH
-from sprawl.edge.transport.interfaces import Guard
 from sprawl.errors import (
     Conflict,
     InternalError,

@@ -13,11 +13,14 @@ from urllib.parse import parse_qs, unquote
 
 from starlette.responses import Response
 
+from sprawl._hot.interfaces import Connection, ParsedRequest
+from sprawl._hot.listener import Listener
 from sprawl.broker.leadership_check import confirm_slot_table, depends_on_replicated_state
 from sprawl.broker.operation_table.permissions import authorize
 from sprawl.broker.operation_table.rows import OPERATIONS
 from sprawl.broker.operations.requests.subscriptions import PullMessages
 from sprawl.broker.pacing import paced
+from sprawl.delivery.push.endpoint import Spawn
 from sprawl.edge.access.origin import check_origin
 from sprawl.edge.request.call import Context
 from sprawl.edge.request.consumer_requests import identify_worker
@@ -35,7 +38,6 @@ from sprawl.edge.streams.subscription_socket import SubscriptionSocket
 from sprawl.edge.streams.topic_socket import TopicSocket
 from sprawl.edge.streams.transaction_fast_path import TransactionFastPath
 from sprawl.edge.transport.asgi import AsgiServer
-from sprawl.edge.transport.interfaces import Connection, Listener, ParsedRequest, Spawn
 from sprawl.edge.transport.response_headers import DateCache, head
 from sprawl.edge.transport.websocket import InputBudget, WebSocket, WebSocketApplication
 from sprawl.errors import InvalidRequest, NotAllowed, SprawlError, Unavailable

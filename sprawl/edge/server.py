@@ -10,13 +10,16 @@ import time
 from collections.abc import Callable, Sequence
 from functools import partial
 from socket import socket
-from typing import Final
+from typing import Final, Protocol
 
 from sprawl import jobs
-from sprawl._hot.protocol import Protocol
+from sprawl._hot.interfaces import RequestHandler
+from sprawl._hot.listener import Listener
+from sprawl._hot.protocol import Protocol as HttpProtocol
 from sprawl._native import Connection as NativeConnection
 from sprawl.broker.local_broker import LocalBroker
 from sprawl.client.http import Connection
+from sprawl.delivery.push.endpoint import Spawn
 from sprawl.edge.access.authentication import ConnectionGuard, GuardFactory, OtherHostGuard
 from sprawl.edge.access.client_addresses import ClientAddresses
 from sprawl.edge.access.cors import CorsConnection, with_preflights
@@ -28,8 +31,6 @@ from sprawl.edge.legacy.node import status_of
 from sprawl.edge.request.call import Context, ListenerStats
 from sprawl.edge.services import Services
 from sprawl.edge.transport.asgi import AsgiServer
-from sprawl.edge.transport.connection_limits import ConnectionCaps
-from sprawl.edge.transport.interfaces import Listener, NewListener, Spawn
 from sprawl.edge.transport.loopback import loopback_connector
 from sprawl.edge.transport.probe_reserve import ProbeReserve
 from sprawl.edge.transport.tls_certificate import ServerCertificate
@@ -41,6 +42,7 @@ from sprawl.limits import (
     LINK_HEARTBEAT_S,
     LISTEN_BACKLOG_MAX,
 )
+from sprawl.security.connection_limits import ConnectionCaps
 from sprawl.security.principal import Principal
 from sprawl.system.clock import until_next_tick
 from sprawl.system.idle_timer import IdleTimer
@@ -51,6 +53,25 @@ TICK_S: Final = 0.1
 _IDLE_TICK_S: Final = LINK_HEARTBEAT_S
 
 _log: Final = logging.getLogger("sprawl.edge")
+
+
+class NewListener(Protocol):
+    """The constructor of ``Listener``, with the node's clock already bound.
+
+    ``caps`` admits and counts connections. If ``is_hot`` is false, as on the health port,
+    no request is served natively.
+    """
+
+    def __call__(
+        self,
+        engine: object,
+        host: RequestHandler,
+        loop: asyncio.AbstractEventLoop,
+        *,
+        caps: ConnectionCaps,
+        is_hot: bool,
+    ) -> Listener:
+        """Create a listener that passes non-native requests to ``host``."""
 
 
 class EdgeServer:
@@ -257,7 +278,7 @@ class EdgeServer:
         checks_hosts = bool(self._allowed_hosts) and (is_health_port or self._certificate is None)
 
         def on_connection(
-            protocol: Protocol, native: NativeConnection, transport: asyncio.BaseTransport
+            protocol: HttpProtocol, native: NativeConnection, transport: asyncio.BaseTransport
         ) -> ConnectionGuard | None:
             self._idle_timer.interrupt()
             reason = self._host_only_reason

@@ -3,10 +3,10 @@
 from collections.abc import Callable
 from dataclasses import dataclass
 
+from sprawl._hot.listener import Listener
 from sprawl.broker.local_broker import LocalBroker
-from sprawl.edge.transport.connection_limits import ConnectionCaps
-from sprawl.edge.transport.interfaces import Listener
 from sprawl.edge.transport.tls_certificate import ServerCertificate
+from sprawl.security.connection_limits import ConnectionCaps
 from sprawl.security.sessions import Sessions
 
 

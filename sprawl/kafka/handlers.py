@@ -3,7 +3,7 @@
 from functools import partial
 
 from sprawl.broker.local_broker import LocalBroker
-from sprawl.edge.transport.interfaces import Spawn
+from sprawl.delivery.push.endpoint import Spawn
 from sprawl.kafka import sasl
 from sprawl.kafka.admin.apis import admin_apis
 from sprawl.kafka.api import Api

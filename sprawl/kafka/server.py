@@ -9,8 +9,8 @@ from typing import Final, cast
 
 from sprawl import jobs
 from sprawl.cluster.links.log_throttle import LogThrottle
+from sprawl.delivery.push.endpoint import Spawn
 from sprawl.edge.services import Services
-from sprawl.edge.transport.interfaces import Spawn
 from sprawl.edge.transport.tls_handshakes import TlsAcceptor
 from sprawl.kafka.brokers import Brokers
 from sprawl.kafka.connection import Connection

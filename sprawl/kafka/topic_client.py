@@ -7,7 +7,6 @@ from typing import Final
 
 import msgspec
 
-from sprawl.broker.engine import TopicInfo
 from sprawl.broker.operations.requests.base import Caller
 from sprawl.broker.operations.requests.topics import (
     DeleteTopic,
@@ -21,6 +20,7 @@ from sprawl.broker.topics.admin import await_metadata
 from sprawl.broker.topics.names import check_topic_name
 from sprawl.broker.topics.quota_charges import charge_growth
 from sprawl.broker.topics.stats import leader_offsets
+from sprawl.common.engine_types import TopicInfo
 from sprawl.edge.request.json_body import decode_fields
 from sprawl.edge.schemas.requests import TopicConfig
 from sprawl.errors import NotFound, PreconditionFailed, SprawlError

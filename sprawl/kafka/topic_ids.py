@@ -7,8 +7,7 @@ mapping for Produce and Fetch.
 from typing import Final
 from uuid import UUID
 
-from sprawl._native import topic_id_parse
-from sprawl.broker.engine import Engine
+from sprawl._native import Engine, topic_id_parse
 from sprawl.broker.messages.lookup import existing_topic_name
 
 # Kafka reserves the UUIDs 0 and 1, and its tools cannot take one whose base64 starts with "-".

@@ -8,10 +8,11 @@ from collections.abc import Iterable
 from typing import Final, NamedTuple
 from uuid import UUID
 
-from sprawl.broker.operations.requests.topics import DescribeTopic, ListTopics, TopicEntry
+from sprawl.broker.operations.requests.topics import DescribeTopic, ListTopics
 from sprawl.broker.pacing import paced
 from sprawl.broker.topics.lookup import list_granted_topics, list_topics
 from sprawl.broker.topics.names import check_topic_name
+from sprawl.common.engine_types import TopicEntry
 from sprawl.errors import NotFound, SprawlError
 from sprawl.kafka.api import Call
 from sprawl.kafka.errors import ErrorCode, error_code

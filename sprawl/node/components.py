@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Protocol
 
 from msgspec import Struct
 
-from sprawl.broker.engine import Stats
+from sprawl.common.engine_types import Stats
 from sprawl.metrics.registry import SystemSample
 from sprawl.node.authentication import Authentication
 from sprawl.node.data.directory import Directory

@@ -10,7 +10,7 @@ from collections.abc import Callable
 from enum import IntEnum
 from typing import Final, Protocol, cast
 
-from sprawl.cluster.forward.sink import Sink
+from sprawl._hot.interfaces import Sink
 from sprawl.errors import LinkBroken
 from sprawl.limits import (
     FORWARD_FRAME_BYTES,

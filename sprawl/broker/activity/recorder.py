@@ -4,8 +4,8 @@ from collections.abc import Mapping
 from typing import Final
 
 from sprawl import jobs
+from sprawl._native import Engine
 from sprawl.broker.activity.history import History, Sample
-from sprawl.broker.engine import Engine
 from sprawl.broker.node_view import NodeView
 from sprawl.broker.operations.requests.monitoring import (
     ActivityReport,

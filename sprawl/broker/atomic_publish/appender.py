@@ -8,10 +8,9 @@ from typing import Final
 
 import orjson
 
-from sprawl._native import topic_id_text
+from sprawl._native import Engine, topic_id_text
 from sprawl.broker.atomic_publish.batches import locate_errors
 from sprawl.broker.disk_waits import DiskWaits
-from sprawl.broker.engine import Engine
 from sprawl.broker.follower_commits import FollowerCommits
 from sprawl.broker.node_view import NodeView
 from sprawl.broker.operations.requests.transactions import (

@@ -4,9 +4,8 @@ from collections import Counter
 
 from msgspec import msgpack
 
-from sprawl._native import slot_of, topic_id_parse
+from sprawl._native import Engine, slot_of, topic_id_parse
 from sprawl.broker.atomic_publish.request import TransactionRequest
-from sprawl.broker.engine import Engine
 from sprawl.broker.messages.lookup import topic_name
 from sprawl.broker.operations.requests.idempotency_keys import CheckCancelled
 from sprawl.broker.operations.router import OperationRouter

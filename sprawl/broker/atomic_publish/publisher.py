@@ -10,6 +10,7 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import Final
 
+from sprawl._native import Engine
 from sprawl.broker.atomic_publish.batches import (
     check_partitions,
     check_partitions_count,
@@ -20,7 +21,6 @@ from sprawl.broker.atomic_publish.group_commit import GroupCommit
 from sprawl.broker.atomic_publish.key_release import is_key_released
 from sprawl.broker.atomic_publish.request import Message, TransactionRequest, failing_on_error
 from sprawl.broker.atomic_publish.writer import not_committed
-from sprawl.broker.engine import Engine
 from sprawl.broker.leadership_check import confirm_slot_table
 from sprawl.broker.node_view import NodeView
 from sprawl.broker.operations.requests.base import Caller

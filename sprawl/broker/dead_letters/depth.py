@@ -11,14 +11,15 @@ from typing import Final
 from weakref import WeakKeyDictionary
 
 from sprawl import jobs
+from sprawl._native import Engine
 from sprawl.broker.dead_letters.offset_set import OffsetSet
 from sprawl.broker.dead_letters.redrive_manager import RedriveManager
-from sprawl.broker.engine import Engine, PartitionInfo, TopicInfo
 from sprawl.broker.messages.read import PartitionPage, read_partition
 from sprawl.broker.operations.router import OperationRouter
 from sprawl.broker.pacing import paced
 from sprawl.broker.topics.stats import current_topic
 from sprawl.cluster.reads.partitions import Partitions
+from sprawl.common.engine_types import PartitionInfo, TopicInfo
 from sprawl.delivery.push.endpoint import Spawn
 from sprawl.delivery.subscriptions.consumer import not_leader_error
 from sprawl.delivery.subscriptions.live import LiveSubscription

@@ -11,8 +11,7 @@ from contextlib import contextmanager, suppress
 from typing import Final
 
 from sprawl import jobs
-from sprawl._native import has_dead_letter_suffix, pattern_covers
-from sprawl.broker.engine import Engine
+from sprawl._native import Engine, has_dead_letter_suffix, pattern_covers
 from sprawl.broker.messages.read import read_partition
 from sprawl.broker.operations.requests.topics import PutMode, PutTopic
 from sprawl.broker.operations.router import OperationRouter

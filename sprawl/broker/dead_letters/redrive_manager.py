@@ -5,11 +5,11 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Final
 
+from sprawl._native import Engine
 from sprawl.broker.dead_letters.redrive_ledger import Ledger
 from sprawl.broker.dead_letters.redrive_runner import JobRunner
 from sprawl.broker.dead_letters.redrive_store import RedriveStore
 from sprawl.broker.disk_waits import DiskWaits
-from sprawl.broker.engine import Engine
 from sprawl.broker.operations.router import OperationRouter
 from sprawl.delivery.push.endpoint import Spawn
 from sprawl.delivery.state.redrive_topics import redrive_topics

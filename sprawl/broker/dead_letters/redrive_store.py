@@ -10,10 +10,10 @@ from typing import Final
 import msgspec
 import orjson
 
+from sprawl._native import Engine
 from sprawl.broker.dead_letters.headers import DEAD_LETTER_ID_HEADER, redriven_copy_headers
 from sprawl.broker.dead_letters.redrive_ledger import Ledger
 from sprawl.broker.disk_waits import DiskWaits
-from sprawl.broker.engine import Engine
 from sprawl.broker.messages.publish import Record
 from sprawl.broker.messages.read import read_partition
 from sprawl.broker.operations.router import OperationRouter

@@ -18,9 +18,8 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Final
 
-from sprawl._native import DeadLetterBatch, DeadLetterCopier, DeadLetterStep
+from sprawl._native import DeadLetterBatch, DeadLetterCopier, DeadLetterStep, Engine
 from sprawl.broker.disk_waits import DiskWaits
-from sprawl.broker.engine import Engine
 from sprawl.broker.node_view import NodeView
 from sprawl.broker.operations.requests.messages import PublishRecords, RecordFailure
 from sprawl.broker.operations.router import OperationRouter

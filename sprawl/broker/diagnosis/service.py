@@ -10,6 +10,7 @@ from contextlib import suppress
 from itertools import islice
 from typing import Final
 
+from sprawl._native import Engine
 from sprawl.broker.diagnosis.rules import (
     Observation,
     SkippedTopic,
@@ -18,7 +19,6 @@ from sprawl.broker.diagnosis.rules import (
     long_lease_s,
 )
 from sprawl.broker.diagnosis.spelling import differs_by_substitution, similar_names
-from sprawl.broker.engine import Engine, PartitionInfo
 from sprawl.broker.node_view import NodeView
 from sprawl.broker.operations.requests.base import Caller
 from sprawl.broker.operations.requests.monitoring import Diagnosis, DiagnosisPage, ListDiagnoses
@@ -26,6 +26,7 @@ from sprawl.broker.operations.router import OperationRouter
 from sprawl.broker.topics.retention import Retention
 from sprawl.broker.topics.stats import current_topic, totals
 from sprawl.cluster.reads.partitions import Partitions
+from sprawl.common.engine_types import PartitionInfo
 from sprawl.delivery.push.manager import PushManager
 from sprawl.delivery.rpc.stats import SubscriptionStats
 from sprawl.delivery.subscriptions.live import LiveSubscription

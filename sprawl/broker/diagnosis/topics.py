@@ -10,19 +10,20 @@ from typing import Final
 
 from msgspec import Struct
 
+from sprawl._native import Engine
 from sprawl.broker.diagnosis.topic_rules import (
     TopicObservation,
     diagnose_topic,
     exceeds_limits,
     has_celery_dead_letter_limit,
 )
-from sprawl.broker.engine import Engine, TopicSummary
 from sprawl.broker.interests.model import Interest
 from sprawl.broker.interests.service import Interests
 from sprawl.broker.node_view import NodeView
 from sprawl.broker.operations.requests.monitoring import Diagnosis
 from sprawl.broker.topics.retention import Retention
 from sprawl.broker.topics.subscribers import subscribers_by_id
+from sprawl.common.engine_types import TopicSummary
 from sprawl.delivery.subscriptions.manager import Subscriptions
 from sprawl.errors import SprawlError
 from sprawl.limits import MIB

@@ -8,13 +8,13 @@ from sprawl.broker.effects.model import Count, Effect, Effects, Subject
 from sprawl.broker.effects.partitions import preview_changes, topic_partitions
 from sprawl.broker.effects.removals import Removals, describe_cause
 from sprawl.broker.effects.schedules import add_topic_schedule_effects
-from sprawl.broker.engine import TopicInfo
 from sprawl.broker.operations.requests.previews import END, PartitionChange
 from sprawl.broker.services import BrokerServices
 from sprawl.broker.topics.config import find_key_moving_setting
 from sprawl.broker.topics.retention import Retention
 from sprawl.broker.topics.stats import refresh_summaries, refresh_topic
 from sprawl.broker.topics.subscribers import subscribers_of
+from sprawl.common.engine_types import TopicInfo
 from sprawl.errors import InvalidRequest, Unavailable
 from sprawl.limits import TOPICS_PAGE_MAX
 from sprawl.security.principal import Principal

@@ -14,11 +14,11 @@ from typing import Final
 from msgspec import Struct
 from msgspec.structs import replace
 
+from sprawl._native import Engine
 from sprawl.broker.dead_letters.headers import DEAD_LETTER_ID_HEADER
 from sprawl.broker.dead_letters.redrive_ledger import LATE_ACK
 from sprawl.broker.dead_letters.redrive_manager import RedriveManager
 from sprawl.broker.disk_waits import DiskWaits
-from sprawl.broker.engine import Engine
 from sprawl.broker.explain.message_state import at_partition_leader, inspect_message
 from sprawl.broker.messages.lookup import parse_message_id
 from sprawl.broker.messages.read import read_partition

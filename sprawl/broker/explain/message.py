@@ -2,8 +2,8 @@
 
 from typing import Literal
 
-from sprawl._native import topic_id_parse
-from sprawl.broker.engine import Engine, StoredMessage, TopicInfo
+from sprawl._native import Engine, topic_id_parse
+from sprawl.common.engine_types import StoredMessage, TopicInfo
 from sprawl.delivery.registry import SubscriptionInfo
 from sprawl.delivery.subscriptions.manager import Subscriptions
 from sprawl.security import rights

@@ -4,10 +4,9 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Final
 
-from sprawl._native import slot_of, topic_id_text
+from sprawl._native import Engine, slot_of, topic_id_text
 from sprawl.broker.dead_letters.headers import origin_of
 from sprawl.broker.disk_waits import DiskWaits
-from sprawl.broker.engine import Engine
 from sprawl.broker.messages.lookup import FoundMessage, NoRecordError, find_message
 from sprawl.client._header_names import header_values
 from sprawl.common.native_types import RecordState

@@ -11,7 +11,7 @@ from itertools import islice
 from typing import Final
 
 from sprawl import jobs
-from sprawl.broker.engine import Engine
+from sprawl._native import Engine
 from sprawl.broker.pacing import paced
 from sprawl.delivery.groups.names import group_subscription_name
 from sprawl.delivery.groups.table import Groups

@@ -11,8 +11,8 @@ from dataclasses import dataclass, field
 from math import inf
 from typing import Final, NamedTuple
 
+from sprawl._native import Engine
 from sprawl.broker.diagnosis.group_rules import GroupObservation, PartitionLag, diagnose_group
-from sprawl.broker.engine import Engine
 from sprawl.broker.groups.commit_history import CommitHistory
 from sprawl.broker.groups.report import Bounds, GroupReport, PartitionBounds, fetch_bounds
 from sprawl.broker.groups.start_offsets import StartOffsets

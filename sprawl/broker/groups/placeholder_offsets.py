@@ -7,7 +7,7 @@ import logging
 from collections.abc import Iterable
 from typing import Final
 
-from sprawl.broker.engine import Engine
+from sprawl._native import Engine
 from sprawl.delivery.groups.offsets import Commit
 from sprawl.delivery.groups.table import Groups
 from sprawl.errors import RateLimited

@@ -8,11 +8,12 @@ from typing import Final, Literal
 from msgspec import Struct
 from msgspec.structs import replace
 
-from sprawl.broker.engine import Engine, PartitionInfo, TopicInfo
+from sprawl._native import Engine
 from sprawl.broker.pacing import paced
 from sprawl.broker.topics.retention import Retention
 from sprawl.broker.topics.stats import current_topic, partition_keys
 from sprawl.cluster.reads.partitions import Partitions
+from sprawl.common.engine_types import PartitionInfo, TopicInfo
 from sprawl.delivery.groups.consumer_protocol import CONSUMER, assigned_partitions
 from sprawl.delivery.groups.jumps import OffsetJump
 from sprawl.delivery.groups.offset_format import Committed

@@ -13,8 +13,7 @@ from typing import Final, NamedTuple
 from msgspec import Struct
 
 from sprawl import jobs
-from sprawl._native import slot_of
-from sprawl.broker.engine import Engine
+from sprawl._native import Engine, slot_of
 from sprawl.broker.interests.model import PartitionInterests
 from sprawl.broker.interests.service import Interests
 from sprawl.broker.messages.lookup import topic_name

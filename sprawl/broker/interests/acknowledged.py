@@ -12,12 +12,12 @@ from itertools import chain
 from typing import Final
 
 from msgspec.structs import replace
+
+from sprawl import jobs
+from sprawl._native import Engine
 from sprawl.broker.interests.blocked import Cause
 from sprawl.broker.interests.model import PartitionInterests, Range, intersect_ranges
 from sprawl.broker.interests.service import Interests
-
-from sprawl import jobs
-from sprawl.broker.engine import Engine
 from sprawl.broker.pacing import paced
 from sprawl.delivery.state.records import Partition
 

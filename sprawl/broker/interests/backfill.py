@@ -8,11 +8,10 @@ import asyncio
 import logging
 from typing import Final, NamedTuple
 
-from sprawl.broker.interests.service import Interests
-
 from sprawl import jobs
+from sprawl._native import Engine
 from sprawl.broker.disk_waits import DiskWaits
-from sprawl.broker.engine import Engine
+from sprawl.broker.interests.service import Interests
 from sprawl.broker.pacing import paced
 from sprawl.common.native_types import ReadRequest
 from sprawl.delivery.state.records import Partition

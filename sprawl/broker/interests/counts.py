@@ -4,9 +4,9 @@ from collections.abc import Sequence
 from typing import Final, Self
 
 from msgspec import Struct
-from sprawl.broker.interests.model import Range, intersect_ranges, subtract_ranges
 
-from sprawl.broker.engine import Engine
+from sprawl._native import Engine
+from sprawl.broker.interests.model import Range, intersect_ranges, subtract_ranges
 from sprawl.broker.operations.requests.previews import END, Bounds
 from sprawl.delivery.state.records import Partition
 from sprawl.delivery.subscriptions.live import LiveSubscription

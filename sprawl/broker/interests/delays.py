@@ -8,11 +8,10 @@ import asyncio
 from itertools import islice
 from typing import Final, NamedTuple
 
+from sprawl import jobs
+from sprawl._native import Engine
 from sprawl.broker.interests.model import PartitionInterests, Range, intersect_ranges
 from sprawl.broker.interests.service import Interests
-
-from sprawl import jobs
-from sprawl.broker.engine import Engine
 from sprawl.broker.pacing import paced
 from sprawl.delivery.state.records import Partition
 

@@ -11,9 +11,8 @@ from dataclasses import dataclass, field
 from operator import attrgetter
 from typing import Final, NamedTuple
 
+from sprawl._native import Engine
 from sprawl.broker.interests.model import Range
-
-from sprawl.broker.engine import Engine
 from sprawl.delivery.state.records import Partition
 from sprawl.log.read.lookups import BatchSize, LogLookups
 

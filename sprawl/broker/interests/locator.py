@@ -8,10 +8,9 @@ import asyncio
 from collections.abc import Iterable
 from typing import Final
 
-from sprawl.broker.interests.blocked import Cause
-
 from sprawl import jobs
 from sprawl.broker.disk_waits import DiskWaits
+from sprawl.broker.interests.blocked import Cause
 from sprawl.delivery.state.records import Partition
 from sprawl.delivery.subscriptions.live import LiveSubscription
 from sprawl.errors import Unavailable

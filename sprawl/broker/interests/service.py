@@ -11,6 +11,9 @@ from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from typing import Final
 
 from msgspec.structs import replace
+
+from sprawl._native import Engine, Subscription, slot_of
+from sprawl.broker.disk_waits import DiskWaits
 from sprawl.broker.interests.blocked import BlockedPartitions, Cause
 from sprawl.broker.interests.counts import Backlog, Messages
 from sprawl.broker.interests.excess import Excess
@@ -18,10 +21,6 @@ from sprawl.broker.interests.groups import GroupOffsets, slowest_groups
 from sprawl.broker.interests.locator import UnsettledLocator
 from sprawl.broker.interests.model import Interest, PartitionInterests, Range, intersect_ranges
 from sprawl.broker.interests.release import may_hold_failures, releases_messages
-
-from sprawl._native import Subscription, slot_of
-from sprawl.broker.disk_waits import DiskWaits
-from sprawl.broker.engine import Engine
 from sprawl.broker.messages.lookup import topic_name
 from sprawl.broker.operations.requests.previews import Move
 from sprawl.broker.pacing import paced

@@ -14,9 +14,9 @@ from typing import Final, Literal
 
 from msgspec import Struct
 
-from sprawl._native import find_key, topic_id_parse, topic_id_text
+from sprawl._native import Engine, find_key, topic_id_parse, topic_id_text
 from sprawl.broker.disk_waits import DiskWaits
-from sprawl.broker.engine import Engine, StoredMessage
+from sprawl.common.engine_types import StoredMessage
 from sprawl.common.native_types import ReadRequest
 from sprawl.errors import Expired, NotFound, Unavailable
 from sprawl.limits import IDEMPOTENCY_KEY_BYTES_MAX, OFFSET_MAX

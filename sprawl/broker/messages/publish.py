@@ -15,9 +15,8 @@ from typing import Final, NamedTuple
 
 import orjson
 
-from sprawl._native import encode_batch
+from sprawl._native import Engine, encode_batch
 from sprawl.broker.disk_waits import DiskWaits
-from sprawl.broker.engine import Engine
 from sprawl.broker.operations.requests.messages import PublishRecord, PublishRecords, RecordFailure
 from sprawl.broker.operations.router import OperationRouter
 from sprawl.client.codec import headers_of

@@ -6,9 +6,8 @@ from collections.abc import Callable, Mapping
 from typing import Final, NamedTuple
 from urllib.parse import urlencode
 
-from sprawl._native import cursor_decode, decode_batches, topic_id_text
+from sprawl._native import Engine, cursor_decode, decode_batches, topic_id_text
 from sprawl.broker.disk_waits import DiskWaits
-from sprawl.broker.engine import Engine
 from sprawl.broker.operations.requests.messages import BatchPage, ReadPartition
 from sprawl.broker.operations.router import OperationRouter
 from sprawl.client.message import Message

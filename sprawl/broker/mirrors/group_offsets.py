@@ -5,7 +5,7 @@ from typing import Annotated, Literal, TypedDict
 
 from msgspec import Meta, Struct
 
-from sprawl.broker.engine import Engine
+from sprawl._native import Engine
 from sprawl.broker.mirrors.status import Offset, PartitionNumber
 from sprawl.delivery.groups.names import group_subscription_name, is_name_too_long
 from sprawl.delivery.groups.offset_format import MIRRORED_EPOCH

@@ -4,7 +4,7 @@ import asyncio
 import time
 from typing import Final
 
-from sprawl.broker.engine import Engine
+from sprawl._native import Engine
 from sprawl.broker.operations.requests.topics import DescribeTopic
 from sprawl.broker.operations.router import OperationRouter
 from sprawl.broker.topics.admin import TopicAdmin

@@ -12,7 +12,7 @@ from typing import Annotated, Final, Literal, TypedDict, get_args
 from msgspec import Meta, Struct, structs
 
 from sprawl import jobs
-from sprawl.broker.engine import Engine
+from sprawl._native import Engine
 from sprawl.broker.pacing import paced
 from sprawl.common.model import COORDINATOR_SLOT
 from sprawl.limits import (

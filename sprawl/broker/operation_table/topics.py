@@ -6,7 +6,7 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
-from sprawl._native import slot_of
+from sprawl._native import Engine, slot_of
 from sprawl.broker.effects.model import Effects
 from sprawl.broker.effects.topics import (
     blocked_purge_effect,
@@ -16,7 +16,6 @@ from sprawl.broker.effects.topics import (
     preview_topic_edit,
     preview_topic_purge,
 )
-from sprawl.broker.engine import Engine, TopicInfo
 from sprawl.broker.operation_table.row import Audit, Execution, Row
 from sprawl.broker.operations.requests import topics as requests
 from sprawl.broker.operations.requests.mirrors import RememberPromotion
@@ -27,6 +26,7 @@ from sprawl.broker.services import BrokerServices
 from sprawl.broker.topics.admin import PurgePlan
 from sprawl.broker.topics.lookup import describe_topic, find_topic, list_topics
 from sprawl.broker.topics.quota_charges import charge_growth
+from sprawl.common.engine_types import TopicInfo
 from sprawl.errors import NotAllowed
 from sprawl.security import rights
 from sprawl.security.acls import AclOperation

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any, Final, cast
 
 import msgspec
 
-from sprawl.broker.engine import Engine
+from sprawl._native import Engine
 from sprawl.broker.leadership_check import confirm_slot_table, depends_on_replicated_state
 from sprawl.broker.node_view import NodeView
 from sprawl.broker.operations.requests.base import Caller, Operation

@@ -4,8 +4,7 @@ from collections.abc import Callable
 from dataclasses import KW_ONLY, dataclass
 from typing import Any, Final, NamedTuple
 
-from sprawl._native import slot_of
-from sprawl.broker.engine import Engine
+from sprawl._native import Engine, slot_of
 from sprawl.broker.operations.requests.base import Operation
 from sprawl.common.model import COORDINATOR_SLOT
 from sprawl.delivery.state.records import slot_of_subscription

@@ -5,7 +5,7 @@ The engine runs the code that enforces the limit. This module reads the indexes 
 
 from typing import Final, NamedTuple
 
-from sprawl.broker.engine import Engine
+from sprawl._native import Engine
 from sprawl.broker.interests.counts import Messages
 from sprawl.broker.operations.requests.previews import Bounds, Limit
 from sprawl.broker.timestamps.retention import find_expired_end

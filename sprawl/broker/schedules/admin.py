@@ -14,7 +14,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from sprawl import jobs
-from sprawl.broker.engine import Engine
+from sprawl._native import Engine
 from sprawl.broker.node_view import NodeView
 from sprawl.broker.operations.requests.base import Caller
 from sprawl.broker.operations.requests.schedules import (

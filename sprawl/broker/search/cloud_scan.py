@@ -12,8 +12,8 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 
 from msgspec import Struct, field
 
+from sprawl._native import Engine
 from sprawl.broker.disk_waits import DiskWaits
-from sprawl.broker.engine import Engine
 from sprawl.broker.messages.lookup import Position, TopicFilter
 from sprawl.broker.pacing import paced
 from sprawl.broker.topics.subscribers import subscriber_ids

@@ -11,9 +11,8 @@ from msgspec import Struct
 from msgspec.msgpack import encode
 from msgspec.structs import replace
 
-from sprawl._native import pattern_covers, pattern_matches
+from sprawl._native import Engine, pattern_covers, pattern_matches
 from sprawl.broker.disk_waits import DiskWaits
-from sprawl.broker.engine import Engine, StoredMessage
 from sprawl.broker.messages.lookup import (
     FoundMessage,
     Position,
@@ -30,6 +29,7 @@ from sprawl.broker.search.cloud_scan import CloudKeyScan
 from sprawl.broker.topics.names import subscribed_names
 from sprawl.cluster.reads.messages import Search
 from sprawl.cluster.reads.partitions import Partitions
+from sprawl.common.engine_types import StoredMessage
 from sprawl.errors import Conflict, Expired, SprawlError
 from sprawl.limits import KEY_MATCHES_MAX
 from sprawl.rpc.request import decode_message

@@ -2,7 +2,7 @@
 
 from typing import Final
 
-from sprawl.broker.engine import Engine
+from sprawl._native import Engine
 from sprawl.broker.tiers import Cloud, Disk
 from sprawl.broker.topics.admin import await_metadata
 from sprawl.broker.topics.lookup import find_topic

@@ -9,9 +9,10 @@ from typing import Literal, TypedDict
 
 from msgspec import Struct
 
-from sprawl.broker.engine import Engine, TierUsage, TopicSummary
+from sprawl._native import Engine
 from sprawl.broker.tiers import Cloud, Disk
 from sprawl.broker.topics.lookup import all_topics
+from sprawl.common.engine_types import TierUsage, TopicSummary
 from sprawl.delivery.groups.table import Groups
 from sprawl.delivery.state.redrive_topics import is_redrive_topic
 from sprawl.limits import TOPIC_NAMES_LISTED_MAX

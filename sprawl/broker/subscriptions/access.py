@@ -8,8 +8,7 @@ from dataclasses import replace
 
 from msgspec import structs
 
-from sprawl._native import pattern_covers
-from sprawl.broker.engine import Engine
+from sprawl._native import Engine, pattern_covers
 from sprawl.broker.messages.lookup import parse_message_id
 from sprawl.broker.operations.requests.subscriptions import DeliveryStatus
 from sprawl.delivery.groups.names import is_group_subscription

@@ -8,9 +8,8 @@ from collections.abc import Sequence
 
 import orjson
 
-from sprawl._native import cursor_decode, cursor_encode
+from sprawl._native import Engine, Reader, cursor_decode, cursor_encode
 from sprawl.broker.disk_waits import DiskWaits
-from sprawl.broker.engine import Engine, Reader
 from sprawl.delivery.rpc.messages import CursorEntry
 from sprawl.delivery.subscriptions.positions import PositionResolver, cursor_entries
 from sprawl.errors import Expired, SprawlError

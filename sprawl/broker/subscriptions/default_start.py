@@ -7,7 +7,7 @@ In any other topic it starts at ``latest``. The stored ``from`` is ``earliest`` 
 
 from collections.abc import Collection, Iterable
 
-from sprawl.broker.engine import Engine
+from sprawl._native import Engine
 from sprawl.broker.pacing import paced
 from sprawl.delivery.state.config import SubscriptionConfig
 from sprawl.delivery.subscriptions.positions import Offsets, PositionResolver, Positions

@@ -7,12 +7,13 @@ subscription receives them. Older ones may be a history that must not run, so th
 from collections.abc import Iterable
 from typing import Final
 
-from sprawl.broker.engine import Engine, TopicInfo
+from sprawl._native import Engine
 from sprawl.broker.interests.model import PartitionInterests
 from sprawl.broker.interests.service import Interests
 from sprawl.broker.pacing import paced
 from sprawl.broker.topics.stats import current_topic, partition_keys
 from sprawl.cluster.reads.partitions import Partitions
+from sprawl.common.engine_types import TopicInfo
 from sprawl.errors import Conflict
 from sprawl.system.clock import SECOND_NS
 

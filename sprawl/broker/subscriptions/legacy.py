@@ -14,7 +14,7 @@ from typing import Final, Protocol
 import orjson
 from msgspec import Struct
 
-from sprawl.broker.engine import Engine, Reader
+from sprawl._native import Engine, Reader
 from sprawl.broker.topics.config import put_topic
 from sprawl.broker.topics.names import check_topic_name, is_pattern
 from sprawl.errors import NotFound, RateLimited

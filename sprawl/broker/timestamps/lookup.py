@@ -8,9 +8,8 @@ from typing import Final
 
 from msgspec import Struct
 
-from sprawl._native import topic_id_text
+from sprawl._native import Engine, topic_id_text
 from sprawl.broker.disk_waits import DiskWaits
-from sprawl.broker.engine import Engine
 from sprawl.broker.messages.lookup import read_at
 from sprawl.broker.node_view import NodeView
 from sprawl.broker.operations.requests.messages import FindAppendTimes, FindOffsets

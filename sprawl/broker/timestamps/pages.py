@@ -5,8 +5,8 @@ from collections.abc import Container, Mapping
 from contextlib import suppress
 from typing import Final
 
+from sprawl._native import Engine
 from sprawl.broker.disk_waits import DiskWaits
-from sprawl.broker.engine import Engine
 from sprawl.common.native_types import IndexedPartition
 from sprawl.delivery.state.records import Records
 from sprawl.errors import Unavailable

@@ -8,9 +8,8 @@ from typing import Final
 from weakref import WeakValueDictionary
 
 from sprawl import jobs
-from sprawl._native import LogTimestamps, Page
+from sprawl._native import Engine, LogTimestamps, Page
 from sprawl.broker.disk_waits import DiskWaits
-from sprawl.broker.engine import Engine
 from sprawl.broker.pacing import paced
 from sprawl.broker.timestamps.index import TimeIndex
 from sprawl.broker.timestamps.pages import PageStore

@@ -8,8 +8,7 @@ from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from typing import Final, NamedTuple
 
-from sprawl._native import slot_of, topic_id_text
-from sprawl.broker.engine import Engine, TopicInfo
+from sprawl._native import Engine, slot_of, topic_id_text
 from sprawl.broker.node_view import NodeView
 from sprawl.broker.operations.requests.mirrors import RememberPromotion
 from sprawl.broker.operations.requests.topics import PartitionDescription, PutMode, PutTopic
@@ -27,6 +26,7 @@ from sprawl.broker.topics.names import check_topic_name
 from sprawl.broker.topics.quotas import TopicQuotas
 from sprawl.broker.topics.stats import leader_offsets
 from sprawl.cluster.reads.partitions import Partitions
+from sprawl.common.engine_types import TopicInfo
 from sprawl.delivery.state.redrive_topics import reject_redrive_topic
 from sprawl.errors import (
     Conflict,

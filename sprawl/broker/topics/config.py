@@ -9,11 +9,12 @@ from collections.abc import Mapping, Sequence
 from itertools import takewhile
 from typing import Final, Literal
 
-from sprawl.broker.engine import Engine, TopicInfo
+from sprawl._native import Engine
 from sprawl.broker.topics.names import check_topic_name
 from sprawl.broker.topics.retention import Retention
 from sprawl.broker.topics.stats import partition_keys, refresh_topic
 from sprawl.cluster.reads.partitions import Partitions
+from sprawl.common.engine_types import TopicInfo
 from sprawl.configs.topic import TOPIC_SETTINGS
 from sprawl.delivery.state.redrive_topics import reject_redrive_topic
 from sprawl.errors import Conflict, InvalidRequest, Unavailable

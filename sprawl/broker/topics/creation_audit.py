@@ -3,7 +3,7 @@
 from typing import Final
 
 from sprawl import jobs
-from sprawl.broker.engine import Engine
+from sprawl._native import Engine
 from sprawl.broker.pacing import paced
 from sprawl.security import audit
 

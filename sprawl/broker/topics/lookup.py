@@ -12,16 +12,15 @@ from itertools import islice, starmap
 from struct import Struct
 from typing import Final
 
-from sprawl._native import slot_of, topic_id_parse
-from sprawl.broker.engine import Engine, PartitionInfo, TopicInfo, TopicSummary
+from sprawl._native import Engine, slot_of, topic_id_parse
 from sprawl.broker.operations.requests.topics import (
     PartitionDescription,
     TopicDescription,
-    TopicEntry,
     TopicList,
 )
 from sprawl.broker.topics.names import check_topic_name, literal_prefix
 from sprawl.cluster.view import ClusterView
+from sprawl.common.engine_types import PartitionInfo, TopicEntry, TopicInfo, TopicSummary
 from sprawl.delivery.state.redrive_topics import is_redrive_topic
 from sprawl.errors import InvalidRequest, NotFound
 from sprawl.limits import TOPIC_NAMES_LISTED_MAX, TOPICS_PAGE_DEFAULT, TOPICS_PAGE_MAX

@@ -4,7 +4,7 @@ import logging
 from typing import Final
 
 from sprawl import jobs
-from sprawl.broker.engine import Engine
+from sprawl._native import Engine
 
 _log: Final = logging.getLogger("sprawl.broker")
 _INTERVAL_S: Final = 2.0

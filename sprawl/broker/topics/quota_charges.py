@@ -3,8 +3,7 @@
 from collections.abc import Mapping
 from typing import Any, Final
 
-from sprawl._native import has_dead_letter_suffix, pattern_covers
-from sprawl.broker.engine import Engine
+from sprawl._native import Engine, has_dead_letter_suffix, pattern_covers
 from sprawl.broker.topics.config import COUNTS_BY_NAME
 from sprawl.delivery.state.config import DEAD_LETTER_SUFFIX
 from sprawl.delivery.subscriptions.live import LiveSubscription

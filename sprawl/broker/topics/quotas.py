@@ -10,7 +10,7 @@ from contextlib import asynccontextmanager, suppress
 from typing import Final, Literal, NamedTuple
 
 from sprawl import jobs
-from sprawl.broker.engine import Engine
+from sprawl._native import Engine
 from sprawl.broker.node_view import NodeView
 from sprawl.broker.operations.requests.topics import ExchangeStoredBytes, ReservePartitions
 from sprawl.broker.operations.router import OperationRouter

@@ -6,19 +6,18 @@ from typing import TypedDict, cast
 
 from msgspec import structs
 
-from sprawl._native import topic_id_parse
-from sprawl.broker.engine import (
-    Engine,
+from sprawl._native import Engine, topic_id_parse
+from sprawl.broker.operations.requests.topics import DescribeTopic, TopicDescription
+from sprawl.broker.operations.router import OperationRouter
+from sprawl.cluster.reads.messages import STALE, TARGETS_MAX, Key
+from sprawl.cluster.reads.partitions import Partitions
+from sprawl.common.engine_types import (
     PartitionInfo,
     TierUsage,
     TopicInfo,
     TopicSummary,
     UsageByTier,
 )
-from sprawl.broker.operations.requests.topics import DescribeTopic, TopicDescription
-from sprawl.broker.operations.router import OperationRouter
-from sprawl.cluster.reads.messages import STALE, TARGETS_MAX, Key
-from sprawl.cluster.reads.partitions import Partitions
 from sprawl.errors import Unavailable
 
 

@@ -3,8 +3,8 @@
 from collections.abc import Container
 from typing import Final
 
+from sprawl._native import Engine
 from sprawl.broker.disk_waits import DiskWaits
-from sprawl.broker.engine import Engine
 from sprawl.broker.follower_commits import FollowerCommits
 from sprawl.broker.node_view import NodeView
 from sprawl.broker.peers import Peers

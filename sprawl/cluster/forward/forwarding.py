@@ -8,8 +8,8 @@ import asyncio
 from collections.abc import Callable, Mapping
 from typing import cast
 
+from sprawl._hot.interfaces import Client, Sink
 from sprawl._hot.streams import Stream, Streams
-from sprawl.cluster.forward.sink import Client, Sink
 from sprawl.cluster.forward.transport import VirtualTransport
 from sprawl.limits import FORWARD_HOPS_MAX, FORWARD_LINK_WAIT_S
 

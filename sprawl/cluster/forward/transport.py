@@ -7,8 +7,8 @@ import asyncio
 from collections.abc import Iterable
 from typing import Any, Final
 
+from sprawl._hot.interfaces import Client
 from sprawl._hot.streams import Stream
-from sprawl.cluster.forward.sink import Client
 
 
 class VirtualTransport(asyncio.Transport):

@@ -120,7 +120,7 @@ class GuardFactory:
 
 
 class ConnectionGuard:
-    """The caller of one connection. Implements ``sprawl.edge.transport.interfaces.Guard``."""
+    """The caller of one connection. Implements ``sprawl._hot.interfaces.Guard``."""
 
     def __init__(
         self,

@@ -6,10 +6,10 @@ from functools import partial
 from starlette.responses import Response
 
 from sprawl._native import slot_of
-from sprawl.broker.engine import TopicSummary, UsageByTier
 from sprawl.broker.topics.lookup import find_topic, topics_page
 from sprawl.broker.topics.stats import refresh_summaries, refresh_topic, totals
 from sprawl.client.timestamps import format_timestamp
+from sprawl.common.engine_types import TopicSummary, UsageByTier
 from sprawl.edge.request.call import Call
 from sprawl.edge.request.formats import json_response, rfc3339_or_none, text_or_base64
 from sprawl.edge.request.query import integer

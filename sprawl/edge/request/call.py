@@ -9,16 +9,17 @@ from msgspec import Struct
 from starlette.datastructures import Headers, QueryParams
 from starlette.responses import Response
 
+from sprawl._hot.interfaces import Body, Guard
+from sprawl._native import Engine
 from sprawl.broker.effects.model import Effects
-from sprawl.broker.engine import Engine, Stats
 from sprawl.broker.local_broker import LocalBroker
 from sprawl.broker.messages.lookup import FoundMessage, SearchScope, await_message, find_message
 from sprawl.broker.node_view import NodeView
 from sprawl.broker.operation_table.execution import execute, preview
 from sprawl.broker.operation_table.row import Execution
 from sprawl.broker.operations.requests.base import Caller, Operation
+from sprawl.common.engine_types import Stats
 from sprawl.edge.request.query import flag
-from sprawl.edge.transport.interfaces import Body, Guard
 from sprawl.edge.transport.loopback import Connect
 from sprawl.security.principal import Principal
 

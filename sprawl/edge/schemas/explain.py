@@ -4,12 +4,12 @@ from typing import Annotated, Literal, NotRequired, TypedDict
 
 from msgspec import UNSET, Meta, Struct, UnsetType
 
-from sprawl.broker.engine import HiddenBy
 from sprawl.broker.explain.message import ExpiryCause
 from sprawl.broker.operations.requests.subscriptions import (
     DeliveryState,
     PromoteResult,
 )
+from sprawl.common.engine_types import HiddenBy
 from sprawl.delivery.rpc.states import UnsettledState
 from sprawl.edge.schemas.effects import WithEffects
 from sprawl.edge.schemas.fields import Count, Time

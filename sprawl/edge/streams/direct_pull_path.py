@@ -9,10 +9,12 @@ import asyncio
 from collections.abc import Callable
 from typing import Final
 
+from sprawl._hot.interfaces import Connection, ParsedRequest
 from sprawl.broker.subscriptions.acks import Acks
 from sprawl.broker.subscriptions.direct_pull import DirectPull
 from sprawl.broker.subscriptions.pull import Pulls, pull_bytes_max
 from sprawl.broker.subscriptions.pull_ids import pull_key
+from sprawl.delivery.push.endpoint import Spawn
 from sprawl.delivery.subscriptions.delegate import Delegate
 from sprawl.delivery.subscriptions.manager import Subscriptions
 from sprawl.edge.request.consumer_requests import encode_pull_response, identify_worker
@@ -23,7 +25,6 @@ from sprawl.edge.request.pull_body import (
     results_field,
     split_acks,
 )
-from sprawl.edge.transport.interfaces import Connection, ParsedRequest, Spawn
 from sprawl.errors import InvalidRequest, SprawlError
 from sprawl.security import rights
 

@@ -8,11 +8,13 @@ import asyncio
 from collections.abc import Callable
 from typing import Final
 
+from sprawl._hot.interfaces import Connection, ParsedRequest
 from sprawl.broker.subscriptions.access import may_consume
 from sprawl.broker.subscriptions.acks import Acks
 from sprawl.broker.subscriptions.pending_pull import PendingPull, PullScheduler
 from sprawl.broker.subscriptions.pull import Pulls, pull_bytes_max
 from sprawl.broker.subscriptions.pull_ids import PullKey, pull_key
+from sprawl.delivery.push.endpoint import Spawn
 from sprawl.delivery.subscriptions.consumer import PulledBatch, PullOptions
 from sprawl.delivery.subscriptions.live import LiveSubscription
 from sprawl.delivery.subscriptions.manager import Subscriptions
@@ -27,7 +29,6 @@ from sprawl.edge.request.pull_body import (
     results_field,
     split_acks,
 )
-from sprawl.edge.transport.interfaces import Connection, ParsedRequest, Spawn
 from sprawl.edge.transport.response_headers import DateCache, encode_json_response
 from sprawl.errors import InvalidRequest, SprawlError, Unavailable
 

@@ -18,11 +18,11 @@ from sprawl._native import Credit
 from sprawl.broker.operations.requests.subscriptions import WorkerIdentity
 from sprawl.broker.subscriptions.acks import Acks, Applied
 from sprawl.broker.subscriptions.pull import Pulls
+from sprawl.delivery.push.endpoint import Spawn
 from sprawl.delivery.subscriptions.consumer import STALLED_CONSUMER_MESSAGE
 from sprawl.edge.request.consumer_requests import ack_command, grant_credit, parse_command
 from sprawl.edge.request.json_body import convert, unknown_field
 from sprawl.edge.schemas.requests import ACK_REQUESTS
-from sprawl.edge.transport.interfaces import Spawn
 from sprawl.edge.transport.websocket import WebSocket
 from sprawl.errors import InvalidRequest, SprawlError, Unavailable
 from sprawl.limits import (

@@ -17,12 +17,12 @@ from urllib.parse import quote
 
 import orjson
 
-from sprawl._native import Credit
-from sprawl.broker.engine import Engine, Reader
+from sprawl._hot.interfaces import Guard
+from sprawl._hot.listener import Listener
+from sprawl._native import Credit, Engine, Reader
 from sprawl.client.http import Connection, Request, Response
 from sprawl.edge.request.consumer_requests import grant_credit, parse_command
 from sprawl.edge.request.json_body import unknown_field
-from sprawl.edge.transport.interfaces import Guard, Listener
 from sprawl.edge.transport.loopback import Connect
 from sprawl.edge.transport.websocket import WebSocket
 from sprawl.errors import InvalidRequest, NotAllowed, NotAvailable, SprawlError

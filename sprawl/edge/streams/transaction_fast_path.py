@@ -10,11 +10,11 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final
 
+from sprawl._hot.interfaces import Connection, ParsedRequest
 from sprawl.broker.atomic_publish.publisher import AtomicPublisher
 from sprawl.broker.operations.requests.base import Caller
 from sprawl.broker.transactions.receipts import TransactionResult
 from sprawl.edge.request.transaction_receipts import encode_receipts
-from sprawl.edge.transport.interfaces import Connection, ParsedRequest
 from sprawl.edge.transport.response_headers import DateCache
 from sprawl.errors import InternalError, SprawlError
 from sprawl.limits import IDEMPOTENCY_KEY_BYTES_MAX

@@ -1,4 +1,4 @@
 """Connections: TLS, connection limits, ASGI and WebSocket framing.
 
-Start with ``interfaces``.
+Start with ``sprawl._hot.interfaces``.
 """

@@ -10,7 +10,8 @@ from collections.abc import Awaitable, Callable, MutableMapping
 from typing import Any, Final
 from urllib.parse import unquote, unquote_to_bytes
 
-from sprawl.edge.transport.interfaces import Connection, ParsedRequest, Spawn
+from sprawl._hot.interfaces import Connection, ParsedRequest
+from sprawl.delivery.push.endpoint import Spawn
 from sprawl.edge.transport.response_headers import LAST_CHUNK, DateCache, chunk, head
 
 Scope = MutableMapping[str, Any]

@@ -12,11 +12,12 @@ from typing import Any, Final, Protocol
 
 import msgspec
 
+from sprawl._hot.interfaces import OpenStream, Stream
+from sprawl._hot.listener import Listener
 from sprawl.client.address import Address
 from sprawl.client.http import Connection, Request, Response
 from sprawl.client.problem import error_of
 from sprawl.cluster.forward.forwarding import Forwarding
-from sprawl.edge.transport.interfaces import Listener, OpenStream, Stream
 from sprawl.errors import ConnectionFailed, Unavailable
 from sprawl.security.principal import Principal
 

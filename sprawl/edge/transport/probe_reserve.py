@@ -10,9 +10,9 @@ from collections import Counter
 from collections.abc import Callable
 from typing import Final
 
-from sprawl.edge.transport.connection_limits import BUSY_RESPONSE
 from sprawl.edge.transport.response_headers import DateCache, head
 from sprawl.limits import HEAD_BYTES_MAX, RESERVE_CONNECTIONS_MAX, RESERVE_TIMEOUT_S
+from sprawl.security.connection_limits import BUSY_RESPONSE
 
 _PROBE_REQUEST_PREFIX: Final = b"GET /status HTTP/1."
 _HEAD_END: Final = b"\r\n\r\n"

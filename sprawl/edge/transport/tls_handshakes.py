@@ -19,7 +19,6 @@ from typing import Final, cast
 import orjson
 
 from sprawl._hot.tls import TlsConnection
-from sprawl.edge.transport.connection_limits import ConnectionCaps
 from sprawl.edge.transport.tls_certificate import ServerCertificate
 from sprawl.errors import InvalidRequest
 from sprawl.limits import (
@@ -31,6 +30,7 @@ from sprawl.limits import (
     TLS_HANDSHAKES_MAX,
     TLS_HELLO_BYTES_MAX,
 )
+from sprawl.security.connection_limits import ConnectionCaps
 from sprawl.util.pem import describe
 
 _log: Final = logging.getLogger("sprawl.edge")

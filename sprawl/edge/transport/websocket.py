@@ -28,7 +28,7 @@ from websockets.protocol import State
 from websockets.server import ServerProtocol
 from websockets.typing import ExtensionParameter, Subprotocol
 
-from sprawl.edge.transport.interfaces import Connection, ParsedRequest
+from sprawl._hot.interfaces import Connection, ParsedRequest
 from sprawl.errors import InvalidRequest
 from sprawl.limits import (
     BODY_PROGRESS_BYTES_MIN,

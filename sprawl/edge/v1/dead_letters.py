@@ -9,10 +9,9 @@ import msgspec
 import orjson
 from starlette.responses import Response
 
-from sprawl._native import cursor_decode
+from sprawl._native import Engine, cursor_decode
 from sprawl.broker.dead_letters.redrive_ledger import Action, JobSpec, Selection
 from sprawl.broker.effects.messages import preview_dead_letter_purge
-from sprawl.broker.engine import Engine
 from sprawl.broker.subscriptions.access import may_read_dead_letters, require_own
 from sprawl.broker.subscriptions.admin import flush_dead_letters
 from sprawl.client.http import Request

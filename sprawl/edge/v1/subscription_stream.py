@@ -7,6 +7,7 @@ from typing import Final
 import orjson
 from starlette.responses import Response, StreamingResponse
 
+from sprawl._hot.interfaces import Body
 from sprawl.delivery.rpc.messages import Form
 from sprawl.delivery.subscriptions.consumer import (
     STALLED_CONSUMER_MESSAGE,
@@ -17,7 +18,6 @@ from sprawl.delivery.subscriptions.live import LiveSubscription
 from sprawl.edge.request.call import Call
 from sprawl.edge.request.consumer_requests import identify_worker, open_consumer
 from sprawl.edge.schemas import requests
-from sprawl.edge.transport.interfaces import Body
 from sprawl.errors import NotFound, Unavailable
 from sprawl.limits import (
     HEARTBEAT_S,

@@ -7,7 +7,6 @@ from msgspec import UNSET
 from starlette.responses import Response
 
 from sprawl.broker.effects.topics import preview_deleted_topic_purge, preview_topic_promote
-from sprawl.broker.engine import PartitionInfo, TierUsage, TopicInfo, TopicSummary, UsageByTier
 from sprawl.broker.mirrors.promotion import find_mirror, promote_topic
 from sprawl.broker.operation_table.execution import authorize, preview
 from sprawl.broker.operation_table.topics import put_topic, require_host_for_removal
@@ -19,6 +18,13 @@ from sprawl.broker.topics.names import check_topic_name
 from sprawl.broker.topics.quota_charges import charge_growth
 from sprawl.broker.topics.stats import refresh_summaries, refresh_topic
 from sprawl.cluster.view import SlotView
+from sprawl.common.engine_types import (
+    PartitionInfo,
+    TierUsage,
+    TopicInfo,
+    TopicSummary,
+    UsageByTier,
+)
 from sprawl.edge.access.origin import check_local
 from sprawl.edge.request.call import Call
 from sprawl.edge.request.formats import json_response, rfc3339, rfc3339_or_none

@@ -5,7 +5,7 @@ import time
 from collections.abc import Iterable, Iterator, Mapping
 from typing import Final, NamedTuple
 
-from sprawl.broker.engine import Engine
+from sprawl._native import Engine
 from sprawl.broker.pacing import paced
 from sprawl.broker.topics.lookup import all_topics, visible_prefixes
 from sprawl.delivery.groups.memberships import TopicMetadata

@@ -4,7 +4,7 @@ import asyncio
 from typing import Final
 
 from sprawl.broker.local_broker import LocalBroker
-from sprawl.edge.transport.interfaces import Spawn
+from sprawl.delivery.push.endpoint import Spawn
 from sprawl.kafka.brokers import Brokers
 
 

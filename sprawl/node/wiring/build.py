@@ -24,9 +24,9 @@ from sprawl.settings.exposure import allowed_hosts, host_only_reason
 from sprawl.system.descriptors import connection_budget
 
 if TYPE_CHECKING:
+    from sprawl._hot.listener import Listener as Listening
     from sprawl.broker.tiers import LogCompaction
     from sprawl.cloud.tier import CloudTier
-    from sprawl.edge.transport.interfaces import Listener as Listening
     from sprawl.log.tier import DiskTier
     from sprawl.node.store_check import StoreCheck
 
@@ -80,10 +80,10 @@ def _wire_components(
     from sprawl.cluster.reads.partitions import Partitions
     from sprawl.edge.access.client_addresses import ClientAddresses
     from sprawl.edge.server import EdgeServer
-    from sprawl.edge.transport.connection_limits import ConnectionCaps
     from sprawl.log.blocking_transactions import blocking_memory_tier
     from sprawl.node.wiring.clock import ClusterClocks
     from sprawl.node.wiring.limit_usage import register_limits, register_read_limits
+    from sprawl.security.connection_limits import ConnectionCaps
 
     settings, view, tasks = context.settings, context.view, context.tasks
     caps = ConnectionCaps(

@@ -40,6 +40,7 @@ from sprawl.settings.shared import shared_settings
 from sprawl.system.clock import SECOND_NS
 
 if TYPE_CHECKING:
+    from sprawl._hot.listener import Listener as Listening
     from sprawl._native import Engine
     from sprawl.broker.operations.router import OperationRouter
     from sprawl.cloud.tier import CloudTier
@@ -47,12 +48,11 @@ if TYPE_CHECKING:
     from sprawl.cluster.membership.admin.removal import Removal
     from sprawl.cluster.reads.partitions import Partitions
     from sprawl.cluster.tiering_rpc import TieringRpc
-    from sprawl.edge.transport.connection_limits import ConnectionCaps
-    from sprawl.edge.transport.interfaces import Listener as Listening
     from sprawl.edge.transport.tls_certificate import ServerCertificate
     from sprawl.node.wiring.replica_storage import ReplicaStorage
     from sprawl.predictor.capacity.monitor import CapacityMonitor
     from sprawl.predictor.slots import SlotForecasts
+    from sprawl.security.connection_limits import ConnectionCaps
 
 _log: Final = logging.getLogger("sprawl.node")
 _SECRETS_POLL_S: Final = 2.0

@@ -11,9 +11,9 @@ from sprawl.settings import Settings
 from sprawl.system.descriptors import connection_budget
 
 if TYPE_CHECKING:
-    from sprawl.edge.transport.connection_limits import ConnectionCaps
-    from sprawl.edge.transport.interfaces import Listener
+    from sprawl._hot.listener import Listener
     from sprawl.log.tier import DiskTier
+    from sprawl.security.connection_limits import ConnectionCaps
 
 _DELETE_GROUPS: Final = "Find unused consumer groups with: sprawlctl group ls, and delete them."
 _USE_SUBSCRIPTION: Final = "The read ends at the limit. Use a subscription or a narrower pattern."

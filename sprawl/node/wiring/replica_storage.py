@@ -9,11 +9,11 @@ from collections.abc import Callable, Collection, Sequence
 from typing import TYPE_CHECKING, Final
 
 from sprawl import jobs
+from sprawl._hot.listener import Listener
 from sprawl._native import Engine
 from sprawl.backup.server import BackupServer
 from sprawl.common.model import Slots
 from sprawl.delivery.ownership import Ownership
-from sprawl.edge.transport.interfaces import Listener
 from sprawl.errors import InvalidRequest, Unavailable
 from sprawl.limits import SLOTS_COUNT, SURPLUS_CHECK_S
 from sprawl.log.compaction.plan import CleanOffset

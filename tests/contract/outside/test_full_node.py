@@ -6,8 +6,8 @@ from contextlib import ExitStack
 
 import pytest
 
-from sprawl.edge.transport.connection_limits import BUSY_RESPONSE
 from sprawl.limits import HEAD_BYTES_MAX, RESERVE_CONNECTIONS_MAX
+from sprawl.security.connection_limits import BUSY_RESPONSE
 from tests.contract.outside.conftest import StartNode
 from tests.contract.outside.running_node import RunningNode
 from tests.support.api.raw_socket import Answer, Wire

@@ -5,11 +5,11 @@ from collections.abc import Callable, Coroutine
 from dataclasses import dataclass, field
 from typing import Any, Literal
 
+from sprawl._hot.interfaces import UpgradeHandler
 from sprawl._native import Page, Reader
 from sprawl.broker.node_view import ClockState
 from sprawl.cluster.view import ClusterView, MemberView
 from sprawl.common.native_types import ReadRequest
-from sprawl.edge.transport.interfaces import UpgradeHandler
 from sprawl.metrics.registry import SystemSample
 from sprawl.settings.table import Settings
 

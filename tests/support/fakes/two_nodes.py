@@ -23,10 +23,10 @@ from sprawl.delivery.slot_state import SlotState
 from sprawl.delivery.state.records import Records
 from sprawl.edge.server import EdgeServer
 from sprawl.edge.transport import interfaces
-from sprawl.edge.transport.connection_limits import ConnectionCaps
 from sprawl.limits import SLOTS_COUNT
 from sprawl.node.tasks import Tasks
 from sprawl.node.wiring.delivery import Delivery
+from sprawl.security.connection_limits import ConnectionCaps
 from tests.models.ids import slot_of
 from tests.support.fakes.plain_node import PlainView
 from tests.support.polling import async_until

@@ -4,7 +4,6 @@ import asyncio
 from unittest.mock import MagicMock
 
 from sprawl.broker.interests.backfill import HoldBackfill
-
 from sprawl.errors import Unavailable
 
 BLOCKED, HEALTHY = (7, 2), (8, 0)

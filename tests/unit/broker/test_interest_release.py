@@ -1,7 +1,6 @@
 """A subscription whose creator's rights are unknown causes no removal."""
 
 from sprawl.broker.interests.release import may_hold_failures, releases_messages
-
 from sprawl.delivery.registry import SubscriptionInfo
 from sprawl.delivery.state.config import SubscriptionConfig
 from sprawl.security.authenticator import RuleAuthenticator

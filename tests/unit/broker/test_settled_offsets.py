@@ -3,9 +3,9 @@
 from unittest.mock import Mock
 
 import pytest
-from sprawl.broker.interests.blocked import Cause
 
 from sprawl.broker.idempotency.settled_offsets import SettledOffsets
+from sprawl.broker.interests.blocked import Cause
 from sprawl.broker.operations.requests.idempotency_keys import FindSettledOffsets, SettledRanges
 
 

@@ -3,9 +3,8 @@
 import asyncio
 from unittest.mock import MagicMock
 
-from sprawl.broker.interests.locator import UnsettledLocator
-
 from sprawl.broker.interests import blocked
+from sprawl.broker.interests.locator import UnsettledLocator
 from sprawl.errors import Unavailable
 
 PARTITION = 7, 2

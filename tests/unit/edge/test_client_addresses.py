@@ -6,7 +6,7 @@ from ipaddress import IPv4Address
 import pytest
 
 from sprawl.edge.access.client_addresses import ClientAddresses
-from sprawl.edge.transport.connection_limits import ConnectionCaps
+from sprawl.security.connection_limits import ConnectionCaps
 
 
 @pytest.mark.parametrize(

@@ -7,8 +7,8 @@ import pytest
 from sprawl._hot.listener import Listener
 from sprawl._hot.timing import NodeTime
 from sprawl._native import Engine
-from sprawl.edge.transport.connection_limits import ConnectionCaps
 from sprawl.limits import COMMIT_DELAY_PUBLISHERS_MIN, COMMIT_DELAY_S_MAX, KIB, MIB
+from sprawl.security.connection_limits import ConnectionCaps
 from tests.support.fakes.http_client import Client
 
 MANY = COMMIT_DELAY_PUBLISHERS_MIN

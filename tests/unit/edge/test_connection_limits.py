@@ -3,7 +3,7 @@
 import asyncio
 from dataclasses import dataclass
 
-from sprawl.edge.transport.connection_limits import BUSY_RESPONSE, ConnectionCaps
+from sprawl.security.connection_limits import BUSY_RESPONSE, ConnectionCaps
 
 
 def test_per_address_limit() -> None:

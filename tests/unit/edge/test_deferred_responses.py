@@ -11,7 +11,7 @@ from sprawl._hot.listener import Listener
 from sprawl._hot.timing import NodeTime
 from sprawl._hot.tls import TlsConnection
 from sprawl._native import Engine
-from sprawl.edge.transport.connection_limits import ConnectionCaps
+from sprawl.security.connection_limits import ConnectionCaps
 from tests.support.fakes.http_client import Client
 from tests.support.security.tls import Authority
 

@@ -9,12 +9,12 @@ from typing import Final, cast
 
 import pytest
 
+from sprawl._hot.interfaces import RequestHandler
 from sprawl._hot.listener import Listener
 from sprawl._hot.timing import NodeTime
 from sprawl._native import AckSeal, Engine, Reader, Subscription
-from sprawl.edge.transport.connection_limits import ConnectionCaps
-from sprawl.edge.transport.interfaces import RequestHandler
 from sprawl.limits import READ_TOPICS_MAX
+from sprawl.security.connection_limits import ConnectionCaps
 
 NOW_NS: Final = 1_700_000_000 * 1_000_000_000
 

@@ -7,12 +7,12 @@ from unittest.mock import Mock
 
 import pytest
 
+from sprawl._hot.interfaces import Connection
 from sprawl.broker.disk_waits import DiskWaits
 from sprawl.broker.subscriptions.acks import Acks
 from sprawl.broker.subscriptions.pull import Pulls
 from sprawl.delivery.subscriptions import progress_writer
 from sprawl.edge.streams.pull_fast_path import PullFastPath
-from sprawl.edge.transport.interfaces import Connection
 from sprawl.errors import SprawlError, Unavailable
 from sprawl.system.clock import SECOND_NS
 from tests.support.fakes.delivery import DeliveryHarness

@@ -9,9 +9,9 @@ from functools import partial
 import pytest
 
 from sprawl.edge.transport import tls_handshakes
-from sprawl.edge.transport.connection_limits import ConnectionCaps
 from sprawl.edge.transport.tls_certificate import ServerCertificate
 from sprawl.edge.transport.tls_handshakes import HandshakeQueue
+from sprawl.security.connection_limits import ConnectionCaps
 from tests.support.security.tls import Authority
 
 

@@ -4,7 +4,7 @@ from typing import Annotated
 
 from msgspec import Meta, Struct
 
-from sprawl.broker.engine import Engine
+from sprawl._native import Engine
 from sprawl.broker.operations.requests.base import Operation, PartitionNumber
 from sprawl.client.routing import partition_of
 from sprawl.delivery.transactions.records import TopicPartition

@@ -5,6 +5,7 @@ from typing import Annotated, Any, Literal
 from msgspec import Meta, Struct
 
 from sprawl.broker.operations.requests.base import Operation, PartitionNumber
+from sprawl.common.engine_types import TopicEntry
 from sprawl.limits import PARTITIONS_MAX
 
 PutMode = Literal["any", "create", "update"]
@@ -38,17 +39,6 @@ class TopicDescription(Struct, array_like=True, frozen=True):
     created_ns: int
     config: dict[str, Any]
     partitions: list[PartitionDescription]
-
-
-class TopicEntry(Struct, array_like=True, frozen=True, omit_defaults=True):
-    """A topic in a list."""
-
-    name: str
-    topic_id: str
-    created_ns: int
-    partitions_count: int
-    requested_replicas: Annotated[int, Meta(ge=1, le=2)] | None = None
-    """The replication factor that Kafka clients see, if it is below the real one."""
 
 
 class TopicList(Struct, array_like=True, frozen=True):

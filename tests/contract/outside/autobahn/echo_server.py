@@ -9,12 +9,12 @@ import sys
 import uvloop
 
 from sprawl import limits
+from sprawl._hot.interfaces import Connection, ParsedRequest
 from sprawl._hot.listener import Listener
 from sprawl._hot.timing import NodeTime
 from sprawl._native import Engine
-from sprawl.edge.transport.connection_limits import ConnectionCaps
-from sprawl.edge.transport.interfaces import Connection, ParsedRequest
 from sprawl.edge.transport.websocket import WebSocket
+from sprawl.security.connection_limits import ConnectionCaps
 
 PATH = "/v1/topics/echo/messages"
 """A path on which the node accepts WebSocket upgrades."""

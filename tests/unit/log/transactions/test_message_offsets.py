@@ -4,8 +4,8 @@ from random import Random
 from unittest.mock import Mock
 
 import pytest
-from sprawl.broker.interests.counts import Messages
 
+from sprawl.broker.interests.counts import Messages
 from sprawl.broker.removal import cuts
 from sprawl.broker.topics.retention import Retention
 from tests.support.storage.local import SECOND, Storage

@@ -1,13 +1,8 @@
-"""The native storage engine, and the dicts in which it describes topics and messages.
+"""The forms in which the native engine describes topics, messages and its statistics."""
 
-``sprawl/_native.pyi`` documents its methods. Every method is synchronous, returns within a
-millisecond, and raises errors from ``sprawl.errors``. Times are nanoseconds since the Unix epoch.
-"""
+from typing import Annotated, Literal, NotRequired, TypedDict
 
-from typing import Literal, NotRequired, TypedDict
-
-from sprawl._native import Engine as Engine  # noqa: PLC0414 - exported
-from sprawl._native import Reader as Reader  # noqa: PLC0414 - exported
+from msgspec import Meta, Struct
 
 
 class TierUsage(TypedDict):
@@ -74,6 +69,17 @@ class TopicSummary(TypedDict):
     created_ns: int
     deleted_ns: NotRequired[int]
     tiers: UsageByTier
+
+
+class TopicEntry(Struct, array_like=True, frozen=True, omit_defaults=True):
+    """A topic in a list."""
+
+    name: str
+    topic_id: str
+    created_ns: int
+    partitions_count: int
+    requested_replicas: Annotated[int, Meta(ge=1, le=2)] | None = None
+    """The replication factor that Kafka clients see, if it is below the real one."""
 
 
 HiddenBy = Literal["open_transaction", "earlier_transaction", "aborted_transaction"]

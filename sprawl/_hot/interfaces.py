@@ -1,17 +1,12 @@
-"""The interfaces between the compiled protocol (``sprawl._hot``) and the Python edge.
+"""The interfaces between the compiled protocol and its Python callers.
 
 The compiled protocol parses every request. It passes those that it does not serve natively (the slow
 path) to a ``RequestHandler``, one at a time per connection: the next pipelined request waits for
 ``finish``. Nothing may be written after ``finish`` or ``close``.
 """
 
-import asyncio
-from typing import Protocol
+from typing import NamedTuple, Protocol
 
-from sprawl._hot.listener import Listener as Listener  # noqa: PLC0414 - exported
-from sprawl.cluster.forward.sink import Sink
-from sprawl.delivery.push.endpoint import Spawn as Spawn  # noqa: PLC0414 - exported
-from sprawl.edge.transport.connection_limits import ConnectionCaps
 from sprawl.errors import SprawlError
 from sprawl.security.principal import Principal
 
@@ -179,6 +174,39 @@ class RequestHandler(Protocol):
         """Handle end of input during a request. The client has half-closed or disconnected."""
 
 
+class Client(NamedTuple):
+    """The client whose connection a stream carries."""
+
+    address: str
+    port: int
+    hops: int
+    """How many times its requests have been forwarded on arrival."""
+    identity: str = ""
+    """Its encoded principal, or empty if the forwarding node does not authenticate clients."""
+
+
+class Sink(Protocol):
+    """Receives a stream's data and state changes.
+
+    It gets no calls after ``cut`` or, on a stream that its own side opened, after ``ended``.
+    """
+
+    def fed(self, data: bytes) -> None:
+        """Receive the next bytes of the stream."""
+
+    def ended(self, unseen: int) -> None:
+        """Handle the peer's end of stream. It did not process our last ``unseen`` bytes."""
+
+    def cut(self, unseen: int) -> None:
+        """Handle the loss of the stream. The last ``unseen`` bytes definitely did not arrive."""
+
+    def write_paused(self) -> None:
+        """Stop writing: the bytes waiting for flow-control credit exceed the high-water mark."""
+
+    def write_resumed(self) -> None:
+        """Resume writing: the bytes waiting for credit have fallen to the low-water mark."""
+
+
 class Stream(Protocol):
     """A byte stream that forwards one client's requests to another node."""
 
@@ -205,22 +233,3 @@ class OpenStream(Protocol):
         self, node_id: str, address: str, port: int, hops: int, sink: Sink, identity: str = ""
     ) -> Stream:
         """Open a stream for the client at ``address``. ``hops`` is the hop count on arrival."""
-
-
-class NewListener(Protocol):
-    """The constructor of ``Listener``, with the node's clock already bound.
-
-    ``caps`` admits and counts connections. If ``is_hot`` is false, as on the health port,
-    no request is served natively.
-    """
-
-    def __call__(
-        self,
-        engine: object,
-        host: RequestHandler,
-        loop: asyncio.AbstractEventLoop,
-        *,
-        caps: ConnectionCaps,
-        is_hot: bool,
-    ) -> Listener:
-        """Create a listener that passes non-native requests to ``host``."""
