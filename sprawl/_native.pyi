@@ -18,7 +18,6 @@ from sprawl.common.engine_types import Stats, StoredMessage, TopicEntry, TopicIn
 from sprawl.common.native_types import (
     CloudSpan,
     CompactedPartition,
-    DeliveryGap,
     DeliverySummary,
     Extent,
     IndexedPartition,
@@ -40,6 +39,7 @@ from sprawl.common.native_types import (
     SettledPartition,
     TimestampScanStep,
     UploadContext,
+    Worker,
 )
 
 __version__: str
@@ -2807,9 +2807,6 @@ class ForwardedAcks:
     def results(self) -> list[str]:
         """Return the result of each id. One that no leader knows is ``stale``."""
 
-    def response_body(self) -> bytes:
-        """Return ``results`` as the JSON response to an ack request."""
-
 type _DeadLetterOrigin = tuple[str, int, str]
 """The topic, partition and id of a dead message."""
 
@@ -2907,7 +2904,7 @@ class Subscription:
     """Times a pull stopped at a partition's in-flight limit since this object was created."""
 
     due_ns: int
-    """When ``expire`` should next run."""
+    """When ``ConsumerQueues.expire`` should next run."""
 
     handles: list[int]
     has_page: bool
@@ -2922,15 +2919,6 @@ class Subscription:
     partitions_count: int
     lost: int
     """Number of unsettled records lost to retention or corruption."""
-
-    messages: int
-    """Number of messages returned by the last pull."""
-
-    more: bool
-    """Whether the last pull stopped at a limit."""
-
-    needs_commit: bool
-    """Whether the last pull leased a message in key order, so that a crash must not lose its lease."""
 
     want: ReadRequest | RecordRead | None
     """The disk read that the next pull needs, if any."""
@@ -2974,9 +2962,6 @@ class Subscription:
         - ``key_interval_ns``: the inverse of ``max_rate_per_key``; 0 means unlimited.
         - ``drops_oldest``: at ``in_flight_max``, a new record displaces the oldest open one.
         """
-
-    def take_gaps(self) -> list[DeliveryGap]:
-        """Take the unreported gaps."""
 
     def seek(self, start: str, now_ns: int) -> None:
         """Move all partitions, or those in a cursor, to a read's ``from`` position.
@@ -3104,10 +3089,10 @@ class Subscription:
         """Move the retention hold to committed progress. If that is invalid, hold all and return False."""
 
     def mark_all_dirty(self) -> None:
-        """Make the next ``write_progress`` write every partition."""
+        """Make the next progress write write every partition."""
 
     def mark_dirty(self, partition_id: tuple[int, int]) -> None:
-        """Make the next ``write_progress`` write this partition."""
+        """Make the next progress write write this partition."""
 
     def kept_from(self, partition_id: tuple[int, int]) -> int | None:
         """Return the first offset that is still needed, or None if the partition is remote."""
@@ -3241,22 +3226,6 @@ class Subscription:
     def scan_ahead(self, now_ns: int) -> None:
         """With fair delivery, continue the search for new keys within one scan budget."""
 
-    def pull(
-        self,
-        form: str,
-        messages_max: int,
-        bytes_max: int,
-        lease_ns: int,
-        consumer: int,
-        now_ns: int,
-        is_prefetch: bool = False,
-    ) -> bytes | None:
-        """Lease messages for ``lease_ns`` and return them encoded, or None if there are none.
-
-        ``form`` is ``json`` (array elements), ``ndjson``, ``sse`` or ``ws-json``. From feature
-        level 12, the leases of an ``is_prefetch`` pull are refunded if they expire before a start.
-        """
-
     def due_count(self, first: int, count: int, now_ns: int) -> int:
         """Count the unsettled messages that are due, in ``count`` partitions from index ``first``.
 
@@ -3269,39 +3238,8 @@ class Subscription:
     def ack_all(self, consumer: int) -> None:
         """Acknowledge every record leased to a consumer."""
 
-    def acknowledge(
-        self,
-        verb: str,
-        ack_ids: Sequence[str],
-        ns: int | None,
-        now_ns: int,
-        accepts_late: bool = False,
-        reason: str = "",
-    ) -> list[str]:
-        """Apply ``ack``, ``nack``, ``defer``, ``extend``, ``start`` or ``term`` to each ack id.
-
-        ``ns`` is the new lease or the redelivery delay; for ``nack``, None uses the retry schedule.
-        ``start`` extends a lease and counts it as an attempt. Its progress must be committed.
-        ``accepts_late`` also accepts an expired lease whose message was not delivered again.
-        A ``reason`` becomes the last error of the messages.
-        Each result is ``ok``, ``stale``, ``forged``, ``foreign`` or ``elsewhere``.
-        """
-
-    def ack(self, body: bytes, now_ns: int) -> tuple[bytes | ForwardedAcks, bool, bool] | None:
-        """Apply an ack request body, or return None unless it is a plain list of ack ids.
-
-        Returns the response body or the acks to forward, whether anything was settled, and whether
-        records were unblocked.
-        """
-
     def follow_clock(self) -> None:
         """Update ``due_ns`` after ``LogClock.set_lead``."""
-
-    def expire(self, now_ns: int) -> bool:
-        """Expire overdue leases and retry delays. Returns True if records became deliverable."""
-
-    def take_stalled(self) -> list[int]:
-        """Take the consumer id of each lease that the last ``expire`` ended in a full partition."""
 
     def dead(self, count_max: int) -> list[PendingDeadLetter]:
         """Return up to ``count_max`` records that are waiting to be dead-lettered."""
@@ -3362,7 +3300,7 @@ class Subscription:
     """Whether restored progress is waiting for topics that are not known here yet."""
 
     def drop_pending_progress(self) -> None:
-        """Discard progress for unknown topics. ``write_progress`` writes the tombstones."""
+        """Discard progress for unknown topics. The next progress write has the tombstones."""
 
     def forget(self, now_ns: int) -> None:
         """Append tombstones for all persisted progress. Does nothing without a disk tier."""
@@ -3639,13 +3577,6 @@ def progress_lacks_pages(progress: bytes) -> bool:
 
 def progress_page_numbers(progress: bytes) -> list[int]:
     """Return the numbers of the stored pages that belong to bundled progress."""
-
-def write_progress(subscriptions: Sequence[Subscription], all: bool, now_ns: int) -> None:
-    """Append changed progress to ``$sys.subscriptions``. Does nothing without a disk tier.
-
-    Unless ``all`` is set, only partitions with newly settled records are written. All subscriptions
-    must share an engine.
-    """
 
 def set_time_slice(duration_ns: int) -> bool:
     """Request a time slice for this thread, or the default with 0. Return False if that fails.
@@ -4258,3 +4189,165 @@ class KeyIndex:
 
     def obsolete_offsets(self, page: Page, first: int, end: int) -> bytes:
         """Return a page's obsolete offsets in ``[first, end)``, packed as little-endian u64."""
+
+type _Batch = tuple[bytes, int, bytes]
+"""Encoded messages, their number, and a JSON array of gaps or nothing."""
+
+type _PullKey = tuple[str, int, bytes]
+"""Credential, subscription id and pull id."""
+
+type _Times = tuple[int, int]
+"""Node time and monotonic time, in nanoseconds."""
+
+def is_valid_pull_id(pull_id: bytes) -> bool:
+    """Return whether a ``Pull-Id`` has 1 to 64 printable ASCII characters without spaces."""
+
+def decode_ack_results(letters: bytes) -> list[str]:
+    """Decode the header in which a forwarding node passes the results of a pull's acks."""
+
+def encode_pull_body(
+    batch: _Batch | None,
+    topics: Sequence[str],
+    ack_results: Sequence[str] | None,
+    is_prefetch: bool,
+) -> bytes:
+    """Encode the response body of a pull from a subscription to ``topics``."""
+
+@final
+class ConsumerRequest:
+    """A valid ``:pull``, ``:ack``, ``:nack``, ``:extend`` or ``:term`` request."""
+
+    is_pull: bool
+    pull_id: bytes | None
+    worker_name: bytes
+    has_acks: bool
+    has_forwarded_results: bool
+    """Whether a forwarding node has applied its acks."""
+
+    command: tuple[
+        Literal["ack", "nack", "defer", "extend", "start", "term"], float | None, str, bool
+    ]
+    """The verb, seconds and reason of its acks, and whether it accepts expired leases."""
+
+    @staticmethod
+    def parse(request: object, default_lease_ns: int) -> ConsumerRequest | None:
+        """Parse a ``Request``. Returns None if it is invalid, or needs the general parser."""
+
+    def body_without_acks(self) -> bytes:
+        """Encode the limits of a pull as a request body."""
+
+@final
+class Completion:
+    """The successful result of a request in a consumer queue."""
+
+    batch: _Batch | None
+    has_messages: bool
+    is_repeated: bool
+    """Whether a repeat of the pull has ended it."""
+
+    ack_results: bytes | None
+    """One letter per ack id, for ``decode_ack_results``. None if no acks were applied."""
+
+    def response(self, now_ns: int) -> bytes:
+        """Encode the HTTP response."""
+
+@final
+class ConsumerQueues:
+    """A node's waiting consumers, pull ids, workers and pending progress writes.
+
+    ``native/core/src/delivery/consumers/`` describes the methods. Call those that take ``times``
+    only through ``sprawl._hot.consumers``, which performs their events.
+    """
+
+    def __new__(cls, engine: Engine, ack_seal: AckSeal) -> ConsumerQueues: ...
+    def take_events(self) -> list[tuple[int, int, object]]: ...
+    def run_timers(self, times: _Times) -> None: ...
+    def add_queue(self, subscription: Subscription, settings: object) -> int: ...
+    def close_queue(self, queue: int, times: _Times) -> None: ...
+    def replace_subscription(self, queue: int, subscription: Subscription) -> None: ...
+    def rewatch(self, queue: int, has_shards: bool) -> None: ...
+    def set_paused(self, queue: int, is_paused: bool) -> None: ...
+    def drain(self, queue: int, monotonic_ns: int) -> None: ...
+    def waiting_counts(self, queue: int) -> tuple[int, int]:
+        """Return the number of pulls that wait for messages, and that wait for credit."""
+
+    def waiting_consumers(self, queue: int) -> list[int]: ...
+    def is_exhausted(self, queue: int) -> bool: ...
+    def set_rate_limit(self, queue: int, rate: float, burst: float, monotonic_ns: int) -> None: ...
+    def is_throttled(self, queue: int) -> bool: ...
+    def reserve_rate(self, queue: int, count: int, monotonic_ns: int) -> int: ...
+    def refund_rate(self, queue: int, count: int) -> None: ...
+    def wake(self, queue: int, times: _Times) -> None: ...
+    def wake_unblocked(self, queue: int, freed: bool, times: _Times) -> None: ...
+    def expire(self, queue: int, times: _Times) -> None: ...
+    def read_ahead(self, queue: int) -> bool: ...
+    def end_read(self, queue: int, is_fed: bool, times: _Times) -> None: ...
+    def take(
+        self, queue: int, options: object, remote_in_flight: tuple[int, int], times: _Times
+    ) -> _Batch | None: ...
+    def acknowledge(
+        self,
+        queue: int,
+        command: tuple[str, int | None, str, bool],
+        ack_ids: Sequence[str],
+        times: _Times,
+    ) -> tuple[list[str], bool]: ...
+    def open_request(
+        self, queue: int, request: ConsumerRequest, caller: tuple[str, str, int], now_ns: int
+    ) -> tuple[int, int] | None: ...
+    def start_request(
+        self, id: int, request: ConsumerRequest, subscription: Subscription, times: _Times
+    ) -> tuple[bool, ForwardedAcks | None]: ...
+    def open_pull(
+        self, queue: int, options: object, wait_ns: int, key: _PullKey | None, is_local: bool
+    ) -> int: ...
+    def restrict_to_shard(self, id: int, expires_ns: int) -> None: ...
+    def start(self, id: int, has_acked: bool, times: _Times) -> None: ...
+    def attempt(
+        self, id: int, may_have_messages: bool, in_flight: tuple[int, int], times: _Times
+    ) -> _Batch | bool | None: ...
+    def limits(self, id: int) -> tuple[int, int, int, int, bool] | None: ...
+    def requeue(self, id: int) -> bool: ...
+    def complete_from_shards(
+        self, id: int, batch: _Batch, is_remote: bool, times: _Times
+    ) -> bool: ...
+    def end_remote_commit(self, id: int, times: _Times) -> None: ...
+    def end_forwarded_acks(self, id: int, acks: ForwardedAcks, times: _Times) -> None: ...
+    def fail(self, id: int, times: _Times) -> None: ...
+    def abort(self, id: int, times: _Times) -> None: ...
+    def cancel(self, id: int, times: _Times) -> bool: ...
+    def stop_for_repeat(self, key: _PullKey, times: _Times) -> int | None: ...
+    def leased_batch(self, key: _PullKey) -> tuple[_Batch, list[str], str | None, int] | None:
+        """Return a pull's batch, its topics, the node that has it instead, and the entry's number."""
+
+    def reserve_pull_id(
+        self, queue: int, key: _PullKey, server: tuple[str, int], monotonic_ns: int
+    ) -> bool: ...
+    def write_soon(self, queue: int, with_leases: bool) -> None: ...
+    def is_dirty(self, queue: int) -> bool: ...
+    def flush(self, times: _Times) -> tuple[int, int] | None: ...
+    def write(
+        self, subscriptions: Sequence[Subscription], with_leases: bool, now_ns: int
+    ) -> None: ...
+    def end_commit(self, commit: int, is_durable: bool, times: _Times) -> None: ...
+    def record_worker(
+        self,
+        subscription: int,
+        name: bytes,
+        address: str,
+        now_ns: int,
+        *,
+        lease_ns: int = 0,
+        extension_ns: int = 0,
+        consumer: int = 0,
+    ) -> int: ...
+    def prune_consumers(
+        self, subscription: int, count_max: int, connected: Callable[[], list[int]]
+    ) -> None:
+        """Forget the ended consumers of the last recorded worker, if it has over ``count_max``."""
+
+    def workers(self, subscription: int) -> list[Worker]: ...
+    def other_consumers(self, subscription: int) -> list[tuple[int, int]]:
+        """Return the ids of streams and other pulls, each with its worker's own consumer id."""
+
+    def may_hold_leases(self, subscription: int, default_lease_ns: int, now_ns: int) -> bool: ...

@@ -227,6 +227,14 @@ SHARED: Final = (
     "LEADER_PAUSE_NS",
     "FORWARDED_REQUESTS_MAX",
     "SUBSCRIPTION_LEASES_MAX",
+    "PULL_MESSAGES_DEFAULT",
+    "PULL_BYTES_DEFAULT",
+    "LEASE_S_MAX",
+    "REASON_LENGTH_MAX",
+    "DISK_READ_S_MAX",
+    "WORKERS_MAX",
+    "SUBSCRIPTION_WORKERS_MAX",
+    "WORKER_NAME_LENGTH_MAX",
     "SUBSCRIPTION_IN_FLIGHT_MAX",
     "SUBSCRIPTION_OPEN_MAX",
     "SUBSCRIPTION_PARKED_DEAD_MAX",
@@ -496,6 +504,9 @@ DISK_READ_S_MAX: Final = 30
 PAGE_KEPT_S: Final = 5
 # Messages in one pull, and ack ids in one ack or nack.
 PULL_MESSAGES_MAX: Final = 10_000
+# Messages and bytes of a pull that sets no limits.
+PULL_MESSAGES_DEFAULT: Final = 100
+PULL_BYTES_DEFAULT: Final = 1 * MIB
 # Seconds of a lease, and of a step of the retry schedule.
 LEASE_S_MAX: Final = 12 * 3_600
 # Rotation period of the ack id signing key. A key still verifies for one more period.
@@ -661,9 +672,6 @@ TRANSACTION_BLOCKING_S_MAX: Final = 5
 BACKUP_COMMIT_DELAY_S_MAX: Final = 5
 # Request paths whose handler is cached.
 KNOWN_PATHS_MAX: Final = 4_096
-# Parsed pull bodies cached per subscription, and the largest cached body.
-KNOWN_PULLS_MAX: Final = 16
-KNOWN_PULL_BYTES_MAX: Final = 256
 # Workers that a node remembers in total, and per subscription. Further workers can still consume.
 WORKERS_MAX: Final = 50_000
 SUBSCRIPTION_WORKERS_MAX: Final = 1_024

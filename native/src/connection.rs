@@ -317,7 +317,7 @@ impl Connection {
 
 #[pyclass(frozen, module = "sprawl._native")]
 pub struct Request {
-    inner: edge::Request,
+    pub inner: edge::Request,
 }
 
 #[pymethods]

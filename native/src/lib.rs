@@ -103,8 +103,14 @@ mod _native {
     #[pymodule_export]
     use super::slice::Slice;
     #[pymodule_export]
+    use super::subscription::consumer_queues::ConsumerQueues;
+    #[pymodule_export]
+    use super::subscription::consumer_requests::{
+        Completion, ConsumerRequest, decode_ack_results, encode_pull_body, is_valid_pull_id,
+    };
+    #[pymodule_export]
     use super::subscription::progress_records::{
-        bundle_progress, progress_kept_from, progress_lacks_pages, progress_page_numbers, write_progress,
+        bundle_progress, progress_kept_from, progress_lacks_pages, progress_page_numbers,
     };
     #[pymodule_export]
     use super::subscription::{AckSeal, PartitionStats, SlotSet, Subscription};

@@ -210,12 +210,12 @@ named_tuples! {
         is_terminated: bool,
     }
 
-    DeliveryGap {
-        topic_id: u64,
-        partition: u16,
-        start: u64,
-        end: u64,
-        reason: &'static str,
+    Worker {
+        name: String,
+        consumer: u32,
+        address: String,
+        seen_ns: i64,
+        extended_until_ns: i64,
     }
 
     RecordState {

@@ -1,5 +1,7 @@
 //! Python bindings for subscriptions. Each call handles a batch of messages or acknowledgements.
 mod acks;
+pub mod consumer_queues;
+pub mod consumer_requests;
 mod dead_letters;
 mod inspect;
 pub mod progress_records;
@@ -10,30 +12,25 @@ pub use dead_letters::{DeadLetterBatch, DeadLetterCopier, DeadLetterStep};
 
 use crate::engine::Engine;
 use crate::errors::to_py;
-use crate::named_tuples::{DeliveryGap, PendingDeadLetter};
+use crate::named_tuples::PendingDeadLetter;
 use crate::reader::{Page, read_request};
 use crate::record_read::{LoadedRecords, RecordRead};
 use progress_records::{ProgressWrite, append};
 use pyo3::IntoPyObjectExt;
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
-use pyo3::pybacked::PyBackedStr;
 use pyo3::types::PyBytes;
 use sprawl_core::delivery::ack_id::{ACK_KEY_LEN, AckKeys};
 use sprawl_core::delivery::progress::{CancelOutcome, Cause, Policy, Progress};
-use sprawl_core::delivery::subscription::{
-    self as core, AckAction, AckError, Counts, KeyReport, PartitionId, PullRequest, Pulled, Read, RecordKind,
-};
+use sprawl_core::delivery::subscription::{self as core, Counts, KeyReport, PartitionId, Read, RecordKind};
 use sprawl_core::disk::SlotBits;
 use sprawl_core::edge::Edge;
-use sprawl_core::edge::read::encode::Form;
 use sprawl_core::edge::read::query_params::{self, From};
 use sprawl_core::edge::read::reader::Filter;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 struct State {
     subscription: core::Subscription,
-    delivered: Pulled,
     /// Counter values at the last [`Subscription::take_counts`].
     reported: Counts,
 }
@@ -154,27 +151,6 @@ fn decode(state: &[u8], leases: Option<&[u8]>) -> Progress {
     decoded.unwrap_or_else(|| Progress::invalid(state))
 }
 
-fn form(name: &str) -> PyResult<Form> {
-    match name {
-        "json" => Ok(Form::Json),
-        "ndjson" => Ok(Form::Ndjson),
-        "sse" => Ok(Form::Sse),
-        "ws-json" => Ok(Form::WsJson),
-        _ => Err(PyValueError::new_err(format!("unsupported subscription format {name}"))),
-    }
-}
-
-/// Returns the result string that the consumer receives for an ack id.
-fn outcome(done: Result<(), AckError>) -> &'static str {
-    match done {
-        Ok(()) => "ok",
-        Err(AckError::Stale) => "stale",
-        Err(AckError::Forged) => "forged",
-        Err(AckError::Foreign) => "foreign",
-        Err(AckError::Elsewhere) => "elsewhere",
-    }
-}
-
 #[pymethods]
 impl Subscription {
     #[new]
@@ -219,8 +195,7 @@ impl Subscription {
             subscription = subscription.sharded();
         }
         subscription.adopt_all(&engine.get().lock().edge.log);
-        let inner =
-            Mutex::new(State { subscription, delivered: Pulled::default(), reported: Counts::default() });
+        let inner = Mutex::new(State { subscription, reported: Counts::default() });
         Self { engine, id, slot, revision, consumers_settle, seal: ack_seal, inner }
     }
 
@@ -279,7 +254,7 @@ impl Subscription {
         };
         let records: Vec<_> =
             kept.into_iter().filter(|(_, partition_id, ..)| is_new(*partition_id)).map(start).collect();
-        append(&mut self.engine.get().lock().edge.log, self.slot(), &records, now_ns)
+        append(&mut self.engine.get().lock().edge.log, self.slot(), &records, now_ns).map_err(to_py)
     }
 
     #[getter]
@@ -602,33 +577,6 @@ impl Subscription {
         self.lock().subscription.release_page();
     }
 
-    #[pyo3(signature = (form, messages_max, bytes_max, lease_ns, consumer, now_ns, is_prefetch = false))]
-    #[allow(clippy::too_many_arguments)] // the fields of a pull request
-    fn pull<'py>(
-        &self,
-        py: Python<'py>,
-        form: &str,
-        messages_max: u64,
-        bytes_max: usize,
-        lease_ns: i64,
-        consumer: u32,
-        now_ns: i64,
-        is_prefetch: bool,
-    ) -> PyResult<Option<Bound<'py, PyBytes>>> {
-        let request =
-            PullRequest { messages_max, bytes_max, lease_ns, form: self::form(form)?, consumer, is_prefetch };
-        let mut inner = self.engine.get().lock();
-        let mut out = std::mem::take(&mut inner.out);
-        let Edge { log, clock, stats, encoded, .. } = &mut inner.edge;
-        let State { subscription, delivered, .. } = &mut *self.lock();
-        *delivered =
-            subscription.pull(log, clock, encoded, &self.seal.get().lock(), &request, now_ns, &mut out);
-        stats.delivered_messages += delivered.messages;
-        stats.bytes_out += out.len() as u64;
-        inner.out = out;
-        Ok(inner.take_out(py))
-    }
-
     fn credit(&self, consumer: u32, messages_max: u64, bytes_max: u64) -> (i64, i64) {
         self.lock().subscription.credit(consumer, messages_max, bytes_max)
     }
@@ -637,63 +585,9 @@ impl Subscription {
         self.lock().subscription.ack_all(consumer);
     }
 
-    #[getter]
-    fn messages(&self) -> u64 {
-        self.lock().delivered.messages
-    }
-
-    #[getter]
-    fn needs_commit(&self) -> bool {
-        self.lock().delivered.needs_commit
-    }
-
-    #[getter]
-    fn more(&self) -> bool {
-        self.lock().delivered.more
-    }
-
-    #[pyo3(signature = (verb, ack_ids, ns, now_ns, accepts_late = false, reason = ""))]
-    fn acknowledge(
-        &self,
-        verb: &str,
-        ack_ids: Vec<PyBackedStr>,
-        ns: Option<i64>,
-        now_ns: i64,
-        accepts_late: bool,
-        reason: &str,
-    ) -> PyResult<Vec<&'static str>> {
-        let action = match (verb, ns) {
-            ("ack", None) => AckAction::Ack,
-            ("nack", ns) => AckAction::Nack(ns),
-            ("defer", Some(ns)) => AckAction::Defer(ns),
-            ("extend", Some(ns)) => AckAction::Extend(ns),
-            ("start", Some(ns)) => AckAction::Start(ns),
-            ("term", None) => AckAction::Term,
-            _ => {
-                return Err(PyValueError::new_err(format!("invalid ack action {verb} with duration {ns:?}")));
-            }
-        };
-        let (mut state, keys) = (self.lock(), self.seal.get().lock());
-        let mut acknowledge = |id: &PyBackedStr| {
-            outcome(state.subscription.apply_action(
-                &keys,
-                id.as_bytes(),
-                action,
-                accepts_late,
-                reason,
-                now_ns,
-            ))
-        };
-        Ok(ack_ids.iter().map(&mut acknowledge).collect())
-    }
-
     fn follow_clock(&self) {
         let lag_ns = self.engine.get().lock().edge.log.storage.clock.behind_wall_ns;
         self.lock().subscription.set_clock_lag(lag_ns);
-    }
-
-    fn expire(&self, now_ns: i64) -> bool {
-        self.lock().subscription.expire(now_ns)
     }
 
     #[getter]
@@ -735,7 +629,7 @@ impl Subscription {
         }
         let mut write = ProgressWrite::default();
         self.add_records(self.lock().subscription.written(), &mut write);
-        write.append(log, now_ns)
+        write.append(log, now_ns).map_err(to_py)
     }
 
     #[getter]
@@ -827,10 +721,6 @@ impl Subscription {
         self.lock().subscription.counts().blocked
     }
 
-    fn take_stalled(&self) -> Vec<u32> {
-        self.lock().subscription.take_stalled()
-    }
-
     fn take_counts(&self) -> [u64; 10] {
         let mut state = self.lock();
         let new = state.subscription.counts();
@@ -861,17 +751,5 @@ impl Subscription {
 
     fn filter_results(&self, first: usize, count: usize) -> (bool, u64) {
         self.lock().subscription.filter_results(first, count)
-    }
-
-    fn take_gaps(&self) -> Vec<DeliveryGap> {
-        let gaps = self.lock().subscription.take_gaps().into_iter();
-        gaps.map(|(topic_id, partition, start, end, reason)| DeliveryGap {
-            topic_id,
-            partition,
-            start,
-            end,
-            reason,
-        })
-        .collect()
     }
 }

@@ -10,7 +10,8 @@ from typing import Protocol
 
 from sprawl._native import Page
 from sprawl.common.native_types import ReadRequest
-from sprawl.errors import Timeout, Unavailable
+from sprawl.delivery.subscriptions.consumer import leader_lost
+from sprawl.errors import Unavailable
 from sprawl.log.index.windows import KeyMatches
 
 FindKey = Callable[[str, int], Awaitable[KeyMatches | None]]
@@ -51,12 +52,6 @@ class DiskCallbacks(Protocol):
 
     def fetch(self, reader: object, callback: Callable[[bool], None]) -> bool:
         """Load the page that a reader needs and report the success. Return False if it needs none."""
-
-
-def leader_lost() -> Timeout:
-    """Return the error for a write whose outcome is unknown after a leader change or timeout."""
-    detail = "the leader changed or too few replicas responded; the outcome is unknown"
-    return Timeout(detail, code="leader_lost")
 
 
 class DiskWaits:

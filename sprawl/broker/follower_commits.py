@@ -10,9 +10,10 @@ from collections.abc import Sequence
 from typing import Final
 
 from sprawl._native import Engine
-from sprawl.broker.disk_waits import DiskWaits, leader_lost
+from sprawl.broker.disk_waits import DiskWaits
 from sprawl.common.model import Slots, slot_bits
 from sprawl.delivery.rpc.messages import LeaderEnd
+from sprawl.delivery.subscriptions.consumer import leader_lost
 from sprawl.limits import PUBLISH_TIMEOUT_S
 
 _POLL_S_MIN: Final = 0.001

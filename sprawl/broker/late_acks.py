@@ -12,11 +12,11 @@ from typing import Final
 from msgspec import Struct
 
 from sprawl.broker.dead_letters.redrive_manager import RedriveManager
-from sprawl.broker.disk_waits import leader_lost
 from sprawl.broker.search.key_search import MessageSearch
 from sprawl.broker.subscriptions.acks import Applied
 from sprawl.broker.subscriptions.admin import flush_dead_letters
 from sprawl.delivery.push.endpoint import Spawn
+from sprawl.delivery.subscriptions.consumer import leader_lost
 from sprawl.delivery.subscriptions.live import LiveSubscription
 from sprawl.delivery.subscriptions.manager import Subscriptions
 from sprawl.errors import SprawlError

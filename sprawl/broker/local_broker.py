@@ -53,7 +53,7 @@ class LocalBroker(BrokerServices):
         self.dead_letters.writer.stop()
         for task in self._tasks:
             task.cancel()
-        self.delivery.writer.write_all(tuple(self.delivery.table.loaded_subscriptions))
+        self.delivery.loader.write_all(tuple(self.delivery.table.loaded_subscriptions))
 
     async def _execute_operation(self, operation: Operation[Any], caller: Caller | None) -> object:
         return await execute_audited(Execution(self, caller), operation)

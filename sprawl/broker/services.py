@@ -313,9 +313,7 @@ class DeadLetterServices:
         )
         self.redrives: Final = RedriveManager(delivery, engine, broker.disk_waits, router, spawn)
         self.depth: Final = DeadLetterDepth(engine, router, broker.partitions, self.redrives, spawn)
-        self.writer: Final = DeadLetterWriter(
-            engine, broker.disk_waits, router, broker.view, delivery.writer, spawn
-        )
+        self.writer: Final = DeadLetterWriter(engine, broker.disk_waits, router, broker.view, spawn)
         self.protection: DeadLetterProtection | None = None
         if (authenticator := broker.authenticator) is not None:
             charges = partial(charged_topics, authenticator, topics.quotas.by_user)
@@ -347,7 +345,7 @@ class ConsumerServices:
         self.pulls: Final = Pulls(delivery, waits, engine.mark)
         self.acks: Final = Acks(delivery, waits, engine.mark)
         self.acks.complete_late_acks = LateAcks(delivery, search, redrives, broker.spawn).complete
-        self.idempotent_pulls: Final = IdempotentPulls(self.pulls, self.acks, broker.spawn)
+        self.idempotent_pulls: Final = IdempotentPulls(delivery.queues, self.acks)
         self.push: Final = push
         self.replies: Final = ReplyStore()
         self.reply_forwarder: Final = ReplyForwarder(self.replies, engine, broker.operations)

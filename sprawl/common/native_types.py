@@ -218,15 +218,16 @@ class PendingDeadLetter(NamedTuple):
     """Whether a consumer terminated it."""
 
 
-class DeliveryGap(NamedTuple):
-    """The offsets ``[start, end)``, which a subscription will not deliver."""
+class Worker(NamedTuple):
+    """A client process that consumes one subscription."""
 
-    topic_id: int
-    partition: int
-    start: int
-    end: int
-    reason: str
-    """``dropped``, ``retention``, ``damaged`` or ``lost_tail``."""
+    name: str
+    consumer: int
+    """The consumer id of its batch pulls with explicit acks: a hash of its name."""
+    address: str
+    seen_ns: int
+    extended_until_ns: int
+    """The end of the leases that it last extended."""
 
 
 class RecordState(NamedTuple):

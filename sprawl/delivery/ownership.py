@@ -124,7 +124,7 @@ class Ownership:
 
     def write_progress(self) -> None:
         """Persist in-flight state before slots lose their leader. Replicas reject later writes."""
-        self._delivery.writer.write_all(self._delivery.table.loaded_subscriptions)
+        self._delivery.loader.write_all(self._delivery.table.loaded_subscriptions)
 
     @property
     def has_unsharded_subscriptions(self) -> bool:

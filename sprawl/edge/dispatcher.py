@@ -1,6 +1,6 @@
 """Dispatch the requests that the native edge passes to Python.
 
-They go to the fast path of pulls or of transactions, the ASGI application or a WebSocket. A
+They go to a consumer queue, the fast path of transactions, the ASGI application or a WebSocket. A
 cross-origin or invalid WebSocket handshake gets an ordinary HTTP error response.
 """
 
@@ -13,6 +13,7 @@ from urllib.parse import parse_qs, unquote
 
 from starlette.responses import Response
 
+from sprawl._hot.consumers import HttpConsumers
 from sprawl._hot.interfaces import Connection, ParsedRequest
 from sprawl._hot.listener import Listener
 from sprawl.broker.leadership_check import confirm_slot_table, depends_on_replicated_state
@@ -20,6 +21,7 @@ from sprawl.broker.operation_table.permissions import authorize
 from sprawl.broker.operation_table.rows import OPERATIONS
 from sprawl.broker.operations.requests.subscriptions import PullMessages
 from sprawl.broker.pacing import paced
+from sprawl.broker.subscriptions.access import may_consume
 from sprawl.delivery.push.endpoint import Spawn
 from sprawl.edge.access.origin import check_origin
 from sprawl.edge.request.call import Context
@@ -33,7 +35,6 @@ from sprawl.edge.request.ignored_input import (
 from sprawl.edge.request.paths import unescape_colons
 from sprawl.edge.request.problems import error_response, request_ids
 from sprawl.edge.streams.direct_pull_path import DirectPullPath
-from sprawl.edge.streams.pull_fast_path import PullFastPath
 from sprawl.edge.streams.subscription_socket import SubscriptionSocket
 from sprawl.edge.streams.topic_socket import TopicSocket
 from sprawl.edge.streams.transaction_fast_path import TransactionFastPath
@@ -78,28 +79,20 @@ class Dispatcher:
         self._websockets: dict[WebSocket, WebSocketApplication] = {}
         self._input_budget = InputBudget()
         self._is_draining = False
-        self._fast_path = PullFastPath(
-            broker.delivery,
-            broker.consumers.pulls,
-            broker.consumers.acks,
-            spawn=spawn,
-            reject=partial(self._reject, closes=False),
-            fallback=asgi.request,
-            now_ns=self._now_ns,
-            loop=loop,
+        delivery, reject = broker.delivery, partial(self._reject, closes=False)
+        self._consumers = HttpConsumers(
+            delivery.queues,
+            delivery.table.by_name,
+            may_consume=lambda principal, name: may_consume(principal, delivery, name),
+            note_volatile_leases=delivery.note_volatile_leases,
+            reject=reject,
         )
         self._direct_path = DirectPullPath(
-            broker.delivery,
-            broker.consumers.pulls,
-            broker.consumers.acks,
-            spawn=spawn,
-            respond=self._fast_path.respond,
-            reject=self._fast_path.reject,
-            loop=loop,
+            delivery, spawn=spawn, respond=self._consumers.respond, reject=reject
         )
         self._transaction_fast_path = TransactionFastPath(
             broker.producers.atomic_publisher,
-            reject=partial(self._reject, closes=False),
+            reject=reject,
             now_ns=self._now_ns,
         )
 
@@ -112,19 +105,19 @@ class Dispatcher:
         if request.has_remote_owner:
             self._direct_path.handle(protocol, request)
         elif self._is_health_port or not (
-            self._fast_path.handle(protocol, request)
+            self._consumers.handle(protocol, request)
             or self._transaction_fast_path.handle(protocol, request)
         ):
             self._asgi.request(protocol, request)
 
     def disconnected(self, protocol: Connection) -> None:
         """Cancel the request of a client that has disconnected."""
-        if not self._fast_path.disconnected(protocol):
+        if not self._consumers.disconnected(protocol):
             self._asgi.disconnected(protocol)
 
     def ended(self, protocol: Connection) -> None:
         """Cancel the pending pull, if any, of a client that has half-closed its connection."""
-        if not self._fast_path.disconnected(protocol):
+        if not self._consumers.disconnected(protocol):
             self._asgi.ended(protocol)
 
     def upgrade(self, protocol: Connection, request: ParsedRequest) -> None:

@@ -176,6 +176,22 @@ pub const VISIBLE_PARTITIONS_MAX: usize = 65_536;
 pub const PULL_PARTITIONS_MAX: usize = 4_096;
 /// Messages of one pull, and ack ids of one request.
 pub const PULL_MESSAGES_MAX: usize = 10_000;
+/// Messages of a pull that does not set `max`.
+pub const PULL_MESSAGES_DEFAULT: usize = 100;
+/// Bytes of a pull that does not set `max_bytes`.
+pub const PULL_BYTES_DEFAULT: usize = 1024 * 1024;
+/// Seconds of a lease.
+pub const LEASE_S_MAX: u32 = 12 * 3_600;
+/// Characters of the reason for a nack or a termination that are kept.
+pub const REASON_LENGTH_MAX: usize = 1_024;
+/// Seconds that a pull waits for a disk read.
+pub const DISK_READ_S_MAX: i64 = 30;
+/// Workers that a node remembers.
+pub const WORKERS_MAX: usize = 50_000;
+/// Workers that a node remembers per subscription.
+pub const SUBSCRIPTION_WORKERS_MAX: usize = 1_024;
+/// Characters of a `Worker-Name` header that are kept.
+pub const WORKER_NAME_LENGTH_MAX: usize = 128;
 /// Forwarding hops per request: to the topic's metadata leader, to the partition leader, and one
 /// for a stale slot table.
 pub const FORWARD_HOPS_MAX: u8 = 3;

@@ -1,22 +1,16 @@
-//! Bindings for plain ack requests, and for acks that other partition leaders must apply.
-use super::{Subscription, outcome, slot_bits};
+//! Bindings for acks that other partition leaders must apply.
+use super::{Subscription, slot_bits};
 use pyo3::prelude::*;
 use pyo3::pybacked::PyBackedStr;
 use pyo3::types::{PyBytes, PyList};
-use sprawl_core::delivery::ack_body::ack_ids;
 use sprawl_core::delivery::ack_id::ACK_ID_LEN;
+use sprawl_core::delivery::consumers::AckResult;
 use sprawl_core::delivery::dead_letters::key_of_delivery;
-use sprawl_core::delivery::subscription::{AckAction, AckError};
+use sprawl_core::delivery::subscription::AckError;
+use sprawl_core::edge::consume::result_text;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-type AckResult = Result<(), AckError>;
-
-/// Returns the result that a consumer receives. If no shard knows an id, its topic was purged.
-fn final_result(result: AckResult) -> &'static str {
-    outcome(result.map_err(|error| if error == AckError::Elsewhere { AckError::Stale } else { error }))
-}
-
-fn parse_result(text: &str) -> AckResult {
+pub(super) fn parse_result(text: &str) -> AckResult {
     match text {
         "ok" => Ok(()),
         "forged" => Err(AckError::Forged),
@@ -24,18 +18,6 @@ fn parse_result(text: &str) -> AckResult {
         "elsewhere" => Err(AckError::Elsewhere),
         _ => Err(AckError::Stale),
     }
-}
-
-fn response_body<'py>(py: Python<'py>, results: &[AckResult]) -> Bound<'py, PyBytes> {
-    let mut body = b"{\"results\":[".to_vec();
-    for result in results {
-        body.push(b'"');
-        body.extend_from_slice(final_result(*result).as_bytes());
-        body.extend_from_slice(b"\",");
-    }
-    body.pop();
-    body.extend_from_slice(b"]}\n");
-    PyBytes::new(py, &body)
 }
 
 /// An ack id of a partition that this node does not serve.
@@ -67,19 +49,23 @@ pub struct ForwardedAcks {
 }
 
 impl ForwardedAcks {
-    fn from_results<'a>(
+    pub(super) fn from_results<'a>(
         subscription: &Subscription,
-        ack_ids: impl Iterator<Item = &'a str>,
+        ack_ids: impl Iterator<Item = &'a [u8]>,
         results: Vec<AckResult>,
     ) -> Self {
         let remote = ack_ids.zip(&results).enumerate().filter_map(|(index, (id, result))| {
-            let id = id.as_bytes().try_into().ok().filter(|_| *result == Err(AckError::Elsewhere))?;
+            let id = id.try_into().ok().filter(|_| *result == Err(AckError::Elsewhere))?;
             Some(RemoteAck { index, id, slot: None })
         });
         let remote = remote.collect();
         let acks = Self { inner: Mutex::new(Forwarded { results, remote }) };
         acks.locate(subscription, None);
         acks
+    }
+
+    pub(super) fn final_results(&self) -> Vec<AckResult> {
+        self.lock().results.clone()
     }
 
     fn lock(&self) -> MutexGuard<'_, Forwarded> {
@@ -92,7 +78,7 @@ impl ForwardedAcks {
     #[new]
     fn new(subscription: &Subscription, ack_ids: Vec<PyBackedStr>, results: Vec<PyBackedStr>) -> Self {
         let results = results.iter().map(|result| parse_result(result)).collect();
-        Self::from_results(subscription, ack_ids.iter().map(|id| &**id), results)
+        Self::from_results(subscription, ack_ids.iter().map(|id| id.as_bytes()), results)
     }
 
     fn locate(&self, subscription: &Subscription, default_slot: Option<u16>) {
@@ -137,11 +123,7 @@ impl ForwardedAcks {
     }
 
     fn results(&self) -> Vec<&'static str> {
-        self.lock().results.iter().copied().map(final_result).collect()
-    }
-
-    fn response_body<'py>(&self, py: Python<'py>) -> Bound<'py, PyBytes> {
-        response_body(py, &self.lock().results)
+        self.lock().results.iter().copied().map(result_text).collect()
     }
 }
 
@@ -159,32 +141,5 @@ impl Subscription {
             key_of_delivery(self.id, &id)
         };
         ack_ids.iter().enumerate().filter_map(|(index, ack_id)| Some((index, key_of(ack_id)?))).collect()
-    }
-
-    /// Applies an ack request body. Returns the response body or the acks to forward, whether anything
-    /// was settled, and whether records were unblocked; `None` if the body needs the general parser.
-    fn ack<'py>(
-        &self,
-        py: Python<'py>,
-        body: &[u8],
-        now_ns: i64,
-    ) -> PyResult<Option<(Bound<'py, PyAny>, bool, bool)>> {
-        let Some(ack_ids) = ack_ids(body) else { return Ok(None) };
-        let mut results = Vec::with_capacity(ack_ids.len());
-        let (has_remote, has_freed) = {
-            let (mut state, keys) = (self.lock(), self.seal.get().lock());
-            for ack_id in ack_ids.iter().map(|id| id.as_bytes()) {
-                results.push(state.subscription.acknowledge(&keys, ack_id, AckAction::Ack, now_ns));
-            }
-            let has_remote = state.subscription.remote_slots().next().is_some();
-            (has_remote, state.subscription.take_freed())
-        };
-        let has_settled = results.iter().any(Result::is_ok);
-        let response = if has_remote && results.contains(&Err(AckError::Elsewhere)) {
-            Bound::new(py, ForwardedAcks::from_results(self, ack_ids.into_iter(), results))?.into_any()
-        } else {
-            response_body(py, &results).into_any()
-        };
-        Ok(Some((response, has_settled, has_freed)))
     }
 }

@@ -1,6 +1,5 @@
 //! Turns the progress of subscriptions into `$sys.subscriptions` records, and joins stored ones again.
 use super::Subscription;
-use crate::errors::to_py;
 use pyo3::prelude::*;
 use pyo3::pybacked::PyBackedBytes;
 use pyo3::types::PyBytes;
@@ -8,6 +7,7 @@ use sprawl_core::delivery::progress;
 use sprawl_core::delivery::subscription::{RecordKind, Unsaved};
 use sprawl_core::envelope::COORDINATOR_SLOT;
 use sprawl_core::log::{LEASES, Log, PROGRESS, PROGRESS_PAGE, SHARD_PROGRESS, key_in_slot};
+use sprawl_core::problem::Problem;
 use std::collections::BTreeMap;
 
 impl Subscription {
@@ -60,12 +60,12 @@ impl Subscription {
 /// Key and value of a `$sys.subscriptions` record. `None` is a tombstone.
 pub(super) type Record = (Vec<u8>, Option<Vec<u8>>);
 
-pub(super) fn append(log: &mut Log, slot: u16, records: &[Record], now_ns: i64) -> PyResult<()> {
+pub(super) fn append(log: &mut Log, slot: u16, records: &[Record], now_ns: i64) -> Result<(), Problem> {
     if records.is_empty() {
         return Ok(());
     }
     let records: Vec<_> = records.iter().map(|(key, value)| (&key[..], value.as_deref())).collect();
-    log.storage.record_subscriptions(slot, &records, now_ns, &mut log.replication).map_err(to_py)?;
+    log.storage.record_subscriptions(slot, &records, now_ns, &mut log.replication)?;
     Ok(())
 }
 
@@ -83,7 +83,7 @@ pub(super) struct ProgressWrite(BTreeMap<(Phase, u16), Vec<Record>>);
 
 impl ProgressWrite {
     /// Appends the records, also after those of one slot were rejected.
-    pub(super) fn append(self, log: &mut Log, now_ns: i64) -> PyResult<()> {
+    pub(super) fn append(self, log: &mut Log, now_ns: i64) -> Result<(), Problem> {
         let mut result = Ok(());
         for ((phase, slot), records) in self.0 {
             // The stored progress may still name these pages. The next restore finds them if it does not.
@@ -123,15 +123,15 @@ pub fn progress_page_numbers(progress: &[u8]) -> Vec<u64> {
     progress::bundled_page_numbers(progress)
 }
 
-/// Appends changed progress to `$sys.subscriptions`, one batch per slot. All subscriptions must
-/// share an engine. Nothing is written without a disk tier.
-#[pyfunction]
-pub fn write_progress(subscriptions: Vec<Py<Subscription>>, all: bool, now_ns: i64) -> PyResult<()> {
-    let Some(first) = subscriptions.first() else { return Ok(()) };
-    let mut inner = first.get().engine.get().lock();
-    let log = &mut inner.edge.log;
+/// Appends changed progress to `$sys.subscriptions`, one batch per slot. Each subscription comes with
+/// whether to include partitions that have only leased. Nothing is written without a disk tier.
+pub(super) fn write_progress<'a>(
+    log: &mut Log,
+    subscriptions: impl Iterator<Item = (&'a Subscription, bool)>,
+    now_ns: i64,
+) -> Result<(), Problem> {
     let mut write = ProgressWrite::default();
-    for subscription in subscriptions.iter().map(Py::get) {
+    for (subscription, all) in subscriptions {
         let state = &mut subscription.lock().subscription;
         if subscription.revision > 0 || log.storage.disk.has_disk() {
             let states = state.take_states(log, all, subscription.consumers_settle);

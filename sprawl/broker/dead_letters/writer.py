@@ -28,7 +28,6 @@ from sprawl.common.native_types import ReadRequest
 from sprawl.delivery.push.endpoint import Spawn
 from sprawl.delivery.rpc.messages import RejectedLetter
 from sprawl.delivery.subscriptions.live import LiveSubscription
-from sprawl.delivery.subscriptions.progress_writer import ProgressWriter
 from sprawl.errors import NotFound, SprawlError, Timeout, Unavailable
 from sprawl.limits import DEAD_LETTERS_AT_ONCE, PAGE_KEPT_S, SUBSCRIPTION_LEASES_MAX
 from sprawl.system.clock import SECOND_NS
@@ -72,13 +71,11 @@ class DeadLetterWriter:
         disk: DiskWaits,
         router: OperationRouter,
         view: NodeView,
-        progress: ProgressWriter,
         spawn: Spawn,
     ) -> None:
         self._engine: Final = engine
         self._disk_waits: Final = disk
         self._router: Final = router
-        self._progress: Final = progress
         self._spawn: Final = spawn
         self._now_ns: Final = view.now_ns
         self._workers: Final[dict[LiveSubscription, _Worker]] = {}
@@ -176,7 +173,7 @@ class DeadLetterWriter:
             if step.batches and not is_progress_durable:
                 # Otherwise a failover could redeliver a message that already has a dead letter.
                 try:
-                    await self._progress.wait_until_appended(live)
+                    await live.wait_until_appended()
                     await self._disk_waits.synced(self._engine.mark())
                 except SprawlError as error:
                     outcome.error = error
@@ -267,7 +264,7 @@ class DeadLetterWriter:
     def _record_settled(self, live: LiveSubscription, count: int, outcome: _Outcome) -> None:
         if count:
             outcome.settled_count += count
-            self._progress.write_soon(live)
+            live.write_soon()
             live.mark_busy()
             live.wake_unblocked_consumers()
 

@@ -2,13 +2,13 @@
 
 from typing import Literal, NamedTuple
 
+from sprawl.common.native_types import Worker
 from sprawl.delivery.rpc.states import Lease
 from sprawl.delivery.rpc.stats import SubscriptionStats
 from sprawl.delivery.subscriptions.live import LiveSubscription
 from sprawl.delivery.subscriptions.workers import (
     RESTORED_CONSUMER,
     WORKER_ID_BIT,
-    Worker,
     WorkerTable,
 )
 from sprawl.limits import WORKER_LISTED_S, WORKER_MESSAGES_LISTED_MAX

@@ -274,7 +274,7 @@ class Interests:
         async for one in paced(found):
             for live in filter(None, self.loaded_subscriptions(one.partition).values()):
                 live.native.mark_dirty(one.partition)
-                writes.add(self._delivery.writer.write_soon(live))
+                writes.add(live.write_soon())
         for written in writes:
             await asyncio.shield(written)
         await self._disk_waits.synced(self._engine.mark())

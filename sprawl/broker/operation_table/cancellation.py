@@ -91,7 +91,7 @@ async def cancel_as_leader(
         # The release goes first, so that no failure leaves a cancelled message with its key.
         append_ns = found.stored["append_ns"]
         broker.engine.dedup.release_key((*place, request.offset), append_ns, live.now_ns())
-        await broker.delivery.writer.wait_until_appended(live)
+        await live.wait_until_appended()
         await broker.wait_durable()
     return MessageState(name or "missing")
 

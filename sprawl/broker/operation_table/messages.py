@@ -20,8 +20,8 @@ from sprawl.broker.operations.requests import idempotency_keys as keys
 from sprawl.broker.operations.requests.subscriptions import AckCommand
 from sprawl.broker.operations.routing import BY_SLOT, BY_SUBSCRIPTION, BY_TOPIC, Route
 from sprawl.broker.subscriptions import access
+from sprawl.broker.subscriptions.idempotent_pull import pull_key
 from sprawl.broker.subscriptions.pull import pull_bytes_max
-from sprawl.broker.subscriptions.pull_ids import pull_key
 from sprawl.delivery.rpc.messages import EXTENDING_VERBS
 from sprawl.security import rights
 

@@ -74,7 +74,7 @@ async def promote_as_leader(
         live.mark_busy()
         live.wake_unblocked_consumers()
     # A repeated request must also wait, because the first one may not be committed yet.
-    await broker.delivery.writer.wait_until_appended(live)
+    await live.wait_until_appended()
     await broker.wait_durable()
     return state
 
@@ -102,7 +102,7 @@ async def promote_local_retries(
     if step.count:
         live.mark_busy()
         live.wake_unblocked_consumers()
-    await broker.delivery.writer.wait_until_appended(live)
+    await live.wait_until_appended()
     await broker.wait_durable()
     return step
 

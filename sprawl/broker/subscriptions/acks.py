@@ -3,20 +3,14 @@
 import asyncio
 from collections.abc import Callable, Sequence
 
-from sprawl._native import ForwardedAcks
-from sprawl.broker.disk_waits import DiskWaits, leader_lost
+from sprawl.broker.disk_waits import DiskWaits
 from sprawl.broker.operations.requests.subscriptions import AckCommand
 from sprawl.delivery.subscriptions.ack_forwarding import AcksCommitted
-from sprawl.delivery.subscriptions.acks import AckDelegate
-from sprawl.delivery.subscriptions.live import LiveSubscription
 from sprawl.delivery.subscriptions.manager import Subscriptions
 from sprawl.errors import SprawlError
 
 Applied = tuple[list[str], asyncio.Future[None] | None]
 """The result for each ack id, and the log write that must finish before they are reported."""
-
-AppliedJson = tuple[bytes | ForwardedAcks, asyncio.Future[None] | None]
-"""Like ``Applied``, with the response body or the acks that other leaders must still apply."""
 
 
 class Acks:
@@ -70,48 +64,3 @@ class Acks:
         except SprawlError as error:
             return [error] * len(applied)
         return [errors.get(written, results) for results, written in applied]
-
-    def ack_json(
-        self, live: LiveSubscription, body: bytes, done: Callable[[bytes | SprawlError], None]
-    ) -> bool:
-        """Acknowledge the ids in a JSON ``body`` in native code.
-
-        Calls ``done`` with the JSON results once they are durable, or with an error. Returns False,
-        having acknowledged nothing, if the request needs ``execute``.
-        """
-        applied = self.apply_json(live, body)
-        if applied is not None:
-            self.when_durable(applied, done)
-        return applied is not None
-
-    def apply_json(
-        self, live: LiveSubscription, body: bytes, delegate: AckDelegate | None = None
-    ) -> AppliedJson | None:
-        """Do the first half of ``ack_json``. A node other than the owner passes its ``delegate``."""
-        return self._subscriptions.acks.ack(live, body, delegate)
-
-    def when_durable(
-        self, applied: AppliedJson, done: Callable[[bytes | SprawlError], None]
-    ) -> None:
-        """Call ``done`` with the JSON results of acks once they are durable, or with an error."""
-        results, written = applied
-
-        def on_synced(is_durable: bool) -> None:
-            if not is_durable:
-                done(leader_lost())
-            else:
-                done(results if isinstance(results, bytes) else results.response_body())
-
-        def on_written(written: asyncio.Future[None]) -> None:
-            error = written.exception()
-            if isinstance(error, SprawlError):
-                done(error)
-            elif isinstance(written, AcksCommitted):
-                on_synced(True)
-            else:
-                self._disk_waits.when_synced(self._commit_sequence(), on_synced)
-
-        if written is None:
-            self._disk_waits.when_synced(self._commit_sequence(), on_synced)
-        else:
-            written.add_done_callback(on_written)

@@ -1,22 +1,24 @@
-"""Run a pull that has a ``Pull-Id`` as a coroutine. The fast path sends repeated ones here."""
+"""Serve the repeat of a pull that has a ``Pull-Id``, and a first one that the engine did not parse.
+
+The native consumer queues keep the running pulls and their batches.
+"""
 
 import asyncio
-from collections.abc import Callable, Coroutine
 from datetime import UTC, datetime
-from typing import Any, Final, cast
+from typing import Final, cast
 
 import msgspec
 
+from sprawl._hot.consumers import QueueDriver
+from sprawl._native import Completion, is_valid_pull_id
 from sprawl.broker.operations.requests.subscriptions import AckCommand
 from sprawl.broker.subscriptions.acks import Acks
-from sprawl.broker.subscriptions.pending_pull import PendingPull, PullScheduler
-from sprawl.broker.subscriptions.pull import Pulls
-from sprawl.broker.subscriptions.pull_ids import PullKey
 from sprawl.delivery.rpc.messages import GetLeasedBatch, ReservePullId
-from sprawl.delivery.subscriptions.consumer import PulledBatch, PullOptions
+from sprawl.delivery.subscriptions.consumer import PulledBatch, PullKey, PullOptions
 from sprawl.delivery.subscriptions.live import LiveSubscription
 from sprawl.delivery.subscriptions.remote_shards import RemoteShards
-from sprawl.errors import SprawlError
+from sprawl.errors import InvalidRequest, SprawlError
+from sprawl.security.principal import Principal
 from sprawl.system.clock import SECOND_NS
 
 
@@ -29,18 +31,27 @@ _split_messages: Final = msgspec.json.Decoder(list[msgspec.Raw]).decode
 _decode_leases: Final = msgspec.json.Decoder(list[_Delivered]).decode
 
 
+def pull_key(
+    pull_id: bytes | None, live: LiveSubscription, principal: Principal | None
+) -> PullKey | None:
+    """Return the key of a pull that has a ``Pull-Id`` header. Raises InvalidRequest."""
+    if pull_id is None:
+        return None
+    if not is_valid_pull_id(pull_id):
+        raise InvalidRequest(
+            f"Pull-Id is {pull_id[:80].decode('latin-1')!r}; use 1 to 64 printable ASCII "
+            "characters without spaces",
+            code="invalid_parameter",
+        )
+    return PullKey("" if principal is None else principal.name, live.number, pull_id)
+
+
 class IdempotentPulls:
     """Makes the repeat of a pull return the leases of the first, or take over its wait."""
 
-    def __init__(
-        self,
-        pulls: Pulls,
-        acks: Acks,
-        spawn: Callable[[str, Coroutine[Any, Any, None]], asyncio.Task[None]],
-    ) -> None:
-        self._pulls: Final = pulls
+    def __init__(self, queues: QueueDriver, acks: Acks) -> None:
+        self._queues: Final = queues
         self._acks: Final = acks
-        self._spawn: Final = spawn
 
     async def pull(
         self,
@@ -55,47 +66,53 @@ class IdempotentPulls:
 
         Raises Timeout if it is unknown whether they are.
         """
-        ids, renewed = self._pulls.ids, None
+        renewed = None
         # Each wait lets another repeat start or finish.
-        while True:
-            if (running := ids.running.get(key)) is not None:
-                await running.hand_over()
-                continue
-            leased = ids.find(key)
-            if leased is None or leased is renewed or leased.topics != live.config.topics:
+        while (leased := await self._stop_and_find(key)) is not None:
+            stored, topics, node_id, sequence = leased
+            if sequence == renewed or tuple(topics) != live.config.topics:
                 break
-            batch: PulledBatch | None = leased.batch
-            if leased.node_id is not None:
+            batch: PulledBatch | None = PulledBatch.from_native(stored)
+            if node_id is not None:
                 batch = await cast("RemoteShards", live.shards).leased_batch(
-                    leased.node_id, key.credential, key.pull_id
+                    node_id, key.credential, key.pull_id
                 )
             if batch is not None and (batch := await self._renew(live, options, batch)) is not None:
                 return batch
-            renewed = leased
-        scheduler = PullScheduler(self._pulls, asyncio.get_running_loop(), self._spawn)
-        pull = _AwaitedPull(scheduler, live, options, wait_s, key)
-        pull.start(has_acked=has_acked)
+            renewed = sequence
+        ended: asyncio.Future[Completion | SprawlError] = asyncio.get_running_loop().create_future()
+        request = live.queue.open_pull(options, wait_s, key, False)
+        request.on_done = ended.set_result
         try:
-            return await pull.result
-        except asyncio.CancelledError:
-            pull.cancel()
-            raise
+            request.start(has_acked)
+            result = await asyncio.shield(ended)
+        finally:
+            request.cancel()
+        if isinstance(result, SprawlError):
+            raise result
+        return (
+            None
+            if (stored_batch := result.batch) is None
+            else PulledBatch.from_native(stored_batch)
+        )
 
     def reserve(self, live: LiveSubscription, query: ReservePullId) -> bool:
         """Record that another node serves a pull. Return False if the pull is a repeat."""
-        ids, key = self._pulls.ids, PullKey(query.credential, query.number, query.pull_id)
-        if key in ids:
-            return False
-        ids.add(key, PulledBatch(b"", 0), live.config.topics, query.consumer, query.node_id)
-        return True
+        key = PullKey(query.credential, query.number, query.pull_id)
+        return live.queue.reserve_pull_id(key, query.node_id, query.consumer)
 
     async def hand_over(self, query: GetLeasedBatch) -> PulledBatch:
         """End a direct pull on this node for its repeat, and return its batch, which may be empty."""
-        ids, key = self._pulls.ids, PullKey(query.credential, query.number, query.pull_id)
-        if (running := ids.running.get(key)) is not None:
-            await running.hand_over()
-        leased = ids.find(key)
-        return PulledBatch(b"", 0) if leased is None else leased.batch._replace(shards=())
+        leased = await self._stop_and_find(PullKey(query.credential, query.number, query.pull_id))
+        return PulledBatch(b"", 0) if leased is None else PulledBatch.from_native(leased[0])
+
+    async def _stop_and_find(
+        self, key: PullKey
+    ) -> tuple[tuple[bytes, int, bytes], list[str], str | None, int] | None:
+        """End the running pull with this key, and return what any pull with it has leased."""
+        while (at_shards := self._queues.stop_for_repeat(key)) is not None:
+            await asyncio.wait([at_shards])
+        return self._queues.native.leased_batch(key)
 
     async def _renew(
         self, live: LiveSubscription, options: PullOptions, batch: PulledBatch
@@ -119,33 +136,3 @@ class IdempotentPulls:
 
 def _lease_field(until: str) -> bytes:
     return b'"lease_until":"%b"' % until.encode()
-
-
-class _AwaitedPull(PendingPull):
-    """A pending pull that completes a future."""
-
-    __slots__ = ("result",)
-
-    def __init__(
-        self,
-        scheduler: PullScheduler,
-        live: LiveSubscription,
-        options: PullOptions,
-        wait_s: float,
-        key: PullKey,
-    ) -> None:
-        self.result: Final[asyncio.Future[PulledBatch | None]] = scheduler.loop.create_future()
-        super().__init__(scheduler, live, options, wait_s, self, key)
-
-    @property
-    def is_closing(self) -> bool:
-        """Whether the request has been cancelled or has its result."""
-        return self.result.done()
-
-    def send(self, batch: PulledBatch | None) -> None:
-        if not self.result.done():
-            self.result.set_result(batch)
-
-    def send_error(self, error: SprawlError) -> None:
-        if not self.result.done():
-            self.result.set_exception(error)

@@ -1,17 +1,14 @@
 """Lease messages from a subscription. HTTP pulls, event streams and WebSockets all use this."""
 
-import asyncio
 from collections.abc import Callable
-from typing import Final, cast
+from dataclasses import replace
 
-from sprawl.broker.disk_waits import DiskWaits, leader_lost
+from sprawl.broker.disk_waits import DiskWaits
 from sprawl.broker.operations.requests.subscriptions import WorkerIdentity
-from sprawl.broker.subscriptions.pull_ids import PullIds
 from sprawl.delivery.rpc.messages import Form
-from sprawl.delivery.subscriptions.consumer import Outlet, PulledBatch, PullOptions, PullProgress
+from sprawl.delivery.subscriptions.consumer import Outlet, PulledBatch, PullOptions
 from sprawl.delivery.subscriptions.live import LiveSubscription
 from sprawl.delivery.subscriptions.manager import Subscriptions
-from sprawl.delivery.subscriptions.remote_shards import RemoteShards
 from sprawl.errors import SprawlError
 from sprawl.security.principal import Principal
 from sprawl.system.clock import SECOND_NS
@@ -36,7 +33,6 @@ class Pulls:
         self._subscriptions = subscriptions
         self._disk_waits = disk
         self._commit_sequence = mark
-        self.ids: Final = PullIds()
 
     @property
     def is_draining(self) -> bool:
@@ -68,18 +64,20 @@ class Pulls:
             is_stream=is_stream,
             is_prefetch=identity.prefetches,
         )
-        worker = self._subscriptions.workers.touch(live, identity.name, identity.address)
+        workers, name_and_address = self._subscriptions.workers, (identity.name, identity.address)
         if form == "json" and live.config.ack == "explicit":
-            return live, worker.batch_options(options, is_prefetch=options.is_prefetch)
+            consumer = workers.touch(live, *name_and_address, lease_ns=options.lease_ns)
+            return live, replace(options, consumer=consumer, is_stream=False)
         # Credit and automatic acks apply per consumer, so this one keeps its own id.
-        worker.add_consumer(live, options.consumer)
+        workers.add_consumer(live, *name_and_address, options.consumer)
         return live, options
 
     def record_extension(self, name: str, identity: WorkerIdentity, lease_s: float) -> None:
         """Record that a worker extends leases. A busy worker may send no other request."""
         live = self._subscriptions.table.get(name)
-        worker = self._subscriptions.workers.touch(live, identity.name, identity.address)
-        worker.extended_until_ns = worker.seen_ns + int(lease_s * SECOND_NS)
+        self._subscriptions.workers.touch(
+            live, identity.name, identity.address, extension_ns=int(lease_s * SECOND_NS)
+        )
 
     async def pull(
         self,
@@ -89,13 +87,11 @@ class Pulls:
         *,
         outlet: Outlet | None = None,
         has_acked: bool = False,
-        progress: PullProgress | None = None,
     ) -> PulledBatch | None:
         """Lease the next batch, or return None if no message arrives within ``wait_s``.
 
         ``pull_options`` holds the consumer's format and limits. With explicit acks, messages that arrive
-        during the wait may go straight to ``outlet``. A caller that passes ``progress`` must commit
-        the leases before it sends them.
+        during the wait may go straight to ``outlet``.
 
         Raises NotFound if the subscription is deleted, and Unavailable if it changes, moves or
         cannot be read. If the same request ``has_acked`` messages, returns None instead: an error
@@ -103,12 +99,9 @@ class Pulls:
         """
         if live.config.ack != "explicit":
             outlet = None
-        if progress is None:
-            self._subscriptions.note_volatile_leases(live)
+        self._subscriptions.note_volatile_leases(live)
         try:
-            batch = await live.pull(
-                pull_options, 0 if self.is_draining else wait_s, outlet, progress=progress
-            )
+            batch = await live.pull(pull_options, 0 if self.is_draining else wait_s, outlet)
         except SprawlError:
             if has_acked:
                 return None
@@ -116,32 +109,9 @@ class Pulls:
         if batch and live.config.ack == "none":
             # At-most-once delivery: persist the progress before sending. There is no timeout,
             # because a batch that is dropped here would never be redelivered.
-            await self._subscriptions.writer.wait_until_appended(live)
+            await live.wait_until_appended()
             await self._disk_waits.synced(self._commit_sequence(), is_patient=True)
         return batch
-
-    def commit_leases(
-        self, live: LiveSubscription, batch: PulledBatch, done: Callable[[SprawlError | None], None]
-    ) -> None:
-        """Call ``done`` once the leases of a batch are durable, or with an error."""
-
-        def on_synced(is_durable: bool) -> None:
-            done(None if is_durable else leader_lost())
-
-        def on_written(written: asyncio.Future[None]) -> None:
-            if isinstance(error := written.exception(), SprawlError):
-                done(error)
-            else:
-                self._disk_waits.when_synced(self._commit_sequence(), on_synced)
-
-        if not self._subscriptions.records.has_disk:
-            done(None)
-            return
-        written = self._subscriptions.writer.write_soon(live, with_leases=True)
-        if batch.shards:
-            cast("RemoteShards", live.shards).commit_leases(batch, written, done)
-        else:
-            written.add_done_callback(on_written)
 
     def confirm_sent(self, live: LiveSubscription, pull_options: PullOptions) -> None:
         """Record that the consumer's batch was sent. With ``ack: auto`` this acknowledges it."""

@@ -7,7 +7,6 @@ from itertools import count
 from typing import Final
 
 from sprawl import jobs
-from sprawl.broker.disk_waits import leader_lost
 from sprawl.broker.operations.requests.transactions import (
     AbortProducer,
     AbortTransaction,
@@ -31,6 +30,7 @@ from sprawl.broker.transactions.served_slots import ServedSlots, not_leader_erro
 from sprawl.cloud.stats import TransactionWrites
 from sprawl.delivery.groups.table import Groups
 from sprawl.delivery.push.endpoint import Spawn
+from sprawl.delivery.subscriptions.consumer import leader_lost
 from sprawl.delivery.transactions.records import Producer, TransactionRecord, slot_of_producer
 from sprawl.delivery.transactions.state_machine import HttpSummary, Reason, TransactionRejected
 from sprawl.delivery.transactions.table import TransactionTable

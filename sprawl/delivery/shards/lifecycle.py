@@ -245,7 +245,7 @@ class ShardLifecycle:
         inactive.take(number, lambda saved: live.native.serves(saved.partition))
         if any(_needs_progress_rewrite(live, saved) for saved in added):
             live.native.mark_all_dirty()
-            self._delivery.writer.write_soon(live)
+            live.write_soon()
         self._notify_changed()
 
     async def _delete_progress(self, number: int, name_slot: int) -> None:

@@ -223,7 +223,7 @@ class LocalShards:
                 await self._handle_acks(live, address, request, response)
             case CommitLeases(is_follower):
                 followed = int.from_bytes(address.slots, "little") if is_follower else 0
-                written = delivery.writer.write_soon(live, with_leases=True)
+                written = live.write_soon(with_leases=True)
                 response.unconfirmed = await self.await_commit(written, followed)
             case Sent(consumer):
                 delivery.acks.settle_sent(live, consumer)
@@ -231,7 +231,7 @@ class LocalShards:
             case Seek(positions):
                 native.seek_to(positions)
                 response.has_more = True
-                await self.await_commit(delivery.writer.write_soon(live))
+                await self.await_commit(live.write_soon())
             case AwaitDeadLetters():
                 if (attempt := delivery.scheduler.dead_letter_attempt(live)) is not None:
                     await asyncio.wait([attempt], timeout=SHARD_POLL_S)
@@ -313,7 +313,7 @@ class LocalShards:
         if batch is not None:
             response.data, response.messages, response.gaps, _ = batch
             if live.config.ack == "none":
-                await self.await_commit(self._delivery.writer.write_soon(live))
+                await self.await_commit(live.write_soon())
 
     async def _handle_acks(
         self, live: LiveSubscription, address: Address, request: Acknowledge, response: Response
@@ -321,7 +321,7 @@ class LocalShards:
         accepts_late, followed = isinstance(request, AcknowledgeLate), 0
         if isinstance(request, AcknowledgeAsFollower):
             accepts_late, followed = request.accepts_late, int.from_bytes(address.slots, "little")
-        response.outcome, written = self._delivery.acks.apply_local(
+        response.outcome, written, has_freed = self._delivery.acks.apply_local(
             live,
             request.verb,
             request.ack_ids,
@@ -330,7 +330,7 @@ class LocalShards:
             accepts_late=accepts_late,
         )
         # Dead letters may be stored during the commit, which unblocks messages too.
-        response.has_more = live.native.take_freed() or bool(live.native.dead(1))
+        response.has_more = has_freed or bool(live.native.dead(1))
         response.unconfirmed = await self.await_commit(written, followed)
 
     async def await_commit(

@@ -1,49 +1,25 @@
-"""Apply acks, nacks, lease extensions and terminations, and schedule their progress writes."""
+"""Apply the acks of WebSockets, webhooks, other nodes and unusual HTTP requests."""
 
 import asyncio
-from collections.abc import Callable, Sequence
-from typing import Final, Protocol, cast
+from collections.abc import Sequence
+from typing import Final, cast
 
 from sprawl._native import ForwardedAcks
-from sprawl.delivery.rpc.messages import EXTENDING_VERBS, Verb
-from sprawl.delivery.subscriptions.ack_forwarding import ELSEWHERE, AckForwarder
+from sprawl.delivery.rpc.messages import Verb
+from sprawl.delivery.subscriptions.ack_forwarding import ELSEWHERE
 from sprawl.delivery.subscriptions.consumer import PullOptions
 from sprawl.delivery.subscriptions.live import LiveSubscription
-from sprawl.delivery.subscriptions.progress_writer import ProgressWriter
 from sprawl.delivery.subscriptions.remote_shards import RemoteShards, remote_shards_of
-from sprawl.delivery.subscriptions.scheduler import Scheduler
 from sprawl.delivery.subscriptions.table import SubscriptionTable
 from sprawl.limits import REASON_LENGTH_MAX
 from sprawl.system.clock import SECOND_NS
 
 
-class AckDelegate(Protocol):
-    """Stands in for the owner on another node. Implemented by ``delegate.Delegate``."""
-
-    @property
-    def acks(self) -> AckForwarder:
-        """Forwards the acks of remote partitions."""
-
-    def record_acks(self, *, has_freed: bool) -> None:
-        """Note that acks were applied to the local shard, which may have unblocked messages."""
-
-
 class AckHandler:
     """Applies acks and nacks locally, and forwards the rest to their partitions' leaders."""
 
-    def __init__(
-        self,
-        table: SubscriptionTable,
-        writer: ProgressWriter,
-        scheduler: Scheduler,
-        has_disk: bool,
-        now_ns: Callable[[], int],
-    ) -> None:
+    def __init__(self, table: SubscriptionTable) -> None:
         self._table: Final = table
-        self._writer: Final = writer
-        self._scheduler: Final = scheduler
-        self._has_disk: Final = has_disk
-        self._now_ns: Final = now_ns
 
     async def apply(
         self,
@@ -85,7 +61,7 @@ class AckHandler:
             # Every lease counts as started.
             verb = "extend"
         reason = reason[:REASON_LENGTH_MAX]
-        outcome, written = self.apply_local(
+        outcome, written, _ = self.apply_local(
             live, verb, ack_ids, seconds, reason, accepts_late=accepts_late
         )
         if live.shards is None or ELSEWHERE not in outcome:
@@ -105,51 +81,17 @@ class AckHandler:
         reason: str,
         *,
         accepts_late: bool = False,
-    ) -> tuple[list[str], asyncio.Future[None] | None]:
+    ) -> tuple[list[str], asyncio.Future[None] | None, bool]:
         """Like ``apply_nowait``, but only for the partitions that this node serves.
 
-        Returns a result per id, ``elsewhere`` for other partitions, and any pending progress write.
+        Returns a result per id (``elsewhere`` for other partitions), any pending progress write,
+        and whether messages may have become deliverable.
         """
-        live.touched_ns = self._now_ns()
-        live.mark_busy()
         ns = None if seconds is None else int(seconds * SECOND_NS)
-        live.expire_leases()
-        outcome = live.native.acknowledge(verb, ack_ids, ns, self._now_ns(), accepts_late, reason)
-        # Wake consumers even if all ids were rejected, because leases may have expired.
-        live.wake_unblocked_consumers()
-        if "ok" not in outcome:
-            return outcome, None
-        if verb != "ack" and verb not in EXTENDING_VERBS:
-            self._scheduler.store_dead_letters(live)
-        return outcome, self._writer.write_soon(live, with_leases=verb in EXTENDING_VERBS)
-
-    def ack(
-        self, live: LiveSubscription, body: bytes, delegate: AckDelegate | None = None
-    ) -> tuple[bytes | ForwardedAcks, asyncio.Future[None] | None] | None:
-        """Apply a plain ack request body natively. Returns the response body and any pending write.
-
-        If other leaders apply some of the acks, the body is available from the returned object once
-        the future completes. Returns None, with nothing acknowledged, if the request needs the
-        general path. A node other than the owner passes its ``delegate``.
-        """
-        now_ns = live.touched_ns = self._now_ns()
-        live.mark_busy()
-        live.expire_leases()
-        acked = live.native.ack(body, now_ns)
-        if acked is None:
-            return None
-        response, has_settled, has_freed = acked
-        live.wake_unblocked_consumers(has_freed=has_freed)
-        # Retention holds and shards need the write even without a disk tier.
-        is_written = self._has_disk or live.config.hold_retention or live.revision
-        written = self._writer.write_soon(live) if has_settled and is_written else None
-        if delegate is not None:
-            delegate.record_acks(has_freed=has_freed)
-        if isinstance(response, ForwardedAcks):
-            written = (delegate or cast("RemoteShards", live.shards)).acks.forward(
-                response, written
-            )
-        return response, written
+        outcome, has_freed = live.queue.acknowledge((verb, ns, reason, accepts_late), ack_ids)
+        # Even a rejection may report the effect of an earlier request that is not yet written.
+        is_written = "ok" in outcome or live.has_unwritten_acks
+        return outcome, live.write_soon() if is_written else None, has_freed
 
     def auto_ack_sent(self, live: LiveSubscription, options: PullOptions) -> None:
         """Acknowledge a consumer's messages after sending them, if the ack mode is ``auto``."""
@@ -162,4 +104,4 @@ class AckHandler:
         """Acknowledge all of a consumer's messages in the local partitions."""
         live.native.ack_all(consumer)
         live.wake_unblocked_consumers()
-        self._writer.write_soon(live)
+        live.write_soon()

@@ -3,9 +3,11 @@
 from dataclasses import dataclass
 from typing import Final, NamedTuple, Protocol
 
+import orjson
+
 from sprawl.common.model import Slots
 from sprawl.delivery.rpc.messages import Form
-from sprawl.errors import SprawlError, Unavailable
+from sprawl.errors import Timeout, Unavailable
 
 STALLED_CONSUMER_MESSAGE: Final = (
     "consumer disconnected: it stalled and its lease expired while the subscription was full"
@@ -29,16 +31,25 @@ class PullOptions:
     is_prefetch: bool = False
 
 
-@dataclass(slots=True)
-class PullProgress:
-    """Lets a caller stop a pull without losing the leases that a shard is granting.
+class QueueSettings(NamedTuple):
+    """The settings of a subscription that its native consumer queue needs."""
 
-    While the pull ``is_at_shards``, the caller sets ``is_abandoned`` instead of cancelling it. The
-    pull then returns the shards' messages, if any, and does not continue.
-    """
+    subscription: int
+    topics: tuple[str, ...]
+    consumers_settle: bool
+    settles_on_lease: bool
+    disconnects_stalled: bool
+    is_fair: bool
+    stores_progress: bool
+    stores_leases: bool
 
-    is_at_shards: bool = False
-    is_abandoned: bool = False
+
+class PullKey(NamedTuple):
+    """Identifies a pull that has a ``Pull-Id``. ``credential`` is empty without authentication."""
+
+    credential: str
+    subscription_id: int
+    pull_id: bytes
 
 
 class PulledBatch(NamedTuple):
@@ -52,6 +63,16 @@ class PulledBatch(NamedTuple):
     gaps: tuple[dict[str, object], ...] = ()
     shards: tuple[tuple[str | None, Slots], ...] = ()
 
+    @classmethod
+    def from_native(cls, batch: tuple[bytes, int, bytes]) -> PulledBatch:
+        """Convert the messages, count and JSON gaps that a consumer queue returns."""
+        data, messages, gaps = batch
+        return cls(data, messages, tuple(orjson.loads(gaps)) if gaps else ())
+
+    def to_native(self) -> tuple[bytes, int, bytes]:
+        """Reverse ``from_native``."""
+        return self.data, self.messages, orjson.dumps(self.gaps) if self.gaps else b""
+
 
 class Outlet(Protocol):
     """Writes messages to a consumer's connection without waking its task."""
@@ -64,26 +85,10 @@ class Outlet(Protocol):
         """Write messages to the consumer. Called only while ``is_open``."""
 
 
-class Waiter(Protocol):
-    """A consumer in a subscription's wait queue.
-
-    When the subscription dequeues it, it gets exactly one result or exception. It must resume in a
-    later event loop iteration.
-    """
-
-    @property
-    def pull_options(self) -> PullOptions:
-        """The consumer's pull parameters."""
-
-    @property
-    def outlet(self) -> Outlet | None:
-        """Where to write messages directly, or None if the consumer must be woken."""
-
-    def set_result(self, has_turn: bool, /) -> None:
-        """End the wait: True if the consumer should call ``pull``, False if draining."""
-
-    def set_exception(self, error: SprawlError, /) -> None:
-        """Fail the wait with an error that ``pull`` would raise."""
+def leader_lost() -> Timeout:
+    """Return the error for a write whose outcome is unknown after a leader change or timeout."""
+    detail = "the leader changed or too few replicas responded; the outcome is unknown"
+    return Timeout(detail, code="leader_lost")
 
 
 def not_leader_error() -> Unavailable:

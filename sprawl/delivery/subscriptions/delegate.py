@@ -34,8 +34,8 @@ from sprawl.delivery.subscriptions.ack_forwarding import AckForwarder
 from sprawl.delivery.subscriptions.delegations import allows_direct_pulls
 from sprawl.delivery.subscriptions.live import NEVER_NS, LiveSubscription
 from sprawl.delivery.subscriptions.table import SubscriptionTable
-from sprawl.delivery.subscriptions.workers import Worker
 from sprawl.errors import SprawlError
+from sprawl.limits import WORKER_NAME_LENGTH_MAX
 
 # A subscription with fewer pulls at this node within DELEGATION_S stays with its owner.
 _PULLS_MIN: Final = 3
@@ -61,7 +61,7 @@ class Delegate:
         self._client_pulls = 0
         self._served_pulls = 0
         self._updated_slots: Slots = 0
-        self._workers: Final[dict[Worker, None]] = {}
+        self._workers: Final[dict[tuple[bytes, str], None]] = {}
         self._had_backlog = False
         self._has_news = False
         self._is_reporting = False
@@ -120,11 +120,11 @@ class Delegate:
         others = [node_id for node_id in delegation.nodes if node_id != self.node_id]
         return others[self._round_robin_offset % len(others)] if others else None
 
-    def record_pull(self, worker: Worker, *, has_leased: bool) -> None:
+    def record_pull(self, name: bytes, address: str, *, has_leased: bool) -> None:
         """Note that a worker has pulled from the local shard."""
         self._served_pulls += has_leased
         if len(self._workers) < REPORTED_WORKERS_MAX:
-            self._workers[worker] = None
+            self._workers[name[:WORKER_NAME_LENGTH_MAX], address] = None
         self._report_soon(is_urgent=self._has_backlog != self._had_backlog)
 
     def record_acks(self, *, has_freed: bool) -> None:
@@ -199,7 +199,7 @@ class Delegate:
             is_withholding=self._is_withholding,
             updated_slots=slot_bits(updated).rstrip(b"\0"),
             due_in_ns=None if due_ns == NEVER_NS else max(0, due_ns - live.now_ns()),
-            workers=[(worker.name, worker.address) for worker in self._workers],
+            workers=[(_ascii(name), address) for name, address in self._workers],
         )
         self._client_pulls = self._served_pulls = self._updated_slots = 0
         self._workers.clear()
@@ -219,6 +219,11 @@ class Delegate:
         for node_id, count in () if delegation is None else delegation.redirects:
             self._redirects.extend([node_id] * count)
         return True
+
+
+def _ascii(name: bytes) -> str:
+    """Replace each non-ASCII byte with ``?``, as the worker table does."""
+    return name.decode("latin-1").encode("ascii", "replace").decode()
 
 
 _OPTIONAL_DELEGATION: Final = cast("type[Delegation | None]", Delegation | None)

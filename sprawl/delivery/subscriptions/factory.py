@@ -3,6 +3,7 @@
 from collections.abc import Callable
 from typing import Final
 
+from sprawl._hot.consumers import QueueDriver
 from sprawl._native import AckSeal, Subscription
 from sprawl._native import Engine as NativeEngine
 from sprawl.delivery.state.config import SubscriptionConfig
@@ -51,23 +52,24 @@ def new_native_subscription(
 
 
 class SubscriptionFactory:
-    """Creates subscriptions that share this node's engine, ack signer, scheduler and counters."""
+    """Creates subscriptions that share this node's engine, ack signer, queues and counters."""
 
     def __init__(
         self,
         engine: NativeEngine,
         seal: AckSeal,
-        busy: set[LiveSubscription],
+        driver: QueueDriver,
+        *,
         counters: dict[str, int],
-        now_ns: Callable[[], int],
-        write_leases: Callable[[LiveSubscription], object],
+        has_disk: bool,
+        on_nacked: Callable[[LiveSubscription], None],
     ) -> None:
-        self._write_leases: Final = write_leases
         self._engine: Final = engine
         self._ack_signer: Final = seal
-        self._due_for_maintenance: Final = busy
+        self._driver: Final = driver
         self._counters: Final = counters
-        self._now_ns: Final = now_ns
+        self._has_disk: Final = has_disk
+        self._on_nacked: Final = on_nacked
 
     def create(
         self, number: int, name: str, config: SubscriptionConfig, revision: int = 0
@@ -106,9 +108,9 @@ class SubscriptionFactory:
             name,
             config,
             native,
-            self._due_for_maintenance,
-            self._counters,
-            self._now_ns,
+            self._driver,
             revision,
-            write_leases=self._write_leases,
+            counters=self._counters,
+            has_disk=self._has_disk,
+            on_nacked=self._on_nacked,
         )

@@ -2,16 +2,16 @@
 
 import logging
 import time
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 from typing import Final
 
+from sprawl._hot.consumers import QueueDriver
 from sprawl._native import (
     SlotSet,
     progress_lacks_pages,
     progress_page_numbers,
     topic_id_text,
-    write_progress,
 )
 from sprawl.common.model import Slots, slot_bits, slots_of
 from sprawl.delivery.registry import SubscriptionInfo
@@ -25,9 +25,8 @@ from sprawl.delivery.state.records import (
     read_records,
 )
 from sprawl.delivery.subscriptions.factory import SubscriptionFactory
-from sprawl.delivery.subscriptions.live import LiveSubscription
+from sprawl.delivery.subscriptions.live import LiveSubscription, write_progress
 from sprawl.delivery.subscriptions.metrics import DeliveryMetrics
-from sprawl.delivery.subscriptions.progress_writer import ProgressWriter
 from sprawl.delivery.subscriptions.scheduler import Scheduler
 from sprawl.delivery.subscriptions.table import SubscriptionTable
 from sprawl.errors import SprawlError
@@ -50,7 +49,7 @@ class SubscriptionLoader:
         self,
         table: SubscriptionTable,
         factory: SubscriptionFactory,
-        writer: ProgressWriter,
+        queues: QueueDriver,
         scheduler: Scheduler,
         metrics: DeliveryMetrics,
         records: Records,
@@ -60,7 +59,7 @@ class SubscriptionLoader:
     ) -> None:
         self._table: Final = table
         self._factory: Final = factory
-        self._writer: Final = writer
+        self._queues: Final = queues
         self._scheduler: Final = scheduler
         self._metrics: Final = metrics
         self._records: Final = records
@@ -140,7 +139,7 @@ class SubscriptionLoader:
         In-flight state is persisted for the next leader, and consumers are told to retry.
         """
         # Append this tick's acks while the log still accepts them.
-        self._writer.flush()
+        self._queues.flush()
         self._table.remove_slots(slots)
         gone = slots_of(slots)
         # Removing names in reverse order keeps deletions from the sorted list cheap.
@@ -150,7 +149,7 @@ class SubscriptionLoader:
             if (live := self._table.by_name[name]).slot in slots
         ]
         shards = [live for live in self._table.loaded_subscriptions if live.scope & gone]
-        self._writer.write_all(dict.fromkeys((*owned, *shards)))
+        self.write_all(dict.fromkeys((*owned, *shards)))
         scopes: dict[Slots, SlotSet] = {}
         for live in shards:
             scope = live.scope & ~gone
@@ -167,6 +166,16 @@ class SubscriptionLoader:
         self.inactive.unload(slots)
         for live in owned:
             self.on_moved(live.name)
+
+    def write_all(self, lives: Iterable[LiveSubscription]) -> None:
+        """Append all unwritten progress for the next leader or start. A failure is only logged."""
+        try:
+            write_progress(list(lives), with_leases=True)
+        except SprawlError as error:
+            _log.warning(
+                "Could not persist subscription progress; recent messages may be redelivered: %s",
+                error,
+            )
 
     def _release_ownership(self, live: LiveSubscription) -> None:
         """Give up ownership of a subscription, but keep tracking its local partitions.
@@ -230,7 +239,7 @@ class SubscriptionLoader:
 
     def save_shard(self, live: LiveSubscription) -> None:
         """Persist a subscription's local progress, and keep a copy in ``inactive`` to resume."""
-        self._writer.write_all([live])
+        self.write_all([live])
         self.inactive.put(
             SavedProgress(live.number, slot, partition, live.revision, progress, leases)
             for slot, partition, progress, leases in live.native.snapshot()
@@ -241,7 +250,7 @@ class SubscriptionLoader:
 
         Raises SprawlError if the log rejects the records.
         """
-        write_progress([live.native], True, self._now_ns())
+        write_progress([live], with_leases=True)
         self._records.write(live.slot, *live.config_record(revision=1))
         # The shards read the progress records from the owner's slot, but not the pages.
         self.inactive.put(

@@ -9,14 +9,14 @@ import secrets
 from bisect import bisect_left
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import suppress
-from functools import partial
 from heapq import merge
 from itertools import islice, takewhile
 from operator import attrgetter
 from typing import Final, Literal, Protocol
 
+from sprawl._hot.consumers import QueueDriver
 from sprawl._native import Engine as NativeEngine
-from sprawl._native import Subscription, write_progress
+from sprawl._native import Subscription
 from sprawl.delivery.registry import Registry, SubscriptionInfo
 from sprawl.delivery.rpc.messages import (
     CursorEntry,
@@ -49,7 +49,7 @@ from sprawl.delivery.subscriptions.delegate import Delegates
 from sprawl.delivery.subscriptions.factory import SubscriptionFactory
 from sprawl.delivery.subscriptions.idle_expiry import IdleExpiry
 from sprawl.delivery.subscriptions.invalid import InvalidSubscriptions
-from sprawl.delivery.subscriptions.live import LiveSubscription
+from sprawl.delivery.subscriptions.live import LiveSubscription, write_progress
 from sprawl.delivery.subscriptions.loader import SubscriptionLoader
 from sprawl.delivery.subscriptions.loss_forecast import LossMonitor
 from sprawl.delivery.subscriptions.metrics import TICKS_PER_S, DeliveryMetrics
@@ -59,7 +59,6 @@ from sprawl.delivery.subscriptions.positions import (
     Positions,
     seek_locally,
 )
-from sprawl.delivery.subscriptions.progress_writer import ProgressWriter
 from sprawl.delivery.subscriptions.remote_shards import remote_shards_of
 from sprawl.delivery.subscriptions.scheduler import Scheduler
 from sprawl.delivery.subscriptions.table import SubscriptionTable
@@ -145,30 +144,34 @@ class Subscriptions:
         self.registry: Final = Registry()
         self.metrics: Final = DeliveryMetrics(now_ns)
         self.scheduler: Final = Scheduler(engine, self.metrics, now_ns)
+        slots: set[int] = set()
+        self.keyring: Final = Keyring(records, slots, now_ns)
+        self.queues: Final = QueueDriver(engine, self.keyring.seal, self.scheduler.busy, now_ns)
         self.table: Final = SubscriptionTable(
-            self.scheduler, self.metrics, self._idle_expiry, InvalidSubscriptions(engine)
+            self.scheduler,
+            self.metrics,
+            self._idle_expiry,
+            InvalidSubscriptions(engine),
+            self.queues,
+            slots,
         )
-        self.writer: Final = ProgressWriter(self.table.find, now_ns)
-        self.acks: Final = AckHandler(
-            self.table, self.writer, self.scheduler, records.has_disk, now_ns
-        )
+        self.acks: Final = AckHandler(self.table)
         self.losses: Final = LossMonitor(engine, has_disk=records.has_disk, now_ns=now_ns)
-        self.workers: Final = WorkerTable(now_ns)
+        self.workers: Final = WorkerTable(self.queues.native, now_ns)
         # Shards track consumers by id. A random start avoids the ids of a previous owner.
         self._last_consumer_id = secrets.randbits(31)
-        self.keyring: Final = Keyring(records, self.table.slots, now_ns)
         self.factory: Final = SubscriptionFactory(
             engine,
             self.keyring.seal,
-            self.scheduler.busy,
-            self.metrics.counters,
-            now_ns,
-            partial(self.writer.write_soon, with_leases=True),
+            self.queues,
+            counters=self.metrics.counters,
+            has_disk=records.has_disk,
+            on_nacked=self.scheduler.store_dead_letters,
         )
         self.loader: Final = SubscriptionLoader(
             self.table,
             self.factory,
-            self.writer,
+            self.queues,
             self.scheduler,
             self.metrics,
             records,
@@ -443,7 +446,7 @@ class Subscriptions:
             return shards.seek(positions)
         seek_locally(live.native, start, self.now_ns())
         self._record_seek(live, start)
-        write_progress([live.native], False, self.now_ns())
+        write_progress([live], with_leases=False)
         live.mark_busy()
         live.wake_unblocked_consumers()
         return None
@@ -507,7 +510,7 @@ class Subscriptions:
                 f"subscription {name[:64]!r} is pushed to its endpoint and cannot be pulled",
                 code="subscription_conflict",
             )
-        lease_ns = int((live.config.lease_s if lease_s is None else lease_s) * SECOND_NS)
+        lease_ns = live.lease_ns if lease_s is None else int(lease_s * SECOND_NS)
         return live, PullOptions(
             consumer=self.new_consumer(),
             form=form,
@@ -557,17 +560,17 @@ class Subscriptions:
         """
         if known is not None:
             # The replacement treats the progress that it inherits as persisted, including its pages.
-            write_progress([known.native], True, self.now_ns())
+            write_progress([known], with_leases=True)
             self._inherit_progress(live, known, has_new=has_new)
         self.keyring.renew_keys()
         record = live.config_record()
-        write_progress([live.native], True, self.now_ns())
+        write_progress([live], with_leases=True)
         # Write the configuration last, so that a crash cannot leave it without its progress.
         self.records.write(live.slot, *record)
         if live.config.hold_retention:
             # Replicas ignored the progress that preceded the configuration.
             live.native.mark_all_dirty()
-            write_progress([live.native], True, self.now_ns())
+            write_progress([live], with_leases=True)
 
     def _inherit_progress(
         self, live: LiveSubscription, known: LiveSubscription, *, has_new: bool

@@ -15,6 +15,7 @@ from dataclasses import replace
 from itertools import starmap
 from typing import Final, cast
 
+from sprawl._hot.consumers import Request as QueuedRequest
 from sprawl.common.model import Slots, slot_bits, slots_of
 from sprawl.delivery.rpc.coordination import WITHHELD_PULL_ROUNDS, Coordination
 from sprawl.delivery.rpc.health import DeliveryHealth
@@ -114,6 +115,8 @@ class RemoteShards:
     @property
     def may_have_messages(self) -> bool:
         """Whether another partition leader may have deliverable messages."""
+        if not self._live.native.has_remote:
+            return False
         if news := self._live.native.take_remote_updates():
             self._slots_to_poll |= int.from_bytes(news, "little")
         return bool(self._slots_to_poll and self._slots_to_poll & self._remote_slots)
@@ -228,6 +231,34 @@ class RemoteShards:
             live.wake()
         return delegation
 
+    def start_pull(self, request: QueuedRequest, *, poll_all: bool) -> None:
+        """Run ``take`` in the background for a request in the queue, and report the result to it."""
+        request.set_task(self._router.spawn(self._pull_for(request, poll_all)))
+
+    async def _pull_for(self, request: QueuedRequest, poll_all: bool) -> None:
+        live = self._live
+        while (limits := request.limits) is not None:
+            consumer, messages_max, bytes_max, lease_ns, is_prefetch = limits
+            options = PullOptions(
+                consumer=consumer,
+                messages_max=messages_max,
+                bytes_max=bytes_max,
+                lease_ns=lease_ns,
+                is_prefetch=is_prefetch,
+            )
+            try:
+                batch = await self.take(options, poll_all=poll_all)
+            except SprawlError as error:
+                request.fail(error)
+                return
+            if batch is not None:
+                if request.complete_from_shards(batch.to_native(), bool(batch.shards)):
+                    await self._commit_leases(batch, request)
+                return
+            if not isinstance(step := live.attempt(request), bool):
+                return
+            poll_all = step
+
     async def take(self, options: PullOptions, *, poll_all: bool) -> PulledBatch | None:
         """Lease messages locally and from the leaders that may have some, or return None.
 
@@ -316,16 +347,15 @@ class RemoteShards:
         self, node_id: str | None, slots: Slots, options: PullOptions, *, is_stream: bool
     ) -> Response:
         """Pull from a leader. Tokens are spent first, because other pulls run meanwhile."""
-        if (limiter := self._live.rate_limiter) is None:
+        if not self._live.config.max_rate:
             return await self._pull_from_node(node_id, slots, options, is_stream=is_stream)
-        unused = min(options.messages_max, limiter.allowance())
-        limiter.spend(unused)
+        unused = self._live.queue.reserve_rate(options.messages_max)
         try:
             options = replace(options, messages_max=unused)
             response = await self._pull_from_node(node_id, slots, options, is_stream=is_stream)
             unused -= response.messages
         finally:
-            limiter.refund(unused)
+            self._live.queue.refund_rate(unused)
         return response
 
     async def _pull_from_node(
@@ -368,16 +398,11 @@ class RemoteShards:
             return None
         return batch if batch.messages else None
 
-    def commit_leases(
-        self,
-        batch: PulledBatch,
-        written: asyncio.Future[None],
-        done: Callable[[SprawlError | None], None],
-    ) -> None:
-        """Call ``done`` once a batch's leases are durable at all their leaders, or with an error.
+    async def _commit_leases(self, batch: PulledBatch, request: QueuedRequest) -> None:
+        """Commit a batch's leases at all their leaders, and report the result to its request.
 
-        ``written`` is the pending local write. This is not part of the pull request, because the
-        pulls from a shard run one at a time and must not wait for each other's commits.
+        This is not part of the pull request, because the pulls from a shard run one at a time and
+        must not wait for each other's commits.
         """
         commits = self._router.follower_commits
 
@@ -386,17 +411,15 @@ class RemoteShards:
             response = await self._request(node_id, slots, CommitLeases(is_follower))
             await commits.confirm(response.unconfirmed)
 
-        async def commit() -> None:
-            try:
-                await asyncio.gather(
-                    self._router.await_commit(written), *starmap(commit_at, batch.shards)
-                )
-            except SprawlError as error:
-                done(unknown_outcome_error(error))
-            else:
-                done(None)
-
-        self._router.spawn(commit())
+        written = self._live.write_soon(with_leases=True)
+        try:
+            await asyncio.gather(
+                self._router.await_commit(written), *starmap(commit_at, batch.shards)
+            )
+        except SprawlError as error:
+            request.end_remote_commit(unknown_outcome_error(error))
+        else:
+            request.end_remote_commit(None)
 
     def auto_ack_sent(self, consumer: int) -> None:
         """Tell the other partition leaders to auto-ack the messages sent to a consumer.

@@ -7,8 +7,7 @@ from itertools import islice
 from typing import Final, Protocol
 
 from sprawl._native import Engine as NativeEngine
-from sprawl._native import write_progress
-from sprawl.delivery.subscriptions.live import NEVER_NS, LiveSubscription
+from sprawl.delivery.subscriptions.live import NEVER_NS, LiveSubscription, write_progress
 from sprawl.delivery.subscriptions.metrics import DeliveryMetrics
 from sprawl.limits import (
     PAGE_KEPT_S,
@@ -127,7 +126,7 @@ class Scheduler:
                 live.native.drop_pending_progress()
         visited = self._next_batch(now_ns)
         if visited:
-            write_progress([live.native for live in visited], True, now_ns)
+            write_progress(visited, with_leases=True)
             for live in visited:
                 self.store_dead_letters(live)
                 self._collect_metrics_and_deactivate_idle(live, now_ns)

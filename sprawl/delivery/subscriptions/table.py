@@ -5,6 +5,7 @@ from collections import Counter
 from collections.abc import Callable, Collection, Iterable
 from typing import Final
 
+from sprawl._hot.consumers import QueueDriver
 from sprawl._native import TopicTrie
 from sprawl.common.model import Slots, slots_of
 from sprawl.delivery.registry import trie_entries
@@ -17,14 +18,13 @@ from sprawl.delivery.subscriptions.idle_expiry import IdleExpiry
 from sprawl.delivery.subscriptions.invalid import InvalidSubscriptions
 from sprawl.delivery.subscriptions.live import LiveSubscription
 from sprawl.delivery.subscriptions.metrics import DeliveryMetrics
-from sprawl.delivery.subscriptions.rate_limiter import RateLimiter
 from sprawl.delivery.subscriptions.remote_shards import RemoteShards
 from sprawl.delivery.subscriptions.scheduler import Scheduler
 from sprawl.delivery.subscriptions.watcher import Watcher
 from sprawl.errors import (
     NotFound,
 )
-from sprawl.limits import SUBSCRIPTIONS_MAX
+from sprawl.limits import RATE_BURST_S, SUBSCRIPTIONS_MAX
 from sprawl.security.fair_share import FairShare, owner_of
 
 
@@ -37,12 +37,15 @@ class SubscriptionTable:
         metrics: DeliveryMetrics,
         idle: IdleExpiry,
         invalid: InvalidSubscriptions,
+        queues: QueueDriver,
+        slots: set[int],
     ) -> None:
+        self._queues: Final = queues
         self.invalid: Final = invalid
         self._scheduler: Final = scheduler
         self._metrics: Final = metrics
         self._idle_expiry: Final = idle
-        self.slots: Final[set[int]] = set()
+        self.slots: Final = slots
         """The slots that this node serves."""
         self.by_name: Final[dict[str, LiveSubscription]] = {}
         """The subscriptions that this node owns."""
@@ -69,7 +72,6 @@ class SubscriptionTable:
         self.is_draining = False
         self._by_id: Final[dict[int, LiveSubscription]] = {}
         self._served_slots_bitset: Slots | None = None
-        self._watcher: Watcher | None = None
 
     @property
     def served(self) -> Slots:
@@ -122,12 +124,13 @@ class SubscriptionTable:
         ``register_as_owner`` also indexes its name.
         """
         self._by_id[live.number] = live
+        live.open()
         if live.config.hold_retention:
             self.retention_holds_count += 1
             live.native.hold()
         self._scheduler.activate(live)
-        if self._watcher is not None:
-            live.attach(self._watcher)
+        if self._queues.watcher is not None:
+            live.watch()
         if self.is_draining:
             live.drain()
 
@@ -141,7 +144,7 @@ class SubscriptionTable:
         if live.config.idle_expiry_s:
             self._idle_expiry.add(live)
         if live.config.max_rate:
-            live.rate_limiter = RateLimiter(live.config.max_rate, live.wake)
+            live.queue.set_rate_limit(live.config.max_rate, live.config.max_rate * RATE_BURST_S)
         self.connect_shards(live)
         self.on_change(live.name, live.config, True)
         self.on_owned(live)
@@ -151,8 +154,8 @@ class SubscriptionTable:
         if live.revision:
             assert self.new_shard_client is not None, "sharding requires cluster links"
             live.shards = self.new_shard_client(live)
-            if self._watcher is not None:
-                live.attach(self._watcher)
+            if self._queues.watcher is not None:
+                live.watch()
             self.unsharded.pop(live, None)
         else:
             self.unsharded[live] = None
@@ -179,10 +182,10 @@ class SubscriptionTable:
 
     def attach(self, watcher: Watcher) -> None:
         """Register all current and future subscriptions for new-record notifications."""
-        self._watcher = watcher
+        self._queues.watcher = watcher
         self.invalid.attach(watcher)
         for live in self.loaded_subscriptions:
-            live.attach(watcher)
+            live.watch()
 
     def drain(self) -> None:
         """End all current and future waiting pulls with an empty result, for shutdown."""

@@ -1,4 +1,4 @@
-"""How a subscription learns of new topics and messages."""
+"""How a subscription learns of new topics, messages and commits."""
 
 from collections.abc import Callable
 from typing import Final, Protocol
@@ -7,7 +7,7 @@ from sprawl._native import Subscription
 
 
 class Watcher(Protocol):
-    """Notifies readers of new records and performs their disk reads."""
+    """Notifies readers of new records and commits, and performs their disk reads."""
 
     def watch(self, reader: object, callback: Callable[[], None]) -> None:
         """Call ``callback`` once per tick in which the reader has new data."""
@@ -25,6 +25,14 @@ class Watcher(Protocol):
         """Start the disk read that the reader needs, and pass its success to ``callback``.
 
         Returns False if no read is needed.
+        """
+
+    def when_synced(
+        self, mark: int, callback: Callable[[bool], None], is_patient: bool = False
+    ) -> None:
+        """Call ``callback(True)`` once all writes up to commit sequence ``mark`` are durable.
+
+        Passes False after a leader change or timeout. ``is_patient`` disables the timeout.
         """
 
 

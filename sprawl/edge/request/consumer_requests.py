@@ -1,23 +1,24 @@
-"""Translate pull, ack and credit requests to broker calls, and pull results to JSON.
+"""Translate pull, ack and credit requests to broker calls.
 
-The HTTP handlers, the pull fast path and the subscription WebSocket share these functions.
+The HTTP handlers and the subscription WebSocket share these functions.
 """
 
 from collections.abc import Iterable
-from functools import lru_cache
+from typing import Final
 
-import orjson
 from msgspec import UNSET, to_builtins
 
 from sprawl._native import Credit
 from sprawl.broker.operations.requests.subscriptions import AckCommand, WorkerIdentity
 from sprawl.broker.subscriptions.pull import Consumer, Pulls, pull_bytes_max
 from sprawl.delivery.rpc.messages import Form, Verb
-from sprawl.delivery.subscriptions.consumer import PulledBatch
 from sprawl.edge.request.json_body import convert, parse
 from sprawl.edge.schemas.requests import Ack, CreditGrant, Extend, Nack, Pull, Term
 from sprawl.errors import InvalidRequest
 from sprawl.security.principal import Principal
+
+ACK_RESULTS_HEADER: Final = b"forwarded-ack-results"
+"""Replaces the ack ids of a pull that a node forwards after applying them. It has a letter per id."""
 
 
 def identify_worker(headers: Iterable[tuple[bytes, bytes]], address: str) -> WorkerIdentity:
@@ -74,32 +75,6 @@ def ack_command(request: Ack, default_lease_s: float, pointer: str = "") -> AckC
     if isinstance(request, Term):
         return AckCommand("term", ack_ids, reason=request.reason, accepts_late=request.late)
     return AckCommand("ack", ack_ids, accepts_late=request.late)
-
-
-def encode_pull_response(
-    batch: PulledBatch | None,
-    topics: tuple[str, ...],
-    ack_results: bytes = b"",
-    *,
-    is_prefetch: bool = False,
-) -> bytes:
-    """Encode the response to a pull from a subscription to ``topics``.
-
-    ``ack_results`` is empty or ``,"results":[...]``.
-    """
-    rest = b',"prefetched":true' + ack_results if is_prefetch else ack_results
-    if batch is None:
-        return b'{"messages":[]%b}\n' % rest
-    gaps = b',"gaps":' + orjson.dumps(batch.gaps) if batch.gaps else b""
-    return b'{"messages":[%b]%b%b%b}\n' % (batch.data, _topic_field(topics), gaps, rest)
-
-
-@lru_cache(maxsize=4_096)
-def _topic_field(topics: tuple[str, ...]) -> bytes:
-    """Name a subscription's only topic, which its messages omit and an edit can change."""
-    if len(topics) != 1 or "*" in topics[0] or ">" in topics[0]:
-        return b""
-    return b',"topic":' + orjson.dumps(topics[0])
 
 
 def parse_command(message: bytes, names: str) -> tuple[str, object]:

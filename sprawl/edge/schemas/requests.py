@@ -18,9 +18,6 @@ from sprawl.configs.subscription import (
 )
 from sprawl.configs.topic import TOPIC_SETTINGS
 
-PULL_MESSAGES_DEFAULT: Final = 100
-PULL_BYTES_DEFAULT: Final = 1024 * 1024
-
 # The largest integer that every JSON implementation represents exactly is 2**53 - 1.
 _Amount = Annotated[int, Meta(ge=0, le=(1 << 53) - 1)]
 _Ttl = Annotated[int, Meta(ge=0, le=limits.TTL_S_MAX)]
@@ -80,8 +77,8 @@ class Pull(_Strict):
     """A request for messages. The messages in `ack_ids` are acknowledged first."""
 
     ack_ids: _AckIds | UnsetType = UNSET
-    max: Annotated[int, Meta(ge=1, le=limits.PULL_MESSAGES_MAX)] = PULL_MESSAGES_DEFAULT
-    max_bytes: Annotated[int, Meta(ge=1, le=limits.READ_BYTES_MAX)] = PULL_BYTES_DEFAULT
+    max: Annotated[int, Meta(ge=1, le=limits.PULL_MESSAGES_MAX)] = limits.PULL_MESSAGES_DEFAULT
+    max_bytes: Annotated[int, Meta(ge=1, le=limits.READ_BYTES_MAX)] = limits.PULL_BYTES_DEFAULT
     wait_s: Annotated[float, Meta(ge=0, le=limits.READ_WAIT_S_MAX)] = 0
     lease_s: LeaseSeconds | UnsetType = UNSET
 

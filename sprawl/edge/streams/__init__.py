@@ -1,4 +1,4 @@
-"""Long-lived consumer connections that bypass the ASGI application.
+"""Consumer connections and requests that bypass the ASGI application.
 
 Start with ``topic_socket``.
 """

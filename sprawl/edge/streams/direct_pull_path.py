@@ -5,54 +5,49 @@ returns to the engine, which forwards it to the owner or to a node with a backlo
 reports every invalid or denied request.
 """
 
-import asyncio
 from collections.abc import Callable
-from typing import Final
+from functools import partial
+from typing import Final, NamedTuple
 
 from sprawl._hot.interfaces import Connection, ParsedRequest
-from sprawl.broker.subscriptions.acks import Acks
-from sprawl.broker.subscriptions.direct_pull import DirectPull
-from sprawl.broker.subscriptions.pull import Pulls, pull_bytes_max
-from sprawl.broker.subscriptions.pull_ids import pull_key
+from sprawl._native import Completion, ConsumerRequest
 from sprawl.delivery.push.endpoint import Spawn
 from sprawl.delivery.subscriptions.delegate import Delegate
 from sprawl.delivery.subscriptions.manager import Subscriptions
-from sprawl.edge.request.consumer_requests import encode_pull_response, identify_worker
-from sprawl.edge.request.pull_body import (
-    ACK_RESULTS_HEADER,
-    decode_limits,
-    encode_ack_results,
-    results_field,
-    split_acks,
-)
-from sprawl.errors import InvalidRequest, SprawlError
+from sprawl.edge.request.consumer_requests import ACK_RESULTS_HEADER
+from sprawl.errors import SprawlError
+from sprawl.limits import SHARD_READ_WAIT_S
 from sprawl.security import rights
 
 _FRAMING_HEADERS: Final = frozenset({b"content-length", b"expect"})
 
 
+class _Call(NamedTuple):
+    connection: Connection
+    request: ParsedRequest
+    parsed: ConsumerRequest
+    delegate: Delegate
+
+
 class DirectPullPath:
-    """Handles the requests of one port that have ``has_remote_owner`` set."""
+    """Handles the requests of one port that have ``has_remote_owner`` set.
+
+    A direct pull never waits for new messages. If it leases none, the owner must serve it.
+    """
 
     def __init__(
         self,
         subscriptions: Subscriptions,
-        pulls: Pulls,
-        acks: Acks,
         *,
         spawn: Spawn,
-        respond: Callable[[Connection, bytes], None],
+        respond: Callable[[Connection, Completion], None],
         reject: Callable[[Connection, str, SprawlError], None],
-        loop: asyncio.AbstractEventLoop,
     ) -> None:
-        """``respond`` writes a JSON response, and ``reject`` the error response for a path."""
+        """``respond`` writes a successful response, and ``reject`` the error response for a path."""
         self._subscriptions: Final = subscriptions
-        self._pulls: Final = pulls
-        self._acks: Final = acks
         self._spawn: Final = spawn
         self._respond: Final = respond
         self._reject: Final = reject
-        self._loop: Final = loop
 
     def handle(self, connection: Connection, request: ParsedRequest) -> None:
         """Serve or forward a request."""
@@ -61,81 +56,72 @@ class DirectPullPath:
         delegates = self._subscriptions.delegates
         delegate = None if delegates is None else delegates.find(name, is_pull=verb == "pull")
         principal = None if connection.guard is None else connection.guard.principal
-        if delegate is None or not rights.may_consume(principal, name, delegate.live.config.topics):
+        if (
+            delegate is None
+            or not rights.may_consume(principal, name, delegate.live.config.topics)
+            or (parsed := ConsumerRequest.parse(request, delegate.live.lease_ns)) is None
+            or parsed.has_forwarded_results
+        ):
             _forward(connection, request)
-        elif verb == "ack":
+            return
+        node_id: str | None = delegate.node_id
+        if parsed.is_pull:
+            has_id = parsed.pull_id is not None
+            node_id = delegate.route_pull(is_forwarded=connection.is_forwarded, has_id=has_id)
+        if node_id == delegate.node_id:
             # A response that is ready at once would dispatch pipelined requests recursively.
-            self._loop.call_soon(self._ack, connection, request, delegate)
-        elif (node_id := self._pull(connection, request, delegate)) != delegate.node_id:
+            self._spawn("edge.pull", self._serve(_Call(connection, request, parsed, delegate)))
+        else:
             _forward(connection, request, node_id)
 
-    def _ack(self, connection: Connection, request: ParsedRequest, delegate: Delegate) -> None:
-        def done(result: bytes | SprawlError) -> None:
-            if isinstance(result, SprawlError):
+    async def _serve(self, call: _Call) -> None:
+        connection, _, parsed, delegate = call
+        if (queued := delegate.live.queue.open_request(parsed, connection)) is None:
+            _forward(connection, call.request)
+            return
+        queued.on_done = partial(self._end, call)
+        is_allowed = True
+        if parsed.pull_id is not None:
+            principal = None if connection.guard is None else connection.guard.principal
+            credential = "" if principal is None else principal.name
+            is_allowed = await delegate.reserve_pull_id(credential, parsed.pull_id, queued.consumer)
+            if queued.limits is None:
+                # A repeat has ended the pull.
+                return
+        if parsed.is_pull:
+            is_allowed = is_allowed and delegate.may_lease and not connection.is_closing
+        if not is_allowed or (remaining_s := delegate.remaining_s) <= 0:
+            queued.cancel()
+            _forward(connection, call.request)
+            return
+        queued.restrict_to_shard(min(SHARD_READ_WAIT_S, remaining_s))
+        has_freed = queued.start_parsed(parsed)
+        if parsed.has_acks:
+            delegate.record_acks(has_freed=has_freed)
+
+    def _end(self, call: _Call, result: Completion | SprawlError) -> None:
+        connection, request, parsed, delegate = call
+        if parsed.is_pull:
+            has_leased = isinstance(result, Completion) and result.has_messages
+            delegate.record_pull(parsed.worker_name, connection.peer[0], has_leased=has_leased)
+        if isinstance(result, SprawlError):
+            if parsed.has_acks:
                 self._reject(connection, request.path, result)
             else:
-                self._respond(connection, result)
-
-        live, acks = delegate.live, self._acks
-        if delegate.remaining_s > 0 and (applied := acks.apply_json(live, request.body, delegate)):
-            acks.when_durable(applied, done)
-        else:
-            _forward(connection, request)
-
-    def _pull(
-        self, connection: Connection, request: ParsedRequest, delegate: Delegate
-    ) -> str | None:
-        """Return the node that serves a pull, or None for the owner. Start it if that is this one."""
-        live, headers = delegate.live, dict(request.headers)
-        principal = None if connection.guard is None else connection.guard.principal
-        try:
-            key = pull_key(headers.get(b"pull-id"), live, principal)
-        except InvalidRequest:
-            return None
-        body, ack_body = split_acks(request.body)
-        if ACK_RESULTS_HEADER in headers or (decoded := decode_limits(live, body)) is None:
-            return None
-        limits, _ = decoded
-        if pull_bytes_max(limits.bytes_max, principal) < limits.bytes_max:
-            return None
-        node_id = delegate.route_pull(is_forwarded=connection.is_forwarded, has_id=key is not None)
-        if node_id != delegate.node_id:
-            return node_id
-        sender = identify_worker(headers.items(), connection.peer[0])
-        worker = self._subscriptions.workers.touch(live, sender.name, sender.address)
-        options = worker.batch_options(limits, is_prefetch=sender.prefetches)
-        pull = DirectPull(
-            self._pulls,
-            self._acks,
-            delegate,
-            worker=worker,
-            options=options,
-            key=key,
-            client=connection,
-        )
-
-        async def run() -> None:
-            try:
-                batch = await pull.run(ack_body)
-            except SprawlError as error:
-                self._reject(connection, request.path, error)
-                return
-            results = pull.ack_results
-            if batch is not None or (pull.is_repeated and (results or not ack_body)):
-                field = results and results_field(results)
-                response = encode_pull_response(
-                    batch, live.config.topics, field, is_prefetch=options.is_prefetch
-                )
-                self._respond(connection, response)
-            elif results:
-                # Applying the acks again would report them as stale.
-                header = ACK_RESULTS_HEADER, encode_ack_results(results)
-                connection.forward_request(_encode(request, body, header), None)
-            else:
+                # The owner tries the other shards, and reports an error if they have no messages.
                 _forward(connection, request)
-
-        self._spawn("edge.pull", run())
-        return node_id
+        elif not parsed.is_pull or result.has_messages:
+            self._respond(connection, result)
+        elif (letters := result.ack_results) is None and parsed.has_acks:
+            _forward(connection, request)
+        elif result.is_repeated:
+            self._respond(connection, result)
+        elif letters is None:
+            _forward(connection, request)
+        else:
+            # Applying the acks again would report them as stale.
+            rest = _encode(request, parsed.body_without_acks(), (ACK_RESULTS_HEADER, letters))
+            connection.forward_request(rest, None)
 
 
 def _forward(connection: Connection, request: ParsedRequest, node_id: str | None = None) -> None:

@@ -2,12 +2,13 @@
 
 from collections.abc import Callable
 
+import orjson
 from msgspec import UNSET
 from msgspec.structs import asdict
 from starlette.background import BackgroundTask
 from starlette.responses import Response
 
-from sprawl._native import topic_id_text
+from sprawl._native import decode_ack_results, encode_pull_body, topic_id_text
 from sprawl.broker.operation_table.execution import authorize, execute
 from sprawl.broker.operation_table.subscriptions import ConcurrentEdit
 from sprawl.broker.operations.requests import subscriptions as operations
@@ -18,18 +19,24 @@ from sprawl.delivery.rpc.states import COUNT_FIELDS
 from sprawl.delivery.state.config import check_name
 from sprawl.edge.access.origin import check_origin
 from sprawl.edge.request.call import Call
-from sprawl.edge.request.consumer_requests import ack_command, encode_pull_response, identify_worker
+from sprawl.edge.request.consumer_requests import ACK_RESULTS_HEADER, ack_command, identify_worker
 from sprawl.edge.request.formats import json_response, rfc3339_or_none
 from sprawl.edge.request.ignored_input import ignored
 from sprawl.edge.request.json_body import decode, decode_fields
 from sprawl.edge.request.previews import effects_response, is_dry_run
-from sprawl.edge.request.pull_body import ACK_RESULTS_HEADER, forwarded_results_field
 from sprawl.edge.request.query import duration_s, flag, integer
 from sprawl.edge.request.subscription_patch import apply_patch, decode_patch
 from sprawl.edge.schemas import requests
 from sprawl.edge.v1.subscription_stream import stream_format, stream_response
 from sprawl.errors import InvalidRequest, NotFound, Timeout, Unavailable
-from sprawl.limits import LEASE_S_MAX, PULL_MESSAGES_MAX, READ_BYTES_MAX, SUBSCRIPTIONS_PAGE_MAX
+from sprawl.limits import (
+    LEASE_S_MAX,
+    PULL_BYTES_DEFAULT,
+    PULL_MESSAGES_DEFAULT,
+    PULL_MESSAGES_MAX,
+    READ_BYTES_MAX,
+    SUBSCRIPTIONS_PAGE_MAX,
+)
 from sprawl.util.text import canonical_position
 
 
@@ -101,8 +108,8 @@ async def delete(call: Call) -> Response:
 async def pull(call: Call) -> Response:
     """Acknowledge the request's ``ack_ids``, then lease a batch of messages.
 
-    Responds with a stream if ``Accept`` requests one. Most plain pulls do not get here; see
-    ``pull_fast_path``.
+    Responds with a stream if ``Accept`` requests one. Most plain pulls do not get here, because
+    ``sprawl._hot.consumers`` serves them.
     """
     request = decode(call.take_body(), requests.Pull)
     if (form := stream_format(call)) is not None:
@@ -131,10 +138,11 @@ async def pull(call: Call) -> Response:
         has_acked=forwarded_results is not None,
     )
     found = await execute(execution, operation)
-    results = b"" if request.ack_ids is UNSET else b',"results":' + found.ack_results
+    results = None if request.ack_ids is UNSET else orjson.loads(found.ack_results)
     if forwarded_results is not None:
-        results = forwarded_results_field(forwarded_results)
-    body = encode_pull_response(found.batch, found.topics, results, is_prefetch=found.is_prefetch)
+        results = decode_ack_results(forwarded_results)
+    batch = None if found.batch is None else found.batch.to_native()
+    body = encode_pull_body(batch, found.topics, results, found.is_prefetch)
     if (confirm_sent := execution.after_response) is None:
         return Response(body, media_type="application/json")
 
@@ -158,8 +166,8 @@ def stream(call: Call) -> Response:
             code="not_acceptable",
         )
     request = requests.Pull(
-        max=integer(call.query, "max", requests.PULL_MESSAGES_DEFAULT, 1, PULL_MESSAGES_MAX),
-        max_bytes=integer(call.query, "max_bytes", requests.PULL_BYTES_DEFAULT, 1, READ_BYTES_MAX),
+        max=integer(call.query, "max", PULL_MESSAGES_DEFAULT, 1, PULL_MESSAGES_MAX),
+        max_bytes=integer(call.query, "max_bytes", PULL_BYTES_DEFAULT, 1, READ_BYTES_MAX),
         lease_s=duration_s(call.query, "lease_s", 1, LEASE_S_MAX) or UNSET,
     )
     return stream_response(call, form, request)

@@ -10,9 +10,9 @@ from functools import partial
 from typing import Any, Final
 
 from sprawl._hot.kafka_codec import Rows
-from sprawl.broker.disk_waits import leader_lost
 from sprawl.delivery.groups.names import group_subscription_name
 from sprawl.delivery.groups.offsets import TopicCommits
+from sprawl.delivery.subscriptions.consumer import leader_lost
 from sprawl.errors import SprawlError
 from sprawl.kafka.api import Call, Fields
 from sprawl.kafka.groups.access import (

@@ -5,7 +5,7 @@ import dataclasses
 from collections.abc import Callable, Collection, Mapping
 from typing import Any, Final
 
-from sprawl.broker.disk_waits import DiskWaits
+from sprawl._hot.consumers import QueueDriver
 from sprawl.common.model import slots_of
 from sprawl.delivery.ownership import Ownership
 from sprawl.delivery.record_feed import CommittedRecords, RecordFeed
@@ -15,40 +15,57 @@ from sprawl.delivery.shards.service import LocalShards
 from sprawl.delivery.state import records
 from sprawl.delivery.state.inactive_shards import SavedProgress
 from sprawl.delivery.state.reader import RecordReader
-from sprawl.delivery.subscriptions import factory, progress_writer
+from sprawl.delivery.subscriptions import factory, manager
 from sprawl.delivery.subscriptions.live import LiveSubscription
 from sprawl.delivery.subscriptions.loader import SubscriptionLoader
 from sprawl.delivery.subscriptions.remote_shards import RemoteShards
+from sprawl.delivery.subscriptions.table import SubscriptionTable
 from tests.simulation.planted_bugs.bug import PlantedBug
 
 
 def _progress_lost() -> None:
     """No subscription stores its progress."""
-    progress_writer.write_progress = lambda *_: None
+
+    class Buggy(QueueDriver):
+        def write(self, *_: object, **__: object) -> None:
+            pass
+
+    _ack_unwritten()
+    manager.QueueDriver = Buggy
 
 
 def _ack_before_commit() -> None:
     """Subscription requests are confirmed before they are committed."""
-    when_synced = DiskWaits.when_synced
+    attach = SubscriptionTable.attach
 
-    def buggy(self: DiskWaits, mark: int, callback: Callable[[bool], None], **named: bool) -> None:
-        when_synced(self, mark, lambda _: None, **named)
-        callback(True)
+    class EarlyWatcher:
+        def __init__(self, watcher: Any) -> None:
+            self._watcher = watcher
 
-    DiskWaits.when_synced = buggy
+        def __getattr__(self, name: str) -> Any:
+            return getattr(self._watcher, name)
+
+        def when_synced(self, mark: int, callback: Callable[[bool], None], _: bool) -> None:
+            self._watcher.when_synced(mark, lambda _: None)
+            callback(True)
+
+    SubscriptionTable.attach = lambda self, watcher: attach(self, EarlyWatcher(watcher))
 
 
 def _ack_unwritten() -> None:
-    """Consumer acks are confirmed without waiting for the progress write."""
+    """Consumer acks are confirmed without a progress write."""
+    open_queue = LiveSubscription.open
 
-    def never(
-        _self: progress_writer.ProgressWriter, _live: LiveSubscription, **_: bool
-    ) -> asyncio.Future[None]:
+    def buggy(self: LiveSubscription) -> None:
+        self.settings = self.settings._replace(stores_progress=False)
+        open_queue(self)
+
+    def never(_self: LiveSubscription, **_: bool) -> asyncio.Future[None]:
         written = asyncio.get_running_loop().create_future()
         written.set_result(None)
         return written
 
-    progress_writer.ProgressWriter.write_soon = never
+    LiveSubscription.open, LiveSubscription.write_soon = buggy, never
 
 
 def _progress_not_restored() -> None:
@@ -87,13 +104,12 @@ def _in_flight_settled() -> None:
 
 def _leases_unwritten() -> None:
     """A node does not write its latest leases when it releases a subscription."""
-    unload, write = SubscriptionLoader.unload, progress_writer.write_progress
+    unload, write_all = SubscriptionLoader.unload, SubscriptionLoader.write_all
 
     def buggy(self: SubscriptionLoader, slots: Collection[int]) -> None:
-        self._writer.flush()
-        progress_writer.write_progress = lambda *_: None
+        SubscriptionLoader.write_all = lambda *_: None
         unload(self, slots)
-        progress_writer.write_progress = write
+        SubscriptionLoader.write_all = write_all
 
     SubscriptionLoader.unload = buggy
     Ownership.write_progress = lambda _: None

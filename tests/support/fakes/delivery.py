@@ -21,6 +21,7 @@ class DeliveryHarness:
         self.now_ns = START_NS
         self._watching: dict[Subscription, Callable[[], None]] = {}
         self._parked: set[object] = set()
+        self.commit_callbacks: list[Callable[[bool], None]] = []
         self.engine = Engine(
             memory_bytes_max=1 << 22,
             chunk_bytes=1 << 14,
@@ -53,6 +54,21 @@ class DeliveryHarness:
 
     def fetch(self, reader: object, callback: Callable[[bool], None]) -> bool:
         return False
+
+    def when_synced(self, mark: int, callback: Callable[[bool], None], is_patient: bool) -> None:
+        self.commit_callbacks.append(callback)
+
+    def end_commits(self, *, is_durable: bool = True) -> None:
+        """Report the outcome of the commits that consumer requests wait for."""
+        callbacks, self.commit_callbacks = self.commit_callbacks, []
+        for callback in callbacks:
+            callback(is_durable)
+
+    def consumer_request(self, path: str, body: bytes, headers: bytes = b"") -> Any:
+        """Return a POST to a subscription, as the engine passes it to Python."""
+        head = b"POST /v1/subscriptions/%b HTTP/1.1\r\nHost: n\r\n%bContent-Length: %d\r\n\r\n"
+        data = head % (path.encode(), headers, len(body)) + body
+        return self.engine.connection(1, True, "127.0.0.1", 0).receive(data, self.now_ns)[2]
 
     def publish(self, topic: str, *messages: dict[str, object]) -> None:
         for message in messages:

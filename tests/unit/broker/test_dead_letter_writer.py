@@ -31,7 +31,6 @@ class Broker(DeliveryHarness):
             self,
             self,
             view,
-            self.all.writer,
             lambda _, work: asyncio.create_task(work),
         )
         self.all.scheduler.dead_letters = self.writer
@@ -88,7 +87,7 @@ async def test_nothing_is_published_before_the_termination_is_durable(broker):
     broker.disk_is_synced.clear()
     await broker.terminate("work")
     live = broker.all.table.get("work")
-    await broker.all.writer.wait_until_appended(live)
+    await live.wait_until_appended()
     assert broker.writer.current_attempt(live) is not None and not broker.requests
     broker.disk_is_synced.set()
     await broker.until_stored("work", 1)

@@ -10,12 +10,11 @@ from sprawl.delivery.rpc.health import DeliveryHealth
 from sprawl.delivery.rpc.stats import PartitionSummary, SubscriptionStats
 from sprawl.delivery.state.config import SubscriptionConfig
 from sprawl.delivery.subscriptions.invalid import InvalidSubscription
-from sprawl.delivery.subscriptions.workers import WorkerTable
 from sprawl.security.principal import Principal
 
 
 def service(topics=None, invalid=()):
-    delivery = Mock(workers=WorkerTable(lambda: 0))
+    delivery = Mock(workers=Mock(by_consumer=lambda _: {}))
     delivery.table.names, delivery.table.invalid.by_id = [], dict(enumerate(invalid))
     engine = Mock(topics=Mock(get=lambda name: {"partitions": [topics[name]]}))
     return Diagnoses(engine, Mock(), Mock(), delivery, Mock(consecutive_failures=lambda _: 0), None)

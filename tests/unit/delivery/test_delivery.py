@@ -1,18 +1,17 @@
 """Single-node subscriptions over a real log with a manual clock."""
 
 import asyncio
-import json
 from base64 import urlsafe_b64decode
 from collections.abc import Callable
 from typing import Final
 
 import pytest
 
-from sprawl._native import Page, write_progress
-from sprawl.common.native_types import ReadRequest
+from sprawl._native import Page
 from sprawl.delivery.state.ack_keys import AckKeys
 from sprawl.delivery.subscriptions.consumer import PulledBatch, PullOptions
-from sprawl.errors import NotFound, SprawlError, Unavailable
+from sprawl.delivery.subscriptions.live import write_progress
+from sprawl.errors import NotFound, Unavailable
 from sprawl.limits import ACK_KEY_TERM_S, DISK_READ_S_MAX, PAGE_KEPT_S, SLOTS_COUNT
 from sprawl.system.clock import SECOND_NS
 from tests.support.fakes.delivery import DeliveryHarness, parse_messages
@@ -20,31 +19,26 @@ from tests.support.fakes.delivery import DeliveryHarness, parse_messages
 WAIT_S: Final = 60
 
 
-class _Reading:
-    """A watcher that performs one disk read, which yields nothing deliverable."""
+def _evicted() -> tuple[DeliveryHarness, list[Callable[[bool], None]]]:
+    """Return a subscription whose only message is on disk, and the list of its pending reads."""
+    harness, read = DeliveryHarness(has_disk=True), []
+    harness.put("work")
+    harness.publish("jobs", _of_a("a1"))
+    engine = harness.engine
+    _, _, end_lsn, mark = engine.take_commit(1 << 30)
+    engine.synced(end_lsn, mark)
+    engine.storage.window_sealed(end_lsn)
+    while engine.storage.age_out(harness.now_ns + SECOND_NS, end_lsn):
+        pass
+    harness.fetch = lambda _, callback: read.append(callback) is None
+    return harness, read
 
-    def __init__(self, read: list[Callable[[bool], None]]) -> None:
-        self._read = read
-        self._is_done = False
 
-    def watch(self, reader: object, callback: Callable[[], None]) -> None:
-        """Do nothing."""
-
-    def suspend(self, reader: object) -> None:
-        """Do nothing."""
-
-    def resume(self, reader: object) -> None:
-        """Do nothing."""
-
-    def unwatch(self, reader: object) -> None:
-        """Do nothing."""
-
-    def fetch(self, reader: object, callback: Callable[[bool], None]) -> bool:
-        if self._is_done:
-            return False
-        self._read.append(callback)
-        self._is_done = True
-        return True
+def _end_read(harness: DeliveryHarness, read: list[Callable[[bool], None]]) -> None:
+    """Complete the pending read with a page that has nothing deliverable."""
+    native = harness.all.table.get("work").native
+    native.feed(Page(native.want, 1, [], []))
+    read.pop()(True)
 
 
 def _of_a(text: str, **more: object) -> dict[str, object]:
@@ -89,7 +83,7 @@ async def test_cancelled_scan_is_continued_by_the_next_waiter() -> None:
     unwanted: dict[str, object] = {"payload": "x" * 100_000}
     harness.publish("jobs", *[unwanted] * 10, {"payload": "this one", "headers": {"is": "wanted"}})
     # Let the first consumer use up its scan budget.
-    while not live.native.more:
+    while live.is_exhausted:
         await asyncio.sleep(0)
     first.cancel()
     (message,) = await asyncio.wait_for(second, WAIT_S / 2)
@@ -231,7 +225,7 @@ async def test_reconfiguration_persists_pending_acks() -> None:
     await asyncio.sleep(0)
     harness.put("work", replaces=True, lease_s=1)
     end_lsn = harness.engine.head_lsn()
-    write_progress([known.native], True, harness.now_ns)
+    write_progress([known], with_leases=True)
     assert harness.engine.head_lsn() == end_lsn, "nothing was left to write"
     assert await acked == ["ok"]
     assert harness.all.table.get("work") in harness.all.scheduler.active, (
@@ -353,38 +347,24 @@ async def test_stream_resumes_when_its_last_attempt_expires() -> None:
 
 
 async def test_pull_without_wait_ends_after_the_disk_read() -> None:
-    harness = DeliveryHarness()
-    harness.put("work")
+    harness, read = _evicted()
     live = harness.all.table.get("work")
-    read: list[Callable[[bool], None]] = []
-    live.attach(_Reading(read))
     all_ = asyncio.gather(*(harness.pull("work") for _ in range(3)))
     while live.consumers_count < 3:
         await asyncio.sleep(0)
-    read.pop()(True)
+    _end_read(harness, read)
     assert await asyncio.wait_for(all_, DISK_READ_S_MAX / 2) == [[], [], []]
 
 
 async def test_page_is_cached_while_pulls_continue() -> None:
-    harness = DeliveryHarness()
-    harness.put("work")
-    harness.publish("jobs", _of_a("a1"))
-    (message,) = await harness.pull("work")
-    assert await harness.all.acks.apply("work", "ack", [message["ack_id"]]) == ["ok"]
-    # Move past the lease deadline, so that no other maintenance is pending.
-    harness.now_ns += 31 * SECOND_NS
-    harness.tick()
+    harness, read = _evicted()
     live = harness.all.table.get("work")
-    read: list[Callable[[bool], None]] = []
-    live.attach(_Reading(read))
     waiting = asyncio.ensure_future(harness.pull("work", WAIT_S))
     while not live.consumers_count:
         await asyncio.sleep(0)
     waiting.cancel()
     await asyncio.wait([waiting])
-    ((topic_id, partition, _),) = live.native.states()
-    live.native.feed(Page(ReadRequest(topic_id, partition, 1, 0, 2, 0), 2, [], []))
-    read.pop()(True)
+    _end_read(harness, read)
     for seconds, is_kept in ((PAGE_KEPT_S - 1, True), (1, False)):
         harness.now_ns += seconds * SECOND_NS
         harness.tick()
@@ -393,11 +373,8 @@ async def test_page_is_cached_while_pulls_continue() -> None:
 
 
 async def test_disk_read_after_close_has_no_effect() -> None:
-    harness = DeliveryHarness()
-    harness.put("work")
+    harness, read = _evicted()
     live = harness.all.table.get("work")
-    read: list[Callable[[bool], None]] = []
-    live.attach(_Reading(read))
     waiting = asyncio.ensure_future(harness.pull("work", WAIT_S))
     while not read:
         await asyncio.sleep(0)
@@ -573,78 +550,25 @@ async def test_outlets_are_served_in_turn_within_their_credit() -> None:
         task.cancel()
 
 
-class _Waiter(_Outlet):
-    """Waits for one message and records how the wait ends."""
-
-    def __init__(self, ask: PullOptions) -> None:
-        super().__init__(1)
-        self.pull_options = ask
-        self.outlet = self
-        self.told: list[bool | SprawlError] = []
-
-    def set_result(self, has_turn: bool, /) -> None:
-        self.told.append(has_turn)
-
-    def set_exception(self, error: SprawlError, /) -> None:
-        self.told.append(error)
-
-
-async def test_removed_waiter_receives_nothing() -> None:
-    harness = DeliveryHarness()
-    harness.put("work")
-    live, ask = harness.all.open_consumer("work", "json", messages_max=9, bytes_max=1 << 20)
-    first, second = _Waiter(ask), _Waiter(ask)
-    live.offer(first)
-    live.offer(second)
-    live.leave(first)
-    harness.publish("jobs", {"payload": "1"})
-    assert (first.texts, second.texts) == ([], ["1"])
-    assert live.consumers_count == 0
-
-
-async def test_queued_waiter_fails_when_the_subscription_closes() -> None:
-    harness = DeliveryHarness()
-    for end in ("delete", "drain"):
-        harness.put("work")
-        live, ask = harness.all.open_consumer("work", "json", messages_max=9, bytes_max=1 << 20)
-        first, late = _Waiter(ask), _Waiter(ask)
-        live.offer(first)
-        if end == "drain":
-            harness.all.table.drain()
-            live.offer(late)
-            assert (first.told, late.told) == ([False], [False])
-        else:
-            harness.all.delete("work")
-            live.offer(late)
-            assert [type(error) for error in (*first.told, *late.told)] == [NotFound, NotFound]
-
-
-async def test_fast_ack_settles_the_listed_ids() -> None:
+async def test_ack_settles_the_listed_ids() -> None:
     harness = DeliveryHarness(has_disk=True)
     harness.engine.topics.put("jobs", {"durability": "memory"})
     harness.put("work", order="none")
     harness.publish("jobs", {"payload": "1"}, {"payload": "2"})
     live = harness.all.table.get("work")
     first, second = (message["ack_id"] for message in await harness.pull("work"))
-    for body in (b"{}", b'{"ack_ids":["%b"],"reason":"r"}' % first.encode()):
-        assert harness.all.acks.ack(live, body) is None, "the general path reports the error"
-    acked = harness.all.acks.ack(live, json.dumps({"ack_ids": [first, first, "x"]}).encode())
-    assert acked is not None
-    response, written = acked
-    assert json.loads(response) == {"results": ["ok", "stale", "forged"]}
+    results, written = harness.all.acks.apply_nowait("work", "ack", [first, first, "x"])
+    assert results == ["ok", "stale", "forged"]
     assert written is not None
     end_lsn = harness.engine.head_lsn()
     await written
     assert harness.engine.head_lsn() > end_lsn, "it is in the log"
-    assert harness.all.acks.ack(live, json.dumps({"ack_ids": [first]}).encode()) == (
-        b'{"results":["stale"]}\n',
-        None,
-    )
+    assert harness.all.acks.apply_nowait("work", "ack", [first]) == (["stale"], None)
     await harness.all.acks.apply("work", "nack", [second], 0, "broken")
     (retry,) = await harness.pull("work")
     position = (*live.native.states()[0][:2], retry["offset"])
     assert live.native.message_state(position, None, None, live.now_ns())[0].last_error == "broken"
-    assert harness.all.acks.ack(live, json.dumps({"ack_ids": [retry["ack_id"]]}).encode())
+    assert await harness.all.acks.apply("work", "ack", [retry["ack_id"]]) == ["ok"]
     assert live.native.message_state(position, None, None, live.now_ns())[0].last_error == ""
 
 

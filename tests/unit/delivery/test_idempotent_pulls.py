@@ -7,9 +7,8 @@ import pytest
 from sprawl.broker.disk_waits import DiskWaits
 from sprawl.broker.subscriptions.acks import Acks
 from sprawl.broker.subscriptions.idempotent_pull import IdempotentPulls
-from sprawl.broker.subscriptions.pull import Pulls
-from sprawl.broker.subscriptions.pull_ids import PullKey
 from sprawl.delivery.rpc.messages import CommitLeases
+from sprawl.delivery.subscriptions.consumer import PullKey
 from sprawl.errors import Timeout
 from tests.unit.delivery.shard_calls import filled
 from tests.unit.delivery.sharded_log import messages_of, texts
@@ -20,8 +19,8 @@ def repeatable_pull(log):
     owner, waits = log.owner, DiskWaits()
     host = log.hosts[owner.name]
     waits.attach(host)
-    parts = owner.all, waits, owner.engine.mark
-    pulls = IdempotentPulls(Pulls(*parts), Acks(*parts), lambda _, work: host.spawn(work))
+    owner.when_synced = host.when_synced
+    pulls = IdempotentPulls(owner.all.queues, Acks(owner.all, waits, owner.engine.mark))
     live, options = owner.all.open_consumer("work", "json", messages_max=9, bytes_max=1 << 20)
     key = PullKey("", live.number, b"one")
     return lambda: asyncio.ensure_future(pulls.pull(live, options, 0, key, has_acked=False))

@@ -10,6 +10,7 @@ from sprawl.delivery.groups.names import slot_of_group
 from sprawl.delivery.registry import Registry, SubscriptionInfo
 from sprawl.delivery.state.config import PushConfig, SubscriptionConfig
 from sprawl.delivery.state.records import by_slot, slot_of_subscription
+from sprawl.delivery.subscriptions.consumer import PullOptions
 from sprawl.errors import NotFound, Unavailable
 from sprawl.system.clock import SECOND_NS
 from tests.unit.delivery.shared_log import Node, SharedLog
@@ -173,7 +174,9 @@ def _lease_ten_seconds_apart(log: SharedLog, **settings: object) -> None:
     live = leader.all.table.get("work")
     for _ in range(2):
         log.now_ns += 10 * SECOND_NS
-        assert live.native.pull("json", 1, 1 << 20, 30 * SECOND_NS, 1, log.now_ns)
+        assert live.take(
+            PullOptions(consumer=1, messages_max=1, bytes_max=1 << 20, lease_ns=30 * SECOND_NS)
+        )
     assert live.native.in_flight_count == 2
 
 

@@ -6,7 +6,10 @@ from types import SimpleNamespace
 
 import msgspec
 
+from sprawl._hot.consumers import HttpConsumers
 from sprawl.delivery.rpc.messages import Acknowledge, AwaitDeadLetters, FlushDeadLetters, GetStats
+from tests.support.fakes.delivery import DeliveryHarness
+from tests.support.fakes.plain_node import PlainConnection
 from tests.unit.delivery.shard_calls import filled
 from tests.unit.delivery.sharded_log import ShardedLog, messages_of, texts
 
@@ -18,10 +21,18 @@ def forwarded_counts(log: ShardedLog) -> list[int]:
 async def test_plain_ack_body_is_split_among_the_leaders(log: ShardedLog) -> None:
     await filled(log, "a1", "b1", "c1")
     a, b, c = (message["ack_id"] for message in await log.pull())
-    body = json.dumps({"ack_ids": [c, "x", a, b, c]}).encode()
-    acks, written = log.owner.all.acks.ack(log.owner.all.table.get("work"), body)
-    await log.done(written)
-    assert json.loads(acks.response_body()) == {"results": ["ok", "forged", "ok", "ok", "stale"]}
+    body = json.dumps({"ack_ids": [c, c[::-1], a, b, c]}).encode()
+    delivery, connection = log.owner.all, PlainConnection()
+    server = HttpConsumers(
+        delivery.queues,
+        delivery.table.by_name,
+        may_consume=None,
+        note_volatile_leases=None,
+        reject=None,
+    )
+    assert server.handle(connection, DeliveryHarness().consumer_request("work:ack", body))
+    await log.until(lambda: connection.written)
+    assert connection.written.endswith(b'{"results":["ok","forged","ok","ok","stale"]}\n')
     assert sorted(forwarded_counts(log)) == [1, 2]
 
 

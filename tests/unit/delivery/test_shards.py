@@ -870,7 +870,7 @@ async def test_standalone_node_unshards_despite_a_crash_at_any_point(
             "work", "json", messages_max=9, bytes_max=1 << 20
         )
         assert texts(messages_of(live.take(ask))) == ["c2"]
-        assert live.native.acknowledge("ack", leased, None, log.now_ns, False) == ["ok"] * 2
+        assert live.queue.acknowledge(("ack", None, "", False), leased)[0] == ["ok"] * 2
         own, _ = by_slot(written.found)
         assert {slot: sorted(key[:1] for key in of) for slot, of in own.items()} == {
             WORK: [b"p", b"p", b"p", b"s"]

@@ -149,7 +149,7 @@ async def test_dead_records_of_a_deleted_topic_do_not_block() -> None:
     assert leader.engine.topics.delete("jobs", log.now_ns)
     log.replicate()
     view = SimpleNamespace(now_ns=lambda: log.now_ns)
-    writer = DeadLetterWriter(coordinator.engine, DiskWaits(), None, view, None, None)
+    writer = DeadLetterWriter(coordinator.engine, DiskWaits(), None, view, None)
     assert await writer.flush(live) == []
     assert live.native.dead(9) == dead, "an undelete can still make it readable"
 

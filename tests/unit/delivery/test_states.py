@@ -51,7 +51,7 @@ class Scenario:
         live, options = self.harness.all.open_consumer(
             "work", "json", messages_max=count, bytes_max=1 << 20, lease_s=LEASE_S
         )
-        while (batch := live.take(options)) is None and live.native.more:
+        while (batch := live.take(options)) is None and not live.is_exhausted:
             pass
         return parse_messages(batch)
 
@@ -82,9 +82,8 @@ class Scenario:
         expected = self.model.respond(
             verb, message["offset"], message["attempt"], ns, is_late=is_late
         )
-        assert self.live.native.acknowledge(
-            verb, [message["ack_id"]], None if verb == "ack" else ns, self.harness.now_ns, is_late
-        ) == [expected]
+        command = verb, None if verb == "ack" else ns, "", is_late
+        assert self.live.queue.acknowledge(command, [message["ack_id"]])[0] == [expected]
 
     def promote(self):
         native, offset = self.live.native, self.random.randrange(len(self.due_times))

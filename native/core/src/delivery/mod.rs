@@ -2,11 +2,12 @@
 //!
 //! A record is *settled* once it needs no further delivery: it was acknowledged, dead-lettered,
 //! filtered out or lost. Start with `progress`, the state machine for one partition, then read
-//! `subscription`, which connects it to the log. See `docs/design/delivery.md`.
+//! `subscription`, which connects it to the log, and `consumers`, which serves pulls and acks.
+//! See `docs/design/delivery.md`.
 
-pub mod ack_body;
 pub mod ack_id;
 mod bounded_map;
+pub mod consumers;
 pub mod dead_letters;
 mod delay_schedule;
 mod due_index;

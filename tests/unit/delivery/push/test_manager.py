@@ -17,6 +17,7 @@ from sprawl.delivery.push.connector import Connector, Resolve, resolve
 from sprawl.delivery.push.manager import PushManager
 from sprawl.delivery.state.config import PushConfig
 from sprawl.delivery.subscriptions.consumer import PulledBatch, PullOptions
+from sprawl.delivery.subscriptions.live import NEVER_NS, LiveSubscription
 from sprawl.errors import Conflict, InvalidRequest
 from sprawl.limits import PUSH_CONCURRENCY_DEFAULT, PUSH_FAILURES_MAX
 from sprawl.node.tasks import Tasks
@@ -512,16 +513,18 @@ async def test_unresponsive_leader_does_not_block_other_pulls(delivered_before: 
         await resumed.wait()
         return batch
 
-    def shards_to_poll(*_: object, **__: object) -> Mock | None:
+    def attempt(*arguments: object) -> object:
+        """Make one pull poll the other leaders."""
         is_due = len(receiver.requests) >= delivered_before and not stalled.is_set()
-        return Mock(take=take) if is_due else None
+        return is_due or LiveSubscription.attempt(live, *arguments)
 
+    shards = Mock(take=take, due_ns=NEVER_NS, may_have_messages=False, in_flight=lambda _: (0, 0))
     with Receiver(lambda _: OK) as receiver:
         async with _harness() as harness:
             await harness.push(receiver.url())
             live = harness.all.table.get("work")
             await harness.until(lambda: live.consumers_count)
-            with patch.object(live, "_shards_to_poll", shards_to_poll):
+            with patch.multiple(live, attempt=attempt, shards=shards):
                 harness.publish("jobs", *[{"payload": "x"}] * 100)
                 await harness.until(lambda: harness.backlog <= PUSH_CONCURRENCY_DEFAULT // 2)
             assert stalled.is_set()
@@ -535,7 +538,7 @@ async def test_sending_stops_while_acks_do_not_commit() -> None:
     with Receiver(lambda _: OK) as receiver:
         async with _harness() as harness:
             await harness.push(receiver.url(), concurrency=1)
-            with patch.object(harness.all.writer, "write_soon", return_value=committed):
+            with patch.object(harness.all.table.get("work"), "write_soon", return_value=committed):
                 harness.publish("jobs", *[{"payload": "x"}] * 10)
                 await harness.until(lambda: harness.backlog <= 8)
                 assert len(receiver.requests) == 2

@@ -1,7 +1,9 @@
 //! Handlers of the fast-path requests that this node serves itself.
 //!
-//! `publish` stores a body and writes the receipt, and `read` serves pages and streams.
+//! `publish` stores a body and writes the receipt, and `read` serves pages and streams. `consume`
+//! has the formats of pulls and acks.
 
+pub mod consume;
 mod import;
 mod internal_records;
 mod key_lookups;

@@ -1,59 +1,37 @@
-"""The pull fast path: waiting, disconnects, acks and fallback to the application."""
+"""Plain HTTP pulls and acks: waiting, commits, disconnects and fallback to the application."""
 
 import asyncio
 import json
 from typing import Any, Final
-from unittest.mock import Mock
 
 import pytest
 
-from sprawl._hot.interfaces import Connection
-from sprawl.broker.disk_waits import DiskWaits
-from sprawl.broker.subscriptions.acks import Acks
-from sprawl.broker.subscriptions.pull import Pulls
-from sprawl.delivery.subscriptions import progress_writer
-from sprawl.edge.streams.pull_fast_path import PullFastPath
-from sprawl.errors import SprawlError, Unavailable
+from sprawl._hot.consumers import HttpConsumers
+from sprawl.errors import SprawlError
 from sprawl.system.clock import SECOND_NS
 from tests.support.fakes.delivery import DeliveryHarness
-from tests.support.fakes.plain_node import PlainConnection, PlainRequest, PlainWatcher, spawn
+from tests.support.fakes.plain_node import PlainConnection
 
 WAIT_S: Final = 60
 
 
 class Harness:
-    """A fast path serving the subscription ``work``.
-
-    ``rejected`` collects error responses, and ``fallbacks`` the connections passed to the
-    application.
-    """
+    """A server for the subscription ``work``. ``rejected`` collects its error responses."""
 
     def __init__(self, *, has_disk: bool = False, **settings: Any) -> None:
-        self.desk = DeliveryHarness()
-        self.desk.put("work", order="none", **settings)
-        # The engine has none, so that messages are visible without a commit.
-        self.desk.all.records.has_disk = has_disk
+        self.desk = DeliveryHarness(has_disk=has_disk)
+        if has_disk:
+            # Messages become visible without a commit.
+            self.desk.engine.topics.put("jobs", {"durability": "memory"})
+        self.desk.put("work", **{"order": "none", **settings})
         self.rejected: list[SprawlError] = []
-        self.fallbacks: list[Connection] = []
-        # The commit sequence that writes wait for. 0 means no wait.
-        self.mark = 0
-        self.disk = PlainWatcher()
-        waits = DiskWaits()
-        waits.attach(self.disk)
-        self.pulls = Pulls(self.desk.all, waits, lambda: self.mark)
-        self.fast_path = PullFastPath(
-            self.desk.all,
-            self.pulls,
-            Acks(self.desk.all, waits, lambda: self.mark),
-            spawn=spawn,
-            reject=self._reject,
-            fallback=lambda connection, _: self.fallbacks.append(connection),
-            now_ns=lambda: self.desk.now_ns,
-            loop=asyncio.get_running_loop(),
+        self.server = HttpConsumers(
+            self.desk.all.queues,
+            self.desk.all.table.by_name,
+            may_consume=pytest.fail,
+            note_volatile_leases=self.desk.all.note_volatile_leases,
+            reject=lambda _connection, _path, error: self.rejected.append(error),
         )
-
-    def _reject(self, connection: Connection, path: str, error: SprawlError) -> None:
-        self.rejected.append(error)
 
     def send(
         self,
@@ -62,29 +40,41 @@ class Harness:
         connection: PlainConnection | None = None,
         pull_id: bytes = b"",
     ) -> Any:
-        """Send a request. Return its connection, or None if the fast path declines it."""
+        """Send a request. Return its connection, or None if it is left to the application."""
         connection = connection or PlainConnection()
-        request = PlainRequest(body=json.dumps(body).encode(), consumer_call=("work", verb))
-        request.headers = [(b"pull-id", pull_id)] if pull_id else []
-        return connection if self.fast_path.handle(connection, request) else None
+        request = self.desk.consumer_request(
+            f"work:{verb}",
+            body if isinstance(body, bytes) else json.dumps(body).encode(),
+            pull_id and b"Pull-Id: %b\r\n" % pull_id,
+        )
+        return connection if self.server.handle(connection, request) else None
 
-    async def ack(self, body: object) -> Any:
-        """Send an ack. Return the response body, or None after a fallback or an error."""
-        connection = self.send("ack", body)
-        async with asyncio.timeout(WAIT_S):
-            while not (connection.finished is not None or self.fallbacks or self.rejected):
-                await asyncio.sleep(0)
-        return None if connection.finished is None else _body(connection)
+    async def commit(self, *, is_durable: bool = True) -> int:
+        """Let the progress be written, end its commits, and return their number."""
+        await _turns()
+        count = len(self.desk.commit_callbacks)
+        self.desk.end_commits(is_durable=is_durable)
+        return count
+
+    async def ack(self, body: object, verb: str = "ack") -> Any:
+        """Send an ack and commit it. Return the response body, or None after a fallback."""
+        connection = self.send(verb, body)
+        await self.commit()
+        return connection and _body(connection)
+
+    @property
+    def live(self):
+        return self.desk.all.table.get("work")
 
     @property
     def waiting_count(self) -> int:
-        return self.desk.all.table.get("work").consumers_count
+        return self.live.consumers_count
 
 
 def _body(connection: PlainConnection) -> Any:
     assert connection.finished is False, "the response must finish without closing"
     head, _, body = bytes(connection.written).partition(b"\r\n\r\n")
-    assert b"Content-Length: %d\r\n" % len(body) in head
+    assert b"Content-Length: %d" % len(body) in head.split(b"\r\n")
     return json.loads(body)
 
 
@@ -98,7 +88,7 @@ async def test_waiting_pull_gets_a_new_message_and_ack_settles_it() -> None:
     assert waiting.finished is None
     harness.desk.publish("jobs", {"payload": "1"})
     assert _texts(waiting) == ["1"]
-    assert harness.waiting_count == 0 and not harness.fast_path.waiting
+    assert harness.waiting_count == 0 and not harness.server.disconnected(waiting)
     ack_id = _body(waiting)["messages"][0]["ack_id"]
     assert await harness.ack({"ack_ids": [ack_id]}) == {"results": ["ok"]}
     assert await harness.ack({"ack_ids": [ack_id]}) == {"results": ["stale"]}
@@ -116,26 +106,38 @@ async def test_ack_unblocks_a_pull_at_the_in_flight_limit() -> None:
     assert waiting[1].finished is None
 
 
-async def test_ack_runs_after_a_simultaneous_pull() -> None:
-    harness = Harness()
-    harness.desk.publish("jobs", {"payload": "1"})
-    leased = _body(harness.send("pull", {}))["messages"]
-    acking = asyncio.ensure_future(harness.ack({"ack_ids": [leased[0]["ack_id"]]}))
-    await asyncio.sleep(0)
-    waiting = harness.send("pull", {"wait_s": WAIT_S})
-    harness.desk.publish("jobs", {"payload": "2"})
-    assert (_texts(waiting), acking.done()) == (["2"], False)
-    assert await acking == {"results": ["ok"]}
+async def test_ack_fails_if_its_commit_fails() -> None:
+    harness = Harness(has_disk=True)
+    acking = harness.send("ack", {"ack_ids": _lease(harness, "1")})
+    await harness.commit(is_durable=False)
+    assert [error.code for error in harness.rejected] == ["leader_lost"] and not acking.written
 
 
-async def test_ack_fails_if_progress_cannot_be_written(monkeypatch: pytest.MonkeyPatch) -> None:
-    harness = Harness(hold_retention=True)
-    harness.desk.publish("jobs", {"payload": "1"})
-    ack_id = _body(harness.send("pull", {}))["messages"][0]["ack_id"]
-    error = Unavailable("this node does not lead the slot any more")
-    monkeypatch.setattr(progress_writer, "write_progress", Mock(side_effect=error))
-    assert await harness.ack({"ack_ids": [ack_id]}) is None
-    assert harness.rejected == [error]
+@pytest.mark.parametrize(
+    ("verb", "fields", "is_leased", "is_redelivered", "dead_count"),
+    [
+        ("nack", {"delay_s": 0, "reason": "caf\u00e9"}, False, 2, 0),
+        ("nack", {"untried": True}, False, 1, 0),
+        ("nack", {"delay_s": 600, "late": True}, False, None, 0),
+        ("extend", {"lease_s": 600, "started": True}, True, None, 0),
+        ("term", {"reason": "bad"}, False, None, 1),
+    ],
+)
+async def test_other_verbs_respond_after_their_commit(
+    verb, fields, is_leased, is_redelivered, dead_count
+) -> None:
+    harness = Harness(has_disk=True)
+    request = harness.send(verb, {"ack_ids": _lease(harness, "1"), **fields})
+    await _turns()
+    assert request.finished is None
+    assert await harness.commit() == 1 and _body(request) == {"results": ["ok"]}
+    harness.desk.now_ns += 100 * SECOND_NS
+    assert (harness.live.native.in_flight_count, len(harness.live.native.dead(9))) == (
+        is_leased,
+        dead_count,
+    )
+    attempts = [one["attempt"] for one in _body(harness.send("pull", {}))["messages"]]
+    assert attempts == ([is_redelivered] if is_redelivered else [])
 
 
 def _lease(harness: Harness, *texts: str) -> list[str]:
@@ -151,7 +153,11 @@ async def test_pull_applies_its_acks_before_leasing() -> None:
     first, second = _lease(harness, "1", "2")
     harness.desk.publish("jobs", {"payload": "3"})
     assert _texts(harness.send("pull", {})) == []
-    given = _body(harness.send("pull", {"max": 9, "ack_ids": [first, "bent", first], "wait_s": 5}))
+    given = _body(
+        harness.send(
+            "pull", {"max": 9, "ack_ids": [first, "A" * 8 + first[8:][::-1], first], "wait_s": 5}
+        )
+    )
     assert given["results"] == ["ok", "forged", "stale"]
     assert [message["payload"] for message in given["messages"]] == ["3"]
     assert await harness.ack({"ack_ids": [second]}) == {"results": ["ok"]}
@@ -167,32 +173,25 @@ async def test_waiting_pull_returns_ack_results_with_the_next_message() -> None:
     assert _texts(waiting) == ["2"] and _body(waiting)["results"] == ["ok"]
 
 
-async def test_pull_leases_nothing_until_its_acks_are_synced() -> None:
-    harness = Harness()
+async def test_pull_without_an_id_leases_nothing_until_its_acks_are_synced() -> None:
+    harness = Harness(has_disk=True)
     ids = _lease(harness, "1", "2")
-    harness.mark = 7
     stays, goes = (harness.send("pull", {"ack_ids": [ack_id], "wait_s": WAIT_S}) for ack_id in ids)
     harness.desk.publish("jobs", {"payload": "3"}, {"payload": "4"})
     assert (stays.finished, goes.finished, harness.waiting_count) == (None, None, 0)
-    assert harness.fast_path.disconnected(goes)
-    harness.disk.sync(7)
+    assert harness.server.disconnected(goes)
+    await harness.commit()
     assert _texts(stays) == ["3", "4"] and _body(stays)["results"] == ["ok"]
-    assert not goes.written and not harness.fast_path.waiting
+    assert not goes.written and not harness.server.disconnected(stays)
 
 
-async def test_pull_fails_without_leasing_if_its_acks_cannot_be_written(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    harness = Harness(hold_retention=True)
+async def test_pull_without_an_id_fails_without_leasing_if_its_acks_are_lost() -> None:
+    harness = Harness(has_disk=True)
     ids = _lease(harness, "1")
     harness.desk.publish("jobs", {"payload": "2"})
-    error = Unavailable("this node does not lead the slot any more")
-    monkeypatch.setattr(progress_writer, "write_progress", Mock(side_effect=error))
-    assert harness.send("pull", {"ack_ids": ids}) is not None
-    async with asyncio.timeout(WAIT_S):
-        while not harness.rejected:
-            await asyncio.sleep(0)
-    assert harness.rejected == [error] and not harness.fast_path.waiting
+    pull = harness.send("pull", {"ack_ids": ids})
+    await harness.commit(is_durable=False)
+    assert len(harness.rejected) == 1 and not harness.server.disconnected(pull)
     assert _texts(harness.send("pull", {})) == ["2"]
 
 
@@ -217,16 +216,16 @@ async def test_pull_with_unusual_ack_syntax_falls_back_without_effect() -> None:
         '{"ack_ids":{"a":["%s"]}}',
         '{"ack_ids":"%s"}',
         '{"ack_ids":["%s"],"ack_ids":["b"]}',
-        '{"ack\\u005fids":["%s"]}',
         '{"ack_ids":["%s]"]}',
         '{"ack_ids":["%s"',
         '{"ack_ids"]["%s"]}',
+        '[["%s"]]',
+        '{"ack_ids":["%s"],"lease_s":null}',
+        '{"ack_ids":["%s"],"late":true}',
     )
     for body in bodies:
         text = body.replace("%s", ack_id).encode()
-        request = PlainRequest(body=text, consumer_call=("work", "pull"))
-        assert not harness.fast_path.handle(PlainConnection(), request), body
-    assert not harness.fast_path.waiting
+        assert harness.send("pull", text) is None, body
     assert await harness.ack({"ack_ids": [ack_id]}) == {"results": ["ok"]}
 
 
@@ -248,7 +247,7 @@ async def test_pull_times_out() -> None:
 async def test_disconnected_client_is_skipped() -> None:
     harness = Harness()
     gone, stays = (harness.send("pull", {"wait_s": WAIT_S}) for _ in range(2))
-    assert harness.fast_path.disconnected(gone) and not harness.fast_path.disconnected(gone)
+    assert harness.server.disconnected(gone) and not harness.server.disconnected(gone)
     harness.desk.publish("jobs", {"payload": "1"})
     assert not gone.written and gone.is_closed
     assert _texts(stays) == ["1"]
@@ -288,19 +287,25 @@ async def test_pull_ends_on_delete_and_on_shutdown(end: str) -> None:
 
 async def test_unusual_requests_fall_back_to_the_application() -> None:
     harness = Harness()
+    ids = _lease(harness, "1")
     for verb, body in (
         ("pull", {"max": 0}),
         ("pull", {"other": 1}),
+        ("pull", {"wait_s": 301}),
+        ("pull", {"reason": "r"}),
         ("nack", {"ack_ids": ["x"]}),
+        ("ack", {}),
+        ("ack", {"ack_ids": [1]}),
+        ("ack", {"ack_ids": ids, "late": True}),
+        ("ack", {"ack_ids": ids, "reason": "r"}),
+        ("extend", {"ack_ids": ids, "lease_s": 0}),
+        ("seek", {}),
     ):
         assert harness.send(verb, body) is None, (verb, body)
-    for body in ({}, {"ack_ids": [1]}):
-        assert await harness.ack(body) is None
-        assert harness.fallbacks.pop()
+    assert harness.send("pull", {}, pull_id=b"x" * 65) is None
     harness.desk.put("auto", ack="auto")
-    request = PlainRequest(consumer_call=("auto", "pull"))
-    assert not harness.fast_path.handle(PlainConnection(), request)
-    assert not harness.fast_path.handle(PlainConnection(), PlainRequest())
+    request = harness.desk.consumer_request("auto:pull", b"")
+    assert not harness.server.handle(PlainConnection(), request)
 
 
 class _Pipelined(PlainConnection):
@@ -323,7 +328,7 @@ async def test_pipelined_requests_do_not_recurse() -> None:
     assert harness.send("pull", {}) is not None
 
 
-async def test_config_change_invalidates_cached_pull_requests() -> None:
+async def test_pull_gets_the_lease_of_the_current_config() -> None:
     harness = Harness()
     assert _texts(harness.send("pull", {"max": 1})) == []
     harness.desk.put("work", replaces=True, order="none", lease_s=5)
@@ -341,26 +346,62 @@ async def _turns() -> None:
 @pytest.mark.parametrize("has_message", [False, True])
 async def test_acks_and_leases_of_a_pull_with_an_id_share_one_sync(has_message: bool) -> None:
     harness = Harness(has_disk=True)
-    harness.desk.publish("jobs", *({"payload": text} for text in "12"[: 1 + has_message]))
-    (first,) = _body(harness.send("pull", {"max": 1}))["messages"]
-    harness.mark = 1
-    pull = harness.send("pull", {"ack_ids": [first["ack_id"]]}, pull_id=b"one")
+    ids = _lease(harness, "1")
+    harness.desk.publish("jobs", *[{"payload": "2"}] * has_message)
+    pull = harness.send("pull", {"ack_ids": ids}, pull_id=b"one")
     await _turns()
     assert pull.finished is None
-    harness.disk.sync(1)
+    assert await harness.commit() == 1
     assert (_body(pull)["results"], _texts(pull)) == (["ok"], ["2"] if has_message else [])
-    assert not harness.fast_path.waiting and not harness.pulls.ids.running
 
 
 @pytest.mark.parametrize("has_message", [False, True])
 async def test_pull_with_an_id_fails_once_if_its_sync_fails(has_message: bool) -> None:
     harness = Harness(has_disk=True)
-    harness.desk.publish("jobs", *({"payload": text} for text in "12"[: 1 + has_message]))
-    (first,) = _body(harness.send("pull", {"max": 1}))["messages"]
-    harness.mark = 1
-    pull = harness.send("pull", {"ack_ids": [first["ack_id"]], "wait_s": WAIT_S}, pull_id=b"one")
-    await _turns()
-    for _, on_synced in harness.disk.unsynced:
-        on_synced(False)
+    ids = _lease(harness, "1")
+    harness.desk.publish("jobs", *[{"payload": "2"}] * has_message)
+    pull = harness.send("pull", {"ack_ids": ids, "wait_s": WAIT_S}, pull_id=b"one")
+    async with asyncio.timeout(WAIT_S):
+        while not await harness.commit(is_durable=False):
+            await asyncio.sleep(0.005)
     assert [error.code for error in harness.rejected] == ["leader_lost"]
-    assert not pull.written and harness.waiting_count == 0 and not harness.pulls.ids.running
+    assert not pull.written and harness.waiting_count == 0
+
+
+async def test_acks_of_a_waiting_pull_share_the_commit_of_the_next_lease(monkeypatch) -> None:
+    harness = Harness(has_disk=True)
+    loop = asyncio.get_running_loop()
+    monkeypatch.setattr(type(loop), "call_at", lambda *_: None)
+    first = harness.send("pull", {"wait_s": WAIT_S}, pull_id=b"first")
+    harness.desk.publish("jobs", {"payload": "1"})
+    await harness.commit()
+    ids = [_body(first)["messages"][0]["ack_id"]]
+    other = harness.send("pull", {"wait_s": WAIT_S}, pull_id=b"other")
+    acking = harness.send("pull", {"ack_ids": ids, "wait_s": WAIT_S}, pull_id=b"second")
+    assert await harness.commit() == 0 and harness.live.has_unwritten_acks
+    harness.desk.publish("jobs", {"payload": "2"})
+    assert await harness.commit() == 1 and not harness.live.has_unwritten_acks
+    assert _texts(other) == ["2"] and acking.finished is None
+    harness.desk.all.table.drain()
+    assert _body(acking) == {"messages": [], "results": ["ok"]}
+
+
+async def test_repeated_ack_is_not_answered_before_a_deferred_one_is_durable() -> None:
+    harness = Harness(has_disk=True)
+    ids = _lease(harness, "1")
+    harness.send("pull", {"ack_ids": ids, "wait_s": WAIT_S}, pull_id=b"one")
+    results, written = harness.desk.all.acks.apply_nowait("work", "ack", ids)
+    assert results == ["stale"] and written is not None
+    repeat = harness.send("ack", {"ack_ids": ids})
+    await _turns()
+    assert repeat.finished is None and not harness.live.has_unwritten_acks
+    await harness.commit()
+    assert _body(repeat) == {"results": ["stale"]}
+
+
+async def test_repeat_of_a_pull_is_left_to_the_application() -> None:
+    harness = Harness()
+    harness.send("pull", {"wait_s": WAIT_S}, pull_id=b"one")
+    assert harness.send("pull", {}, pull_id=b"one") is None
+    harness.desk.publish("jobs", {"payload": "1"})
+    assert harness.send("pull", {}, pull_id=b"one") is None
