@@ -313,18 +313,18 @@ class Interests:
         wait_s: float,
     ) -> list[T]:
         """Return the response of each leader of ``slots``. Raises Unavailable or Timeout."""
-        router, responses = self._delivery.positions.router, []
+        router = self._delivery.positions.router
         if router is None:
             # A cluster node that has just started has no links yet.
             if self._delivery.table.served != ALL_SLOTS:
                 raise not_leader_error()
             return [await serve_locally(query(slots))]
-
-        async def ask(node_id: str | None, led: Slots) -> None:
-            responses.append(await query_leader(router, node_id, led, query(led), kind))
-
-        await at_all_leaders(router, slots, ask, wait_s)
-        return responses
+        return await at_all_leaders(
+            router,
+            slots,
+            lambda node, led: query_leader(router, node, led, query(led), kind),
+            wait_s,
+        )
 
     async def _serve_group_offsets(self, query: FindGroupOffsets) -> dict[int, GroupOffsets]:
         found, served = {}, self._delivery.table.served

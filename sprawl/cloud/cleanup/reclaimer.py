@@ -25,9 +25,10 @@ from sprawl.cloud.commit.slot_requests import GetUsage, SegmentUsage
 from sprawl.cloud.plan.interfaces import Peers
 from sprawl.cloud.plan.permits import Epochs
 from sprawl.common.model import COORDINATOR_SLOT
-from sprawl.errors import SprawlError, Unavailable
+from sprawl.errors import SprawlError
 from sprawl.limits import CLOUD_RECLAIM_INTERVAL_S, CLOUD_RPC_TIMEOUT_S, JANITOR_INTERVAL_S
 from sprawl.rpc.channels import Channel
+from sprawl.rpc.leaders import no_leader_error
 from sprawl.rpc.request import NestedWire, PeerRequest
 
 _log: Final = logging.getLogger("sprawl.log")
@@ -168,7 +169,7 @@ class Reclaimer:
             results = [await self._send(node_id, request) for node_id in (None, *assignments)]
             self._recorder.require_leading(epoch)
             if assignments != self._slots_by_peer():
-                raise Unavailable("a slot's leader changed", code="no_leader", retry_after_s=1)
+                raise no_leader_error("a slot's leader changed")
             if all(one.is_done for one in results):
                 break
             self._last_error = next((one.error for one in results if one.error), "")

@@ -63,7 +63,7 @@ from sprawl.log.catalogue.manifest_records import (
     slot_records,
 )
 from sprawl.log.catalogue.updates import overwriting_updates
-from sprawl.rpc.leaders import call_leaders
+from sprawl.rpc.leaders import call_leaders, no_leader_error
 
 _RECENT_DAYS_COUNT: Final = 2
 
@@ -424,9 +424,7 @@ class Recorder:
             await self.finish_builds(epoch, epochs)
             covers = (await self.leaders.require(GetCovers(), epoch, epochs)).covers
             if (permit := self.permits.issue(node_id, epochs, lasts, epoch)) is None:
-                raise Unavailable(
-                    "a leader change is in progress", code="no_leader", retry_after_s=1
-                )
+                raise no_leader_error("a leader change is in progress")
         return permit.number, covers
 
     async def announce(self, node_id: str, number: int, keys: Sequence[str]) -> bool:

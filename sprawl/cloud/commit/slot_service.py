@@ -18,6 +18,7 @@ from sprawl.cloud.plan.interfaces import LocalLog
 from sprawl.cloud.plan.window_queries import WindowQueries
 from sprawl.errors import Unavailable
 from sprawl.log.catalogue.manifest_records import Record
+from sprawl.rpc.leaders import no_leader_error
 
 # A slot without a quorum holds up the coordinator for at most this long.
 _TIMEOUT_S: Final = 20.0
@@ -96,7 +97,7 @@ class SlotService:
         report = await self._scan_unlocked(request.operation, report)
         if not set(self.log.slots_still_led(request.epochs)).issuperset(report.slots):
             # The slot may have been dropped from this node during the scan.
-            raise Unavailable("a slot's leader changed", code="no_leader", retry_after_s=1)
+            raise no_leader_error("a slot's leader changed")
         return report
 
     async def _scan_unlocked(

@@ -64,21 +64,23 @@ class ShardRouter(Protocol):
         """Allocate an unused consumer id."""
 
 
-async def at_all_leaders(
+async def at_all_leaders[T](
     router: ShardRouter,
     slots: Slots,
-    do: Callable[[str | None, Slots], Awaitable[object]],
+    do: Callable[[str | None, Slots], Awaitable[T]],
     seconds: float,
-) -> None:
-    """Run ``do`` for each leader of ``slots``, retrying failures that had no effect.
+) -> list[T]:
+    """Run ``do`` for each leader of ``slots``, and return the results.
 
-    Raises Unavailable after ``seconds``, or Timeout as soon as an outcome is unknown.
+    Retries failures that had no effect. Raises Unavailable after ``seconds``, or Timeout as soon as
+    an outcome is unknown.
     """
+    results: list[T] = []
 
     async def attempt() -> None:
         nonlocal slots
         leaders = list(router.leaders(slots).items())
-        done: Sequence[object]
+        done: Sequence[T | BaseException]
         if len(leaders) == 1:
             # The usual case needs no task.
             try:
@@ -91,6 +93,7 @@ async def at_all_leaders(
         for (_, led), result in zip(leaders, done, strict=True):
             if not isinstance(result, BaseException):
                 slots &= ~led
+                results.append(result)
             elif not isinstance(result, SprawlError):
                 raise result
             elif result.outcome != "none":
@@ -101,6 +104,7 @@ async def at_all_leaders(
             raise unreachable_error(failure) from failure
 
     await call_leaders(attempt, seconds)
+    return results
 
 
 async def query_leader[T](

@@ -25,6 +25,7 @@ from sprawl.errors import (
     Unavailable,
 )
 from sprawl.limits import BALANCE_HISTORY_MAX
+from sprawl.rpc.leaders import no_leader_error
 from sprawl.rpc.request import PeerRequest, TextWire
 
 
@@ -97,14 +98,13 @@ class Admin:
         if coordinator not in self._links.node_ids and is_storage_node:
             return self._list_topics()
         if coordinator is None:
-            raise Unavailable("slot 0 has no leader", code="no_leader", retry_after_s=1)
+            raise no_leader_error("slot 0 has no leader")
         try:
             topics = await self._links.rpc.call(coordinator, _ListTopics())
         except (ConnectionFailed, Timeout, Unavailable) as error:
             if is_storage_node:
                 return self._list_topics()
-            detail = "the leader of slot 0 is not responding"
-            raise Unavailable(detail, code="no_leader", retry_after_s=1) from error
+            raise no_leader_error("the leader of slot 0 is not responding") from error
         return topics.count, topics.names
 
     async def evict_peers(self) -> None:
@@ -151,7 +151,7 @@ class Admin:
     def rebalance(self, *, is_dry: bool) -> Plan:
         """Plan leadership moves on the coordinator, and start them unless ``is_dry``."""
         if self._balancing is None:
-            raise Unavailable("this node holds no slots", code="no_leader", retry_after_s=1)
+            raise no_leader_error("this node holds no slots")
         return self._balancing.rebalance(is_dry=is_dry)
 
     async def leader_moves(self) -> list[MoveRecord]:
