@@ -4,10 +4,11 @@ from collections.abc import Awaitable, Callable
 from typing import Final
 
 from sprawl.cluster.control import ClusterState
-from sprawl.cluster.links import Channel, Links
+from sprawl.cluster.links import Links
 from sprawl.common.model import COORDINATOR_SLOT, short_id
 from sprawl.errors import ConnectionFailed, Timeout, Unavailable
 from sprawl.limits import SNAPSHOT_HOLD_S
+from sprawl.rpc.channels import Channel
 
 
 class BackupRpc:

@@ -15,7 +15,7 @@ from msgspec import Meta
 
 from sprawl.cluster.control import ClusterState
 from sprawl.cluster.control.commands import Count, SlotNumber
-from sprawl.cluster.links import Channel, Links
+from sprawl.cluster.links import Links
 from sprawl.cluster.placement import placement_of
 from sprawl.cluster.slot_index import SlotEntry
 from sprawl.common.model import ALL_SLOTS, Absence, Slots, slot_bits, slots_of
@@ -30,6 +30,7 @@ from sprawl.limits import (
 )
 from sprawl.log.compaction.plan import CleanOffset
 from sprawl.log.index.slot_entries import Envelopes
+from sprawl.rpc.channels import Channel
 from sprawl.rpc.request import PeerRequest, Wire
 
 BatchIds = Sequence[tuple[int, int, Sequence[int]]]

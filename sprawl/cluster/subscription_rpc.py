@@ -7,9 +7,10 @@ import asyncio
 from collections.abc import Awaitable, Callable, Coroutine, Mapping
 from typing import Any, Final
 
-from sprawl.cluster.links import Channel, Links
+from sprawl.cluster.links import Links
 from sprawl.cluster.slot_index import SlotIndex
 from sprawl.common.model import ALL_SLOTS, Slots
+from sprawl.rpc.channels import Channel
 
 
 class SubscriptionRpc:

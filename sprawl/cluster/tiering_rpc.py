@@ -12,10 +12,11 @@ from sprawl.cloud.connection.peer_requests import (
     ReadEntry,
 )
 from sprawl.cluster.control import ClusterState
-from sprawl.cluster.links import Channel, Links
+from sprawl.cluster.links import Links
 from sprawl.common.model import CLOUD_TIER_OFF, PEER_OFFLINE, short_id, slot_numbers
 from sprawl.errors import NotAvailable, SprawlError, Unavailable
 from sprawl.limits import CLOUD_RPC_TIMEOUT_S
+from sprawl.rpc.channels import Channel
 from sprawl.rpc.leaders import no_leader_error
 from sprawl.rpc.request import PeerRequest, Wire
 

@@ -10,8 +10,8 @@ from collections.abc import Awaitable, Callable, Collection, Coroutine
 from itertools import count
 from typing import TYPE_CHECKING, Any, Final
 
-from sprawl.cluster.links import Channel
 from sprawl.errors import ConnectionFailed, SprawlError, Timeout, Unavailable
+from sprawl.rpc.channels import Channel
 from sprawl.rpc.endpoint import RpcEndpoint
 from tests.sim.net import Link
 

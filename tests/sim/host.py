@@ -17,7 +17,6 @@ from sprawl.cluster.control.commands import KEY_BYTES, Boot, Command, Mark, enco
 from sprawl.cluster.control.consensus import FOLDER_NAME, Consensus
 from sprawl.cluster.control.state import ClusterState
 from sprawl.cluster.control.state_machine import DEFECT, Outcome
-from sprawl.cluster.links import Channel
 from sprawl.cluster.membership.quorum import missing_quorum
 from sprawl.cluster.replication.drivers.admission import admit, applicants
 from sprawl.cluster.replication.effects import ReadRange
@@ -27,6 +26,7 @@ from sprawl.cluster.replication.leadership.connectivity import (
 )
 from sprawl.cluster.replication.snapshot_state import Step
 from sprawl.limits import REPLICA_MESSAGE_BYTES
+from sprawl.rpc.channels import Channel
 from sprawl.system.clock import SECOND_NS
 from tests.sim.disk import Disk
 from tests.sim.net import Link

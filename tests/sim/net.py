@@ -12,7 +12,7 @@ from random import Random
 from typing import Final, Protocol
 
 from sprawl.cluster.gossip import GossipTiming
-from sprawl.cluster.links import Channel
+from sprawl.rpc.channels import Channel
 from sprawl.system.clock import SECOND_NS
 from tests.support.fakes.gossip_network import MS, Network
 from tests.support.fakes.gossip_network import Node as Gossiper

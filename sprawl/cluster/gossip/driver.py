@@ -27,7 +27,7 @@ from sprawl.cluster.gossip.seal import (
 )
 from sprawl.cluster.gossip.swim import Effects, Swim
 from sprawl.cluster.gossip.timing import LAN, LOCAL, GossipTiming
-from sprawl.cluster.links import Channel, Identity, PeerTrust
+from sprawl.cluster.links import Identity, PeerTrust
 from sprawl.errors import SprawlError
 from sprawl.limits import (
     GOSSIP_DATAGRAM_BYTES_MAX,
@@ -37,6 +37,7 @@ from sprawl.limits import (
     GOSSIP_SEEDS_MAX,
     LINK_HEARTBEAT_S,
 )
+from sprawl.rpc.channels import Channel
 from sprawl.security import KeyRing
 from sprawl.system.clock import SECOND_NS, Clock, until_next_tick
 

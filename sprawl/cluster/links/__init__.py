@@ -10,6 +10,5 @@ is rejected at its first message. See docs/design/protocols.md.
 from sprawl.cluster.links.hello import Identity
 from sprawl.cluster.links.links import LinkEvents, Links
 from sprawl.cluster.links.trust import PeerTrust
-from sprawl.rpc.channels import Channel
 
-__all__ = ["Channel", "Identity", "LinkEvents", "Links", "PeerTrust"]
+__all__ = ["Identity", "LinkEvents", "Links", "PeerTrust"]

@@ -23,7 +23,7 @@ from sprawl.cluster.expected_member import clear_expectation
 from sprawl.cluster.forward import Forwarding
 from sprawl.cluster.gossip import Gossip
 from sprawl.cluster.gossip import Member as GossipMember
-from sprawl.cluster.links import Channel, Identity, LinkEvents, Links, PeerTrust
+from sprawl.cluster.links import Identity, LinkEvents, Links, PeerTrust
 from sprawl.cluster.load import Load, Reports
 from sprawl.cluster.membership.admin.drain import Drainer
 from sprawl.cluster.membership.admin.finalization import Finalizer
@@ -58,6 +58,7 @@ from sprawl.common.features import BASE_FEATURE_LEVEL
 from sprawl.common.model import short_id
 from sprawl.errors import NotAvailable
 from sprawl.limits import GOSSIP_SEEDS_MAX
+from sprawl.rpc.channels import Channel
 from sprawl.security import KeyRing
 
 _GOSSIP_LEAVE_TIMEOUT_S: Final = 0.3

@@ -14,7 +14,7 @@ from msgspec import structs
 
 from sprawl import jobs
 from sprawl.cluster.control import ClusterState
-from sprawl.cluster.links import Channel, Identity, Links
+from sprawl.cluster.links import Identity, Links
 from sprawl.cluster.load import Load, Reports
 from sprawl.cluster.load_gossip import (
     Exchange,
@@ -25,6 +25,7 @@ from sprawl.cluster.membership.peer_clocks import PeerClocks, Timing
 from sprawl.cluster.rates import Rates, decode_rates
 from sprawl.errors import ConnectionFailed, SprawlError, Unavailable
 from sprawl.limits import LINK_HEARTBEAT_S, LOAD_GOSSIP_HEARTBEATS
+from sprawl.rpc.channels import Channel
 from sprawl.rpc.request import PeerRequest, TextWire
 
 _ROUND_S: Final = LOAD_GOSSIP_HEARTBEATS * LINK_HEARTBEAT_S

@@ -9,10 +9,11 @@ from sprawl.cluster.control import ClusterState
 from sprawl.cluster.control.commands import Member
 from sprawl.cluster.gossip import Gossip
 from sprawl.cluster.gossip import Member as GossipMember
-from sprawl.cluster.links import Channel, Links
+from sprawl.cluster.links import Links
 from sprawl.cluster.replication.leadership.connectivity import decode_link_report
 from sprawl.cluster.view import Liveness, MemberView
 from sprawl.common.model import short_id
+from sprawl.rpc.channels import Channel
 
 _log: Final = logging.getLogger("sprawl.cluster")
 

@@ -13,7 +13,7 @@ from sprawl.cluster.control import ClusterState, Control, forget_cluster
 from sprawl.cluster.control.commands import SECRET_BYTES, Command, CreateCluster, SigningKey
 from sprawl.cluster.control.state_machine import Outcome
 from sprawl.cluster.first_epoch import read_first_epoch, recovery_epoch
-from sprawl.cluster.links import Channel, Links
+from sprawl.cluster.links import Links
 from sprawl.cluster.membership.interfaces import Log
 from sprawl.cluster.membership.join_protocol import JoinResponse, encode, load_join_response
 from sprawl.cluster.membership.local_node import LocalNode
@@ -21,6 +21,7 @@ from sprawl.cluster.membership.raft_liveness import RaftLiveness
 from sprawl.errors import SprawlError, Unavailable
 from sprawl.limits import SLOTS_COUNT
 from sprawl.log.store.filesystem import sync_folder
+from sprawl.rpc.channels import Channel
 from sprawl.system.atomic_files import write_atomically
 from sprawl.system.clock import Clock
 

@@ -5,7 +5,7 @@ from collections.abc import Callable, Coroutine
 from typing import Final
 
 from sprawl import jobs
-from sprawl.cluster.links import Channel, Links
+from sprawl.cluster.links import Links
 from sprawl.cluster.reads.interfaces import Listener
 from sprawl.cluster.reads.messages import CountCommitted, Describe, Read, Result, Search
 from sprawl.cluster.reads.pages import RemotePages
@@ -16,6 +16,7 @@ from sprawl.cluster.reads.watermarks import (
     Notifier,
     Watermarks,
 )
+from sprawl.rpc.channels import Channel
 from sprawl.system.clock import until_next_tick
 from sprawl.system.idle_timer import IdleTimer
 

@@ -14,10 +14,10 @@ from collections.abc import Callable
 from typing import Final, NamedTuple
 
 from sprawl._native import Replicas
-from sprawl.cluster.links import Channel
 from sprawl.cluster.replication.context import Context
 from sprawl.cluster.replication.effects import Effects
 from sprawl.common.model import slot_numbers
+from sprawl.rpc.channels import Channel
 
 _REQUEST_HEADER: Final = b"\1\x1c\0\0"
 _RESPONSE_HEADER: Final = b"\1\x1d\0\0"

@@ -4,8 +4,8 @@ from typing import Protocol
 
 from sprawl._native import SlotTable
 from sprawl.cluster.control.commands import Command
-from sprawl.cluster.links import Channel
 from sprawl.cluster.replication.snapshot_state import Step
+from sprawl.rpc.channels import Channel
 
 ReadRange = tuple[int, int, int]
 """Log entries to read from disk: slot, first sequence, and first sequence still in memory."""

@@ -7,13 +7,13 @@ from collections.abc import Callable
 from typing import Final
 
 from sprawl._native import Replicas
-from sprawl.cluster.links import Channel
 from sprawl.cluster.replication.context import Context
 from sprawl.cluster.replication.effects import Effects
 from sprawl.cluster.replication.streams import PeerStreams
 from sprawl.cluster.slot_index import EMPTY_INDEX
 from sprawl.common.model import Slots, slot_numbers, slots_of
 from sprawl.limits import REPLICA_MESSAGE_BYTES, REPLICA_MESSAGES_COUNT
+from sprawl.rpc.channels import Channel
 
 _HEADERS: Final = tuple(bytes([1, kind]) for kind in range(12, 16))
 # A leader keeps a request until it can respond, so retries are only a safety net.

@@ -7,11 +7,11 @@ timers or on the disk.
 from collections.abc import Collection
 
 from sprawl._native import Dispatcher, Replicas
-from sprawl.cluster.links import Channel
 from sprawl.cluster.replication.context import Context
 from sprawl.cluster.replication.effects import Effects, ReadRange
 from sprawl.cluster.replication.messages import encode_snapshot_notice
 from sprawl.limits import REPLICA_MESSAGE_BYTES
+from sprawl.rpc.channels import Channel
 
 
 class PeerStreams:

@@ -7,8 +7,9 @@ from collections.abc import Coroutine
 from functools import partial
 from typing import Any
 
-from sprawl.cluster.links import Channel, Identity, LinkEvents, Links, PeerTrust
+from sprawl.cluster.links import Identity, LinkEvents, Links, PeerTrust
 from sprawl.errors import SprawlError
+from sprawl.rpc.channels import Channel
 from sprawl.security import KeyRing
 from tests.support.polling import async_until
 

@@ -24,11 +24,11 @@ from sprawl.cluster.control.commands import (
     encode_request,
 )
 from sprawl.cluster.control.state_machine import Machine
-from sprawl.cluster.links import Channel
 from sprawl.cluster.replication.effects import ReadRange
 from sprawl.cluster.replication.replicator import Replicator
 from sprawl.cluster.replication.snapshot_state import Step
 from sprawl.node.wiring.replica_storage import replay
+from sprawl.rpc.channels import Channel
 
 NAMES = ("a", "b", "c")
 # How many of these nodes start as storage nodes or candidates.

@@ -19,7 +19,7 @@ import pytest
 from sprawl._native import Replicas, SlotTable, slot_of
 from sprawl.cluster.control import ClusterState, levels
 from sprawl.cluster.control.commands import Member
-from sprawl.cluster.links import Channel, Links
+from sprawl.cluster.links import Links
 from sprawl.cluster.placement import PlacedNode, placement_of
 from sprawl.cluster.slot_copies import BatchIds, SlotCopies
 from sprawl.cluster.surplus import SurplusSlots
@@ -28,6 +28,7 @@ from sprawl.errors import Unavailable
 from sprawl.limits import SLOTS_COUNT
 from sprawl.log.index.slot_entries import Batch, Envelopes, batches_of
 from sprawl.node.wiring.replica_storage import ReplicaStorage
+from sprawl.rpc.channels import Channel
 from sprawl.upgrade.pruning.pruned_log import PrunedLog
 from sprawl.upgrade.pruning.state import PruneState, prune_state_record
 from tests.support.fakes.direct_links import DirectLinks

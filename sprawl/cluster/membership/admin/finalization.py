@@ -12,12 +12,13 @@ from typing import Final
 import msgspec
 
 from sprawl.cluster.control.commands import Barrier, Boot, Member
-from sprawl.cluster.links import Channel, Links
+from sprawl.cluster.links import Links
 from sprawl.cluster.membership.local_node import LocalNode
 from sprawl.cluster.membership.peer_monitor import PeerMonitor
 from sprawl.cluster.membership.raft_group import RaftGroup
 from sprawl.common.features import SUPPORTED_FEATURE_LEVEL
 from sprawl.errors import Conflict, SprawlError, Unavailable
+from sprawl.rpc.channels import Channel
 from sprawl.rpc.request import PeerRequest, TextWire
 
 _log: Final = logging.getLogger("sprawl.cluster")

@@ -8,7 +8,7 @@ import msgspec
 
 from sprawl.cluster.balance import Balancing, MoveRecord, Plan
 from sprawl.cluster.control.commands import Decommission
-from sprawl.cluster.links import Channel, Links
+from sprawl.cluster.links import Links
 from sprawl.cluster.load import Load
 from sprawl.cluster.membership.admin.drain import DRAIN_TIMEOUT_S, Drainer
 from sprawl.cluster.membership.admin.finalization import Finalizer
@@ -25,6 +25,7 @@ from sprawl.errors import (
     Unavailable,
 )
 from sprawl.limits import BALANCE_HISTORY_MAX
+from sprawl.rpc.channels import Channel
 from sprawl.rpc.leaders import no_leader_error
 from sprawl.rpc.request import PeerRequest, TextWire
 

@@ -11,10 +11,11 @@ from typing import Final
 import msgspec
 
 from sprawl.cluster.control.commands import NodeId
-from sprawl.cluster.links import Channel, Links
+from sprawl.cluster.links import Links
 from sprawl.cluster.membership.raft_group import RaftGroup
 from sprawl.errors import Conflict
 from sprawl.limits import CONTROL_TIMEOUT_S
+from sprawl.rpc.channels import Channel
 from sprawl.rpc.request import PeerRequest, TextWire
 
 

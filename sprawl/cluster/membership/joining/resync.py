@@ -13,7 +13,7 @@ from sprawl import jobs
 from sprawl.cluster.addresses import format_address, parse_address
 from sprawl.cluster.control import ClusterState
 from sprawl.cluster.control.commands import Member
-from sprawl.cluster.links import Channel, Links
+from sprawl.cluster.links import Links
 from sprawl.cluster.links.log_throttle import LogThrottle
 from sprawl.cluster.membership.interfaces import Spawn
 from sprawl.cluster.membership.join_protocol import (
@@ -31,6 +31,7 @@ from sprawl.cluster.membership.local_node import LocalNode
 from sprawl.cluster.membership.raft_group import RaftGroup
 from sprawl.common.model import short_id, start_of
 from sprawl.errors import SprawlError, StartError, Unavailable
+from sprawl.rpc.channels import Channel
 
 _log: Final = logging.getLogger("sprawl.cluster")
 

@@ -5,7 +5,7 @@ from collections.abc import Awaitable, Callable
 from typing import Final
 
 from sprawl.cluster.control import ClusterState
-from sprawl.cluster.links import Channel, Links
+from sprawl.cluster.links import Links
 from sprawl.cluster.replication.drivers.interfaces import ReplicatedLog
 from sprawl.common.model import short_id
 from sprawl.errors import (
@@ -13,6 +13,7 @@ from sprawl.errors import (
     NotAvailable,
     SprawlError,
 )
+from sprawl.rpc.channels import Channel
 
 _log: Final = logging.getLogger("sprawl.cluster")
 # Requests on the ack channel, each followed by the sender's bucket binding. The response is empty

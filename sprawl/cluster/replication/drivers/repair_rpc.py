@@ -6,13 +6,14 @@ from typing import Annotated, Final
 
 from msgspec import Meta, Struct
 
-from sprawl.cluster.links import Channel, Links
+from sprawl.cluster.links import Links
 from sprawl.cluster.replication.replicator import Replicator
 from sprawl.common.model import short_id
 from sprawl.errors import Conflict, SprawlError, Unavailable
 from sprawl.limits import REMOTE_FETCH_BATCHES_MAX, SNAPSHOT_TIMEOUT_S
 from sprawl.log.repair.messages import Entries, PeerCopies, Wanted
 from sprawl.log.snapshot.messages import SlotList
+from sprawl.rpc.channels import Channel
 from sprawl.rpc.request import PeerRequest, Wire
 
 _WIRE: Final = Wire(Channel.REPLICATION, SNAPSHOT_TIMEOUT_S, b"repair")

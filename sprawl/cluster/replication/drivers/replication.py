@@ -13,7 +13,7 @@ from sprawl import jobs
 from sprawl.cluster.control import ClusterState, levels
 from sprawl.cluster.control.commands import Command, RecordLoss, SetFeatureLevel
 from sprawl.cluster.control.state_machine import Outcome
-from sprawl.cluster.links import Channel, Links
+from sprawl.cluster.links import Links
 from sprawl.cluster.links.links import Spawn
 from sprawl.cluster.replication.drivers.admission import Admission
 from sprawl.cluster.replication.drivers.admission_rpc import AdmissionRpc
@@ -36,6 +36,7 @@ from sprawl.errors import (
     SprawlError,
 )
 from sprawl.limits import REPLICA_IDLE_TICK_INTERVAL, REPLICA_IDLE_TICKS, REPLICA_TICK_S
+from sprawl.rpc.channels import Channel
 from sprawl.system.clock import SystemClock, until_next_tick
 from sprawl.system.idle_timer import IdleTimer
 

@@ -15,12 +15,12 @@ from typing import Final
 
 from sprawl import limits
 from sprawl._native import Replicas
-from sprawl.cluster.links import Channel
 from sprawl.cluster.replication.context import Context
 from sprawl.cluster.replication.effects import Effects
 from sprawl.cluster.replication.lag import FollowerLag
 from sprawl.cluster.replication.leadership.health import NodeHealth
 from sprawl.common.model import short_id
+from sprawl.rpc.channels import Channel
 
 _log: Final = logging.getLogger("sprawl.cluster")
 

@@ -11,7 +11,6 @@ from typing import Final
 from sprawl import limits
 from sprawl._native import Replicas
 from sprawl.cluster.control.commands import SlotPlan, change_slots
-from sprawl.cluster.links import Channel
 from sprawl.cluster.replication.context import Context
 from sprawl.cluster.replication.effects import Effects
 from sprawl.cluster.replication.failover import Failover
@@ -19,6 +18,7 @@ from sprawl.cluster.replication.leadership.health import NodeHealth
 from sprawl.cluster.replication.leadership.proposals import Proposals
 from sprawl.cluster.replication.messages import LogPosition, decode_positions, encode_positions
 from sprawl.common.model import short_id
+from sprawl.rpc.channels import Channel
 
 _log: Final = logging.getLogger("sprawl.cluster")
 

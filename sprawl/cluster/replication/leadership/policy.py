@@ -4,7 +4,6 @@ from collections.abc import Collection, Sequence
 
 from sprawl import limits
 from sprawl.cluster.control.commands import SlotPlan, change_slots
-from sprawl.cluster.links import Channel
 from sprawl.cluster.replication.context import Context
 from sprawl.cluster.replication.effects import Effects
 from sprawl.cluster.replication.lag import FollowerLag
@@ -16,6 +15,7 @@ from sprawl.cluster.replication.leadership.transfers import Transfers
 from sprawl.cluster.replication.messages import encode_transfer
 from sprawl.cluster.replication.serving import ServedSlots
 from sprawl.limits import SLOTS_COUNT
+from sprawl.rpc.channels import Channel
 
 
 class Leadership:

@@ -10,8 +10,9 @@ import sys
 from pathlib import Path
 
 from sprawl.cli.node import main
-from sprawl.cluster.links import Channel, Links
+from sprawl.cluster.links import Links
 from sprawl.cluster.replication.messages import ACK_HEADER
+from sprawl.rpc.channels import Channel
 from tests.support.nodes.variants.timers import tolerate_stalls
 
 _send = Links.send

@@ -19,7 +19,6 @@ from unittest.mock import Mock
 import pytest
 import uvloop
 
-from sprawl.cluster.links import Channel
 from sprawl.cluster.links.connection import Connection, Stage
 from sprawl.cluster.links.handshake import Dialer
 from sprawl.cluster.links.hello import HEAD
@@ -41,6 +40,7 @@ from sprawl.limits import (
     LINK_UNACKED_HEARTBEATS_MAX,
     LINK_UNAUTHENTICATED_MAX,
 )
+from sprawl.rpc.channels import Channel
 from sprawl.security import KeyRing, LocalAddresses
 from tests.models.link import CREDIT
 from tests.support.fakes.linked_nodes import SECRET, Node, T, until

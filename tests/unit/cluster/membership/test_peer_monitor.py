@@ -8,10 +8,10 @@ from msgspec import structs
 
 from sprawl.cluster.control.commands import Member
 from sprawl.cluster.diagnosis import node_problems
-from sprawl.cluster.links import Channel
 from sprawl.cluster.load import Load
 from sprawl.cluster.membership.peer_monitor import PeerMonitor, _ExchangeReports, _GetLoad
 from sprawl.cluster.rates import Rates
+from sprawl.rpc.channels import Channel
 from sprawl.system.clock import SECOND_NS
 from tests.support.fakes.linked_nodes import Node, until
 

@@ -4,11 +4,11 @@ import orjson
 import pytest
 
 from sprawl._native import Engine, Link, SlotTable, slot_of
-from sprawl.cluster.links import Channel
 from sprawl.cluster.replication.messages import ACK_HEADER
 from sprawl.common.features import SUPPORTED_FEATURE_LEVEL
 from sprawl.errors import LinkBroken
 from sprawl.limits import REPLICA_MESSAGE_BYTES, REPLICA_MESSAGES_COUNT, SLOTS_COUNT
+from sprawl.rpc.channels import Channel
 
 NOW_NS = 1_700_000_000_000_000_000
 SLOT = slot_of("t", 0)

@@ -13,13 +13,13 @@ from sprawl._native import Engine, SlotTable
 from sprawl.broker.topics.config import put_topic
 from sprawl.cluster.control import ClusterState, levels
 from sprawl.cluster.control.commands import Member, SetFeatureLevel
-from sprawl.cluster.links import Channel
 from sprawl.cluster.placement import PlacedNode
 from sprawl.cluster.replication import Replication
 from sprawl.cluster.replication.drivers import admission_rpc
 from sprawl.cluster.replication.drivers import replication as driver
 from sprawl.errors import LinkBroken, Unavailable
 from sprawl.limits import REPLICA_IDLE_TICKS, REPLICA_MESSAGE_BYTES, SLOTS_COUNT
+from sprawl.rpc.channels import Channel
 from tests.support.fakes.linked_nodes import Node, spawn, until
 
 

@@ -11,8 +11,8 @@ from sprawl import limits
 from sprawl._native import SlotTable, slot_of
 from sprawl.cluster.control import levels
 from sprawl.cluster.control.commands import ChangeSlots, Join, Leave, Member, encode_request
-from sprawl.cluster.links import Channel
 from sprawl.limits import SLOTS_COUNT
+from sprawl.rpc.channels import Channel
 from tests.support.fakes import replication_nodes
 from tests.support.fakes.replication_nodes import Node, World
 

@@ -4,9 +4,9 @@ from collections import Counter
 
 import pytest
 
-from sprawl.cluster.links import Channel
 from sprawl.cluster.replication.effects import ReadRange
 from sprawl.limits import REPLICA_MESSAGE_BYTES, REPLICA_REPORT_TICKS
+from sprawl.rpc.channels import Channel
 from tests.models import envelope
 from tests.support.fakes.replication_nodes import CREDIT, Node, World
 

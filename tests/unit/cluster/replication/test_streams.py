@@ -5,8 +5,8 @@ from unittest.mock import Mock
 import pytest
 
 from sprawl._native import slot_of
-from sprawl.cluster.links import Channel
 from sprawl.limits import SNAPSHOT_GATHER_TICKS
+from sprawl.rpc.channels import Channel
 from tests.support.fakes.replication_nodes import NAMES, TOPICS, World
 
 COMMITS = b"\1\5"
