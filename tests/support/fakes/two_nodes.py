@@ -12,6 +12,7 @@ from typing import Final
 import httpx
 import pytest
 
+from sprawl._hot import interfaces
 from sprawl._hot.listener import Listener
 from sprawl._hot.timing import NodeTime
 from sprawl._native import Engine, SlotTable
@@ -22,7 +23,6 @@ from sprawl.delivery.push.manager import PushManager
 from sprawl.delivery.slot_state import SlotState
 from sprawl.delivery.state.records import Records
 from sprawl.edge.server import EdgeServer
-from sprawl.edge.transport import interfaces
 from sprawl.limits import SLOTS_COUNT
 from sprawl.node.tasks import Tasks
 from sprawl.node.wiring.delivery import Delivery
