@@ -22,7 +22,6 @@ from sprawl.settings import Settings
 if TYPE_CHECKING:
     from sprawl.edge.services import Services
     from sprawl.log.tier import DiskTier
-    from sprawl.security import KeyRing
 
 
 class StatsSource(Protocol):
@@ -62,9 +61,6 @@ class ClusterService(Protocol):
 
     async def stop(self, *, leaves: bool) -> None:
         """Stop the service, notifying peers first if ``leaves`` is set."""
-
-    def use_ring(self, ring: KeyRing) -> None:
-        """Switch to a new set of cluster secrets."""
 
 
 class CloudService(Protocol):

@@ -25,7 +25,7 @@ START_STEPS = {
     "level_stored": "sprawl.node.launch.convert_caller_marker",
     "log_opened": "sprawl.node.data.directory.Directory.record_start",
     "raft_opened": "sprawl.cluster.membership.joining.registration.Registration._register",
-    "level_announced": "sprawl.cluster.membership.cluster.Cluster._on_registered",
+    "level_announced": "sprawl.cluster.membership.events.EventRouter.on_registered",
 }
 """The call that follows each step of a start. A standalone node has only the first three."""
 _KILL_POINTS = START_STEPS | {

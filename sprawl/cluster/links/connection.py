@@ -10,6 +10,7 @@ up only once a full-sized packet has passed in each direction.
 
 import asyncio
 import math
+import os
 import socket
 import ssl
 import struct
@@ -25,6 +26,7 @@ from msgspec import Meta
 from sprawl._hot.link import LinkProtocol, TrafficCounter
 from sprawl._native import Link
 from sprawl.cluster.links.handshake import (
+    PRIVATE_BYTES,
     Acceptor,
     Dialer,
     KeyMaterial,
@@ -34,7 +36,14 @@ from sprawl.cluster.links.handshake import (
     take_greeting,
 )
 from sprawl.cluster.links.heartbeats import PONG, RECEIVED
-from sprawl.cluster.links.hello import Greeting, Hello, Identity, Rejection, encode_rejection
+from sprawl.cluster.links.hello import (
+    NONCE_BYTES,
+    Greeting,
+    Hello,
+    Identity,
+    Rejection,
+    encode_rejection,
+)
 from sprawl.errors import (
     REGISTRY,
     ConnectionFailed,
@@ -92,19 +101,29 @@ class Stage(IntEnum):
     CLOSED = 3
 
 
+class Handlers(Protocol):
+    """Serves the frames that a connection receives."""
+
+    def message(self, connection: Connection, channel: int, body: bytes) -> None:
+        """Handle a one-way message from the peer."""
+
+    def request(self, connection: Connection, channel: int, request_id: int, body: bytes) -> None:
+        """Handle a request, and respond through ``reply`` or ``fail``."""
+
+
 class Owner(Protocol):
     """The callbacks that a connection needs from ``Links``."""
 
     traffic: TrafficCounter
+
+    @property
+    def handlers(self) -> Handlers: ...
 
     def identity(self) -> Identity:
         """Return the local node's identity."""
 
     def keys(self) -> Sequence[bytes]:
         """Return the handshake keys. The first is used for dialing."""
-
-    def key_material(self) -> KeyMaterial:
-        """Generate the nonce and private key for one handshake."""
 
     def register(self, connection: Connection) -> None:
         """Register a new socket. Raises LinkRefused to reject it before the handshake."""
@@ -117,12 +136,6 @@ class Owner(Protocol):
 
     def on_authenticated(self, connection: Connection) -> None:
         """Handle a connection that both sides have authenticated."""
-
-    def message(self, connection: Connection, channel: int, body: bytes) -> None:
-        """Handle a one-way message from the peer."""
-
-    def request(self, connection: Connection, channel: int, request_id: int, body: bytes) -> None:
-        """Handle a request, and respond through ``reply`` or ``fail``."""
 
     def credited(self, connection: Connection) -> None:
         """Handle new flow-control credit, after a send had failed for lack of it."""
@@ -199,7 +212,7 @@ class Connection(LinkProtocol, asyncio.BufferedProtocol):
                 self._dialer = Dialer(
                     self._owner.identity(),
                     self._owner.keys(),
-                    self._owner.key_material(),
+                    _new_key_material(),
                     is_one_shot=self.is_one_shot,
                 )
                 self._transport.write(self._dialer.dial())
@@ -355,14 +368,14 @@ class Connection(LinkProtocol, asyncio.BufferedProtocol):
         return True
 
     def _on_frames(self, frames: list[tuple[int, int, int, bytes]]) -> None:
-        calls, owner = self._calls, self._owner
+        calls, handlers = self._calls, self._owner.handlers
         for kind, channel, frame_id, body in frames:
             if self.stage is Stage.CLOSED:
                 return
             if kind == _FRAME_MESSAGE:
-                owner.message(self, channel, body)
+                handlers.message(self, channel, body)
             elif kind == _FRAME_REQUEST:
-                owner.request(self, channel, frame_id, body)
+                handlers.request(self, channel, frame_id, body)
             else:
                 # The call is gone if it has timed out.
                 response = calls.pop(frame_id, None)
@@ -415,7 +428,7 @@ class Connection(LinkProtocol, asyncio.BufferedProtocol):
                 self._acceptor = Acceptor(self._owner.keys(), body)
                 self.is_one_shot = self._acceptor.peer.is_one_shot
                 self._owner.admit(self, self._acceptor.peer)
-                response = self._acceptor.accept(self._owner.identity(), self._owner.key_material())
+                response = self._acceptor.accept(self._owner.identity(), _new_key_material())
                 self._transport.write(response)
             elif kind is Greeting.PROOF and self._acceptor is not None:
                 keys = self._acceptor.proved(body)
@@ -537,3 +550,7 @@ def _internal(error: Exception) -> InternalError:
     response = InternalError("the peer returned a malformed error")
     response.__cause__ = error
     return response
+
+
+def _new_key_material() -> KeyMaterial:
+    return KeyMaterial(os.urandom(NONCE_BYTES), os.urandom(PRIVATE_BYTES))

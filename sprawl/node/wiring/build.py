@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Final
 from sprawl.node.authentication import Authentication, track_authentication
 from sprawl.node.components import Components
 from sprawl.node.data.directory import Directory
+from sprawl.node.network.peer_credentials import PeerCredentials
 from sprawl.node.network.tls import load_certificate
 from sprawl.node.node_clock import NodeClock
 from sprawl.node.platform import HOST, Platform
@@ -17,6 +18,7 @@ from sprawl.node.wiring.cloud import build_cloud_tier
 from sprawl.node.wiring.context import NodeContext
 from sprawl.node.wiring.delivery import build_delivery
 from sprawl.node.wiring.lazy_cluster import LazyCluster
+from sprawl.node.wiring.load_reporter import LoadReporter
 from sprawl.node.wiring.predictor import build_predictor
 from sprawl.node.wiring.storage import open_storage
 from sprawl.settings import Settings
@@ -134,7 +136,9 @@ def _wire_components(
             directory.created_level,
         )
     predictor = build_predictor(context, storage, cloud)
-    cluster: LazyCluster = LazyCluster(
+    credentials = PeerCredentials(settings)
+    forecasts = None if predictor is None else predictor.slots
+    reporter = LoadReporter(
         context,
         engine,
         delivery,
@@ -142,14 +146,26 @@ def _wire_components(
         caps=caps,
         authenticator=authenticator,
         server_certificate=certificate,
-        forecasts=None if predictor is None else predictor.slots,
+        peer_certificates=credentials.certificates,
+        forecasts=forecasts,
+        storage=replica_storage,
+        cloud=cloud,
+    )
+    cluster: LazyCluster = LazyCluster(
+        context,
+        engine,
+        delivery,
+        clock=clock,
+        credentials=credentials,
+        reporter=reporter,
+        forecasts=forecasts,
         storage=replica_storage,
         cloud=cloud,
         partitions=partitions,
     )
     if disk is not None and settings.has_disk and not disk.replica.is_replica:
         # A replica gets a discarded commit from its peers again.
-        cluster.has_discarded_commit = disk.store.has_discarded_commit
+        reporter.has_discarded_commit = disk.store.has_discarded_commit
 
     def connected(listener: Listening) -> None:
         if disk is not None and replica_storage is not None:
@@ -195,10 +211,10 @@ def _wire_components(
         disk.reader.use_time_index(broker.storage.timestamps.resolve_start)
         broker.storage.interests.excess.use_disk(disk.lookups)
     register_limits(broker, engine, disk, caps, settings)
-    cluster.limit_warnings = broker.monitoring.limits.warnings
-    cluster.invalid_subscription = broker.delivery.table.invalid.first_name
-    cluster.describe_kept_jobs = broker.storage.interests.blocked.describe
-    cluster.capacity = None if predictor is None else predictor.capacity
+    reporter.limit_warnings = broker.monitoring.limits.warnings
+    reporter.invalid_subscription = broker.delivery.table.invalid.first_name
+    reporter.describe_kept_jobs = broker.storage.interests.blocked.describe
+    reporter.capacity = None if predictor is None else predictor.capacity
     clock.peers = ClusterClocks(view, cluster)
     clock.on_step += (
         broker.delivery.scheduler.follow_clock,

@@ -188,7 +188,9 @@ class Registration:
     def _rejecting_peers(self) -> set[str]:
         """Return the peers that reject links because they consider this node removed."""
         reason = REASONS[Rejection.REMOVED]
-        return {name for name, text in self._links.rejections.items() if text.endswith(reason)}
+        return {
+            name for name, text in self._links.dialer.rejections.items() if text.endswith(reason)
+        }
 
     async def _register(self) -> bool:
         """Try once to commit this run's boot counter to Raft, and return whether that succeeded.

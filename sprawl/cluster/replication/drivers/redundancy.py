@@ -7,7 +7,7 @@ import asyncio
 import logging
 from typing import Final
 
-from sprawl.cluster.links.links import Spawn
+from sprawl.cluster.links.handlers import Spawn
 from sprawl.cluster.replication.drivers.interfaces import ReplicatedLog
 from sprawl.cluster.replication.replicator import Replicator
 from sprawl.errors import (

@@ -14,7 +14,7 @@ from sprawl.cluster.control import ClusterState, levels
 from sprawl.cluster.control.commands import Command, RecordLoss, SetFeatureLevel
 from sprawl.cluster.control.state_machine import Outcome
 from sprawl.cluster.links import Links
-from sprawl.cluster.links.links import Spawn
+from sprawl.cluster.links.handlers import Spawn
 from sprawl.cluster.replication.drivers.admission import Admission
 from sprawl.cluster.replication.drivers.admission_rpc import AdmissionRpc
 from sprawl.cluster.replication.drivers.catch_up import CatchUp

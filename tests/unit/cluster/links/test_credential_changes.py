@@ -82,7 +82,7 @@ async def test_removing_a_secret_disconnects_only_peers_without_the_new_one(make
     current = await make("current", ring=KeyRing([OLD, NEW]))
     outdated = await make("outdated", ring=KeyRing([OLD]))
     await check_only_outdated_is_disconnected(
-        one, current, outdated, lambda: one.links.use_ring(KeyRing([NEW]))
+        one, current, outdated, lambda: one.links.credentials.use_ring(KeyRing([NEW]))
     )
 
 

@@ -242,8 +242,8 @@ async def test_own_dial_is_abandoned_only_after_the_peer_authenticates(make: Mak
     node = await make("two")
     with socket.create_server(("127.0.0.1", 0)) as silent:
         node.links.connect("one", silent.getsockname())
-        await until(lambda: node.links._peers["one"].dial)
-        dial = node.links._peers["one"].dial
+        await until(lambda: node.links.dialer.peers["one"].dial)
+        dial = node.links.dialer.peers["one"].dial
         reader, writer = await asyncio.open_connection(*node.address)
         dialer = Dialer(ONE, KEYS, key_material(1))
         writer.write(dialer.dial())
@@ -303,7 +303,7 @@ async def test_unreachable_node_is_retried_with_backoff(make: Make) -> None:
 
 async def test_retry_delays_are_jittered(make: Make) -> None:
     links = (await make("one")).links
-    pauses = {links._jittered_backoff_s(1) for _ in range(10)}
+    pauses = {links.dialer._jittered_backoff_s(1) for _ in range(10)}
     assert len(pauses) == 10
     assert all(0.5 <= pause_s <= 1 for pause_s in pauses)
 
@@ -322,15 +322,15 @@ async def test_stopped_node_is_reported_as_not_listening_until_it_returns(make: 
     one, two = await make("one"), await make("two")
     one.connect(two)
     await until(lambda: one.links.node_ids)
-    assert not one.links.not_listening
+    assert not one.links.dialer.not_listening
     await two.links.stop()
-    await until(lambda: one.links.not_listening == {"two"})
+    await until(lambda: one.links.dialer.not_listening == {"two"})
     again = await make("two", boot=2, port=two.address[1])
     await until(lambda: one.links.node_ids and again.links.node_ids)
-    assert not one.links.not_listening
+    assert not one.links.dialer.not_listening
     # This time the other side dials.
     await again.links.stop()
-    await until(lambda: one.links.not_listening == {"two"})
+    await until(lambda: one.links.dialer.not_listening == {"two"})
     assert one.events == [("up", "two"), ("down", "two"), ("vacant", "two")] * 2
 
 
@@ -429,7 +429,7 @@ async def test_forgotten_node_is_not_redialed(pair: tuple[Node, Node]) -> None:
     one.links.forget("two")
     assert one.links.node_ids == ()
     await until(lambda: not two.links.node_ids)
-    assert "two" not in one.links._peers
+    assert "two" not in one.links.dialer.peers
 
 
 async def test_one_shot_request_needs_only_an_address(make: Make) -> None:

@@ -1,15 +1,27 @@
-"""Reload the links' TLS certificates when their files change, and warn before they expire.
+"""Reload the cluster secrets and the links' certificates, and warn before those expire.
 
 If the new files are invalid, the previous certificates stay in use.
 """
 
 import logging
-from typing import Final
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Final
 
 from sprawl import jobs
+from sprawl.node.network.peer_settings import (
+    accepted_secrets,
+    cluster_certificates,
+    cluster_secrets,
+    fallback_secrets,
+)
+from sprawl.node.tasks import Tasks
 from sprawl.security import Certificates
 from sprawl.security.certificates import authority_warning
+from sprawl.settings import Settings
 from sprawl.system.clock import SECOND_NS, Clock, rfc3339
+
+if TYPE_CHECKING:
+    from sprawl.security import KeyRing
 
 _log: Final = logging.getLogger("sprawl.cluster")
 
@@ -22,6 +34,43 @@ _EXPIRED_MESSAGE: Final = (
 _EXPIRES_SOON_MESSAGE: Final = (
     "%s expires at %s: replace it and tls.key before then; this node reloads them within seconds"
 )
+
+
+class PeerCredentials:
+    """The current secrets and certificates. ``on_change`` receives the keys of new secrets."""
+
+    def __init__(self, settings: Settings) -> None:
+        self.secrets = cluster_secrets(settings) or fallback_secrets(settings)
+        self.certificates: Final = cluster_certificates(settings)
+        self.on_change: Callable[[KeyRing], None] | None = None
+        self._settings: Final = settings
+
+    def watch(self, tasks: Tasks, clock: Clock) -> None:
+        """Poll the files, since the tool that rotates them may be unable to send a signal."""
+        if self._settings.cluster_secret_file:
+            tasks.every("cluster.secrets", _POLL_S, self._renew_secrets)
+        if self.certificates is not None:
+            tasks.start("cluster.certificates", watch_certificates(self.certificates, clock))
+
+    def ring(self) -> KeyRing:
+        """Return the keys of the current secrets."""
+        from sprawl.security import KeyRing
+
+        return KeyRing(accepted_secrets(self.secrets), self._settings.cluster_secret_mode)
+
+    def _renew_secrets(self) -> None:
+        before, secrets = self.secrets, cluster_secrets(self._settings)
+        if secrets == before:
+            return
+        self.secrets = secrets
+        if self.on_change is not None:
+            self.on_change(self.ring())
+        logging.getLogger("sprawl.node").warning(
+            "cluster secrets reloaded: %d added, %d removed; the secret that encrypts %s",
+            len(set(secrets) - set(before)),
+            len(set(before) - set(secrets)),
+            "is unchanged" if secrets[:1] == before[:1] else "has changed",
+        )
 
 
 async def watch_certificates(certificates: Certificates, clock: Clock) -> None:
