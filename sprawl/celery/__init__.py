@@ -1,9 +1,10 @@
 """A Kombu transport that makes Sprawl a Celery broker. Importing it registers the URL schemes.
 
 Kombu calls ``_transport`` and ``_channel``. ``_topology`` maps queues and exchanges to topics and
-subscriptions, and ``_publisher`` stores messages there. ``_receiver`` pulls messages on the client's
-event loop, and passes them to the application's thread through ``_inbox``. Their leases belong to
-``_subscriptions``, which outlives connections. ``_outage`` decides which failures Celery sees.
+subscriptions, and ``_publisher`` stores messages there. ``_consumer`` pulls messages on the client's
+event loop, as the worker's scheduler decides. ``_receiver`` passes them to the application's thread
+through ``_inbox``. Their leases belong to ``_subscriptions``, which outlives connections.
+``_outage`` decides which failures Celery sees.
 ``_starts`` reports when a task starts, ``_revocations`` makes ``revoke`` durable, and ``_forwarding``
 moves tasks between priorities.
 

@@ -13,10 +13,11 @@ from kombu.exceptions import ConnectionError as KombuConnectionError
 from kombu.transport.base import StdChannel, to_rabbitmq_queue_arguments
 
 from sprawl.celery import _envelope, _revocations, _starts, _worker
+from sprawl.celery._consumer import Consumer, Delivery
 from sprawl.celery._forwarding import Forwarder, published_ms
 from sprawl.celery._inbox import Inbox
 from sprawl.celery._publisher import Publisher
-from sprawl.celery._receiver import Consumer, Delivery, Receiver
+from sprawl.celery._receiver import Receiver
 from sprawl.celery._session import Session
 from sprawl.celery._subscriptions import ACK
 from sprawl.celery._topology import Topology, count_waiting
@@ -82,10 +83,10 @@ class Channel(StdChannel):
         if receiver := self._receivers.get(os.getpid()):
             self._loop.call(receiver.close(_worker.surviving_tasks(self)))
 
-    def request_replies(self) -> None:
-        """Pull from the reply queues that this channel consumes."""
+    def set_waiting(self, is_waiting: bool) -> None:
+        """Report that the application begins or ends a wait for a message."""
         if receiver := self._receivers.get(os.getpid()):
-            receiver.request_replies()
+            receiver.set_waiting(is_waiting)
 
     # Exchanges and queues.
 
@@ -303,7 +304,7 @@ class Channel(StdChannel):
 
     def _decode(self, delivery: Delivery, no_ack: bool) -> Any:
         """Return the Kombu message, or settle the delivery and return None if there is none."""
-        tag, leased, source, subscription = delivery
+        tag, leased, source, subscription, _ = delivery
         is_redelivery = subscription.is_redelivery(leased)
         try:
             message = _envelope.decode(leased.data, self, tag, is_redelivery=is_redelivery)

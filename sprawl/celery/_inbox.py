@@ -43,7 +43,7 @@ class Inbox:
         self._events.appendleft(event)
         self._signal()
 
-    def run_next(self, timeout_s: float | None, on_wait: Callable[[], None]) -> None:
+    def run_next(self, timeout_s: float | None, set_waiting: Callable[[bool], None]) -> None:
         """Wait for one message and deliver it, or raise ``TimeoutError``."""
         deadline_s = None if timeout_s is None else time.monotonic() + timeout_s
         while True:
@@ -56,11 +56,12 @@ class Inbox:
             left_ms = None if deadline_s is None else max(deadline_s - time.monotonic(), 0) * 1000
             self.waiters_count += 1
             try:
-                on_wait()
+                set_waiting(True)
                 if not poll.poll(left_ms):
                     raise TimeoutError(f"no message arrived within {timeout_s} s")
             finally:
                 self.waiters_count -= 1
+                set_waiting(False)
 
     def run_pending(self) -> None:
         """Deliver the messages that have already arrived."""

@@ -9,11 +9,12 @@ import asyncio
 import math
 import time
 from collections import OrderedDict
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from typing import Final
+from weakref import WeakSet
 
 import msgspec
 
@@ -22,6 +23,7 @@ from sprawl.celery._source import DEFAULT_MAX_ATTEMPTS, Source
 from sprawl.client import LeasedMessage, Subscription, bounds, forking
 from sprawl.client._logging import get_logger
 from sprawl.client._prefetch import rate_interval_s
+from sprawl.client._puller import Puller
 from sprawl.client.ack_batcher import Effect
 from sprawl.client.exit_flush import UNFLUSHED
 from sprawl.client.outage_log import OutageLog
@@ -92,16 +94,38 @@ class SharedSubscription:
             previous(self.name)
 
     async def fetch(
-        self, count: int, wait_s: float, *, prefetch: bool = False
+        self,
+        count: int,
+        wait_s: float,
+        *,
+        acks: Sequence[LeasedMessage] = (),
+        pending: set[asyncio.Future[Effect]] | None = None,
+        stop: asyncio.Future[None] | None = None,
+        prefetch: bool = False,
     ) -> list[LeasedMessage]:
-        """Lease up to ``count`` messages. With ``prefetch``, they use an attempt only if started."""
+        """Send ``acks`` and lease up to ``count`` messages. See ``Subscription.ack_and_fetch``.
+
+        With ``prefetch``, they use an attempt only if started. ``pending`` is passed to ``settle``.
+        """
+        began_s = time.monotonic()
+        for message in acks:
+            _record_ack((self.name, message.id), math.inf)
         self._pulls_count += 1
         try:
-            pulled = await self._subscription.fetch(count, wait_s, prefetch=prefetch)
+            pulled, results = await self._subscription.ack_and_fetch(
+                acks, count, wait_s, stop, prefetch=prefetch
+            )
         finally:
             self._pulls_count -= 1
             self._pulled_s = time.monotonic()
         self._outages.record_success()
+        for message, effect in results:
+            if effect:  # A long poll applies its acks when it begins.
+                acked_s = max(began_s, self._pulled_s - wait_s)
+                _record_ack((self.name, message.id), acked_s + _ACK_OVERLAP_S)
+            elif all(one.id != message.id for one in pulled):  # A pull accepts no late acks.
+                message.lease.is_settled = False
+                self.settle(message, ACK, pending, is_repeat=effect is None)
         messages, needs_limit = [], False
         for message in pulled:
             if _acks.get((self.name, message.id), 0) > self._pulled_s:
@@ -154,8 +178,13 @@ class SharedSubscription:
         message: LeasedMessage,
         action: Settle,
         pending: set[asyncio.Future[Effect]] | None = None,
-    ) -> None:
-        """Queue an ack or nack, whose future is in ``pending`` until it is done. Requests are batched."""
+        *,
+        is_repeat: bool = False,
+    ) -> asyncio.Future[Effect]:
+        """Queue an ack or nack, whose future is in ``pending`` until it is done. Requests are batched.
+
+        With ``is_repeat``, an earlier request may have settled it, so a stale result is not logged.
+        """
         lease, ack_key = message.lease, None
         if action is ACK:
             ack_key = self.name, message.id
@@ -168,13 +197,15 @@ class SharedSubscription:
         self.settling.add(result)
         if pending is not None:
             pending.add(result)
-        result.add_done_callback(partial(self._on_settled, message, ack_key, pending))
+        result.add_done_callback(partial(self._on_settled, message, ack_key, pending, is_repeat))
+        return result
 
     def _on_settled(
         self,
         message: LeasedMessage,
         ack_key: tuple[str, str] | None,
         pending: set[asyncio.Future[Effect]] | None,
+        is_repeat: bool,
         done: asyncio.Future[Effect],
     ) -> None:
         self.settling.discard(done)
@@ -182,7 +213,7 @@ class SharedSubscription:
             pending.discard(done)
         if done.cancelled() or isinstance(error := done.exception(), NotFound) or ack_key is None:
             return
-        if error is not None or done.result() is False:
+        if error is not None or (done.result() is False and not is_repeat):
             _log.warning(
                 "Could not acknowledge message %s of %s, which may be delivered again: %s",
                 message.id,
@@ -213,7 +244,7 @@ class SubscriptionPool:
 
     def reset_after_fork(self) -> None:
         """Leave the parent's leases and temporary queues to the parent."""
-        self.pull_tasks: set[asyncio.Task[None]] = set()
+        self.pullers: WeakSet[Puller] = WeakSet()
         self.is_exiting = False
         self._open: dict[tuple[str, float], SharedSubscription] = {}
         self._declared: set[str] = set()
@@ -304,7 +335,10 @@ class SubscriptionPool:
 
     async def _close(self) -> None:
         self.is_exiting = True
-        await self.outages.wait(self.pull_tasks, _DELETE_RETRY.timeout_s)
+        for puller in self.pullers:
+            puller.close()
+        pulls = [task for puller in self.pullers for task in puller.tasks]
+        await self.outages.wait(pulls, _DELETE_RETRY.timeout_s)
         closing = [asyncio.create_task(one.close()) for one in self._open.values()]
         await self.outages.wait(closing, bounds.DRAIN_S_MAX)
         for name in list(self._deleted_at_exit):

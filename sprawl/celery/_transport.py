@@ -50,16 +50,17 @@ class Connection:
         self._hubs[os.getpid()] = hub
         hub.add_reader(self.inbox.fileno(), self.inbox.run_pending)
         self.inbox.is_registered = True
-        self.request_replies()
+        self.set_waiting(True)
 
-    def request_replies(self) -> None:
-        """Pull from the reply queues, because the application is waiting for a message."""
+    def set_waiting(self, is_waiting: bool) -> None:
+        """Report that the application begins or ends a wait, in which reply queues are pulled."""
         for channel in list(self.channels):
-            channel.request_replies()
+            channel.set_waiting(is_waiting)
 
     def unregister(self) -> None:
         if (hub := self._hubs.pop(os.getpid(), None)) is not None:
             self.inbox.is_registered = False
+            self.set_waiting(False)
             if self.inbox.fileno() in hub.readers:
                 hub.remove(self.inbox.fileno())
 
@@ -131,7 +132,7 @@ class Transport(base.Transport):
         return connection.open_channel()
 
     def drain_events(self, connection: Connection, timeout: float | None = None) -> None:
-        connection.inbox.run_next(timeout, connection.request_replies)
+        connection.inbox.run_next(timeout, connection.set_waiting)
 
     def register_with_event_loop(self, connection: Connection, loop: Any) -> None:
         connection.register(loop)

@@ -141,7 +141,7 @@ class Puller:
                     released.add_done_callback(partial(self._on_released, state))
                 case StopPoll(pull):
                     self._stops[pull].set_result(None)
-        for state in [one for one in sources if one.is_closed and not (one.pull or one.polls)]:
+        for state in [one for one in sources if one.is_closed and not (one.pulls or one.polls)]:
             del sources[state]
         # A timer that fires early is harmless, and cheaper than a new one for each message.
         if scheduler.wake_s < self._timer_s:

@@ -9,6 +9,7 @@ source has a long poll, which holds up nothing. Either request carries the pendi
 """
 
 import math
+import sys
 from collections import deque
 from dataclasses import dataclass, field
 from itertools import groupby
@@ -42,6 +43,8 @@ class SourceState[M]:
         wait_s: The duration of a long poll.
         window: Sizes the prefetch. None turns prefetching off.
         polls_max: The number of long polls that may wait at once.
+        overlap_count: The free capacity for which a backlog is pulled although a pull is pending.
+            This hides the round trip of a consumer that may not prefetch.
         is_paused: Set by the consumer to prevent new pulls.
     """
 
@@ -49,14 +52,15 @@ class SourceState[M]:
     wait_s: float
     window: PrefetchWindow | None = None
     polls_max: int = 4
+    overlap_count: int = sys.maxsize
     is_paused: bool = False
     is_closed: bool = False
     # Leased messages that wait for capacity, each with the time at which to release it.
     buffer: deque[tuple[float, M]] = field(default_factory=deque)
     # Finished messages that no request has carried yet. The consumer adds them until it closes.
     acks: list[M] = field(default_factory=list)
-    # The pending pull that does not wait. There are no polls meanwhile.
-    pull: Pull[M] | None = None
+    # The pending pulls that do not wait, oldest first. There are no polls meanwhile.
+    pulls: list[Pull[M]] = field(default_factory=list)
     polls: list[Pull[M]] = field(default_factory=list)
     # Whether the last response showed that nothing is left, and nothing can have arrived unnoticed.
     is_empty: bool = False
@@ -176,8 +180,8 @@ class Scheduler[M]:
         source.is_empty = False
         if not source.releases_count:
             source.release_until_s = -math.inf
-        if source.pull is not None:
-            source.pull.may_precede_release = True
+        for pull in source.pulls:
+            pull.may_precede_release = True
 
     def complete(
         self, pull: Pull[M], messages: list[M], received_count: int, hold_s: float, now_s: float
@@ -194,13 +198,13 @@ class Scheduler[M]:
         source, window, pull_s = pull.source, pull.source.window, now_s - pull.began_s
         is_full = received_count >= pull.count
         has_more = received_count >= max(pull.reserved_count, 1)
-        if pull is source.pull:
-            source.pull = None
+        if not pull.wait_s:
+            source.pulls.remove(pull)
             source.full_polls_count = _FULL_POLLS_MAX if has_more else 0
             if window is not None:
                 window.record_round_trip(pull_s)
             if is_full and not pull.is_prefetch:
-                source.linger_count = pull.count
+                source.linger_count = min(pull.count, source.overlap_count)
                 source.linger_until_s = now_s + min(pull_s / 2, _LINGER_S_MAX)
         else:
             source.polls.remove(pull)
@@ -256,9 +260,9 @@ class Scheduler[M]:
             # Higher priorities start messages during its pulls, so it keeps the turns that are left.
             source.skipped_count -= ratio * self._start(source, count)
             return
-        if source.pull is None:
+        if not source.pulls:
             self._request(source, count, is_contended=True)
-        if source.pull is not None:
+        if source.pulls:
             self._unreserved_count -= count
 
     def _offer(self, sources: list[SourceState[M]]) -> bool:
@@ -272,10 +276,12 @@ class Scheduler[M]:
                 source.skipped_count = 0
         count = self._unreserved_count
         for source in sources:
-            if source.pull is not None and self._is_awaited(source):
-                count -= source.pull.reserved_count
+            if source.pulls and self._is_awaited(source):
+                count -= sum(pull.reserved_count for pull in source.pulls)
         for source in sources:
-            if self._unreserved_count and source.pull is None and not self._is_delayed(source):
+            if source.pulls and not self._may_overlap(source, count):
+                continue
+            if self._unreserved_count and not self._is_delayed(source):
                 count -= self._request(source, count, is_contended=self._is_contended(source))
         return any(map(self._is_awaited, sources)) or count <= 0
 
@@ -307,7 +313,7 @@ class Scheduler[M]:
             self._poll(source, self._free_count)
         elif count > 0:
             prefetch_count = 0 if source.window is None else source.window.size
-            source.pull = self._pull(source, count + prefetch_count, count, 0)
+            source.pulls.append(self._pull(source, count + prefetch_count, count, 0))
             return count
         return 0
 
@@ -327,6 +333,10 @@ class Scheduler[M]:
         source.last_pull_number, source.linger_until_s = self._pulls_count, -math.inf
         return pull
 
+    def _may_overlap(self, source: SourceState[M], count: int) -> bool:
+        has_backlog = source.full_polls_count >= _FULL_POLLS_MAX and not source.is_empty
+        return count >= source.overlap_count and has_backlog and self._is_awaited(source)
+
     def _is_contended(self, source: SourceState[M]) -> bool:
         """Return whether another source could take capacity that a backlog of this one should get."""
         return len(self._sources) > 1 and any(
@@ -344,9 +354,9 @@ class Scheduler[M]:
 
     def _is_awaited(self, source: SourceState[M]) -> bool:
         """Return whether a source is about to use the capacity."""
-        if source.pull is None:
+        if not source.pulls:
             return not source.is_paused and self._is_delayed(source)
-        return not self._is_strict or self._is_before(source.pull.began_s + _SLOW_PULL_S)
+        return not self._is_strict or self._is_before(source.pulls[0].began_s + _SLOW_PULL_S)
 
     def _is_before(self, deadline_s: float) -> bool:
         """Return whether a deadline is ahead, and if so wake up at it."""
@@ -359,7 +369,7 @@ class Scheduler[M]:
         """Release or refill a source's buffer, and handle the acks and polls that are left."""
         if source.buffer and not self._is_before(source.buffer[0][0]):
             self.release_buffer(source, self._now_s)
-        if source.can_refill and source.pull is None and not source.polls:
+        if source.can_refill and not source.pulls and not source.polls:
             self._refill(source)
         if source.acks and not self._expects_pull(source):
             self._flush_acks(source)
@@ -378,12 +388,12 @@ class Scheduler[M]:
         size = source.window.size
         count = size + int(self._free_count * source.window.share) - len(source.buffer)
         if size and count >= size / 3:
-            source.pull = self._pull(source, count, 0, 0)
+            source.pulls.append(self._pull(source, count, 0, 0))
 
     def _expects_pull(self, source: SourceState[M]) -> bool:
         """Return whether a pull, or the release of the buffer, will soon send the pending acks."""
-        if source.pull is not None:
-            return self._is_before(source.pull.began_s + _SLOW_PULL_S)
+        if source.pulls:
+            return self._is_before(source.pulls[0].began_s + _SLOW_PULL_S)
         is_prefetching = source.has_prefetched and bool(source.buffer)
         return is_prefetching or self._is_before(source.linger_until_s)
 

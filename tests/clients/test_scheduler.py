@@ -11,6 +11,7 @@ Celery's rules, which JavaScript lacks. Pulls and polls are numbered from ``#1``
 | ``durations SOURCE COUNT MS`` | That many jobs of that duration have run |
 | ``released SOURCE`` | A release has completed |
 | ``timer`` | The scheduler must have asked for this time |
+| ``overlap SOURCE COUNT`` | Sets ``overlap_count`` |
 | ``pause SOURCE``, ``close`` | The consumer pauses one source, or stops |
 """
 
@@ -61,6 +62,8 @@ class Player:
                 now_s = scheduler.wake_s
             case ["pause", name]:
                 self.sources[name].is_paused = True
+            case ["overlap", name, count]:
+                self.sources[name].overlap_count = int(count)
             case ["close"]:
                 for source in self.sources.values():
                     scheduler.close(source, now_s)
@@ -85,7 +88,7 @@ class RandomRun:
     def __init__(self, seed, *, is_strict=False):
         self.rng = rng = random.Random(seed)
         self.ranks = {f"s{n}": rng.randrange(2) if is_strict else n for n in range(1 + seed % 3)}
-        self.player = Player(self.ranks, is_strict=is_strict)
+        self.player, self.is_strict = Player(self.ranks, is_strict=is_strict), is_strict
         self.free_count, self.job_ms_max = rng.choice([1, 2, 8]), rng.choice([1, 30, 2_000])
         self.queues = {name: [] for name in self.ranks}
         self.now_ms, self.events, self.polls, self.steps = 0.0, [], {}, []
@@ -94,7 +97,7 @@ class RandomRun:
             self.later(20_000, self.publish, rng.choice(list(self.ranks)), rng.choice([1, 1, 40]))
 
     def run(self):
-        self.step("")
+        self.step("overlap s0 2" if self.is_strict else "")
         while self.events or self.player.scheduler.wake_s < math.inf:
             self.events.sort(key=lambda event: -event[0])
             timer_ms = self.player.scheduler.wake_s * 1000 + 0.001
