@@ -28,7 +28,7 @@ _log: Final = logging.getLogger("sprawl.cluster")
 
 
 class _AnyCloudRequest(PeerRequest[None], frozen=True):
-    """Has no tag, and so matches each request that has no handler of its own."""
+    """The fallback for unregistered tags on the channel, because it has no tag itself."""
 
     wire = Wire(Channel.CLOUD, CLOUD_RPC_TIMEOUT_S)
 
