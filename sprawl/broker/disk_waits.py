@@ -6,13 +6,16 @@ waits.
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from typing import Protocol
+from typing import TYPE_CHECKING
 
 from sprawl._native import Page
 from sprawl.common.native_types import ReadRequest
 from sprawl.delivery.subscriptions.consumer import leader_lost
 from sprawl.errors import Unavailable
 from sprawl.log.index.windows import KeyMatches
+
+if TYPE_CHECKING:
+    from sprawl._hot.listener import Listener
 
 FindKey = Callable[[str, int], Awaitable[KeyMatches | None]]
 """Searches the next log windows below a position for an idempotency key.
@@ -24,36 +27,6 @@ FindCheckpointedKey = Callable[[str], Awaitable[list[tuple[int, int, int]]]]
 """Searches the deduplication checkpoints for an idempotency key."""
 
 
-class DiskCallbacks(Protocol):
-    """The disk tier callbacks that the listener provides."""
-
-    def when_synced(
-        self, mark: int, callback: Callable[[bool], None], is_patient: bool = False
-    ) -> None:
-        """Call ``callback(True)`` once all writes up to commit sequence ``mark`` are durable.
-
-        Passes False after a leader change or timeout. ``is_patient`` disables the timeout.
-        """
-
-    def schedule_tick(self) -> None:
-        """End the current tick soon, which makes its appends visible on a node without a disk tier."""
-
-    def use_key_lookups(self, start: Callable[[], None]) -> None:
-        """Call ``start`` after each tick in which publishes wait for a lookup of their keys."""
-
-    def key_lookup_finished(self) -> None:
-        """Retry the publishes that wait for a lookup of idempotency keys."""
-
-    def after_key_lookup(self, callback: Callable[[], None]) -> None:
-        """Call ``callback`` when the next lookup of idempotency keys has finished."""
-
-    def read_page(self, want: ReadRequest, done: Callable[[Page | None], None]) -> None:
-        """Read the batches that ``want`` describes. Pass them to ``done``, or None on failure."""
-
-    def fetch(self, reader: object, callback: Callable[[bool], None]) -> bool:
-        """Load the page that a reader needs and report the success. Return False if it needs none."""
-
-
 class DiskWaits:
     """Lets coroutines wait for syncs and reads of the disk tier."""
 
@@ -62,11 +35,11 @@ class DiskWaits:
         find_key: FindKey | None = None,
         find_checkpointed_key: FindCheckpointedKey | None = None,
     ) -> None:
-        self._disk_callbacks: DiskCallbacks | None = None
+        self._disk_callbacks: Listener | None = None
         self._find_key = find_key
         self._find_checkpointed_key = find_checkpointed_key
 
-    def attach(self, disk: DiskCallbacks) -> None:
+    def attach(self, disk: Listener) -> None:
         """Set the source of callbacks. Must be called before the first wait."""
         self._disk_callbacks = disk
 

@@ -1,19 +1,14 @@
 """Start and stop the services of this node."""
 
-from typing import Any, Protocol
+from typing import Any
 
-from sprawl.broker.disk_waits import DiskCallbacks
+from sprawl._hot.listener import Listener
 from sprawl.broker.operation_table.execution import execute_audited
 from sprawl.broker.operation_table.row import Execution
 from sprawl.broker.operation_table.rows import OPERATIONS
 from sprawl.broker.operation_table.shards import ShardHandlers
 from sprawl.broker.operations.requests.base import Caller, Operation
 from sprawl.broker.services import BrokerServices
-from sprawl.delivery.subscriptions.watcher import Watcher
-
-
-class Notifications(DiskCallbacks, Watcher, Protocol):
-    """The listener's notifications of commits, disk reads and new messages."""
 
 
 class LocalBroker(BrokerServices):
@@ -21,7 +16,7 @@ class LocalBroker(BrokerServices):
 
     _table = OPERATIONS
 
-    def start(self, notifications: Notifications) -> None:
+    def start(self, notifications: Listener) -> None:
         """Start delivering, and run the background tasks."""
         self.consumers.logged_subscriptions.attach(notifications)
         self.disk_waits.attach(notifications)

@@ -85,40 +85,12 @@ class NodeView(Protocol):
         """Whether the data directory was restored with ``--rehearse``."""
 
     @property
-    def storage_type(self) -> str:
-        """The configured storage type."""
-
-    @property
     def storage_type_effective(self) -> str:
         """The storage type actually in use."""
 
     @property
-    def memory_bytes_max(self) -> int:
-        """The capacity of the memory tier."""
-
-    @property
-    def memory_to_disk_age_s(self) -> int:
-        """Age at which messages move to disk."""
-
-    @property
     def disk_path(self) -> str:
         """The configured directory of the disk tier, even if the tier is disabled."""
-
-    @property
-    def disk_bytes_max(self) -> int:
-        """The local log size above which data moves to the cloud tier."""
-
-    @property
-    def disk_to_cloud_age_s(self) -> int:
-        """Age at which messages move to the cloud."""
-
-    @property
-    def sample_interval_s(self) -> float:
-        """Seconds between two samples of the load."""
-
-    @property
-    def log_payloads(self) -> bool:
-        """Whether log lines may show payloads."""
 
     def now_ns(self) -> int:
         """Return node time (the clock for message timestamps) in ns since the Unix epoch."""

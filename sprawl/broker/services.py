@@ -353,7 +353,7 @@ class ConsumerServices:
         def log(message: Delivery) -> None:
             # The subscription may have moved to another node and been deleted there.
             if message.subscription_id in delivery:
-                log_delivery(message, logs_payload=broker.view.log_payloads)
+                log_delivery(message, logs_payload=broker.view.settings.log_payloads)
 
         self.logged_subscriptions = LegacySubscriptionLogger(
             engine, now_ns=broker.view.now_ns, new_id=lambda: str(uuid.uuid4()), on_delivery=log

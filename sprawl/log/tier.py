@@ -8,7 +8,7 @@ disk failure stops the node before it sends another acknowledgement. See docs/de
 import asyncio
 import logging
 from collections.abc import Callable
-from typing import Final, Protocol
+from typing import TYPE_CHECKING, Final
 
 from msgspec import Struct
 
@@ -24,7 +24,7 @@ from sprawl.log.pruning import Pruning
 from sprawl.log.read.key_lookups import KeyLookups
 from sprawl.log.read.lookups import LogLookups
 from sprawl.log.read.oldest_message import OldestMessageTimes
-from sprawl.log.read.page_reader import PageReader, ReadCloud, ReadDisk
+from sprawl.log.read.page_reader import PageReader, ReadCloud
 from sprawl.log.recovery.restore import RecoveredLog
 from sprawl.log.repair.batches import BatchRepair
 from sprawl.log.seal.sealer import WindowSealer
@@ -33,6 +33,9 @@ from sprawl.log.slot_drop import SlotDropper
 from sprawl.log.stats import DiskStats
 from sprawl.log.store.boot_records import boot_state
 from sprawl.system.clock import SECOND_NS, Clock
+
+if TYPE_CHECKING:
+    from sprawl._hot.listener import Listener
 
 _log: Final = logging.getLogger("sprawl.log")
 # The memory tier holds at least this many windows, so that it always has something to evict.
@@ -60,32 +63,6 @@ class TierLimits(Struct, frozen=True, kw_only=True):
         """The sealing interval: half of the shortest age limit, and at least a second."""
         ages = (age for age in (self.memory_age_s, self.cloud_age_s) if age is not None)
         return max(min(ages) / 2, 1.0)
-
-
-class Listener(Protocol):
-    """The client listener, which holds acknowledgements until their data is synced."""
-
-    def synced(self, end_lsn: int, mark: int) -> None:
-        """Report that the log is synced up to ``end_lsn``, releasing waiting acknowledgements.
-
-        ``mark`` is the engine's number for the newest synced commit.
-        """
-
-    def schedule_tick(self) -> None:
-        """End the current tick soon, which commits its appends. Also works during shutdown."""
-
-    def use_disk(
-        self,
-        wake_committer: Callable[[], None],
-        read_disk: ReadDisk,
-    ) -> None:
-        """Register the functions that trigger a commit and read evicted messages."""
-
-    def use_key_lookups(self, start: Callable[[], None]) -> None:
-        """Register the function that starts the disk lookups of idempotency keys."""
-
-    def key_lookup_finished(self) -> None:
-        """Retry the publishes that wait for a lookup."""
 
 
 class DiskTier(OpenLog):

@@ -76,7 +76,7 @@ def _http_url(view: LiveView) -> str:
 
 def tiers_line(view: LiveView) -> str:
     """Describe the enabled storage tiers and the durability they provide."""
-    memory = f"{view.memory_bytes_max / MIB:g} MiB"
+    memory = f"{view.settings.memory_max_size / MIB:g} MiB"
     medium = "in a file system in memory" if is_in_memory(view.settings) else "on disk"
     if view.settings.has_cloud:
         place = object_store(view.settings)

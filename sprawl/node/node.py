@@ -24,13 +24,7 @@ from sprawl.limits import LINK_CLOSED_PORT_RETRY_S, LOG_LINE_CHARS_MAX, SAMPLE_I
 from sprawl.metrics.system import LoadSampler
 from sprawl.node import logs
 from sprawl.node.banner import banner_lines, ready_line, tiers_line
-from sprawl.node.components import (
-    Build,
-    ClusterService,
-    Components,
-    NewCluster,
-    PredictorService,
-)
+from sprawl.node.components import Build, Components, NewCluster
 from sprawl.node.data.directory import Directory
 from sprawl.node.data.unused_data import unused_data_warnings
 from sprawl.node.network.ports import Ports
@@ -48,8 +42,10 @@ from sprawl.system.clock import Clock
 from sprawl.system.descriptors import connection_budget, raise_file_limit
 
 if TYPE_CHECKING:
+    from sprawl.cluster.membership import Cluster
     from sprawl.kafka.server import KafkaServer
     from sprawl.log.tier import DiskTier
+    from sprawl.predictor.predictor import Predictor
 
 _log: Final = logging.getLogger("sprawl.node")
 # Extra time after the drain timeout before the edge's shutdown is cancelled.
@@ -86,7 +82,7 @@ class Node:
         self._reload = reload
         self._platform = platform
         self._components: Components | None = None
-        self._cluster: ClusterService | None = None
+        self._cluster: Cluster | None = None
         self._kafka: KafkaServer | None = None
         self._joining: asyncio.Task[None] | None = None
         self._stop_requested = asyncio.Event()
@@ -357,7 +353,7 @@ class Node:
             _log.info(ready_line(view))
 
 
-def _sample_load(load: LoadSampler, predictor: PredictorService | None) -> None:
+def _sample_load(load: LoadSampler, predictor: Predictor | None) -> None:
     try:
         load.sample()
     except OSError as error:

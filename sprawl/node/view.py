@@ -9,7 +9,6 @@ from sprawl.cluster.first_epoch import read_first_epoch
 from sprawl.cluster.rehearsal import is_rehearsal
 from sprawl.cluster.view import ClusterView, MemberView
 from sprawl.common.model import short_id
-from sprawl.limits import SAMPLE_INTERVAL_S
 from sprawl.metrics.registry import SystemSample
 from sprawl.metrics.system import LoadSampler
 from sprawl.node.data.directory import Directory
@@ -96,46 +95,11 @@ class LiveView:
             _log.info("[Node %s] Became leader for term %d", short_id(self.node_id), term)
 
     @property
-    def storage_type(self) -> str:
-        """The configured storage type."""
-        return self.settings.storage_type_asked
-
-    @property
     def storage_type_effective(self) -> str:
         """The coldest enabled tier."""
         if self.settings.has_cloud:
             return "s3"
         return "disk" if self.settings.has_disk else "memory"
-
-    @property
-    def memory_bytes_max(self) -> int:
-        """The capacity of the memory tier."""
-        return self.settings.memory_max_size
-
-    @property
-    def memory_to_disk_age_s(self) -> int:
-        """The age at which messages are evicted from memory."""
-        return int(self.settings.memory_to_disk_age)
-
-    @property
-    def disk_bytes_max(self) -> int:
-        """The local log size above which data moves to the cloud tier, or 0 for none."""
-        return self.settings.disk_to_cloud_bytes
-
-    @property
-    def disk_to_cloud_age_s(self) -> int:
-        """The age at which messages move to the cloud tier."""
-        return int(self.settings.disk_to_cloud_age)
-
-    @property
-    def sample_interval_s(self) -> float:
-        """The interval between load samples."""
-        return SAMPLE_INTERVAL_S
-
-    @property
-    def log_payloads(self) -> bool:
-        """Whether delivered payloads are logged."""
-        return self.settings.log_payloads
 
     def follow(self, clock: NodeClock) -> None:
         """Use ``clock`` as the source of node time."""

@@ -1,7 +1,7 @@
 """The administration of the storage tiers."""
 
 import secrets
-from typing import Annotated, Any, Final, Literal, TypedDict
+from typing import TYPE_CHECKING, Annotated, Any, Final, Literal, TypedDict
 
 from msgspec import Meta, Struct
 
@@ -9,8 +9,10 @@ from sprawl.broker.operation_table.row import Audit, Execution, Http, Row
 from sprawl.broker.operations.requests.base import Operation
 from sprawl.broker.storage.compaction import Compaction, FindCompaction
 from sprawl.broker.storage.compaction_worker import PhaseRequest
-from sprawl.broker.tiers import Cloud
 from sprawl.errors import NotAvailable
+
+if TYPE_CHECKING:
+    from sprawl.cloud.tier import CloudTier
 
 
 class ForkStarted(TypedDict):
@@ -53,7 +55,7 @@ class GetCompaction(Operation[Compaction], frozen=True):
     compaction: str
 
 
-def _require_cloud(it: Execution) -> Cloud:
+def _require_cloud(it: Execution) -> CloudTier:
     if (cloud := it.broker.tiers.cloud) is None:
         raise NotAvailable(f"the cloud tier is off on node {it.broker.view.node_id}")
     return cloud

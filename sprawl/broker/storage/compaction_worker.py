@@ -6,16 +6,18 @@ import time
 from collections.abc import Callable
 from dataclasses import dataclass
 from enum import IntEnum
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 import msgspec
 
 from sprawl.broker.operations.requests.base import Operation
 from sprawl.broker.peers import Peers
-from sprawl.broker.tiers import LogCompaction
 from sprawl.errors import SprawlError, Unavailable
 from sprawl.rpc.channels import Channel
 from sprawl.rpc.request import Wire
+
+if TYPE_CHECKING:
+    from sprawl.log.full_compaction import FullCompaction
 
 _log: Final = logging.getLogger("sprawl.log")
 _RETRY_PAUSE_S_MAX: Final = 5.0
@@ -52,7 +54,7 @@ class PhaseRequest(Operation[PhaseProgress | None], tag=1, frozen=True):
 
 @dataclass(slots=True)
 class _Job:
-    log: LogCompaction
+    log: FullCompaction
     completed_phase: int = 0
     is_retention_applied: bool = False
     detail: str = ""
@@ -66,7 +68,7 @@ class CompactionWorker:
     """
 
     def __init__(
-        self, new_compaction: Callable[[], LogCompaction] | None, peers: Peers | None
+        self, new_compaction: Callable[[], FullCompaction] | None, peers: Peers | None
     ) -> None:
         self._new_compaction: Final = new_compaction
         self._peers: Final = peers

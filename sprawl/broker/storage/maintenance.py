@@ -1,14 +1,17 @@
 """Move messages between tiers and compact storage on request."""
 
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from sprawl._native import Engine
-from sprawl.broker.tiers import Cloud, Disk
 from sprawl.broker.topics.admin import await_metadata
 from sprawl.broker.topics.lookup import find_topic
 from sprawl.broker.topics.names import check_topic_name
 from sprawl.errors import Conflict, InvalidRequest, NotAvailable, Unavailable
 from sprawl.limits import COMPACT_WAIT_S
+
+if TYPE_CHECKING:
+    from sprawl.cloud.tier import CloudTier
+    from sprawl.log.tier import DiskTier
 
 TIERS: Final = ("memory", "disk", "cloud")
 _RECLAIM_WAIT_S: Final = 10
@@ -16,7 +19,13 @@ _METADATA_WAIT_S: Final = 1
 
 
 async def move_topic(
-    engine: Engine, disk: Disk | None, cloud: Cloud | None, topic: str, tier: str, *, node_id: str
+    engine: Engine,
+    disk: DiskTier | None,
+    cloud: CloudTier | None,
+    topic: str,
+    tier: str,
+    *,
+    node_id: str,
 ) -> None:
     """Move a topic's current messages to ``tier`` or a slower one.
 
@@ -44,7 +53,7 @@ async def move_topic(
         await disk.evict_memory()
 
 
-async def compact(disk: Disk | None) -> bool:
+async def compact(disk: DiskTier | None) -> bool:
     """Apply retention and reclaim disk space. Return False if this continues in the background.
 
     Raises NotAvailable without a disk tier, and Conflict if a compaction is already running.
@@ -54,7 +63,7 @@ async def compact(disk: Disk | None) -> bool:
     return await disk.compact(COMPACT_WAIT_S)
 
 
-async def reclaim_space(disk: Disk | None) -> bool:
+async def reclaim_space(disk: DiskTier | None) -> bool:
     """Free the space of purged messages. Return False if this continues in the background."""
     if disk is None:
         return True

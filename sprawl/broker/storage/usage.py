@@ -5,18 +5,21 @@ Each message is counted in the fastest tier that serves it, so the counts add up
 
 from collections.abc import Sequence, Sized
 from itertools import islice
-from typing import Literal, TypedDict
+from typing import TYPE_CHECKING, Literal, TypedDict
 
 from msgspec import Struct
 
 from sprawl._native import Engine
-from sprawl.broker.tiers import Cloud, Disk
 from sprawl.broker.topics.lookup import all_topics
 from sprawl.common.engine_types import TierUsage, TopicSummary
 from sprawl.delivery.groups.table import Groups
 from sprawl.delivery.state.redrive_topics import is_redrive_topic
 from sprawl.limits import TOPIC_NAMES_LISTED_MAX
 from sprawl.metrics.registry import gauge
+
+if TYPE_CHECKING:
+    from sprawl.cloud.tier import CloudTier
+    from sprawl.log.tier import DiskTier
 
 
 class TierReport(Struct, frozen=True, kw_only=True):
@@ -72,7 +75,7 @@ class StoreReport(Struct, frozen=True, kw_only=True):
         return self.topic_count > len(self.names)
 
 
-def store_report(engine: Engine, disk: Disk | None, cloud: Cloud | None) -> StoreReport:
+def store_report(engine: Engine, disk: DiskTier | None, cloud: CloudTier | None) -> StoreReport:
     """Return the current usage of each tier."""
     stats = engine.stats()
     topics = list(islice(all_topics(engine), TOPIC_NAMES_LISTED_MAX))

@@ -6,7 +6,7 @@ Every change is durable, and has reached the other nodes, when its method return
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
-from typing import Final, NamedTuple
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from sprawl._native import Engine, slot_of, topic_id_text
 from sprawl.broker.node_view import NodeView
@@ -14,7 +14,6 @@ from sprawl.broker.operations.requests.mirrors import RememberPromotion
 from sprawl.broker.operations.requests.topics import PartitionDescription, PutMode, PutTopic
 from sprawl.broker.operations.router import OperationRouter
 from sprawl.broker.peers import Peers
-from sprawl.broker.tiers import Disk
 from sprawl.broker.topics.config import (
     check_put_topic,
     check_remote_ttls,
@@ -37,6 +36,9 @@ from sprawl.errors import (
     Unavailable,
 )
 from sprawl.limits import PARTITIONS_MAX, PUBLISH_TIMEOUT_S
+
+if TYPE_CHECKING:
+    from sprawl.log.tier import DiskTier
 
 _DELETED_BY_ADMIN: Final = "$deleted_by_admin"
 _REMOVAL_WAIT_S: Final = 10
@@ -66,7 +68,7 @@ class TopicAdmin:
         router: OperationRouter,
         wait_propagated: Callable[[], Awaitable[None]],
         partitions: Partitions | None,
-        disk: Disk | None,
+        disk: DiskTier | None,
         peers: Peers | None,
     ) -> None:
         self._engine: Final = engine

@@ -7,22 +7,18 @@ they leave the queue. Other requests are never delayed.
 import asyncio
 import time
 from collections.abc import Callable
-from typing import Final, Protocol
+from typing import TYPE_CHECKING, Final
 
 from sprawl._native import Engine
+
+if TYPE_CHECKING:
+    from sprawl._hot.listener import Listener
 
 _INTERVAL_S: Final = 0.02
 # A late timer grants at most this much time's bytes at once.
 _BURST_S: Final = 0.1
 # The share of the rate that publishers keep, however much the log grows by replication.
 _PUBLISHER_SHARE_MIN: Final = 0.25
-
-
-class ThrottledListener(Protocol):
-    """The client listener."""
-
-    def retry_leaderless(self) -> None:
-        """Retry the requests that are blocked."""
 
 
 class PublishThrottle:
@@ -33,7 +29,7 @@ class PublishThrottle:
         """The time for which at least one publish was delayed."""
         self._engine: Final = engine
         self._now_s: Final = now_s
-        self._listener: ThrottledListener | None = None
+        self._listener: Listener | None = None
         self._rate_limit: Callable[[], int] | None = None
         self._timer: asyncio.TimerHandle | None = None
         self._granted_s = 0.0
@@ -46,7 +42,7 @@ class PublishThrottle:
         """The current limit, or 0 for none."""
         return 0 if self._rate_limit is None else self._rate_limit()
 
-    def use(self, listener: ThrottledListener) -> None:
+    def use(self, listener: Listener) -> None:
         """Set the listener whose delayed publishes are retried after each grant."""
         self._listener = listener
 

@@ -3,7 +3,7 @@
 from collections.abc import Callable, Mapping
 from heapq import nlargest
 from operator import itemgetter
-from typing import Final, Protocol
+from typing import TYPE_CHECKING, Final
 
 from sprawl import jobs
 from sprawl._native import Engine
@@ -13,19 +13,11 @@ from sprawl.limits import BALANCE_CHECK_S, BALANCE_MESSAGE_BYTES, LOAD_SLOTS_MAX
 from sprawl.metrics.registry import SystemSample
 from sprawl.system.clock import SECOND_NS, Clock
 
+if TYPE_CHECKING:
+    from sprawl.predictor.slots import SlotForecasts
+
 # Utilization is noisy, so it is read this often per interval and averaged.
 _READINGS_COUNT: Final = 5
-
-
-class Forecaster(Protocol):
-    """Predicts the load of slots. Implemented by ``sprawl.predictor.slots.SlotForecasts``."""
-
-    @property
-    def peaks(self) -> Mapping[int, float]:
-        """Each forecast slot's peak load in the next minutes, in weighted messages per second."""
-
-    def add(self, work: Mapping[int, float]) -> None:
-        """Record each slot's current load, in messages per second weighted by size."""
 
 
 class Meter:
@@ -41,7 +33,7 @@ class Meter:
         clock: Clock,
         delivered: Callable[[], int],
         system: Callable[[], SystemSample],
-        forecasts: Forecaster | None = None,
+        forecasts: SlotForecasts | None = None,
         take_delivered: Callable[[], Mapping[int, int]] = dict,
     ) -> None:
         self.rates = Rates()

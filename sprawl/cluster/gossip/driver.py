@@ -7,9 +7,9 @@ from this host are accepted. Nothing here blocks the event loop or runs after ``
 import asyncio
 import socket
 from collections import Counter
-from collections.abc import Awaitable, Callable, Coroutine, Iterable, Sequence
+from collections.abc import Callable, Coroutine, Iterable, Sequence
 from random import Random
-from typing import Any, Final, Protocol
+from typing import Any, Final
 
 from sprawl.cluster.addresses import parse_address
 from sprawl.cluster.gossip.member import Address, Member
@@ -27,7 +27,7 @@ from sprawl.cluster.gossip.seal import (
 )
 from sprawl.cluster.gossip.swim import Effects, Swim
 from sprawl.cluster.gossip.timing import LAN, LOCAL, GossipTiming
-from sprawl.cluster.links import Identity, PeerTrust
+from sprawl.cluster.links import Identity, Links, PeerTrust
 from sprawl.errors import SprawlError
 from sprawl.limits import (
     GOSSIP_DATAGRAM_BYTES_MAX,
@@ -48,21 +48,6 @@ _RESOLVE_ALONE_S: Final = 1.0
 # Added to delays, because a timer that fires early costs a second wake-up.
 _TIMER_RESOLUTION_NS: Final = 2_000_000
 _RESOLVE_S: Final = 30.0
-
-
-class PeerLinks(Protocol):
-    """The part of ``Links`` that gossip uses."""
-
-    def call(
-        self, node_id: str, channel: Channel, body: bytes, timeout_s: float, /
-    ) -> Awaitable[bytes]:
-        """Send a request to a peer. Raises SprawlError without a link."""
-
-    def boot(self, node_id: str, /) -> int | None:
-        """Return a connected peer's boot counter, or None."""
-
-    def probe(self, node_id: str, /) -> None:
-        """Check that the link to a peer still works."""
 
 
 class Gossip:
@@ -86,7 +71,7 @@ class Gossip:
         rng: Random,
         spawn: Spawn,
         on_change: Callable[[Member], None],
-        links: PeerLinks | None = None,
+        links: Links | None = None,
         timing: GossipTiming | None = None,
     ) -> None:
         node_id, advertise, keys = identity.node_id, identity.address, trust.ring
@@ -359,7 +344,7 @@ class Gossip:
         else:
             self._spawn("gossip.exchange", self._exchange_by_link(self._links, member))
 
-    async def _exchange_by_link(self, links: PeerLinks, member: Member) -> None:
+    async def _exchange_by_link(self, links: Links, member: Member) -> None:
         state = encoded_state(self._swim.cluster_id, self._swim.updates())
         try:
             response = await links.call(

@@ -7,6 +7,7 @@ from dataclasses import replace
 from random import Random
 from typing import Final
 
+from sprawl._hot.listener import Listener
 from sprawl.cluster.addresses import format_address
 from sprawl.cluster.alone import mark_alone
 from sprawl.cluster.expected_member import clear_expectation
@@ -14,7 +15,7 @@ from sprawl.cluster.gossip import Gossip
 from sprawl.cluster.links import Identity, PeerTrust
 from sprawl.cluster.membership.components import Components
 from sprawl.cluster.membership.events import EventRouter
-from sprawl.cluster.membership.interfaces import Listener, LocalData, NodeRuntime
+from sprawl.cluster.membership.interfaces import LocalData, NodeRuntime
 from sprawl.cluster.membership.joining.seed_probe import SeedProber
 from sprawl.cluster.membership.local_node import LocalNode
 from sprawl.cluster.membership.status import describe_missing_voters

@@ -7,6 +7,7 @@ from collections.abc import Mapping, Sequence
 from random import Random
 from typing import Final, Protocol
 
+from sprawl._hot.listener import Listener
 from sprawl.cluster.balance import Balancing
 from sprawl.cluster.control import ClusterState
 from sprawl.cluster.control.commands import Member
@@ -17,7 +18,7 @@ from sprawl.cluster.membership.admin.drain import Drainer
 from sprawl.cluster.membership.admin.finalization import Finalizer
 from sprawl.cluster.membership.admin.operations import Admin
 from sprawl.cluster.membership.admin.removal import Remover
-from sprawl.cluster.membership.interfaces import Listener, LocalData, NodeRuntime
+from sprawl.cluster.membership.interfaces import LocalData, NodeRuntime
 from sprawl.cluster.membership.joining.discovery import Discovery
 from sprawl.cluster.membership.joining.duplicate_id import DuplicateIdGuard
 from sprawl.cluster.membership.joining.join_handler import JoinHandler
@@ -211,7 +212,7 @@ class Components:
             has_booted=self.is_registered,
             is_sound=lambda: log is not None and not (log.is_corrupt or log.is_lost),
             installing=lambda: (
-                () if self.replication is None else self.replication.incomplete_slots
+                () if self.replication is None else self.replication.replicator.snapshots.incomplete
             ),
         )
         if log is None:
@@ -228,7 +229,7 @@ class Components:
             spreads_leaders=node.spreads_leaders,
         )
         self.replication.log_repair.restart = runtime.restart
-        self.copies.pause_repairs = self.replication.pause_repairs
+        self.copies.pause_repairs = self.replication.replicator.snapshots.sources.pause_repairs
         self.balancing = Balancing(
             self.replication,
             loads=self._active_rates,

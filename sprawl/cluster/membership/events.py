@@ -77,7 +77,7 @@ class EventRouter:
         if has_stuck_changed:
             self.reapply_state()
         if parts.replication is not None:
-            parts.replication.avoid_leaders(parts.monitor.without_bucket)
+            parts.replication.replicator.avoid_leaders(parts.monitor.without_bucket)
         parts.router.update_latencies(loads)
 
     def on_registered(self) -> None:
@@ -85,7 +85,7 @@ class EventRouter:
         parts = self.parts
         parts.split_brain.check_seeds()
         if parts.replication is not None:
-            parts.replication.metadata_caught_up()
+            parts.replication.replicator.metadata_caught_up()
 
     def on_stale_directory(self, boot_count: int, members: Sequence[Member]) -> None:
         """Disconnect because the data directory is stale, and ask to rejoin with an empty one.

@@ -22,20 +22,6 @@ Spawn = Callable[[str, Coroutine[Any, Any, None]], "asyncio.Task[None]"]
 """Starts a named background task."""
 
 
-class Listener(Protocol):
-    """The HTTP listener, which both sends and serves forwarded requests."""
-
-    @property
-    def factory(self) -> Callable[[], asyncio.BaseProtocol]:
-        """The protocol factory for incoming connections."""
-
-    def use_forwarder(self, open_stream: Any) -> None:
-        """Set the function that opens a forwarding stream to another node.
-
-        ``open_stream`` has the signature of ``Forwarding.open``.
-        """
-
-
 class Log(ReplicatedLog, StoredLog, Protocol):
     """The local log, as the cluster uses it."""
 

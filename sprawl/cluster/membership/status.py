@@ -22,12 +22,12 @@ def add_cluster_health(
     )
     if replication is None:
         return load
-    _, copied_bytes, total_bytes = replication.snapshot_progress
+    _, copied_bytes, total_bytes = replication.replicator.snapshots.progress()
     return structs.replace(
         load,
         is_stuck=replication.is_stuck,
-        has_stalled_commits=replication.has_stalled_commits,
-        lagging_followers=replication.lag.far_behind(),
+        has_stalled_commits=replication.replicator.watchdog.is_backing_off,
+        lagging_followers=replication.replicator.lag.far_behind(),
         snapshot_bytes=copied_bytes,
         snapshot_total_bytes=total_bytes,
         blocked_slots=len(replication.log_repair.blocked_slots()),

@@ -5,8 +5,8 @@ from collections.abc import Callable, Coroutine
 from typing import Final
 
 from sprawl import jobs
+from sprawl._hot.listener import Listener
 from sprawl.cluster.links import Links
-from sprawl.cluster.reads.interfaces import Listener
 from sprawl.cluster.reads.messages import CountCommitted, Describe, Read, Result, Search
 from sprawl.cluster.reads.pages import RemotePages
 from sprawl.cluster.reads.partitions import Partitions

@@ -15,7 +15,7 @@ from typing import Final
 
 from msgspec.msgpack import encode
 
-from sprawl.cluster.reads.interfaces import Listener
+from sprawl._hot.listener import Listener
 from sprawl.cluster.reads.messages import (
     WATCH_LEASE_S,
     WATCH_LEASE_S_MAX,

@@ -157,7 +157,7 @@ def _metrics_json(context: Context, principal: Principal | None) -> dict[str, ob
         "last_write_time": rfc3339_or_none(report.newest_ns),
         "messages_received": received,
         "messages_stored": stored,
-        "storage_type": view.storage_type,
+        "storage_type": view.settings.storage_type_asked,
         "topics": rights.visible_topics(principal, report.names),
     }
     if report.is_truncated:

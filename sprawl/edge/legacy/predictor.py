@@ -13,7 +13,7 @@ from sprawl.edge.request.call import Call
 from sprawl.edge.request.formats import go_duration, json_response, rfc3339
 from sprawl.edge.schemas.legacy import Predict, Train
 from sprawl.errors import Conflict, InvalidRequest, NotAvailable, NotFound
-from sprawl.limits import PREDICTOR_POINTS_MIN, PREDICTOR_STEPS_COUNT
+from sprawl.limits import PREDICTOR_POINTS_MIN, PREDICTOR_STEPS_COUNT, SAMPLE_INTERVAL_S
 from sprawl.predictor.forecast import Forecast, ModelInfo
 from sprawl.predictor.predictor import Predictor
 from sprawl.predictor.resources import RESOURCES
@@ -168,7 +168,7 @@ def _status(call: Call) -> dict[str, object]:
     return {
         "enabled": predictor is not None,
         "models": dict.fromkeys(RESOURCES, False) if predictor is None else predictor.trained,
-        "sample_rate": go_duration(call.view.sample_interval_s),
+        "sample_rate": go_duration(SAMPLE_INTERVAL_S),
     }
 
 

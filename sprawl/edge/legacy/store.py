@@ -36,7 +36,7 @@ def get(call: Call) -> Response:
             cloud["last_error"] = stats.error
     return json_response(
         {
-            "storage_type": view.storage_type,
+            "storage_type": view.settings.storage_type_asked,
             "memory": {"enabled": True} | _describe_tier(call, report, report.memory),
             "disk": disk,
             "cloud": cloud,
@@ -49,10 +49,10 @@ def tiers(call: Call) -> Response:
     """Return the enabled tiers and the thresholds for moving data between them."""
     view = call.view
     policies = {
-        "memory_to_disk_threshold_bytes": view.memory_bytes_max,
-        "memory_to_disk_age_seconds": view.memory_to_disk_age_s,
-        "disk_to_cloud_age_seconds": view.disk_to_cloud_age_s,
-        "disk_to_cloud_threshold_bytes": view.disk_bytes_max,
+        "memory_to_disk_threshold_bytes": view.settings.memory_max_size,
+        "memory_to_disk_age_seconds": int(view.settings.memory_to_disk_age),
+        "disk_to_cloud_age_seconds": int(view.settings.disk_to_cloud_age),
+        "disk_to_cloud_threshold_bytes": view.settings.disk_to_cloud_bytes,
     }
     has_disk, has_cloud = call.broker.tiers.disk is not None, call.broker.tiers.cloud is not None
     names = ["memory", *(["disk"] if has_disk else []), *(["cloud"] if has_cloud else [])]

@@ -78,7 +78,7 @@ class Context:
             cloud = broker.tiers.cloud.stats()
             counters |= cloud.counters()
             gauges |= cloud.gauges()
-            overdue_s = int(cloud.lag_s) - broker.view.disk_to_cloud_age_s
+            overdue_s = int(cloud.lag_s) - int(broker.view.settings.disk_to_cloud_age)
             gauges["cloud_overdue_seconds"] = max(0, overdue_s)
         return {
             "counters": counters,

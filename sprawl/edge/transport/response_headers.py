@@ -20,14 +20,6 @@ def head(status: int, headers: Iterable[tuple[bytes, bytes]], date: bytes) -> by
     return b"\r\n".join(lines) + b"\r\n\r\n"
 
 
-def encode_json_response(body: bytes, date: bytes) -> bytes:
-    """Encode a complete 200 response with a JSON body."""
-    return (
-        b"HTTP/1.1 200 OK\r\nDate: %b\r\nContent-Length: %d\r\nContent-Type: application/json\r\n\r\n%b"
-        % (date, len(body), body)
-    )
-
-
 def chunk(data: bytes) -> bytes:
     """Encode one chunk. Empty data yields nothing, because an empty chunk would end the body."""
     return b"%x\r\n%b\r\n" % (len(data), data) if data else b""

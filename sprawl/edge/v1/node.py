@@ -46,7 +46,7 @@ def get(call: Call) -> Response:
                 "cluster": view.bind_port,
             },
             "storage": {
-                "type": view.storage_type,
+                "type": view.settings.storage_type_asked,
                 "effective": view.storage_type_effective,
                 "tiers": [name for name, tier in tiers.items() if tier is not None],
                 **{name: _tier(tier) for name, tier in tiers.items() if tier is not None},

@@ -16,7 +16,9 @@ async def get(call: Call) -> Response:
     disk, cloud, view = call.broker.tiers.disk, call.broker.tiers.cloud, call.view
     reclaimable_bytes = 0 if cloud is None else await cloud.reclaimable_bytes()
     report = store_report(call.engine, disk, cloud)
-    tiers = [{"tier": "memory"} | _tier(report.memory) | {"age_s": view.memory_to_disk_age_s}]
+    tiers = [
+        {"tier": "memory"} | _tier(report.memory) | {"age_s": int(view.settings.memory_to_disk_age)}
+    ]
     if disk is not None and report.disk is not None:
         tier_stats, stats = disk.stats(), call.engine.stats()
         tiers.append(

@@ -27,8 +27,8 @@ from sprawl.system.descriptors import connection_budget
 
 if TYPE_CHECKING:
     from sprawl._hot.listener import Listener as Listening
-    from sprawl.broker.tiers import LogCompaction
     from sprawl.cloud.tier import CloudTier
+    from sprawl.log.full_compaction import FullCompaction
     from sprawl.log.tier import DiskTier
     from sprawl.node.store_check import StoreCheck
 
@@ -256,7 +256,7 @@ async def _bucket_warnings(cloud: CloudTier) -> list[str]:
     return await versioning_warnings(cloud.recorder.prefix)
 
 
-def _new_compaction(disk: DiskTier, cloud: CloudTier | None) -> LogCompaction:
+def _new_compaction(disk: DiskTier, cloud: CloudTier | None) -> FullCompaction:
     from sprawl.log.full_compaction import FullCompaction
 
     return FullCompaction(disk, None if cloud is None else cloud.release_windows)

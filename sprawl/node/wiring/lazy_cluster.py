@@ -19,7 +19,6 @@ from sprawl.cluster.rates import Rates
 from sprawl.cluster.view import ClusterView
 from sprawl.common.features import SUPPORTED_FEATURE_LEVEL
 from sprawl.errors import Conflict, NotAvailable, NotFound, StartError, Unavailable
-from sprawl.node.components import ClusterService
 from sprawl.node.network import address_watch
 from sprawl.node.network.peer_credentials import PeerCredentials
 from sprawl.node.network.peer_settings import (
@@ -120,7 +119,7 @@ class LazyCluster:
         self._tasks.start("cluster.meter", self._reporter.meter.run(self._report_rates))
         self._credentials.watch(self._tasks, self._view.clock)
 
-    def create_service(self, sockets: Sequence[socket.socket]) -> ClusterService:
+    def create_service(self, sockets: Sequence[socket.socket]) -> Cluster:
         """Create the cluster service without starting it."""
         from sprawl.cluster.backup_rpc import BackupRpc
         from sprawl.cluster.links import PeerTrust
@@ -291,11 +290,15 @@ class LazyCluster:
 
     def caught_up_followers(self) -> Mapping[str, int]:
         """Return the native peer number of each follower that keeps up with this node."""
-        return {} if self._replication is None else self._replication.lag.caught_up_peers()
+        return (
+            {} if self._replication is None else self._replication.replicator.lag.caught_up_peers()
+        )
 
     def follower_lags(self) -> Mapping[str, int]:
         """Return the number of this node's log entries that each connected follower lacks."""
-        return {} if self._replication is None else self._replication.lag.entries_behind()
+        return (
+            {} if self._replication is None else self._replication.replicator.lag.entries_behind()
+        )
 
     async def spread_leaders(self, slots: Sequence[int], unused: Collection[int]) -> None:
         """Even out the leaders of a topic's ``slots`` by moving ``unused`` ones. Best effort."""

@@ -45,16 +45,9 @@ class PlainView:
     health_port: int | None = 8081
     started_ns: int = START_NS
     state: Literal["starting", "ready", "draining"] = "ready"
-    storage_type: str = "memory"
     storage_type_effective: str = "memory"
     is_rehearsal: bool = False
-    memory_bytes_max: int = 104857600
-    memory_to_disk_age_s: int = 3600
     disk_path: str = "./data/7946"
-    disk_bytes_max: int = 1073741824
-    disk_to_cloud_age_s: int = 86400
-    sample_interval_s: float = 1.0
-    log_payloads: bool = False
     kafka_address: str = ""
     kafka_listeners: tuple = ()
     auto_create_topics: bool = True

@@ -274,7 +274,7 @@ async def test_view_reflects_the_node_state(tmp_path: Path) -> None:
     harness = Harness(tmp_path)
     view = harness.node.view
     assert (view.node_id, start_of(view.boot_counter), view.version) == ("ab12cd34-5", 1, "0.1.0")
-    assert (view.storage_type, view.storage_type_effective) == ("memory", "disk")
+    assert (view.settings.storage_type_asked, view.storage_type_effective) == ("memory", "disk")
     assert view.address == "127.0.0.1"
     assert view.health_port == harness.ports.health_port
     assert view.disk_path == str(tmp_path)

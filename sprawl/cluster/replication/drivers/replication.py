@@ -23,10 +23,9 @@ from sprawl.cluster.replication.drivers.leader_spread import LeaderSpread
 from sprawl.cluster.replication.drivers.redundancy import RedundancyFlag
 from sprawl.cluster.replication.drivers.snapshots import SnapshotDriver
 from sprawl.cluster.replication.effects import ReadRange
-from sprawl.cluster.replication.lag import FollowerLag
 from sprawl.cluster.replication.messages import has_unknown_type
 from sprawl.cluster.replication.replicator import Replicator
-from sprawl.cluster.replication.snapshot_state import Progress, Step
+from sprawl.cluster.replication.snapshot_state import Step
 from sprawl.cluster.subscription_rpc import SubscriptionRpc
 from sprawl.common.model import short_id
 from sprawl.errors import (
@@ -70,19 +69,19 @@ class Replication:
         self.route: Final = routes.set_table
         self.transfer_raft_leadership: Final = transfer_raft_leadership
         self.report_unreachable: Final = routes.set_partitioned
-        self._replicator: Final = Replicator(
+        self.replicator: Final = Replicator(
             node_id,
             log.replicas,
             self,
             now_ns=now_ns,
             is_rejoining=log.is_replica,
         )
-        self._replicator.preferred.is_enabled = spreads_leaders
-        self._catch_up: Final = CatchUp(self._replicator, log, self._changed)
-        self._redundancy: Final = RedundancyFlag(self._replicator, log, spawn)
+        self.replicator.preferred.is_enabled = spreads_leaders
+        self._catch_up: Final = CatchUp(self.replicator, log, self._changed)
+        self._redundancy: Final = RedundancyFlag(self.replicator, log, spawn)
         self._admission_rpc: Final = AdmissionRpc(node_id, log, links, self._accept_invitation)
         self._admission: Final = Admission(
-            self._replicator,
+            self.replicator,
             invite=self._admission_rpc.invite,
             replication_error=log.replication_error,
             become_replica=lambda: log.become_replica(self._on_log_progress),
@@ -98,7 +97,7 @@ class Replication:
         self._is_flush_timer_set = False
         self._subscription_rpc: Final = SubscriptionRpc(node_id, links, spawn)
         self._ownership_task: asyncio.Task[None] | None = None
-        self._snapshots: Final = SnapshotDriver(self._replicator, log.snapshots, links)
+        self._snapshots: Final = SnapshotDriver(self.replicator, log.snapshots, links)
         self.log_repair: Final = self._snapshots.log_repair
         self.log_repair.on_loss_accepted = self._expect_offset_reuse
         self.log_repair.record_loss = self._record_loss
@@ -106,7 +105,7 @@ class Replication:
         self._invited_s = 0.0
         self._state = ClusterState(node_id)
         self.leader_spread: Final = LeaderSpread(
-            self._replicator, lambda: self._state, propose_command
+            self.replicator, lambda: self._state, propose_command
         )
         self._deferred: Final[set[str]] = set()
         # The last reason logged for each subject.
@@ -123,10 +122,10 @@ class Replication:
         await jobs.repeat("cluster.replicate", self._run_timers, wait=self._wait_for_tick)
 
     def _run_timers(self) -> None:
-        if self._replicator.context.is_active:
+        if self.replicator.context.is_active:
             self._tick()
         else:
-            self._replicator.leadership.check_connectivity()
+            self.replicator.leadership.check_connectivity()
         if self._loop.time() - self._invited_s >= _INVITE_S:
             self._invited_s = self._loop.time()
             self._redundancy.update()
@@ -142,11 +141,11 @@ class Replication:
         is_idle = self._idle_ticks > REPLICA_IDLE_TICKS
         if is_idle and await self._idle_timer.sleep(REPLICA_IDLE_TICK_INTERVAL * REPLICA_TICK_S):
             return
-        is_active = self._replicator.context.is_active
+        is_active = self.replicator.context.is_active
         await asyncio.sleep(until_next_tick(REPLICA_TICK_S if is_active else _INVITE_S))
 
     def _tick(self) -> None:
-        replicator = self._replicator
+        replicator = self.replicator
         replicator.prefer_leaders(self._storage.bucket_failover_nodes)
         self._idle_ticks = self._idle_ticks + 1 if replicator.is_steady else 0
         self._catch_up.tick()
@@ -156,7 +155,7 @@ class Replication:
 
     async def _maintain(self) -> None:
         """Repair the local log if necessary, and recruit storage nodes."""
-        if self._storage.may_lack_entries and self._replicator.has_recovered:
+        if self._storage.may_lack_entries and self.replicator.has_recovered:
             has_lost_log = self._storage.has_lost_log
             await self._storage.mark_recovered()
             if has_lost_log:
@@ -167,7 +166,7 @@ class Replication:
         await self._admission_rpc.probe_coordinator(self._state)
 
     async def _accept_invitation(self) -> None:
-        if not self._replicator.context.assignments.stored:
+        if not self.replicator.context.assignments.stored:
             self._suspend_retention()
         await self._storage.become_replica(self._on_log_progress)
 
@@ -195,14 +194,14 @@ class Replication:
             self._storage.replicas.set_lost_slots(state.lost_slots, state.lost_at_ns)
         for name, known in self._state.members.items():
             if state.members.get(name, known).boot_count != known.boot_count:
-                self._replicator.preferred.node_restarted(name)
+                self.replicator.preferred.node_restarted(name)
         before, self._state = self._state.table, state
         self._storage.replicas.takes_quorum = state.feature_level >= levels.QUORUM
         if state.table is not None:
             is_new = before is None or state.table.table_epoch != before.table_epoch
             if is_new and self._subscription_rpc.apply_table(state.slot_index):
                 self._suspend_retention()
-            self._replicator.update(
+            self.replicator.update(
                 state.slot_index,
                 state.leader_id,
                 dead,
@@ -212,8 +211,8 @@ class Replication:
                 stalled,
                 state.placement,
             )
-            self._replicator.override_leaders(state.leader_overrides)
-            if not self._replicator.context.assignments.stored:
+            self.replicator.override_leaders(state.leader_overrides)
+            if not self.replicator.context.assignments.stored:
                 self._suspend_retention()
             self._redundancy.update()
             self._changed()
@@ -237,18 +236,10 @@ class Replication:
         if self._ownership_task is not None:
             self._storage.ownership.suspend_retention()
 
-    def avoid_leaders(self, node_ids: frozenset[str]) -> None:
-        """Set the nodes that cannot use the bucket, to which no slot should return."""
-        self._replicator.avoid_leaders(node_ids)
-
-    def metadata_caught_up(self) -> None:
-        """Resume replication after a restart, now that the local Raft state has caught up."""
-        self._replicator.metadata_caught_up()
-
     def leave(self) -> bool:
         """Start giving up all slot leadership. Return False if no led slot has other replicas."""
         self._storage.ownership.write_progress()
-        has_replicas = self._replicator.leadership.step_down()
+        has_replicas = self.replicator.leadership.step_down()
         self._changed()
         return has_replicas
 
@@ -258,37 +249,13 @@ class Replication:
         return self._storage.is_stuck or not self._state.is_writable
 
     @property
-    def has_stalled_commits(self) -> bool:
-        """Whether this node leads no slots for now, because it committed nothing as their leader."""
-        return self._replicator.watchdog.is_backing_off
-
-    @property
-    def snapshot_progress(self) -> Progress:
-        """The state of the snapshots that this node is fetching."""
-        return self._replicator.snapshots.progress()
-
-    @property
-    def lag(self) -> FollowerLag:
-        """How far the followers are behind this node."""
-        return self._replicator.lag
-
-    @property
-    def incomplete_slots(self) -> Collection[int]:
-        """The slots that were dropped for a snapshot or lost, and have not caught up since."""
-        return self._replicator.snapshots.incomplete
-
-    def pause_repairs(self) -> None:
-        """Start no repair for a while, because its only source is about to be removed."""
-        self._replicator.snapshots.sources.pause_repairs()
-
-    @property
     def has_partner(self) -> bool:
         """Whether this node is one of exactly two storage nodes, or is about to get a second."""
-        return self._replicator.has_partner
+        return self.replicator.has_partner
 
     def withdraw(self) -> None:
         """Leave all slots to the other of two storage nodes. Repeat while ``has_partner``."""
-        self._replicator.leadership.withdraw()
+        self.replicator.leadership.withdraw()
         self._changed()
 
     def _draining_node_ids(self) -> frozenset[str]:
@@ -298,24 +265,24 @@ class Replication:
     @property
     def may_balance(self) -> bool:
         """Whether this node is the coordinator and may distribute leadership across nodes."""
-        return self._replicator.leadership.may_balance
+        return self.replicator.leadership.may_balance
 
     def move(self, slots: Collection[int], to: str) -> None:
         """On the coordinator, request that node ``to`` lead ``slots``, without waiting for it."""
-        self._replicator.leadership.move(slots, to)
+        self.replicator.leadership.move(slots, to)
         self._changed()
 
     async def propagate_metadata(self, *, includes_followers: bool = False) -> None:
         """Wait briefly until the other nodes have this node's committed topic changes."""
         done = asyncio.Event()
-        self._replicator.barrier.start(done.set, includes_followers=includes_followers)
+        self.replicator.barrier.start(done.set, includes_followers=includes_followers)
         self._changed()
         await done.wait()
 
     def peer_connected(self, node_id: str) -> None:
         """Handle a new peer connection, and check soon if the peer can become a storage node."""
         self._invited_s = 0.0
-        replicator = self._replicator
+        replicator = self.replicator
         replicator.peer_connected(node_id)
         peer = replicator.context.peer_number(node_id)
         self._links.attach_dispatcher(
@@ -327,7 +294,7 @@ class Replication:
         """Handle the loss of a peer connection."""
         if node_id in self._subscription_rpc.led():
             self._suspend_retention()
-        self._replicator.peer_disconnected(node_id)
+        self.replicator.peer_disconnected(node_id)
         self._changed()
 
     # --- Effects of the replicator ---
@@ -394,7 +361,7 @@ class Replication:
 
     def _on_log_progress(self) -> None:
         """Schedule a flush after an append, an ack or an fsync, or defer it if possible."""
-        replicator = self._replicator
+        replicator = self.replicator
         if replicator.dispatcher.can_defer_flush() and not (
             replicator.barrier.is_waiting or self._storage.ownership.holds_retention
         ):
@@ -406,7 +373,7 @@ class Replication:
 
     def _schedule_flush(self) -> None:
         """Schedule a flush, at most once per iteration of the event loop."""
-        if self._replicator.context.is_active and not self._is_flushing:
+        if self.replicator.context.is_active and not self._is_flushing:
             self._is_flushing = True
             self._loop.call_soon(self._flush)
 
@@ -416,7 +383,7 @@ class Replication:
             # Otherwise the commit would start only after the loop has polled its sockets again.
             self._storage.schedule_tick()
         if has_events:
-            self._replicator.handle_events()
+            self.replicator.handle_events()
             self._changed()
         else:
             self._on_log_progress()
@@ -433,12 +400,12 @@ class Replication:
     def _send_pending(self, *, send_commits: bool) -> None:
         if not self._idle_ticks:
             self._idle_timer.interrupt()
-        if self._replicator.flush(send_commits=send_commits):
+        if self.replicator.flush(send_commits=send_commits):
             self._changed()
         # Otherwise the links would write after the next loop iteration has read more requests.
         while self._unflushed_peers:
             self._links.flush(self._unflushed_peers.pop())
-        streams = self._replicator.streams
+        streams = self.replicator.streams
         if streams.has_paused:
             self._catch_up.resume_later()
         if streams.has_deferred_commits:
@@ -451,7 +418,7 @@ class Replication:
 
     def _receive(self, node_id: str, body: bytes) -> None:
         try:
-            self._replicator.receive(node_id, body)
+            self.replicator.receive(node_id, body)
         except (ValueError, InvalidRequest) as error:
             if not has_unknown_type(body):
                 raise LinkBroken(str(error)) from error
@@ -468,7 +435,7 @@ class Replication:
             if not outcome.is_ok:
                 _log.debug("%s: %s", type(command).__name__, outcome.detail)
         finally:
-            self._replicator.proposals.finished()
+            self.replicator.proposals.finished()
 
     def _enable_quorum_if_requested(self) -> None:
         """Enable durability level ``quorum`` for the cluster once a client requests it."""
@@ -477,7 +444,7 @@ class Replication:
             # Only clusters that use the level need the stricter elections after a crash.
             why = "a client requested it"
             self._warn_once("quorum", "Enabling durability level quorum", why)
-            self._replicator.proposals.submit_if_idle(SetFeatureLevel(levels.QUORUM))
+            self.replicator.proposals.submit_if_idle(SetFeatureLevel(levels.QUORUM))
 
     def _warn_once(self, key: str, what: str, why: str) -> None:
         """Log a warning, unless the last one with this key had the same reason."""

@@ -27,7 +27,7 @@ class _RandomTransfers(driver.Replication):
             if self.may_balance:
                 first = draw.randrange(1, SLOTS_COUNT)
                 self.move(
-                    range(first, SLOTS_COUNT), draw.choice(sorted(self._replicator.storage_nodes))
+                    range(first, SLOTS_COUNT), draw.choice(sorted(self.replicator.storage_nodes))
                 )
 
 
@@ -41,9 +41,9 @@ class _Spread(driver.Replication):
     async def _spread(self) -> None:
         while not self.may_balance:
             await asyncio.sleep(0.1)
-        names = sorted(self._replicator.storage_nodes)
+        names = sorted(self.replicator.storage_nodes)
         for first, name in enumerate(names):
-            while self._replicator.context.table.leader_id(first) != name:
+            while self.replicator.context.table.leader_id(first) != name:
                 self.move(range(first, SLOTS_COUNT, len(names)), name)
                 await asyncio.sleep(0.1)
 

@@ -164,7 +164,7 @@ async def test_spare_node_is_throttled_only_under_light_traffic(
         table = SlotTable(list("abcd"), [(0, 1, [0, 1, 2], 0b111)] * SLOTS_COUNT, 1)
         replication.update(ClusterState("a", "c1", table=table, leader_id="a"), ())
         replication.peer_connected(peer)
-        replication._replicator.streams.set_throttled = set_throttled = Mock()
+        replication.replicator.streams.set_throttled = set_throttled = Mock()
         replication._storage.head_lsn = grown_bytes
         replication._catch_up.tick()
         set_throttled.assert_called_once_with([peer] if is_throttled else [])
@@ -183,7 +183,7 @@ async def test_idle_node_skips_ticks_until_something_happens(
     replication = replication_of(
         node, is_replica=False, is_shared=True, become_coordinator=Mock(), on_replicated=Mock()
     )
-    context = replication._replicator.context
+    context = replication.replicator.context
     state = state_of(SlotTable(list("abc"), [(0, 1, [0, 1, 2], 0b111)] * SLOTS_COUNT, 1))
 
     async def runs_without_sleep(count: int) -> bool:
@@ -224,7 +224,7 @@ async def test_idle_node_skips_ticks_until_something_happens(
 async def test_deferred_entries_are_flushed_if_the_fsync_never_finishes() -> None:
     node = await Node("a").start()
     replication = replication_of(node, is_replica=True, on_replicated=Mock())
-    replicator = replication._replicator
+    replicator = replication.replicator
     replicator.dispatcher = Mock(can_defer_flush=lambda: True)
     replicator.flush = flush = Mock(return_value=False)
     try:
@@ -301,7 +301,7 @@ async def test_leader_changes_update_served_slots_and_suspend_retention() -> Non
 
     try:
         assert agree(range(0), 1) == [0]
-        replication.metadata_caught_up()
+        replication.replicator.metadata_caught_up()
         assert agree(range(1, 11), 2) == ["suspend retention", 10]
         assert agree(range(1, 11), 3) == [], "a next epoch of the same leaders changes nothing"
         assert agree(range(5), 4) == ["suspend retention", 4, 5, "become coordinator"]
