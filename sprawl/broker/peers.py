@@ -3,11 +3,11 @@
 from collections.abc import Collection, Mapping, Sequence
 from typing import TYPE_CHECKING, Protocol
 
-from sprawl.cluster.balance import MoveRecord, Plan
+from sprawl.cluster.balance import MoveRecord
 from sprawl.cluster.load import Load, Reports
 
 if TYPE_CHECKING:
-    from sprawl.cluster.membership.admin.removal import Removal
+    from sprawl.cluster.membership.components import Components
 
 
 class Peers(Protocol):
@@ -57,25 +57,8 @@ class Peers(Protocol):
     def certificate_expiries_s(self) -> Mapping[str, int]:
         """Return the Unix time at which this node's ``server`` and ``peer`` certificates expire."""
 
-    async def remove(self, node_id: str, *, is_forced: bool = False) -> Removal:
-        """Remove a member permanently.
-
-        Raises NotFound, Conflict, or Unavailable without a quorum.
-
-        ``is_forced`` removes an unreachable member even if that loses data or needs a new quorum.
-        """
-
-    async def drain(self, node_id: str) -> None:
-        """Transfer leadership away from a member until it restarts. Raises like ``remove``."""
-
-    async def decommission(self, node_id: str, *, is_cancelled: bool) -> None:
-        """Start moving all replicas off a member, or cancel that."""
-
-    async def accept_data_loss(self) -> set[int]:
-        """Let the slots that wait for corrupt logs elect a leader, and return them.
-
-        Raises Conflict while a storage node is unreachable.
-        """
+    def joined(self) -> Components | None:
+        """Return the cluster's components, or None on a standalone node. Raises Unavailable."""
 
     async def finalize_upgrade(self, *, is_dry: bool) -> bool:
         """Raise every member to this version's feature level. Return whether one was below it.
@@ -85,6 +68,3 @@ class Peers(Protocol):
 
     async def leader_moves(self) -> Sequence[MoveRecord]:
         """Return the recent leader moves of load balancing, newest first."""
-
-    def rebalance(self, *, is_dry: bool) -> Plan:
-        """Plan leadership transfers and start them unless ``is_dry``. Runs on the coordinator."""

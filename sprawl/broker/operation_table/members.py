@@ -10,9 +10,11 @@ from sprawl.broker.operation_table.row import Audit, Execution, Http, Row
 from sprawl.broker.operations.requests.base import Operation
 from sprawl.cluster.balance import MoveRecord, Plan
 from sprawl.common.features import SUPPORTED_FEATURE_LEVEL
+from sprawl.errors import Conflict, NotAvailable, NotFound
 
 if TYPE_CHECKING:
-    from sprawl.cluster.membership.admin.removal import Removal  # noqa: F401 # `RemoveMember` quotes it
+    from sprawl.cluster.membership.admin.operations import Admin
+    from sprawl.cluster.membership.admin.removal import Removal
 
 _MEMBER_PATH: Final = "/v1/cluster/members/{id}"
 
@@ -65,6 +67,37 @@ class FinalizeUpgrade(Operation[Upgrade], frozen=True):
     dry_run: Annotated[bool, Meta(description="Only check that every node is ready.")]
 
 
+def _admin_of(it: Execution, node_id: str) -> Admin:
+    """Return the administration for an operation on a member. Raises on a standalone node."""
+    if (parts := it.peers.joined()) is not None:
+        return parts.admin
+    if node_id == it.broker.view.node_id:
+        raise Conflict(f"{node_id} is the only member", code="last_replica")
+    raise NotFound(f"{node_id} is not a member", code="member_not_found")
+
+
+async def _remove(it: Execution, op: RemoveMember) -> Removal:
+    return await _admin_of(it, op.id).remover.remove(op.id, is_forced=op.is_forced)
+
+
+async def _decommission(it: Execution, op: DecommissionMember) -> None:
+    await _admin_of(it, op.id).decommission(op.id, is_cancelled=op.is_cancelled)
+
+
+async def _accept_data_loss(it: Execution, _: AcceptDataLoss) -> set[int]:
+    if (parts := it.peers.joined()) is None:
+        return set()
+    if parts.replication is None:
+        raise NotAvailable("this node stores no slots: send the request to a storage node")
+    return await parts.replication.log_repair.accept_loss()
+
+
+def _rebalance(it: Execution, op: Rebalance) -> Plan:
+    if (parts := it.peers.joined()) is None:
+        return Plan("this node is alone")
+    return parts.admin.rebalance(is_dry=op.is_dry)
+
+
 async def _finalize(it: Execution, op: FinalizeUpgrade) -> Upgrade:
     was_pending = await it.peers.finalize_upgrade(is_dry=op.dry_run)
     return {
@@ -79,28 +112,26 @@ _change: Final = partial(Row[Any], route=None, is_host_only=True)
 ROWS: Final[tuple[Row[Any], ...]] = (
     _change(
         RemoveMember,
-        handler=lambda it, op: it.peers.remove(op.id, is_forced=op.is_forced),
+        handler=_remove,
         audit=Audit("remove_member", "POST", f"{_MEMBER_PATH}:remove"),
     ),
     _change(
         DrainMember,
-        handler=lambda it, op: it.peers.drain(op.id),
+        handler=lambda it, op: _admin_of(it, op.id).drain(op.id),
         audit=Audit("drain_member", "POST", f"{_MEMBER_PATH}:drain"),
     ),
     _change(
         DecommissionMember,
-        handler=lambda it, op: it.peers.decommission(op.id, is_cancelled=op.is_cancelled),
+        handler=_decommission,
         audit=Audit("decommission_member", "POST", f"{_MEMBER_PATH}:decommission"),
     ),
     _change(
         AcceptDataLoss,
-        handler=lambda it, _: it.peers.accept_data_loss(),
+        handler=_accept_data_loss,
         audit=Audit("accept_data_loss", "POST", "/v1/cluster:accept-data-loss"),
     ),
     _change(
-        Rebalance,
-        handler=lambda it, op: it.peers.rebalance(is_dry=op.is_dry),
-        audit=Audit("rebalance", "POST", "/v1/cluster:rebalance"),
+        Rebalance, handler=_rebalance, audit=Audit("rebalance", "POST", "/v1/cluster:rebalance")
     ),
     _change(
         FinalizeUpgrade,

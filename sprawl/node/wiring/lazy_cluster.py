@@ -12,13 +12,13 @@ from msgspec import structs
 from sprawl import limits
 from sprawl.broker.topics.lookup import listed_topics
 from sprawl.cluster.alone import is_alone
-from sprawl.cluster.balance import MoveRecord, Plan
+from sprawl.cluster.balance import MoveRecord
 from sprawl.cluster.expected_member import may_have_lost_disk
 from sprawl.cluster.load import Load, Reports
 from sprawl.cluster.rates import Rates
 from sprawl.cluster.view import ClusterView
 from sprawl.common.features import SUPPORTED_FEATURE_LEVEL
-from sprawl.errors import Conflict, NotAvailable, NotFound, StartError, Unavailable
+from sprawl.errors import StartError, Unavailable
 from sprawl.node.network import address_watch
 from sprawl.node.network.peer_credentials import PeerCredentials
 from sprawl.node.network.peer_settings import (
@@ -35,7 +35,6 @@ if TYPE_CHECKING:
     from sprawl.broker.operations.router import OperationRouter
     from sprawl.cloud.tier import CloudTier
     from sprawl.cluster.membership import Cluster
-    from sprawl.cluster.membership.admin.removal import Removal
     from sprawl.cluster.membership.components import Components
     from sprawl.cluster.reads.partitions import Partitions
     from sprawl.cluster.replication import Replication
@@ -233,7 +232,7 @@ class LazyCluster:
     @property
     def tiering_rpc(self) -> TieringRpc | None:
         """The cloud tier's RPC interface to peers, or None on a standalone node."""
-        if (parts := self._joined()) is None:
+        if (parts := self.joined()) is None:
             return None
         if not parts.lifecycle.has_served.is_set():
             from sprawl.cluster.membership.raft_group import no_cluster_error
@@ -315,21 +314,9 @@ class LazyCluster:
         if self._cluster is not None:
             await self._cluster.parts.admin.evict_peers()
 
-    async def decommission(self, node_id: str, *, is_cancelled: bool) -> None:
-        """Start moving all replicas off a member, or cancel that."""
-        await self._require_cluster(node_id).admin.decommission(node_id, is_cancelled=is_cancelled)
-
-    async def accept_data_loss(self) -> set[int]:
-        """Let the slots that wait for corrupt logs elect a leader, and return them."""
-        if self._joined() is None:
-            return set()
-        if self._replication is None:
-            raise NotAvailable("this node stores no slots: send the request to a storage node")
-        return await self._replication.log_repair.accept_loss()
-
     async def finalize_upgrade(self, *, is_dry: bool) -> bool:
         """Raise every member to this version's feature level. Return whether one was below it."""
-        if (parts := self._joined()) is not None:
+        if (parts := self.joined()) is not None:
             return await parts.admin.finalizer.finalize(is_dry=is_dry)
         is_pending = self._directory.feature_level < SUPPORTED_FEATURE_LEVEL
         if is_pending and not is_dry:
@@ -346,32 +333,8 @@ class LazyCluster:
         """Return the recent leader moves of load balancing, newest first."""
         return () if self._cluster is None else await self._cluster.parts.admin.leader_moves()
 
-    def rebalance(self, *, is_dry: bool) -> Plan:
-        """Plan leadership transfers on the coordinator, and start them unless ``is_dry``."""
-        if (parts := self._joined()) is None:
-            return Plan("this node is alone")
-        return parts.admin.rebalance(is_dry=is_dry)
-
-    async def remove(self, node_id: str, *, is_forced: bool = False) -> Removal:
-        """Permanently remove a member."""
-        return await self._require_cluster(node_id).admin.remover.remove(
-            node_id, is_forced=is_forced
-        )
-
-    async def drain(self, node_id: str) -> None:
-        """Transfer leadership away from a member."""
-        await self._require_cluster(node_id).admin.drain(node_id)
-
-    def _joined(self) -> Components | None:
+    def joined(self) -> Components | None:
         """Return the cluster's components, or None on a standalone node. Raises Unavailable."""
         if self._cluster is None and not self.is_alone:
             raise Unavailable("this node has not joined a cluster yet", retry_after_s=1)
         return None if self._cluster is None else self._cluster.parts
-
-    def _require_cluster(self, node_id: str) -> Components:
-        """Return the cluster for an operation on ``node_id``, or raise if there is none."""
-        if (parts := self._joined()) is None:
-            if node_id == self._view.node_id:
-                raise Conflict(f"{node_id} is the only member", code="last_replica")
-            raise NotFound(f"{node_id} is not a member", code="member_not_found")
-        return parts

@@ -5,7 +5,7 @@ import json
 import socket
 from collections.abc import Mapping, Sequence
 
-from sprawl.cluster.balance import MoveRecord, Plan
+from sprawl.cluster.balance import MoveRecord
 from sprawl.cluster.load import Load
 from sprawl.errors import StartError
 from sprawl.node.components import Components
@@ -113,17 +113,8 @@ class FakeCluster:
     async def evict_memory(self) -> None:
         raise NotImplementedError
 
-    async def remove(self, node_id: str) -> None:
-        raise NotImplementedError
-
-    async def drain(self, node_id: str) -> None:
-        raise NotImplementedError
-
     async def leader_moves(self) -> list[MoveRecord]:
         return []
-
-    def rebalance(self, *, is_dry: bool) -> Plan:
-        raise NotImplementedError
 
 
 def fake_components(
