@@ -8,6 +8,8 @@ import pytest
 
 from sprawl.client.sync import Client
 from sprawl.errors import Conflict
+from sprawl.log.checkpoint.job_ids import ALL_JOB_IDS_STATE
+from sprawl.log.checkpoint.records import DEDUP_STATE
 from tests.support.api.calls import ask, call, retry_unavailable
 from tests.support.api.jobs import cancel, publish, states
 from tests.support.api.queues import Queue
@@ -17,6 +19,7 @@ from tests.support.nodes.cluster import Nodes
 from tests.support.nodes.sharded import start_sharded, until_settled
 from tests.support.nodes.sprawlctl import ctl
 from tests.support.polling import until
+from tests.support.storage.local import open_store
 
 TWO_WEEKS_S = 14 * 86_400
 
@@ -35,6 +38,13 @@ def cluster(request, tmp_path_factory):
 def rejected(node, message_id, **body):
     url = f"{node.url}/v1/messages/{message_id}:cancel"
     return retry_unavailable(lambda: httpx.post(url, json=body, timeout=60)).json()
+
+
+def restore_without_ids(cloud, node):
+    """Restore from the bucket as 0.6.0 does, so that only a scan of the bucket finds an id."""
+    restored(cloud, node.directory, node.bind_port)
+    with closing(open_store(node.directory)) as store:
+        store.state.put({}, [*store.state.names(DEDUP_STATE), *ALL_JOB_IDS_STATE])
 
 
 def send(node, topic, key):
@@ -210,7 +220,7 @@ def test_an_uploaded_job_is_cancelled_by_an_id_that_the_key_index_lacks(tmp_path
         assert cancel(old, "indexed")[0]
         assert old.stop() == 0
         with node_in_directory(old, tmp_path / "restored") as first:
-            restored(cloud, first.directory, first.bind_port)
+            restore_without_ids(cloud, first)
             first.start()
             first.name = ask(first, "/v1/node")["node_id"]
             cluster = [first, *(nodes.start(f"n{at}", first, **cloud) for at in range(1, count))]
@@ -240,7 +250,7 @@ def test_a_cancel_continues_a_search_that_reached_its_time_limit(tmp_path):
         to_cloud(old, "trials")
         assert old.stop() == 0
         with node_in_directory(old, tmp_path / "restored") as node:
-            restored(cloud, node.directory, node.bind_port)
+            restore_without_ids(cloud, node)
             node.program = "short-key-scan"
             node.start()
             assert cancel(node, "last")[0] and cancel(node, "first")[0]
