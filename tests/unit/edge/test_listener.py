@@ -1,11 +1,14 @@
 """The listener wakes readers and subscriptions for new records and new topics."""
 
 import asyncio
+import gc
+import weakref
 from collections.abc import Iterator
 from contextlib import suppress
 from functools import partial
 from types import SimpleNamespace
 from typing import Final, cast
+from unittest.mock import Mock
 
 import pytest
 
@@ -132,3 +135,24 @@ def test_a_handler_error_closes_only_its_connection(port: Port) -> None:
 
     loop.run_until_complete(ask())
     assert [type(error) for error in raised] == [AttributeError]
+
+
+def test_a_connection_that_closes_during_a_read_needs_no_garbage_collection(port: Port) -> None:
+    port.publish("jobs")
+    transport = Mock(**{"get_extra_info.return_value": None, "is_closing.return_value": False})
+    protocol = port.listener.factory()
+    protocol.connection_made(transport)
+    protocol.data_received(
+        b"GET /v1/topics/jobs/messages?from=latest&wait=30 HTTP/1.1\r\nHost: localhost\r\n\r\n"
+    )
+    port.loop.run_until_complete(asyncio.sleep(0))
+    transport.write.assert_not_called()
+    gc.disable()
+    try:
+        protocol.connection_lost(None)
+        reference = weakref.ref(protocol)
+        del protocol
+        port.loop.run_until_complete(asyncio.sleep(0))
+        assert reference() is None
+    finally:
+        gc.enable()
