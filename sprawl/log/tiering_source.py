@@ -15,7 +15,7 @@ from sprawl.log.tier import DiskTier
 
 
 class TieringSource:
-    """Gives the cloud tier access to the local log that it uploads (its ``Disk`` protocol).
+    """Gives the cloud tier access to the local log that it uploads.
 
     ``verify_entry`` raises LogDamaged if the log entry passed to it is corrupt.
     """

@@ -59,11 +59,6 @@ class StoreReport(Struct, frozen=True, kw_only=True):
         return tuple(tier for tier in tiers if tier is not None)
 
     @property
-    def message_count(self) -> int:
-        """Messages in all tiers."""
-        return sum(tier.message_count for tier in self.tiers)
-
-    @property
     def newest_ns(self) -> int | None:
         """Append time of the newest message in any tier."""
         times = [tier.newest_ns for tier in self.tiers]

@@ -9,7 +9,7 @@ import logging
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, field
 from functools import partial
-from typing import Final, Protocol
+from typing import TYPE_CHECKING, Final
 
 import orjson
 from msgspec import Struct
@@ -21,28 +21,15 @@ from sprawl.errors import NotFound, RateLimited
 from sprawl.limits import LOG_LINES_PER_EVENT_S_MAX, SUBSCRIPTIONS_MAX
 from sprawl.security.fair_share import table_capacity
 
+if TYPE_CHECKING:
+    from sprawl._hot.listener import Listener
+
 IDLE_EXPIRY_S: Final = 3_600
 
 _log: Final = logging.getLogger("sprawl.subscribe")
 _SECOND_NS: Final = 1_000_000_000
 _IDLE_SWEEP_INTERVAL_NS: Final = 60 * _SECOND_NS
 _PULL_BYTES_MAX: Final = 256 * 1024
-
-
-class Wakeups(Protocol):
-    """Notifies readers of new messages and performs their disk reads."""
-
-    def watch(self, reader: object, callback: Callable[[], None]) -> None:
-        """Call ``callback`` whenever the reader has new messages."""
-
-    def unwatch(self, reader: object) -> None:
-        """Stop notifying the reader."""
-
-    def fetch(self, reader: object, callback: Callable[[bool], None]) -> bool:
-        """Start the disk read that the reader needs. Return False if it needs none.
-
-        ``callback`` receives True if the read succeeds.
-        """
 
 
 class NoWakeups:
@@ -101,13 +88,13 @@ class LegacySubscriptionLogger:
         now_ns: Callable[[], int],
         new_id: Callable[[], str],
         on_delivery: Callable[[Delivery], None],
-        wakeups: Wakeups | None = None,
+        wakeups: Listener | None = None,
     ) -> None:
         self._engine = engine
         self._now_ns = now_ns
         self.new_id: Final = new_id
         self._on_delivery = on_delivery
-        self._wakeups: Wakeups = wakeups or NoWakeups()
+        self._wakeups: Listener | NoWakeups = wakeups or NoWakeups()
         self._by_id: dict[str, Subscription] = {}
         self._readers_by_topic: dict[str, _SharedTopicReader] = {}
         self._last_idle_sweep_ns = 0
@@ -115,7 +102,7 @@ class LegacySubscriptionLogger:
     def __len__(self) -> int:
         return len(self._by_id)
 
-    def attach(self, wakeups: Wakeups) -> None:
+    def attach(self, wakeups: Listener) -> None:
         """Switch existing and future readers to notifications from ``wakeups``."""
         for topic, feed in self._readers_by_topic.items():
             self._wakeups.unwatch(feed.reader)

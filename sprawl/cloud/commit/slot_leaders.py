@@ -3,7 +3,7 @@
 import asyncio
 from collections.abc import Callable, Collection
 from contextlib import suppress
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from sprawl.cloud.commit.slot_requests import (
     Append,
@@ -13,11 +13,14 @@ from sprawl.cloud.commit.slot_requests import (
     SlotRequest,
 )
 from sprawl.cloud.commit.slot_service import SlotService
-from sprawl.cloud.plan.interfaces import Disk, Peers
+from sprawl.cloud.plan.interfaces import Peers
 from sprawl.cloud.plan.permits import Epochs
 from sprawl.cloud.plan.window_queries import ALL_SLOTS
 from sprawl.errors import SprawlError, Unavailable
 from sprawl.rpc.leaders import call_leaders, no_leader_error
+
+if TYPE_CHECKING:
+    from sprawl.log.tiering_source import TieringSource
 
 LEADER_WAIT_S: Final = 5.0
 """How long a request waits for a leader change to finish."""
@@ -34,7 +37,7 @@ class SlotLeaders:
     def __init__(
         self,
         local: SlotService,
-        disk: Disk,
+        disk: TieringSource,
         peers: Callable[[], Peers | None],
         require_leading: Callable[[int | None], None],
     ) -> None:

@@ -7,7 +7,7 @@ only the node that wrote it may request the first bindings.
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from sprawl.cloud.connection.binding_plan import (
     Activate,
@@ -27,7 +27,7 @@ from sprawl.cloud.fencing.history import (
     read_history,
     split_identity,
 )
-from sprawl.cloud.plan.interfaces import Disk, Peers
+from sprawl.cloud.plan.interfaces import Peers
 from sprawl.cloud.store.client import RemoteStore
 from sprawl.cloud.store.layout import HISTORY_KEY, cluster_prefix
 from sprawl.errors import ObjectNotFound, SprawlError, Unavailable
@@ -39,6 +39,9 @@ from sprawl.log.catalogue.bucket_identity import (
     new_history,
 )
 from sprawl.log.catalogue.segments import Catalogue
+
+if TYPE_CHECKING:
+    from sprawl.log.tiering_source import TieringSource
 
 MARKER_GRACE_ROUNDS: Final = 15
 """The rounds for which a marker that this node did not write is assumed to be a peer's."""
@@ -55,7 +58,7 @@ class BucketBinding:
         self,
         remote: RemoteStore,
         catalogue: Catalogue,
-        disk: Disk,
+        disk: TieringSource,
         peers: Callable[[], Peers | None],
         node_level: Callable[[], int],
         check_uploads: Callable[[], Awaitable[str]] | None = None,

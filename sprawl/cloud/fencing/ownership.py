@@ -11,7 +11,7 @@ import asyncio
 import logging
 import secrets
 from collections.abc import Awaitable, Callable, Collection, Mapping
-from typing import Final, Protocol
+from typing import TYPE_CHECKING, Final, Protocol
 
 import msgspec
 from msgspec.structs import replace
@@ -19,13 +19,15 @@ from msgspec.structs import replace
 from sprawl.cloud.fencing import generations
 from sprawl.cloud.fencing.generations import Generation, Location
 from sprawl.cloud.fencing.history import BucketLevel
-from sprawl.cloud.plan.interfaces import Disk
 from sprawl.cloud.store.layout import OWNER_LIVENESS_PROBE_KEY
 from sprawl.cloud.store.prefix import Days, Prefix
 from sprawl.errors import Unavailable
 from sprawl.log.catalogue.bucket_identity import OwnerRecord, decode_owner
 from sprawl.log.catalogue.manifest_records import OWNER_KEY
 from sprawl.log.store.log_store import LogStore
+
+if TYPE_CHECKING:
+    from sprawl.log.tiering_source import TieringSource
 
 _log: Final = logging.getLogger("sprawl.log")
 
@@ -77,7 +79,7 @@ class Ownership:
         prefix: Prefix,
         coordinator: Coordinator,
         store: LogStore,
-        disk: Disk,
+        disk: TieringSource,
         history: Callable[[], str],
         bucket_level: BucketLevel,
         check_contact: Callable[[], Awaitable[str]],

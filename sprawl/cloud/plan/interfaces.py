@@ -1,21 +1,20 @@
-"""The interfaces that the cloud tier needs from the engine, the disk tier and the cluster."""
+"""The interfaces that the cloud tier needs from the engine and the cluster."""
 
-from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
-from contextlib import AbstractAsyncContextManager
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass
-from typing import Protocol
+from typing import TYPE_CHECKING, Protocol
 
 from sprawl._native import Engine
 from sprawl.cloud.plan.permits import Epochs
 from sprawl.common.features import IMPLIED_LEVEL, SUPPORTED_FEATURE_LEVEL
 from sprawl.common.native_types import ReplicaPosition
 from sprawl.log.catalogue.segments import Catalogue
-from sprawl.log.cleanup.deletion import FindLostSpans
-from sprawl.log.index.corruption import CorruptRange
-from sprawl.log.index.windows import Window, Windows
+from sprawl.log.index.windows import Windows
 from sprawl.log.store.log_store import LogStore
-from sprawl.log.store.payloads import UnverifiedHeader
 from sprawl.rpc.request import PeerRequest
+
+if TYPE_CHECKING:
+    from sprawl.log.tiering_source import TieringSource
 
 Records = Sequence[tuple[bytes, bytes | None]]
 """Keys and values for ``$sys.manifest``. A value of None is a tombstone."""
@@ -28,68 +27,12 @@ class ReplicaPositions(Protocol):
         """Return the positions of ``slots``, or of all slots if None."""
 
 
-class Disk(Protocol):
-    """The disk tier methods that the cloud tier uses."""
-
-    @property
-    def is_replica(self) -> bool:
-        """Whether the log is replicated."""
-
-    async def verify_index(self, window: Window) -> bool:
-        """Return whether a sealed log window's index was intact. A corrupt one is rebuilt."""
-
-    def with_pruned_batches(
-        self, first_lsn: int, slots: Iterable[int]
-    ) -> AbstractAsyncContextManager[Sequence[tuple[int, int]]]:
-        """Make all batches of ``slots`` in the log window at ``first_lsn`` readable locally.
-
-        Batches pruned from this replica are fetched from peers and kept while the context is open.
-        Its value is the log ranges of dropped slots, which must not be uploaded.
-        Raises Unavailable if peers cannot supply them.
-        """
-
-    async def has_corruption(self) -> bool:
-        """Return whether corruption was found in the log, in this run or an earlier one."""
-
-    def range_from_entry_header(
-        self, header: UnverifiedHeader | None, why: str
-    ) -> CorruptRange | None:
-        """Return the offsets in the header of an unindexed, corrupt entry, if plausible. Blocks."""
-
-    async def wait_until_synced(self, end_lsn: int) -> None:
-        """Wait until everything below ``end_lsn`` is on disk."""
-
-    async def put_states(self, states: dict[bytes, bytes], deletes: Sequence[bytes] = ()) -> None:
-        """Write and delete state entries, and fsync."""
-
-    async def run_transaction(self, action: Callable[[], None]) -> None:
-        """Run ``action`` off the event loop, while nothing else writes state entries."""
-
-    async def save_start_offsets(self) -> None:
-        """Persist the log start offsets."""
-
-    async def release_to_cloud(self, window: Window, lost: FindLostSpans | None = None) -> None:
-        """Delete the oldest log window from disk after its upload, unless it is already gone.
-
-        ``lost`` returns the offset ranges that no tier will have afterwards.
-        """
-
-    async def evict_memory(self) -> None:
-        """Evict everything that is currently in the memory tier."""
-
-    async def seal_until_now(self) -> int:
-        """Seal everything appended so far, once it is committed. Return the sealed end LSN."""
-
-    async def read_entry(self, topic_id: int, partition: int, offset: int) -> bytes:
-        """Read the log entry that starts at an offset. Empty if it is deleted or corrupt."""
-
-
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LocalLog:
     """This node's log, which the cloud tier uploads from and records its uploads in."""
 
     engine: Engine
-    disk: Disk
+    disk: TieringSource
     store: LogStore
     windows: Windows
     catalogue: Catalogue

@@ -3,10 +3,9 @@
 import asyncio
 from collections.abc import Callable, Collection, Sequence
 from functools import partial
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from sprawl._native import last_entries
-from sprawl.cloud.plan.interfaces import Disk
 from sprawl.cloud.plan.permits import Epochs, Sequences
 from sprawl.limits import (
     SLOTS_COUNT,
@@ -18,6 +17,9 @@ from sprawl.log.checkpoint.records import last_deleted_sequence
 from sprawl.log.checkpoint.slot_ends import sequence_after_snapshot
 from sprawl.log.index.windows import IndexCorrupted, Window, Windows, newest_sequences
 from sprawl.log.store.log_store import LogStore
+
+if TYPE_CHECKING:
+    from sprawl.log.tiering_source import TieringSource
 
 ALL_SLOTS: Final[Epochs] = dict.fromkeys(range(SLOTS_COUNT), 0)
 """The slots and epochs that a standalone node leads."""
@@ -34,7 +36,9 @@ class WindowQueries:
     They block and can raise IndexCorrupted; run them with ``query``.
     """
 
-    def __init__(self, store: LogStore, windows: Windows, catalogue: Catalogue, disk: Disk) -> None:
+    def __init__(
+        self, store: LogStore, windows: Windows, catalogue: Catalogue, disk: TieringSource
+    ) -> None:
         self._log_store: Final = store
         self._windows: Final = windows
         self._catalogue: Final = catalogue

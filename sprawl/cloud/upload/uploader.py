@@ -3,7 +3,7 @@
 import asyncio
 import logging
 from collections.abc import Sequence
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from sprawl import jobs
 from sprawl.cloud.cleanup.janitor import Janitor
@@ -12,7 +12,6 @@ from sprawl.cloud.connection.session import BucketSession
 from sprawl.cloud.plan import pipeline
 from sprawl.cloud.plan import planner as plan
 from sprawl.cloud.plan.deferred_slots import DeferredSlots
-from sprawl.cloud.plan.interfaces import Disk
 from sprawl.cloud.plan.scheduler import POLL_INTERVAL_S, Scheduler
 from sprawl.cloud.store.objects import Upload
 from sprawl.cloud.upload.backlog_handover import BacklogHandover
@@ -28,6 +27,9 @@ from sprawl.cloud.upload.steps import UploadSteps
 from sprawl.cloud.upload.window_tracker import WindowTracker
 from sprawl.errors import SprawlError
 from sprawl.limits import CLOUD_UNCOMMITTED_WINDOWS_MAX
+
+if TYPE_CHECKING:
+    from sprawl.log.tiering_source import TieringSource
 
 _log: Final = logging.getLogger("sprawl.log")
 _STEP_NAMES: Final = {
@@ -60,7 +62,7 @@ class Uploader:
         early_uploader: EarlyUploader,
         handover: BacklogHandover,
         janitor: Janitor,
-        disk: Disk,
+        disk: TieringSource,
     ) -> None:
         self._scheduler: Final = scheduler
         self._planner: Final = scheduler.planner

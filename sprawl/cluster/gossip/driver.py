@@ -7,9 +7,9 @@ from this host are accepted. Nothing here blocks the event loop or runs after ``
 import asyncio
 import socket
 from collections import Counter
-from collections.abc import Callable, Coroutine, Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from random import Random
-from typing import Any, Final
+from typing import Final
 
 from sprawl.cluster.addresses import parse_address
 from sprawl.cluster.gossip.member import Address, Member
@@ -28,6 +28,7 @@ from sprawl.cluster.gossip.seal import (
 from sprawl.cluster.gossip.swim import Effects, Swim
 from sprawl.cluster.gossip.timing import LAN, LOCAL, GossipTiming
 from sprawl.cluster.links import Identity, Links, PeerTrust
+from sprawl.cluster.links.handlers import Spawn
 from sprawl.errors import SprawlError
 from sprawl.limits import (
     GOSSIP_DATAGRAM_BYTES_MAX,
@@ -40,8 +41,6 @@ from sprawl.limits import (
 from sprawl.rpc.channels import Channel
 from sprawl.security import KeyRing
 from sprawl.system.clock import SECOND_NS, Clock, until_next_tick
-
-Spawn = Callable[[str, Coroutine[Any, Any, None]], object]
 
 _EXCHANGE_TIMEOUT_S: Final = 2.0
 _RESOLVE_ALONE_S: Final = 1.0

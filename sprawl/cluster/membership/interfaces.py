@@ -1,13 +1,13 @@
 """Interfaces through which membership uses the rest of the node."""
 
-import asyncio
-from collections.abc import Callable, Coroutine, Sequence
+from collections.abc import Callable, Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import TYPE_CHECKING, Protocol
 
 from msgspec import Struct
 
 from sprawl._native import Engine
+from sprawl.cluster.links.handlers import Spawn
 from sprawl.cluster.load import Load
 from sprawl.cluster.replication import ReplicatedLog
 from sprawl.cluster.slot_copies import SlotCopies, StoredLog
@@ -17,9 +17,6 @@ from sprawl.system.clock import Clock
 
 if TYPE_CHECKING:
     from sprawl.cloud.tier import CloudTier
-
-Spawn = Callable[[str, Coroutine[Any, Any, None]], "asyncio.Task[None]"]
-"""Starts a named background task."""
 
 
 class Log(ReplicatedLog, StoredLog, Protocol):

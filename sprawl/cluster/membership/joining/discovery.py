@@ -10,8 +10,9 @@ from sprawl.cluster.addresses import Address
 from sprawl.cluster.expected_member import MARKER_NAME, read_expectation
 from sprawl.cluster.first_epoch import read_first_epoch
 from sprawl.cluster.links import Links
+from sprawl.cluster.links.handlers import Spawn
 from sprawl.cluster.membership.formation import Formation
-from sprawl.cluster.membership.interfaces import Log, NodeClock, Spawn
+from sprawl.cluster.membership.interfaces import Log, NodeClock
 from sprawl.cluster.membership.join_protocol import (
     JOIN_TIMEOUT_S,
     VERSION,

@@ -6,7 +6,7 @@ from typing import Final
 from sprawl.cluster.addresses import format_address
 from sprawl.cluster.control.commands import Member
 from sprawl.cluster.links import Links
-from sprawl.cluster.membership.interfaces import Spawn
+from sprawl.cluster.links.handlers import Spawn
 from sprawl.cluster.membership.join_protocol import query_cluster
 from sprawl.cluster.membership.local_node import Lifecycle
 from sprawl.cluster.membership.peers import Peers

@@ -10,7 +10,7 @@ from typing import Final
 from sprawl.cluster.addresses import Address, format_address
 from sprawl.cluster.control.commands import Member
 from sprawl.cluster.links import Identity, Links
-from sprawl.cluster.membership.interfaces import Spawn
+from sprawl.cluster.links.handlers import Spawn
 from sprawl.cluster.membership.join_protocol import JoinResponse, query_cluster
 from sprawl.cluster.membership.local_node import LocalNode
 from sprawl.cluster.membership.raft_group import RaftGroup

@@ -14,9 +14,9 @@ from sprawl.cluster.addresses import format_address
 from sprawl.cluster.control import ClusterState
 from sprawl.cluster.control.commands import Barrier, Boot, Member
 from sprawl.cluster.links import Links
+from sprawl.cluster.links.handlers import Spawn
 from sprawl.cluster.links.hello import REASONS, Rejection
 from sprawl.cluster.links.log_throttle import LogThrottle
-from sprawl.cluster.membership.interfaces import Spawn
 from sprawl.cluster.membership.join_protocol import VERSION, JoinRequest, JoinResponse, send_request
 from sprawl.cluster.membership.joining.join_errors import removed_error
 from sprawl.cluster.membership.joining.resync import BootCheck

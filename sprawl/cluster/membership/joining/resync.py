@@ -14,8 +14,8 @@ from sprawl.cluster.addresses import format_address, parse_address
 from sprawl.cluster.control import ClusterState
 from sprawl.cluster.control.commands import Member
 from sprawl.cluster.links import Links
+from sprawl.cluster.links.handlers import Spawn
 from sprawl.cluster.links.log_throttle import LogThrottle
-from sprawl.cluster.membership.interfaces import Spawn
 from sprawl.cluster.membership.join_protocol import (
     JOIN_TIMEOUT_S,
     QUERY_TIMEOUT_S,

@@ -17,7 +17,7 @@ from sprawl.cluster.expected_member import (
     record_expectation,
 )
 from sprawl.cluster.links import Links
-from sprawl.cluster.membership.interfaces import Spawn
+from sprawl.cluster.links.handlers import Spawn
 from sprawl.cluster.membership.join_protocol import (
     VERSION,
     JoinRequest,
