@@ -7,7 +7,7 @@
 //! | `open` | Ready, leased, dead, or waiting for a retry | A list in the progress record, or pages if there are many |
 //! | `keys` | *Held*: never delivered, and waiting for their key | An offset range per key |
 //! | `parked` | Waiting for a retry, once there are many | Progress pages |
-//! | `schedule` | Delayed and not yet due | A watermark and offset ranges |
+//! | `delays` | Delayed and not yet due | A watermark and offset ranges |
 //!
 //! Invariants:
 //! - With key order, only the *blocker* of a key is leased. A delayed record competes for that once it is due.
@@ -18,9 +18,9 @@
 //! removed; only progress that 0.4.0 or earlier wrote needs that. See `docs/design/delivery.md`.
 //!
 //! Each part has a type that maintains its own indexes: [`OpenRecords`], [`KeyOrder`] with its queues and
-//! its rescan, [`Schedule`], [`Cancellations`], [`Pages`], and [`Resumed`] for restored state. [`Progress`]
-//! moves records between them: see `attempts`, `parking`, `turns`, `delayed` and `removal`. `inspect` and
-//! `by_state` report states.
+//! its rescan, [`Delays`], [`Failures`], [`Settlements`], [`Cancellations`], [`Pages`], and [`Resumed`] for
+//! restored state. [`Progress`] moves records between them: see `attempts`, `parking`, `turns`, `delayed` and
+//! `removal`. `leases`, `inspect` and `by_state` report states.
 
 mod age;
 mod attempt_counts;
@@ -43,6 +43,7 @@ mod job_state;
 mod key_order;
 mod key_queues;
 mod last_errors;
+mod leases;
 mod open_record;
 mod open_records;
 mod page_format;
@@ -65,7 +66,7 @@ mod upcoming;
 pub use attempt_counts::Attempts;
 pub use by_state::StateCounts;
 pub use cancellation::CancelOutcome;
-pub(crate) use cross_partition_waits::Timeout;
+pub(crate) use failures::Timeout;
 pub use inspect::{DeliveryState, RecordState};
 pub use open_record::Cause;
 pub use paged_record::{bundle, bundled_page_numbers, lacks_pages};
@@ -81,6 +82,8 @@ use crate::limits::{
     SUBSCRIPTION_DELAYED_MAX, SUBSCRIPTION_FAIR_KEYS_MAX, SUBSCRIPTION_OPEN_MAX, SUBSCRIPTION_RETRIES_MAX,
 };
 use cancellation::{Cancellations, Recovery};
+use delayed::Delays;
+use failures::Failures;
 use filtered::FilteredOffsets;
 use key_order::KeyOrder;
 use key_queues::Held;
@@ -91,7 +94,6 @@ use pages::Pages;
 use parking::Parked;
 use replay::{Origin, Resumed, Saved};
 use settlements::Settlements;
-use std::collections::BTreeSet;
 use std::ops::AddAssign;
 use unlocated::Search;
 
@@ -116,39 +118,31 @@ pub enum Offer {
 pub struct Stale;
 
 /// The delivery state of a subscription in one partition.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct Progress {
     next: u64,
     pub(super) open: OpenRecords,
-    parked: DueIndex<Parked>,
+    pub(super) parked: DueIndex<Parked>,
     pub(super) keys: KeyOrder,
     pages: Pages,
     /// Whether compaction may remove records from the partition.
     pub(super) is_compacted: bool,
     pub(super) filter_history: FilterHistory,
     /// The records that the filter has rejected while the topic had acknowledged retention.
-    filtered: FilteredOffsets,
-    /// Delayed records that are not open yet.
-    schedule: Option<Box<Schedule>>,
+    pub(super) filtered: FilteredOffsets,
+    pub(super) delays: Delays,
     /// When to check for delayed and parked records that are due.
     release_ns: i64,
     /// Append time of the batch that is being offered, and the latest such time.
     batch_ns: i64,
     scanned_ns: i64,
-    timeouts: Vec<Timeout>,
+    pub(super) failures: Failures,
     /// From this offset on, a replay infers the held records from the keys of the listed ones. Below it,
     /// the restored state describes every unsettled record.
     keyed_from: u64,
     pub(super) cancelled: Cancellations,
-    /// Offsets whose delay no longer applies.
-    promoted: BTreeSet<u64>,
     last_errors: LastErrors,
-    settlements: Settlements,
-    /// The lowest offset and the latest due time of the retries that no retention hold covers yet.
-    new_retries: Option<(u64, i64)>,
-    /// The offset below which the partition exceeds a retention limit, and the time until which that is valid.
-    over_limit: (u64, i64),
-    pub(super) unread_delays: Option<Box<UnreadDelays>>,
+    pub(super) settlements: Settlements,
     /// Set for one lease after a crash or failover.
     recovery: Option<Box<Recovery>>,
     /// The stored progress, if it could not be decoded.
@@ -190,43 +184,14 @@ impl Progress {
     /// Creates an empty state that starts at offset `next`.
     #[must_use]
     pub fn new(next: u64) -> Self {
-        Self {
-            next,
-            open: OpenRecords::default(),
-            keys: KeyOrder::default(),
-            parked: DueIndex::default(),
-            pages: Pages::default(),
-            is_compacted: false,
-            filter_history: FilterHistory::default(),
-            filtered: FilteredOffsets::default(),
-            schedule: None,
-            release_ns: i64::MAX,
-            batch_ns: 0,
-            scanned_ns: 0,
-            timeouts: Vec::new(),
-            keyed_from: 0,
-            cancelled: Cancellations::default(),
-            promoted: BTreeSet::new(),
-            last_errors: LastErrors::default(),
-            settlements: Settlements::default(),
-            new_retries: None,
-            over_limit: (0, 0),
-            unread_delays: None,
-            recovery: None,
-            invalid: None,
-            resumed: Resumed::default(),
-            search: Search::default(),
-            since_ns: 0,
-            seeks: 0,
-            totals: Totals::default(),
-        }
+        Self { next, release_ns: i64::MAX, ..Self::default() }
     }
 
     /// Restarts at `next`, skipping records appended before `since_ns`. Earlier ack ids become
     /// stale, and promotions and errors are forgotten. Cancelled records stay cancelled.
     pub fn seek(&mut self, next: u64, since_ns: i64) {
         if self.is_invalid() {
-            self.forget_acks_below(u64::MAX);
+            self.settlements.forget_acks_below(u64::MAX);
         } else if self.since_ns == 0 {
             // Until a time is resolved to an offset, any unsettled record may be before it.
             self.record_unsettled_below(if since_ns == 0 { next } else { u64::MAX }, Settlement::Skipped);
@@ -257,8 +222,8 @@ impl Progress {
     pub(crate) fn finish_seek(&mut self, next: u64) {
         self.pass(next);
         self.since_ns = 0;
-        self.forget_settlements_from(self.next);
-        self.forget_filtered_from(self.next);
+        self.settlements.forget_from(&mut self.pages, self.next);
+        self.filtered.forget_from(&mut self.pages, self.next);
     }
 
     /// Returns the number of seeks modulo 2^24.
@@ -276,7 +241,7 @@ impl Progress {
     /// Returns the offset below which all records are settled.
     #[must_use]
     pub fn floor(&self) -> u64 {
-        self.oldest_tracked().unwrap_or(u64::MAX).min(self.next).min(self.first_delayed())
+        self.oldest_tracked().unwrap_or(u64::MAX).min(self.next).min(self.delays.floor())
     }
 
     /// Returns the lowest offset that is open, parked or at the start of a backlog.
@@ -310,7 +275,7 @@ impl Progress {
         self.tracked_count()
             + listed.count() as u64
             + self.resumed.held.count()
-            + self.delayed_count()
+            + self.delays.count()
             + unseen
     }
 
@@ -344,20 +309,10 @@ impl Progress {
                 || count - self.open.exempt_count(policy) >= policy.in_flight_max)
     }
 
-    /// Returns how many more records may be leased. More than that can become ready when retry
-    /// delays end.
+    /// Returns how many more records may be leased.
     #[must_use]
     pub fn leases_left(&self, policy: &Policy) -> usize {
-        let early = self.keys.early.values().filter(|open| matches!(open.status, Status::InFlight { .. }));
-        policy.in_flight_max.saturating_sub(
-            self.open.leased_count() + self.resumed.leases_from(self.next).count() + early.count(),
-        )
-    }
-
-    /// Returns `true` if one more record may be leased.
-    pub(crate) fn may_lease(&self, policy: &Policy) -> bool {
-        self.open.leased_count() + self.resumed.listed.len() + self.keys.early.len() < policy.in_flight_max
-            || self.leases_left(policy) > 0
+        self.leases().left(policy)
     }
 
     /// Returns `true` if another record may be scanned.
@@ -372,7 +327,7 @@ impl Progress {
             !self.is_full(policy) || self.open.drops(policy)
         };
         has_room
-            && self.delayed_count() < SUBSCRIPTION_DELAYED_MAX
+            && self.delays.count() < SUBSCRIPTION_DELAYED_MAX
             && self.parked.len() < SUBSCRIPTION_RETRIES_MAX
     }
 
@@ -433,7 +388,7 @@ impl Progress {
             self.resumed.held.uncount(offset, key);
         }
         let leased_until_ns = self.resumed.leased_until_ns;
-        let lease = if is_listed { self.lease_info(offset) } else { LeaseInfo::default() };
+        let lease = if is_listed { self.leases().info(offset) } else { LeaseInfo::default() };
         self.advance(offset + 1);
         if let Some(offer) = (is_replayed && !is_listed).then(|| self.paged_offer(offset, origin)).flatten() {
             return offer;
@@ -532,12 +487,6 @@ impl Progress {
         self.open.get_mut(offset)
     }
 
-    /// Describes the latest lease of a listed record, which may still be awaiting replay.
-    fn lease_info(&self, offset: u64) -> LeaseInfo {
-        let open = self.open.get(offset).or_else(|| self.keys.early.get(&offset)).map(|open| open.lease);
-        open.or_else(|| self.resumed.lease_infos.get(&offset).copied()).unwrap_or_default()
-    }
-
     /// Changes a record's status. A held record becomes deliverable only once the key is unblocked.
     fn set_status(&mut self, offset: u64, status: Status) {
         if offset >= self.next {
@@ -608,7 +557,7 @@ impl Progress {
 
     /// Removes an open or parked record. If it was the blocker of its key, this unblocks the next one.
     pub fn settle(&mut self, offset: u64) {
-        self.forget_last_error(offset);
+        self.last_errors.forget(&mut self.pages, offset);
         self.keys.end_turn(&mut self.open, offset);
         let Some(open) = self.open.remove(offset) else {
             match self.keys.early.remove(&offset) {

@@ -219,7 +219,7 @@ impl Subscription {
 
     /// Updates in-flight counts and queues a partition for expiry, dead-lettering and persistence.
     fn schedule(&mut self, at: u32, mut unwritten: Unwritten) {
-        let lost = self.sources[at as usize].progress.take_missing();
+        let lost = self.sources[at as usize].progress.keys.take_missing();
         if lost > 0 {
             self.tally(at, Totals { lost, ..Totals::default() });
             unwritten = unwritten.max(Unwritten::Delivered);

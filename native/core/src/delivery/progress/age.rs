@@ -9,7 +9,7 @@ impl Progress {
     /// Returns the earliest due time of the scanned, unsettled records from offset `start_offset`, or
     /// [`i64::MAX`]. Also returns the offset from which the log may have an earlier one.
     pub(crate) fn oldest_due(&self, start_offset: u64) -> (i64, Option<u64>) {
-        let mut due_ns = self.schedule.as_deref().map_or(i64::MAX, Schedule::due_ns);
+        let mut due_ns = self.delays.schedule.as_deref().map_or(i64::MAX, Schedule::due_ns);
         for (_, parked) in self.parked.iter_from(start_offset).take(RELEASED_MAX) {
             due_ns = due_ns.min(parked.since_ns);
             if !parked.was_delayed {

@@ -1,8 +1,10 @@
 //! Starts and ends delivery attempts: leases, acks, nacks, timeouts and dead records.
+//!
+//! An action on an attempt that has ended returns [`Stale`] and has no effect.
 
 use super::{
-    Attempts, Cause, LeaseInfo, Open, Parked, Policy, Progress, RESTORED_CONSUMER, SEEKS_MAX, Saved, Stale,
-    Status, Timeout,
+    Attempts, Cause, Open, Parked, Policy, Progress, RESTORED_CONSUMER, SEEKS_MAX, Saved, Stale, Status,
+    Timeout,
 };
 
 impl Progress {
@@ -79,9 +81,6 @@ impl Progress {
     }
 
     /// Acknowledges an in-flight record, or one leased until `until_ns` before a restart.
-    ///
-    /// # Errors
-    /// `Stale` if the attempt has ended.
     pub fn ack(&mut self, offset: u64, attempt: u16, until_ns: i64, now_ns: i64) -> Result<(), Stale> {
         // A previous leader may have delivered a record after it last persisted the state.
         let is_newer = |(_, parked): (_, Parked)| parked.attempts.delivered < attempt && until_ns > now_ns;
@@ -99,22 +98,12 @@ impl Progress {
             return Ok(());
         }
         self.resumed.ack(offset, attempt, until_ns, now_ns)?;
-        self.forget_last_error(offset);
+        self.last_errors.forget(&mut self.pages, offset);
         self.skip_settled_prefix();
         Ok(())
     }
 
-    /// Returns `true` if an ack id with this expiry is not that of the record's latest lease, even though it
-    /// may have the same delivery number. A previous leader then granted it, and crashed before storing it.
-    pub(crate) fn has_other_lease(&self, offset: u64, until_ms: u64) -> bool {
-        let tag = self.lease_info(offset).tag;
-        tag != 0 && tag != LeaseInfo::tag_of(until_ms)
-    }
-
     /// Fails an attempt. Redelivery follows after `delay_ns`, or on the retry schedule if `None`.
-    ///
-    /// # Errors
-    /// `Stale` if the attempt has ended.
     pub fn nack(
         &mut self,
         policy: &Policy,
@@ -132,9 +121,6 @@ impl Progress {
     }
 
     /// Schedules redelivery after `delay_ns` without counting the attempt.
-    ///
-    /// # Errors
-    /// `Stale` if the attempt has ended.
     pub fn defer(
         &mut self,
         policy: &Policy,
@@ -155,9 +141,6 @@ impl Progress {
     }
 
     /// Sets the expiry of a record's lease.
-    ///
-    /// # Errors
-    /// `Stale` if the attempt has ended.
     pub fn extend(&mut self, offset: u64, attempt: u16, until_ns: i64) -> Result<(), Stale> {
         self.in_flight(offset, attempt)?;
         if offset >= self.next {
@@ -172,18 +155,12 @@ impl Progress {
     }
 
     /// Like [`Progress::extend`], and makes a prefetched lease count as an attempt.
-    ///
-    /// # Errors
-    /// `Stale` if the attempt has ended.
     pub fn start(&mut self, offset: u64, attempt: u16, until_ns: i64) -> Result<(), Stale> {
         self.in_flight(offset, attempt)?.start();
         self.extend(offset, attempt, until_ns)
     }
 
     /// Marks an in-flight record for dead-lettering.
-    ///
-    /// # Errors
-    /// `Stale` if the attempt has ended.
     pub fn terminate(&mut self, offset: u64, attempt: u16) -> Result<(), Stale> {
         self.in_flight(offset, attempt)?.release();
         self.keys.end_turn(&mut self.open, offset);
@@ -197,11 +174,11 @@ impl Progress {
             Status::Dead(Cause::Attempts)
         } else if until_ns <= now_ns {
             Status::Ready
-        } else if policy.attempts_max == 0 && self.is_over_limit(offset, now_ns) {
+        } else if policy.attempts_max == 0 && self.failures.is_over_limit(offset, now_ns) {
             // Without a last attempt, a record that always fails would suspend the limits forever.
             Status::Dead(Cause::Attempts)
         } else {
-            self.note_retry(offset, until_ns);
+            self.failures.note_retry(offset, until_ns);
             Status::Waiting { until_ns }
         };
         self.keys.end_turn(&mut self.open, offset);
@@ -220,7 +197,7 @@ impl Progress {
             return 0;
         }
         let mut over = Vec::new();
-        self.timeouts.clear();
+        self.failures.timeouts.clear();
         let mut due_ns = i64::MAX;
         for (offset, open) in self.open.iter().chain(&self.keys.early) {
             match open.status {
@@ -245,14 +222,14 @@ impl Progress {
                 let attempts = self.attempts(offset);
                 attempts.expire();
                 let is_unstarted = attempts.is_unstarted();
-                self.timeouts.push(Timeout { offset, sequence, is_unstarted });
+                self.failures.timeouts.push(Timeout { offset, sequence, is_unstarted });
                 self.fail(policy, offset, now_ns, now_ns);
             } else {
                 self.set_status(offset, Status::Ready);
             }
         }
         self.check_invariants();
-        self.timeouts.len()
+        self.failures.timeouts.len()
     }
 
     /// Returns `true` if any record is waiting to be dead-lettered.
@@ -309,7 +286,7 @@ impl Progress {
         if matches!(self.resumed.listed.get(&offset), Some(Saved::Dead(..))) {
             self.resumed.listed.insert(offset, Saved::Settled);
             self.resumed.dead.remove(&offset);
-            self.forget_last_error(offset);
+            self.last_errors.forget(&mut self.pages, offset);
             self.skip_settled_prefix();
             return true;
         }

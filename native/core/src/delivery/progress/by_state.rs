@@ -88,7 +88,7 @@ impl Progress {
             + self.keys.queues.delayed_count()
             + (self.keys.early.len() - early_leased - early_dead) as u64;
         let mut is_exact = self.are_states_known(policy);
-        if let Some(schedule) = &self.schedule {
+        if let Some(schedule) = &self.delays.schedule {
             let (count, due_ns) = schedule.count_after(now_ns);
             counts.add_delayed(count, due_ns);
             counts.last_due_ns = counts.last_due_ns.max(schedule.last_due_ns(now_ns));
@@ -115,7 +115,7 @@ impl Progress {
         let listed = waiting.map(|open| open.status.until_ns()).chain(restored).filter(|ns| *ns > now_ns);
         listed.count() as u64
             + u64::from(self.parked.count_after(now_ns, |record| record.attempts.delivered > 0).total)
-            + self.schedule.as_ref().map_or(0, |schedule| schedule.count_after(now_ns).0)
+            + self.delays.schedule.as_ref().map_or(0, |schedule| schedule.count_after(now_ns).0)
     }
 
     /// Returns `false` until a seek by time is resolved, and a replay has found the keys that block others.
@@ -126,11 +126,11 @@ impl Progress {
     }
 
     /// Returns the consumer id, start time and offset of each lease. The first two are 0 if unknown.
-    pub(crate) fn leases(&self) -> impl Iterator<Item = (u32, i64, u64)> + '_ {
+    pub(crate) fn lease_holders(&self) -> impl Iterator<Item = (u32, i64, u64)> + '_ {
         self.listed_statuses(0..u64::MAX).chain(self.keys.early_leases()).filter_map(|(offset, status, _)| {
             match status {
                 Status::InFlight { consumer, .. } => {
-                    let lease = self.lease_info(offset);
+                    let lease = self.leases().info(offset);
                     Some((
                         if consumer == RESTORED_CONSUMER { lease.worker } else { consumer },
                         lease.leased_ns,
@@ -156,7 +156,7 @@ impl Progress {
         let wants = |state| wanted.is_none_or(|wanted| wanted == state);
         let wants_deferred = wants(DeliveryState::Waiting) || wants(DeliveryState::Delayed);
         let may_block = self.is_invalid() || policy.by_key && !self.keys.blockers.is_empty();
-        let schedule = self.schedule.as_deref().filter(|_| wants_deferred);
+        let schedule = self.delays.schedule.as_deref().filter(|_| wants_deferred);
         let wants_queued = wants(DeliveryState::Blocked) && self.keys.queues.delayed_count() > 0;
         let mut ranges: Vec<_> = schedule.iter().flat_map(|it| it.unloaded()).cloned().collect();
         if wants_deferred || wants(DeliveryState::Blocked) && may_block {

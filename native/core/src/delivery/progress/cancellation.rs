@@ -187,7 +187,7 @@ impl Progress {
         }
         let deliverable_ns = match self.status_of(offset) {
             Some((Status::Waiting { until_ns }, _)) => until_ns,
-            _ => due_ns.filter(|_| !self.is_promoted(offset)).unwrap_or(0),
+            _ => due_ns.filter(|_| !self.delays.is_promoted(offset)).unwrap_or(0),
         };
         if status.is_some() || is_parked {
             self.settle(offset);
@@ -195,7 +195,9 @@ impl Progress {
             self.resumed.listed.insert(offset, Saved::Settled);
         } else if is_held {
             self.remove_from_backlog(offset, key);
-        } else if due.is_some() && !self.schedule.as_mut().is_some_and(|schedule| schedule.cancel(offset)) {
+        } else if due.is_some()
+            && !self.delays.schedule.as_mut().is_some_and(|schedule| schedule.cancel(offset))
+        {
             return CancelOutcome::Settled;
         }
         if listed.is_none() && due_ns.is_none() && !is_parked {
@@ -203,7 +205,7 @@ impl Progress {
         }
         self.cancelled.insert(offset);
         self.pages.note_cancelled(offset);
-        self.forget_last_error(offset);
+        self.last_errors.forget(&mut self.pages, offset);
         match self.recovery.as_mut().filter(|it| offset < it.end && deliverable_ns <= it.at_ns) {
             Some(recovery) => {
                 recovery.cancelled.insert(offset);
@@ -237,7 +239,7 @@ impl Progress {
         if let Some(last) = self.obsolete_cancellations().checked_sub(1) {
             let end = self.cancelled.offsets().iter().nth(last).expect("it was counted") + 1;
             self.cancelled.forget_below(end);
-            self.forget_acks_below(end);
+            self.settlements.forget_acks_below(end);
         }
     }
 

@@ -4,20 +4,9 @@
 //! `crash_isolation` modules. None of this state is persisted: a withheld record is saved as ready.
 
 use super::{Open, Parked, Policy, Progress, Status};
-use hashbrown::HashMap;
 
 /// Parked records whose keys are reported. Later records count as not scanned.
 const REPORTED_PARKED_MAX: usize = 65_536;
-
-/// A lease that timed out.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Timeout {
-    pub offset: u64,
-    /// Position of the delivery among all deliveries of the subscription; 0 if a previous leader made it.
-    pub sequence: u64,
-    /// Whether the lease was not started, and so was refunded.
-    pub is_unstarted: bool,
-}
 
 impl Progress {
     /// Withholds a record whose lease just timed out, if [`super::OpenRecords::suspect`] selects it.
@@ -40,7 +29,7 @@ impl Progress {
         let is_unknown = |(_, key): &(u64, u64)| {
             self.keys.queues.get(*key).is_some_and(|queue| !queue.is_blocked && queue.held.is_empty())
         };
-        if self.has_unreplayed_leases()
+        if self.leases().has_unreplayed()
             || !self.keys.queues.starved().is_empty()
             || self.keys.queues.loading().iter().any(is_unknown)
         {
@@ -113,29 +102,5 @@ impl Progress {
             Status::Ready | Status::InFlight { .. } | Status::Suspect => true,
         };
         self.open.values().chain(self.keys.early.values()).filter(is_active).map(|open| open.key)
-    }
-
-    /// With key order, returns the keys in `wanted` that have a lease. This visits the smaller of the two sets.
-    pub(crate) fn leased_keys<T>(&self, wanted: &HashMap<u64, T>) -> Vec<u64> {
-        let blockers = wanted.keys().filter_map(|key| self.open.get(*self.keys.blockers.get(key)?));
-        let (blockers, open) = if wanted.len() < self.open.len() {
-            (Some(blockers), None)
-        } else {
-            (None, Some(self.open.values()))
-        };
-        let records =
-            blockers.into_iter().flatten().chain(open.into_iter().flatten()).chain(self.keys.early.values());
-        let leased = records.filter(|open| matches!(open.status, Status::InFlight { .. }));
-        leased.map(|open| open.key).filter(|key| wanted.contains_key(key)).collect()
-    }
-
-    /// Returns `true` if the keys of some restored leases are unknown until a replay.
-    pub(crate) fn has_unreplayed_leases(&self) -> bool {
-        self.resumed.leases_from(self.next).next().is_some()
-    }
-
-    /// Takes the leases that the last call of [`Progress::expire`] ended.
-    pub(crate) fn take_timeouts(&mut self) -> Vec<Timeout> {
-        std::mem::take(&mut self.timeouts)
     }
 }

@@ -3,9 +3,105 @@
 //! The schedule has no keys. A record joins the queue of its key when a pull reads it for delivery.
 
 use super::parking::OVERDUE_NS;
-use super::{Attempts, Offer, Open, Origin, Policy, Progress, Schedule, Status};
+use super::{Attempts, Offer, Open, Origin, Policy, Progress, Schedule, Status, UnreadDelays};
 use crate::delivery::due_index::Due;
+use std::collections::BTreeSet;
 use std::ops::Range;
+
+/// The records that were published with a delay, and are not open yet.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Delays {
+    /// `None` if no record is pending.
+    pub(super) schedule: Option<Box<Schedule>>,
+    /// Offsets whose delay no longer applies.
+    pub(super) promoted: BTreeSet<u64>,
+    pub(crate) unread: Option<Box<UnreadDelays>>,
+    /// The records that a seek has found below `located_to`, in the part of the schedule that is not loaded.
+    located: Vec<Due>,
+    located_to: u64,
+}
+
+impl Delays {
+    pub(super) fn restored(schedule: Schedule) -> Self {
+        Self { schedule: schedule.floor().map(|_| Box::new(schedule)), ..Self::default() }
+    }
+
+    /// Returns `true` if delayed records may be pending.
+    pub(crate) fn has_pending(&self) -> bool {
+        self.schedule.is_some()
+    }
+
+    /// Returns a lower bound for the offsets of the pending delayed records; [`u64::MAX`] if there are none.
+    pub(crate) fn floor(&self) -> u64 {
+        self.schedule.as_deref().and_then(Schedule::floor).unwrap_or(u64::MAX)
+    }
+
+    /// Returns the number of pending delayed records.
+    pub(crate) fn count(&self) -> u64 {
+        self.schedule.as_deref().map_or(0, Schedule::count)
+    }
+
+    /// Returns `true` if a pending record may be due.
+    pub(crate) fn has_overdue(&self, policy: &Policy, now_ns: i64) -> bool {
+        self.schedule.as_ref().is_some_and(|schedule| schedule.due_ns() <= policy.release_until_ns(now_ns))
+    }
+
+    /// Returns `true` if a pull should read the log for pending records.
+    pub(crate) fn needs_reload(&self, policy: &Policy, now_ns: i64) -> bool {
+        self.schedule.as_ref().is_some_and(|schedule| schedule.reload_ns() <= policy.release_until_ns(now_ns))
+    }
+
+    /// Returns `true` if the delay that a record was published with no longer applies.
+    #[inline]
+    pub(crate) fn is_promoted(&self, offset: u64) -> bool {
+        !self.promoted.is_empty() && self.promoted.contains(&offset)
+    }
+
+    /// Returns `true` if a scanned record has yet to be released, unless it was cancelled.
+    pub(crate) fn is_pending(&self, offset: u64, due_ns: i64) -> bool {
+        !self.is_promoted(offset)
+            && self.schedule.as_ref().is_some_and(|it| it.is_pending(Due { ns: due_ns, offset }))
+    }
+
+    /// Advances the reload to `to`. When it ends, returns the number of records that were not found.
+    pub(crate) fn advance_reload(&mut self, to: u64) -> u64 {
+        self.schedule.as_mut().map_or(0, |schedule| schedule.advance_reload(to))
+    }
+
+    /// Returns `true` if restored delayed records below `start_offset` may still be counted as pending.
+    pub(crate) fn may_count_removed(&self, start_offset: u64) -> bool {
+        let unloaded = self.schedule.as_ref().and_then(|schedule| schedule.next_unloaded());
+        start_offset > 0 && unloaded.is_some_and(|range| range.start <= start_offset)
+    }
+
+    /// Iterates over the ranges that may contain pending delayed records whose offsets are unknown.
+    pub(crate) fn unlocated(&self) -> impl Iterator<Item = Range<u64>> + '_ {
+        let unloaded = self.schedule.iter().flat_map(|schedule| schedule.unloaded());
+        let rest = unloaded.map(|range| range.start.max(self.located_to)..range.end);
+        rest.filter(|range| !range.is_empty())
+    }
+
+    /// Registers the delayed records of the first of [`Delays::unlocated`], up to offset `to`.
+    pub(crate) fn locate(&mut self, found: Vec<Due>, to: u64) {
+        self.located.extend(found);
+        self.located_to = to;
+    }
+
+    pub(super) fn located(&self) -> &[Due] {
+        &self.located
+    }
+
+    pub(super) fn forget_located(&mut self) {
+        (self.located, self.located_to) = (Vec::new(), 0);
+    }
+
+    /// Frees the located records once the whole schedule is loaded.
+    pub(super) fn release_located(&mut self) {
+        if self.schedule.as_ref().is_none_or(|schedule| schedule.unloaded().is_empty()) {
+            self.located = Vec::new();
+        }
+    }
+}
 
 impl Progress {
     /// The longest wait before the clocks are compared again for a postponed record.
@@ -20,12 +116,12 @@ impl Progress {
         now_ns: i64,
     ) -> Offer {
         // The reload finds pending records below `resumed.end`.
-        let is_promoted = self.is_promoted(offset);
+        let is_promoted = self.delays.is_promoted(offset);
         let is_new = offset >= self.resumed.end && !is_promoted;
         let due_ns = if is_promoted { due_ns.min(now_ns) } else { due_ns };
-        if is_new && (due_ns > now_ns || self.has_delayed()) {
+        if is_new && (due_ns > now_ns || self.delays.has_pending()) {
             let is_acked = self.resumed.listed.contains_key(&offset);
-            if self.schedule.get_or_insert_with(Box::default).add(
+            if self.delays.schedule.get_or_insert_with(Box::default).add(
                 Due { ns: due_ns, offset },
                 is_acked,
                 now_ns,
@@ -71,7 +167,7 @@ impl Progress {
         }
         self.keys.end_turn(&mut self.open, offset);
         self.park(offset);
-        let due_ns = self.set_parked_due(offset, OVERDUE_NS).since_ns;
+        let due_ns = self.parked.set_due(offset, OVERDUE_NS).since_ns;
         self.keys.queues.update(key, |queue| {
             queue.delayed.insert((due_ns, offset));
             queue.is_blocked = true;
@@ -88,17 +184,7 @@ impl Progress {
     /// Returns `true` if [`Progress::release_due`] may have work to do, now or later.
     #[inline]
     pub(crate) fn has_deferred(&self) -> bool {
-        self.has_delayed() || !self.parked.is_empty() || !self.keys.queues.stored_keys().is_empty()
-    }
-
-    /// Returns `true` if delayed records may be pending.
-    pub(crate) fn has_delayed(&self) -> bool {
-        self.schedule.is_some()
-    }
-
-    /// Returns a lower bound for the offsets of the pending delayed records; [`u64::MAX`] if there are none.
-    pub(crate) fn first_delayed(&self) -> u64 {
-        self.schedule.as_deref().and_then(Schedule::floor).unwrap_or(u64::MAX)
+        self.delays.has_pending() || !self.parked.is_empty() || !self.keys.queues.stored_keys().is_empty()
     }
 
     /// Makes the next expiry check recompute when delayed records are released.
@@ -106,27 +192,10 @@ impl Progress {
         self.release_ns = 0;
     }
 
-    /// Returns the number of pending delayed records.
-    pub(crate) fn delayed_count(&self) -> u64 {
-        self.schedule.as_deref().map_or(0, Schedule::count)
-    }
-
     /// Returns `true` if a scanned record with this due time has yet to be released.
     #[must_use]
     pub fn is_delayed(&self, offset: u64, due_ns: i64) -> bool {
-        !self.is_cancelled(offset)
-            && !self.is_promoted(offset)
-            && self.schedule.as_ref().is_some_and(|schedule| schedule.is_pending(Due { ns: due_ns, offset }))
-    }
-
-    /// Returns `true` if a pending record may be due.
-    pub(crate) fn has_overdue(&self, policy: &Policy, now_ns: i64) -> bool {
-        self.schedule.as_ref().is_some_and(|schedule| schedule.due_ns() <= policy.release_until_ns(now_ns))
-    }
-
-    /// Returns `true` if a pull should read the log for pending records.
-    pub(crate) fn needs_reload(&self, policy: &Policy, now_ns: i64) -> bool {
-        self.schedule.as_ref().is_some_and(|schedule| schedule.reload_ns() <= policy.release_until_ns(now_ns))
+        !self.is_cancelled(offset) && self.delays.is_pending(offset, due_ns)
     }
 
     /// Opens the parked, delayed and held records that are due, up to the in-flight limit. Returns
@@ -140,7 +209,8 @@ impl Progress {
             has_work = true;
         }
         // Overdue work waits for a pull or an acknowledgement, so it needs no timer.
-        let delayed = self.schedule.iter().flat_map(|schedule| [schedule.due_ns(), schedule.reload_ns()]);
+        let delayed =
+            self.delays.schedule.iter().flat_map(|schedule| [schedule.due_ns(), schedule.reload_ns()]);
         let delayed = delayed.filter(|ns| *ns != i64::MAX).map(|ns| ns.saturating_sub(policy.clock_lag_ns));
         let deadlines = delayed.chain(self.parked.earliest().map(|due| due.ns));
         self.release_ns = deadlines.filter(|ns| *ns > now_ns).fold(throttled_until_ns, i64::min);
@@ -148,7 +218,7 @@ impl Progress {
     }
 
     fn release_delayed(&mut self, policy: &Policy, now_ns: i64) -> bool {
-        let Some(mut schedule) = self.schedule.take() else { return false };
+        let Some(mut schedule) = self.delays.schedule.take() else { return false };
         let before = self.open.len();
         while if policy.is_fair {
             self.open.can_queue()
@@ -159,7 +229,7 @@ impl Progress {
             let origin = Origin::delayed(0, schedule.released_ns());
             self.open.insert(offset, Open::with_origin(origin, Attempts::default(), Status::Ready));
         }
-        self.schedule = schedule.floor().map(|_| schedule);
+        self.delays.schedule = schedule.floor().map(|_| schedule);
         self.open.len() > before
     }
 
@@ -167,25 +237,14 @@ impl Progress {
     ///
     /// The reload follows the replay, so that a released record is always below `next`.
     pub(crate) fn reload_range(&self) -> Option<Range<u64>> {
-        self.schedule.as_ref()?.next_unloaded().filter(|_| self.next >= self.resumed.end)
-    }
-
-    /// Returns `true` if a delayed record in [`Progress::reload_range`] has yet to be released.
-    pub(crate) fn awaits_reload(&self, offset: u64, due_ns: i64) -> bool {
-        !self.is_promoted(offset)
-            && self.schedule.as_ref().is_some_and(|it| it.is_pending(Due { ns: due_ns, offset }))
+        self.delays.schedule.as_ref()?.next_unloaded().filter(|_| self.next >= self.resumed.end)
     }
 
     /// Registers a delayed record in [`Progress::reload_range`].
     pub(crate) fn reload_delayed(&mut self, offset: u64, due_ns: i64) {
-        let is_pending = !self.is_cancelled(offset) && !self.is_promoted(offset);
-        if let Some(schedule) = self.schedule.as_mut().filter(|_| is_pending) {
+        let is_pending = !self.is_cancelled(offset) && !self.delays.is_promoted(offset);
+        if let Some(schedule) = self.delays.schedule.as_mut().filter(|_| is_pending) {
             schedule.reload(Due { ns: due_ns, offset });
         }
-    }
-
-    /// Advances the reload to `to`. When it ends, returns the number of records that were not found.
-    pub(crate) fn advance_reload(&mut self, to: u64) -> u64 {
-        self.schedule.as_mut().map_or(0, |schedule| schedule.advance_reload(to))
     }
 }

@@ -3,7 +3,7 @@
 use super::held_ranges::HeldRanges;
 use super::job_state::JobState;
 use super::paged_record::unbundle;
-use super::{Attempts, Cause, Policy, Progress, Resumed, Saved, Schedule, Totals, compression};
+use super::{Attempts, Cause, Delays, Policy, Progress, Resumed, Saved, Schedule, Totals, compression};
 use crate::delivery::delay_schedule::{read_offsets, write_offsets};
 use crate::delivery::filter_history::FilterHistory;
 use crate::delivery::lease_record;
@@ -97,7 +97,9 @@ impl Progress {
             record = HeldRanges::encode(&held, self.may_count_purged(), record);
         }
         if has_ranges && !self.open.is_paged() {
-            origins.extend(self.removable_leases().filter(|(offset, _)| *offset >= replay_from));
+            origins.extend(
+                self.leases().removable(self.is_compacted).filter(|(offset, _)| *offset >= replay_from),
+            );
             origins.sort_unstable_by_key(|(offset, _)| *offset);
         }
         record = self.add_filter_results(record);
@@ -152,7 +154,7 @@ impl Progress {
                 > SUBSCRIPTION_IN_FLIGHT_MAX;
         let version = if !self.cancelled.offsets().is_empty() && !self.pages.has_cancellations {
             VERSION_WITH_CANCELLATIONS
-        } else if self.has_delayed() || replay_from != 0 || is_long {
+        } else if self.delays.has_pending() || replay_from != 0 || is_long {
             VERSION_WITH_DELAYS
         } else {
             VERSION
@@ -171,7 +173,7 @@ impl Progress {
         }
         if version >= VERSION_WITH_DELAYS {
             leb128::write(&mut out, replay_from);
-            self.schedule.as_deref().unwrap_or(&Schedule::default()).encode(&mut out);
+            self.delays.schedule.as_deref().unwrap_or(&Schedule::default()).encode(&mut out);
             write_listed_v3(&mut out, listed);
             return if listed.len() > PRECISE_COUNT_MAX { compression::compress(out) } else { out };
         }
@@ -237,7 +239,6 @@ impl Progress {
             schedule.mark_purged_below(end);
         }
         let release_ns = schedule.reload_ns();
-        let schedule = schedule.floor().map(|_| Box::new(schedule));
         let next = listed.keys().next().copied().unwrap_or(end).min(end).min(held.first());
         let leased_until_ns = i64::from_le_bytes(*leased_until_ns);
         let dead = listed
@@ -249,7 +250,7 @@ impl Progress {
         let keyed_from = u64::from_le_bytes(*keyed_from);
         let (since_ns, seeks) = (i64::from_le_bytes(*since_ns), head >> 8);
         let mut progress = Self {
-            schedule,
+            delays: Delays::restored(schedule),
             release_ns,
             keyed_from,
             cancelled: cancelled.into(),

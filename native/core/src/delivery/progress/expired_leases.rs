@@ -17,22 +17,24 @@ impl Progress {
     ) {
         let Some((Status::Ready | Status::Suspect, attempts)) = self.status_of(offset) else { return };
         let is_latest = attempts.delivered == attempt && attempts.has_expired();
-        if !is_latest || keeps_lease && (!self.may_lease(policy) || self.is_at_key_limit(policy, offset)) {
+        if !is_latest
+            || keeps_lease && (!self.leases().may_grant(policy) || self.is_at_key_limit(policy, offset))
+        {
             return;
         }
         if let Some((due, parked)) = self.parked.get(offset) {
             // It cannot be opened now, but `Progress::ack_parked` still accepts an ack.
-            if offset >= self.next || self.is_behind_blocker(offset, parked.key) {
+            if offset >= self.next || self.keys.is_behind_blocker(offset, parked.key) {
                 return;
             }
-            self.dequeue_parked(due, parked);
+            self.keys.dequeue_parked(due, parked);
             self.unpark(policy, offset);
         }
         let delayed = self.open.get(offset).filter(|open| policy.by_key && open.was_delayed && open.key != 0);
         if let Some(key) = delayed.map(|open| open.key) {
             if !self.keys.blockers.contains_key(&key) {
                 self.keys.set_delayed_blocker(key, offset);
-            } else if keeps_lease && self.is_behind_blocker(offset, key) {
+            } else if keeps_lease && self.keys.is_behind_blocker(offset, key) {
                 return;
             }
         }
@@ -50,10 +52,6 @@ impl Progress {
             self.settle(offset);
         }
         is_latest
-    }
-
-    fn is_behind_blocker(&self, offset: u64, key: u64) -> bool {
-        self.keys.blockers.get(&key).is_some_and(|blocker| *blocker != offset)
     }
 
     fn is_at_key_limit(&self, policy: &Policy, offset: u64) -> bool {

@@ -1,4 +1,4 @@
-//! Finds the unsettled records that have failed, so that retention limits can wait for them.
+//! Tracks the unsettled records that have failed, so that retention limits can wait for them.
 
 use super::{Attempts, Progress, Status};
 use crate::log::Bounds;
@@ -14,7 +14,28 @@ fn is_failed(status: Status, attempts: Attempts) -> bool {
     attempts.delivered > leased_count || matches!(status, Status::Dead(_))
 }
 
-impl Progress {
+/// A lease that timed out.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Timeout {
+    pub offset: u64,
+    /// Position of the delivery among all deliveries of the subscription; 0 if a previous leader made it.
+    pub sequence: u64,
+    /// Whether the lease was not started, and so was refunded.
+    pub is_unstarted: bool,
+}
+
+/// The failed attempts that the subscription has yet to act on.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Failures {
+    /// The leases that the last call of [`Progress::expire`] ended.
+    pub(crate) timeouts: Vec<Timeout>,
+    /// The lowest offset and the latest due time of the retries that no retention hold covers yet.
+    new_retries: Option<(u64, i64)>,
+    /// The offset below which the partition exceeds a retention limit, and the time until which that is valid.
+    over_limit: (u64, i64),
+}
+
+impl Failures {
     /// Notes that a record waits for a retry until `until_ns`.
     pub(super) fn note_retry(&mut self, offset: u64, until_ns: i64) {
         let (first, last_ns) = self.new_retries.unwrap_or((offset, until_ns));
@@ -29,13 +50,15 @@ impl Progress {
     pub(super) fn is_over_limit(&self, offset: u64, now_ns: i64) -> bool {
         offset < self.over_limit.0 && now_ns < self.over_limit.1
     }
+}
 
+impl Progress {
     /// Returns the lowest offset and the latest due time of the dead records, and of the retries that were
     /// scheduled since the last call.
     pub(crate) fn take_failures(&mut self, now_ns: i64) -> Option<(u64, i64)> {
         let firsts = self.dead().take(1).chain(self.keys.early_dead().take(1));
         let dead = firsts.map(|(offset, ..)| (offset, now_ns)).min();
-        let found = self.new_retries.take().into_iter().chain(dead);
+        let found = self.failures.new_retries.take().into_iter().chain(dead);
         found.reduce(|one, other| (one.0.min(other.0), one.1.max(other.1)))
     }
 

@@ -3,8 +3,8 @@
 //!
 //! The offsets are stored as a bitmap, because workers with different filters can reject every other record.
 
-use super::Progress;
 use super::page_format::EntryId;
+use super::{Pages, Progress};
 use crate::offset_set::OffsetSet;
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -17,7 +17,7 @@ const SEARCHED_BLOCKS_MAX: usize = 16_384;
 const PRUNED_BLOCKS: usize = 4;
 
 #[derive(Clone, Debug, Default)]
-pub(super) struct FilteredOffsets {
+pub(crate) struct FilteredOffsets {
     /// The nonzero bits of each block, by its first offset.
     pub blocks: BTreeMap<u64, u64>,
     /// The offset at which the next check for obsolete blocks starts.
@@ -35,6 +35,48 @@ impl FilteredOffsets {
         } else {
             self.blocks.insert(block, bits);
         }
+    }
+
+    /// Returns `true` if a filter is known to have rejected a record.
+    pub(crate) fn contains(&self, offset: u64) -> bool {
+        self.bits(block_of(offset)) >> (offset % BLOCK_LEN) & 1 == 1
+    }
+
+    fn update(&mut self, pages: &mut Pages, block: u64, bits: u64) {
+        if self.bits(block) != bits {
+            self.set_bits(block, bits);
+            pages.note(EntryId::Filtered(block));
+        }
+    }
+
+    /// Checks the next few blocks in rotation, and drops those whose records are all removed.
+    fn prune(&mut self, pages: &mut Pages, removed: &OffsetSet) {
+        for _ in 0..PRUNED_BLOCKS {
+            let Some((&block, _)) = self.blocks.range(self.prune_from..).next() else {
+                self.prune_from = 0;
+                return;
+            };
+            self.prune_from = block + BLOCK_LEN;
+            if removed.count(block..block + BLOCK_LEN) == BLOCK_LEN {
+                self.update(pages, block, 0);
+            }
+        }
+    }
+
+    /// Drops the blocks below the log start offset.
+    pub(super) fn forget_below(&mut self, pages: &mut Pages, start_offset: u64) {
+        while let Some((&block, _)) = self.blocks.range(..block_of(start_offset)).next() {
+            self.update(pages, block, 0);
+        }
+    }
+
+    /// Forgets the rejections from `offset` on, because the filter will examine those records again.
+    pub(super) fn forget_from(&mut self, pages: &mut Pages, offset: u64) {
+        let first = block_of(offset);
+        while let Some((&block, _)) = self.blocks.last_key_value().filter(|(at, _)| **at > first) {
+            self.update(pages, block, 0);
+        }
+        self.update(pages, first, self.bits(first) & bits_below(offset, first));
     }
 }
 
@@ -56,51 +98,9 @@ impl Progress {
         let block = block_of(offset);
         let bits = self.filtered.bits(block);
         if bits == 0 {
-            self.prune_filtered(removed);
+            self.filtered.prune(&mut self.pages, removed);
         }
-        self.update_filtered(block, bits | (1 << (offset - block)));
-    }
-
-    /// Returns `true` if a filter is known to have rejected a record.
-    pub(crate) fn was_filtered(&self, offset: u64) -> bool {
-        self.filtered.bits(block_of(offset)) >> (offset % BLOCK_LEN) & 1 == 1
-    }
-
-    fn update_filtered(&mut self, block: u64, bits: u64) {
-        if self.filtered.bits(block) != bits {
-            self.filtered.set_bits(block, bits);
-            self.pages.note(EntryId::Filtered(block));
-        }
-    }
-
-    /// Checks the next few blocks in rotation, and drops those whose records are all removed.
-    fn prune_filtered(&mut self, removed: &OffsetSet) {
-        for _ in 0..PRUNED_BLOCKS {
-            let Some((&block, _)) = self.filtered.blocks.range(self.filtered.prune_from..).next() else {
-                self.filtered.prune_from = 0;
-                return;
-            };
-            self.filtered.prune_from = block + BLOCK_LEN;
-            if removed.count(block..block + BLOCK_LEN) == BLOCK_LEN {
-                self.update_filtered(block, 0);
-            }
-        }
-    }
-
-    /// Drops the blocks below the log start offset.
-    pub(super) fn forget_filtered_below(&mut self, start_offset: u64) {
-        while let Some((&block, _)) = self.filtered.blocks.range(..block_of(start_offset)).next() {
-            self.update_filtered(block, 0);
-        }
-    }
-
-    /// Forgets the rejections from `offset` on, because the filter will examine those records again.
-    pub(super) fn forget_filtered_from(&mut self, offset: u64) {
-        let first = block_of(offset);
-        while let Some((&block, _)) = self.filtered.blocks.last_key_value().filter(|(at, _)| **at > first) {
-            self.update_filtered(block, 0);
-        }
-        self.update_filtered(first, self.filtered.bits(first) & bits_below(offset, first));
+        self.filtered.update(&mut self.pages, block, bits | (1 << (offset - block)));
     }
 
     /// Returns the sorted ranges of `offsets` that each of `workers` has rejected or started after, and the
@@ -197,7 +197,7 @@ mod tests {
             removed.insert(1..offset.max(2));
         }
         assert!(progress.filtered.blocks.len() < 8);
-        progress.forget_filtered_below(200_000);
+        progress.filtered.forget_below(&mut progress.pages, 200_000);
         assert!(progress.filtered.blocks.is_empty());
     }
 }

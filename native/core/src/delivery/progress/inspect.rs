@@ -85,7 +85,7 @@ impl Progress {
         now_ns: i64,
     ) -> RecordState {
         let mut state = self.state_without_delay(policy, offset, due_ns.is_none().then_some(key), now_ns);
-        if let Some(due_ns) = due_ns.filter(|_| !self.is_promoted(offset)) {
+        if let Some(due_ns) = due_ns.filter(|_| !self.delays.is_promoted(offset)) {
             if state.is_inferred && self.is_delayed(offset, due_ns) {
                 state.name = "unread";
             }
@@ -123,7 +123,7 @@ impl Progress {
 
     fn describe(&self, offset: u64, (status, attempts): (Status, Attempts), now_ns: i64) -> RecordState {
         let (name, until_ns, leased_ns) = match status {
-            Status::InFlight { until_ns, .. } => ("leased", until_ns, self.lease_info(offset).leased_ns),
+            Status::InFlight { until_ns, .. } => ("leased", until_ns, self.leases().info(offset).leased_ns),
             Status::Waiting { until_ns } if until_ns > now_ns => ("retry", until_ns, 0),
             Status::Ready | Status::Waiting { .. } => ("ready", 0, 0),
             Status::Fenced => ("fenced", 0, 0),
@@ -195,19 +195,6 @@ impl Progress {
             None => "full",
         };
         RecordState { is_inferred: true, ..RecordState::named(name) }
-    }
-
-    /// Returns `true` if a replay would reject an ack that can still arrive. That is the case while
-    /// a lease that was not inherited may be running.
-    pub(crate) fn awaits_acks(&self, now_ns: i64) -> bool {
-        let mut ahead = self.resumed.listed.range(self.next..);
-        self.resumed.leased_until_ns > now_ns && ahead.any(|(_, known)| known.leased_until_ns() == Some(0))
-    }
-
-    /// Returns `true` if restored delayed records below `start_offset` may still be counted as pending.
-    pub(crate) fn may_count_removed_delays(&self, start_offset: u64) -> bool {
-        let unloaded = self.schedule.as_ref().and_then(|schedule| schedule.next_unloaded());
-        start_offset > 0 && unloaded.is_some_and(|range| range.start <= start_offset)
     }
 
     /// Returns `true` if a record that the scan has not reached, and that is not listed, is known to be

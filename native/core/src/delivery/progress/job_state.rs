@@ -1,9 +1,9 @@
 //! Encodes the prefix of a progress record, which records before 0.6.0 lack. See `docs/design/formats.md`.
 
+use super::Progress;
 use super::cancellation::Recovery;
 use super::open_record::LeaseInfo;
 use super::page_format::{read_delta, read_u64, write_delta};
-use super::{Progress, Status};
 use crate::leb128;
 use std::collections::BTreeMap;
 
@@ -55,7 +55,7 @@ impl Progress {
         if let Some(recovery) = &self.recovery {
             recovery.encode(&mut out);
         }
-        let runs = if with_leases && !is_paged { self.lease_runs() } else { Vec::new() };
+        let runs = if with_leases && !is_paged { self.leases().runs() } else { Vec::new() };
         leb128::write(&mut out, runs.len() as u64);
         let (mut before, mut leased_ns) = (0, 0);
         for (offset, lease) in runs {
@@ -73,22 +73,14 @@ impl Progress {
         out
     }
 
-    /// Returns the first offset of each run of leases that one pull granted, in offset order.
-    pub(super) fn lease_runs(&self) -> Vec<(u64, LeaseInfo)> {
-        let open = self.open.iter().chain(&self.keys.early);
-        let leased = open.filter(|(_, open)| matches!(open.status, Status::InFlight { .. }));
-        let mut leases: Vec<_> = leased.map(|(offset, open)| (*offset, open.lease)).collect();
-        leases
-            .extend(self.resumed.leases_from(self.next).map(|(offset, _)| (offset, self.lease_info(offset))));
-        leases.sort_unstable_by_key(|(offset, _)| *offset);
-        leases.dedup_by_key(|(_, lease)| *lease);
-        leases
-    }
-
     /// Applies the prefix to freshly decoded state. Without one, the earlier causes of settlements are unknown.
     pub(super) fn restore_job_state(&mut self, state: Option<JobState>) {
         let Some(state) = state else {
-            return self.forget_acks_below(if self.since_ns == 0 { self.resumed.end } else { u64::MAX });
+            return self.settlements.forget_acks_below(if self.since_ns == 0 {
+                self.resumed.end
+            } else {
+                u64::MAX
+            });
         };
         self.settlements.known_from = state.known_from;
         self.recovery = state.recovery.map(Box::new);
@@ -102,10 +94,12 @@ impl Progress {
     /// Forgets how the records below the log start offset were settled, and the errors of settled records.
     pub(crate) fn forget_history_below(&mut self, start_offset: u64) {
         self.cancelled.forget_below(start_offset.min(self.floor()));
-        self.forget_settlements_below(start_offset);
-        self.forget_filtered_below(start_offset);
+        self.delays.release_located();
+        self.settlements.forget_below(&mut self.pages, start_offset);
+        self.filtered.forget_below(&mut self.pages, start_offset);
         if self.last_errors.bytes() > 0 {
-            self.forget_last_errors(0..self.floor());
+            let floor = self.floor();
+            self.last_errors.forget_range(&mut self.pages, 0..floor);
         }
     }
 }

@@ -186,10 +186,8 @@ impl KeyOrder {
 
     /// Returns `true` if a record is in its key's backlog, as far as that is known without a rescan.
     pub(super) fn is_in_backlog(&self, offset: u64, key: u64) -> bool {
-        self.queues.get(key).is_some_and(|queue| {
-            let is_evicted = queue.overflow.is_some_and(|rest| (rest.from..=rest.last).contains(&offset));
-            queue.position(offset).is_some() || is_evicted && !self.out_of_order.contains_key(&offset)
-        })
+        self.queues.get(key).is_some_and(|queue| queue.position(offset).is_some())
+            || self.is_in_overflow(offset, key)
     }
 
     /// Removes the records below `start_offset` from all backlogs. Returns the keys, which the caller
@@ -223,6 +221,10 @@ impl KeyOrder {
             let queue = self.queues.get(*key)?;
             Some((*self.blockers.get(key)?, queue.backlog()?.count + queue.delayed.len() as u64))
         })
+    }
+
+    pub(super) fn is_behind_blocker(&self, offset: u64, key: u64) -> bool {
+        self.blockers.get(&key).is_some_and(|blocker| *blocker != offset)
     }
 }
 
@@ -265,12 +267,12 @@ impl Progress {
             self.keys.queues.update(key, |queue| queue.early.remove(&offset));
             match self.keys.early.remove(&offset) {
                 Some(open) => self.open.insert(offset, open),
-                None => self.wake_parked(offset),
+                None => self.parked.wake(offset),
             }
         } else if let Some(&(_, offset)) = queue.delayed.first() {
             self.keys.set_delayed_blocker(key, offset);
             self.keys.queues.update(key, |queue| queue.delayed.pop_first());
-            self.wake_parked(offset);
+            self.parked.wake(offset);
         } else if !queue.is_stored && queue.held.is_empty() {
             self.load_key(key);
         } else if !queue.is_stored {

@@ -1,7 +1,7 @@
 //! Remembers why consumers last failed the unsettled records.
 
-use super::Progress;
 use super::page_format::EntryId;
+use super::{Pages, Progress};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -44,6 +44,20 @@ impl LastErrors {
         self.bytes -= removed.as_ref().map_or(0, |text| ENTRY_BYTES + text.len());
         removed.is_some()
     }
+
+    #[inline]
+    pub fn forget(&mut self, pages: &mut Pages, offset: u64) {
+        if self.bytes > 0 && self.remove(offset) {
+            pages.note(EntryId::Error(offset));
+        }
+    }
+
+    /// Forgets the errors of the records in a range of offsets.
+    pub fn forget_range(&mut self, pages: &mut Pages, offsets: std::ops::Range<u64>) {
+        while let Some((&offset, _)) = self.by_offset.range(offsets.clone()).next() {
+            self.forget(pages, offset);
+        }
+    }
 }
 
 impl Progress {
@@ -59,23 +73,9 @@ impl Progress {
     pub fn set_last_error(&mut self, offset: u64, text: &str) {
         while self.last_errors.bytes + ENTRY_BYTES + text.len() > BYTES_MAX {
             let Some(&oldest) = self.last_errors.by_offset.keys().next() else { break };
-            self.forget_last_error(oldest);
+            self.last_errors.forget(&mut self.pages, oldest);
         }
         self.last_errors.insert(offset, text);
         self.pages.note_error(offset, text.len());
-    }
-
-    #[inline]
-    pub(super) fn forget_last_error(&mut self, offset: u64) {
-        if self.last_errors.bytes > 0 && self.last_errors.remove(offset) {
-            self.pages.note(EntryId::Error(offset));
-        }
-    }
-
-    /// Forgets the errors of the records in a range of offsets.
-    pub(super) fn forget_last_errors(&mut self, offsets: std::ops::Range<u64>) {
-        while let Some((&offset, _)) = self.last_errors.by_offset.range(offsets.clone()).next() {
-            self.forget_last_error(offset);
-        }
     }
 }

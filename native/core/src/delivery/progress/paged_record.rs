@@ -136,7 +136,7 @@ impl Progress {
         if !has_all(&stored, &range) {
             let Self { seeks, totals, since_ns, .. } = progress;
             progress = Self { since_ns, seeks, totals, ..Self::new(kept_from) };
-            progress.forget_acks_below(kept_from);
+            progress.settlements.forget_acks_below(kept_from);
             progress.pages.range = range.end..range.end;
             progress.pages.obsolete.extend(stored.keys());
             return Some(progress);

@@ -22,7 +22,7 @@ impl Progress {
             }
         } else if count > LEASE_RUNS_MAX * unit
             && !self.is_replaying()
-            && (count > LISTED_MAX * unit || self.lease_runs().len() > LEASE_RUNS_MAX * unit)
+            && (count > LISTED_MAX * unit || self.leases().runs().len() > LEASE_RUNS_MAX * unit)
         {
             self.open.set_paged(true);
             self.note_open_records();

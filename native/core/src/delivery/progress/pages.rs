@@ -110,11 +110,11 @@ impl<'a> PagedState<'a> {
     }
 
     fn uncancelled_count(self) -> usize {
-        let Progress { parked, promoted, keys, open, last_errors, settlements, .. } = self.progress;
+        let Progress { parked, delays, keys, open, last_errors, settlements, .. } = self.progress;
         let open_count = if open.is_paged() { self.progress.unsettled_count() } else { 0 };
         let job_state_count = open_count + last_errors.by_offset().len() + settlements.count();
         parked.len()
-            + promoted.len()
+            + delays.promoted.len()
             + keys.queues.stored_keys().len()
             + job_state_count
             + self.progress.filtered.blocks.len()
@@ -122,7 +122,7 @@ impl<'a> PagedState<'a> {
 
     /// Iterates over the paged state, starting at an entry.
     pub(super) fn entries_from(self, from: EntryId) -> impl Iterator<Item = Change<'a>> {
-        let Progress { pages, parked, cancelled, promoted, keys, open, last_errors, settlements, .. } =
+        let Progress { pages, parked, cancelled, delays, keys, open, last_errors, settlements, .. } =
             self.progress;
         let start = move |kind: fn(u64) -> EntryId, is_paged: bool| match from {
             _ if !is_paged || from > kind(u64::MAX) => None,
@@ -132,7 +132,7 @@ impl<'a> PagedState<'a> {
         let parked = start(EntryId::Parked, true).into_iter().flat_map(|from| parked.iter_from(from));
         let cancelled =
             start(EntryId::Cancelled, pages.has_cancellations).map(|from| cancelled.offsets().range(from..));
-        let promoted = start(EntryId::Promoted, true).map(|from| promoted.range(from..));
+        let promoted = start(EntryId::Promoted, true).map(|from| delays.promoted.range(from..));
         let backlogs = start(EntryId::Backlog, true).map(|from| keys.queues.stored_keys().range(from..));
         let open = start(EntryId::Open, open.is_paged())
             .map(|from| merge(open.range(from..), keys.early.range(from..)));
@@ -161,7 +161,7 @@ impl<'a> PagedState<'a> {
                 progress.parked.get(offset).map(|(due, record)| (stored_due_ns(due), record)),
             ),
             EntryId::Cancelled(offset) => Change::Cancelled(offset, progress.cancelled.contains(offset)),
-            EntryId::Promoted(offset) => Change::Promoted(offset, progress.promoted.contains(&offset)),
+            EntryId::Promoted(offset) => Change::Promoted(offset, progress.delays.promoted.contains(&offset)),
             EntryId::Backlog(key) => {
                 // Every backlog may extend to the end of a replay that has yet to infer its rest.
                 let unreplayed_last = if progress.infers_keys() { progress.resumed.end - 1 } else { 0 };
@@ -352,8 +352,8 @@ impl Progress {
             Change::SettledBacklog(id, None) => _ = self.settlements.backlogs.remove(&id),
             Change::Cancelled(offset, true) => self.cancelled.insert(offset),
             Change::Cancelled(offset, false) => self.cancelled.remove(offset),
-            Change::Promoted(offset, true) => _ = self.promoted.insert(offset),
-            Change::Promoted(offset, false) => _ = self.promoted.remove(&offset),
+            Change::Promoted(offset, true) => _ = self.delays.promoted.insert(offset),
+            Change::Promoted(offset, false) => _ = self.delays.promoted.remove(&offset),
             Change::Backlog(key, backlog) => {
                 let overflow = backlog.map(|Backlog { first, last, count }| Overflow {
                     from: first,
@@ -382,14 +382,14 @@ impl Progress {
             self.open.remove(offset);
         }
         self.keys.out_of_order.split_off(&end);
-        self.forget_last_errors(end..u64::MAX);
+        self.last_errors.forget_range(&mut self.pages, end..u64::MAX);
         if self.since_ns == 0 {
-            self.forget_settlements_from(end);
-            self.forget_filtered_from(end);
+            self.settlements.forget_from(&mut self.pages, end);
+            self.filtered.forget_from(&mut self.pages, end);
         }
         self.cancelled.split_off(end).into_iter().for_each(|offset| self.pages.note_cancelled(offset));
 
-        self.promoted.split_off(&end).into_iter().for_each(|offset| self.pages.note_promoted(offset));
+        self.delays.promoted.split_off(&end).into_iter().for_each(|offset| self.pages.note_promoted(offset));
         let unlocated = &mut self.keys.queues.offsets.unlocated;
         unlocated.end = unlocated.end.min(end);
         let is_cut =

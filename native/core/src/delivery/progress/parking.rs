@@ -3,8 +3,8 @@
 //! A *parked* record is stored in the progress pages with its key, and still blocks that key. It is
 //! opened again when it is due and the partition is below its in-flight limit.
 
-use super::{Attempts, Cause, Open, Origin, Policy, Progress, Status};
-use crate::delivery::due_index::Due;
+use super::{Attempts, Cause, KeyOrder, Open, Origin, Policy, Progress, Status};
+use crate::delivery::due_index::{Due, DueIndex};
 
 /// The due time of a parked record that is due, and waits for its key's turn or blocker.
 pub(super) const OVERDUE_NS: i64 = i64::MAX;
@@ -14,7 +14,7 @@ const REPLAY_OFFSETS_MAX: u64 = 16_384;
 const QUEUED_AT_ONCE: usize = 4_096;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Parked {
+pub(crate) struct Parked {
     /// Key hash; 0 if the record has no key.
     pub key: u64,
     /// The append time, or the due time of a delayed record.
@@ -37,6 +37,48 @@ impl Parked {
 impl Status {
     pub(super) fn of_parked(due: Due) -> Self {
         if matches!(due.ns, 0 | OVERDUE_NS) { Self::Ready } else { Self::Waiting { until_ns: due.ns } }
+    }
+}
+
+impl DueIndex<Parked> {
+    pub(super) fn set_due(&mut self, offset: u64, ns: i64) -> Parked {
+        let (_, parked) = self.remove(offset).expect("the record is parked");
+        self.insert(Due { ns, offset }, parked);
+        parked
+    }
+
+    /// Makes a parked record releasable that became due while it was behind its key's blocker.
+    pub(super) fn wake(&mut self, offset: u64) {
+        if self.get(offset).is_some_and(|(due, _)| due.ns == OVERDUE_NS) {
+            self.set_due(offset, 0);
+        }
+    }
+
+    /// Returns `true` if a parked record was made releasable by something other than time.
+    pub(crate) fn has_woken(&self) -> bool {
+        self.earliest().is_some_and(|due| due.ns == 0)
+    }
+}
+
+impl KeyOrder {
+    /// Adds a parked record that is due to the queue of its key.
+    pub(super) fn queue_parked(&mut self, parked: &mut DueIndex<Parked>, offset: u64) {
+        let Parked { key, .. } = parked.set_due(offset, OVERDUE_NS);
+        let is_blocked = self.blockers.contains_key(&key);
+        self.queues.update(key, |queue| {
+            queue.due.insert(offset);
+            queue.is_blocked = is_blocked;
+        });
+    }
+
+    /// Removes a parked record from the queue of its key, if it is there.
+    pub(super) fn dequeue_parked(&mut self, due: Due, parked: Parked) {
+        if due.ns == OVERDUE_NS {
+            self.queues.update(parked.key, |queue| {
+                queue.due.remove(&due.offset);
+                queue.delayed.remove(&(parked.since_ns, due.offset));
+            });
+        }
     }
 }
 
@@ -92,61 +134,21 @@ impl Progress {
         self.open.insert(offset, Open { is_detached: true, ..open });
     }
 
-    pub(super) fn set_parked_due(&mut self, offset: u64, ns: i64) -> Parked {
-        let (_, parked) = self.parked.remove(offset).expect("the record is parked");
-        self.parked.insert(Due { ns, offset }, parked);
-        parked
-    }
-
-    /// Adds a parked record that is due to the queue of its key.
-    pub(super) fn queue_parked(&mut self, offset: u64) {
-        let Parked { key, .. } = self.set_parked_due(offset, OVERDUE_NS);
-        let is_blocked = self.keys.blockers.contains_key(&key);
-        self.keys.queues.update(key, |queue| {
-            queue.due.insert(offset);
-            queue.is_blocked = is_blocked;
-        });
-    }
-
-    /// Removes a parked record from the queue of its key, if it is there.
-    pub(super) fn dequeue_parked(&mut self, due: Due, parked: Parked) {
-        if due.ns == OVERDUE_NS {
-            self.keys.queues.update(parked.key, |queue| {
-                queue.due.remove(&due.offset);
-                queue.delayed.remove(&(parked.since_ns, due.offset));
-            });
-        }
-    }
-
-    /// Makes a parked record releasable that became due while it was behind its key's blocker.
-    pub(super) fn wake_parked(&mut self, offset: u64) {
-        if self.parked.get(offset).is_some_and(|(due, _)| due.ns == OVERDUE_NS) {
-            self.set_parked_due(offset, 0);
-        }
-    }
-
-    /// Returns `true` if a parked record was made releasable by something other than time.
-    pub(crate) fn has_woken(&self) -> bool {
-        self.parked.earliest().is_some_and(|due| due.ns == 0)
-    }
-
-    fn can_release(&self, policy: &Policy) -> bool {
-        if policy.is_fair { self.open.can_queue() } else { self.open.can_open(policy) }
-    }
-
     /// Opens or queues the parked records that are due. Returns `true` if there were any.
     pub(super) fn release_parked(&mut self, policy: &Policy, now_ns: i64) -> bool {
         let mut count = 0;
-        while count < QUEUED_AT_ONCE && self.can_release(policy) {
+        while count < QUEUED_AT_ONCE
+            && if policy.is_fair { self.open.can_queue() } else { self.open.can_open(policy) }
+        {
             let is_due = |due: &Due| due.ns <= now_ns && due.ns != OVERDUE_NS && !self.is_replaying();
             let Some(Due { offset, .. }) = self.parked.earliest().filter(is_due) else { break };
             let (_, parked) = self.parked.get(offset).expect("it is the earliest");
             // The key of a delayed record is unknown until it is read.
             let lacks_key = parked.was_delayed && parked.key == 0;
             if self.keys.queues.get(parked.key).is_some_and(|queue| queue.early.contains(&offset)) {
-                self.set_parked_due(offset, OVERDUE_NS);
+                self.parked.set_due(offset, OVERDUE_NS);
             } else if policy.is_fair && !lacks_key {
-                self.queue_parked(offset);
+                self.keys.queue_parked(&mut self.parked, offset);
             } else {
                 self.unpark(policy, offset);
             }
@@ -166,8 +168,8 @@ impl Progress {
     pub(super) fn forget_parked(&mut self, due: Due, parked: Parked) {
         let offset = due.offset;
         self.pages.note_parked(offset);
-        self.forget_last_error(offset);
-        self.dequeue_parked(due, parked);
+        self.last_errors.forget(&mut self.pages, offset);
+        self.keys.dequeue_parked(due, parked);
         self.release_key(offset, parked.key);
     }
 

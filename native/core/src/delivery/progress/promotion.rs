@@ -18,11 +18,11 @@ impl Progress {
         if self.is_invalid() || self.is_cancelled(offset) {
             return false;
         }
-        let due_ns = due_ns.filter(|ns| *ns > now_ns && !self.is_promoted(offset));
+        let due_ns = due_ns.filter(|ns| *ns > now_ns && !self.delays.is_promoted(offset));
         let is_promoted = self.end_retry_delay(offset, now_ns)
             || due_ns.is_some_and(|ns| self.end_delay(Due { ns, offset }, now_ns));
         if is_promoted && due_ns.is_some() {
-            self.promoted.insert(offset);
+            self.delays.promoted.insert(offset);
             self.pages.note_promoted(offset);
         }
         is_promoted
@@ -41,23 +41,17 @@ impl Progress {
         (offsets.len(), next)
     }
 
-    /// Returns `true` if the delay that a record was published with no longer applies.
-    #[inline]
-    pub(crate) fn is_promoted(&self, offset: u64) -> bool {
-        !self.promoted.is_empty() && self.promoted.contains(&offset)
-    }
-
     /// Returns an upper bound for the promoted records from offset `from` on.
     #[must_use]
     pub fn promoted_count(&self, from: u64) -> u64 {
-        self.promoted.range(from.max(self.kept_from())..).count() as u64
+        self.delays.promoted.range(from.max(self.kept_from())..).count() as u64
     }
 
     fn end_retry_delay(&mut self, offset: u64, now_ns: i64) -> bool {
         if let Some((due, _)) = self.parked.get(offset) {
             let is_waiting = Status::of_parked(due).is_waiting_at(now_ns);
             if is_waiting {
-                self.set_parked_due(offset, 0);
+                self.parked.set_due(offset, 0);
                 self.pages.note_parked(offset);
             }
             return is_waiting;
@@ -78,7 +72,8 @@ impl Progress {
         if offset >= self.unread_from() {
             return self.resumed.listed.get(&offset) != Some(&Saved::Settled);
         }
-        let is_removed = self.schedule.as_mut().is_some_and(|it| it.is_pending(due) && it.cancel(offset));
+        let is_removed =
+            self.delays.schedule.as_mut().is_some_and(|it| it.is_pending(due) && it.cancel(offset));
         if is_removed {
             // A parked record is opened only below the in-flight limit, however many are promoted.
             let attempts = Attempts::default();
@@ -91,10 +86,10 @@ impl Progress {
 
     /// Forgets the promotions that no scan can reach. Restoring them from older pages does no harm.
     pub(super) fn forget_promotions(&mut self) {
-        if !self.promoted.is_empty() {
+        if !self.delays.promoted.is_empty() {
             let kept_from = self.kept_from();
-            while self.promoted.first().is_some_and(|offset| *offset < kept_from) {
-                self.promoted.pop_first();
+            while self.delays.promoted.first().is_some_and(|offset| *offset < kept_from) {
+                self.delays.promoted.pop_first();
             }
         }
     }

@@ -1,14 +1,12 @@
 //! Settles and counts the records that retention, a purge, a TTL, compaction or corruption has removed.
 
-use super::{Open, Origin, Progress, Saved, Schedule, Settlement, Status};
-
-/// A lease may outlast its stored end by this much, because a restart prolongs it.
-const LEASE_MARGIN_NS: i64 = 120_000_000_000;
+use super::{Open, Origin, Progress, Saved, Schedule, Settlement};
 
 impl Progress {
     /// Settles everything below `start_offset` and returns the number of records that were unsettled.
     pub fn settle_below(&mut self, start_offset: u64) -> u64 {
-        let delayed_count = self.schedule.as_mut().map_or(0, |schedule| schedule.remove_below(start_offset));
+        let delayed_count =
+            self.delays.schedule.as_mut().map_or(0, |schedule| schedule.remove_below(start_offset));
         let count = self.settle_undelayed_below(start_offset);
         self.cancelled.forget_below(start_offset);
         delayed_count + count
@@ -16,12 +14,12 @@ impl Progress {
 
     /// Drops the records below `end`, except the pending delayed ones. Returns the first offset and their number.
     pub(crate) fn drop_below(&mut self, end: u64) -> (u64, u64) {
-        let schedule = self.schedule.take();
+        let schedule = self.delays.schedule.take();
         let from = self.floor();
         self.record_unsettled_below(end, Settlement::Dropped);
         let count = self.settle_undelayed_below(end);
-        self.schedule = schedule;
-        self.cancelled.forget_below(end.min(self.first_delayed()));
+        self.delays.schedule = schedule;
+        self.cancelled.forget_below(end.min(self.delays.floor()));
         (from, count)
     }
 
@@ -44,7 +42,7 @@ impl Progress {
     pub(crate) fn purge_below(&mut self, end: u64) {
         self.keys.queues.mark_purged_below(end);
         self.resumed.held.is_purged |= self.resumed.held.first().max(self.next) < end;
-        if let Some(schedule) = &mut self.schedule {
+        if let Some(schedule) = &mut self.delays.schedule {
             schedule.mark_purged_below(end);
         }
         self.settle_below(end);
@@ -54,30 +52,13 @@ impl Progress {
     pub(super) fn may_count_purged(&self) -> bool {
         self.keys.queues.has_purged()
             || self.resumed.held.is_purged && !self.resumed.held.is_empty()
-            || self.schedule.as_deref().is_some_and(Schedule::may_count_purged)
+            || self.delays.schedule.as_deref().is_some_and(Schedule::may_count_purged)
     }
 
     /// Returns `true` if [`Progress::settle_below`] may remove held records that are not in memory. Only a
     /// rescan or a replay can count them.
     pub(crate) fn has_evicted_below(&self, end: u64) -> bool {
         self.keys.queues.evicted_below(end).next().is_some() || self.resumed.held.first().max(self.next) < end
-    }
-
-    /// Notes the log start offset after a restore. The stored counts do not show which backlogs it has truncated.
-    pub(crate) fn note_start_offset(&mut self, start_offset: u64) {
-        if start_offset > 0 {
-            self.keys.queues.mark_truncated_at(start_offset);
-        }
-    }
-
-    /// Returns `true` if some backlog still counts records below the log start offset.
-    pub(crate) fn has_truncated_backlogs(&self) -> bool {
-        !self.keys.queues.truncated().is_empty()
-    }
-
-    /// Takes the number of held records that a rescan or a replay did not find.
-    pub(crate) fn take_missing(&mut self) -> u64 {
-        std::mem::take(&mut self.keys.rescan.missing_count)
     }
 
     /// Like [`Progress::skip_lost`], for records that cannot become readable again. The next restore
@@ -98,20 +79,6 @@ impl Progress {
         if self.since_ns == 0 { before - located_count(self) } else { 0 }
     }
 
-    /// Returns the origins of the keyed records that a TTL or compaction may remove while they are leased.
-    pub(super) fn removable_leases(&self) -> impl Iterator<Item = (u64, Origin)> + '_ {
-        let open = self.open.iter().chain(&self.keys.early).filter_map(|(offset, open)| {
-            let Status::InFlight { until_ns, .. } = open.status else { return None };
-            let is_removable = self.is_compacted || open.expiry_ns < until_ns.saturating_add(LEASE_MARGIN_NS);
-            (is_removable && open.key != 0).then(|| (*offset, open.origin()))
-        });
-        open.chain(
-            self.resumed
-                .leases_from(self.next)
-                .filter_map(|(at, _)| Some((at, *self.resumed.origins.get(&at)?))),
-        )
-    }
-
     /// Opens the restored leases below `to`, whose records are unreadable. A consumer still has each of
     /// them, so it blocks its key and can be acknowledged.
     #[cold]
@@ -123,7 +90,7 @@ impl Progress {
                 self.resumed.listed.remove(&offset).and_then(Saved::status).expect("a lease is listed");
             let origin = self.resumed.origins.get(&offset).copied().unwrap_or(Origin::delayed(0, until_ns));
             let is_detached = offset < self.resumed.replay_from;
-            let lease = self.lease_info(offset);
+            let lease = self.leases().info(offset);
             self.next = offset + 1;
             self.reopen(
                 offset,

@@ -359,7 +359,7 @@ impl Progress {
         self.truncate_paged_state(end);
         self.resumed.end = self.resumed.end.min(end);
         self.resumed.replay_from = self.resumed.replay_from.min(end);
-        if let Some(schedule) = &mut self.schedule {
+        if let Some(schedule) = &mut self.delays.schedule {
             self.totals.lost += schedule.restrict_unloaded(0..end);
         }
         self.keyed_from = self.keyed_from.min(end);

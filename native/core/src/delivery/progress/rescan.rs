@@ -4,7 +4,7 @@
 //! jumps back when a key with an earlier one runs out of records.
 
 use super::key_queues::{Held, KeyQueues, Overflow};
-use super::{Policy, Progress};
+use super::{KeyOrder, Policy, Progress};
 
 /// Keys on each side of a starved one that may join its rescan.
 const JOINING_KEYS_MAX: usize = 2_048;
@@ -109,6 +109,40 @@ impl Rescan {
     }
 }
 
+impl KeyOrder {
+    /// Returns `true` if a record without a delay is unsettled, and in the evicted part of its key's backlog.
+    pub(crate) fn is_in_overflow(&self, offset: u64, key: u64) -> bool {
+        let overflow = self.queues.get(key).and_then(|queue| queue.overflow);
+        overflow.is_some_and(|rest| (rest.from..=rest.last).contains(&offset))
+            && !self.out_of_order.contains_key(&offset)
+    }
+
+    /// Notes that a rescan has passed over a record without a delay, which will not be delivered.
+    pub(crate) fn skip_rescanned(&mut self, offset: u64, key: u64) {
+        let overflow = self.queues.get(key).and_then(|queue| queue.overflow);
+        if overflow.is_some_and(|rest| rest.is_loading && (rest.from..=rest.last).contains(&offset)) {
+            self.queues.offsets.located.remove(offset);
+        }
+    }
+
+    /// Notes the log start offset after a restore. The stored counts do not show which backlogs it has truncated.
+    pub(crate) fn note_start_offset(&mut self, start_offset: u64) {
+        if start_offset > 0 {
+            self.queues.mark_truncated_at(start_offset);
+        }
+    }
+
+    /// Returns `true` if some backlog still counts records below the log start offset.
+    pub(crate) fn has_truncated_backlogs(&self) -> bool {
+        !self.queues.truncated().is_empty()
+    }
+
+    /// Takes the number of held records that a rescan or a replay did not find.
+    pub(crate) fn take_missing(&mut self) -> u64 {
+        std::mem::take(&mut self.rescan.missing_count)
+    }
+}
+
 impl Progress {
     /// Starts to load the evicted records of a key.
     pub(super) fn load_key(&mut self, key: u64) {
@@ -155,13 +189,6 @@ impl Progress {
         self.keys.queues.loading().first().map(|(from, _)| self.keys.rescan.position.max(*from))
     }
 
-    /// Returns `true` if a record without a delay is unsettled, and in the evicted part of its key's backlog.
-    pub(crate) fn is_in_overflow(&self, offset: u64, key: u64) -> bool {
-        let overflow = self.keys.queues.get(key).and_then(|queue| queue.overflow);
-        overflow.is_some_and(|rest| (rest.from..=rest.last).contains(&offset))
-            && !self.keys.out_of_order.contains_key(&offset)
-    }
-
     /// Registers a record without a delay that a rescan has found. `key` is its key hash, or 0.
     /// Returns `true` if the rescan was looking for it.
     pub fn offer_rescanned(&mut self, policy: &Policy, offset: u64, key: u64) -> bool {
@@ -195,14 +222,6 @@ impl Progress {
         is_held
     }
 
-    /// Notes that a rescan has passed over a record without a delay, which will not be delivered.
-    pub(crate) fn skip_rescanned(&mut self, offset: u64, key: u64) {
-        let overflow = self.keys.queues.get(key).and_then(|queue| queue.overflow);
-        if overflow.is_some_and(|rest| rest.is_loading && (rest.from..=rest.last).contains(&offset)) {
-            self.keys.queues.offsets.located.remove(offset);
-        }
-    }
-
     /// Advances the rescan to `to`. Returns the number of evicted records that turned out to be gone.
     pub fn advance_rescan(&mut self, to: u64) -> u64 {
         self.keys.rescan.position = self.keys.rescan.position.max(to.min(self.next));
@@ -210,6 +229,6 @@ impl Progress {
             self.keys.rescan.record_position(&mut self.keys.queues);
             self.unblock_finished();
         }
-        self.take_missing()
+        self.keys.take_missing()
     }
 }

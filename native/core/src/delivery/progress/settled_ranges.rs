@@ -37,7 +37,7 @@ impl Progress {
         add(&mut self.keys.early.range(from..).map(|(offset, _)| single(*offset)));
         add(&mut self.keys.queues.located_from(from));
         add(&mut self.parked.iter_from(from).map(|(due, _)| single(due.offset)));
-        if let Some(schedule) = &self.schedule {
+        if let Some(schedule) = &self.delays.schedule {
             add(&mut schedule.loaded_from(from).map(|due| single(due.offset)));
             add(&mut schedule.located_from(from));
         }

@@ -5,8 +5,7 @@
 //! Restored delayed records have no such property, so a seek first reads the log to locate them.
 
 use super::page_format::EntryId;
-use super::{Progress, Saved};
-use crate::delivery::due_index::Due;
+use super::{Pages, Progress, Saved};
 use std::collections::BTreeMap;
 use std::ops::Range;
 
@@ -57,29 +56,131 @@ impl Settlement {
 }
 
 #[derive(Clone, Debug, Default)]
-pub(super) struct Settlements {
+pub(crate) struct Settlements {
     /// The end and the cause of each range, by its start. Ranges do not overlap.
-    pub ranges: BTreeMap<u64, (u64, Settlement)>,
+    pub(super) ranges: BTreeMap<u64, (u64, Settlement)>,
     /// Below this offset, a record outside the ranges has an unknown cause.
-    pub known_from: u64,
+    pub(super) known_from: u64,
     /// The end and the cause of each settled backlog, by its key and start. `ranges` take precedence.
-    pub backlogs: BTreeMap<(u64, u64), (u64, Settlement)>,
+    pub(super) backlogs: BTreeMap<(u64, u64), (u64, Settlement)>,
     /// A lower bound for the ends of those.
     first_backlog_end: u64,
-    /// The delayed records that were found below `located_to`, in the part of the schedule that is not loaded.
-    located_delays: Vec<Due>,
-    located_to: u64,
 }
 
 impl Settlements {
     /// Returns the number of entries in the paged state.
-    pub fn count(&self) -> usize {
+    pub(super) fn count(&self) -> usize {
         self.ranges.len() + self.backlogs.len()
     }
 
     fn backlog_cause(&self, offset: u64, key: u64) -> Option<Settlement> {
         let mut earlier = self.backlogs.range((key, 0)..=(key, offset)).rev();
         earlier.find(|(_, (end, _))| offset < *end).map(|(_, (_, cause))| *cause)
+    }
+
+    /// See [`Progress::start_position`].
+    fn start_position(&self) -> u64 {
+        match self.ranges.get(&0) {
+            Some(&(end, Settlement::BeforeStart)) => end,
+            _ => 0,
+        }
+    }
+
+    /// Stops reporting the records below `end` as acknowledged.
+    pub(crate) fn forget_acks_below(&mut self, end: u64) {
+        self.known_from = self.known_from.max(end);
+    }
+
+    /// Sets the cause of a range of records.
+    fn record(&mut self, pages: &mut Pages, Range { mut start, mut end }: Range<u64>, cause: Settlement) {
+        if start >= end {
+            return;
+        }
+        self.erase(pages, start..end);
+        if self.ranges.get(&end).is_some_and(|(_, next)| *next == cause) {
+            end = self.remove(pages, end);
+        }
+        let before = self.ranges.range(..start).next_back();
+        if let Some((first, _)) = before.filter(|(_, range)| **range == (start, cause)) {
+            start = *first;
+        }
+        self.put(pages, start, end, cause);
+        while self.ranges.len() > RANGES_MAX {
+            // Retention depends on the start position, so that range stays.
+            let mut evictable = self.ranges.range(self.start_position()..);
+            let first = *evictable.next().expect("there are ranges").0;
+            let end = self.remove(pages, first);
+            self.forget_acks_below(end);
+        }
+    }
+
+    /// Marks the parts of a range that have no cause as unknown.
+    fn record_unknown(&mut self, pages: &mut Pages, Range { mut start, end }: Range<u64>) {
+        while start < end {
+            let ranges = &self.ranges;
+            start = ranges.range(..=start).next_back().map_or(start, |(_, (end, _))| start.max(*end));
+            let gap_end = ranges.range(start..).next().map_or(end, |(first, _)| end.min(*first));
+            self.record(pages, start..gap_end, Settlement::Unknown);
+            start = start.max(gap_end);
+        }
+    }
+
+    /// Removes the causes of a range of records.
+    fn erase(&mut self, pages: &mut Pages, Range { start, end }: Range<u64>) {
+        while let Some((&first, &(last_end, cause))) =
+            self.ranges.range(..end).next_back().filter(|(_, (last_end, _))| *last_end > start)
+        {
+            self.remove(pages, first);
+            if last_end > end {
+                self.put(pages, end, last_end, cause);
+            }
+            if first < start {
+                self.put(pages, first, start, cause);
+            }
+        }
+    }
+
+    /// Removes the causes from `offset` on, because those records will be settled again.
+    pub(super) fn forget_from(&mut self, pages: &mut Pages, offset: u64) {
+        self.erase(pages, offset..u64::MAX);
+        self.known_from = self.known_from.min(offset);
+        self.first_backlog_end = 0;
+        self.backlogs.retain(|&(key, start), (end, _)| {
+            if *end > offset {
+                *end = offset;
+                pages.note(EntryId::SettledBacklog(key, start));
+            }
+            start < offset
+        });
+    }
+
+    /// Removes the ranges that end at or below `start_offset`.
+    pub(super) fn forget_below(&mut self, pages: &mut Pages, start_offset: u64) {
+        while let Some((&first, _)) =
+            self.ranges.first_key_value().filter(|(_, (end, _))| *end <= start_offset)
+        {
+            self.remove(pages, first);
+        }
+        if self.first_backlog_end <= start_offset {
+            self.backlogs.retain(|&(key, start), (end, _)| {
+                if *end <= start_offset {
+                    pages.note(EntryId::SettledBacklog(key, start));
+                }
+                *end > start_offset
+            });
+            self.first_backlog_end = self.backlogs.values().map(|it| it.0).min().unwrap_or(u64::MAX);
+        }
+    }
+
+    fn put(&mut self, pages: &mut Pages, start: u64, end: u64, cause: Settlement) {
+        self.ranges.insert(start, (end, cause));
+        pages.note(EntryId::Settled(start));
+    }
+
+    /// Removes the range with this start, and returns its end.
+    fn remove(&mut self, pages: &mut Pages, start: u64) -> u64 {
+        pages.note(EntryId::Settled(start));
+        self.ranges.remove(&start).expect("the range exists").0
     }
 }
 
@@ -100,109 +201,19 @@ impl Progress {
     /// Marks the records that the first seek has skipped as preceding the start position.
     pub(crate) fn mark_start_position(&mut self) {
         if let Some(&(end, Settlement::Skipped)) = self.settlements.ranges.get(&0) {
-            self.put_range(0, end, Settlement::BeforeStart);
+            self.settlements.put(&mut self.pages, 0, end, Settlement::BeforeStart);
         }
     }
 
     /// Returns the offset below which the subscription never had the records, or 0.
     #[must_use]
     pub fn start_position(&self) -> u64 {
-        match self.settlements.ranges.get(&0) {
-            Some(&(end, Settlement::BeforeStart)) => end,
-            _ => 0,
-        }
-    }
-
-    /// Stops reporting the records below `end` as acknowledged.
-    pub(crate) fn forget_acks_below(&mut self, end: u64) {
-        self.settlements.known_from = self.settlements.known_from.max(end);
+        self.settlements.start_position()
     }
 
     /// Sets the cause of a range of records.
-    pub(crate) fn record_settlement(&mut self, Range { mut start, mut end }: Range<u64>, cause: Settlement) {
-        if start >= end {
-            return;
-        }
-        self.erase_settlements(start..end);
-        if self.settlements.ranges.get(&end).is_some_and(|(_, next)| *next == cause) {
-            end = self.remove_range(end);
-        }
-        let before = self.settlements.ranges.range(..start).next_back();
-        if let Some((first, _)) = before.filter(|(_, range)| **range == (start, cause)) {
-            start = *first;
-        }
-        self.put_range(start, end, cause);
-        while self.settlements.ranges.len() > RANGES_MAX {
-            // Retention depends on the start position, so that range stays.
-            let mut evictable = self.settlements.ranges.range(self.start_position()..);
-            let first = *evictable.next().expect("there are ranges").0;
-            let end = self.remove_range(first);
-            self.forget_acks_below(end);
-        }
-    }
-
-    /// Removes the causes of a range of records.
-    fn erase_settlements(&mut self, Range { start, end }: Range<u64>) {
-        while let Some((&first, &(last_end, cause))) =
-            self.settlements.ranges.range(..end).next_back().filter(|(_, (last_end, _))| *last_end > start)
-        {
-            self.remove_range(first);
-            if last_end > end {
-                self.put_range(end, last_end, cause);
-            }
-            if first < start {
-                self.put_range(first, start, cause);
-            }
-        }
-    }
-
-    /// Removes the causes from `offset` on, because those records will be settled again.
-    pub(super) fn forget_settlements_from(&mut self, offset: u64) {
-        self.erase_settlements(offset..u64::MAX);
-        self.settlements.known_from = self.settlements.known_from.min(offset);
-        let Self { settlements, pages, .. } = self;
-        settlements.first_backlog_end = 0;
-        settlements.backlogs.retain(|&(key, start), (end, _)| {
-            if *end > offset {
-                *end = offset;
-                pages.note(EntryId::SettledBacklog(key, start));
-            }
-            start < offset
-        });
-    }
-
-    /// Removes the ranges that end at or below `start_offset`.
-    pub(super) fn forget_settlements_below(&mut self, start_offset: u64) {
-        if self.schedule.as_ref().is_none_or(|schedule| schedule.unloaded().is_empty()) {
-            self.settlements.located_delays = Vec::new();
-        }
-        while let Some((&first, _)) =
-            self.settlements.ranges.first_key_value().filter(|(_, (end, _))| *end <= start_offset)
-        {
-            self.remove_range(first);
-        }
-        let Self { settlements, pages, .. } = self;
-        if settlements.first_backlog_end <= start_offset {
-            settlements.backlogs.retain(|&(key, start), (end, _)| {
-                if *end <= start_offset {
-                    pages.note(EntryId::SettledBacklog(key, start));
-                }
-                *end > start_offset
-            });
-            settlements.first_backlog_end =
-                settlements.backlogs.values().map(|it| it.0).min().unwrap_or(u64::MAX);
-        }
-    }
-
-    fn put_range(&mut self, start: u64, end: u64, cause: Settlement) {
-        self.settlements.ranges.insert(start, (end, cause));
-        self.pages.note(EntryId::Settled(start));
-    }
-
-    /// Removes the range with this start, and returns its end.
-    fn remove_range(&mut self, start: u64) -> u64 {
-        self.pages.note(EntryId::Settled(start));
-        self.settlements.ranges.remove(&start).expect("the range exists").0
+    pub(crate) fn record_settlement(&mut self, offsets: Range<u64>, cause: Settlement) {
+        self.settlements.record(&mut self.pages, offsets, cause);
     }
 
     /// Sets the cause of all unsettled records below `end`, which the caller settles next.
@@ -210,28 +221,15 @@ impl Progress {
         let unread_from = self.unread_from();
         let inferred_from = if self.infers_keys() { self.next } else { u64::MAX };
         let unlocated = inferred_from.min(self.record_backlogs_below(end, cause));
-        self.record_unknown(unlocated..unread_from.min(end));
-        for range in self.unlocated_delays().collect::<Vec<_>>() {
-            self.record_unknown(range.start..range.end.min(end));
+        self.settlements.record_unknown(&mut self.pages, unlocated..unread_from.min(end));
+        for range in self.delays.unlocated().collect::<Vec<_>>() {
+            self.settlements.record_unknown(&mut self.pages, range.start..range.end.min(end));
         }
         for run in self.located_below(end).chunk_by(|one, next| one + 1 == *next) {
             self.record_settlement(run[0]..run[0] + run.len() as u64, cause);
         }
         self.record_unread(unread_from..end, cause);
-        (self.settlements.located_delays, self.settlements.located_to) = (Vec::new(), 0);
-    }
-
-    /// Iterates over the ranges that may contain pending delayed records whose offsets are unknown.
-    pub(crate) fn unlocated_delays(&self) -> impl Iterator<Item = Range<u64>> + '_ {
-        let unloaded = self.schedule.iter().flat_map(|schedule| schedule.unloaded());
-        let rest = unloaded.map(|range| range.start.max(self.settlements.located_to)..range.end);
-        rest.filter(|range| !range.is_empty())
-    }
-
-    /// Registers the delayed records of the first of [`Progress::unlocated_delays`], up to offset `to`.
-    pub(crate) fn locate_delays(&mut self, found: Vec<Due>, to: u64) {
-        self.settlements.located_delays.extend(found);
-        self.settlements.located_to = to;
+        self.delays.forget_located();
     }
 
     /// Sets the cause of a range that was never scanned. It omits the records that are settled already, which a
@@ -282,25 +280,13 @@ impl Progress {
         first_omitted
     }
 
-    /// Marks the parts of a range that have no cause as unknown.
-    fn record_unknown(&mut self, Range { mut start, end }: Range<u64>) {
-        while start < end {
-            let ranges = &self.settlements.ranges;
-            start = ranges.range(..=start).next_back().map_or(start, |(_, (end, _))| start.max(*end));
-            let gap_end = ranges.range(start..).next().map_or(end, |(first, _)| end.min(*first));
-            self.record_settlement(start..gap_end, Settlement::Unknown);
-            start = start.max(gap_end);
-        }
-    }
-
     /// Returns the sorted offsets of the scanned, unsettled records below `end` that are known one by one.
     fn located_below(&self, end: u64) -> Vec<u64> {
         let queues = self.keys.queues.by_first().range(..(end, 0));
         let held = queues.filter_map(|(_, key)| self.keys.queues.get(*key)).flat_map(|queue| &queue.held);
         let restored = self.resumed.listed.range(self.next..).filter(|(_, saved)| **saved != Saved::Settled);
-        let located =
-            self.settlements.located_delays.iter().filter(|due| self.is_delayed(due.offset, due.ns));
-        let scheduled = self.schedule.iter().flat_map(|schedule| {
+        let located = self.delays.located().iter().filter(|due| self.is_delayed(due.offset, due.ns));
+        let scheduled = self.delays.schedule.iter().flat_map(|schedule| {
             let pending = schedule.loaded_from(0).chain(located.clone().copied());
             pending.filter(|due| !schedule.is_acked(due.offset))
         });

@@ -90,7 +90,7 @@ impl Progress {
         // The first key has the fewest active records, so at its limit only unlimited key 0 is eligible.
         let key = if (1..=queue.active_count).contains(&policy.in_flight_per_key_max) { 0 } else { first };
         let offset = self.keys.queues.get(key)?.next_offset()?;
-        let has_room = self.open.can_open(policy) && (!policy.is_fair || self.may_lease(policy));
+        let has_room = self.open.can_open(policy) && (!policy.is_fair || self.leases().may_grant(policy));
         (has_room && !self.is_replaying()).then_some((key, offset))
     }
 
@@ -138,7 +138,7 @@ impl Progress {
         if let Some(open) = self.open.get_mut(offset).filter(|open| !open.has_turn) {
             open.key = key.unwrap_or(open.key);
             self.park(offset);
-            self.queue_parked(offset);
+            self.keys.queue_parked(&mut self.parked, offset);
         }
     }
 }

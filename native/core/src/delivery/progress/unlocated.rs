@@ -20,7 +20,7 @@ impl Progress {
     /// Iterates over the ranges whose unsettled records delivery has yet to find in the log.
     fn unloaded_ranges(&self) -> impl Iterator<Item = Range<u64>> + '_ {
         let replayed = (!self.resumed.held.is_empty()).then_some(self.next..self.resumed.end);
-        let delayed = self.schedule.iter().flat_map(|it| it.unloaded()).cloned();
+        let delayed = self.delays.schedule.iter().flat_map(|it| it.unloaded()).cloned();
         delayed.chain(replayed).chain([self.keys.queues.unlocated()])
     }
 
@@ -59,13 +59,13 @@ impl Progress {
             return;
         }
         if let Some(due_ns) = due_ns {
-            if self.awaits_reload(offset, due_ns)
-                && let Some(schedule) = &mut self.schedule
+            if self.delays.is_pending(offset, due_ns)
+                && let Some(schedule) = &mut self.delays.schedule
             {
                 schedule.locate(offset);
             }
         } else if self.status_of(offset).is_none() && !self.resumed.listed.contains_key(&offset) {
-            if self.is_in_overflow(offset, key) {
+            if self.keys.is_in_overflow(offset, key) {
                 self.keys.queues.offsets.located.insert(offset);
             } else if self.is_in_held_range(offset, key) {
                 self.resumed.held.located.insert(offset);

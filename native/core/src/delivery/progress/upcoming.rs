@@ -36,7 +36,7 @@ impl Progress {
         let mut found: Vec<u64> = offsets.filter(|offset| is_missing(*offset)).take(count_max).collect();
         let (until_ns, count) = (now_ns.saturating_add(LEAD_NS), count_max - found.len());
         let mut due = self.parked.earliest_until(until_ns, count);
-        due.extend(self.schedule.iter().flat_map(|schedule| schedule.earliest_until(until_ns, count)));
+        due.extend(self.delays.schedule.iter().flat_map(|schedule| schedule.earliest_until(until_ns, count)));
         due.sort_unstable();
         found.extend(due.iter().map(|due| due.offset).filter(|offset| is_missing(*offset)).take(count));
         found

@@ -12,7 +12,7 @@ fn has_unblocked(progress: &Progress) -> bool {
     progress.first_ready(0).is_some()
         || progress.rescan_from().is_some()
         || progress.keys.has_unblocked_keys()
-        || progress.has_woken()
+        || progress.parked.has_woken()
 }
 
 impl Subscription {
@@ -68,7 +68,7 @@ impl Subscription {
         let progress = &mut self.sources[at as usize].progress;
         let AckId { offset, attempt, .. } = id;
         // An ack is true whichever lease it is for, so only the other actions pay for this lookup.
-        if action != AckAction::Ack && progress.has_other_lease(offset, id.until_ms) {
+        if action != AckAction::Ack && progress.leases().has_other(offset, id.until_ms) {
             return Err(AckError::Stale);
         }
         if accepts_late {
@@ -124,7 +124,7 @@ impl Subscription {
             let source = &mut self.sources[at as usize];
             source.checked.unread = None;
             source.unread = UnreadScan::new(source.unread.from);
-            source.progress.unread_delays = None;
+            source.progress.delays.unread = None;
             source.progress.skip_settled_prefix();
             self.has_freed = true;
             self.forget_ended_trial();
@@ -147,7 +147,7 @@ impl Subscription {
         if is_promoted {
             if offset >= source.progress.unread_from() {
                 source.unread.due_ns = source.unread.due_ns.min(now_ns);
-                source.progress.unread_delays = None;
+                source.progress.delays.unread = None;
             }
             self.has_freed = true;
             self.changed(at, Unwritten::Settled);
@@ -211,7 +211,7 @@ impl Subscription {
         const JITTER_NS: i64 = 100_000_000;
         if lag_ns - std::mem::replace(&mut self.policy.clock_lag_ns, lag_ns) > JITTER_NS {
             for at in (0_u32..).take(self.sources.len()) {
-                if self.sources[at as usize].progress.has_delayed() {
+                if self.sources[at as usize].progress.delays.has_pending() {
                     self.sources[at as usize].progress.reset_release_time();
                     self.changed(at, Unwritten::Nothing);
                 }
@@ -234,10 +234,15 @@ impl Subscription {
                 self.stalled.extend(source.progress.open.released());
             }
             self.counts.expired += over as u64;
-            timeouts.extend(source.progress.take_timeouts().into_iter().map(|timeout| (at, timeout)));
+            timeouts.extend(
+                std::mem::take(&mut source.progress.failures.timeouts)
+                    .into_iter()
+                    .map(|timeout| (at, timeout)),
+            );
             is_ready |= source.burst.expire(now_ns);
             is_ready |= source.progress.release_due(&self.policy, now_ns);
-            is_ready |= has_unblocked(&source.progress) || source.progress.needs_reload(&self.policy, now_ns);
+            is_ready |=
+                has_unblocked(&source.progress) || source.progress.delays.needs_reload(&self.policy, now_ns);
             self.changed(at, if over > 0 { Unwritten::Delivered } else { Unwritten::Nothing });
         }
         if !timeouts.is_empty() {
@@ -280,7 +285,7 @@ impl Subscription {
     /// record is dead-lettered instead of waiting for another retry.
     pub fn set_over_limit(&mut self, partition_id: PartitionId, end: u64, now_ns: i64) {
         if let Some(&at) = self.by_partition_id.get(&partition_id) {
-            self.sources[at as usize].progress.set_over_limit(end, now_ns);
+            self.sources[at as usize].progress.failures.set_over_limit(end, now_ns);
         }
     }
 

@@ -176,7 +176,7 @@ impl Subscription {
             let (partition, progress) = (source.id(), &mut source.progress);
             if self.policy.by_key {
                 let keys = progress.claimant_keys(source.is_redrive, KeyClaims::PENDING_MAX);
-                let unknown = (source.is_redrive && progress.has_unreplayed_leases()).then_some(ALL_KEYS);
+                let unknown = (source.is_redrive && progress.leases().has_unreplayed()).then_some(ALL_KEYS);
                 claimants.extend(keys.chain(unknown).map(|key| (key, partition)));
             }
             progress.open.has_claimants = claimants.len() > before;
@@ -227,12 +227,12 @@ impl Subscription {
     fn leased_claimed_keys(&self, log: &Log) -> Option<HashSet<u64>> {
         let mut keys = HashSet::new();
         for source in &self.sources {
-            if source.progress.has_unreplayed_leases()
+            if source.progress.leases().has_unreplayed()
                 && !log.topics().is_deleted(source.topic, source.topic_id)
             {
                 return None;
             }
-            keys.extend(source.progress.leased_keys(&self.claims.by_key));
+            keys.extend(source.progress.leases().keys_among(&self.claims.by_key));
         }
         Some(keys)
     }

@@ -40,7 +40,7 @@ impl UnreadScan {
                 if record.offset as u64 >= from && !progress.is_cancelled(record.offset as u64) {
                     let due_ns = delay::due_ns(record.headers, append_ns);
                     self.due_ns = self.due_ns.min(due_ns.unwrap_or(append_ns));
-                    if progress.is_promoted(record.offset as u64) {
+                    if progress.delays.is_promoted(record.offset as u64) {
                         // The time of the promotion is not stored.
                         self.due_ns = self.due_ns.min(log.now_ns());
                     }
@@ -88,7 +88,7 @@ impl Subscription {
 
 fn due_count(source: &mut Source, log: &Log, now_ns: i64) -> u64 {
     let (from, progress) = (unread_from(source, log), &source.progress);
-    let unread = progress.unread_delays.as_ref().filter(|it| it.from == from);
+    let unread = progress.delays.unread.as_ref().filter(|it| it.from == from);
     let not_due = progress.not_due_count(now_ns) + unread.map_or(0, |it| it.count_after(now_ns));
     let due = source.backlog(log).saturating_sub(not_due);
     if due == 0 || oldest_due_ns(source, log, &mut 0) > now_ns {
@@ -105,7 +105,7 @@ fn unread_from(source: &Source, log: &Log) -> u64 {
 fn find_unread_delays(source: &mut Source, log: &Log) -> usize {
     let (partition, from, now_ns) = (log.partition(source.handle), unread_from(source, log), log.now_ns());
     let progress = &mut source.progress;
-    let known = progress.unread_delays.take().filter(|it| it.from == from);
+    let known = progress.delays.unread.take().filter(|it| it.from == from);
     let held_from = log.delay_hold(source.handle);
     if from.max(held_from) >= partition.last_stable_offset() {
         return 0;
@@ -121,7 +121,7 @@ fn find_unread_delays(source: &mut Source, log: &Log) -> usize {
         for record in batch::records(batch.bytes, &mut inflated).into_iter().flatten().flatten() {
             bytes += RECORD_BYTES;
             let offset = record.offset as u64;
-            if offset >= first && !progress.is_cancelled(offset) && !progress.is_promoted(offset) {
+            if offset >= first && !progress.is_cancelled(offset) && !progress.delays.is_promoted(offset) {
                 let due_ns = log.storage.clock.reported_due_ns(record.headers, append_ns);
                 found.extend(due_ns.filter(|ns| *ns > now_ns));
             }
@@ -130,7 +130,7 @@ fn find_unread_delays(source: &mut Source, log: &Log) -> usize {
         unread.to = batch.end();
     }
     unread.extend(found);
-    progress.unread_delays = Some(unread);
+    progress.delays.unread = Some(unread);
     bytes
 }
 

@@ -216,9 +216,9 @@ impl Source {
             self.removed_count(log) == 0 && partition.is_hidden_count_exact(progress.unread_from());
         progress.is_counted()
             && !progress.is_invalid()
-            && !progress.has_truncated_backlogs()
+            && !progress.keys.has_truncated_backlogs()
             && progress.since_ns == 0
-            && !progress.may_count_removed_delays(partition.retained_start)
+            && !progress.delays.may_count_removed(partition.retained_start)
             && (is_dense || progress.left_count(partition.last_stable_offset()) == 0)
     }
 
@@ -250,7 +250,7 @@ impl Source {
                 - self.in_flight
                 - postponed,
             held: progress.keys.held_count(policy) + progress.open.fenced_count() as u64,
-            delayed: progress.delayed_count() + postponed,
+            delayed: progress.delays.count() + postponed,
             dead: dead as u64,
             bytes: u64::try_from(bytes).unwrap_or(u64::MAX),
             oldest_ns: 0,

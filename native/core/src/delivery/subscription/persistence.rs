@@ -39,10 +39,10 @@ impl Subscription {
         }
         if progress.filter_history.rejected > progress.filter_history.of(self.filter_id).rejected {
             // The records that an earlier filter rejected cannot be told from acknowledged ones.
-            progress.forget_acks_below(progress.unread_from());
+            progress.settlements.forget_acks_below(progress.unread_from());
         }
         progress.configure(&self.policy, !self.filter.is_empty());
-        progress.note_start_offset(partition.start_offset());
+        progress.keys.note_start_offset(partition.start_offset());
         self.before += progress.totals;
         let source = &mut self.sources[at as usize];
         source.has_leases = progress.inherited_counts().1 > 0;

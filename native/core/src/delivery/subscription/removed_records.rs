@@ -116,7 +116,8 @@ impl Subscription {
         let mut pass = Pass::new(encoder, &DRY_RUN, now_ns, &mut out);
         for at in self.indexes(partitions) {
             let source = &mut self.sources[at as usize];
-            let is_known = source.is_counted(log) && !source.progress.needs_reload(&self.policy, now_ns);
+            let is_known =
+                source.is_counted(log) && !source.progress.delays.needs_reload(&self.policy, now_ns);
             if is_known || log.topics().is_deleted(source.topic, source.topic_id) {
                 continue;
             }
@@ -140,7 +141,7 @@ impl Subscription {
     #[must_use]
     pub fn needs_reload(&self, partitions: Range<usize>, now_ns: i64) -> bool {
         let mut all = self.indexes(partitions).map(|at| &self.sources[at as usize].progress);
-        all.any(|it| it.needs_reload(&self.policy, now_ns) || it.delays_retention())
+        all.any(|it| it.delays.needs_reload(&self.policy, now_ns) || it.delays_retention())
     }
 
     fn indexes(&self, partitions: Range<usize>) -> Range<u32> {

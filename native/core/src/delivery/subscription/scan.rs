@@ -353,7 +353,7 @@ impl Scan<'_> {
             if self.policy.is_fair && !self.is_dry_run && self.waits_for_key(offset) {
                 continue;
             }
-            if !self.source.progress.may_lease(self.policy) {
+            if !self.source.progress.leases().may_grant(self.policy) {
                 return true;
             }
             if self.is_full() || self.is_over_budget() {
@@ -538,7 +538,7 @@ impl Scan<'_> {
                 && leases
                 && !self.policy.drops_oldest
                 && !self.is_dry_run
-                && self.source.progress.may_lease(self.policy)
+                && self.source.progress.leases().may_grant(self.policy)
             {
                 if is_ordered || self.acquire_key(&record, offset) {
                     self.deliver(batch, &record, offset);

@@ -28,14 +28,14 @@ impl Subscription {
             let page = page.filter(|page| page.partition_id() == source.id());
             let page = page.map(|page| Arc::clone(page).committed(partition));
             loop {
-                let Some(range) = source.progress.unlocated_delays().next() else { break };
+                let Some(range) = source.progress.delays.unlocated().next() else { break };
                 let from = range.start.max(partition.retained_start);
                 // A new leader shows its last records only once they are committed.
                 if from >= range.end.min(partition.last_stable_offset()) {
                     if from < range.end {
                         break;
                     }
-                    source.progress.locate_delays(Vec::new(), range.end);
+                    source.progress.delays.locate(Vec::new(), range.end);
                     continue;
                 }
                 if scanned_bytes >= READ_SCAN_BYTES_MAX {
@@ -52,7 +52,7 @@ impl Subscription {
                     scanned_bytes += ENVELOPE_LEN + batch.bytes.len();
                     to = batch.end();
                 }
-                source.progress.locate_delays(found, to.clamp(from + 1, range.end));
+                source.progress.delays.locate(found, to.clamp(from + 1, range.end));
             }
         }
         Ok(true)

@@ -82,7 +82,7 @@ impl Subscription {
                 let last = summary.last_due.entry(source.topic_id).or_default();
                 *last = (last.0.max(due_ns), last.1 || has_unloaded);
             }
-            for (consumer, leased_ns, offset) in source.progress.leases() {
+            for (consumer, leased_ns, offset) in source.progress.lease_holders() {
                 let leases = summary.consumers.entry(consumer).or_default();
                 leases.count += 1;
                 leases.oldest.push((leased_ns, source.id(), offset));

@@ -71,7 +71,7 @@ impl Subscription {
                 let record = record.expect("stored batches were verified");
                 let offset = u64::try_from(record.offset).unwrap_or_default();
                 // Delivery takes a record that an earlier filter rejected if the current one matches it.
-                if offset >= from && (filter.takes(&record) || !progress.was_filtered(offset)) {
+                if offset >= from && (filter.takes(&record) || !progress.filtered.contains(offset)) {
                     let due_ns = delay::due_ns(record.headers, batch.envelope.append_ns);
                     progress.locate(offset, key_hash(&record), due_ns);
                 }

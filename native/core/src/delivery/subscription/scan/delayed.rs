@@ -30,7 +30,7 @@ impl Scan<'_> {
         let Some(left_ns) = due_ns.map(|due_ns| due_ns - self.now_ns).filter(|ns| *ns > 0) else {
             return false;
         };
-        if self.source.progress.is_promoted(offset) {
+        if self.source.progress.delays.is_promoted(offset) {
             return false;
         }
         let wait_ns = if self.log.storage.clock.behind_wall_ns > 0 {
@@ -46,7 +46,7 @@ impl Scan<'_> {
     /// Like [`Scan::deliver_available`], for a partition with delayed or parked records.
     pub(super) fn deliver_with_delayed(&mut self) -> bool {
         // The reload takes priority over other disk reads only once it is holding up a message.
-        if self.source.progress.has_overdue(self.policy, self.now_ns) {
+        if self.source.progress.delays.has_overdue(self.policy, self.now_ns) {
             self.reload();
         }
         self.source.progress.release_due(self.policy, self.now_ns);
@@ -56,7 +56,7 @@ impl Scan<'_> {
     }
 
     pub(super) fn reload(&mut self) -> bool {
-        if !self.source.progress.needs_reload(self.policy, self.now_ns) && !self.is_dry_run {
+        if !self.source.progress.delays.needs_reload(self.policy, self.now_ns) && !self.is_dry_run {
             return true;
         }
         while let Some(range) = self.source.progress.reload_range() {
@@ -80,7 +80,7 @@ impl Scan<'_> {
                 }),
             };
             let Some(to) = to else { return false };
-            self.lost += self.source.progress.advance_reload(to.min(range.end));
+            self.lost += self.source.progress.delays.advance_reload(to.min(range.end));
             self.unwritten = self.unwritten.max(Unwritten::Delivered);
         }
         true
@@ -109,13 +109,13 @@ impl Scan<'_> {
                 if self.filter.takes(&record) {
                     self.source.progress.reload_delayed(offset, due_ns);
                     count += 1;
-                } else if self.source.progress.awaits_reload(offset, due_ns) {
+                } else if self.source.progress.delays.is_pending(offset, due_ns) {
                     // The filter may have changed during the delay.
                     self.note_filtered(offset);
                 }
             }
             self.index_ahead(&batch, page, count);
-            self.lost += self.source.progress.advance_reload(batch.end().min(range.end));
+            self.lost += self.source.progress.delays.advance_reload(batch.end().min(range.end));
         }
         true
     }

@@ -13,15 +13,15 @@ impl Scan<'_> {
         let is_unknown = removed > 0
             || !progress.is_counted()
             || progress.since_ns != 0
-            || progress.has_truncated_backlogs();
+            || progress.keys.has_truncated_backlogs();
         let is_checked = self.source.checked.unread == Some((removed, progress.next(), progress.seeks()));
         let (policy, now_ns) = (self.policy, self.now_ns);
         let wants_delays = |progress: &Progress| {
-            progress.may_count_removed_delays(partition.retained_start)
-                || progress.needs_reload(policy, now_ns)
+            progress.delays.may_count_removed(partition.retained_start)
+                || progress.delays.needs_reload(policy, now_ns)
         };
         let is_wanted = is_unknown && !is_checked || wants_delays(progress);
-        if is_wanted && !progress.awaits_acks(self.now_ns) {
+        if is_wanted && !progress.leases().awaits_acks(self.now_ns) {
             progress.reopen_detached(self.policy, self.now_ns);
             self.new_records();
             if self.is_interrupted() {
@@ -37,7 +37,7 @@ impl Scan<'_> {
                 return false;
             }
         }
-        if self.source.progress.has_truncated_backlogs() {
+        if self.source.progress.keys.has_truncated_backlogs() {
             self.source.progress.load_truncated_keys(self.policy);
             if !self.rescan() {
                 return false;

@@ -12,7 +12,7 @@ impl Scan<'_> {
     pub fn look_ahead(&mut self) -> bool {
         let budget = std::mem::replace(&mut self.budget_bytes, LOOK_AHEAD_BYTES);
         self.source.progress.reopen_detached(self.policy, self.now_ns);
-        if self.source.progress.has_overdue(self.policy, self.now_ns) {
+        if self.source.progress.delays.has_overdue(self.policy, self.now_ns) {
             self.reload();
         }
         self.source.progress.release_due(self.policy, self.now_ns);

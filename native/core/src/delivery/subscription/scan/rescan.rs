@@ -64,11 +64,11 @@ impl Scan<'_> {
                     count += usize::from(self.source.progress.offer_rescanned(self.policy, offset, key));
                     continue;
                 }
-                if !is_removed && self.source.progress.is_in_overflow(offset, key) {
+                if !is_removed && self.source.progress.keys.is_in_overflow(offset, key) {
                     // The filter may have changed while the record was held.
                     self.note_filtered(offset);
                 }
-                self.source.progress.skip_rescanned(offset, key);
+                self.source.progress.keys.skip_rescanned(offset, key);
             }
             self.index_ahead(&batch, page, count);
             self.lost += self.source.progress.advance_rescan(batch.end().min(end));
