@@ -2,6 +2,8 @@
 
 use super::key_shard::{Shard, table_hash};
 use super::settled_offsets::SettledOffsets;
+use crate::batch::{EVICTABLE_DELAY_S, Keyed};
+use crate::log::clock::millis;
 use hashbrown::{HashMap, HashSet};
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, BinaryHeap};
@@ -44,6 +46,22 @@ pub struct DedupEntry {
 }
 
 impl DedupEntry {
+    /// Describes a record of the batch at offset `base`. `keeps_job_ids` lets a job's entry outlive `until_ns`.
+    #[inline]
+    pub(crate) fn new(
+        Keyed { delta, key, content, job_delay_s }: Keyed,
+        (topic_id, handle): (u64, u32),
+        base: u64,
+        append_ns: i64,
+        until_ns: i64,
+        keeps_job_ids: bool,
+    ) -> Self {
+        let (offset, append_ms) = (base + u64::from(delta), millis(append_ns));
+        let may_be_job = keeps_job_ids && job_delay_s.is_some();
+        let is_evictable = job_delay_s == Some(EVICTABLE_DELAY_S);
+        Self { key, topic_id, handle, content, offset, append_ms, until_ns, may_be_job, is_evictable }
+    }
+
     fn is_kept_at(&self, now_ns: i64) -> bool {
         self.until_ns > now_ns || self.may_be_job
     }

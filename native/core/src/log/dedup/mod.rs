@@ -27,7 +27,7 @@ use super::memory::MemoryTier;
 use super::storage::Storage;
 use super::topics::config::Config;
 use crate::arena::Slice;
-use crate::batch::EVICTABLE_DELAY_S;
+use crate::batch::Keyed;
 use crate::disk::{KEY_ENTRY_LEN, KeyEntry};
 use crate::limits::WINDOW_BYTES_MAX;
 use crate::problem::{Code, Problem};
@@ -344,19 +344,8 @@ impl Deduplicator {
             found.iter().filter(|entry| entry.partition == partition).max_by_key(|entry| entry.offset);
         let known = newest.map(|&KeyEntry { content, offset, append_ns, job_delay_s, .. }| {
             let until_ns = clock.downtime.kept_until(append_ns, append_ns + window_ns);
-            let (append_ms, may_be_job) = (millis(append_ns), is_job && job_delay_s.is_some());
-            let is_evictable = job_delay_s == Some(EVICTABLE_DELAY_S);
-            DedupEntry {
-                key,
-                topic_id,
-                handle,
-                content,
-                offset,
-                append_ms,
-                until_ns,
-                may_be_job,
-                is_evictable,
-            }
+            let keyed = Keyed { delta: 0, key, content, job_delay_s };
+            DedupEntry::new(keyed, (topic_id, handle), offset, append_ns, until_ns, is_job)
         });
         Ok(known.filter(|known| known.until_ns > now_ns || known.may_be_job))
     }

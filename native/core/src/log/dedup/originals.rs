@@ -6,7 +6,7 @@
 use super::checks::{Check, PartitionId};
 use super::keys::DedupEntry;
 use super::{Blocked, RETRY_WINDOW_S};
-use crate::batch::{self, EVICTABLE_DELAY_S, Keyed, is_generated_key};
+use crate::batch::{self, Keyed, is_generated_key};
 use crate::log::clock::{millis, seconds};
 use crate::log::topics::earlier_layouts::{EarlierLayouts, Layout};
 use crate::log::{Log, NewRecord, Options};
@@ -390,24 +390,13 @@ impl Log {
         base: u64,
         append_ns: i64,
     ) {
-        let (Keyed { key, content, job_delay_s, .. }, offset) = (keyed, base + u64::from(keyed.delta));
         let partition = &self.storage.partitions[handle];
         let topic = self.storage.topics.get(partition.topic);
-        let entry = DedupEntry {
-            key,
-            topic_id: topic.id,
-            handle,
-            content,
-            offset,
-            append_ms: millis(append_ns),
-            until_ns: append_ns + seconds(topic.key_retention_s()),
-            may_be_job: job_delay_s.is_some()
-                && self.storage.dedup.job_ids.is_enabled
-                && topic.dedup_window_s() > 0,
-            is_evictable: job_delay_s == Some(EVICTABLE_DELAY_S),
-        };
+        let until_ns = append_ns + seconds(topic.key_retention_s());
+        let keeps_job_ids = self.storage.dedup.job_ids.is_enabled && topic.dedup_window_s() > 0;
+        let entry = DedupEntry::new(keyed, (topic.id, handle), base, append_ns, until_ns, keeps_job_ids);
         if is_reused {
-            self.storage.dedup.checks.invalidate((topic.id, partition.number), key);
+            self.storage.dedup.checks.invalidate((topic.id, partition.number), keyed.key);
             self.storage.dedup.keys.replace(entry);
         } else {
             self.storage.dedup.keys.insert(entry);

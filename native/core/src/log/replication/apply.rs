@@ -13,7 +13,7 @@
 
 use super::replicas::Undo;
 use super::start_offsets::StartOffset;
-use crate::batch::{self, EVICTABLE_DELAY_S, Header, Keyed};
+use crate::batch::{self, Header};
 use crate::disk::{TransactionEntry, verify_all};
 use crate::envelope::{ENVELOPE_LEN, Envelope, KIND_BATCH, KIND_TOPICS, KIND_TRUNCATION, is_local};
 use crate::limits::{CLOCK_STEP_S_MAX, KEY_BYTES_MAX};
@@ -159,23 +159,11 @@ impl Log {
             until_ns = until_ns.max(self.storage.clock.now_ns() + seconds(window_s));
         }
         self.storage.dedup.expire_ahead_of(keys.len(), self.storage.clock.now_ns());
-        for Keyed { delta, key, content, job_delay_s } in keys {
-            let offset = base + u64::from(delta);
-            let may_be_job = job_delay_s.is_some()
-                && self.storage.dedup.job_ids.is_enabled
-                && self.storage.topics.get(topic).dedup_window_s() > 0;
-            let (topic_id, is_evictable) = (envelope.topic_id, job_delay_s == Some(EVICTABLE_DELAY_S));
-            let known = DedupEntry {
-                key,
-                topic_id,
-                handle,
-                content,
-                offset,
-                append_ms,
-                until_ns,
-                may_be_job,
-                is_evictable,
-            };
+        for keyed in keys {
+            let keeps_job_ids =
+                self.storage.dedup.job_ids.is_enabled && self.storage.topics.get(topic).dedup_window_s() > 0;
+            let partition = (envelope.topic_id, handle);
+            let known = DedupEntry::new(keyed, partition, base, envelope.append_ns, until_ns, keeps_job_ids);
             self.storage.dedup.keys.restore(known, self.storage.clock.now_ns());
         }
         if let Some(entry) = transactional {
