@@ -3,7 +3,7 @@
 
 use std::ops::ControlFlow;
 
-use sprawl_core::json::publish::{Content, Item, for_each_message, parse_item, parse_legacy};
+use sprawl_core::json::publish::{Content, Item, for_each_message, legacy::parse_legacy, parse_item};
 use sprawl_core::json::write_string;
 use sprawl_core::limits::{BATCH_RECORDS_MAX, KEY_BYTES_MAX, RECORD_HEADERS_BYTES_MAX, TTL_S_MAX};
 

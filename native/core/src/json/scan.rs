@@ -6,11 +6,12 @@ use std::fmt;
 use serde::de::{Deserialize, Deserializer, IgnoredAny, MapAccess, SeqAccess, Visitor};
 
 /// A JSON value. Arrays, objects and booleans keep only a description for error messages.
-#[derive(Clone, Debug, PartialEq)]
+#[derive(Clone, Debug, Default, PartialEq)]
 pub enum Scalar<'a> {
     Text(Cow<'a, str>),
     Natural(u64),
     Number(f64),
+    #[default]
     Null,
     Other(&'static str),
 }

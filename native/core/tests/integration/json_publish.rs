@@ -4,7 +4,7 @@ use std::ops::ControlFlow;
 
 use proptest::prelude::*;
 use serde_json::{Value, json};
-use sprawl_core::json::publish::{Content, Item, for_each_message, parse_item, parse_legacy};
+use sprawl_core::json::publish::{Content, Item, for_each_message, legacy::parse_legacy, parse_item};
 use sprawl_core::limits::{
     BATCH_RECORDS_MAX, IDEMPOTENCY_KEY_BYTES_MAX, JSON_DEPTH_MAX, KEY_BYTES_MAX, PAYLOAD_BYTES_MAX,
     RECORD_HEADERS_BYTES_MAX, RECORD_HEADERS_COUNT_MAX, TTL_S_MAX,

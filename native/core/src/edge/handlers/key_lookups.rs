@@ -12,7 +12,7 @@ use crate::edge::request::route::{BATCH, FastRoute, MESSAGES_JSON, NDJSON, is_me
 use crate::edge::state::Edge;
 use crate::http::Known;
 use crate::json::ndjson::{last_line_end, parse_line, split_lines};
-use crate::json::publish::{Item, for_each_message, parse_legacy};
+use crate::json::publish::{Item, for_each_message, legacy::parse_legacy};
 use crate::log::{KeyQuery, Log, NewRecord, Options, Producer};
 use memchr::memmem;
 use std::ops::ControlFlow;

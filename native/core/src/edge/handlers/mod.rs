@@ -7,6 +7,7 @@ pub mod consume;
 mod import;
 mod internal_records;
 mod key_lookups;
+mod legacy_publish;
 pub(super) mod lookup;
 pub(super) mod ndjson;
 pub(super) mod publish;

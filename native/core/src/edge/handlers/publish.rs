@@ -1,13 +1,11 @@
-//! Publish handlers for raw bodies, JSON batches, NDJSON, binary batches and the legacy `/publish`.
+//! Publish handlers for raw bodies, JSON batches, NDJSON and binary batches.
 
 use crate::batch::{self, BatchError, Verified};
 use crate::edge::awaited_slots::ANY_SLOT;
 use crate::edge::rate_limits::Address;
 use crate::edge::read::encode::write_id;
 use crate::edge::request::exchange::Exchange;
-use crate::edge::request::publish_params::{
-    PublishOptions, check_legacy_head, check_record, delay_values, level, parse_ttl_header, reject_dry_run,
-};
+use crate::edge::request::publish_params::{PublishOptions, check_record, delay_values, parse_ttl_header};
 use crate::edge::request::route::{BATCH, IMPORT, MESSAGES_JSON, NDJSON, is_media_type};
 use crate::edge::request::warnings::Warnings;
 use crate::edge::state::Edge;
@@ -16,8 +14,7 @@ use crate::http::known_headers::{is_cloud_event_attribute, record_header_name};
 use crate::http::response::{self, write_number};
 use crate::json::batch_detection::may_be_batch;
 use crate::json::ndjson::{parse_line, split_lines};
-use crate::json::publish::{Item, LegacyPublish, for_each_message, parse_legacy};
-use crate::json::write_string;
+use crate::json::publish::{Content, Item, for_each_message};
 use crate::limits;
 use crate::log::Level;
 use crate::log::{BatchReceipt, Config, NewRecord, Options, Receipt};
@@ -45,7 +42,7 @@ impl Durability {
 }
 
 /// Converts a TTL in seconds. 0 becomes `None`, the topic's default.
-fn ttl(seconds: Option<u64>) -> Option<u32> {
+pub(super) fn ttl(seconds: Option<u64>) -> Option<u32> {
     seconds.filter(|s| *s > 0).map(|s| u32::try_from(s).unwrap_or(u32::MAX))
 }
 
@@ -285,7 +282,10 @@ impl Edge {
                 }
                 let receipt = item
                     .and_then(|item| edge.publish_item(index, &item, &requested.options, exchange.now_ns));
-                edge.write_result(receipt.as_ref(), durability, &mut results);
+                match &receipt {
+                    Ok(receipt) => edge.write_receipt(receipt, durability, &mut results),
+                    Err(problem) => Self::write_problem_item(problem, &mut results),
+                }
                 ControlFlow::Continue(())
             })
             .map(|_| durability)
@@ -563,79 +563,6 @@ impl Edge {
         self.write_tail(first, durability, out);
     }
 
-    /// Serves the legacy `POST /publish`.
-    pub(crate) fn post_legacy(
-        &mut self,
-        exchange: &Exchange<'_>,
-        body: &[u8],
-        out: &mut Vec<u8>,
-    ) -> Result<(), Problem> {
-        reject_dry_run(exchange.head.query)?;
-        check_legacy_head(exchange.head)?;
-        let legacy: LegacyPublish<'_> = parse_legacy(body)?;
-        self.admit(Some(exchange.address), &legacy.topic, exchange.now_ns)?;
-        let by_header = exchange.head.get(Known::SprawlDurability);
-        let offered = self.log.storage.levels(&self.log.replication);
-        let requested = match legacy.durability.as_ref().map(|name| name.as_bytes()).or(by_header) {
-            Some(name) => level(name, offered)?,
-            None => None,
-        };
-        let headers: Vec<(&[u8], &[u8])> =
-            legacy.headers.iter().map(|(n, v)| (n.as_bytes(), v.as_bytes())).collect();
-        let record = NewRecord {
-            key: legacy.key.as_ref().map(|k| k.as_bytes()),
-            value: legacy.payload.as_bytes(),
-            is_tombstone: false,
-            headers: &headers,
-            ttl_s: ttl(legacy.ttl_s),
-            content_type: None,
-            idempotency_key: legacy.id.as_ref().map(|id| id.as_bytes()),
-        };
-        let options = Options { sticky: exchange.sticky, ..Options::default() };
-        let receipt =
-            self.publish_into(&legacy.topic, Some(exchange.address), exchange.now_ns, |edge, index| {
-                edge.log.storage.check_delay(index, &record, Code::InvalidMember, exchange.now_ns)?;
-                edge.log.publish(index, &record, &options, exchange.now_ns)
-            })?;
-        let prefer = exchange.head.get(Known::Prefer);
-        let is_async =
-            prefer.is_some_and(|v| v.split(|b| *b == b',').any(|p| p.trim_ascii() == b"respond-async"));
-        let durability = self.durability(receipt.topic, requested, is_async);
-        self.begin(exchange, if is_async { 202 } else { 200 }, "application/json", out);
-        Warnings::for_legacy_publish(exchange.head, &legacy.ignored_fields).write(out);
-        if receipt.duplicate {
-            out.extend_from_slice(b"Sprawl-Duplicate: true\r\n");
-        }
-        let mark = response::begin_body(out);
-        let topic_id = self.log.topics().get(receipt.topic).id;
-        out.extend_from_slice(b"{\"id\":");
-        if let Some(id) = &legacy.id {
-            write_string(out, id);
-        } else {
-            out.push(b'"');
-            write_id(out, topic_id, receipt.partition, receipt.offset);
-            out.push(b'"');
-        }
-        out.extend_from_slice(if is_async {
-            b",\"status\":\"accepted\""
-        } else {
-            b",\"status\":\"published\""
-        });
-        out.extend_from_slice(b",\"topic\":");
-        write_string(out, &legacy.topic);
-        out.extend_from_slice(b",\"partition\":");
-        write_number(out, u64::from(receipt.partition));
-        out.extend_from_slice(b",\"offset\":");
-        write_number(out, receipt.offset);
-        self.write_tail(&receipt, durability, out);
-        out.pop();
-        out.extend_from_slice(b",\"message_id\":\"");
-        write_id(out, topic_id, receipt.partition, receipt.offset);
-        out.extend_from_slice(b"\"}\n");
-        response::end_body(out, mark);
-        Ok(())
-    }
-
     /// Appends a receipt as a JSON object.
     pub(super) fn write_receipt(&mut self, receipt: &Receipt, durability: Durability, out: &mut Vec<u8>) {
         let topic = self.log.topics().get(receipt.topic);
@@ -650,7 +577,7 @@ impl Edge {
         self.write_tail(receipt, durability, out);
     }
 
-    fn write_tail(&mut self, receipt: &Receipt, durability: Durability, out: &mut Vec<u8>) {
+    pub(super) fn write_tail(&mut self, receipt: &Receipt, durability: Durability, out: &mut Vec<u8>) {
         out.extend_from_slice(b",\"timestamp\":\"");
         out.extend_from_slice(self.clock.timestamp(receipt.append_ms));
         let mark = self.log.storage.mark_of(durability.reached, &mut self.log.replication);
@@ -689,18 +616,6 @@ impl Edge {
         handles.get(receipt.partition as usize).map_or(ANY_SLOT, |handle| self.log.partition(*handle).slot)
     }
 
-    fn write_result(
-        &mut self,
-        result: Result<&Receipt, &Problem>,
-        durability: Durability,
-        out: &mut Vec<u8>,
-    ) {
-        match result {
-            Ok(receipt) => self.write_receipt(receipt, durability, out),
-            Err(problem) => Self::write_problem_item(problem, out),
-        }
-    }
-
     fn write_problem_item(problem: &Problem, out: &mut Vec<u8>) {
         let date = [b' '; 29]; // unused: a result has no headers
         response::write_problem(out, problem, &response::ErrorContext::closing(&date));
@@ -712,11 +627,11 @@ pub(super) fn item_headers<'a>(item: &'a Item<'_>) -> Vec<(&'a [u8], &'a [u8])> 
 }
 
 pub(super) fn item_record<'a>(item: &'a Item<'_>, headers: &'a [(&'a [u8], &'a [u8])]) -> NewRecord<'a> {
-    let is_json = matches!(item.content, crate::json::publish::Content::Json(_));
+    let is_json = matches!(item.content, Content::Json(_));
     NewRecord {
         key: item.key.as_ref().map(|k| k.as_bytes()),
         value: item.content.as_bytes(),
-        is_tombstone: matches!(item.content, crate::json::publish::Content::Tombstone),
+        is_tombstone: matches!(item.content, Content::Tombstone),
         headers,
         ttl_s: ttl(item.ttl_s),
         content_type: item

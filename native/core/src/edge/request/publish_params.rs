@@ -7,7 +7,7 @@ use crate::delay::{self, AT_PREFIX, DELAY_PREFIX};
 use crate::http::known_headers::record_header_name;
 use crate::http::{Head, Known, query};
 use crate::json::ndjson::LineFormat;
-use crate::json::publish::LEGACY_DELAY_DETAIL;
+use crate::json::publish::legacy::LEGACY_DELAY_DETAIL;
 use crate::limits;
 use crate::log::Level;
 use crate::log::Producer;

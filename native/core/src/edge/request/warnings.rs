@@ -8,7 +8,7 @@ use super::unknown_headers::{advice, is_unknown};
 use crate::http::known_headers::{has_sprawl_prefix, is_cloud_event_attribute, record_header_name};
 use crate::http::{Head, Known, query, response};
 use crate::json::batch_detection::{BatchShape, detect_batch};
-use crate::json::publish::IGNORED_FIELDS_MAX as WARNINGS_MAX;
+use crate::json::publish::legacy::IGNORED_FIELDS_MAX as WARNINGS_MAX;
 
 const NAME_CHARS_MAX: usize = 64;
 

@@ -11,7 +11,7 @@ use crate::edge::state::Edge;
 use crate::envelope::COORDINATOR_SLOT;
 use crate::http::{Head, Known, Method};
 use crate::ids;
-use crate::json::publish::parse_legacy;
+use crate::json::publish::legacy::parse_legacy;
 use crate::limits::{FORWARD_HOPS_MAX, SLOTS_COUNT};
 use crate::log::SlotLeader;
 use crate::problem::{Code, Problem};

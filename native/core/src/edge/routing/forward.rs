@@ -20,7 +20,7 @@ use crate::http::chunked::Decoder;
 use crate::http::head;
 use crate::http::response;
 use crate::http::{Framing, Head, Known, Method};
-use crate::json::publish::parse_legacy;
+use crate::json::publish::legacy::parse_legacy;
 use crate::limits::{
     FORWARD_HOPS_MAX, FORWARDED_BYTES_MAX, FORWARDED_REQUESTS_MAX, LEADER_PAUSE_NS, LEADER_WAIT_NS,
 };

@@ -12,7 +12,7 @@ use crate::edge::state::Edge;
 use crate::http::{Head, Known};
 use crate::ids;
 use crate::json::ndjson::{parse_line, split_lines};
-use crate::json::publish::{self, LegacyPublish};
+use crate::json::publish::{self, legacy::LegacyPublish};
 use crate::log::Producer;
 use crate::log::{NewRecord, Options};
 use crate::problem::Problem;

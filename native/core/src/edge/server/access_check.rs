@@ -13,7 +13,7 @@ use crate::edge::request::route::{
 use crate::edge::request::slow_path::Request;
 use crate::http::chunked::Decoder;
 use crate::http::{Framing, Head, Known, Method};
-use crate::json::publish::parse_legacy;
+use crate::json::publish::legacy::parse_legacy;
 use crate::limits::BODY_BYTES_MAX;
 use crate::log::Log;
 use crate::problem::{Code, Problem};
