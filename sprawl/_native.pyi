@@ -477,14 +477,6 @@ def find_entries(
     flag says whether the next value may have more. Raises LogDamaged.
     """
 
-def find_entries_since(
-    value: _Buffer, topic_id: int, partition: int, append_ns: int, bytes_max: int = 0
-) -> tuple[list[_PartitionEntry], bool]:
-    """Search like ``find_entries``, from the first batch appended at or after ``append_ns``.
-
-    Start with the value for key (window, 1, topic id, partition, 0).
-    """
-
 def all_entries(value: _Buffer) -> list[tuple[int, int, int, int, int, int]]:
     """List the batches in a partition index value. Raises LogDamaged.
 

@@ -179,19 +179,6 @@ fn find_entries(
     Ok(to_entries(entries.find(topic_id, partition, offset, bytes_max)))
 }
 
-#[pyfunction]
-#[pyo3(signature = (value, topic_id, partition, append_ns, bytes_max=0))]
-fn find_entries_since(
-    value: View,
-    topic_id: u64,
-    partition: u16,
-    append_ns: i64,
-    bytes_max: u64,
-) -> PyResult<(Vec<PyEntry>, bool)> {
-    let entries = PartitionEntries::open(&value).map_err(corrupt)?;
-    Ok(to_entries(entries.find_since(topic_id, partition, append_ns, bytes_max)))
-}
-
 type PyPlaced = (u64, u16, u64, u32, u32, u32);
 
 #[pyfunction]
@@ -298,7 +285,6 @@ pub fn register(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_function(wrap_pyfunction!(locate_bloom_block, module)?)?;
     module.add_function(wrap_pyfunction!(bloom_admits, module)?)?;
     module.add_function(wrap_pyfunction!(find_entries, module)?)?;
-    module.add_function(wrap_pyfunction!(find_entries_since, module)?)?;
     module.add_function(wrap_pyfunction!(all_entries, module)?)?;
     module.add_function(wrap_pyfunction!(last_entries, module)?)?;
     module.add_function(wrap_pyfunction!(find_sequences, module)?)?;

@@ -59,43 +59,25 @@ mod _native {
         EntryMerger, RangeChecksums, StartOffsets, are_entries_intact, batch_ranges, summarize_entries,
     };
     #[pymodule_export]
-    use super::commits::CommitSignal;
-    #[pymodule_export]
     use super::compaction::{KeyIndex, erase_entry, remove_offsets};
     #[pymodule_export]
     use super::connection::{Connection, Request, Split};
     #[pymodule_export]
-    use super::cors::CorsFilter;
-    #[pymodule_export]
-    use super::credit::Credit;
-    #[pymodule_export]
-    use super::dispatcher::Dispatcher;
-    #[pymodule_export]
     use super::engine::{JobIdReload, KeySearch};
-    #[pymodule_export]
-    use super::job_id_index::JobIdIndex;
     #[pymodule_export]
     use super::journal::{CommitWriter, JournalFile};
     #[pymodule_export]
     use super::kafka::{KafkaConnection, KafkaEpochSearch, KafkaFetch, KafkaFetchResponse};
     #[pymodule_export]
-    use super::kafka_list_offsets::ListOffsetsRequest;
-    #[pymodule_export]
     use super::kafka_metadata::{KafkaMetadataResponse, KafkaPlacement};
     #[pymodule_export]
-    use super::link::Link;
-    #[pymodule_export]
     use super::log_files::{ExtentReader, ExtentWriter, LogFiles};
-    #[pymodule_export]
-    use super::page_loader::PageLoader;
     #[pymodule_export]
     use super::read_plan::{PageSet, ReadPlan};
     #[pymodule_export]
     use super::reader::{Page, Reader};
     #[pymodule_export]
     use super::record_read::{LoadedRecords, RecordRead};
-    #[pymodule_export]
-    use super::remote_reads::RemoteReads;
     #[pymodule_export]
     use super::segment::SegmentManifest;
     #[pymodule_export]
@@ -123,6 +105,12 @@ mod _native {
     };
     #[pymodule_export]
     use super::ttl_index::TtlIndex;
+    #[pymodule_export]
+    use super::{
+        commits::CommitSignal, cors::CorsFilter, credit::Credit, dispatcher::Dispatcher,
+        job_id_index::JobIdIndex, kafka_list_offsets::ListOffsetsRequest, link::Link,
+        page_loader::PageLoader, remote_reads::RemoteReads,
+    };
 
     #[pymodule_init]
     fn init(module: &Bound<'_, PyModule>) -> PyResult<()> {

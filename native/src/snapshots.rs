@@ -1,5 +1,6 @@
 //! Bindings for exporting and installing slot snapshots.
 #![allow(clippy::large_types_passed_by_value)] // PyO3 extracts arrays only by value.
+use crate::disk::corrupt;
 use crate::engine::SlotSnapshots;
 use crate::errors::to_py;
 use crate::slice::View;
@@ -44,7 +45,7 @@ impl SlotSnapshots {
         let keep = |id, number| {
             log.topics().find_partition(id, number).is_some_and(|at| has_slot(&slots, log.partition(at).slot))
         };
-        let kept = disk::filter_dedup(&value, keep).map_err(|corruption| to_py(corruption.into()))?;
+        let kept = disk::filter_dedup(&value, keep).map_err(corrupt)?;
         Ok(kept.map(|kept| PyBytes::new(py, &kept)))
     }
 

@@ -1,6 +1,6 @@
 //! Bindings that compute the stored transaction state of partitions.
 use crate::codec::released;
-use crate::errors::to_py;
+use crate::disk::corrupt;
 use crate::slice::View;
 use pyo3::prelude::*;
 use sprawl_core::disk::{Corruption, TransactionEntry, transaction_entries};
@@ -11,10 +11,6 @@ use std::collections::BTreeMap;
 type PartitionKey = (u16, u64, u16);
 /// The state record, and the new records of aborted ranges with their first offsets.
 type PyCheckpoint = (Vec<u8>, Vec<(u64, Vec<u8>)>);
-
-fn corrupt(corruption: Corruption) -> PyErr {
-    to_py(corruption.into())
-}
 
 fn to_tuple(result: Result<Checkpoint, Corruption>) -> PyResult<PyCheckpoint> {
     result.map(|checkpoint| (checkpoint.state, checkpoint.aborted)).map_err(corrupt)

@@ -3,7 +3,7 @@ use pyo3::prelude::*;
 use sprawl_core::log;
 
 use crate::codec::released;
-use crate::errors::to_py;
+use crate::disk::corrupt;
 use crate::slice::View;
 
 #[pyclass(frozen, module = "sprawl._native")]
@@ -18,6 +18,6 @@ impl TtlIndex {
         let values: Vec<&[u8]> = values.iter().map(|value| &**value).collect();
         let total = values.iter().map(|value| value.len()).sum();
         let opened = released(py, total, || log::TtlIndex::open(&values));
-        Ok(Self { inner: opened.map_err(|corruption| to_py(corruption.into()))? })
+        Ok(Self { inner: opened.map_err(corrupt)? })
     }
 }

@@ -298,10 +298,8 @@ def build(first: int, log: bytes) -> list[tuple[bytes, bytes]]:
     return [(window + b"\0", header), *pairs]
 
 
-def find(
-    log: list[Stored], topic_id: int, partition: int, *, offset: int = 0, since_ns: int = -(2**63)
-) -> list[Stored]:
-    """Return a partition's batches from ``offset`` and ``since_ns`` on, in offset order."""
+def find(log: list[Stored], topic_id: int, partition: int, *, offset: int = 0) -> list[Stored]:
+    """Return a partition's batches from ``offset`` on, in offset order."""
     own = [
         item
         for item in log
@@ -310,5 +308,5 @@ def find(
     return [
         item
         for item in sorted(own, key=lambda item: item.base)
-        if item.base + item.envelope.records_count > offset and item.envelope.append_ns >= since_ns
+        if item.base + item.envelope.records_count > offset
     ]

@@ -38,7 +38,6 @@ fn values(data: &[u8]) {
             let last = entries.get(entries.len() - 1);
             let (found, _) = entries.find(last.topic_id, last.partition, last.base, u64::MAX);
             assert!(found.len() <= entries.len());
-            entries.find_since(last.topic_id, last.partition, last.append_ns, 0);
             assert!(entries.last_of_each().len() <= entries.len());
         }
         if let Ok(entries) = SlotEntries::open(value) {

@@ -1,6 +1,7 @@
 //! Moves idempotency keys from memory to the indexes on disk, and looks them up there.
 use super::LogDedup;
 use super::storage::packed;
+use crate::disk::corrupt;
 use crate::errors::to_py;
 use crate::slice::{Slice, View};
 use pyo3::prelude::*;
@@ -31,7 +32,7 @@ impl KeySearch {
 
     fn read(&self, py: Python<'_>, source: u64, value: View) -> PyResult<(u128, u128)> {
         let value: &[u8] = &value;
-        py.detach(|| self.lock().read(source, value)).map_err(|corruption| to_py(corruption.into()))
+        py.detach(|| self.lock().read(source, value)).map_err(corrupt)
     }
 
     fn fail(&self, source: u64) {
@@ -62,7 +63,7 @@ impl JobIdReload {
             let mut reload = self.lock();
             disk::key_entries(value).map(|entries| entries.for_each(|entry| reload.add(source, &entry)))
         };
-        py.detach(read).map_err(|corruption| to_py(corruption.into()))
+        py.detach(read).map_err(corrupt)
     }
 }
 
@@ -78,7 +79,7 @@ impl LogDedup {
     }
 
     fn index_keys(&self, source: u64, value: View, now_ns: i64) -> PyResult<()> {
-        let entries = disk::key_entries(&value).map_err(|corruption| to_py(corruption.into()))?;
+        let entries = disk::key_entries(&value).map_err(corrupt)?;
         let storage = &mut self.lock().edge.log.storage;
         entries.for_each(|entry| storage.index_key(source, &entry, now_ns));
         Ok(())
@@ -92,7 +93,7 @@ impl LogDedup {
     ) -> PyResult<Option<Bound<'py, PyBytes>>> {
         let dedup = &self.lock().edge.log.storage.dedup;
         let kept = disk::filter_keys(&value, |entry| dedup.needs_entry(entry, now_ns));
-        Ok(kept.map_err(|corruption| to_py(corruption.into()))?.map(|kept| PyBytes::new(py, &kept)))
+        Ok(kept.map_err(corrupt)?.map(|kept| PyBytes::new(py, &kept)))
     }
 
     fn set_key_index_bytes_max(&self, bytes_max: usize) {

@@ -1,5 +1,6 @@
 //! Rebuilds the log's state from window indexes, checkpoints and manifests at startup.
 use super::{LogRecovery, cloud_range};
+use crate::disk::corrupt;
 use crate::errors::to_py;
 use crate::slice::View;
 use crate::ttl_index::TtlIndex;
@@ -13,7 +14,7 @@ use sprawl_core::segment::Manifest;
 #[pymethods]
 impl LogRecovery {
     fn restore_topics(&self, value: View) -> PyResult<()> {
-        let entries = disk::state_entries(&value).map_err(|corruption| to_py(corruption.into()))?;
+        let entries = disk::state_entries(&value).map_err(corrupt)?;
         let mut inner = self.lock();
         for (key, state) in entries {
             let Some(state) = state.filter(|_| TopicRecord::has_key(key)) else { continue };
@@ -50,7 +51,7 @@ impl LogRecovery {
     }
 
     fn restore_batches(&self, first_lsn: u64, value: View, ttl_index: &TtlIndex) -> PyResult<()> {
-        let entries = PartitionEntries::open(&value).map_err(|corruption| to_py(corruption.into()))?;
+        let entries = PartitionEntries::open(&value).map_err(corrupt)?;
         let log = &mut self.lock().edge.log;
         for at in 0..entries.len() {
             let batch = StoredBatch::of_entry(first_lsn, &entries.get(at));
@@ -107,7 +108,7 @@ impl LogRecovery {
     }
 
     fn restore_sequences(&self, value: View) -> PyResult<()> {
-        let entries = SlotEntries::open(&value).map_err(|corruption| to_py(corruption.into()))?;
+        let entries = SlotEntries::open(&value).map_err(corrupt)?;
         let mut inner = self.lock();
         for at in 0..entries.len() {
             let entry = entries.get(at);
@@ -121,7 +122,7 @@ impl LogRecovery {
     }
 
     fn restore_producers(&self, first_lsn: u64, value: View) -> PyResult<()> {
-        let entries = disk::producer_entries(&value).map_err(|corruption| to_py(corruption.into()))?;
+        let entries = disk::producer_entries(&value).map_err(corrupt)?;
         let log = &mut self.lock().edge.log;
         entries.for_each(|entry| log.storage.restore_producer(first_lsn, &entry, &log.replication));
         Ok(())

@@ -1,6 +1,6 @@
 //! Records settled ranges, and finds their records in sealed windows.
 use super::LogSettled;
-use crate::errors::to_py;
+use crate::disk::corrupt;
 use crate::named_tuples::SettledPartition;
 use crate::slice::View;
 use crate::ttl_index::TtlIndex;
@@ -60,7 +60,7 @@ impl LogSettled {
     }
 
     fn measure(&self, value: View, ttl_index: &TtlIndex) -> PyResult<(u64, u64, u64, u64)> {
-        let entries = PartitionEntries::open(&value).map_err(|corruption| to_py(corruption.into()))?;
+        let entries = PartitionEntries::open(&value).map_err(corrupt)?;
         let storage = &self.lock().edge.log.storage;
         let (mut live, mut settled, mut total, mut estimated) = (0, 0, 0, 0);
         for batch in (0..entries.len()).map(|at| StoredBatch::of_entry(0, &entries.get(at))) {
@@ -79,7 +79,7 @@ impl LogSettled {
     }
 
     fn batches(&self, value: View, ttl_index: &TtlIndex, only_evicted: bool) -> PyResult<Vec<PySettled>> {
-        let entries = PartitionEntries::open(&value).map_err(|corruption| to_py(corruption.into()))?;
+        let entries = PartitionEntries::open(&value).map_err(corrupt)?;
         let storage = &self.lock().edge.log.storage;
         let found = (0..entries.len()).map(|at| entries.get(at)).filter_map(|it| {
             let part = storage.settled_part(&StoredBatch::of_entry(0, &it), &ttl_index.inner)?;

@@ -1,5 +1,6 @@
 //! Transactional writes, and the transaction state of partitions.
 use super::LogTransactions;
+use crate::disk::corrupt;
 use crate::errors::to_py;
 use crate::named_tuples::{PartitionTransaction, ProducerState};
 use crate::slice::View;
@@ -150,8 +151,7 @@ impl LogTransactions {
     }
 
     fn is_stable(&self, partition_index_value: View) -> PyResult<bool> {
-        let entries =
-            PartitionEntries::open(&partition_index_value).map_err(|corruption| to_py(corruption.into()))?;
+        let entries = PartitionEntries::open(&partition_index_value).map_err(corrupt)?;
         let log = &self.lock().edge.log;
         Ok((0..entries.len()).map(|at| entries.get(at)).all(|entry| {
             let partition =
@@ -163,19 +163,19 @@ impl LogTransactions {
     fn restore_state(&self, topic_id: u64, partition: u16, value: View) -> PyResult<()> {
         let storage = &mut self.lock().edge.log.storage;
         let Some(handle) = storage.topics.find_partition(topic_id, partition) else { return Ok(()) };
-        storage.partitions.restore_transactions(handle, &value).map_err(|corruption| to_py(corruption.into()))
+        storage.partitions.restore_transactions(handle, &value).map_err(corrupt)
     }
 
     fn update_state(&self, topic_id: u64, partition: u16, value: View) -> PyResult<()> {
         let storage = &mut self.lock().edge.log.storage;
         let Some(handle) = storage.topics.find_partition(topic_id, partition) else { return Ok(()) };
-        storage.partitions.update_transactions(handle, &value).map_err(|corruption| to_py(corruption.into()))
+        storage.partitions.update_transactions(handle, &value).map_err(corrupt)
     }
 
     fn restore_aborted(&self, topic_id: u64, partition: u16, value: View) -> PyResult<()> {
         let storage = &mut self.lock().edge.log.storage;
         let Some(handle) = storage.topics.find_partition(topic_id, partition) else { return Ok(()) };
-        storage.partitions.restore_aborted(handle, &value).map_err(|corruption| to_py(corruption.into()))
+        storage.partitions.restore_aborted(handle, &value).map_err(corrupt)
     }
 
     fn mark_aborted_missing(&self, topic_id: u64, partition: u16, start: u64, end: u64) {
@@ -198,7 +198,7 @@ impl LogTransactions {
     }
 
     fn aborted_batches(&self, value: View) -> PyResult<Vec<(u64, u16, u64, u64)>> {
-        let entries = PartitionEntries::open(&value).map_err(|corruption| to_py(corruption.into()))?;
+        let entries = PartitionEntries::open(&value).map_err(corrupt)?;
         let log = &self.lock().edge.log;
         let mut ranges: Vec<(u64, u16, u64, u64)> = Vec::new();
         for entry in (0..entries.len()).map(|at| entries.get(at)) {

@@ -1,5 +1,6 @@
 //! Measures, cleans, compacts and deletes sealed windows, one index value at a time.
 use super::{LogWindows, cloud_range};
+use crate::disk::corrupt;
 use crate::errors::to_py;
 use crate::named_tuples::{CompactedPartition, ResizedBatch};
 use crate::segment::SegmentManifest;
@@ -61,7 +62,7 @@ impl LogWindows {
     }
 
     fn may_discard(&self, value: View) -> PyResult<bool> {
-        let entries = PartitionEntries::open(&value).map_err(|corruption| to_py(corruption.into()))?;
+        let entries = PartitionEntries::open(&value).map_err(corrupt)?;
         let inner = self.lock();
         let may = |entry: PartitionEntry| {
             inner.edge.log.storage.may_discard(entry.topic_id, entry.partition, entry.end())
@@ -70,7 +71,7 @@ impl LogWindows {
     }
 
     fn discardable_ranges(&self, value: View) -> PyResult<(Vec<PyOffsets>, u64)> {
-        let entries = PartitionEntries::open(&value).map_err(|corruption| to_py(corruption.into()))?;
+        let entries = PartitionEntries::open(&value).map_err(corrupt)?;
         let storage = &self.lock().edge.log.storage;
         let (mut found, mut bytes) = (Vec::<PyOffsets>::new(), 0);
         for entry in (0..entries.len()).map(|at| entries.get(at)) {
@@ -86,7 +87,7 @@ impl LogWindows {
     }
 
     fn first_needed(&self, value: View, start: usize) -> PyResult<Option<PyNeeded>> {
-        let entries = PartitionEntries::open(&value).map_err(|corruption| to_py(corruption.into()))?;
+        let entries = PartitionEntries::open(&value).map_err(corrupt)?;
         let inner = self.lock();
         let log = &inner.edge.log;
         for at in start..entries.len() {
@@ -100,7 +101,7 @@ impl LogWindows {
     }
 
     fn kept_ranges(&self, value: View) -> PyResult<(Vec<(u32, u32)>, u64)> {
-        let entries = PartitionEntries::open(&value).map_err(|corruption| to_py(corruption.into()))?;
+        let entries = PartitionEntries::open(&value).map_err(corrupt)?;
         let inner = self.lock();
         let log = &inner.edge.log;
         let (mut kept, mut bytes) = (Vec::new(), 0);
@@ -248,7 +249,7 @@ fn step(
     ttl_index: &TtlIndex,
     start: usize,
 ) -> PyResult<(Vec<StoredBatch>, Option<StoredBatch>)> {
-    let entries = PartitionEntries::open(value).map_err(|corruption| to_py(corruption.into()))?;
+    let entries = PartitionEntries::open(value).map_err(corrupt)?;
     let mut batches = (start..entries.len()).map(|at| StoredBatch::of_entry(0, &entries.get(at)));
     let taken = ttl_index.inner.step(batches.clone());
     let next = batches.nth(taken.len());

@@ -3,12 +3,11 @@
 import asyncio
 from collections.abc import Callable
 from contextlib import suppress
-from functools import cached_property
 from typing import Final
 from weakref import WeakValueDictionary
 
 from sprawl import jobs
-from sprawl._native import Engine, LogTimestamps, Page
+from sprawl._native import Engine, Page
 from sprawl.broker.disk_waits import DiskWaits
 from sprawl.broker.pacing import paced
 from sprawl.broker.timestamps.index import TimeIndex
@@ -59,17 +58,15 @@ class Timestamps:
         self._next_cleanup_slot = 0
         self._next_cleanup_ns = now_ns() + _CLEANUP_INTERVAL_NS
 
-    @cached_property
-    def _native(self) -> LogTimestamps:
-        return self._engine.timestamps
-
     def open_search(self, partition_id: PartitionId, is_read_committed: bool = True) -> TimeSearch:
         """Prepare a search of a partition's current offsets. Raises Unavailable if it is not local."""
-        if (partition := self._native.partition(partition_id)) is None:
+        if (partition := self._engine.timestamps.partition(partition_id)) is None:
             raise Unavailable("this node does not store the partition", retry_after_s=1)
         lock = self._locks.setdefault(partition_id, asyncio.Lock())
         index = TimeIndex(self._pages, lock, partition)
-        return TimeSearch(self._native, self._disk_waits, self._now_ns, index, is_read_committed)
+        return TimeSearch(
+            self._engine.timestamps, self._disk_waits, self._now_ns, index, is_read_committed
+        )
 
     async def resolve_start(self, request: ReadRequest) -> Page | None:
         """Return an empty page at the start of a read by record time, or None if the search fails."""
@@ -87,14 +84,14 @@ class Timestamps:
 
     async def run_retention(self) -> None:
         """Apply age limits by record time, until cancelled."""
-        retention = RecordTimeRetention(self._native, self.open_search)
+        retention = RecordTimeRetention(self._engine.timestamps, self.open_search)
         await jobs.every(
             "broker.record-time-retention", _INTERVAL_S, retention.remove_expired, pause_factor=10
         )
 
     async def update_indexes(self) -> None:
         """Run one step of the indexing job."""
-        async for partition_id in paced(self._native.take_due()):
+        async for partition_id in paced(self._engine.timestamps.take_due()):
             with suppress(Unavailable):
                 await self._store_closed_spans(self.open_search(partition_id).index)
         budget = ScanBudget(_BACKFILL_BYTES_PER_STEP)
@@ -119,7 +116,7 @@ class Timestamps:
             return
         if spans := [span for span in index.recent[:-1] if span.end <= partition.end]:
             await index.update(spans)
-            self._native.release_spans(partition.id, spans[-1].end)
+            self._engine.timestamps.release_spans(partition.id, spans[-1].end)
         if self._backfill_epochs.get(partition.id) != partition.epoch:
             if len(self._backfill_epochs) >= _BACKFILL_EPOCHS_MAX:
                 self._backfill_epochs.clear()
@@ -131,7 +128,7 @@ class Timestamps:
             return 0
         if self._engine.has_all_metadata and not self._engine.topics.is_known(partition_id[0]):
             return ROOT.end
-        return self._native.start_offset(partition_id)
+        return self._engine.timestamps.start_offset(partition_id)
 
 
 def _is_cheap_to_scan(index: TimeIndex) -> bool:

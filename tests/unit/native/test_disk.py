@@ -123,14 +123,13 @@ def test_window_matches_model(log: bytes, data: st.DataObject, verify: bool) -> 
 
 
 @settings(max_examples=40)
-@given(logs(), st.integers(0, 2**25), st.integers(0, 5000), st.integers(0, 130))
-def test_batches_are_found_by_offset_time_and_sequence(
-    log: bytes, offset: int, bytes_max: int, after_ns: int
+@given(logs(), st.integers(0, 2**25), st.integers(0, 5000))
+def test_batches_are_found_by_offset_and_sequence(
+    log: bytes, offset: int, bytes_max: int
 ) -> None:
     _, made = _native.build_window(FIRST, [log], False)
     pairs, items = plain(made), model.stored(FIRST, log)
     window = struct.pack(">Q", FIRST)
-    since_ns = items[0].envelope.append_ns + after_ns
     for topic_id, partition in itertools.product([1, 2, 3, 4, 2**64 - 1], range(4)):
         one = section(pairs, 1)
         at = place(one, window + b"\1" + struct.pack(">QHQ", topic_id, partition, offset))
@@ -144,9 +143,6 @@ def test_batches_are_found_by_offset_time_and_sequence(
         if len(found) < len(wanted):
             assert not is_more
             assert sum(item.length for item in wanted[: len(found) + 1]) > bytes_max
-        since, _ = _native.find_entries_since(one[at][1], topic_id, partition, since_ns)
-        late = model.find(items, topic_id, partition, since_ns=since_ns)
-        assert [entry[0] for entry in since] == [item.base for item in late[:1]]
 
         bloom_bytes = _native.window_header(pairs[0][1])["bloom_bytes"]
         spot = _native.locate_bloom_block(topic_id, partition, bloom_bytes)

@@ -121,22 +121,6 @@ impl<'a> PartitionEntries<'a> {
         })
     }
 
-    /// Like [`Self::find`], but starts at the first batch appended at or after `since_ns`.
-    pub fn find_since(
-        &self,
-        topic_id: u64,
-        partition: u16,
-        since_ns: i64,
-        bytes_max: u64,
-    ) -> (Vec<PartitionEntry>, bool) {
-        let start = partition_point(self.count, |at| {
-            let entry = self.get(at);
-            (entry.topic_id, entry.partition) < (topic_id, partition)
-                || ((entry.topic_id, entry.partition) == (topic_id, partition) && entry.append_ns < since_ns)
-        });
-        self.take(start, topic_id, partition, bytes_max)
-    }
-
     /// Returns the last batch of each partition in this value. The final partition may continue in
     /// the next value.
     pub fn last_of_each(&self) -> Vec<PartitionEntry> {

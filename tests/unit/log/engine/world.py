@@ -14,7 +14,6 @@ from sprawl._native import (
     build_segments,
     build_window,
     find_entries,
-    find_entries_since,
     topic_id_parse,
 )
 from sprawl.common.native_types import CloudSpan, ReadRequest
@@ -149,14 +148,12 @@ class World:
         parts = []
         for window in self.windows:
             for value in window.values(PARTITION_ORDER):
-                found_on_disk, _ = (
-                    find_entries_since(value, topic_id, partition, since_ns, 1 << 20)
-                    if since_ns
-                    else find_entries(value, topic_id, partition, offset, 1 << 20)
-                )
-                for _base, rel, length, _records, _append in found_on_disk:
-                    at = window.first_lsn + rel
-                    parts.append(self.log[at : at + length])
+                first = 0 if since_ns else offset
+                found_on_disk, _ = find_entries(value, topic_id, partition, first, 1 << 40)
+                for _base, rel, length, _records, append_ns in found_on_disk:
+                    if append_ns >= since_ns:
+                        at = window.first_lsn + rel
+                        parts.append(self.log[at : at + length])
         return Page(want, end, parts, [])
 
     def read(self, topic: str, query: bytes = b"") -> list[int]:

@@ -1,5 +1,4 @@
 //! The features that depend on the versions of the cluster's members.
-use crate::problem::{Code, Problem};
 
 /// A feature, as the level that introduced it. `sprawl/common/features.py` lists and describes them all.
 /// Each feature that the engine checks is an associated constant of this type.
@@ -24,21 +23,5 @@ impl Features {
     /// Returns whether every member supports `feature`.
     pub fn supports(&self, feature: Feature) -> bool {
         self.common_level.is_none_or(|level| level >= feature.0)
-    }
-
-    /// Checks that the cluster can store the data that `what` describes.
-    ///
-    /// # Errors
-    /// `not_available` while a member lacks `feature`.
-    #[cold]
-    pub fn require(&self, feature: Feature, what: &str) -> Result<(), Problem> {
-        if self.supports(feature) {
-            return Ok(());
-        }
-        let detail = format!(
-            "{what} cannot be stored until every node of the cluster is upgraded and the upgrade is finalized \
-             with `sprawlctl cluster upgrade`"
-        );
-        Err(Problem::new(Code::NotAvailable, detail))
     }
 }

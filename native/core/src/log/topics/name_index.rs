@@ -81,12 +81,7 @@ impl Topics {
         self.names.scanned_count.load(Ordering::Relaxed)
     }
 
-    /// Returns the live topics whose names start with `prefix`, in name order.
-    pub fn with_prefix<'a>(&'a self, prefix: &'a [u8]) -> impl Iterator<Item = u32> + 'a {
-        self.known_with_prefix(prefix).filter(|index| self.get(*index).deleted_ns == 0)
-    }
-
-    /// Like [`Topics::with_prefix`], but includes deleted topics.
+    /// Returns the topics whose names start with `prefix`, in name order, including deleted ones.
     pub fn known_with_prefix<'a>(&'a self, prefix: &'a [u8]) -> impl Iterator<Item = u32> + 'a {
         let names = self.names.scan(self.names.locate(&self.entries, (prefix, 0)));
         names.take_while(move |index| self.get(*index).name.starts_with(prefix))
