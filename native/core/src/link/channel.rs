@@ -2,7 +2,7 @@
 
 use crate::limits::{LINK_BULK_CREDIT_BYTES, LINK_CREDIT_BYTES};
 
-/// A valid channel number. `sprawl/cluster/links/channels.py` names all of them.
+/// A valid channel number. `sprawl/rpc/channels.py` names all of them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Channel(u8);
 
