@@ -788,6 +788,9 @@ class Dispatcher:
     def can_defer_flush(self) -> bool:
         """Return whether a flush for new entries or acks can wait for the running fsync to end."""
 
+    def needs_full_flush(self) -> bool:
+        """Return whether metadata is pending or a peer is throttled, which ``flush`` does not handle."""
+
     def take_acked(self) -> set[int]:
         """Take the followers that have sent an ack since the last call."""
 
@@ -1336,6 +1339,9 @@ class Engine:
 
     def has_key_lookups(self) -> bool:
         """Return whether a lookup or check of idempotency keys is requested or in progress."""
+
+    def has_remote_requests(self) -> bool:
+        """Return whether readers have queued requests for the leaders of remote partitions."""
 
     def head_lsn(self) -> int:
         """Return the LSN of the next byte to be appended."""

@@ -1309,6 +1309,8 @@ REPLICA_TICK_S: Final = 0.1
 # exceeds REPLICA_STEP_TICKS, so that a delayed leadership transfer starts before.
 REPLICA_IDLE_TICKS: Final = 60
 REPLICA_IDLE_TICK_INTERVAL: Final = 10
+# The longest that deferred entries and commit positions wait before they are sent.
+REPLICA_FLUSH_DELAY_S: Final = 0.01
 
 # --- Balancing. ---
 

@@ -39,7 +39,7 @@ impl Dispatcher {
     }
 
     pub fn has_events(&self) -> bool {
-        self.inner.has_events(&self.engine.lock().edge.log)
+        self.inner.has_events(&mut self.engine.lock().edge.log)
     }
 
     fn pending_peers(&self) -> Vec<u16> {
@@ -76,6 +76,10 @@ impl Dispatcher {
 
     fn can_defer_flush(&self) -> bool {
         self.inner.can_defer_flush(&self.engine.lock().edge.log)
+    }
+
+    fn needs_full_flush(&self) -> bool {
+        self.inner.needs_full_flush(&mut self.engine.lock().edge.log)
     }
 
     fn connect(&mut self, peer: u16) {

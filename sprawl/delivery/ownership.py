@@ -76,11 +76,6 @@ class Ownership:
         self._orphan_cleanup_due_ns: int | None = None
         self._update_routing()
 
-    @property
-    def holds_retention(self) -> bool:
-        """Whether any subscription on this node keeps unacked messages past topic retention."""
-        return self._delivery.table.retention_holds_count > 0
-
     def attach(self, watcher: Watcher, wake: Callable[[], None]) -> None:
         """Set the topic watcher and the callback that retries requests waiting for a slot."""
         self._holds.attach(watcher)

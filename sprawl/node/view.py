@@ -1,6 +1,7 @@
 """The node state that request handlers read. Reads never block."""
 
 import logging
+from collections.abc import Callable
 from typing import Final
 
 from sprawl.broker.node_view import ClockState, NodeState
@@ -48,6 +49,8 @@ class LiveView:
         self.clock = clock
         self._clock = clock
         self._node_clock: NodeClock | None = None
+        self.now_ns: Callable[[], int] = clock.now_ns
+        """Returns node time, as used for message timestamps, in nanoseconds since the epoch."""
         self._since_ns = clock.monotonic_ns()
         self.address = ports.address
         self._cluster_id = directory.identity.cluster_id
@@ -104,10 +107,7 @@ class LiveView:
     def follow(self, clock: NodeClock) -> None:
         """Use ``clock`` as the source of node time."""
         self._node_clock = clock
-
-    def now_ns(self) -> int:
-        """Return node time, as used for message timestamps, in nanoseconds since the epoch."""
-        return (self._node_clock or self._clock).now_ns()
+        self.now_ns = clock.now_ns
 
     def clock_state(self) -> ClockState:
         """Return the node's message clock, the wall clock, and whether they differ too much."""

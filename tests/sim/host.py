@@ -7,10 +7,12 @@ no cluster logic of its own.
 from collections import deque
 from collections.abc import Callable
 from random import Random
+from types import SimpleNamespace
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 import orjson
 
+from sprawl._hot.replication import FlushScheduler
 from sprawl.cluster.balance import Balancer
 from sprawl.cluster.control import levels
 from sprawl.cluster.control.commands import KEY_BYTES, Boot, Command, Mark, encode_request
@@ -52,6 +54,8 @@ SEAL_NS: Final = 2 * SECOND_NS
 MEMORY_NS: Final = 4 * SECOND_NS
 CREDIT_BYTES: Final = 4 << 20
 COMMIT_BYTES: Final = 4 << 20
+# Appends, acks and commit positions, which a link passes straight to the dispatcher.
+STEADY_STATE_HEADERS: Final = (b"\1\1\0\0", b"\1\3\0\0", b"\1\5\0\0")
 
 
 class Waiting(NamedTuple):
@@ -65,6 +69,45 @@ class Waiting(NamedTuple):
     epoch: int
     """The slot's epoch on this node at the time of the append."""
     level: str
+
+
+class Timer:
+    """A scheduled callback that can be cancelled."""
+
+    def __init__(self, callback: Callable[[], None]) -> None:
+        self.callback: Callable[[], None] | None = callback
+
+    def cancel(self) -> None:
+        self.callback = None
+
+
+class HostLoop:
+    """The part of an event loop that the ``FlushScheduler`` uses."""
+
+    def __init__(self, host: Host) -> None:
+        self._host: Final = host
+        self._ready: list[Callable[[], None]] = []
+
+    def call_soon(self, callback: Callable[[], None]) -> None:
+        self._ready.append(callback)
+
+    def call_later(self, delay_s: float, callback: Callable[[], None]) -> Timer:
+        timer = Timer(callback)
+        self._host.world.at(self._host, round(delay_s * SECOND_NS), self._fire, timer)
+        return timer
+
+    def run_ready(self) -> None:
+        """Run the callbacks of this iteration, and schedule another if they add any."""
+        ready, self._ready = self._ready, []
+        for callback in ready:
+            callback()
+        if self._ready:
+            self._host.world.at(self._host, 0, self._host.end_iteration)
+
+    def _fire(self, timer: Timer) -> None:
+        if timer.callback is not None:
+            timer.callback()
+            self._host.end_iteration()
 
 
 class Host(ReplicaNode):
@@ -93,7 +136,7 @@ class Host(ReplicaNode):
         self._stuck = frozenset(world.stuck)
         self._gone: set[str] = set()
         self._proposals: dict[bytes, Callable[[Outcome | None], None]] = {}
-        self._is_flushing = False
+        self._is_batching = False
         self._delivered_ns = 0
         # Of the states that are due at the same time, only the newest is applied.
         self._due_states: dict[int, ClusterState] = {}
@@ -107,6 +150,15 @@ class Host(ReplicaNode):
             seed=rng.getrandbits(63),
             disk_lsn=disk_lsn,
             memory_bytes=world.memory_bytes,
+        )
+        self._loop: Final = HostLoop(self)
+        self._flushes: Final = FlushScheduler(
+            self.replicator,
+            # Each iteration ends its tick and acknowledges publishes anyway.
+            SimpleNamespace(on_replicated=self.notify_progress),
+            self._loop,
+            after_full_flush=lambda: None,
+            end_idle=lambda: None,
         )
         folder = world.folder / name
         folder.mkdir(exist_ok=True)
@@ -324,16 +376,29 @@ class Host(ReplicaNode):
             self._step_raft()
         elif channel == Channel.TABLE:
             self.copies.calls.handle_message(peer, body)
+        elif body.startswith(STEADY_STATE_HEADERS):
+            number = self.replicator.context.peer_number(peer)
+            has_events = self.replicator.dispatcher.receive(number, body, self.node_ns())
+            self._flushes.on_dispatched(has_appended=False, has_events=has_events)
+            self._end_iteration_soon()
         else:
             self.replicator.receive(peer, body)
             self._turn_after_input()
 
     def _turn_after_input(self) -> None:
+        self._flushes.changed()
+        self._end_iteration_soon()
+
+    def _end_iteration_soon(self) -> None:
         if self.world.batch_ns == 1:
-            self.turn()
-        elif not self._is_flushing:
-            self._is_flushing = True
-            self.world.at(self, 10 * MS, self._flush_on)
+            self.end_iteration()
+        elif not self._is_batching:
+            self._is_batching = True
+            self.world.at(self, 10 * MS, self._end_batch)
+
+    def _end_batch(self) -> None:
+        self._is_batching = False
+        self.end_iteration()
 
     def credit(self, node_id: str, channel: Channel) -> int:
         # This exceeds the total traffic of a run.
@@ -423,21 +488,19 @@ class Host(ReplicaNode):
         self.disk.seal(self.engine, bytes_min)
 
     def turn(self) -> None:
-        """End an event loop iteration: start a disk write, flush to peers and ack publishes."""
-        self.replicator.report_progress()
+        """End an event loop iteration in which the replicator had an input."""
+        self._flushes.changed()
+        self.end_iteration()
+
+    def end_iteration(self) -> None:
+        """End an event loop iteration: flush to peers, start a disk write and ack publishes."""
         self.engine.end_tick(self.node_ns())
         if self.world.memory_bytes < COMMIT_BYTES:
             self.seal(self.world.memory_bytes // 8)
+        self._flushes.on_log_progress()
         self._commit()
-        if self.replicator.context.is_active and not self._is_flushing:
-            self._is_flushing = self.replicator.flush()
-            if self._is_flushing:
-                self.world.at(self, 0, self._flush_on)
+        self._loop.run_ready()
         self._acknowledge()
-
-    def _flush_on(self) -> None:
-        self._is_flushing = False
-        self.turn()
 
     def _commit(self) -> None:
         if self.writing is None and (taken := self.engine.take_commit(COMMIT_BYTES)) is not None:
@@ -451,7 +514,7 @@ class Host(ReplicaNode):
         self.writing = None
         self.world.oracle.check_truncations(self, self.disk.write(data))
         self.engine.synced(end_lsn, mark)
-        self.turn()
+        self.end_iteration()
         self.world.oracle.check_log(self)
 
     # --- Clients. ---

@@ -68,7 +68,7 @@ def _count_followers(all_count: bool) -> None:
 
 def _confirm_before_sync() -> None:
     """A follower reports entries as synced while they are only in memory."""
-    send = PeerStreams._send
+    send = PeerStreams.send
 
     def buggy(self: PeerStreams, peer: int, channel: int, body: bytes) -> None:
         if body.startswith(ACK_HEADER):
@@ -78,12 +78,12 @@ def _confirm_before_sync() -> None:
             )
         send(self, peer, channel, body)
 
-    PeerStreams._send = buggy  # type: ignore[method-assign]
+    PeerStreams.send = buggy  # type: ignore[method-assign]
 
 
 def _quorum_of_one() -> None:
     """A leader treats sent entries as received."""
-    send = PeerStreams._send
+    send = PeerStreams.send
 
     def buggy(self: PeerStreams, peer: int, channel: int, body: bytes) -> None:
         if body.startswith(_APPEND_HEADER):
@@ -92,7 +92,7 @@ def _quorum_of_one() -> None:
             self._log.handle_message(peer, ACK_HEADER + b"".join(acks), 0)
         send(self, peer, channel, body)
 
-    PeerStreams._send = buggy  # type: ignore[method-assign]
+    PeerStreams.send = buggy  # type: ignore[method-assign]
 
 
 def _crash_forgotten() -> None:

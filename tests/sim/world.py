@@ -470,7 +470,7 @@ class World(Net):
                 self._rejected(why, message)
             else:
                 message.is_open = True
-        host.turn()
+        host.end_iteration()
 
     def _rejected(self, why: str, *messages: Message) -> None:
         """Handle rejected publishes, most of which are retried."""

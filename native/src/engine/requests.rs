@@ -114,6 +114,10 @@ impl Engine {
             || storage.topics.quotas.creations.has_requests()
     }
 
+    fn has_remote_requests(&self) -> bool {
+        self.lock().edge.log.remote.has_requests()
+    }
+
     fn is_dirty(&self) -> bool {
         self.lock().edge.log.is_dirty()
     }

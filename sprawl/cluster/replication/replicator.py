@@ -3,7 +3,8 @@
 ``Replicator`` records each input in the shared ``Context`` and calls its components in order:
 
 - ``SlotRoles`` tells the log which slots to lead and follow, and ``PeerStreams`` ships entries.
-- The native ``Dispatcher`` handles appends, acks and commit positions. Peer links call it directly.
+- The native ``Dispatcher`` handles appends, acks and commit positions. Peer links call it directly,
+  and so does the ``FlushScheduler`` in the steady state.
 - ``MetadataBroadcast`` exchanges the topics and subscriptions of slots that a node does not store.
 - ``ServedSlots`` decides when a leader accepts client requests, and ``SlotIsolation`` when it stops.
 - ``Elections`` replaces failed leaders, and ``CommitWatchdog`` detects one that commits nothing.
@@ -175,6 +176,16 @@ class Replicator:
             or self.preferred.is_backing_off
             or not self.lag.is_steady
             or self._log.awaited_bytes
+        )
+
+    @property
+    def has_unfinished_work(self) -> bool:
+        """Whether log progress needs ``flush``, as opposed to only the dispatcher's part of it."""
+        return (
+            self.barrier.is_waiting
+            or self._transfers.is_running
+            or self._served.is_recovering
+            or self.streams.has_queued_reads
         )
 
     def is_assigned(self, node_id: str) -> bool:

@@ -39,6 +39,11 @@ class ServedSlots:
         """Whether this node leads slot 0 and has started the cluster-wide tasks."""
         return self._coordinator_state == "active"
 
+    @property
+    def is_recovering(self) -> bool:
+        """Whether a slot or the coordinator role waits for ``check_recovery``."""
+        return bool(self._recovering) or self._coordinator_state == "elected"
+
     def continue_as_coordinator(self) -> None:
         """Mark a formerly single node as coordinator. It already runs the cluster-wide tasks."""
         self._coordinator_state = "active"

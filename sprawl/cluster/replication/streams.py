@@ -4,7 +4,7 @@ The native ``Dispatcher`` chooses the steady-state messages. This module adds th
 timers or on the disk.
 """
 
-from collections.abc import Collection
+from collections.abc import Collection, Iterable
 
 from sprawl._native import Dispatcher, Replicas
 from sprawl.cluster.replication.context import Context
@@ -41,17 +41,25 @@ class PeerStreams:
         ``send_commits`` is set.
         """
         has_more, self.has_deferred_commits, self.has_paused, reads = self._dispatcher.flush(
-            send_commits, self._credit, self._send
+            send_commits, self.credit, self.send
         )
+        self.queue_reads(reads)
+        for node_id in tuple(self._queued_reads):
+            self._start_reads(node_id)
+        return has_more
+
+    @property
+    def has_queued_reads(self) -> bool:
+        """Whether disk reads wait for a flush that has the credit to start them."""
+        return any(self._queued_reads.values())
+
+    def queue_reads(self, reads: Iterable[tuple[int, ReadRange]]) -> None:
+        """Queue the disk reads that the dispatcher has returned, each with its peer."""
         for peer, wanted in reads:
             node_id = self._context.peer_names[peer]
             # A read in progress also serves a repeated request.
             if wanted[0] not in self._active_reads.get(node_id, ()):
                 self._queued_reads.setdefault(node_id, {})[wanted[0]] = wanted
-        if self._queued_reads:
-            for node_id in tuple(self._queued_reads):
-                self._start_reads(node_id)
-        return has_more
 
     def tick(self, *, retry: bool) -> None:
         """Make the next flush send all commit positions. With ``retry``, repeat fetch requests."""
@@ -117,6 +125,14 @@ class PeerStreams:
         self._queued_reads.pop(node_id, None)
         self._first_sequence_needing_snapshot.pop(node_id, None)
 
+    def credit(self, peer: int, channel: int) -> int:
+        """Return the credit of a peer whose link is not attached to the dispatcher."""
+        return self._effects.credit(self._context.peer_names[peer], Channel(channel))
+
+    def send(self, peer: int, channel: int, body: bytes) -> None:
+        """Send a message to a peer whose link is not attached to the dispatcher."""
+        self._effects.send(self._context.peer_names[peer], Channel(channel), body)
+
     def _send_snapshot_notice(self, node_id: str) -> None:
         if self._effects.credit(node_id, Channel.ACKS) <= 0:
             # The next tick retries.
@@ -127,12 +143,6 @@ class PeerStreams:
         )
         if slots := [(slot, led[slot], first) for slot, first in firsts.items() if slot in led]:
             self._effects.send(node_id, Channel.ACKS, encode_snapshot_notice(slots))
-
-    def _credit(self, peer: int, channel: int) -> int:
-        return self._effects.credit(self._context.peer_names[peer], Channel(channel))
-
-    def _send(self, peer: int, channel: int, body: bytes) -> None:
-        self._effects.send(self._context.peer_names[peer], Channel(channel), body)
 
     def _start_reads(self, node_id: str) -> None:
         """Start a follower's disk reads: one per slot, within its flow-control credit."""

@@ -6,7 +6,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from sprawl._native import Engine, Replicas, SlotTable
+from sprawl._native import Engine, SlotTable
 from sprawl.limits import SLOTS_COUNT
 from sprawl.node.wiring.replica_storage import ReplicaStorage
 from tests.support.storage.local import Storage
@@ -29,7 +29,7 @@ async def test_replica_with_little_memory_accepts_large_messages(tmp_path: Path,
         node_id="n",
         disk_lsn=0,
     )
-    first, second = Replicas(leader), storage.engine.replicas
+    first, second = leader.replicas, storage.engine.replicas
     unused = Mock()
     replica_storage = ReplicaStorage(storage.engine, storage.tier, unused, cloud=None)
     replica_storage.use(Mock())

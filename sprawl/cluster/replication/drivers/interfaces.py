@@ -14,10 +14,6 @@ class OwnershipManager(Protocol):
     def connect(self, leaders: SubscriptionRpc) -> Callable[[bytes], Awaitable[bytes]]:
         """Set the RPC client for other slot leaders, and return the handler for their requests."""
 
-    @property
-    def holds_retention(self) -> bool:
-        """Whether any local subscription keeps retention from deleting messages that it needs."""
-
     def lead(self, slots: frozenset[int]) -> None:
         """Manage the subscriptions of exactly these slots, releasing those of all others."""
 

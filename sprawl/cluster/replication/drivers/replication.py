@@ -10,6 +10,7 @@ from collections.abc import Callable, Collection, Coroutine, Mapping
 from typing import Any, Final
 
 from sprawl import jobs
+from sprawl._hot.replication import FlushScheduler
 from sprawl.cluster.control import ClusterState, levels
 from sprawl.cluster.control.commands import Command, RecordLoss, SetFeatureLevel
 from sprawl.cluster.control.state_machine import Outcome
@@ -41,8 +42,6 @@ from sprawl.system.idle_timer import IdleTimer
 
 _log: Final = logging.getLogger("sprawl.cluster")
 _INVITE_S: Final = 1.0
-# The longest that deferred entries and commit positions wait before they are sent.
-_FLUSH_DELAY_S: Final = 0.01
 
 
 class Replication:
@@ -77,24 +76,27 @@ class Replication:
             is_rejoining=log.is_replica,
         )
         self.replicator.preferred.is_enabled = spreads_leaders
-        self._catch_up: Final = CatchUp(self.replicator, log, self._changed)
+        self._loop: Final = asyncio.get_running_loop()
+        self._idle_timer: Final = IdleTimer()
+        # The peers that have been sent a message since the last full flush.
+        self._unflushed_peers: Final[set[str]] = set()
+        self._flushes: Final = FlushScheduler(
+            self.replicator,
+            log,
+            self._loop,
+            after_full_flush=self._after_full_flush,
+            end_idle=self._idle_timer.interrupt,
+        )
+        self._catch_up: Final = CatchUp(self.replicator, log, self._flushes.changed)
         self._redundancy: Final = RedundancyFlag(self.replicator, log, spawn)
         self._admission_rpc: Final = AdmissionRpc(node_id, log, links, self._accept_invitation)
         self._admission: Final = Admission(
             self.replicator,
             invite=self._admission_rpc.invite,
             replication_error=log.replication_error,
-            become_replica=lambda: log.become_replica(self._on_log_progress),
+            become_replica=lambda: log.become_replica(self._flushes.on_log_progress),
             warn=self._warn_once,
         )
-        self._loop: Final = asyncio.get_running_loop()
-        self._is_flushing = False
-        # Consecutive ticks in a steady cluster without input or output.
-        self._idle_ticks = 0
-        self._idle_timer: Final = IdleTimer()
-        # The peers that have been sent a message since the last flush.
-        self._unflushed_peers: set[str] = set()
-        self._is_flush_timer_set = False
         self._subscription_rpc: Final = SubscriptionRpc(node_id, links, spawn)
         self._ownership_task: asyncio.Task[None] | None = None
         self._snapshots: Final = SnapshotDriver(self.replicator, log.snapshots, links)
@@ -118,7 +120,7 @@ class Replication:
     async def run(self) -> None:
         """Tick the replicator and run periodic maintenance until cancelled."""
         if self._storage.is_replica:
-            await self._storage.become_replica(self._on_log_progress)
+            await self._storage.become_replica(self._flushes.on_log_progress)
         await jobs.repeat("cluster.replicate", self._run_timers, wait=self._wait_for_tick)
 
     def _run_timers(self) -> None:
@@ -138,7 +140,7 @@ class Replication:
 
         Failover does not wait for ticks, and every event that starts a timeout ends the idle state.
         """
-        is_idle = self._idle_ticks > REPLICA_IDLE_TICKS
+        is_idle = self._flushes.idle_ticks > REPLICA_IDLE_TICKS
         if is_idle and await self._idle_timer.sleep(REPLICA_IDLE_TICK_INTERVAL * REPLICA_TICK_S):
             return
         is_active = self.replicator.context.is_active
@@ -147,10 +149,10 @@ class Replication:
     def _tick(self) -> None:
         replicator = self.replicator
         replicator.prefer_leaders(self._storage.bucket_failover_nodes)
-        self._idle_ticks = self._idle_ticks + 1 if replicator.is_steady else 0
+        self._flushes.idle_ticks = self._flushes.idle_ticks + 1 if replicator.is_steady else 0
         self._catch_up.tick()
         replicator.tick()
-        self._schedule_flush()
+        self._flushes.schedule_full_flush()
         self._storage.ownership.tick()
 
     async def _maintain(self) -> None:
@@ -168,7 +170,7 @@ class Replication:
     async def _accept_invitation(self) -> None:
         if not self.replicator.context.assignments.stored:
             self._suspend_retention()
-        await self._storage.become_replica(self._on_log_progress)
+        await self._storage.become_replica(self._flushes.on_log_progress)
 
     @property
     def deferred_node_ids(self) -> Collection[str]:
@@ -215,7 +217,7 @@ class Replication:
             if not self.replicator.context.assignments.stored:
                 self._suspend_retention()
             self._redundancy.update()
-            self._changed()
+            self._flushes.changed()
 
     def _expect_offset_reuse(self) -> None:
         self._storage.replicas.expect_offset_reuse(self._now_ns())
@@ -240,7 +242,7 @@ class Replication:
         """Start giving up all slot leadership. Return False if no led slot has other replicas."""
         self._storage.ownership.write_progress()
         has_replicas = self.replicator.leadership.step_down()
-        self._changed()
+        self._flushes.changed()
         return has_replicas
 
     @property
@@ -256,7 +258,7 @@ class Replication:
     def withdraw(self) -> None:
         """Leave all slots to the other of two storage nodes. Repeat while ``has_partner``."""
         self.replicator.leadership.withdraw()
-        self._changed()
+        self._flushes.changed()
 
     def _draining_node_ids(self) -> frozenset[str]:
         members = self._state.members.values()
@@ -270,13 +272,13 @@ class Replication:
     def move(self, slots: Collection[int], to: str) -> None:
         """On the coordinator, request that node ``to`` lead ``slots``, without waiting for it."""
         self.replicator.leadership.move(slots, to)
-        self._changed()
+        self._flushes.changed()
 
     async def propagate_metadata(self, *, includes_followers: bool = False) -> None:
         """Wait briefly until the other nodes have this node's committed topic changes."""
         done = asyncio.Event()
         self.replicator.barrier.start(done.set, includes_followers=includes_followers)
-        self._changed()
+        self._flushes.changed()
         await done.wait()
 
     def peer_connected(self, node_id: str) -> None:
@@ -286,16 +288,16 @@ class Replication:
         replicator.peer_connected(node_id)
         peer = replicator.context.peer_number(node_id)
         self._links.attach_dispatcher(
-            node_id, replicator.dispatcher, peer, self._now_ns, self._on_dispatched
+            node_id, replicator.dispatcher, peer, self._now_ns, self._flushes.on_dispatched
         )
-        self._changed()
+        self._flushes.changed()
 
     def peer_disconnected(self, node_id: str) -> None:
         """Handle the loss of a peer connection."""
         if node_id in self._subscription_rpc.led():
             self._suspend_retention()
         self.replicator.peer_disconnected(node_id)
-        self._changed()
+        self._flushes.changed()
 
     # --- Effects of the replicator ---
 
@@ -305,7 +307,7 @@ class Replication:
 
     def send(self, node_id: str, channel: Channel, body: bytes) -> bool:
         """Send a message to a peer. Return False if it was dropped."""
-        self._idle_ticks = 0
+        self._flushes.record_activity()
         self._unflushed_peers.add(node_id)
         return self._links.send(node_id, channel, body)
 
@@ -354,67 +356,12 @@ class Replication:
 
     # --- Background work ---
 
-    def _changed(self) -> None:
-        """Record activity, and schedule a flush."""
-        self._idle_ticks = 0
-        self._schedule_flush()
-
-    def _on_log_progress(self) -> None:
-        """Schedule a flush after an append, an ack or an fsync, or defer it if possible."""
-        replicator = self.replicator
-        if replicator.dispatcher.can_defer_flush() and not (
-            replicator.barrier.is_waiting or self._storage.ownership.holds_retention
-        ):
-            self._idle_ticks = 0
-            replicator.report_progress()
-            self._set_flush_timer()
-        else:
-            self._changed()
-
-    def _schedule_flush(self) -> None:
-        """Schedule a flush, at most once per iteration of the event loop."""
-        if self.replicator.context.is_active and not self._is_flushing:
-            self._is_flushing = True
-            self._loop.call_soon(self._flush)
-
-    def _on_dispatched(self, has_appended: bool, has_events: bool) -> None:
-        """Follow up on the messages that a link has passed straight to the dispatcher."""
-        if has_appended:
-            # Otherwise the commit would start only after the loop has polled its sockets again.
-            self._storage.schedule_tick()
-        if has_events:
-            self.replicator.handle_events()
-            self._changed()
-        else:
-            self._on_log_progress()
-
-    def _flush(self) -> None:
-        self._is_flushing = False
-        # Replicas must learn of a retention hold before the messages that follow it.
-        self._send_pending(send_commits=self._storage.ownership.holds_retention)
-
-    def _flush_deferred(self) -> None:
-        self._is_flush_timer_set = False
-        self._send_pending(send_commits=True)
-
-    def _send_pending(self, *, send_commits: bool) -> None:
-        if not self._idle_ticks:
-            self._idle_timer.interrupt()
-        if self.replicator.flush(send_commits=send_commits):
-            self._changed()
+    def _after_full_flush(self) -> None:
         # Otherwise the links would write after the next loop iteration has read more requests.
         while self._unflushed_peers:
             self._links.flush(self._unflushed_peers.pop())
-        streams = self.replicator.streams
-        if streams.has_paused:
+        if self.replicator.streams.has_paused:
             self._catch_up.resume_later()
-        if streams.has_deferred_commits:
-            self._set_flush_timer()
-
-    def _set_flush_timer(self) -> None:
-        if not self._is_flush_timer_set:
-            self._is_flush_timer_set = True
-            self._loop.call_later(_FLUSH_DELAY_S, self._flush_deferred)
 
     def _receive(self, node_id: str, body: bytes) -> None:
         try:
@@ -424,7 +371,7 @@ class Replication:
                 raise LinkBroken(str(error)) from error
             what = f"Ignoring replication messages from node {short_id(node_id)}"
             self._warn_once(f"type {body[1]}", what, f"this version does not know type {body[1]}")
-        self._changed()
+        self._flushes.changed()
 
     async def _propose(self, command: Command) -> None:
         try:

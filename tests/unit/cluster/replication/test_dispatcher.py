@@ -13,6 +13,7 @@ from sprawl.rpc.channels import Channel
 NOW_NS = 1_700_000_000_000_000_000
 SLOT = slot_of("t", 0)
 PEER = 0
+COMMIT_HEADER = b"\1\5\0\0"
 BARRIER = b"\1\x1c\0\0" + bytes(8)
 
 
@@ -36,12 +37,14 @@ class Replica:
         self.link = Link(*keys)
         self.set_status()
 
-    def set_status(self, *, is_active=True, is_participating=True, is_pair=False):
+    def set_status(
+        self, *, is_active=True, is_participating=True, is_pair=False, has_single_leader=True
+    ):
         self.dispatcher.set_status(
             is_active=is_active,
             is_participating=is_participating,
             is_pair=is_pair,
-            has_single_leader=True,
+            has_single_leader=has_single_leader,
         )
 
     def publish(self, *sizes):
@@ -244,6 +247,28 @@ def commit(leader, follower):
         for message in sender.flush()[0]:
             receiver.dispatcher.receive(PEER, message, NOW_NS)
     assert not leader.engine.has_commit_in_flight()
+
+
+@pytest.mark.parametrize(
+    ("commits_count", "has_reader", "is_sent"),
+    [(1, False, True), (9, True, True), (9, False, False)],
+)
+def test_a_commit_position_waits_under_load_unless_the_follower_has_a_reader(
+    pair, commits_count, has_reader, is_sent
+):
+    leader, follower = pair
+    leader.set_status(has_single_leader=False)
+    for _ in range(commits_count):
+        leader.publish(1)
+        commit(leader, follower)
+    leader.dispatcher.tick()
+    leader.flush()
+    if has_reader:
+        for handle in follower.engine.reader("t", b"", "ndjson", None, NOW_NS).handles:
+            follower.engine.watch(handle, True)
+    leader.publish(1)
+    commit(leader, follower)
+    assert [message[:4] for message in leader.flush()[0]] == ([COMMIT_HEADER] if is_sent else [])
 
 
 def test_a_start_offset_for_a_count_limit_may_wait_for_a_later_tick(pair):

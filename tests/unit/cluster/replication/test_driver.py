@@ -5,7 +5,7 @@ import time
 from collections.abc import Callable, Sequence
 from dataclasses import replace
 from types import SimpleNamespace
-from unittest.mock import AsyncMock, Mock, call
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
@@ -53,7 +53,7 @@ def replication_of(node: Node, **members: object) -> Replication:
         identity=b"",
         replication_error=AsyncMock(return_value=""),
         binding_conflict=AsyncMock(return_value=""),
-        **{"ownership": Mock(holds_retention=False, run=AsyncMock())} | members,
+        **{"ownership": Mock(run=AsyncMock())} | members,
     )
     return Replication(
         node.node_id,
@@ -208,7 +208,7 @@ async def test_idle_node_skips_ticks_until_something_happens(
             engine = replication._storage.engine
             engine.publish_json("t", b'{"payload": "x"}', time.time_ns())
             engine.end_tick(time.time_ns())
-            replication._changed()
+            replication._flushes.on_log_progress()
         elif event == "dead node":
             replication.update(state, {"b"})
         else:
@@ -217,23 +217,6 @@ async def test_idle_node_skips_ticks_until_something_happens(
         # None of these conditions resolves, so their timeouts must keep running at full speed.
         await until(sleeping.done)
         assert await runs_without_sleep(2 * REPLICA_IDLE_TICKS)
-    finally:
-        await node.links.stop()
-
-
-async def test_deferred_entries_are_flushed_if_the_fsync_never_finishes() -> None:
-    node = await Node("a").start()
-    replication = replication_of(node, is_replica=True, on_replicated=Mock())
-    replicator = replication.replicator
-    replicator.dispatcher = Mock(can_defer_flush=lambda: True)
-    replicator.flush = flush = Mock(return_value=False)
-    try:
-        for flushes_count in (1, 2):
-            for _ in range(3):
-                replication._on_log_progress()
-            assert flush.call_count == flushes_count - 1
-            await until(lambda expected=flushes_count: flush.call_count >= expected)
-            assert flush.call_args_list == [call(send_commits=True)] * flushes_count
     finally:
         await node.links.stop()
 
@@ -276,7 +259,6 @@ async def test_leader_changes_update_served_slots_and_suspend_retention() -> Non
     node = await Node("a").start()
     calls: list[int | str] = []
     ownership = Mock(
-        holds_retention=False,
         run=AsyncMock(),
         lead=lambda slots: calls.append(len(slots)),
         suspend_retention=lambda: calls.append("suspend retention"),

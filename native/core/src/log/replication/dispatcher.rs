@@ -94,6 +94,10 @@ pub struct Dispatcher {
     pub status: ReplicaStatus,
     connected: BTreeMap<u16, Throttle>,
     eager_flushes_left: u8,
+    /// The flushes that have sent entries in this tick.
+    appends_count: u8,
+    /// Whether the last tick had more of them than there are eager flushes.
+    is_under_load: bool,
     are_commits_due: bool,
     /// The end of the log at the last flush, or 0 if that left entries unsent.
     sent_lsn: u64,
@@ -109,6 +113,8 @@ impl Default for Dispatcher {
             status: ReplicaStatus::default(),
             connected: BTreeMap::new(),
             eager_flushes_left: EAGER_FLUSHES_PER_TICK,
+            appends_count: 0,
+            is_under_load: false,
             are_commits_due: false,
             sent_lsn: 0,
             events: ReceiveEvents::default(),
@@ -168,13 +174,12 @@ impl Dispatcher {
     /// Returns whether the caller must act now instead of at the end of the tick: on
     /// [`ReceiveEvents`], on responses whose entries were truncated, or on committed subscription
     /// records, which the peer's next request may depend on.
-    #[must_use]
-    pub fn has_events(&self, log: &Log) -> bool {
+    pub fn has_events(&self, log: &mut Log) -> bool {
+        // Most committed records are consumer progress, which the caller does not need.
+        log.read_committed();
         let ReceiveEvents { refetch_from, rejected, is_memory_full } = &self.events;
         let needs_caller = log.replication.replicas.as_deref().is_some_and(|replicas| {
-            !(replicas.aborted.ticks.is_empty()
-                && replicas.unread.is_empty()
-                && replicas.subscription_records.is_empty())
+            !(replicas.aborted.ticks.is_empty() && replicas.subscription_records.is_empty())
         });
         needs_caller || *is_memory_full || !refetch_from.is_empty() || !rejected.is_empty()
     }
@@ -201,6 +206,7 @@ impl Dispatcher {
     /// Makes the next flush send all commit positions. Call this ten times per second.
     pub fn tick(&mut self) {
         (self.eager_flushes_left, self.are_commits_due) = (EAGER_FLUSHES_PER_TICK, true);
+        self.is_under_load = std::mem::take(&mut self.appends_count) > EAGER_FLUSHES_PER_TICK;
     }
 
     /// Sets the peers whose entries pause after each large message.
@@ -236,11 +242,23 @@ impl Dispatcher {
     pub fn can_defer_flush(&self, log: &Log) -> bool {
         let storage = &log.storage;
         self.is_accepting()
-            && !self.status.is_pair
+            && !self.must_send_commits(log)
             && storage.disk.syncing_end_lsn().is_some_and(|end_lsn| end_lsn <= self.sent_lsn)
             && storage.memory.ring().head_lsn().saturating_sub(self.sent_lsn) <= DEFERRED_BYTES_MAX
             && !log.replication.replicas.as_deref().is_some_and(Replicas::has_quorum_waiters)
             && !log.replication.pending().any(|pending| pending.acks)
+    }
+
+    /// Returns whether the caller has work around [`Dispatcher::flush`]: topic records to send
+    /// ahead of the entries, batches to fetch again, or throttled peers to resume.
+    pub fn needs_full_flush(&self, log: &mut Log) -> bool {
+        self.connected.values().any(|throttle| *throttle != Throttle::Off) || log.has_pending_metadata()
+    }
+
+    /// The follower of a pair may soon have no other node to ask, and replicas must learn of a
+    /// retention hold before the messages that follow it.
+    fn must_send_commits(&self, log: &Log) -> bool {
+        self.status.is_pair || log.retention.has_loaded_holders()
     }
 
     /// Builds the pending acks, entries and commit positions for the peers in `credits`.
@@ -248,8 +266,8 @@ impl Dispatcher {
     /// Under load, commit positions wait for another message to the same peer, unless
     /// `send_commits` is set.
     pub fn flush(&mut self, log: &mut Log, credits: &[(u16, PeerCredit)], send_commits: bool) -> Outgoing {
-        // The follower of a pair may soon have no other node to ask.
-        let send_commits = std::mem::take(&mut self.are_commits_due) || send_commits || self.status.is_pair;
+        let send_commits =
+            std::mem::take(&mut self.are_commits_due) || send_commits || self.must_send_commits(log);
         self.sent_lsn = log.storage.memory.ring().head_lsn();
         let (mut out, mut commit_only) = (Outgoing::default(), Vec::new());
         for &(peer, mut credit) in credits {
@@ -271,18 +289,26 @@ impl Dispatcher {
                 commit_only.push((peer, credit));
             }
         }
-        if commit_only.is_empty() || self.status.has_single_leader {
-            return out;
+        if out.messages.iter().any(|(_, channel, _)| *channel == Channel::REPLICATION) {
+            self.appends_count = self.appends_count.saturating_add(1);
         }
-        if self.eager_flushes_left == 0 {
-            out.has_deferred_commits = true;
-            return out;
-        }
-        self.eager_flushes_left -= 1;
-        for (peer, mut credit) in commit_only {
-            out.push_control(peer, &mut credit, || log.replication.committed(peer));
+        if !self.status.has_single_leader {
+            self.push_commits(log, commit_only, &mut out);
         }
         out
+    }
+
+    /// Adds the commit positions of peers that get no other message, or defers them.
+    fn push_commits(&mut self, log: &mut Log, mut peers: Vec<(u16, PeerCredit)>, out: &mut Outgoing) {
+        let count = peers.len();
+        peers.retain(|(peer, _)| {
+            self.eager_flushes_left > 0 && (!self.is_under_load || log.replication.has_waiting_readers(*peer))
+        });
+        out.has_deferred_commits = peers.len() < count;
+        self.eager_flushes_left -= u8::from(!peers.is_empty());
+        for (peer, mut credit) in peers {
+            out.push_control(peer, &mut credit, || log.replication.committed(peer));
+        }
     }
 
     /// Adds a follower's entries from memory, and the disk reads for the others.

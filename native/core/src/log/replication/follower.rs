@@ -3,7 +3,7 @@
 
 use super::Replication;
 use super::replicas::{Following, Role, Stream, queue_ack};
-use super::wire::{self, Entry, FLAG_ACK_EARLY, FLAG_END, FLAG_GAPS, Kind, Run};
+use super::wire::{self, Entry, FLAG_ACK_EARLY, FLAG_END, FLAG_GAPS, FLAG_NO_READERS, Kind, Run};
 use crate::batch::Header;
 use crate::envelope::{ENVELOPE_LEN, Envelope, KIND_BATCH, KIND_TRUNCATION};
 use crate::limits::CLOCK_STEP_S_MAX;
@@ -79,7 +79,11 @@ impl Replication {
             let last = end.checked_sub(1).map_or(0, |last| self.ends.epoch_at(slot, last));
             // If the epoch is unknown, send the maximum and let the leader compare.
             let last = if last == 0 && end > 0 { u32::MAX } else { last };
-            wire::put(&mut out, Kind::Positions, &Entry { slot, epoch: stream.epoch, end, last, synced: 0 });
+            wire::put(
+                &mut out,
+                Kind::Positions,
+                &Entry { slot, epoch: stream.epoch, end, last, ..Entry::default() },
+            );
         }
         (!wire::is_empty(&out)).then_some(out)
     }
@@ -109,7 +113,9 @@ impl Replication {
             }
             following.is_ack_queued = false;
             let end = following.matched;
-            wire::put(&mut out, Kind::Acks, &Entry { slot, epoch, end, last: 0, synced: synced.min(end) });
+            let flags = if following.has_readers { 0 } else { FLAG_NO_READERS };
+            let entry = Entry { slot, flags, epoch, end, last: 0, synced: synced.min(end) };
+            wire::put(&mut out, Kind::Acks, &entry);
         }
         (!wire::is_empty(&out)).then_some(out)
     }
@@ -353,10 +359,22 @@ impl Log {
                     return Err(problem);
                 }
                 self.storage.append_unapplied(&envelope, bytes, &mut self.replication);
+            } else {
+                self.record_readers(slot);
             }
         }
         (*next, *rest) = (sequence + 1, &rest[length..]);
         Ok(())
+    }
+
+    /// Records for the next ack whether a reader waits for the batch that a slot has just received.
+    fn record_readers(&mut self, slot: u16) {
+        if let Some(stream) = self.replication.replicas.as_deref_mut().and_then(|it| it.stream(slot))
+            && let Role::Following(following) = &mut stream.role
+            && let Some(update) = stream.uncommitted.back().and_then(|entry| entry.update.as_ref())
+        {
+            following.has_readers = self.storage.partitions[update.handle].watchers > 0;
+        }
     }
 
     /// Truncates a divergent suffix. Fails with `cursor_diverged` if that would remove committed

@@ -3,7 +3,9 @@
 use super::Replication;
 use super::epochs::SlotEnds;
 use super::replicas::{CatchUpRead, Follower, Role, Stream, Uncommitted, Undo, queue_send};
-use super::wire::{self, Entry, FLAG_ACK_EARLY, FLAG_END, FLAG_GAPS, HEAD_LEN, Kind, RUN_LEN, Run};
+use super::wire::{
+    self, Entry, FLAG_ACK_EARLY, FLAG_END, FLAG_GAPS, FLAG_NO_READERS, HEAD_LEN, Kind, RUN_LEN, Run,
+};
 use crate::envelope::Envelope;
 use crate::link::Body;
 use crate::log::disk::DiskTier;
@@ -103,11 +105,21 @@ impl Replication {
             follower.is_watermark_queued = false;
             if follower.high_watermark < committed {
                 follower.high_watermark = committed;
-                let entry = Entry { slot, epoch, end: committed, last: 0, synced: 0 };
+                let entry = Entry { slot, epoch, end: committed, ..Entry::default() };
                 wire::put(&mut out, Kind::Committed, &entry);
             }
         }
         (!wire::is_empty(&out)).then_some(out)
+    }
+
+    /// Returns whether readers on `peer` may be waiting for a high watermark that it was not sent.
+    pub(super) fn has_waiting_readers(&self, peer: u16) -> bool {
+        let has_readers = |slot: &u16| match self.stream_of(*slot).map(|stream| &stream.role) {
+            Some(Role::Leading(followers)) => followers.iter().any(|it| it.peer == peer && it.has_readers),
+            _ => false,
+        };
+        let state = self.replicas.as_deref().and_then(|replicas| replicas.peers.get(&peer));
+        state.is_some_and(|state| state.watermark_queue.iter().any(has_readers))
     }
 
     /// Takes the ranges that must be read from disk for `peer`.
@@ -175,6 +187,7 @@ impl Replication {
             let (had, had_synced) = (follower.end, follower.synced);
             (follower.end, follower.synced) = (end.max(had), synced.max(had_synced));
             follower.has_acked = true;
+            follower.has_readers = entry.flags & FLAG_NO_READERS == 0;
             if synced > had_synced {
                 replicas.advance_high_watermark(entry.slot, &self.ends, updates);
             }

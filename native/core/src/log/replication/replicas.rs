@@ -72,6 +72,7 @@ impl Follower {
             is_send_queued: false,
             high_watermark: 0,
             is_watermark_queued: false,
+            has_readers: true,
         }
     }
 }
@@ -107,8 +108,11 @@ pub(super) struct Follower {
     /// The last high watermark sent to the follower.
     pub(super) high_watermark: u64,
     pub(super) is_watermark_queued: bool,
+    /// Whether readers on the follower may wait for the high watermark, as of its last ack.
+    pub(super) has_readers: bool,
 }
 
+#[allow(clippy::struct_excessive_bools, reason = "independent flags")]
 pub(super) struct Following {
     pub(super) leader: u16,
     /// The local log matches the leader's below this sequence.
@@ -122,6 +126,8 @@ pub(super) struct Following {
     /// The sequence to request after detecting divergence.
     pub(super) retry_from: Option<u64>,
     pub(super) is_ack_queued: bool,
+    /// Whether the partition of the last received batch had a waiting reader.
+    pub(super) has_readers: bool,
 }
 
 pub(super) enum Role {

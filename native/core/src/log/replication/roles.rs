@@ -95,6 +95,7 @@ impl Replication {
                         is_caught_up: false,
                         retry_from: None,
                         is_ack_queued: false,
+                        has_readers: false,
                     });
                 }
                 (AssignedRole::Rest, role) => *role = Role::Leaderless,

@@ -24,6 +24,9 @@ pub(super) const FLAG_END: u16 = 2;
 /// A `quorum` publish is waiting, so the follower should ack before fsync.
 pub(super) const FLAG_ACK_EARLY: u16 = 4;
 
+/// In an ack: no reader on the follower waits for the slot's commits. Version 0.6.0 ignores it.
+pub(super) const FLAG_NO_READERS: u16 = 1;
+
 /// The message type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Kind {
@@ -69,10 +72,11 @@ impl Run {
 }
 
 /// One slot's entry in a control message. Only [`Kind::Positions`] uses `last`, and only [`Kind::Acks`]
-/// uses `synced`.
+/// uses `flags` and `synced`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Entry {
     pub slot: u16,
+    pub flags: u16,
     pub epoch: u32,
     pub end: u64,
     /// Epoch of the newest envelope below `end`.
@@ -94,7 +98,7 @@ pub(super) fn is_empty(message: &[u8]) -> bool {
 /// Appends an entry of a message of this kind.
 pub(super) fn put(out: &mut Vec<u8>, kind: Kind, entry: &Entry) {
     out.extend_from_slice(&entry.slot.to_le_bytes());
-    out.extend_from_slice(&[0, 0]);
+    out.extend_from_slice(&entry.flags.to_le_bytes());
     out.extend_from_slice(&entry.epoch.to_le_bytes());
     out.extend_from_slice(&entry.end.to_le_bytes());
     if kind == Kind::Positions {
@@ -178,7 +182,15 @@ pub(super) fn entries(kind: Kind, bytes: &[u8]) -> Result<Vec<Entry>, Problem> {
     let read = |bytes: &[u8; ENTRY_LEN]| {
         let (last, synced) =
             if kind == Kind::Positions { (u32_at(bytes, 16), 0) } else { (0, u64_at(bytes, 16)) };
-        Ok(Entry { slot: slot_at(bytes)?, epoch: u32_at(bytes, 4), end: u64_at(bytes, 8), last, synced })
+        let flags = u16::from_le_bytes([bytes[2], bytes[3]]);
+        Ok(Entry {
+            slot: slot_at(bytes)?,
+            flags,
+            epoch: u32_at(bytes, 4),
+            end: u64_at(bytes, 8),
+            last,
+            synced,
+        })
     };
     bytes.as_chunks::<ENTRY_LEN>().0.iter().map(read).collect()
 }

@@ -47,9 +47,14 @@ impl Retention {
         self.holds.is_unknown = awaits;
     }
 
+    /// Returns whether any loaded subscription holds retention.
+    pub(crate) fn has_loaded_holders(&self) -> bool {
+        self.holds.holders > 0
+    }
+
     /// Returns whether any subscription holds retention, or the holds are not yet loaded.
     pub(crate) fn has_holders(&self) -> bool {
-        self.holds.holders > 0 || self.holds.is_unknown
+        self.has_loaded_holders() || self.holds.is_unknown
     }
 
     /// Registers (`true`) or unregisters (`false`) a subscription that holds retention.

@@ -111,6 +111,11 @@ impl Log {
             .collect()
     }
 
+    /// Returns whether a peer must be sent updates, or a batch waits for its topic's record.
+    pub fn has_pending_metadata(&mut self) -> bool {
+        !(self.metadata_recipients().is_empty() && self.replication.metadata.missing.is_empty())
+    }
+
     /// Builds the next message of at most `bytes_max` bytes of updates for `peer`, if any.
     pub fn feed_metadata(&mut self, peer: u16, bytes_max: usize) -> Option<Vec<u8>> {
         self.read_committed();
