@@ -2,7 +2,7 @@
 
 import asyncio
 import random
-from collections.abc import Awaitable, Iterable, Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from datetime import datetime
 from functools import partial
 from types import TracebackType
@@ -203,19 +203,10 @@ class Client:
             PreconditionFailed: ``if_match`` did not match.
             SprawlError: Any other failure. Its ``outcome`` says whether the message may be stored.
         """
-
-        def send(headers: Mapping[str, TextLike | bytes] | None) -> Awaitable[Receipt]:
-            message = self._publisher.prepare(
-                data, json, key, headers, content_type, ttl_s, delay_s, at,
-                idempotency_key or self._caller.state.next_idempotency_key(), tombstone,
-            )  # fmt: skip
-            options = PublishOptions(durability, partition, if_match, use_reserve)
-            return self._publisher.publish(topic, message, options)
-
-        if (spans := self._tracing.spans) is None:
-            return await send(headers)
-        with spans.send(topic, headers, idempotency_key) as (span, traced_headers):
-            return spans.record_receipt(span, await send(traced_headers))
+        return await self._publisher.publish_new(
+            topic, PublishOptions(durability, partition, if_match, use_reserve), self._tracing,
+            data, json, key, headers, content_type, ttl_s, delay_s, at, idempotency_key, tombstone,
+        )  # fmt: skip
 
     async def request(
         self,

@@ -1,6 +1,6 @@
 """Publish single messages: encode each one, choose its partition, and send it to the leader."""
 
-from collections.abc import Mapping
+from collections.abc import Awaitable, Mapping
 from datetime import datetime
 from typing import NamedTuple
 
@@ -13,6 +13,7 @@ from sprawl.client.message import Outgoing, Receipt
 from sprawl.client.partitions import Partitions
 from sprawl.client.publish import fits_headers, publish_request, receipt_of
 from sprawl.client.routing import partition_of
+from sprawl.client.tracing import Tracing
 from sprawl.client.validation import encode_payload, to_bytes
 from sprawl.errors import InvalidRequest
 
@@ -35,6 +36,36 @@ class Publisher:
         self.caller = caller
         self.partitions = partitions
         self._encryption = encryption
+
+    async def publish_new(
+        self,
+        topic: str,
+        options: PublishOptions,
+        tracing: Tracing,
+        data: bytes | str | None,
+        json: object,
+        key: bytes | TextLike | None,
+        headers: Mapping[str, TextLike | bytes] | None,
+        content_type: str | None,
+        ttl_s: WholeSeconds | None,
+        delay_s: Seconds | None,
+        at: datetime | str | None,
+        idempotency_key: TextLike | None,
+        tombstone: bool,
+    ) -> Receipt:
+        """Prepare and publish a message, in a span if the process has a tracer provider."""
+
+        def send(headers: Mapping[str, TextLike | bytes] | None) -> Awaitable[Receipt]:
+            message = self.prepare(
+                data, json, key, headers, content_type, ttl_s, delay_s, at,
+                idempotency_key or self.caller.state.next_idempotency_key(), tombstone,
+            )  # fmt: skip
+            return self.publish(topic, message, options)
+
+        if (spans := tracing.spans) is None:
+            return await send(headers)
+        with spans.send(topic, headers, idempotency_key) as (span, traced_headers):
+            return spans.record_receipt(span, await send(traced_headers))
 
     def prepare(
         self,

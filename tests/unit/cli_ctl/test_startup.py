@@ -67,3 +67,18 @@ def test_powershell_completes_commands_that_are_not_imported_yet():
         check=True,
     )
     assert done.stdout.startswith("create\t")
+
+
+async def test_pub_sends_the_trace_context_of_an_instrumented_process():
+    instrument = (
+        "from opentelemetry import trace\n"
+        "from opentelemetry.sdk.trace import TracerProvider\n"
+        "trace.set_tracer_provider(TracerProvider())\n"
+    )
+    async with FlakyServer().serve() as node:
+        arguments = ("-n", node.url, "pub", "orders", "hello")
+        process = await asyncio.create_subprocess_exec(
+            sys.executable, "-c", instrument + PROGRAM, *arguments, stdout=subprocess.DEVNULL
+        )
+        assert await process.wait() == 0
+    assert any("traceparent" in name for name in node.asked[-1].headers)

@@ -4,6 +4,7 @@ import os
 import shlex
 import sys
 from collections.abc import Iterable, Sequence
+from functools import partial
 from typing import Final
 
 import click
@@ -16,10 +17,11 @@ from sprawl.cli.ctl.common.runner import run
 from sprawl.cli.ctl.messages.message_json import batch_advice
 from sprawl.cli.ctl.messages.receipts import ReceiptPrinter, receipt_row
 from sprawl.cli.ctl.messages.single_publisher import single_publisher
-from sprawl.client import Outgoing, Receipt
+from sprawl.client import Outgoing
 from sprawl.client.delay import with_delay
 from sprawl.client.encryption import Encryption
 from sprawl.client.publisher import PublishOptions
+from sprawl.client.tracing import Tracing
 from sprawl.errors import TooLarge
 from sprawl.limits import PAYLOAD_BYTES_MAX
 
@@ -219,23 +221,22 @@ def pub(
 
     async def publish_one(data: bytes | None) -> int:
         async with single_publisher(nodes, encryption) as publisher:
-
-            async def publish() -> Receipt:
-                message = publisher.prepare(
-                    data,
-                    json=UNSET,
-                    key=raw_key,
-                    headers=fields,
-                    content_type=content_type,
-                    ttl_s=ttl,
-                    delay_s=delay,
-                    at=at,
-                    idempotency_key=name or publisher.caller.state.next_idempotency_key(),
-                    tombstone=tombstone,
-                )
-                options = PublishOptions(durability, partition, if_match)
-                return await publisher.publish(topic, message, options)
-
+            publish = partial(
+                publisher.publish_new,
+                topic,
+                PublishOptions(durability, partition, if_match),
+                Tracing(None, publisher.caller),
+                data,
+                json=UNSET,
+                key=raw_key,
+                headers=fields,
+                content_type=content_type,
+                ttl_s=ttl,
+                delay_s=delay,
+                at=at,
+                idempotency_key=name,
+                tombstone=tombstone,
+            )
             if count is None and not quiet:
                 out.record(receipt_row(await publish()), output)
                 return 0
