@@ -116,7 +116,7 @@ class Supervisor:
                         await asyncio.sleep(pause_s)
                     started_s = clock()
                     stats.runs += 1
-                    if await self._measure(stats, _call(step)) is DONE:
+                    if await self._measure(stats, step) is DONE:
                         return
                 except Exception as error:
                     stats.failures += 1
@@ -126,7 +126,8 @@ class Supervisor:
                     self._record_failure(instance, error, clock())
                     is_due, backoff_s = True, _backoff_s(instance, error, retry_s)
                 else:
-                    self._record_success(instance)
+                    if instance.failures:
+                        self._record_recovery(instance)
                     is_due, backoff_s = False, 0.0
                 now_s = clock()
                 not_before_s = now_s + max(backoff_s, pause_factor * (now_s - started_s))
@@ -149,17 +150,24 @@ class Supervisor:
         return measured
 
     @types.coroutine
-    def _measure[T](self, stats: JobStats, work: Awaitable[T]) -> Generator[Any, None, T]:
-        """Await ``work``, counting the CPU time between its suspensions."""
-        steps = work.__await__()
+    def _measure(self, stats: JobStats, step: Step) -> Generator[Any, None, object]:
+        """Run ``step`` to its end, counting the CPU time between its suspensions."""
+        steps: Generator[Any, None, object] | None = None
         thrown: BaseException | None = None
         while True:
             self._running, started_s = stats, time.thread_time()
             try:
+                if steps is None:
+                    result = step()
+                    if not hasattr(result, "__await__"):
+                        return result
+                    steps = result.__await__()
                 awaited = steps.send(None) if thrown is None else steps.throw(thrown)
             except StopIteration as stop:
-                result: T = stop.value
-                return result
+                if steps is None:
+                    # A plain function raised it, which is a bug and not a result.
+                    raise
+                return stop.value
             finally:
                 self._running = thrown = None
                 stats.loop_cpu_s += time.thread_time() - started_s
@@ -207,11 +215,10 @@ class Supervisor:
                 exc_info=error if expected is None else None,
             )
 
-    def _record_success(self, instance: _Instance) -> None:
-        if instance.failures:
-            if self._failing.pop(instance, None):
-                _log.info("job %s recovered on attempt %d", instance.name, instance.failures + 1)
-            instance.failures, instance.last_logged = 0, (logging.NOTSET, "")
+    def _record_recovery(self, instance: _Instance) -> None:
+        if self._failing.pop(instance, None):
+            _log.info("job %s recovered on attempt %d", instance.name, instance.failures + 1)
+        instance.failures, instance.last_logged = 0, (logging.NOTSET, "")
 
 
 _supervisors: Final = WeakKeyDictionary[asyncio.AbstractEventLoop, Supervisor]()
@@ -221,11 +228,6 @@ def current_supervisor() -> Supervisor:
     """Return the supervisor of the running event loop. Each node has its own loop."""
     loop = asyncio.get_running_loop()
     return _supervisors.get(loop) or _supervisors.setdefault(loop, Supervisor())
-
-
-async def _call(step: Step) -> object:
-    result = step()
-    return await result if isinstance(result, Awaitable) else result
 
 
 def _as_expected(error: Exception) -> SprawlError | None:
