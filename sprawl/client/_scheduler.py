@@ -65,7 +65,8 @@ class SourceState[M]:
     # Whether the last response showed that nothing is left, and nothing can have arrived unnoticed.
     is_empty: bool = False
     full_polls_count: int = _FULL_POLLS_MAX
-    has_prefetched: bool = False
+    # Until then, handlers are expected to finish the last prefetch and cause another pull.
+    prefetched_until_s: float = -math.inf
     can_refill: bool = False
     # Messages started at higher priorities for which this source has not had a turn.
     skipped_count: int = 0
@@ -166,6 +167,7 @@ class Scheduler[M]:
     def release_buffer(self, source: SourceState[M], now_s: float) -> None:
         """Return the buffered messages, so that other consumers can start them."""
         self._flush_acks(source)
+        source.prefetched_until_s = -math.inf
         if source.window is not None:
             source.window.reset()
         if source.buffer:
@@ -213,7 +215,7 @@ class Scheduler[M]:
         # In a cluster, a response can be short while other nodes have messages.
         is_short = not received_count if self._is_strict else not has_more
         source.is_empty = is_short and not pull.may_precede_release and not pull.is_stopping
-        source.has_prefetched, source.can_refill = pull.is_prefetch, pull.is_prefetch and is_full
+        source.can_refill = pull.is_prefetch and is_full
         if window is not None and not is_full:
             window.record_short_response(received_count)
         if window is not None and pull.is_prefetch:
@@ -221,6 +223,7 @@ class Scheduler[M]:
         elif not self._is_strict:
             hold_s = max(hold_s, _HOLD_S)
         until_s = now_s + hold_s
+        source.prefetched_until_s = until_s if pull.is_prefetch else -math.inf
         source.buffer.extend([(until_s, message) for message in messages])
         if source.is_closed:
             self.release_buffer(source, now_s)
@@ -274,14 +277,15 @@ class Scheduler[M]:
                 source.window.share = 1
             if self._start(source, self._unreserved_count):
                 source.skipped_count = 0
-        count = self._unreserved_count
+        if not (count := self._unreserved_count):
+            return True
         for source in sources:
             if source.pulls and self._is_awaited(source):
                 count -= sum(pull.reserved_count for pull in source.pulls)
         for source in sources:
             if source.pulls and not self._may_overlap(source, count):
                 continue
-            if self._unreserved_count and not self._is_delayed(source):
+            if not self._is_delayed(source):
                 count -= self._request(source, count, is_contended=self._is_contended(source))
         return any(map(self._is_awaited, sources)) or count <= 0
 
@@ -391,10 +395,10 @@ class Scheduler[M]:
             source.pulls.append(self._pull(source, count, 0, 0))
 
     def _expects_pull(self, source: SourceState[M]) -> bool:
-        """Return whether a pull, or the release of the buffer, will soon send the pending acks."""
+        """Return whether a pull is likely to send the pending acks soon."""
         if source.pulls:
             return self._is_before(source.pulls[0].began_s + _SLOW_PULL_S)
-        is_prefetching = source.has_prefetched and bool(source.buffer)
+        is_prefetching = not source.polls and self._is_before(source.prefetched_until_s)
         return is_prefetching or self._is_before(source.linger_until_s)
 
     def _flush_acks(self, source: SourceState[M]) -> None:

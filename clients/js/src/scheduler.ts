@@ -38,7 +38,8 @@ export class SourceState<M> {
   /** Whether the last response showed that nothing is left, and nothing can have arrived unnoticed. */
   isEmpty = false;
   fullPollsCount = FULL_POLLS_MAX;
-  hasPrefetched = false;
+  /** Until then, handlers are expected to finish the last prefetch and cause another pull. */
+  prefetchedUntilMs = -Infinity;
   canRefill = false;
   /** Messages started at higher priorities for which this source has not had a turn. */
   skippedCount = 0;
@@ -109,6 +110,7 @@ export class Scheduler<M> {
   /** Returns the buffered messages, so that other workers can start them. */
   releaseBuffer(source: SourceState<M>, nowMs: number): void {
     this.#flushAcks(source);
+    source.prefetchedUntilMs = -Infinity;
     source.window.reset();
     if (!source.buffer.length) return;
     this.#actions.push({ kind: "release", source, messages: source.buffer.splice(0).map((one) => one.message) });
@@ -148,10 +150,10 @@ export class Scheduler<M> {
       source.fullPollsCount = isFull ? source.fullPollsCount + (count === 1 ? 1 : FULL_POLLS_MAX) : 0;
     }
     source.isEmpty = !hasMore && !pull.mayPrecedeRelease && !pull.isStopping;
-    source.hasPrefetched = isPrefetch;
     source.canRefill = isPrefetch && isFull;
     if (!isFull) source.window.recordShortResponse(receivedCount);
     const untilMs = nowMs + Math.max(holdMs || -Infinity, isPrefetch ? source.window.holdMs(pullMs) : HOLD_MS);
+    source.prefetchedUntilMs = isPrefetch ? untilMs : -Infinity;
     for (const message of messages) source.buffer.push({ untilMs, message });
     if (source.isClosed) this.releaseBuffer(source, nowMs);
   }
@@ -278,10 +280,10 @@ export class Scheduler<M> {
     if (size && count >= size / 3) source.pull = this.#pull(source, count, 0, 0);
   }
 
-  /** Returns whether a pull, or the release of the buffer, will soon send the pending acks. */
+  /** Returns whether a pull is likely to send the pending acks soon. */
   #expectsPull(source: SourceState<M>): boolean {
     if (source.pull) return this.#isBefore(source.pull.beganMs + SLOW_PULL_MS);
-    return (source.hasPrefetched && source.buffer.length > 0) || this.#isBefore(source.lingerUntilMs);
+    return (!source.polls.length && this.#isBefore(source.prefetchedUntilMs)) || this.#isBefore(source.lingerUntilMs);
   }
 
   #flushAcks(source: SourceState<M>): void {
