@@ -6,8 +6,7 @@ import type { Delivery, Queued, QueueOwner } from "./partition-queue.js";
 import { PartitionSender } from "./partition-sender.js";
 import { xxh3Partitioner } from "./partitioner.js";
 import { BATCH_LENGTH_MAX, BATCH_MESSAGES_MAX } from "./publisher.js";
-import type { MessageFields, Publisher, PublishOptions, Receipt, Result } from "./publisher.js";
-import type { BatchRecord } from "./record-batch.js";
+import type { Publisher, PublishOptions, Result } from "./publisher.js";
 import { MetadataCache } from "./topic-metadata.js";
 import type { TopicMetadata } from "./topic-metadata.js";
 
