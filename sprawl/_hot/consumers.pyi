@@ -210,8 +210,11 @@ class HttpConsumers:
         *,
         may_consume: Callable[[Any, str], bool],
         note_volatile_leases: Callable[[Any], None],
+        forward: Callable[[Any, Any, float], None],
         reject: Callable[[Any, str, SprawlError], None],
-    ) -> None: ...
+    ) -> None:
+        """``forward`` takes a pull whose subscription has moved, and the seconds that it has waited."""
+
     def handle(self, connection: object, http_request: object) -> bool:
         """Serve a request. Returns False, having changed nothing, if the application must."""
 

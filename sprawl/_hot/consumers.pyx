@@ -31,6 +31,8 @@ cdef enum:
 
 # uvloop rounds its clock and its timers to milliseconds, and a long poll must not end early.
 cdef double TIMER_SLACK_S = 0.001
+# A waiting pull with a larger body is not kept in memory, so it fails if its subscription moves.
+cdef Py_ssize_t KEPT_BODY_BYTES_MAX = 1024
 
 
 cdef class QueueDriver:
@@ -314,6 +316,8 @@ cdef class Request:
     cdef HttpConsumers server
     cdef object connection
     cdef object path
+    cdef object http_request
+    cdef long long started_ns
     cdef bint is_pull
 
     cdef int end(self, object result) except -1:
@@ -410,16 +414,20 @@ cdef class HttpConsumers:
     cdef dict by_name
     cdef object may_consume
     cdef object note_volatile_leases
+    cdef object forward
     cdef object reject
     # The pulls in progress, by connection.
     cdef dict pulls
     cdef bint is_finishing_response
 
-    def __init__(self, QueueDriver driver not None, dict by_name not None, *, may_consume, note_volatile_leases, reject):
+    def __init__(
+        self, QueueDriver driver not None, dict by_name not None, *, may_consume, note_volatile_leases, forward, reject
+    ):
         self.driver = driver
         self.by_name = by_name
         self.may_consume = may_consume
         self.note_volatile_leases = note_volatile_leases
+        self.forward = forward
         self.reject = reject
         self.pulls = {}
 
@@ -440,11 +448,12 @@ cdef class HttpConsumers:
         parsed = ConsumerRequest.parse(http_request, owner.lease_ns)
         if parsed is None or (request := (<Queue?>owner.queue).open_request(parsed, connection)) is None:
             return False
-        # Keeping the HTTP request would keep its body in memory during the wait.
         request.server, request.connection, request.path = self, connection, http_request.path
         request.is_pull = parsed.is_pull
         if request.is_pull:
             self.pulls[connection] = request
+            if not parsed.has_acks and len(http_request.body) <= KEPT_BODY_BYTES_MAX:
+                request.http_request, request.started_ns = http_request, self.driver.monotonic_ns()
             if not owner.has_volatile_leases and parsed.pull_id is None:
                 self.note_volatile_leases(owner)
         request.start_parsed(parsed)
@@ -474,6 +483,9 @@ cdef class HttpConsumers:
         elif request.is_pull and isinstance(result, Unavailable) and connection.is_forwarded:
             # Closing makes the forwarding node retry at the subscription's current owner.
             connection.close()
+        elif request.http_request is not None and result.code == "no_leader" and request.queue.owner.is_closed:
+            waited_ns = self.driver.monotonic_ns() - request.started_ns
+            self.forward(connection, request.http_request, waited_ns / <double>SECOND_NS)
         else:
             self.reject(connection, request.path, result)
         return 0

@@ -34,7 +34,7 @@ from sprawl.edge.request.ignored_input import (
 )
 from sprawl.edge.request.paths import unescape_colons
 from sprawl.edge.request.problems import error_response, request_ids
-from sprawl.edge.streams.direct_pull_path import DirectPullPath
+from sprawl.edge.streams.direct_pull_path import DirectPullPath, forward_moved_pull
 from sprawl.edge.streams.subscription_socket import SubscriptionSocket
 from sprawl.edge.streams.topic_socket import TopicSocket
 from sprawl.edge.streams.transaction_fast_path import TransactionFastPath
@@ -85,6 +85,7 @@ class Dispatcher:
             delivery.table.by_name,
             may_consume=lambda principal, name: may_consume(principal, delivery, name),
             note_volatile_leases=delivery.note_volatile_leases,
+            forward=forward_moved_pull,
             reject=reject,
         )
         self._direct_path = DirectPullPath(

@@ -9,6 +9,8 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final, NamedTuple
 
+import orjson
+
 from sprawl._hot.interfaces import Connection, ParsedRequest
 from sprawl._native import Completion, ConsumerRequest
 from sprawl.delivery.push.endpoint import Spawn
@@ -122,6 +124,14 @@ class DirectPullPath:
             # Applying the acks again would report them as stale.
             rest = _encode(request, parsed.body_without_acks(), (ACK_RESULTS_HEADER, letters))
             connection.forward_request(rest, None)
+
+
+def forward_moved_pull(connection: Connection, request: ParsedRequest, waited_s: float) -> None:
+    """Send a waiting pull to its subscription's next owner, for the rest of its wait."""
+    fields = orjson.loads(request.body or b"{}")
+    if wait_s := fields.get("wait_s"):
+        fields["wait_s"] = max(wait_s - waited_s, 0)
+    connection.forward_request(_encode(request, orjson.dumps(fields)), None)
 
 
 def _forward(connection: Connection, request: ParsedRequest, node_id: str | None = None) -> None:

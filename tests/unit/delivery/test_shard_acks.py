@@ -28,6 +28,7 @@ async def test_plain_ack_body_is_split_among_the_leaders(log: ShardedLog) -> Non
         delivery.table.by_name,
         may_consume=None,
         note_volatile_leases=None,
+        forward=None,
         reject=None,
     )
     assert server.handle(connection, DeliveryHarness().consumer_request("work:ack", body))

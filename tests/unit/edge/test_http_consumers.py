@@ -7,6 +7,7 @@ from typing import Any, Final
 import pytest
 
 from sprawl._hot.consumers import HttpConsumers
+from sprawl.edge.streams.direct_pull_path import forward_moved_pull
 from sprawl.errors import SprawlError
 from sprawl.system.clock import SECOND_NS
 from tests.support.fakes.delivery import DeliveryHarness
@@ -30,6 +31,7 @@ class Harness:
             self.desk.all.table.by_name,
             may_consume=pytest.fail,
             note_volatile_leases=self.desk.all.note_volatile_leases,
+            forward=forward_moved_pull,
             reject=lambda _connection, _path, error: self.rejected.append(error),
         )
 
@@ -283,6 +285,21 @@ async def test_pull_ends_on_delete_and_on_shutdown(end: str) -> None:
         assert harness.send("pull", {}) is None
     else:
         assert _texts(waiting) == []
+
+
+async def test_waiting_pull_follows_a_moved_subscription_for_the_rest_of_its_wait() -> None:
+    harness, connection, forwarded = Harness(), PlainConnection(), []
+    connection.forward_request = lambda request, node_id: forwarded.append((request, node_id))
+    harness.send("pull", {"max": 3, "wait_s": WAIT_S}, connection, pull_id=b"7")
+    harness.send("pull", b'{"wait_s":60%b}' % (b" " * 2_000))
+    await asyncio.sleep(0.01)
+    harness.desk.all.loader.unload({harness.live.slot})
+    await _turns()
+    ((request, node_id),) = forwarded
+    head, _, body = request.partition(b"\r\n\r\n")
+    assert node_id is None and b"pull-id: 7" in head.split(b"\r\n")
+    assert json.loads(body)["max"] == 3 and 0 < json.loads(body)["wait_s"] < WAIT_S
+    assert [error.code for error in harness.rejected] == ["no_leader"]
 
 
 async def test_unusual_requests_fall_back_to_the_application() -> None:
