@@ -1268,6 +1268,9 @@ class Engine:
     def set_cors_origins(self, origins: Sequence[str]) -> None:
         """Accept publishes from pages of these origins."""
 
+    def decline_offers(self, name: str, now_ns: int) -> None:
+        """Forward a subscription's pulls and acks without passing them to Python, for up to 1 s."""
+
     def set_read_latencies(self, nodes: Sequence[tuple[str, int]]) -> None:
         """Set the peers eligible for replica reads, each with its expected response time in ns."""
 
@@ -1404,7 +1407,7 @@ class Engine:
         """Return the slots that this node serves as leader, in ascending order."""
 
     def unused_slots(self, slots: Sequence[int]) -> list[int]:
-        """Return those of ``slots`` that have no partition of a live topic."""
+        """Return those of ``slots`` that have no partition of a live topic, except redrive topics."""
 
     def leads_slot(self, slot: int) -> bool:
         """Return whether ``led_slots`` includes a slot."""

@@ -24,6 +24,13 @@ pub fn register(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_function(wrap_pyfunction!(pattern_matches, module)?)
 }
 
+#[pymethods]
+impl crate::engine::Engine {
+    fn decline_offers(&self, name: &str, now_ns: i64) {
+        self.lock().edge.decline_offers(name, now_ns);
+    }
+}
+
 /// Locks a mutex, raising `RuntimeError` if it is poisoned.
 fn lock<T>(mutex: &Mutex<T>) -> PyResult<MutexGuard<'_, T>> {
     mutex.lock().map_err(|_| PyRuntimeError::new_err("the object is poisoned: an earlier call panicked"))

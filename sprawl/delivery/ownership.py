@@ -95,7 +95,7 @@ class Ownership:
         self._record_feed.on_config = self._shards.lifecycle.config_changed
         self._delivery.positions.router = self._shards
         self._delivery.delegates = Delegates(
-            self._delivery.table, self._delivery.registry, self._shards
+            self._engine, self._delivery.table, self._delivery.registry, self._shards
         )
         self._delivery.table.request_shard = self._shards.lifecycle.request_load
         return self._shards.handle

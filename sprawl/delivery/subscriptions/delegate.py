@@ -17,6 +17,7 @@ from collections import Counter, deque
 from contextlib import suppress
 from typing import Final, cast
 
+from sprawl._native import Engine
 from sprawl.common.model import Slots, slot_bits
 from sprawl.delivery.registry import Registry
 from sprawl.delivery.rpc.messages import (
@@ -232,7 +233,10 @@ _OPTIONAL_DELEGATION: Final = cast("type[Delegation | None]", Delegation | None)
 class Delegates:
     """Finds the delegate of a subscription, and creates one when this node gets many pulls."""
 
-    def __init__(self, table: SubscriptionTable, registry: Registry, router: ShardRouter) -> None:
+    def __init__(
+        self, engine: Engine, table: SubscriptionTable, registry: Registry, router: ShardRouter
+    ) -> None:
+        self._engine: Final = engine
         self._table: Final = table
         self._registry: Final = registry
         self._router: Final = router
@@ -248,6 +252,9 @@ class Delegates:
         delegate = None if live is None else cast("Delegate | None", live.delegate)
         if delegate is not None and delegate.remaining_s > 0:
             return delegate
+        if live is not None and self._is_colocated(live):
+            self._engine.decline_offers(name, live.now_ns())
+            return None
         if not is_pull or name in self._table.by_name or not self._is_busy(number, name):
             return None
         if live is None:
@@ -257,6 +264,13 @@ class Delegates:
         if delegate is None:
             delegate = live.delegate = Delegate(live, self._router, self._registry)
         return delegate
+
+    def _is_colocated(self, live: LiveSubscription) -> bool:
+        """Return whether another node owns a subscription and leads all of its partitions."""
+        if live.native.partitions_count:
+            return False
+        slots = int.from_bytes(live.native.remote_slots, "little") | 1 << live.slot
+        return len(self._router.leaders(slots)) == 1
 
     def _is_busy(self, number: int, name: str) -> bool:
         listed = self._registry.get(number)

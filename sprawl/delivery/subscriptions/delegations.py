@@ -98,6 +98,7 @@ class Delegations:
         live = self._live
         return (
             live.is_open
+            and live.native.has_remote
             and allows_direct_pulls(live.config)
             # The credit of a stream spans all shards.
             and not live.connections

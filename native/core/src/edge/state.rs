@@ -12,6 +12,7 @@ use super::rate_limits::Admission;
 use super::read::encode_cache::EncodeCache;
 use super::request::exchange::Exchange;
 use super::request::warnings::Warnings;
+use super::routing::direct_pull::DeclinedOffers;
 use super::stats::PublishLatency;
 use super::stats::Stats;
 use super::throttle::Throttle;
@@ -63,6 +64,7 @@ pub struct Edge {
     /// Encodings of the messages that subscriptions delivered most recently.
     pub encoded: EncodeCache,
     pub(super) replica_selector: ReplicaSelector,
+    pub(super) declined_offers: DeclinedOffers,
     pub(super) scratch: Vec<u8>,
     pub(super) inflated: Vec<u8>,
     /// Budget for the bytes of incomplete requests.
@@ -111,6 +113,7 @@ impl Edge {
             throttle: Throttle::default(),
             encoded: EncodeCache::default(),
             replica_selector: ReplicaSelector::default(),
+            declined_offers: DeclinedOffers::default(),
             scratch: Vec::new(),
             inflated: Vec::new(),
             bodies: Credit::of(BUFFERED_BYTES_MAX as u64),

@@ -278,6 +278,27 @@ fn a_subscription_and_a_group_are_served_by_the_leader_of_their_name() {
 }
 
 #[test]
+fn the_pulls_of_a_declined_subscription_are_forwarded_without_an_offer_for_a_second() {
+    let mut edge = edge("a", 1, &table(None));
+    let (declined, other) = (topic(1, 0), topic(1, 1));
+    edge.decline_offers(&declined, NOW);
+    let mut routing = |name: &str, after_ns: i64| {
+        let request = format!(
+            "POST /v1/subscriptions/{name}:pull HTTP/1.1\r\nHost: n\r\nContent-Length: 2\r\n\r\n{{}}"
+        );
+        let mut client = Connection::new(1, true);
+        match edge.receive(&mut client, request.as_bytes(), NOW + after_ns, &mut Vec::new()) {
+            Step::Cold(offered) if offered.has_remote_owner => Routing::Served,
+            _ => client.take_forwarded().map_or(Routing::Waits, |(member, _)| Routing::To(member)),
+        }
+    };
+    assert_eq!(routing(&declined, 999_999_999), Routing::To(1));
+    assert_eq!(routing(&other, 0), Routing::Served);
+    assert_eq!(routing(&declined, 1_000_000_000), Routing::Served);
+    assert_eq!(routing(&declined, -1_000_000_000), Routing::Served);
+}
+
+#[test]
 fn subscriptions_go_to_the_coordinator_unless_routing_by_name_is_enabled() {
     let mut edge = edge("b", 2, &table(None));
     let line = format!("GET /v1/subscriptions/{}", topic(1, 0));

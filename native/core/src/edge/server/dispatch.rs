@@ -165,7 +165,7 @@ impl Edge {
         // Even the leader of all slots may have been deposed without knowing it.
         let may_be_stale = || self.is_replaceable && matches!(fast_route, Some(FastRoute::Fetch(_)));
         if connection.is_hot && (is_routed || may_be_stale()) {
-            if let Some(request) = self.offer_to_driver(connection, head, body) {
+            if let Some(request) = self.offer_to_driver(connection, head, body, now_ns) {
                 (connection.requests, connection.is_legacy) = (connection.requests + 1, false);
                 return Served::Step(consumed, Step::Cold(Box::new(request)));
             }
