@@ -1343,6 +1343,9 @@ BALANCE_FORCED_S: Final = 300.0
 BALANCE_SLOTS_MAX: Final = 256
 # Longest time for which new partitions wait for the leadership transfers that spread them.
 LEADER_SPREAD_TIMEOUT_S: Final = 2.0
+# A subscription's owner moves to its partitions' leader after two such intervals with this many pulls.
+COLOCATION_CHECK_S: Final = 5.0
+COLOCATION_PULLS_MIN: Final = 50
 # Busiest slots in a load report. With the forecast slots they fill gossip_report_bytes_max.
 LOAD_SLOTS_MAX: Final = 256
 # Ticks between an idle follower's position reports: soon after a change, which the leader may learn

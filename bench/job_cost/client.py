@@ -32,6 +32,10 @@ class Workload:
     rate: int | None = 200
     workers: int = 32
     kind: Literal["plain", "retry", "cancel", "filtered"] = "plain"
+    #: By default it has the name, and thus the slot, of its topic.
+    subscription: str = "jobs"
+    #: The least time for which jobs run before the first round.
+    warmup_s: float = 0
 
 
 @dataclass(frozen=True)

@@ -7,11 +7,11 @@ import { pathToFileURL } from "node:url";
 const NAME = "jobs";
 const CANCELLED_DELAY_MS = 3_600_000;
 
-async function sprawl(path, { urls, rate, workers, kind, token, ca_file: caFile }, onHandled) {
+async function sprawl(path, { urls, rate, workers, kind, subscription, token, ca_file: caFile }, onHandled) {
   const { Client } = await import(pathToFileURL(path));
   const connect = (addresses) => new Client(addresses, token ? { token, tls: { caFile } } : {});
   const isFiltered = kind === "filtered";
-  const names = isFiltered ? Array.from({ length: workers }, (_, index) => `${NAME}-${index}`) : [NAME];
+  const names = isFiltered ? Array.from({ length: workers }, (_, index) => `${NAME}-${index}`) : [subscription];
 
   const setup = connect(urls);
   for (const [index, name] of names.entries()) {

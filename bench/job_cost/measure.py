@@ -62,8 +62,8 @@ def measure_row(
         running = {name: _start(stack, one, folder / name) for name, one in systems.items()}
         settled_at_s = time.monotonic() + timing.settle_s
         for name, one in running.items():
-            if systems[name].workload.workers:
-                one.client.run_jobs(min(timing.load_s, _WARMUP_S_MAX))
+            if (workload := systems[name].workload).workers:
+                one.client.run_jobs(max(workload.warmup_s, min(timing.load_s, _WARMUP_S_MAX)))
         time.sleep(max(settled_at_s - time.monotonic(), _ACK_WAIT_S))
         for number in range(timing.rounds):
             idle = _measure_idle(running, 0 if metric == "rate" else timing.idle_s)

@@ -11,6 +11,7 @@ from bench.job_cost import servers
 from bench.job_cost.client import Workload
 from bench.job_cost.measure import System
 from bench.peers.systems import VENV
+from sprawl.limits import COLOCATION_CHECK_S
 
 type StartSprawl = Callable[[Build, Path], AbstractContextManager[servers.Deployment]]
 type SprawlClient = Callable[[Build], list[object]]
@@ -98,6 +99,10 @@ MAIN_ROWS = {
 ROWS = MAIN_ROWS | {
     "job-cost-20": Row("20 jobs a second on one node", _one_node(Workload(rate=20))),
     "job-cost-2000": Row("2,000 jobs a second on one node", _one_node(Workload(rate=2000))),
+    "job-cost-cluster-named": Row(
+        "three nodes, and a subscription whose slot starts on another leader than its topic",
+        _three_nodes(Workload(subscription="mailer", warmup_s=3 * COLOCATION_CHECK_S + 1)),
+    ),
     "job-cost-tls": Row(
         "TLS and a token",
         _against_plain(_sprawl(_PLAIN, partial(servers.sprawl_node, is_secured=True))),

@@ -30,6 +30,9 @@ class Peers(Protocol):
     async def spread_leaders(self, slots: Sequence[int], unused: Collection[int]) -> None:
         """Even out the leaders of a topic's ``slots`` by moving ``unused`` ones. Best effort."""
 
+    async def override_leaders(self, leaders: Mapping[int, str]) -> None:
+        """Commit the preferred leaders of slots. Raises Unavailable or Timeout."""
+
     async def propagate_metadata(self, *, includes_followers: bool = False) -> None:
         """Wait briefly until the other nodes have this node's committed topic changes.
 

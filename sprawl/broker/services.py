@@ -45,6 +45,7 @@ from sprawl.broker.search.cloud_scan import CloudKeyScan
 from sprawl.broker.search.key_search import MessageSearch
 from sprawl.broker.storage.compaction import Compactions
 from sprawl.broker.subscriptions.acks import Acks
+from sprawl.broker.subscriptions.colocation import Colocation
 from sprawl.broker.subscriptions.idempotent_pull import IdempotentPulls
 from sprawl.broker.subscriptions.legacy import Delivery, LegacySubscriptionLogger, log_delivery
 from sprawl.broker.subscriptions.pull import Pulls
@@ -360,10 +361,13 @@ class ConsumerServices:
         )
 
     def start(self, broker: BrokerServices) -> None:
-        """Start pushing to webhooks and forwarding replies."""
+        """Start pushing to webhooks, forwarding replies and moving busy subscriptions."""
         self.push.start()
         self.replies.attach(broker.slot_state.replies)
         broker.start_task("broker.replies", self.reply_forwarder.run())
+        if broker.peers is not None and broker.view.settings.spread_leaders:
+            colocation = Colocation(broker.engine, broker.view, broker.delivery, broker.peers)
+            broker.start_task("broker.colocation", colocation.run())
 
 
 class MonitoringServices:

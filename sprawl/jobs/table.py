@@ -45,6 +45,7 @@ JOBS: Final[Mapping[str, Job]] = {
     "broker.acknowledged-retention": Job(RETRY, "deletes acknowledged messages"),
     "broker.activity": Job(RETRY, "samples the console's charts"),
     "broker.schedule-owners": Job(RETRY, "finds the schedules whose owner has lost its right"),
+    "broker.colocation": Job(RETRY, "moves busy subscriptions to the leader of their partitions"),
     "broker.creation-audit": Job(RETRY, "audits the topics that publishes create"),
     "broker.dead-letter-sources": Job(RETRY, "protects old and mirrored dead letters"),
     "broker.dead-letter-depth": Job(RETRY, "counts dead letters for metrics"),

@@ -210,7 +210,8 @@ class Settings:
     spread_leaders: bool = _option(
         True,
         "boolean",
-        "spread the leaders of new topics, and return slots to their preferred leaders",
+        "spread the leaders of new topics, move busy subscriptions to their partitions' leader, "
+        "and return slots to their preferred leaders",
         "SPRAWL_SPREAD_LEADERS",
     )
 

@@ -16,6 +16,7 @@ from tests.accounting.deployment import Deployment
 from tests.simulation.bucket_scenarios import BUCKET_SCENARIOS
 from tests.simulation.clock_scenarios import CLOCK_SCENARIOS
 from tests.simulation.cloud_scenarios import CLOUD_SCENARIOS
+from tests.simulation.colocation_scenarios import COLOCATION_SCENARIOS
 from tests.simulation.crash_scenarios import CRASH_SCENARIOS
 from tests.simulation.delivery_scenarios import DELIVERY_SCENARIOS
 from tests.simulation.direct_pull_scenarios import DIRECT_PULL_SCENARIOS
@@ -170,7 +171,7 @@ SCENARIOS: Final = {
         slot_tables_survive_every_event,
     )
 }
-SCENARIOS.update(DIRECT_PULL_SCENARIOS)
+SCENARIOS.update(COLOCATION_SCENARIOS | DIRECT_PULL_SCENARIOS)
 SCENARIOS.update(CLOUD_SCENARIOS | DELIVERY_SCENARIOS | GUARANTEE_SCENARIOS | TRANSACTION_SCENARIOS)
 SCENARIOS.update(PREVIEW_SCENARIOS | REPLICATION_SCENARIOS | SPACE_SCENARIOS)
 SCENARIOS.update(CLOCK_SCENARIOS | CRASH_SCENARIOS | NETWORK_SCENARIOS | STALL_SCENARIOS)

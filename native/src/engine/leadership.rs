@@ -40,7 +40,9 @@ impl Engine {
     fn unused_slots(&self, slots: Vec<u16>) -> Vec<u16> {
         let log = &self.lock().edge.log;
         let mut unused: std::collections::BTreeSet<u16> = slots.into_iter().collect();
-        for topic in log.topics().created_after(None).filter(|topic| topic.deleted_ns == 0) {
+        let live = log.topics().created_after(None).filter(|topic| topic.deleted_ns == 0);
+        // A redrive topic belongs to its subscription, which a slot may take along.
+        for topic in live.filter(|topic| sprawl_core::ids::redrive_slot(&topic.name).is_none()) {
             for handle in topic.handles.as_slice() {
                 unused.remove(&log.partition(*handle).slot);
             }

@@ -105,6 +105,7 @@ class RemoteShards:
         # Nodes at which an ``AwaitDeadLetters`` request is waiting.
         self._nodes_storing_dead_letters: Final[set[str | None]] = set()
         self._round_robin_offset = 0
+        self._pulls_count = 0
         self._clock_step_until_ns = 0
         # Slots whose current leader ``start_idle_shards`` has contacted.
         self._slots_with_started_shards: Slots = 0
@@ -125,6 +126,17 @@ class RemoteShards:
     def due_ns(self) -> int:
         """When ``expire_leases`` should next run."""
         return min((due_ns for due_ns, _ in self._next_poll_by_node.values()), default=NEVER_NS)
+
+    @property
+    def sole_leader(self) -> str | None:
+        """The other node that leads all remote partitions, if there is one."""
+        leaders = list(self._router.leaders(self._remote_slots))
+        return leaders[0] if len(leaders) == 1 and leaders[0] != self._router.node_id else None
+
+    def take_pulls_count(self) -> int:
+        """Return and reset the number of plain pulls that have leased at other leaders."""
+        count, self._pulls_count = self._pulls_count, 0
+        return count
 
     @property
     def _remote_slots(self) -> Slots:
@@ -175,6 +187,8 @@ class RemoteShards:
         self._slots_with_started_shards &= ~slots
         if slots & (self._remote_slots | slots_of(self._live.native.slots)):
             self._coordination.invalidate()
+            # Pulls no longer do this once all partitions are local.
+            self._coordination.update_local()
         if moved := slots & self._remote_slots:
             self._slots_to_poll |= moved
             self._live.wake()
@@ -215,6 +229,7 @@ class RemoteShards:
             leaders.get(report.node_id, 0),
             int.from_bytes(report.updated_slots, "little"),
         )
+        self._pulls_count += report.served_pulls
         if report.has_backlog or report.is_withholding:
             updated |= led
         if led and report.due_in_ns is not None:
@@ -252,6 +267,7 @@ class RemoteShards:
                 request.fail(error)
                 return
             if batch is not None:
+                self._pulls_count += bool(batch.shards)
                 if request.complete_from_shards(batch.to_native(), bool(batch.shards)):
                     await self._commit_leases(batch, request)
                 return

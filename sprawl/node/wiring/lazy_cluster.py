@@ -304,6 +304,13 @@ class LazyCluster:
         if self._replication is not None:
             await self._replication.leader_spread.spread(slots, unused)
 
+    async def override_leaders(self, leaders: Mapping[int, str]) -> None:
+        """Commit the preferred leaders of slots. Raises Unavailable or Timeout."""
+        from sprawl.cluster.control.commands import OverrideLeaders
+
+        if self._cluster is not None:
+            await self._cluster.parts.raft.propose(OverrideLeaders(tuple(leaders.items())))
+
     async def propagate_metadata(self, *, includes_followers: bool = False) -> None:
         """Wait briefly until the other nodes have this node's committed topic changes."""
         if self._replication is not None:
