@@ -1,4 +1,4 @@
-"""Multiplexes forwarded connections over one link to another node."""
+"""Multiplexes forwarded connections over the links to other nodes."""
 
 from collections.abc import Callable
 
@@ -27,7 +27,7 @@ class Stream:
     def is_dismissed(self) -> bool:
         """Whether the peer dropped the client deliberately, which rules out a retry."""
 
-    def write(self, data: bytes) -> None:
+    def write(self, buffer: bytes | bytearray | memoryview) -> None:
         """Send bytes, buffering them until there is credit."""
 
     def end(self) -> None:
@@ -50,7 +50,7 @@ class Streams:
         self,
         accept: Callable[[str, int, int, int, Stream], None],
         *,
-        wake: Callable[[], None],
+        wake: Callable[[], object],
         hurry: Callable[[], None],
         failed: Callable[[Exception], None],
     ) -> None:
@@ -83,3 +83,22 @@ class Streams:
 
     def cut(self) -> None:
         """Fail all streams because the link was lost."""
+
+@disjoint_base
+class FrameExchange:
+    """Passes frames between each peer's streams and its link."""
+
+    def __init__(
+        self, node_id: str, send: Callable[[str, bytes], bool], call_soon: Callable[..., object]
+    ) -> None:
+        """``send`` returns False without a link or credit. Frames for ``node_id`` loop back."""
+
+    @property
+    def _node_id(self) -> str: ...
+    @property
+    def _streams_by_peer(self) -> dict[str, Streams]: ...
+    def receive(self, node_id: str, body: bytes) -> None:
+        """Process a frame from a peer. Raises LinkBroken, which closes the link, if it is invalid."""
+
+    def flush(self, node_id: str) -> None:
+        """Send a peer's queued frames, as far as its link has credit."""

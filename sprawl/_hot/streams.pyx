@@ -1,5 +1,5 @@
 # cython: language_level=3, freethreading_compatible=True
-"""Multiplexes forwarded connections over one link to another node.
+"""Multiplexes forwarded connections over the links to other nodes.
 
 Writes become frames, and received frames become calls of each stream's sink
 (``sprawl._hot.interfaces.Sink``). Each stream is ordered, and gets no callbacks after it
@@ -87,7 +87,8 @@ cdef class Stream:
     cdef u64 taken
     cdef u64 written
 
-    def write(self, bytes data not None):
+    def write(self, buffer not None):
+        cdef bytes data = buffer if type(buffer) is bytes else bytes(buffer)
         cdef Py_ssize_t size = PyBytes_GET_SIZE(data)
         if not self.is_open or self.ends:
             return
@@ -382,3 +383,34 @@ cdef class Streams:
         else:
             raise LinkBroken(f"unknown forwarding record: kind {kind}, {len(data)} bytes")
         return 0
+
+
+cdef class FrameExchange:
+    """Passes frames between each peer's streams and its link."""
+
+    cdef readonly str _node_id
+    cdef readonly dict _streams_by_peer
+    cdef object send
+    cdef object call_soon
+
+    def __init__(self, str node_id not None, send, call_soon):
+        self._node_id = node_id
+        self._streams_by_peer = {}
+        self.send = send
+        self.call_soon = call_soon
+
+    def receive(self, node_id, bytes body not None):
+        if (streams := self._streams_by_peer.get(node_id)) is not None:
+            streams.receive(body)
+            # Send all responses that are ready in one frame.
+            self.flush(node_id)
+
+    cpdef flush(self, node_id):
+        streams = self._streams_by_peer.get(node_id)
+        while streams is not None and (frame := streams.take()) is not None:
+            if node_id == self._node_id:
+                self.call_soon(self.receive, node_id, frame)
+            elif not self.send(node_id, frame):
+                # Either credit will return, or the link is about to be reported down.
+                streams.give_back(frame)
+                return

@@ -6,15 +6,16 @@ waits briefly and then fails.
 
 import asyncio
 from collections.abc import Callable, Mapping
+from functools import partial
 from typing import cast
 
 from sprawl._hot.interfaces import Client, Sink
-from sprawl._hot.streams import Stream, Streams
+from sprawl._hot.streams import FrameExchange, Stream, Streams
 from sprawl.cluster.forward.transport import VirtualTransport
 from sprawl.limits import FORWARD_HOPS_MAX, FORWARD_LINK_WAIT_S
 
 
-class Forwarding:
+class Forwarding(FrameExchange):
     """Manages the forwarding streams to every node, including a loopback to ``node_id`` itself.
 
     Args:
@@ -35,14 +36,13 @@ class Forwarding:
         table_epoch: Callable[[], int] = lambda: 0,
         link_wait_s: float = FORWARD_LINK_WAIT_S,
     ) -> None:
-        self._node_id = node_id
-        self._send = send
+        self._loop = asyncio.get_running_loop()
+        super().__init__(node_id, send, self._loop.call_soon)
         self._new_protocol = accept
         self._hurry = hurry
         self._table_epoch = table_epoch
-        self._loop = asyncio.get_running_loop()
         self._link_wait_s = link_wait_s
-        self._streams_by_peer = {node_id: self._new_streams(node_id)}
+        self._streams_by_peer[node_id] = self._new_streams(node_id)
         self._unlinked_streams: dict[str, Streams] = {}
         self.relays: Mapping[str, str] = {}
         """Maps each unreachable node to a peer that accepts its requests and forwards them."""
@@ -78,61 +78,31 @@ class Forwarding:
         self.link_down(node_id)
         streams = self._unlinked_streams.pop(node_id, None) or self._new_streams(node_id)
         self._streams_by_peer[node_id] = streams
-        self._flush(node_id, streams)
+        self.flush(node_id)
 
     def link_down(self, node_id: str) -> None:
         """Abort all streams to and from a peer."""
         if streams := self._streams_by_peer.pop(node_id, None):
             streams.cut()
 
-    def receive(self, node_id: str, body: bytes) -> None:
-        """Process a frame from a peer.
-
-        Raises LinkBroken, which closes the link, if it is invalid.
-        """
-        if streams := self._streams_by_peer.get(node_id):
-            streams.receive(body)
-            # Send all responses that are ready in one frame.
-            self._flush(node_id, streams)
-
-    def credited(self, node_id: str) -> None:
-        """Resume sending to a peer whose link has flow-control credit again."""
-        if streams := self._streams_by_peer.get(node_id):
-            self._flush(node_id, streams)
-
     # --- Internals ---
 
     def _new_streams(self, node_id: str) -> Streams:
-        def wake() -> None:
-            self._loop.call_soon(self._flush, node_id, streams)
-
         def hurry() -> None:
-            self._flush(node_id, streams)
+            self.flush(node_id)
             self._hurry(node_id)
 
-        streams = Streams(
+        return Streams(
             self._accept,
-            wake=wake,
+            wake=partial(self._loop.call_soon, self.flush, node_id),
             hurry=hurry,
             failed=self._report_connection_error,
         )
-        return streams
 
     def _expire_waiting(self, node_id: str, streams: Streams) -> None:
         if self._unlinked_streams.get(node_id) is streams:
             del self._unlinked_streams[node_id]
             streams.cut()
-
-    def _flush(self, node_id: str, streams: Streams) -> None:
-        if self._streams_by_peer.get(node_id) is not streams:
-            return
-        while (frame := streams.take()) is not None:
-            if node_id == self._node_id:
-                self._loop.call_soon(self.receive, node_id, frame)
-            elif not self._send(node_id, frame):
-                # Either credit will return, or the link is about to be reported down.
-                streams.give_back(frame)
-                return
 
     def _accept(self, caller: str, port: int, hops: int, _epoch: int, stream: Stream) -> None:
         # The epoch is unused: if the sender's table is newer, Raft is already delivering it.

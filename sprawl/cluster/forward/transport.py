@@ -31,17 +31,14 @@ class VirtualTransport(asyncio.Transport):
         self._protocol = protocol
         self._loop = loop
         self._is_closing = False
+        # A closing stream ignores writes, so they need no Python frame.
+        self.write = stream.write  # type: ignore[method-assign, assignment]
         self.fed = protocol.data_received
         self.write_paused = protocol.pause_writing
         self.write_resumed = protocol.resume_writing
         stream.sink = self
 
     # --- asyncio.Transport ---
-
-    def write(self, data: bytes | bytearray | memoryview) -> None:
-        """Send bytes to the forwarding node."""
-        if not self._is_closing:
-            self._stream.write(data if type(data) is bytes else bytes(data))
 
     def writelines(self, list_of_data: Iterable[Any]) -> None:
         """Send several buffers in one write."""

@@ -92,7 +92,7 @@ class Components:
             LinkEvents(
                 on_up=self._events.on_link_up,
                 on_down=self._events.on_link_down,
-                on_credit=lambda node_id: self.forwarding.credited(node_id),
+                on_credit=lambda node_id: self.forwarding.flush(node_id),
                 on_not_listening=lambda _: self._events.reapply_state(),
                 on_id_conflict=lambda node_id, age_s: self.duplicate_id.on_rejected(node_id, age_s),
                 on_foreign_dial=lambda address: self.split_brain.on_caller(address),

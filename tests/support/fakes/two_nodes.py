@@ -141,7 +141,7 @@ class Link:
     def make_room(self) -> None:
         self.has_room = True
         for node in self.nodes:
-            node.forwarding.credited(self._ends[node.node_id].node_id)
+            node.forwarding.flush(self._ends[node.node_id].node_id)
 
     def up(self) -> None:
         self.is_up = True
