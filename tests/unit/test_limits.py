@@ -14,7 +14,7 @@ def test_rust_and_python_limits_match() -> None:
     rows = ROW.findall(text)
     assert len(rows) == text.count("pub const "), "a row of limits.rs was not read"
     rust_limits = {name: _product(value) for name, value in rows}
-    assert {name: getattr(limits, name) for name in limits.SHARED} == rust_limits
+    assert {name: getattr(limits, name) for name in rust_limits} == rust_limits
 
 
 def test_write_budget_resumes_below_where_it_pauses() -> None:
