@@ -4,12 +4,9 @@ import math
 from collections.abc import Iterable
 from enum import IntEnum
 from itertools import compress
-from typing import Final, Literal
+from typing import Final
 
 from sprawl.limits import SLOTS_COUNT
-
-Level = Literal["memory", "disk", "quorum", "quorum-disk"]
-"""Durability of a publish, weakest first."""
 
 COORDINATOR_SLOT: Final = 0
 """The leader of this slot is the coordinator, which runs cluster-wide tasks."""

@@ -58,7 +58,6 @@ _Transition = Callable[[TransactionRecord | None], TransactionRecord]
 class CoordinatorStats(NamedTuple):
     """The transactions that this node coordinates. Aborts include timeouts."""
 
-    ids_count: int
     open_count: int
     oldest_age_ms: int
     committed_total: int
@@ -115,7 +114,7 @@ class Coordinator:
         table = self.table
         oldest_ms = max((self.age_ms(table.by_id[name]) for name in table.open_ids), default=0)
         totals = (self._totals[kind] for kind in ("committed", "aborted", "timed_out"))
-        return CoordinatorStats(len(table.by_id), len(table.open_ids), oldest_ms, *totals)
+        return CoordinatorStats(len(table.open_ids), oldest_ms, *totals)
 
     def age_ms(self, record: TransactionRecord) -> int:
         """Return the age of an open transaction, or 0."""

@@ -112,11 +112,6 @@ class Gossip:
         return self._swim.me
 
     @property
-    def cluster_id(self) -> str:
-        """The configured cluster id, or else the first one seen; empty until then."""
-        return self._swim.cluster_id
-
-    @property
     def seeds(self) -> dict[Address, str]:
         """Maps each seed address to the id of the node that responded there, or to ""."""
         return self._swim.seeds
@@ -178,10 +173,6 @@ class Gossip:
         self._sealer.set_keys(keys)
         self._opener.set_keys(keys)
 
-    def set_cluster_id(self, cluster_id: str) -> None:
-        """Set the id of the cluster that this node has joined."""
-        self._swim.cluster_id = cluster_id
-
     def suspect(self, members: Iterable[tuple[str, Address]]) -> None:
         """Add the (node id, address) pairs that gossip does not know yet as suspected members.
 
@@ -201,10 +192,6 @@ class Gossip:
         """Suspect a member whose link is silent. It is declared dead unless it refutes that."""
         self._swim.accuse(node_id, self._clock.monotonic_ns())
         self._execute_effects()
-
-    def forget(self, node_id: str) -> None:
-        """Drop a member that is dead or has left, and stop trying to reach it."""
-        self._swim.forget(node_id)
 
     def handle_exchange(self, node_id: str, body: bytes) -> bytes:
         """Serve a full-state exchange: merge the peer's state and return this node's."""

@@ -168,10 +168,6 @@ class Swim:
         """Change this node's metadata and broadcast it."""
         self._roster.set_meta(meta)
 
-    def forget(self, node_id: str) -> None:
-        """Drop a member that is dead or has left, and stop trying to reach it."""
-        self._roster.forget(node_id)
-
     def leave(self) -> None:
         """Announce a graceful leave and stop probing."""
         self._roster.leave()

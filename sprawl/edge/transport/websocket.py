@@ -134,11 +134,6 @@ class WebSocket:
         """Whether another node is proxying this connection for the client."""
         return self._connection.is_forwarded
 
-    @property
-    def subprotocol(self) -> str | None:
-        """The negotiated subprotocol, available after ``handshake``."""
-        return self._protocol.subprotocol
-
     def handshake(self, request: ParsedRequest) -> Response:
         """Build the handshake response, 101 or an error, without sending it.
 

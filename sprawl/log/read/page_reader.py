@@ -40,8 +40,6 @@ _Result = Page | CloudReadRequest | UnverifiedPage | _LostBatchRead | None
 PageCallback = Callable[[Page | None], None]
 """Receives a page on the event loop, or None if the read failed."""
 
-ReadDisk = Callable[[ReadRequest | RecordRead, Callable[[Page | LoadedRecords | None], None]], None]
-"""Starts reading a page, or single records."""
 
 ReadCloud = Callable[[CloudReadRequest, PageCallback], None]
 """Starts reading a page from the cloud tier."""

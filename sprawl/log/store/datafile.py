@@ -53,7 +53,6 @@ class Meta(Struct, frozen=True):
     last_page: int
     transaction: int
     free_root: int | None
-    free_depth: int
 
 
 def validate_data_file(path: Path) -> None:
@@ -91,8 +90,8 @@ def _meta_at(handle: int, at: int) -> Meta:
     data = os.pread(handle, 16 + _META.size, at)
     if len(data) < 16 + _META.size:
         raise InvalidDataFile(f"it ends inside a meta page, after {at + len(data)} bytes")
-    magic, version, _, _, page_bytes, free_depth, free_root, last_page, transaction = (
-        _META.unpack_from(data, 16)
+    magic, version, _, _, page_bytes, _, free_root, last_page, transaction = _META.unpack_from(
+        data, 16
     )
     if magic != MAGIC:
         later = struct.unpack_from("<II", data, _LMDB_1_MAGIC_OFFSET)
@@ -106,7 +105,7 @@ def _meta_at(handle: int, at: int) -> Meta:
     if not flags & _IS_META or not is_size:
         raise InvalidDataFile("its meta page is corrupt")
     root = None if free_root == _NO_PAGE else free_root
-    return Meta(page_bytes, last_page, transaction, root, free_depth)
+    return Meta(page_bytes, last_page, transaction, root)
 
 
 def _free_pages(handle: int, meta: Meta, present: int) -> Iterator[int]:

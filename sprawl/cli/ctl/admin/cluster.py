@@ -277,14 +277,6 @@ class _Plan(msgspec.Struct, frozen=True):
     moves: list[_Move]
 
 
-class _Name(msgspec.Struct, frozen=True):
-    node_id: str
-
-
-class _Cluster(msgspec.Struct, frozen=True):
-    members: list[_Name]
-
-
 def group_slots(rows: Sequence[Mapping[str, Any]]) -> list[dict[str, object]]:
     """Merge slot ranges that have the same leader and replicas, leaderless slots first.
 

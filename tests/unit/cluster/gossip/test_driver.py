@@ -116,7 +116,7 @@ async def test_nodes_form_a_cluster(nodes: Nodes, count: int) -> None:
     for number in range(1, count):
         nodes.start(f"n{number}", seed(first), cluster_id="")
     await until(lambda: all(len(alive(driver)) == count for driver in nodes.drivers))
-    assert {driver.cluster_id for driver in nodes.drivers} == {"c"}
+    assert {driver._swim.cluster_id for driver in nodes.drivers} == {"c"}
     assert [driver.members()[0].meta for driver in nodes.drivers] == [b"http 8080"] * count
     assert ("n1", nodes.drivers[0].me) in nodes.changes
 
@@ -165,9 +165,9 @@ async def test_new_cluster_id_reaches_peers(nodes: Nodes) -> None:
     first = nodes.start("n0", cluster_id="")
     other = nodes.start("n1", seed(first), cluster_id="")
     await until(lambda: len(alive(first)) == len(alive(other)) == 2)
-    assert not other.cluster_id
-    first.set_cluster_id("made")
-    await until(lambda: other.cluster_id == "made")
+    assert not other._swim.cluster_id
+    first._swim.cluster_id = "made"
+    await until(lambda: other._swim.cluster_id == "made")
 
 
 async def test_graceful_leave_reaches_peers(nodes: Nodes) -> None:
