@@ -9,7 +9,7 @@ import logging
 from collections.abc import Awaitable, Callable, Sequence
 from heapq import nlargest
 from operator import itemgetter
-from typing import Final, Protocol
+from typing import TYPE_CHECKING, Final, Protocol
 
 from sprawl.broker.node_view import ClockState
 from sprawl.cluster.clock_report import ClockFault, ClockReport
@@ -17,8 +17,11 @@ from sprawl.errors import SprawlError
 from sprawl.limits import CLOCK_DIFFERENCE_S_MAX, CLOCK_TRUST_S, DOWNTIME_S_MAX
 from sprawl.node.clock_steps import UNDECIDED, Decision, PeerClock, decide
 from sprawl.node.tasks import Tasks
-from sprawl.node.timekeeper import AdjustableClock, Timekeeper, start_time_ns
+from sprawl.node.timekeeper import Timekeeper, start_time_ns
 from sprawl.system.clock import SECOND_NS, Clock, go_duration, rfc3339
+
+if TYPE_CHECKING:
+    from sprawl._hot.timing import NodeTime
 
 _log: Final = logging.getLogger("sprawl.node")
 
@@ -34,13 +37,6 @@ AddDowntime = Callable[[int, int], Awaitable[None]]
 
 Downtimes = Callable[[], Sequence[tuple[int, int]]]
 """Returns the downtime intervals, oldest first."""
-
-
-class RunningClock(AdjustableClock, Protocol):
-    """An adjustable clock that reads the system's monotonic clock itself."""
-
-    def now_ns(self) -> int:
-        """Return the current node time."""
 
 
 class Peers(Protocol):
@@ -60,7 +56,7 @@ class NodeClock:
     trust its wall clock alone: its node time stays in the past until ``synchronize``.
     """
 
-    def __init__(self, time: RunningClock, clock: Clock, tasks: Tasks) -> None:
+    def __init__(self, time: NodeTime, clock: Clock, tasks: Tasks) -> None:
         self.now_ns: Final = time.now_ns
         self.peers: Peers | None = None
         self.has_ttls: Callable[[], bool] = lambda: False

@@ -4,10 +4,13 @@ Node time never goes backwards. It runs within 500 ppm of the monotonic clock, o
 after an accepted backward step. It jumps only forward, and only at the caller's request.
 """
 
-from typing import Final, Protocol
+from typing import TYPE_CHECKING, Final
 
 from sprawl.limits import CLOCK_FOLLOWED_STEP_S_MAX, CLOCK_STEP_S_MAX, CLOCK_TRUST_S, DOWNTIME_S_MAX
 from sprawl.system.clock import SECOND_NS
+
+if TYPE_CHECKING:
+    from sprawl._hot.timing import NodeTime
 
 _STEP_NS: Final = CLOCK_STEP_S_MAX * SECOND_NS
 _DOWNTIME_NS: Final = DOWNTIME_S_MAX * SECOND_NS
@@ -17,19 +20,6 @@ _EMPTY_LOG_MARGIN_NS: Final = CLOCK_FOLLOWED_STEP_S_MAX * SECOND_NS
 # Slew divisors: correct by 1 ns in every N. Normally 500 ppm; half after an accepted backward step.
 _SLEW_DIVISOR: Final = 2_000
 _HALF_SPEED_SLEW_DIVISOR: Final = 2
-
-
-class AdjustableClock(Protocol):
-    """A clock whose offset and rate can be adjusted."""
-
-    def at(self, monotonic_ns: int) -> int:
-        """Return node time at a monotonic reading taken since the last ``steer``."""
-
-    def steer(self, monotonic_ns: int, node_ns: int, behind_ns: int, part: int) -> None:
-        """Set the clock to ``node_ns`` as of the monotonic reading ``monotonic_ns``.
-
-        It then gains ``behind_ns`` (or loses it, if negative) by 1 ns in every ``part`` ns.
-        """
 
 
 def start_time_ns(newest_ns: int, wall_ns: int) -> int:
@@ -47,7 +37,7 @@ class Timekeeper:
     Node time never goes backwards. Call ``tick`` once a second.
     """
 
-    def __init__(self, time: AdjustableClock) -> None:
+    def __init__(self, time: NodeTime) -> None:
         self.is_suspect = False
         self._time = time
         # Whether the wall clock has been trusted at any point since startup.

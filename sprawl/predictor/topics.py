@@ -5,8 +5,8 @@ it, because the drop in traffic may itself be an anomaly.
 """
 
 from collections import Counter
-from collections.abc import Iterator, Sequence
-from typing import Final, Protocol
+from collections.abc import Iterator
+from typing import TYPE_CHECKING, Final
 
 from msgspec import Struct
 
@@ -14,24 +14,14 @@ from sprawl.limits import PREDICTOR_SCAN_MAX, PREDICTOR_TOPICS_MAX
 from sprawl.predictor.anomalies import Anomaly, Detector
 from sprawl.predictor.samples import MINUTE
 
+if TYPE_CHECKING:
+    from sprawl._native import LogActivity
+
 # Ignore deviations below this many messages per second plus this fraction of the expected rate.
 _DEVIATION_MIN: Final = 10.0
 _RELATIVE_DEVIATION_MIN: Final = 0.5
 # Per-minute smoothing factor of a topic's level, for a window of about an hour.
 _SMOOTHING_FACTOR_PER_MINUTE: Final = 1 / 60
-
-
-class TopicActivity(Protocol):
-    """A source of recent per-topic message counts."""
-
-    def busiest(
-        self, since: int, looks_max: int, count_max: int, watched: Sequence[str]
-    ) -> tuple[list[tuple[str, int]], int]:
-        """Return per-topic record counts from log position ``since``, and the next position.
-
-        The ``watched`` topics that this node still leads come first, then up to ``count_max`` of
-        the busiest others. At most ``looks_max`` batches are sampled.
-        """
 
 
 class _Watched(Struct):
@@ -43,7 +33,7 @@ class _Watched(Struct):
 class TopicRates:
     """Watches the busiest topics of one node."""
 
-    def __init__(self, log: TopicActivity) -> None:
+    def __init__(self, log: LogActivity) -> None:
         self._log = log
         self._since = 0
         self._counts: Counter[str] = Counter()

@@ -10,12 +10,11 @@ from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
-from sprawl.errors import InvalidRequest, NotAllowed
+from sprawl.errors import InvalidRequest, NotAllowed, Unavailable
 from sprawl.limits import CREDENTIAL_EXPIRY_WARN_S
 from sprawl.security.acls import ALL_USERS, AclSet
 from sprawl.security.claims import JWT_PREFIX, matches, may_match, merge_rights, referenced_claims
 from sprawl.security.forwarding import PrincipalForwarding
-from sprawl.security.logins import users_unavailable
 from sprawl.security.policy import AccessPolicy
 from sprawl.security.principal import ClaimValues, Principal, with_acls, with_denials
 from sprawl.security.principal_mapping import PrincipalMapping
@@ -49,8 +48,22 @@ TICKET_CHARS_MAX: Final = 4096
 _USER_ID_CLAIM: Final = "$user_id"
 
 
+def users_unavailable() -> Unavailable:
+    """Build the retryable error of a node that cannot tell whether a user exists."""
+    detail = (
+        "this node cannot get the cluster's users from the coordinator; "
+        "retry, or use an admin credential from the auth file"
+    )
+    return Unavailable(detail, retry_after_s=1)
+
+
 class RuleAuthenticator:
-    """Implements ``principal.Authenticator`` and issues tickets.
+    """Maps credentials to principals, and issues tickets.
+
+    The methods run on the event loop and must not block. They return None for an unknown, revoked
+    or expired credential. Callers cache a principal until it expires or a change is reported, and
+    then authenticate the same credential again. Requests in progress end if the result has lost a
+    right.
 
     ``ticket_keys`` returns the keys that verify tickets, starting with the one that signs them.
     ``digest`` is equal on nodes with the same rules, JWT issuer and audience. ``scram_users`` has
@@ -80,6 +93,7 @@ class RuleAuthenticator:
         self.digest = ""
         self._cluster_index: Final = UserIndex()
         self.users: Final[Mapping[str, UserRecord]] = self._cluster_index.records
+        # False while the node lacks the cluster's users, so an unknown credential may be valid.
         self.has_current_users = self.has_loaded_users = True
         self.topic_quotas: Final = TopicQuotaIndex()
         self.policy: Final = AccessPolicy()

@@ -12,14 +12,15 @@ from ipaddress import ip_network
 from typing import Final, Literal, NamedTuple
 from weakref import WeakValueDictionary
 
-from sprawl.errors import NotAllowed, RateLimited, SprawlError, Unavailable
+from sprawl.errors import NotAllowed, RateLimited, SprawlError
 from sprawl.limits import (
     FAILED_LOGINS_BURST,
     FAILED_LOGINS_PER_S,
     LOGIN_CACHE_MAX,
     THROTTLED_LOGINS_PER_S,
 )
-from sprawl.security.principal import Authenticator, Principal
+from sprawl.security.authenticator import RuleAuthenticator, users_unavailable
+from sprawl.security.principal import Principal
 from sprawl.security.scram import Verifier, derive_stored_key
 
 # A node usually has the cluster's users a few milliseconds after it is ready.
@@ -62,19 +63,10 @@ def invalid_credential(credential: Credential) -> NotAllowed:
     return NotAllowed(detail, code="unauthenticated")
 
 
-def users_unavailable() -> Unavailable:
-    """Build the retryable error of a node that cannot tell whether a user exists."""
-    detail = (
-        "this node cannot get the cluster's users from the coordinator; "
-        "retry, or use an admin credential from the auth file"
-    )
-    return Unavailable(detail, retry_after_s=1)
-
-
 class Logins:
     """Authenticates the credentials that clients present."""
 
-    def __init__(self, authenticator: Authenticator) -> None:
+    def __init__(self, authenticator: RuleAuthenticator) -> None:
         self._authenticator: Final = authenticator
         self._loop: Final = asyncio.get_running_loop()
         self._accepted: Final[dict[Credential, Principal]] = {}

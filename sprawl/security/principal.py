@@ -1,8 +1,6 @@
-"""The identity of a caller, and the interface that derives it from a credential."""
+"""The identity of a caller."""
 
-from collections.abc import Callable
 from dataclasses import dataclass, field, fields, replace
-from typing import Protocol
 
 from sprawl.security.acls import AclSet
 from sprawl.security.policy import NO_POLICY, AccessPolicy
@@ -118,41 +116,3 @@ def with_denials(principal: Principal, acls: AclSet) -> Principal:
 def without_acls(principal: Principal | None) -> Principal | None:
     """Return the principal with only its other rights."""
     return replace(principal, acls=()) if principal and principal.acls else principal
-
-
-class Authenticator(Protocol):
-    """Maps credentials to principals.
-
-    The methods run on the event loop and must not block. They return None for an unknown, revoked or expired
-    credential. Callers cache a principal until it expires or a change is reported, and then authenticate the same
-    credential again. Requests in progress end if the result has lost a right.
-    """
-
-    has_current_users: bool
-    """False while the node lacks the cluster's users, so an unknown credential may be valid."""
-
-    @property
-    def is_refreshing_keys(self) -> bool:
-        """Whether the JWT keys are being fetched, so a rejected JWT may soon be valid."""
-
-    def authenticate_token(self, token: str) -> Principal | None:
-        """Authenticate a bearer token or JWT."""
-
-    def authenticate_scram(self, user: str, stored_key: bytes) -> Principal | None:
-        """Authenticate the StoredKey that was computed from a client's SCRAM proof."""
-
-    def authenticate_certificate(self, name: str, subject: str) -> Principal | None:
-        """Authenticate the names of a client certificate that TLS has already verified."""
-
-    def authenticate_anonymous(self) -> Principal | None:
-        """Return the user of the clients of an anonymous listener."""
-
-    def authenticate_ticket(self, ticket: str, *, redeemed: bool = False) -> Principal | None:
-        """Authenticate a browser ticket.
-
-        `redeemed` rechecks the ticket of a stream that is already open: the ticket's own short TTL no longer
-        applies, but the revocation and expiry of the credential that issued it do.
-        """
-
-    def on_change(self, callback: Callable[[], None]) -> None:
-        """Register a callback to run on the event loop whenever earlier results may have become outdated."""

@@ -10,8 +10,9 @@ from sprawl import jobs
 from sprawl._native import Grant, QuotaUsage
 from sprawl.errors import RateLimited
 from sprawl.limits import QUOTA_IDLE_S, SESSION_CHECK_S, SESSION_SCAN_S
+from sprawl.security.authenticator import RuleAuthenticator
 from sprawl.security.logins import Credential, Logins, has_expired
-from sprawl.security.principal import Authenticator, Principal
+from sprawl.security.principal import Principal
 
 # The time for rechecks in one event loop iteration. Each may verify a signature or compile ACLs.
 _RECHECK_SLICE_S: Final = 0.001
@@ -63,7 +64,7 @@ def grant_for(principal: Principal, usage: QuotaUsage) -> Grant:
 class Sessions:
     """The authenticated client connections of a node."""
 
-    def __init__(self, authenticator: Authenticator) -> None:
+    def __init__(self, authenticator: RuleAuthenticator) -> None:
         self.logins: Final = Logins(authenticator)
         self._sessions: Final[dict[Revocable, _Session]] = {}
         self._accounts: Final[dict[str, _Account]] = {}

@@ -7,12 +7,12 @@ Most keys are prefixed with ``/`` and their slot (u16). The next byte is the cod
 import struct
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
-from typing import Annotated, Any, Final, NamedTuple, Protocol
+from typing import Annotated, Any, Final, NamedTuple
 
 import orjson
 from msgspec import Meta, Struct, convert, json, to_builtins
 
-from sprawl._native import bundle_progress, slot_of
+from sprawl._native import Engine, bundle_progress, slot_of
 from sprawl.common.model import COORDINATOR_SLOT
 from sprawl.delivery.state.ack_keys import AckKeys
 from sprawl.delivery.state.config import SubscriptionConfig, read_config
@@ -57,15 +57,6 @@ ProgressPages = dict[tuple[int, Partition], dict[int, bytes]]
 """Progress pages by subscription id and partition, and then by page number."""
 
 
-class RecordAppender(Protocol):
-    """The engine method that appends subscription records."""
-
-    def record_subscriptions(
-        self, slot: int, records: Sequence[tuple[bytes, bytes | None]], now_ns: int
-    ) -> int:
-        """Append ``$sys.subscriptions`` records to a slot. A value of None is a tombstone."""
-
-
 class Records:
     """Appends to ``$sys.subscriptions``. Writes are discarded without a disk tier.
 
@@ -74,9 +65,7 @@ class Records:
     empty log can join a cluster. In a replicated log, ``Ownership`` appends them.
     """
 
-    def __init__(
-        self, engine: RecordAppender, *, has_disk: bool, now_ns: Callable[[], int]
-    ) -> None:
+    def __init__(self, engine: Engine, *, has_disk: bool, now_ns: Callable[[], int]) -> None:
         self._engine = engine
         self._now_ns = now_ns
         self.has_disk: Final = has_disk

@@ -23,8 +23,8 @@ from sprawl.edge.transport.websocket import WebSocket
 from sprawl.errors import NotAllowed, RateLimited, SprawlError, Unavailable
 from sprawl.limits import REVOCATION_GRACE_S
 from sprawl.security import audit
-from sprawl.security.authenticator import RuleAuthenticator
-from sprawl.security.logins import Attempt, Credential, users_unavailable
+from sprawl.security.authenticator import RuleAuthenticator, users_unavailable
+from sprawl.security.logins import Attempt, Credential
 from sprawl.security.principal import Principal
 from sprawl.security.rights import ANONYMOUS, NODE, dead_letter_hint, forbidden
 from sprawl.security.sessions import Sessions, grant_for
