@@ -26,7 +26,7 @@ from sprawl.cli.ctl.common.responses import (
     members,
     read,
 )
-from sprawl.cli.ctl.common.runner import run
+from sprawl.cli.ctl.common.runner import run, with_client
 from sprawl.client import Client
 from sprawl.client.effects import Effect
 from sprawl.errors import BadAnswer
@@ -99,33 +99,27 @@ def _member_rows(members: Sequence[Member]) -> list[out.Row]:
     "cluster has no majority. Repeat it for each lost node.",
 )
 @yes_options
-@nodes_option
+@with_client
 @output_option
-def remove(
-    node_id: str, is_forced: bool, yes: bool, dry_run: bool, nodes: tuple[str, ...], output: str
+async def remove(
+    client: Client, node_id: str, is_forced: bool, yes: bool, dry_run: bool, output: str
 ) -> None:
     """Permanently remove NODE_ID from the cluster.
 
     It can rejoin only as a new node.
     """
-
-    async def work() -> int:
-        async with Client(nodes) as client:
-            path = f"/v1/cluster/members/{node_id}:remove{'?force=true' if is_forced else ''}"
-            find_effects = partial(preview, client, "POST", path)
-            if dry_run:
-                _print_request_preview({"node_id": node_id}, await find_effects(), output)
-                return exits.OK
-            question = f"Remove {node_id} from the cluster?"
-            await confirm_effects(question, find_effects, yes=yes, always_asks=True)
-            response = await client.post(path)
-        if not isinstance(response, dict):
-            raise BadAnswer("the response is not a JSON object")
-        drop_preview_fields(response, output)
-        out.record(response, output)
-        return exits.OK
-
-    run(work())
+    path = f"/v1/cluster/members/{node_id}:remove{'?force=true' if is_forced else ''}"
+    find_effects = partial(preview, client, "POST", path)
+    if dry_run:
+        _print_request_preview({"node_id": node_id}, await find_effects(), output)
+        return
+    question = f"Remove {node_id} from the cluster?"
+    await confirm_effects(question, find_effects, yes=yes, always_asks=True)
+    response = await client.post(path)
+    if not isinstance(response, dict):
+        raise BadAnswer("the response is not a JSON object")
+    drop_preview_fields(response, output)
+    out.record(response, output)
 
 
 def _print_request_preview(row: out.Row, effects: Sequence[Effect], output: str) -> None:
@@ -137,74 +131,56 @@ def _print_request_preview(row: out.Row, effects: Sequence[Effect], output: str)
 
 @cluster.command("drain")
 @click.argument("node_id")
-@nodes_option
+@with_client
 @output_option
-def drain(node_id: str, nodes: tuple[str, ...], output: str) -> None:
+async def drain(client: Client, node_id: str, output: str) -> None:
     """Transfer all slot leadership away from NODE_ID.
 
     Use this before maintenance. The node stays in the draining state until it restarts.
     """
-
-    async def work() -> int:
-        async with Client(nodes) as client:
-            response = await client.post(f"/v1/cluster/members/{node_id}:drain")
-        out.record(read(response, dict[str, object]), output)
-        return exits.OK
-
-    run(work())
+    response = await client.post(f"/v1/cluster/members/{node_id}:drain")
+    out.record(read(response, dict[str, object]), output)
 
 
 @cluster.command("accept-data-loss")
 @yes_options
-@nodes_option
+@with_client
 @output_option
-def accept_data_loss(yes: bool, dry_run: bool, nodes: tuple[str, ...], output: str) -> None:
+async def accept_data_loss(client: Client, yes: bool, dry_run: bool, output: str) -> None:
     """Resume the slots that have no leader because most of their logs are corrupt.
 
     Use it when "doctor" reports log_corrupt. Messages that only those logs had are lost.
     """
-
-    async def work() -> int:
-        async with Client(nodes) as client:
-            path = "/v1/cluster:accept-data-loss"
-            find_effects = partial(preview, client, "POST", path)
-            if dry_run:
-                _print_request_preview({}, await find_effects(), output)
-                return exits.OK
-            await confirm_effects("Accept the loss?", find_effects, yes=yes, always_asks=True)
-            row = read(await client.post(path), dict[str, object])
-        drop_preview_fields(row, output)
-        out.record(row, output)
-        return exits.OK
-
-    run(work())
+    path = "/v1/cluster:accept-data-loss"
+    find_effects = partial(preview, client, "POST", path)
+    if dry_run:
+        _print_request_preview({}, await find_effects(), output)
+        return
+    await confirm_effects("Accept the loss?", find_effects, yes=yes, always_asks=True)
+    row = read(await client.post(path), dict[str, object])
+    drop_preview_fields(row, output)
+    out.record(row, output)
 
 
 @cluster.command("decommission")
 @click.argument("node_id")
 @click.option("--cancel", is_flag=True, help="Let the node store slots again.")
 @click.option("--no-wait", is_flag=True, help="Return before the replicas have moved.")
-@nodes_option
+@with_client
 @output_option
-def decommission(
-    node_id: str, cancel: bool, no_wait: bool, nodes: tuple[str, ...], output: str
+async def decommission(
+    client: Client, node_id: str, cancel: bool, no_wait: bool, output: str
 ) -> None:
     """Move all replicas from NODE_ID to the other nodes.
 
     Every slot keeps three copies throughout. Afterwards, run "cluster remove NODE_ID".
     """
-
-    async def work() -> int:
-        async with Client(nodes) as client:
-            path = f"/v1/cluster/members/{node_id}:decommission?cancel={str(cancel).lower()}"
-            row = read(await client.post(path), dict[str, object])
-            if not (cancel or no_wait):
-                await _wait_until_empty(client, node_id)
-                row["status"] = "decommissioned"
-        out.record(row, output)
-        return exits.OK
-
-    run(work())
+    path = f"/v1/cluster/members/{node_id}:decommission?cancel={str(cancel).lower()}"
+    row = read(await client.post(path), dict[str, object])
+    if not (cancel or no_wait):
+        await _wait_until_empty(client, node_id)
+        row["status"] = "decommissioned"
+    out.record(row, output)
 
 
 async def _wait_until_empty(client: Client, node_id: str) -> None:
@@ -218,49 +194,37 @@ async def _wait_until_empty(client: Client, node_id: str) -> None:
 
 @cluster.command("rebalance")
 @click.option("--dry-run", is_flag=True, help="Show the first step without applying it.")
-@nodes_option
+@with_client
 @output_option
-def rebalance(dry_run: bool, nodes: tuple[str, ...], output: str) -> None:
+async def rebalance(client: Client, dry_run: bool, output: str) -> None:
     """Transfer leadership of busy slots to less loaded nodes.
 
     The cluster does this automatically under high load; this command works at any load. No messages
     are copied.
     """
-
-    async def work() -> int:
-        async with Client(nodes) as client:
-            response = await client.post(f"/v1/cluster:rebalance?dry_run={str(dry_run).lower()}")
-        if output != "table":
-            out.record(read(response, dict[str, object]), output)
-            return exits.OK
-        plan = read(response, _Plan)
-        out.print_stderr(plan.reason)
-        out.rows(
-            [{"from": m.source, "to": m.target, "slots": len(m.slots)} for m in plan.moves], output
-        )
-        return exits.OK
-
-    run(work())
+    response = await client.post(f"/v1/cluster:rebalance?dry_run={str(dry_run).lower()}")
+    if output != "table":
+        out.record(read(response, dict[str, object]), output)
+        return
+    plan = read(response, _Plan)
+    out.print_stderr(plan.reason)
+    out.rows(
+        [{"from": m.source, "to": m.target, "slots": len(m.slots)} for m in plan.moves], output
+    )
 
 
 @cluster.command("moves")
-@nodes_option
+@with_client
 @output_option
-def moves(nodes: tuple[str, ...], output: str) -> None:
+async def moves(client: Client, output: str) -> None:
     """Show the recent leader moves of load balancing, and why.
 
     Use -o json to list the slots.
     """
-
-    async def work() -> int:
-        async with Client(nodes) as client:
-            rows = list_field(await client.get("/v1/cluster/moves"), "moves")
-        if output == "table":
-            rows = [{**row, "slots": len(read(row, _Move).slots)} for row in rows]
-        out.rows(rows, output)
-        return exits.OK
-
-    run(work())
+    rows = list_field(await client.get("/v1/cluster/moves"), "moves")
+    if output == "table":
+        rows = [{**row, "slots": len(read(row, _Move).slots)} for row in rows]
+    out.rows(rows, output)
 
 
 cluster.add_command(upgrade)
@@ -300,19 +264,13 @@ def group_slots(rows: Sequence[Mapping[str, Any]]) -> list[dict[str, object]]:
 
 
 @click.command()
-@nodes_option
+@with_client
 @output_option
-def slots(nodes: tuple[str, ...], output: str) -> None:
+async def slots(client: Client, output: str) -> None:
     """Show slot counts by leader and replica set.
 
     Use -o json to list the slot ranges.
     """
-
-    async def work() -> int:
-        async with Client(nodes) as client:
-            response = await client.get("/v1/slots?load=true")
-        rows = list_field(response, "slots")
-        out.rows(group_slots(rows) if output == "table" else rows, output)
-        return exits.OK
-
-    run(work())
+    response = await client.get("/v1/slots?load=true")
+    rows = list_field(response, "slots")
+    out.rows(group_slots(rows) if output == "table" else rows, output)

@@ -5,11 +5,10 @@ from typing import Final
 
 import click
 
-from sprawl.cli.ctl.common import exits
 from sprawl.cli.ctl.common import output as out
-from sprawl.cli.ctl.common.options import confirm, nodes_option, output_option, yes_options
+from sprawl.cli.ctl.common.options import confirm, output_option, yes_options
 from sprawl.cli.ctl.common.responses import read, unsupported_node_error
-from sprawl.cli.ctl.common.runner import run
+from sprawl.cli.ctl.common.runner import with_client
 from sprawl.client import Client
 
 _PATH: Final = "/v1/cluster:upgrade"
@@ -27,32 +26,26 @@ _DRY_RUN_NOTES: Final = {
 @click.command("upgrade")
 @click.option("--finish", is_flag=True, help="The same as --yes.")
 @yes_options
-@nodes_option
+@with_client
 @output_option
-def upgrade(finish: bool, yes: bool, dry_run: bool, nodes: tuple[str, ...], output: str) -> None:
+async def upgrade(client: Client, finish: bool, yes: bool, dry_run: bool, output: str) -> None:
     """Finalize an upgrade, once every node runs the new version.
 
     This enables the features that need new formats. Afterwards, no node can return to the previous
     version. If the command is interrupted, repeat it.
     """
-
-    async def work() -> int:
-        async with Client(nodes) as client:
-            if dry_run or (sys.stdin.isatty() and not (yes or finish)):
-                row = await _request(client, f"{_PATH}?dry_run=true")
-                if dry_run or row["status"] != "pending":
-                    out.record(row, output)
-                    note = _DRY_RUN_NOTES.get(str(row["status"]))
-                    if note and dry_run and output == "table":
-                        out.print_stderr(note)
-                    return exits.OK
-                out.print_stderr(_EFFECT)
-                if not confirm("Finalize the upgrade?"):
-                    raise click.Abort
-            out.record(await _request(client, _PATH), output)
-        return exits.OK
-
-    run(work())
+    if dry_run or (sys.stdin.isatty() and not (yes or finish)):
+        row = await _request(client, f"{_PATH}?dry_run=true")
+        if dry_run or row["status"] != "pending":
+            out.record(row, output)
+            note = _DRY_RUN_NOTES.get(str(row["status"]))
+            if note and dry_run and output == "table":
+                out.print_stderr(note)
+            return
+        out.print_stderr(_EFFECT)
+        if not confirm("Finalize the upgrade?"):
+            raise click.Abort
+    out.record(await _request(client, _PATH), output)
 
 
 async def _request(client: Client, path: str) -> dict[str, object]:

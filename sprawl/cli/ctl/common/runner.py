@@ -10,9 +10,11 @@ import signal
 import sys
 from collections.abc import Callable, Coroutine
 from contextvars import copy_context
+from functools import wraps
 from typing import TYPE_CHECKING, Any
 
 from sprawl.cli.ctl.common import exits
+from sprawl.cli.ctl.common.options import nodes_option
 from sprawl.client.bounds import TRIES_MAX
 from sprawl.client.retry import DEFAULT_TRIES_MAX
 from sprawl.errors import SprawlError
@@ -52,15 +54,27 @@ def run(work: Coroutine[Any, Any, int | None], *, fast: bool = False) -> None:
         raise exits.CommandExit(status)
 
 
-def run_with(nodes: tuple[str, ...], work: Callable[[Client], Coroutine[Any, Any, None]]) -> None:
+def run_with(
+    nodes: tuple[str, ...], work: Callable[[Client], Coroutine[Any, Any, int | None]]
+) -> None:
     """Run ``work`` with a client connected to ``nodes``."""
     from sprawl.client import Client
 
-    async def connected() -> None:
+    async def connected() -> int | None:
         async with Client(nodes) as client:
-            await work(client)
+            return await work(client)
 
     run(connected())
+
+
+def with_client(command: Callable[..., Coroutine[Any, Any, int | None]]) -> Callable[..., None]:
+    """Add the options of ``nodes_option``, and run the command with a ``client`` for those nodes."""
+
+    @wraps(command)
+    def connect(*, nodes: tuple[str, ...], **options: Any) -> None:
+        run_with(nodes, lambda client: command(client=client, **options))
+
+    return nodes_option(connect)
 
 
 def _first_expected_error(group: BaseExceptionGroup[BaseException]) -> BaseException | None:

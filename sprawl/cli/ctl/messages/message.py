@@ -17,7 +17,7 @@ from sprawl.cli.ctl.common.previews import (
     preview,
     print_preview,
 )
-from sprawl.cli.ctl.common.runner import run, run_with
+from sprawl.cli.ctl.common.runner import run, with_client
 from sprawl.cli.ctl.messages.message_json import message_row
 from sprawl.cli.ctl.messages.sub import show
 from sprawl.client import Client, Message
@@ -65,27 +65,23 @@ def get(
 @click.argument("name", metavar="ID")
 @_topic_option
 @click.option("--subscription", metavar="NAME", help="Explain only this subscription.")
-@nodes_option
+@with_client
 @output_option
-def explain(
-    name: str, topic: str | None, subscription: str | None, nodes: tuple[str, ...], output: str
+async def explain(
+    client: Client, name: str, topic: str | None, subscription: str | None, output: str
 ) -> None:
     """Show where a message is stored and its state in each subscription."""
-
-    async def work(client: Client) -> None:
-        found = await client.explain(name, subscription=subscription, topic=topic)
-        row = msgspec.to_builtins(found)
-        if output != "table":
-            out.record(row, output)
-            return
-        row["subscriptions"] = row.pop("subscriptions_count")
+    found = await client.explain(name, subscription=subscription, topic=topic)
+    row = msgspec.to_builtins(found)
+    if output != "table":
         out.record(row, output)
-        for one in found.subscriptions:
-            facts = {"attempts": one.attempts, "until": one.until, "dead letter": one.dead_letter}
-            known = "".join(f", {label} {value}" for label, value in facts.items() if value)
-            out.line(f"\n{one.subscription}: {one.state}{known}\n  {escape_line(one.reason)}")
-
-    run_with(nodes, work)
+        return
+    row["subscriptions"] = row.pop("subscriptions_count")
+    out.record(row, output)
+    for one in found.subscriptions:
+        facts = {"attempts": one.attempts, "until": one.until, "dead letter": one.dead_letter}
+        known = "".join(f", {label} {value}" for label, value in facts.items() if value)
+        out.line(f"\n{one.subscription}: {one.state}{known}\n  {escape_line(one.reason)}")
 
 
 @message.command("cancel")
@@ -93,70 +89,60 @@ def explain(
 @_topic_option
 @click.option("--subscription", metavar="NAME", help="Cancel it only in this subscription.")
 @yes_options
-@nodes_option
+@with_client
 @output_option
-def cancel(
+async def cancel(
+    client: Client,
     name: str,
     topic: str | None,
     subscription: str | None,
-    nodes: tuple[str, ...],
     output: str,
     yes: bool,
     dry_run: bool,
-) -> None:
+) -> int:
     """Withdraw a delayed or waiting message from its subscriptions.
 
     Exits with status 1 if a consumer has it or has already settled it.
     """
-
-    async def work() -> int:
-        async with Client(nodes) as client:
-            given = {"subscription": subscription, "topic": topic}
-            body = {field: value for field, value in given.items() if value is not None}
-            path = f"/v1/messages/{path_segment(name, 'message id')}:cancel"
-            find_effects = partial(preview, client, "POST", path, body)
-            if dry_run:
-                print_preview({"id": name}, await find_effects(), output)
-                return exits.OK
-            await confirm_effects(f"Cancel {name}?", find_effects, yes=yes)
-            response = await client.cancel(name, subscription=subscription, topic=topic)
-        results = response.subscriptions
-        out.rows([{"subscription": one.name, "result": one.result} for one in results], output)
-        if response.cancelled:
-            return exits.OK
-        reason = "it is too late in some subscriptions" if results else "it has no subscription"
-        out.print_stderr(f"sprawlctl: message {response.id} is not fully cancelled: {reason}")
-        return exits.FAILED
-
-    run(work())
+    given = {"subscription": subscription, "topic": topic}
+    body = {field: value for field, value in given.items() if value is not None}
+    path = f"/v1/messages/{path_segment(name, 'message id')}:cancel"
+    find_effects = partial(preview, client, "POST", path, body)
+    if dry_run:
+        print_preview({"id": name}, await find_effects(), output)
+        return exits.OK
+    await confirm_effects(f"Cancel {name}?", find_effects, yes=yes)
+    response = await client.cancel(name, subscription=subscription, topic=topic)
+    results = response.subscriptions
+    out.rows([{"subscription": one.name, "result": one.result} for one in results], output)
+    if response.cancelled:
+        return exits.OK
+    reason = "it is too late in some subscriptions" if results else "it has no subscription"
+    out.print_stderr(f"sprawlctl: message {response.id} is not fully cancelled: {reason}")
+    return exits.FAILED
 
 
 @message.command("promote")
 @click.argument("name", metavar="ID")
 @_topic_option
 @click.option("--subscription", metavar="NAME", help="Promote it only in this subscription.")
-@nodes_option
+@with_client
 @output_option
-def promote(
-    name: str, topic: str | None, subscription: str | None, nodes: tuple[str, ...], output: str
-) -> None:
+async def promote(
+    client: Client, name: str, topic: str | None, subscription: str | None, output: str
+) -> int:
     """Make a delayed message, or one that waits for a retry, due now.
 
     Exits with status 1 if it is not delayed in any subscription.
     """
-
-    async def work() -> int:
-        async with Client(nodes) as client:
-            response = await client.promote(name, subscription=subscription, topic=topic)
-        results = response.subscriptions
-        out.rows([{"subscription": one.name, "result": one.result} for one in results], output)
-        if response.promoted:
-            return exits.OK
-        reason = "it is not delayed" if results else "it has no subscription"
-        out.print_stderr(f"sprawlctl: message {response.id} was not promoted: {reason}")
-        return exits.FAILED
-
-    run(work())
+    response = await client.promote(name, subscription=subscription, topic=topic)
+    results = response.subscriptions
+    out.rows([{"subscription": one.name, "result": one.result} for one in results], output)
+    if response.promoted:
+        return exits.OK
+    reason = "it is not delayed" if results else "it has no subscription"
+    out.print_stderr(f"sprawlctl: message {response.id} was not promoted: {reason}")
+    return exits.FAILED
 
 
 async def fetch_message(client: Client, name: str, topic: str | None = None) -> Message:

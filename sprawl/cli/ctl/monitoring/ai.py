@@ -10,7 +10,7 @@ from sprawl.cli.ctl.common import exits
 from sprawl.cli.ctl.common import output as out
 from sprawl.cli.ctl.common.options import nodes_option, output_option
 from sprawl.cli.ctl.common.responses import list_field, read
-from sprawl.cli.ctl.common.runner import run
+from sprawl.cli.ctl.common.runner import run, with_client
 from sprawl.client import Client
 
 _SPARKLINE_BARS: Final = "▁▂▃▄▅▆▇█"
@@ -29,18 +29,12 @@ def ai(context: click.Context, nodes: tuple[str, ...], output: str) -> None:
 
 @ai.command("train")
 @click.argument("resources", nargs=-1)
-@nodes_option
+@with_client
 @output_option
-def train(resources: tuple[str, ...], nodes: tuple[str, ...], output: str) -> None:
+async def train(client: Client, resources: tuple[str, ...], output: str) -> None:
     """Train the forecast models for RESOURCES (default: all)."""
-
-    async def work() -> int:
-        async with Client(nodes) as client:
-            response = await client.post("/ai/train", {"resources": list(resources)})
-        out.rows([_without_backtest(row) for row in list_field(response, "results")], output)
-        return exits.OK
-
-    run(work())
+    response = await client.post("/ai/train", {"resources": list(resources)})
+    out.rows([_without_backtest(row) for row in list_field(response, "results")], output)
 
 
 @ai.command("anomalies")

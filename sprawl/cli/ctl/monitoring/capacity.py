@@ -6,12 +6,11 @@ from typing import Final
 import click
 from msgspec import Struct
 
-from sprawl.cli.ctl.common import exits
 from sprawl.cli.ctl.common import output as out
-from sprawl.cli.ctl.common.options import nodes_option, output_option
+from sprawl.cli.ctl.common.options import output_option
 from sprawl.cli.ctl.common.quantities import describe_quantity
 from sprawl.cli.ctl.common.responses import read
-from sprawl.cli.ctl.common.runner import run
+from sprawl.cli.ctl.common.runner import with_client
 from sprawl.client import Client
 from sprawl.limits import CAPACITY_GROWTH_MAX, CAPACITY_SUSTAINED_S
 from sprawl.util.units import approximate_duration
@@ -89,22 +88,16 @@ class _Capacity(Struct):
     metavar="FACTOR",
     help="Plan for this multiple of the current load.",
 )
-@nodes_option
+@with_client
 @output_option
-def capacity(growth: float, nodes: tuple[str, ...], output: str) -> None:
+async def capacity(client: Client, growth: float, output: str) -> None:
     """Show how full the cluster is, what runs out first, and what to do."""
-
-    async def work() -> int:
-        async with Client(nodes) as client:
-            response = await client.get(f"/v1/capacity?growth={growth}")
-        found = read(response, _Capacity)
-        if output == "table":
-            _print_report(found)
-        else:
-            out.line(out.encoded(found.recommended_nodes if output == "raw" else response))
-        return exits.OK
-
-    run(work())
+    response = await client.get(f"/v1/capacity?growth={growth}")
+    found = read(response, _Capacity)
+    if output == "table":
+        _print_report(found)
+    else:
+        out.line(out.encoded(found.recommended_nodes if output == "raw" else response))
 
 
 def _print_report(found: _Capacity) -> None:

@@ -10,8 +10,8 @@ import click
 import msgspec
 
 from sprawl.cli.ctl.common import output as out
-from sprawl.cli.ctl.common.options import Range, confirm, nodes_option, output_option, yes_options
-from sprawl.cli.ctl.common.runner import run
+from sprawl.cli.ctl.common.options import Range, confirm, output_option, yes_options
+from sprawl.cli.ctl.common.runner import with_client
 from sprawl.cli.ctl.messages.message import fetch_message, get
 from sprawl.cli.ctl.queues import dlq_jobs
 from sprawl.client import Client, Message
@@ -56,23 +56,16 @@ for _command in (dlq_jobs.redrive, dlq_jobs.purge, dlq_jobs.status, dlq_jobs.can
     "--from", "from_", type=Range(), default="earliest", show_default=True, help="Start position."
 )
 @click.option("--limit", type=click.IntRange(1), default=None, help="Maximum messages to list.")
-@nodes_option
+@with_client
 @output_option
-def ls(
-    subscription: str, nodes: tuple[str, ...], from_: str, limit: int | None, output: str
-) -> None:
+async def ls(client: Client, subscription: str, from_: str, limit: int | None, output: str) -> None:
     """List the dead letters of SUBSCRIPTION that were neither redriven nor purged."""
-
-    async def work() -> None:
-        async with Client(nodes) as client:
-            found = [row_of(letter) async for letter in letters(client, subscription, from_, limit)]
-        if output == "table":
-            for row in found:
-                if isinstance(reason := row["reason"], str):
-                    row["reason"] = without_traceback(reason)
-        out.rows(found, output, if_empty="no dead letters")
-
-    run(work())
+    found = [row_of(letter) async for letter in letters(client, subscription, from_, limit)]
+    if output == "table":
+        for row in found:
+            if isinstance(reason := row["reason"], str):
+                row["reason"] = without_traceback(reason)
+    out.rows(found, output, if_empty="no dead letters")
 
 
 @dlq.command("replay")
@@ -83,12 +76,12 @@ def ls(
 )
 @click.option("--limit", type=click.IntRange(1), default=None, help="Maximum messages to replay.")
 @yes_options
-@nodes_option
+@with_client
 @output_option
-def replay(
+async def replay(
+    client: Client,
     subscription: str,
     ids: tuple[str, ...],
-    nodes: tuple[str, ...],
     from_: str,
     limit: int | None,
     output: str,
@@ -101,29 +94,24 @@ def replay(
     receives them; `dlq redrive` reaches only one. Repeating a replay within the deduplication
     window stores no duplicates.
     """
-
-    async def work() -> None:
-        async with Client(nodes) as client:
-            if ids:
-                found = [await fetch_message(client, name) for name in ids]
-            else:
-                found = [letter async for letter in letters(client, subscription, from_, limit)]
-            for letter in found:
-                if letter.headers.get(f"{_DEAD_LETTER_HEADER_PREFIX}subscription") != subscription:
-                    raise InvalidRequest(
-                        f"message {letter.id} is not a dead letter of subscription {subscription}",
-                        code="invalid_parameter",
-                    )
-            if dry_run:
-                out.rows([row_of(letter) for letter in found], output)
-                return
-            if found and not yes and not confirm(f"Publish {len(found)} messages again?"):
-                raise click.Abort
-            # Publish sequentially to preserve per-key order.
-            rows = [{"letter": letter.id, **await _republish(client, letter)} for letter in found]
-        out.rows(rows, output)
-
-    run(work())
+    if ids:
+        found = [await fetch_message(client, name) for name in ids]
+    else:
+        found = [letter async for letter in letters(client, subscription, from_, limit)]
+    for letter in found:
+        if letter.headers.get(f"{_DEAD_LETTER_HEADER_PREFIX}subscription") != subscription:
+            raise InvalidRequest(
+                f"message {letter.id} is not a dead letter of subscription {subscription}",
+                code="invalid_parameter",
+            )
+    if dry_run:
+        out.rows([row_of(letter) for letter in found], output)
+        return
+    if found and not yes and not confirm(f"Publish {len(found)} messages again?"):
+        raise click.Abort
+    # Publish sequentially to preserve per-key order.
+    rows = [{"letter": letter.id, **await _republish(client, letter)} for letter in found]
+    out.rows(rows, output)
 
 
 async def letters(

@@ -18,7 +18,7 @@ from sprawl.cli.ctl.common.previews import (
     preview,
     print_preview,
 )
-from sprawl.cli.ctl.common.runner import run_with
+from sprawl.cli.ctl.common.runner import run_with, with_client
 from sprawl.cli.ctl.messages.message import fetch_message
 from sprawl.cli.ctl.messages.pub import header
 from sprawl.client import Client
@@ -85,28 +85,20 @@ def purge(**arguments: Any) -> None:
 
 @click.command()
 @click.argument("subscription")
-@nodes_option
+@with_client
 @output_option
-def status(subscription: str, nodes: tuple[str, ...], output: str) -> None:
+async def status(client: Client, subscription: str, output: str) -> None:
     """Show the latest redrive or purge of SUBSCRIPTION."""
-
-    async def work(client: Client) -> None:
-        out.record(document_of(await client.dead_letters(subscription).status()), output)
-
-    run_with(nodes, work)
+    out.record(document_of(await client.dead_letters(subscription).status()), output)
 
 
 @click.command()
 @click.argument("subscription")
-@nodes_option
+@with_client
 @output_option
-def cancel(subscription: str, nodes: tuple[str, ...], output: str) -> None:
+async def cancel(client: Client, subscription: str, output: str) -> None:
     """Stop the running redrive or purge of SUBSCRIPTION."""
-
-    async def work(client: Client) -> None:
-        out.record(document_of(await client.dead_letters(subscription).cancel()), output)
-
-    run_with(nodes, work)
+    out.record(document_of(await client.dead_letters(subscription).cancel()), output)
 
 
 def _run_job(

@@ -22,7 +22,7 @@ from sprawl.cli.ctl.common.previews import (
     print_previews,
 )
 from sprawl.cli.ctl.common.responses import list_field, read
-from sprawl.cli.ctl.common.runner import run_with
+from sprawl.cli.ctl.common.runner import run_with, with_client
 from sprawl.client import Client
 from sprawl.client.urls import path_segment
 
@@ -36,42 +36,34 @@ def group() -> None:
 
 @group.command("ls")
 @click.option("--prefix", default="", help="List only names that start with this text.")
-@nodes_option
+@with_client
 @output_option
-def ls(prefix: str, nodes: tuple[str, ...], output: str) -> None:
+async def ls(client: Client, prefix: str, output: str) -> None:
     """List consumer groups with their state, lag and diagnosis."""
-
-    async def work(client: Client) -> None:
-        found: list[dict[str, Any]] = []
-        token = ""
-        while token is not None:
-            query = urlencode({"prefix": prefix, "page_token": token})
-            page = read(await client.get(f"{_PATH}?{query}"), dict[str, Any])
-            found += list_field(page, "groups")
-            token = page["next_page_token"]
-        if output == "table":
-            found = [one | {"diagnosis": (one.get("diagnosis") or {}).get("code")} for one in found]
-        out.rows(found, output, if_empty="no consumer groups")
-
-    run_with(nodes, work)
+    found: list[dict[str, Any]] = []
+    token = ""
+    while token is not None:
+        query = urlencode({"prefix": prefix, "page_token": token})
+        page = read(await client.get(f"{_PATH}?{query}"), dict[str, Any])
+        found += list_field(page, "groups")
+        token = page["next_page_token"]
+    if output == "table":
+        found = [one | {"diagnosis": (one.get("diagnosis") or {}).get("code")} for one in found]
+    out.rows(found, output, if_empty="no consumer groups")
 
 
 @group.command("show")
 @click.argument("name")
-@nodes_option
+@with_client
 @output_option
-def show(name: str, nodes: tuple[str, ...], output: str) -> None:
+async def show(client: Client, name: str, output: str) -> None:
     """Show a group's members, and its offset and lag in each partition."""
-
-    async def work(client: Client) -> None:
-        details = read(await client.get(_path(name)), dict[str, Any])
-        found = details.pop("diagnosis", None) if output == "table" else None
-        out.record(details, output)
-        if found:
-            detail, action = escape_line(found["detail"]), escape_line(found["action"])
-            out.line(f"\n{found['severity'].upper()} {found['code']}: {detail}\n  {action}")
-
-    run_with(nodes, work)
+    details = read(await client.get(_path(name)), dict[str, Any])
+    found = details.pop("diagnosis", None) if output == "table" else None
+    out.record(details, output)
+    if found:
+        detail, action = escape_line(found["detail"]), escape_line(found["action"])
+        out.line(f"\n{found['severity'].upper()} {found['code']}: {detail}\n  {action}")
 
 
 @group.command("reset", cls=RangeCommand)
@@ -139,29 +131,25 @@ def reset(
 @click.argument("name")
 @click.option("--force", is_flag=True, help="Delete it even if it has Kafka members.")
 @yes_options
-@nodes_option
+@with_client
 @output_option
-def delete(
-    name: str, force: bool, yes: bool, dry_run: bool, nodes: tuple[str, ...], output: str
+async def delete(
+    client: Client, name: str, force: bool, yes: bool, dry_run: bool, output: str
 ) -> None:
     """Delete a group and its offsets. Stop its Kafka consumers first."""
-
-    async def work(client: Client) -> None:
-        partitions = list_field(await client.get(_path(name)), "partitions")
-        count = sum(one["committed_offset"] is not None for one in partitions)
-        path = f"{_path(name)}?force=true" if force else _path(name)
-        if dry_run:
-            # Without force, the node would reject the preview of a group that has members.
-            effects = await preview(client, "DELETE", f"{_path(name)}?force=true")
-            print_previews([({"group": name, "would_delete_offsets": count}, effects)], output)
-            return
-        question = f"Delete {name} and its offsets in {count} partitions?"
-        find_effects = partial(preview, client, "DELETE", path)
-        await confirm_effects(question, find_effects, yes=yes, always_asks=True)
-        await client.delete(path)
-        out.rows([{"group": name, "status": "deleted"}], output)
-
-    run_with(nodes, work)
+    partitions = list_field(await client.get(_path(name)), "partitions")
+    count = sum(one["committed_offset"] is not None for one in partitions)
+    path = f"{_path(name)}?force=true" if force else _path(name)
+    if dry_run:
+        # Without force, the node would reject the preview of a group that has members.
+        effects = await preview(client, "DELETE", f"{_path(name)}?force=true")
+        print_previews([({"group": name, "would_delete_offsets": count}, effects)], output)
+        return
+    question = f"Delete {name} and its offsets in {count} partitions?"
+    find_effects = partial(preview, client, "DELETE", path)
+    await confirm_effects(question, find_effects, yes=yes, always_asks=True)
+    await client.delete(path)
+    out.rows([{"group": name, "status": "deleted"}], output)
 
 
 def _path(name: str) -> str:

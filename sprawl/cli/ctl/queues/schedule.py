@@ -23,7 +23,7 @@ from sprawl.cli.ctl.common.previews import (
     print_previews,
 )
 from sprawl.cli.ctl.common.responses import list_field, read
-from sprawl.cli.ctl.common.runner import run_with
+from sprawl.cli.ctl.common.runner import run_with, with_client
 from sprawl.cli.ctl.messages.pub import header_option, read_payload, unique_headers
 from sprawl.client import Client
 from sprawl.client.encryption import Encryption
@@ -86,58 +86,46 @@ def create(
 
 @schedule.command("ls")
 @click.argument("prefix", default="")
-@nodes_option
+@with_client
 @output_option
-def ls(prefix: str, nodes: tuple[str, ...], output: str) -> None:
+async def ls(client: Client, prefix: str, output: str) -> None:
     """List the schedules whose names begin with PREFIX."""
-
-    async def work(client: Client) -> None:
-        found, token = [], ""
-        while token is not None:
-            query = urlencode({"prefix": prefix, "page_token": token})
-            page = read(await client.get(f"{_PATH}?{query}"), dict[str, Any])
-            found += list_field(page, "schedules")
-            token = page["next_page_token"]
-        rows = [_table_row(one) for one in found] if output == "table" else found
-        out.rows(rows, output, if_empty="no schedules")
-
-    run_with(nodes, work)
+    found, token = [], ""
+    while token is not None:
+        query = urlencode({"prefix": prefix, "page_token": token})
+        page = read(await client.get(f"{_PATH}?{query}"), dict[str, Any])
+        found += list_field(page, "schedules")
+        token = page["next_page_token"]
+    rows = [_table_row(one) for one in found] if output == "table" else found
+    out.rows(rows, output, if_empty="no schedules")
 
 
 @schedule.command("show")
 @click.argument("name")
-@nodes_option
+@with_client
 @output_option
-def show(name: str, nodes: tuple[str, ...], output: str) -> None:
+async def show(client: Client, name: str, output: str) -> None:
     """Show a schedule, its next occurrence and its last error."""
-
-    async def work(client: Client) -> None:
-        _print_schedule(await client.get(_path(name)), output)
-
-    run_with(nodes, work)
+    _print_schedule(await client.get(_path(name)), output)
 
 
 @schedule.command("delete")
 @click.argument("name")
 @yes_options
-@nodes_option
+@with_client
 @output_option
-def delete(name: str, yes: bool, dry_run: bool, nodes: tuple[str, ...], output: str) -> None:
+async def delete(client: Client, name: str, yes: bool, dry_run: bool, output: str) -> None:
     """Delete a schedule. The messages that it has published remain."""
-
-    async def work(client: Client) -> None:
-        topic = read(await client.get(_path(name)), dict[str, Any])["topic"]
-        find_effects = partial(preview, client, "DELETE", _path(name))
-        if dry_run:
-            row = {"schedule": name, "status": "would delete"}
-            print_previews([(row, await find_effects())], output)
-            return
-        question = f"Delete schedule {name}, which publishes to {topic}?"
-        await confirm_effects(question, find_effects, yes=yes, always_asks=True)
-        await client.delete(_path(name))
-        out.rows([{"schedule": name, "status": "deleted"}], output)
-
-    run_with(nodes, work)
+    topic = read(await client.get(_path(name)), dict[str, Any])["topic"]
+    find_effects = partial(preview, client, "DELETE", _path(name))
+    if dry_run:
+        row = {"schedule": name, "status": "would delete"}
+        print_previews([(row, await find_effects())], output)
+        return
+    question = f"Delete schedule {name}, which publishes to {topic}?"
+    await confirm_effects(question, find_effects, yes=yes, always_asks=True)
+    await client.delete(_path(name))
+    out.rows([{"schedule": name, "status": "deleted"}], output)
 
 
 def _print_schedule(response: object, output: str) -> None:

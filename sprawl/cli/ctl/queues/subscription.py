@@ -18,7 +18,7 @@ from sprawl.cli.ctl.common.options import (
     yes_options,
 )
 from sprawl.cli.ctl.common.previews import confirm_effects, preview, print_preview
-from sprawl.cli.ctl.common.runner import run_with
+from sprawl.cli.ctl.common.runner import run_with, with_client
 from sprawl.cli.ctl.queues.subscription_config import (
     config_options,
     current_options,
@@ -86,24 +86,20 @@ def _change(
 
 @subscription.command("ls")
 @click.option("--wide", is_flag=True, help="Add each subscription's settings to the table.")
-@nodes_option
+@with_client
 @output_option
-def ls(wide: bool, nodes: tuple[str, ...], output: str) -> None:
+async def ls(client: Client, wide: bool, output: str) -> None:
     """List subscriptions with their backlog, due messages and dead letters.
 
     DUE is the backlog without the messages that wait for a delay or a retry.
     The JSON formats list only the settings; `show` has the counters.
     """
-
-    async def work(client: Client) -> None:
-        found = [msgspec.to_builtins(one) async for one in client.subscriptions().list()]
-        rows = [{"name": one.pop("name"), **one} for one in found]
-        if output == "table":
-            progress = await progress_rows(client.subscriptions(), rows)
-            rows = [a | b for a, b in zip(progress, rows, strict=True)] if wide else progress
-        out.rows(rows, output, if_empty="no subscriptions")
-
-    run_with(nodes, work)
+    found = [msgspec.to_builtins(one) async for one in client.subscriptions().list()]
+    rows = [{"name": one.pop("name"), **one} for one in found]
+    if output == "table":
+        progress = await progress_rows(client.subscriptions(), rows)
+        rows = [a | b for a, b in zip(progress, rows, strict=True)] if wide else progress
+    out.rows(rows, output, if_empty="no subscriptions")
 
 
 @subscription.command("show")
@@ -291,24 +287,20 @@ def resume(name: str, nodes: tuple[str, ...], output: str) -> None:
 @subscription.command("delete")
 @click.argument("names", nargs=-1, required=True)
 @yes_options
-@nodes_option
+@with_client
 @output_option
-def delete(
-    names: tuple[str, ...], nodes: tuple[str, ...], output: str, yes: bool, dry_run: bool
+async def delete(
+    client: Client, names: tuple[str, ...], output: str, yes: bool, dry_run: bool
 ) -> None:
     """Delete subscriptions without deleting their topics."""
-
-    async def work(client: Client) -> None:
-        await delete_all(
-            client,
-            client.subscriptions(),
-            names,
-            output,
-            noun="subscription",
-            fate="leave",
-            messages=lambda found: found.backlog,
-            yes=yes,
-            dry_run=dry_run,
-        )
-
-    run_with(nodes, work)
+    await delete_all(
+        client,
+        client.subscriptions(),
+        names,
+        output,
+        noun="subscription",
+        fate="leave",
+        messages=lambda found: found.backlog,
+        yes=yes,
+        dry_run=dry_run,
+    )

@@ -7,9 +7,9 @@ import click
 from msgspec import Struct
 
 from sprawl.cli.ctl.common import output as out
-from sprawl.cli.ctl.common.options import nodes_option, output_option
+from sprawl.cli.ctl.common.options import output_option
 from sprawl.cli.ctl.common.responses import read
-from sprawl.cli.ctl.common.runner import run_with
+from sprawl.cli.ctl.common.runner import with_client
 from sprawl.cli.ctl.queues.subscription_table import STATES
 from sprawl.client import Client
 from sprawl.client.subscriptions import path_of
@@ -50,82 +50,70 @@ class _Workers(Struct):
     show_default=True,
     help="Maximum number of messages.",
 )
-@nodes_option
+@with_client
 @output_option
-def messages(name: str, state: str | None, limit: int, nodes: tuple[str, ...], output: str) -> None:
+async def messages(client: Client, name: str, state: str | None, limit: int, output: str) -> None:
     """List a subscription's unsettled messages with their payloads, attempts and last errors.
 
     UNTIL is when a delayed message is due, or when a lease expires.
     """
-
-    async def work(client: Client) -> None:
-        found: list[dict[str, Any]] = []
-        token: str | None = ""
-        is_complete = True
-        while token is not None and len(found) < limit:
-            query = {
-                "state": state,
-                "limit": min(limit - len(found), _PAGE_MAX),
-                "page_token": token,
-            }
-            given = urlencode({key: value for key, value in query.items() if value})
-            page = read(await client.get(f"{path_of(name)}/messages?{given}"), _MessagePage)
-            found += page.messages
-            token, is_complete = page.next_page_token, is_complete and page.complete
-        if output == "table":
-            found = _select(
-                [one | {"payload": _format_payload(one)} for one in found], _MESSAGE_COLUMNS
-            )
-        out.rows(found, output, if_empty=f"no {state or 'unsettled'} messages")
-        if token is not None:
-            out.print_stderr(f"stopped at --limit {limit}; there may be more messages")
-        if not is_complete:
-            out.print_stderr("warning: blocked messages may be missing just after a crash")
-
-    run_with(nodes, work)
+    found: list[dict[str, Any]] = []
+    token: str | None = ""
+    is_complete = True
+    while token is not None and len(found) < limit:
+        query = {
+            "state": state,
+            "limit": min(limit - len(found), _PAGE_MAX),
+            "page_token": token,
+        }
+        given = urlencode({key: value for key, value in query.items() if value})
+        page = read(await client.get(f"{path_of(name)}/messages?{given}"), _MessagePage)
+        found += page.messages
+        token, is_complete = page.next_page_token, is_complete and page.complete
+    if output == "table":
+        found = _select(
+            [one | {"payload": _format_payload(one)} for one in found], _MESSAGE_COLUMNS
+        )
+    out.rows(found, output, if_empty=f"no {state or 'unsettled'} messages")
+    if token is not None:
+        out.print_stderr(f"stopped at --limit {limit}; there may be more messages")
+    if not is_complete:
+        out.print_stderr("warning: blocked messages may be missing just after a crash")
 
 
 @click.command("retry")
 @click.argument("name")
-@nodes_option
+@with_client
 @output_option
-def retry(name: str, nodes: tuple[str, ...], output: str) -> None:
+async def retry(client: Client, name: str, output: str) -> None:
     """Retry all failed messages now, without waiting for their backoff.
 
     For dead letters, use dlq redrive.
     """
-
-    async def work(client: Client) -> None:
-        out.record(read(await client.post(f"{path_of(name)}:retry", {}), dict[str, Any]), output)
-
-    run_with(nodes, work)
+    out.record(read(await client.post(f"{path_of(name)}:retry", {}), dict[str, Any]), output)
 
 
 @click.command("workers")
 @click.argument("name")
-@nodes_option
+@with_client
 @output_option
-def workers(name: str, nodes: tuple[str, ...], output: str) -> None:
+async def workers(client: Client, name: str, output: str) -> None:
     """List a subscription's workers and the oldest messages that each one holds."""
-
-    async def work(client: Client) -> None:
-        found = read(await client.get(f"{path_of(name)}/workers"), _Workers)
-        if not found.complete:
-            out.print_stderr("warning: a partition leader did not report its leases")
-        if output != "table":
-            out.rows(found.workers, output)
-            return
-        out.rows(_select(found.workers, _WORKER_COLUMNS), output, if_empty="no workers")
-        held = [
-            {"worker": worker["name"], **message}
-            for worker in found.workers
-            for message in worker["messages"]
-        ]
-        if held:
-            out.line("\nmessages:")
-            out.rows(held, output)
-
-    run_with(nodes, work)
+    found = read(await client.get(f"{path_of(name)}/workers"), _Workers)
+    if not found.complete:
+        out.print_stderr("warning: a partition leader did not report its leases")
+    if output != "table":
+        out.rows(found.workers, output)
+        return
+    out.rows(_select(found.workers, _WORKER_COLUMNS), output, if_empty="no workers")
+    held = [
+        {"worker": worker["name"], **message}
+        for worker in found.workers
+        for message in worker["messages"]
+    ]
+    if held:
+        out.line("\nmessages:")
+        out.rows(held, output)
 
 
 def _format_payload(message: dict[str, Any]) -> str | None:

@@ -22,7 +22,7 @@ from sprawl.cli.ctl.common.previews import (
     print_preview,
 )
 from sprawl.cli.ctl.common.quantities import with_unit
-from sprawl.cli.ctl.common.runner import run_with
+from sprawl.cli.ctl.common.runner import run_with, with_client
 from sprawl.cli.ctl.queues.topic_config import config_options
 from sprawl.client import Client
 from sprawl.client.effects import Effect
@@ -43,33 +43,25 @@ def topic() -> None:
 @topic.command("ls")
 @click.argument("prefix", default="")
 @click.option("--deleted", is_flag=True, help="List deleted topics that can be restored.")
-@nodes_option
+@with_client
 @output_option
-def ls(prefix: str, deleted: bool, nodes: tuple[str, ...], output: str) -> None:
+async def ls(client: Client, prefix: str, deleted: bool, output: str) -> None:
     """List the topics whose names begin with PREFIX."""
-
-    async def work(client: Client) -> None:
-        listed = client.topics().list(prefix, deleted=deleted)
-        found = [msgspec.structs.asdict(summary) async for summary in listed]
-        if not deleted:
-            for row in found:
-                del row["deleted"]
-        out.rows(found, output, if_empty="no deleted topics" if deleted else "no topics")
-
-    run_with(nodes, work)
+    listed = client.topics().list(prefix, deleted=deleted)
+    found = [msgspec.structs.asdict(summary) async for summary in listed]
+    if not deleted:
+        for row in found:
+            del row["deleted"]
+    out.rows(found, output, if_empty="no deleted topics" if deleted else "no topics")
 
 
 @topic.command("show")
 @click.argument("name")
-@nodes_option
+@with_client
 @output_option
-def show(name: str, nodes: tuple[str, ...], output: str) -> None:
+async def show(client: Client, name: str, output: str) -> None:
     """Show configuration and partitions of a topic."""
-
-    async def work(client: Client) -> None:
-        _print_topic(await client.topics().get(name), output)
-
-    run_with(nodes, work)
+    _print_topic(await client.topics().get(name), output)
 
 
 @topic.command("create")
@@ -77,23 +69,13 @@ def show(name: str, nodes: tuple[str, ...], output: str) -> None:
 @config_options
 @_force_option
 @yes_options
-@nodes_option
+@with_client
 @output_option
-def create(
-    name: str,
-    nodes: tuple[str, ...],
-    output: str,
-    yes: bool,
-    dry_run: bool,
-    force: bool,
-    **config: Any,
+async def create(
+    client: Client, name: str, output: str, yes: bool, dry_run: bool, force: bool, **config: Any
 ) -> None:
     """Create a topic, or update the given options (durations like 7d, sizes like 1GiB)."""
-
-    async def work(client: Client) -> None:
-        await _put(client.topics(), name, config, output, yes=yes, dry_run=dry_run, force=force)
-
-    run_with(nodes, work)
+    await _put(client.topics(), name, config, output, yes=yes, dry_run=dry_run, force=force)
 
 
 @topic.command("edit")
@@ -171,27 +153,23 @@ def _print_topic(details: TopicDetails, output: str) -> None:
 @topic.command("delete")
 @click.argument("names", nargs=-1, required=True)
 @yes_options
-@nodes_option
+@with_client
 @output_option
-def delete(
-    names: tuple[str, ...], nodes: tuple[str, ...], output: str, yes: bool, dry_run: bool
+async def delete(
+    client: Client, names: tuple[str, ...], output: str, yes: bool, dry_run: bool
 ) -> None:
     """Delete topics and their messages from all nodes and tiers."""
-
-    async def work(client: Client) -> None:
-        await delete_all(
-            client,
-            client.topics(),
-            names,
-            output,
-            noun="topic",
-            fate="delete",
-            messages=lambda found: found.messages,
-            yes=yes,
-            dry_run=dry_run,
-        )
-
-    run_with(nodes, work)
+    await delete_all(
+        client,
+        client.topics(),
+        names,
+        output,
+        noun="topic",
+        fate="delete",
+        messages=lambda found: found.messages,
+        yes=yes,
+        dry_run=dry_run,
+    )
 
 
 @topic.command("undelete")
@@ -200,18 +178,14 @@ def delete(
     "--id", "topic_id", help="Topic id from `topic ls --deleted`; default: the last deleted."
 )
 @click.option("--rename", is_flag=True, help="If NAME is in use, restore as NAME~restored-ID.")
-@nodes_option
+@with_client
 @output_option
-def undelete(
-    name: str, topic_id: str | None, rename: bool, nodes: tuple[str, ...], output: str
+async def undelete(
+    client: Client, name: str, topic_id: str | None, rename: bool, output: str
 ) -> None:
     """Restore a deleted topic within its grace period."""
-
-    async def work(client: Client) -> None:
-        restored = await client.topics().undelete(name, topic_id=topic_id, rename=rename)
-        _print_topic(restored, output)
-
-    run_with(nodes, work)
+    restored = await client.topics().undelete(name, topic_id=topic_id, rename=rename)
+    _print_topic(restored, output)
 
 
 @topic.command()
@@ -221,11 +195,11 @@ def undelete(
 )
 @click.option("--topic-id", help="Purge only the topic with this id.")
 @yes_options
-@nodes_option
+@with_client
 @output_option
-def purge(
+async def purge(
+    client: Client,
     name: str,
-    nodes: tuple[str, ...],
     output: str,
     yes: bool,
     dry_run: bool,
@@ -237,26 +211,22 @@ def purge(
     The topic keeps its settings, offsets and subscriptions. If it was deleted, this frees its
     space, and it can no longer be undeleted.
     """
-
-    async def work(client: Client) -> None:
-        topics = client.topics()
-        count, is_deleted = await _count_messages(topics, name, topic_id, deleted=deleted)
-        body: dict[str, object] = {"deleted": True} if is_deleted else {}
-        path = f"/v1/topics/{path_segment(name, 'topic name')}:purge"
-        find_effects = partial(
-            preview, client, "POST", path, body | ({"topic_id": topic_id} if topic_id else {})
-        )
-        if dry_run:
-            row = {"topic": name, "would_purge_messages": count}
-            print_preview(row, await find_effects(), output)
-            return
-        target = f"the deleted topic {name}" if is_deleted else name
-        question = f"Permanently remove {count} messages from {target}?"
-        await confirm_effects(question, find_effects, yes=yes, always_asks=True)
-        left = (await topics.purge(name, deleted=is_deleted, topic_id=topic_id)).messages
-        out.record({"topic": name, "messages_before": count, "messages": left}, output)
-
-    run_with(nodes, work)
+    topics = client.topics()
+    count, is_deleted = await _count_messages(topics, name, topic_id, deleted=deleted)
+    body: dict[str, object] = {"deleted": True} if is_deleted else {}
+    path = f"/v1/topics/{path_segment(name, 'topic name')}:purge"
+    find_effects = partial(
+        preview, client, "POST", path, body | ({"topic_id": topic_id} if topic_id else {})
+    )
+    if dry_run:
+        row = {"topic": name, "would_purge_messages": count}
+        print_preview(row, await find_effects(), output)
+        return
+    target = f"the deleted topic {name}" if is_deleted else name
+    question = f"Permanently remove {count} messages from {target}?"
+    await confirm_effects(question, find_effects, yes=yes, always_asks=True)
+    left = (await topics.purge(name, deleted=is_deleted, topic_id=topic_id)).messages
+    out.record({"topic": name, "messages_before": count, "messages": left}, output)
 
 
 async def _count_messages(

@@ -6,14 +6,14 @@ from typing import Any, Final
 import click
 
 from sprawl.cli.ctl.common import output as out
-from sprawl.cli.ctl.common.options import nodes_option, output_option, yes_options
+from sprawl.cli.ctl.common.options import output_option, yes_options
 from sprawl.cli.ctl.common.previews import (
     confirm_effects,
     preview,
     print_previews,
 )
 from sprawl.cli.ctl.common.responses import list_field, read
-from sprawl.cli.ctl.common.runner import run_with
+from sprawl.cli.ctl.common.runner import with_client
 from sprawl.client import Client
 from sprawl.client.urls import path_segment
 
@@ -26,63 +26,51 @@ def transaction() -> None:
 
 
 @transaction.command("ls")
-@nodes_option
+@with_client
 @output_option
-def ls(nodes: tuple[str, ...], output: str) -> None:
+async def ls(client: Client, output: str) -> None:
     """List the transactions in progress, oldest first."""
-
-    async def work(client: Client) -> None:
-        page = read(await client.get(_PATH), dict[str, Any])
-        found = list_field(page, "transactions")
-        rows = list(map(_summary, found)) if output == "table" else found
-        out.rows(rows, output, if_empty="no open transactions")
-        if unreachable := page["unreachable_nodes"]:
-            out.print_stderr(f"The list is incomplete: no response from {', '.join(unreachable)}.")
-
-    run_with(nodes, work)
+    page = read(await client.get(_PATH), dict[str, Any])
+    found = list_field(page, "transactions")
+    rows = list(map(_summary, found)) if output == "table" else found
+    out.rows(rows, output, if_empty="no open transactions")
+    if unreachable := page["unreachable_nodes"]:
+        out.print_stderr(f"The list is incomplete: no response from {', '.join(unreachable)}.")
 
 
 @transaction.command("show")
 @click.argument("transactional_id")
-@nodes_option
+@with_client
 @output_option
-def show(transactional_id: str, nodes: tuple[str, ...], output: str) -> None:
+async def show(client: Client, transactional_id: str, output: str) -> None:
     """Show a transaction's state, producer, partitions and consumer groups."""
-
-    async def work(client: Client) -> None:
-        out.record(read(await client.get(_path(transactional_id)), dict[str, Any]), output)
-
-    run_with(nodes, work)
+    out.record(read(await client.get(_path(transactional_id)), dict[str, Any]), output)
 
 
 @transaction.command("abort")
 @click.argument("transactional_id")
 @yes_options
-@nodes_option
+@with_client
 @output_option
-def abort(
-    transactional_id: str, yes: bool, dry_run: bool, nodes: tuple[str, ...], output: str
+async def abort(
+    client: Client, transactional_id: str, yes: bool, dry_run: bool, output: str
 ) -> None:
     """Abort an open transaction, so that readers can continue past it.
 
     Its messages are discarded, and its producer gets an error.
     """
-
-    async def work(client: Client) -> None:
-        path = _path(transactional_id)
-        found = read(await client.get(path), dict[str, Any])
-        is_open = found["state"] == "open"
-        find_effects = partial(preview, client, "POST", f"{path}:abort")
-        if dry_run:
-            row = {**_summary(found), "would_abort": is_open}
-            print_previews([(row, await find_effects() if is_open else [])], output)
-            return
-        question = f"Abort {transactional_id} and discard its messages?"
-        await confirm_effects(question, find_effects, yes=yes or not is_open, always_asks=True)
-        await client.post(f"{path}:abort")
-        out.rows([{"id": transactional_id, "status": "aborted"}], output)
-
-    run_with(nodes, work)
+    path = _path(transactional_id)
+    found = read(await client.get(path), dict[str, Any])
+    is_open = found["state"] == "open"
+    find_effects = partial(preview, client, "POST", f"{path}:abort")
+    if dry_run:
+        row = {**_summary(found), "would_abort": is_open}
+        print_previews([(row, await find_effects() if is_open else [])], output)
+        return
+    question = f"Abort {transactional_id} and discard its messages?"
+    await confirm_effects(question, find_effects, yes=yes or not is_open, always_asks=True)
+    await client.post(f"{path}:abort")
+    out.rows([{"id": transactional_id, "status": "aborted"}], output)
 
 
 def _summary(found: dict[str, Any]) -> dict[str, object]:
