@@ -9,9 +9,9 @@ import msgspec
 
 from sprawl.cli.ctl.common import exits
 from sprawl.cli.ctl.common import output as out
-from sprawl.cli.ctl.common.options import Choice, Duration, nodes_option, output_option
+from sprawl.cli.ctl.common.options import Choice, Duration, output_option
 from sprawl.cli.ctl.common.responses import list_field, read
-from sprawl.cli.ctl.common.runner import run
+from sprawl.cli.ctl.common.runner import with_client
 from sprawl.client import Client
 from sprawl.errors import BadAnswer, NotFound
 
@@ -32,44 +32,40 @@ class _Flush(msgspec.Struct):
 @click.option("--to", type=Choice(["disk", "cloud"]), required=True, help="Target tier.")
 @click.option(
     "--timeout",
+    "timeout_s",
     type=Duration(),
     default="1h",
     show_default=True,
     help="Stop waiting after this time; the upload continues.",
 )
-@nodes_option
+@with_client
 @output_option
-def move(topic: str | None, to: str, timeout: float, nodes: tuple[str, ...], output: str) -> None:
+async def move(client: Client, topic: str | None, to: str, timeout_s: float, output: str) -> int:
     """Move the current messages of all topics to a lower tier, and wait until they are there.
 
     Topics share one log and cannot move separately. TOPIC, if given, only has to exist. Exit 1 if
     an open transaction blocks the upload of some partitions; they follow when it ends.
     """
-
-    async def work() -> int:
-        deadline_s = time.monotonic() + timeout
-        async with Client(nodes) as client:
-            name = await _first_topic(client) if topic is None else topic
-            response = await client.post("/store/tiers", {"topic": name, "tier": to})
-            if not isinstance(response, dict):
-                raise BadAnswer("the response from /store/tiers is not a JSON object")
-            is_scheduled = to == "cloud" and response.get("status") == "success"
-            if is_scheduled and not await _wait_for_upload(client, deadline_s):
-                response["status"] = "running"
-        if topic is None:
-            out.record({"status": response.get("status"), "tier": to, "topics": "all"}, output)
-        else:
-            out.record({"topic": topic} | response, output)
-            print_note = out.print_stderr if output == "table" else out.print_hint
-            print_note(f"note: this moves all topics, not only {topic}: they share one log")
-        for blocking in response.get("blocking_transactions", ()):
-            out.print_stderr(
-                f"warning: transaction {blocking!r} is open, so its partitions are uploaded only "
-                "after it ends; wait for it, or run: sprawlctl transaction abort ID"
-            )
-        return _EXIT_BY_STATUS.get(str(response.get("status")), exits.OK)
-
-    run(work())
+    deadline_s = time.monotonic() + timeout_s
+    name = await _first_topic(client) if topic is None else topic
+    response = await client.post("/store/tiers", {"topic": name, "tier": to})
+    if not isinstance(response, dict):
+        raise BadAnswer("the response from /store/tiers is not a JSON object")
+    is_scheduled = to == "cloud" and response.get("status") == "success"
+    if is_scheduled and not await _wait_for_upload(client, deadline_s):
+        response["status"] = "running"
+    if topic is None:
+        out.record({"status": response.get("status"), "tier": to, "topics": "all"}, output)
+    else:
+        out.record({"topic": topic} | response, output)
+        print_note = out.print_stderr if output == "table" else out.print_hint
+        print_note(f"note: this moves all topics, not only {topic}: they share one log")
+    for blocking in response.get("blocking_transactions", ()):
+        out.print_stderr(
+            f"warning: transaction {blocking!r} is open, so its partitions are uploaded only "
+            "after it ends; wait for it, or run: sprawlctl transaction abort ID"
+        )
+    return _EXIT_BY_STATUS.get(str(response.get("status")), exits.OK)
 
 
 async def _first_topic(client: Client) -> str:

@@ -1,7 +1,8 @@
 """Fetch and validate node responses, including the member list. Malformed ones raise BadAnswer."""
 
-from collections.abc import Callable, Sequence
+from collections.abc import AsyncIterator, Callable, Sequence
 from typing import Final
+from urllib.parse import urlencode
 
 import msgspec
 
@@ -14,6 +15,10 @@ _MEMBERS_PATH: Final = "/v1/cluster?load=true"
 REHEARSAL_NOTE: Final = (
     "this is a restore rehearsal: it accepts no peer, calls no webhook and writes to no bucket"
 )
+
+
+class _Page(msgspec.Struct, frozen=True):
+    next_page_token: str | None
 
 
 def read[Response](response: object, kind: type[Response]) -> Response:
@@ -38,6 +43,15 @@ def list_field(response: object, name: str, node: str = "the node") -> list[dict
     if not isinstance(found, list):
         raise BadAnswer(f"the response from {node} has no {name} list")
     return found
+
+
+async def fetch_pages(client: Client, path: str, **query: str) -> AsyncIterator[object]:
+    """Yield the response for each page of a list."""
+    while True:
+        yield (page := await client.get(f"{path}?{urlencode(query)}".removesuffix("?")))
+        if not (token := read(page, _Page).next_page_token):
+            return
+        query["page_token"] = token
 
 
 async def query_nodes(

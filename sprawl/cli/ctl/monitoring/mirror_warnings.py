@@ -1,12 +1,11 @@
 """Find the mirror topics that are not being copied, for ``sprawlctl doctor``."""
 
 from typing import Final
-from urllib.parse import urlencode
 
 from msgspec import Struct
 
 from sprawl.cli.ctl.common.escapes import escape_line
-from sprawl.cli.ctl.common.responses import read
+from sprawl.cli.ctl.common.responses import fetch_pages, read
 from sprawl.client import Client
 
 _ADVICE_BY_STATE: Final = {
@@ -33,19 +32,13 @@ class _Mirror(Struct):
 
 class _Page(Struct):
     mirrors: list[_Mirror]
-    next_page_token: str | None
 
 
 async def fetch_mirror_warnings(client: Client) -> tuple[str, list[tuple[str, str, str]]]:
     """Return a summary, which is empty without mirrors, and each warning's code, detail and action."""
     mirrors: list[_Mirror] = []
-    query = ""
-    while True:
-        page = read(await client.get(f"/v1/mirrors{query}"), _Page)
-        mirrors += page.mirrors
-        if not page.next_page_token:
-            break
-        query = f"?{urlencode({'page_token': page.next_page_token})}"
+    async for page in fetch_pages(client, "/v1/mirrors"):
+        mirrors += read(page, _Page).mirrors
     warnings = []
     for state, (symptom, action) in _ADVICE_BY_STATE.items():
         found = [(it.topic, one) for it in mirrors for one in it.partitions if one.state == state]

@@ -1,12 +1,11 @@
 """Find the schedules that cannot publish, for ``sprawlctl doctor``."""
 
 from typing import Final
-from urllib.parse import urlencode
 
 from msgspec import Struct
 
 from sprawl.cli.ctl.common.escapes import escape_line
-from sprawl.cli.ctl.common.responses import read
+from sprawl.cli.ctl.common.responses import fetch_pages, read
 from sprawl.client import Client
 
 _NAMES_MAX: Final = 10
@@ -19,19 +18,13 @@ class _Schedule(Struct):
 
 class _Page(Struct):
     schedules: list[_Schedule]
-    next_page_token: str | None
 
 
 async def describe_failing_schedules(client: Client) -> str:
     """Name the schedules with an error and the cause for the first, or return an empty string."""
     failing: list[_Schedule] = []
-    query = ""
-    while True:
-        page = read(await client.get(f"/v1/schedules{query}"), _Page)
-        failing += (one for one in page.schedules if one.error)
-        if not page.next_page_token:
-            break
-        query = f"?{urlencode({'page_token': page.next_page_token})}"
+    async for page in fetch_pages(client, "/v1/schedules"):
+        failing += (one for one in read(page, _Page).schedules if one.error)
     if not failing:
         return ""
     named = ", ".join(one.name for one in failing[1:_NAMES_MAX])

@@ -7,11 +7,10 @@ import asyncio
 
 import click
 
-from sprawl.cli.ctl.common import exits
 from sprawl.cli.ctl.common import output as out
-from sprawl.cli.ctl.common.options import Duration, nodes_option, output_option
+from sprawl.cli.ctl.common.options import Duration, output_option
 from sprawl.cli.ctl.common.responses import Load, Member, members
-from sprawl.cli.ctl.common.runner import run
+from sprawl.cli.ctl.common.runner import with_client
 from sprawl.client import Client
 from sprawl.limits import MIB
 
@@ -31,25 +30,19 @@ from sprawl.limits import MIB
     type=click.IntRange(1),
     help="Exit after this many refreshes.  [default: unlimited]",
 )
-@nodes_option
+@with_client
 @output_option
-def top(interval: float, count: int | None, nodes: tuple[str, ...], output: str) -> None:
+async def top(client: Client, interval: float, count: int | None, output: str) -> None:
     """Watch the load of each cluster member."""
-
-    async def work() -> int:
-        printed = 0
-        async with Client(nodes) as client:
-            before = {member.node_id: member.load for member in await members(client)}
-            with out.live_rows(output) as show:
-                while count is None or printed < count:
-                    await asyncio.sleep(interval)
-                    found = await members(client)
-                    show([_row(member, before.get(member.node_id)) for member in found])
-                    before = {member.node_id: member.load for member in found}
-                    printed += 1
-        return exits.OK
-
-    run(work())
+    printed = 0
+    before = {member.node_id: member.load for member in await members(client)}
+    with out.live_rows(output) as show:
+        while count is None or printed < count:
+            await asyncio.sleep(interval)
+            found = await members(client)
+            show([_row(member, before.get(member.node_id)) for member in found])
+            before = {member.node_id: member.load for member in found}
+            printed += 1
 
 
 def _row(member: Member, before: Load | None) -> out.Row:

@@ -2,7 +2,6 @@
 
 from functools import partial
 from typing import Any, Final
-from urllib.parse import urlencode
 
 import click
 
@@ -21,7 +20,7 @@ from sprawl.cli.ctl.common.previews import (
     preview,
     print_previews,
 )
-from sprawl.cli.ctl.common.responses import list_field, read
+from sprawl.cli.ctl.common.responses import fetch_pages, list_field, read
 from sprawl.cli.ctl.common.runner import run_with, with_client
 from sprawl.client import Client
 from sprawl.client.urls import path_segment
@@ -41,12 +40,8 @@ def group() -> None:
 async def ls(client: Client, prefix: str, output: str) -> None:
     """List consumer groups with their state, lag and diagnosis."""
     found: list[dict[str, Any]] = []
-    token = ""
-    while token is not None:
-        query = urlencode({"prefix": prefix, "page_token": token})
-        page = read(await client.get(f"{_PATH}?{query}"), dict[str, Any])
+    async for page in fetch_pages(client, _PATH, prefix=prefix):
         found += list_field(page, "groups")
-        token = page["next_page_token"]
     if output == "table":
         found = [one | {"diagnosis": (one.get("diagnosis") or {}).get("code")} for one in found]
     out.rows(found, output, if_empty="no consumer groups")

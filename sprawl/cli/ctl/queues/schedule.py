@@ -3,7 +3,6 @@
 from base64 import b64encode
 from functools import partial
 from typing import Any, Final
-from urllib.parse import urlencode
 
 import click
 import msgspec
@@ -22,7 +21,7 @@ from sprawl.cli.ctl.common.previews import (
     preview,
     print_previews,
 )
-from sprawl.cli.ctl.common.responses import list_field, read
+from sprawl.cli.ctl.common.responses import fetch_pages, list_field, read
 from sprawl.cli.ctl.common.runner import run_with, with_client
 from sprawl.cli.ctl.messages.pub import header_option, read_payload, unique_headers
 from sprawl.client import Client
@@ -90,12 +89,9 @@ def create(
 @output_option
 async def ls(client: Client, prefix: str, output: str) -> None:
     """List the schedules whose names begin with PREFIX."""
-    found, token = [], ""
-    while token is not None:
-        query = urlencode({"prefix": prefix, "page_token": token})
-        page = read(await client.get(f"{_PATH}?{query}"), dict[str, Any])
+    found = []
+    async for page in fetch_pages(client, _PATH, prefix=prefix):
         found += list_field(page, "schedules")
-        token = page["next_page_token"]
     rows = [_table_row(one) for one in found] if output == "table" else found
     out.rows(rows, output, if_empty="no schedules")
 

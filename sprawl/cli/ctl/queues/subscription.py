@@ -1,6 +1,6 @@
 """``sprawlctl subscription``: manage subscriptions."""
 
-from collections.abc import Awaitable, Callable, Coroutine, Iterator
+from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager, suppress
 from functools import partial
 from typing import Any, cast
@@ -45,17 +45,6 @@ from sprawl.errors import Conflict, NotFound
 @click.group(commands=[messages, retry, workers])
 def subscription() -> None:
     """Manage subscriptions."""
-
-
-def _show(
-    nodes: tuple[str, ...],
-    output: str,
-    work: Callable[[Subscriptions], Coroutine[Any, Any, SubscriptionDetails]],
-) -> None:
-    async def print_result(client: Client) -> None:
-        print_subscription(await work(client.subscriptions()), output)
-
-    run_with(nodes, print_result)
 
 
 def _change(
@@ -104,11 +93,11 @@ async def ls(client: Client, wide: bool, output: str) -> None:
 
 @subscription.command("show")
 @click.argument("name")
-@nodes_option
+@with_client
 @output_option
-def show(name: str, nodes: tuple[str, ...], output: str) -> None:
+async def show(client: Client, name: str, output: str) -> None:
     """Show a subscription's configuration and progress, and why it is stuck if it is."""
-    _show(nodes, output, lambda subscriptions: subscriptions.get(name))
+    print_subscription(await client.subscriptions().get(name), output)
 
 
 @subscription.command("create")
@@ -268,20 +257,20 @@ def seek(
 
 @subscription.command("pause")
 @click.argument("name")
-@nodes_option
+@with_client
 @output_option
-def pause(name: str, nodes: tuple[str, ...], output: str) -> None:
+async def pause(client: Client, name: str, output: str) -> None:
     """Pause message delivery."""
-    _show(nodes, output, lambda subscriptions: subscriptions.pause(name))
+    print_subscription(await client.subscriptions().pause(name), output)
 
 
 @subscription.command("resume")
 @click.argument("name")
-@nodes_option
+@with_client
 @output_option
-def resume(name: str, nodes: tuple[str, ...], output: str) -> None:
+async def resume(client: Client, name: str, output: str) -> None:
     """Resume message delivery."""
-    _show(nodes, output, lambda subscriptions: subscriptions.resume(name))
+    print_subscription(await client.subscriptions().resume(name), output)
 
 
 @subscription.command("delete")
