@@ -2,7 +2,7 @@
 
 import asyncio
 from collections.abc import Callable, Sequence
-from contextlib import AbstractAsyncContextManager, AsyncExitStack, nullcontext, suppress
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, nullcontext
 from functools import partial
 from typing import Final, Protocol
 
@@ -13,6 +13,7 @@ from sprawl.backup.protocol import BackupRequest, BatchPage, LedSlots, RelayedRe
 from sprawl.backup.slot_export import SlotExport
 from sprawl.common.features import IMPLIED_LEVEL, SUPPORTED_FEATURE_LEVEL
 from sprawl.errors import Conflict, InvalidRequest, NotFound, Unavailable
+from sprawl.jobs import wait_for_event
 from sprawl.limits import SNAPSHOT_HOLD_S
 from sprawl.log.catalogue.locator import PartitionLocator
 from sprawl.log.checkpoint.node_time import time_state
@@ -235,5 +236,4 @@ class LeaderSession:
 
 async def _hold_pause_until_resumed(paused: AsyncExitStack, resumed: asyncio.Event) -> None:
     async with paused:
-        with suppress(TimeoutError):
-            await asyncio.wait_for(resumed.wait(), _PAUSE_S)
+        await wait_for_event(resumed, _PAUSE_S)

@@ -3,11 +3,11 @@
 import asyncio
 import time
 from collections.abc import Awaitable, Callable
-from contextlib import suppress
 from email.utils import parsedate_to_datetime
 from typing import Final
 
 from sprawl.errors import InvalidRequest, SprawlError
+from sprawl.jobs import wait_for_event
 from sprawl.limits import MIB
 from sprawl.mirror.acl_sync import AclSync
 from sprawl.mirror.freshness import Comparison, assess
@@ -122,8 +122,7 @@ class Copier:
         while True:
             self._has_changed.clear()
             await self._attempt("status", self._report)
-            with suppress(TimeoutError):
-                await asyncio.wait_for(self._has_changed.wait(), self._interval_s)
+            await wait_for_event(self._has_changed, self._interval_s)
 
     async def _report(self) -> None:
         statuses = [(one.partition.topic, self._describe(one)) for one in self.topics.partitions]

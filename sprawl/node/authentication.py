@@ -131,9 +131,7 @@ class Authentication:
             return
         key_set = self._jwts.key_set
         tasks.start("auth.jwks", key_set.run(self.authenticator.notify_change))
-        with suppress(TimeoutError):
-            async with asyncio.timeout(_FIRST_FETCH_WAIT_S):
-                await key_set.first_fetch_done.wait()
+        await jobs.wait_for_event(key_set.first_fetch_done, _FIRST_FETCH_WAIT_S)
 
     def _list_readers_without_grants(self) -> None:
         """Log the credentials that the upgrade may have restricted, once all users are known."""

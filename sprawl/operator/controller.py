@@ -8,7 +8,7 @@ import asyncio
 import logging
 import ssl
 from collections.abc import Sequence
-from contextlib import aclosing, suppress
+from contextlib import aclosing
 from dataclasses import asdict
 from typing import Any, Final
 
@@ -18,6 +18,7 @@ import kopf
 from lightkube import ApiError, AsyncClient, ConfigError, KubeConfig
 from lightkube.config.client_adapter import verify_cluster
 
+from sprawl.jobs import wait_for_event
 from sprawl.operator import clusters, entities
 from sprawl.operator.kube import Kube
 from sprawl.operator.model import GROUP, VERSION, ReconcileError
@@ -85,9 +86,7 @@ class _Controller:
             if delay_s is None and not wake.is_set():
                 del self._loops[kind, namespace, name]
                 return
-            with suppress(TimeoutError):
-                async with asyncio.timeout(delay_s):
-                    await wake.wait()
+            await wait_for_event(wake, delay_s)
 
     async def _reconcile(self, kube: Kube, kind: str, name: str) -> float | None:
         """Return the delay until the next pass, or None if the resource no longer exists."""

@@ -197,9 +197,7 @@ class Predictor:
 
     async def points(self, timeout_s: float) -> int:
         """Wait up to ``timeout_s`` for enough samples to train, and return the sample count."""
-        with suppress(TimeoutError):
-            async with asyncio.timeout(timeout_s):
-                await self._has_points.wait()
+        await jobs.wait_for_event(self._has_points, timeout_s)
         return self._points_count
 
     async def run(self) -> None:

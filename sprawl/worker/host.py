@@ -7,7 +7,6 @@ only in-flight requests fail, with WorkerLost.
 """
 
 import asyncio
-import contextlib
 import heapq
 import logging
 import os
@@ -33,6 +32,7 @@ from sprawl.errors import (
     WorkerLost,
     error_for,
 )
+from sprawl.jobs import wait_for_event
 from sprawl.limits import (
     WORKER_BOOST_S,
     WORKER_CHUNK_BYTES,
@@ -320,8 +320,7 @@ class Worker:
             if self._clock.monotonic_ns() - began_ns >= WORKER_STABLE_S * SECOND_NS:
                 pauses_s = backoff(WORKER_RESTART_S_MIN, WORKER_RESTART_S_MAX)
             pause_s = next(pauses_s) * self._rng.uniform(0.5, 1)
-            with contextlib.suppress(TimeoutError):
-                await asyncio.wait_for(self._closing.wait(), pause_s)
+            await wait_for_event(self._closing, pause_s)
 
     async def _run_process(self) -> None:
         parent_socket, child_socket = socket.socketpair()

@@ -29,6 +29,7 @@ from sprawl.delivery.push.endpoint import Spawn
 from sprawl.delivery.rpc.messages import RejectedLetter
 from sprawl.delivery.subscriptions.live import LiveSubscription
 from sprawl.errors import NotFound, SprawlError, Timeout, Unavailable
+from sprawl.jobs import wait_for_event
 from sprawl.limits import DEAD_LETTERS_AT_ONCE, PAGE_KEPT_S, SUBSCRIPTION_LEASES_MAX
 from sprawl.system.clock import SECOND_NS
 
@@ -136,9 +137,7 @@ class DeadLetterWriter:
                     self.wake(live)
                 # Keep the copier's page for the next messages. The scheduler wakes this task once
                 # a second while dead letters are pending.
-                with suppress(TimeoutError):
-                    async with asyncio.timeout(PAGE_KEPT_S):
-                        await worker.wakeup.wait()
+                await wait_for_event(worker.wakeup, PAGE_KEPT_S)
         finally:
             _end_attempt(worker)
             del self._workers[live]

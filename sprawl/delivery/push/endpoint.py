@@ -38,6 +38,7 @@ from sprawl.delivery.subscriptions.consumer import PulledBatch
 from sprawl.delivery.subscriptions.live import LiveSubscription
 from sprawl.delivery.subscriptions.manager import Subscriptions
 from sprawl.errors import ConnectionFailed, NotFound, SprawlError, Timeout, Unavailable
+from sprawl.jobs import wait_for_event
 from sprawl.limits import (
     MIB,
     PUSH_IDLE_S,
@@ -215,9 +216,7 @@ class Endpoint:
 
     async def _wait_for_wakeup(self, timeout_s: float | None) -> None:
         self._wakeup.clear()
-        with suppress(TimeoutError):
-            async with asyncio.timeout(timeout_s):
-                await self._wakeup.wait()
+        await wait_for_event(self._wakeup, timeout_s)
 
     async def _dispatch(self, on_slow_leader: Callable[[], None]) -> int:
         """Lease a batch of messages and start their requests. Returns their number."""

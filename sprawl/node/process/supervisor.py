@@ -11,6 +11,7 @@ from typing import Final
 
 import msgspec
 
+from sprawl.jobs import wait_for_event
 from sprawl.node.process.group_settings import VARIABLE, GroupMember
 from sprawl.system.clock import backoff
 
@@ -58,8 +59,7 @@ class Supervisor:
             _log.warning(
                 "process %d ended with %s; restarting in %g s", member.index, cause, pause_s
             )
-            with suppress(TimeoutError):
-                await asyncio.wait_for(self._stopping.wait(), pause_s)
+            await wait_for_event(self._stopping, pause_s)
         return status if status >= 0 else 1
 
     async def _run_once(self, member: GroupMember) -> int:

@@ -3,7 +3,6 @@
 import asyncio
 import logging
 from collections.abc import Callable, Sequence
-from contextlib import suppress
 from typing import Final
 
 from sprawl.cluster.addresses import Address
@@ -28,6 +27,7 @@ from sprawl.cluster.membership.local_node import LocalNode
 from sprawl.cluster.membership.raft_group import RaftGroup
 from sprawl.common.features import BASE_FEATURE_LEVEL, IMPLIED_LEVEL, SUPPORTED_FEATURE_LEVEL
 from sprawl.errors import SprawlError, StartError, Unavailable
+from sprawl.jobs import wait_for_event
 from sprawl.system.clock import SECOND_NS, Clock
 
 _log: Final = logging.getLogger("sprawl.cluster")
@@ -131,9 +131,7 @@ class Discovery:
                     self._spawn("cluster.query_seed", self._query(bootstrap, seed))
                 self._progress.clear()
                 wait_ns = bootstrap.deadline_ns - self._clock.monotonic_ns()
-                with suppress(TimeoutError):
-                    async with asyncio.timeout(max(0, wait_ns) / SECOND_NS):
-                        await self._progress.wait()
+                await wait_for_event(self._progress, max(0, wait_ns) / SECOND_NS)
         finally:
             self._bootstrap = None
             warning.cancel()
