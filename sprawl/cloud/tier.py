@@ -216,14 +216,6 @@ class CloudTier:
         self.recorder.lead(None)
         self._connection.scheduler.notify(plan.Deposed())
 
-    async def check_store(self) -> str:
-        """Return why the bucket cannot be written to now, or "" if it can."""
-        return await self.session.check_writable()
-
-    async def fork(self) -> None:
-        """Start moving a fenced cluster to a new prefix; ``stats`` reports the progress."""
-        await self.fencing.start_fork()
-
     def request_sealed_upload(self) -> None:
         """Schedule the metadata and all sealed windows for upload, regardless of their age."""
         self._connection.metadata_writer.request()

@@ -145,8 +145,8 @@ class Node:
         if components.predictor is not None:
             components.predictor.observe(view.load.latest)
             self.tasks.start("predictor.run", components.predictor.run())
-            self.tasks.start("predictor.capacity", components.predictor.monitor_capacity())
-            self.tasks.start("predictor.thresholds", components.predictor.follow_thresholds())
+            self.tasks.start("predictor.capacity", components.predictor.capacity.run())
+            self.tasks.start("predictor.thresholds", components.predictor.scaling.follow())
         heap = HeapTrimmer(lambda: held_bytes(components.engine.stats()["gauges"]))
         self.tasks.every("node.heap", 1, heap.tick)
         if components.clock is not None:

@@ -223,14 +223,6 @@ class Predictor:
             self.growth.ahead_bytes = 0.0
             self._update_advice({})
 
-    async def monitor_capacity(self) -> None:
-        """Update the capacity estimates until cancelled."""
-        await self.capacity.run()
-
-    async def follow_thresholds(self) -> None:
-        """Watch the scaling thresholds file, if one is configured, until cancelled."""
-        await self.scaling.follow()
-
     async def save(self) -> None:
         """Write the load history to disk. Consecutive failures are logged once."""
         try:

@@ -4,18 +4,7 @@ The sources take precedence in that order, and an empty value counts as unset. `
 every setting; the parser, the help, ``-printConfig`` and the reference page are derived from it.
 """
 
-from sprawl.settings.kinds import Setting, Value
-from sprawl.settings.sources import Invocation, Loaded, load, parse_flags
-from sprawl.settings.table import TABLE, Origin, Settings
+from sprawl.settings.sources import Loaded, load, parse_flags
+from sprawl.settings.table import TABLE, Settings
 
-__all__ = [
-    "TABLE",
-    "Invocation",
-    "Loaded",
-    "Origin",
-    "Setting",
-    "Settings",
-    "Value",
-    "load",
-    "parse_flags",
-]
+__all__ = ["TABLE", "Loaded", "Settings", "load", "parse_flags"]

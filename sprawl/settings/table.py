@@ -777,11 +777,6 @@ class Settings:
         return self.cloud_enabled or self.storage_type == "s3"
 
     @property
-    def disk_bytes_bound(self) -> int:
-        """The size limit of the disk tier, or 0 if only free space limits it."""
-        return self.disk_max_size
-
-    @property
     def disk_to_cloud_bytes(self) -> int:
         """The effective ``disk_to_cloud_size``, which never exceeds the disk limit."""
         if self.is_given("disk_max_size") and not self.is_given("disk_to_cloud_size"):

@@ -75,7 +75,7 @@ class TopicDiagnoses(Struct, frozen=True):
             return None
         if (info := self.engine.topics.get(name)) is None:
             return None
-        config, disk_bytes = info["config"], self.view.settings.disk_bytes_bound
+        config, disk_bytes = info["config"], self.view.settings.disk_max_size
         retention = Retention.of(config)
         is_large = size_bytes >= min(disk_bytes // _LARGE_DIVISOR or _LARGE_BYTES, _LARGE_BYTES)
         subscribers = subscribers_by_id(self.delivery, name).values()

@@ -63,7 +63,7 @@ def _require_cloud(it: Execution) -> CloudTier:
 
 async def _fork(it: Execution, _: ForkCloudTier) -> ForkStarted:
     cloud = _require_cloud(it)
-    await cloud.fork()
+    await cloud.fencing.start_fork()
     return {"state": cloud.stats().state}
 
 

@@ -44,7 +44,7 @@ async def move_topic(
         return
     if disk is None or (tier == "cloud" and cloud is None):
         raise NotAvailable(f"the {tier} tier is off on node {node_id}")
-    if tier == "cloud" and cloud is not None and (why := await cloud.check_store()):
+    if tier == "cloud" and cloud is not None and (why := await cloud.session.check_writable()):
         raise Unavailable(f"the cloud tier is unavailable: {why}", retry_after_s=1)
     # All topics share one log, so this evicts the messages of other topics too.
     if tier == "cloud" and cloud is not None:

@@ -104,8 +104,8 @@ class ObjectStore(Protocol):
         """Delete an object if it exists."""
 
 
-class BulkTransfers(Protocol):
-    """Transfers of large objects, which are verified separately."""
+class Store(ObjectStore, Protocol):
+    """The complete store interface, including setup and shutdown."""
 
     def put_unverified(self, key: str, data: Bytes, deadline: Deadline) -> int | None:
         """Store an object durably. Return its CRC-32C if the store verifies and keeps that."""
@@ -121,19 +121,14 @@ class BulkTransfers(Protocol):
     def clone(self, key: str, target: str, deadline: Deadline) -> None:
         """Copy an object inside the store. This may also update the source's modification time."""
 
-
-class UnfinishedUploads(Protocol):
-    """Cleanup of the unfinished uploads that killed processes leave behind."""
-
     def uploads(self, prefix: str, deadline: Deadline) -> Sequence[Upload]:
-        """List at most ``OBJECTS_PAGE_MAX`` unfinished uploads under ``prefix``."""
+        """List at most ``OBJECTS_PAGE_MAX`` unfinished uploads under ``prefix``.
+
+        Killed processes leave them behind.
+        """
 
     def abort(self, upload: Upload, deadline: Deadline) -> None:
         """Abort an unfinished upload and free its space, if it still exists."""
-
-
-class Store(ObjectStore, BulkTransfers, UnfinishedUploads, Protocol):
-    """The complete store interface, including setup and shutdown."""
 
     def prepare(self, deadline: Deadline, *, may_create: bool = True) -> None:
         """Check that the bucket is accessible, and create it if it is missing.
@@ -166,7 +161,7 @@ class Store(ObjectStore, BulkTransfers, UnfinishedUploads, Protocol):
         """Close all connections. No call may be in progress."""
 
 
-def put_and_verify(store: BulkTransfers, key: str, data: Bytes, deadline: Deadline) -> None:
+def put_and_verify(store: Store, key: str, data: Bytes, deadline: Deadline) -> None:
     """Upload a large object. Raise ObjectDamaged unless the store then has the same content."""
     crc32c = store.put_unverified(key, data, deadline)
     if not store.has_content(key, data, deadline, crc32c=crc32c):

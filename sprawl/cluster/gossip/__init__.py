@@ -6,14 +6,13 @@ changes leadership itself. A datagram that no cluster key authenticates changes 
 
 from sprawl.cluster.gossip.driver import Gossip
 from sprawl.cluster.gossip.member import Address, Member, State
-from sprawl.cluster.gossip.swim import Effects, Swim
+from sprawl.cluster.gossip.swim import Swim
 from sprawl.cluster.gossip.timing import LAN, LOCAL, GossipTiming
 
 __all__ = [
     "LAN",
     "LOCAL",
     "Address",
-    "Effects",
     "Gossip",
     "GossipTiming",
     "Member",

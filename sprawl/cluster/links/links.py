@@ -112,11 +112,6 @@ class Links:
         """The ids of the connected peers."""
         return tuple(self._links)
 
-    @property
-    def traffic_bytes(self) -> int:
-        """Total encrypted bytes sent and received on all links."""
-        return self.traffic.total_bytes
-
     def boot(self, node_id: str) -> int | None:
         """Return a connected peer's boot counter, or None if there is no link to it."""
         connection = self._links.get(node_id)

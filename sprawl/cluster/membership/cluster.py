@@ -122,7 +122,7 @@ class Cluster:
     @property
     def traffic_bytes(self) -> int:
         """Total bytes sent and received on links since startup."""
-        return self.parts.links.traffic_bytes
+        return self.parts.links.traffic.total_bytes
 
     @property
     def not_ready_reason(self) -> str:

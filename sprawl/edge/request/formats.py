@@ -7,11 +7,9 @@ import orjson
 from starlette.responses import Response
 
 
-def json_response(
-    document: object, status: int = 200, headers: dict[str, str] | None = None
-) -> Response:
+def json_response(document: object, status: int = 200) -> Response:
     """Return a response with compact JSON and a trailing newline."""
-    return Response(orjson.dumps(document) + b"\n", status, headers, "application/json")
+    return Response(orjson.dumps(document) + b"\n", status, media_type="application/json")
 
 
 def rfc3339(ns: int) -> str:

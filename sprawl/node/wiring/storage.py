@@ -135,7 +135,7 @@ def _open_log(
         TierLimits(
             memory_bytes_max=settings.memory_max_size,
             memory_age_s=settings.memory_to_disk_age,
-            disk_bytes_max=settings.memory_max_size if is_volatile else settings.disk_bytes_bound,
+            disk_bytes_max=settings.memory_max_size if is_volatile else settings.disk_max_size,
             cloud_age_s=settings.disk_to_cloud_age if settings.has_cloud else None,
         ),
         RecoveryHooks(

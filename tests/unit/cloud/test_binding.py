@@ -97,7 +97,7 @@ async def test_binding_survives_a_restart_and_stays_inactive(replica: Replica) -
         await replica.cloud.binding.require_consensus()
     await replica.start()
     assert (replica.cloud.admission.identity, replica.cloud.binding.is_waiting) == (IDENTITY, True)
-    assert await replica.cloud.check_store()
+    assert await replica.cloud.session.check_writable()
     assert await replica.cloud.admission.prepare_source()
     replica.members.other = BucketStatus(found=IDENTITY, bound=IDENTITY)
     await replica.cloud.session.wait_for_binding()
@@ -117,11 +117,11 @@ async def test_replica_without_segments_does_not_acquire_another_bucket(
     replica: Replica, remote: RemoteStore
 ) -> None:
     await _start_without_its_bucket(replica, remote)
-    assert "does not belong to this log" in await replica.cloud.check_store()
+    assert "does not belong to this log" in await replica.cloud.session.check_writable()
     assert not await remote.page("", limit=1)
     await put_history(remote, CLUSTER, HISTORY, level=11)
     await replica.start()
-    assert await replica.cloud.check_store() == ""
+    assert await replica.cloud.session.check_writable() == ""
 
 
 async def test_rebootstrapped_log_without_segments_acquires_a_new_bucket_once(
@@ -133,7 +133,7 @@ async def test_rebootstrapped_log_without_segments_acquires_a_new_bucket_once(
     assert replica.cloud.admission.identity != IDENTITY
     await remote.delete(cluster_prefix(CLUSTER) + HISTORY_KEY)
     await replica.start()
-    assert "does not belong to this log" in await replica.cloud.check_store()
+    assert "does not belong to this log" in await replica.cloud.session.check_writable()
 
 
 async def test_binding_rejects_a_prefix_with_foreign_objects(

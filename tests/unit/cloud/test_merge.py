@@ -74,7 +74,7 @@ async def fail():
 
 
 async def fork(cloud):
-    await cloud.fork()
+    await cloud.fencing.start_fork()
     await until(lambda: not cloud.fencing.is_forking)
     return cloud.fencing.fork_status
 

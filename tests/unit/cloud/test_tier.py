@@ -208,7 +208,7 @@ async def test_failures_during_shutdown_are_not_logged(
     page = asyncio.get_running_loop().create_future()
     cloud.reads.read(cold, page.set_result)
     assert await page is None
-    assert await cloud.check_store() == "the worker was stopped"
+    assert await cloud.session.check_writable() == "the worker was stopped"
     assert "the worker was stopped" not in caplog.text
     moving.cancel()
     await asyncio.wait({moving})

@@ -358,7 +358,7 @@ async def test_deposed_coordinator_removes_its_uncommitted_objects(
         assert there[0] != []
         await until(lambda: not segments(place))
         # The history marker remains.
-        assert await cloud.check_store() == ""
+        assert await cloud.session.check_writable() == ""
     await storage.tier.stop()
 
 

@@ -68,7 +68,7 @@ async def until_healthy_peers(side, expected: list[str]) -> None:
     """Poll from a disconnected node. A bucket check begun before the fault can still succeed."""
     async with asyncio.timeout(60):
         while True:
-            assert await side.cloud.check_store()
+            assert await side.cloud.session.check_writable()
             if await side.cloud.outage._poll_peers() == expected:
                 return
             await asyncio.sleep(0.05)

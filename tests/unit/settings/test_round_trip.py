@@ -50,7 +50,7 @@ def reloaded(settings):
 def test_defaults_round_trip():
     again = reloaded(Settings())
     assert behaviour(again) == behaviour(Settings())
-    assert again.disk_bytes_bound == 0
+    assert again.disk_max_size == 0
 
 
 @pytest.mark.parametrize("name", [n for n, r in TABLE.items() if not r.secret and n != "settings"])

@@ -54,7 +54,7 @@ def test_bare_boolean_is_true_and_does_not_consume_next_flag() -> None:
 
 @pytest.mark.parametrize("row", TABLE.values(), ids=str)
 def test_every_variable_of_a_setting_sets_it(row: object) -> None:
-    from sprawl.settings import Setting
+    from sprawl.settings.kinds import Setting
 
     assert isinstance(row, Setting)
     text = {

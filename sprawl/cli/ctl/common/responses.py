@@ -93,8 +93,6 @@ class Load(msgspec.Struct, frozen=True):
     requests_forwarded: int
     clock_ahead_s: float
     appended_per_s: float = 0.0
-    appended_bytes_per_s: float = 0.0
-    delivered_per_s: float = 0.0
     snapshot_bytes: int = 0
     snapshot_total_bytes: int = 0
     process_cpu_percent: float | None = None

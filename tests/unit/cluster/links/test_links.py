@@ -87,9 +87,9 @@ async def test_messages_of_a_channel_arrive_in_order(pair: tuple[Node, Node]) ->
 
 
 async def test_both_ends_count_traffic_bytes(pair: tuple[Node, Node]) -> None:
-    before = [node.links.traffic_bytes for node in pair]
+    before = [node.links.traffic.total_bytes for node in pair]
     await pair[0].links.call("two", Channel.FORWARD, bytes(10_000), T)
-    after = [node.links.traffic_bytes for node in pair]
+    after = [node.links.traffic.total_bytes for node in pair]
     assert all(20_000 < b - a < 21_000 for a, b in zip(before, after, strict=True))
 
 
