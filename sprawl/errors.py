@@ -509,6 +509,11 @@ _BY_CODE: Final[Mapping[str, type[SprawlError]]] = {
 }
 
 
+def invalid_parameter(detail: str) -> InvalidRequest:
+    """Build the error for an invalid argument."""
+    return InvalidRequest(detail, code="invalid_parameter")
+
+
 def class_of(code: str) -> type[SprawlError]:
     """Return the exception class for ``code``. Raises KeyError for an unknown code."""
     record = REGISTRY[code]

@@ -16,7 +16,7 @@ from sprawl.celery._revocations import Revocations
 from sprawl.celery._subscriptions import SubscriptionPool
 from sprawl.client.credentials import options_from_env
 from sprawl.client.sync import Client
-from sprawl.errors import InvalidRequest
+from sprawl.errors import invalid_parameter
 from sprawl.limits import LEASE_S_MAX
 
 DEFAULT_PORT: Final = 8080
@@ -41,14 +41,14 @@ class Session:
     def __init__(self, connection: Connection, *, requires_tls: bool) -> None:
         self.namespace: Final[str] = (connection.virtual_host or "").strip("/") or "celery"
         if not _NAMESPACE.fullmatch(self.namespace):
-            raise _invalid(
+            raise invalid_parameter(
                 f'invalid namespace "{self.namespace}" in the broker URL; '
                 'use up to 48 letters, digits, "_" and "-"'
             )
         self.lease_s: Final = _seconds(connection, "lease_s", _DEFAULT_LEASE_S)
         transport_options = connection.transport_options
         if prefix := next(filter(transport_options.get, _PREFIX_OPTIONS), None):
-            raise _invalid(
+            raise invalid_parameter(
                 f"{prefix} in broker_transport_options does not separate applications on Sprawl; "
                 "remove it, and give each a namespace, as in sprawl://HOST/NAMESPACE"
             )
@@ -112,11 +112,7 @@ def _http_url(node: Mapping[str, Any], uses_tls: bool) -> str:
 def _seconds(connection: Connection, name: str, default: float) -> float:
     value = connection.transport_options.get(name, default)
     if not isinstance(value, int | float) or not 1 <= value <= LEASE_S_MAX:
-        raise _invalid(
+        raise invalid_parameter(
             f"transport option {name} must be a number from 1 to {LEASE_S_MAX}, not {value!r}"
         )
     return value
-
-
-def _invalid(detail: str) -> InvalidRequest:
-    return InvalidRequest(detail, code="invalid_parameter")

@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from sprawl.client.token_source import Token, TokenSource, clean_token
-from sprawl.errors import InvalidRequest
+from sprawl.errors import InvalidRequest, invalid_parameter
 from sprawl.util.http_proxy import parse_proxy
 from sprawl.util.pem import PemError
 from sprawl.util.text import clean_path, clean_value
@@ -48,14 +48,14 @@ class Credentials:
         try:
             return client_context(self.ca_file, self.cert_file, self.key_file)
         except PemError as error:
-            raise _invalid(str(error)) from None
+            raise invalid_parameter(str(error)) from None
 
     def reject_downgrade(self, urls: Sequence[str]) -> None:
         """Raise ``InvalidRequest`` if TLS is configured but a URL would expose the token."""
         plain = [url for url in urls if not url.lower().startswith("https://")]
         has_token = self.token or self.token_source is not None
         if has_token and plain and (self.ca_file or self.cert_file or len(plain) < len(urls)):
-            raise _invalid(
+            raise invalid_parameter(
                 f"the token would be sent unencrypted to {plain[0]} although TLS is configured; "
                 "use https:// for every node, or sprawls:// in Celery"
             )
@@ -90,13 +90,13 @@ def resolve_credentials(
     elif not isinstance(token, str | None):
         raise TypeError(f"token must be str, a Path or a function, not {type(token).__name__}")
     if key_file and not cert_file:
-        raise _invalid("a client key file requires a client certificate file")
+        raise invalid_parameter("a client key file requires a client certificate file")
     ca, cert, key = (clean_path(os.fspath(path or "")) for path in (ca_file, cert_file, key_file))
     if proxy_url := clean_value(proxy or ""):
         try:
             parse_proxy(proxy_url)
         except ValueError as error:
-            raise _invalid(f"the proxy {error}") from None
+            raise invalid_parameter(f"the proxy {error}") from None
     return Credentials(clean_token(token or ""), ca, cert, key, source, proxy_url)
 
 
@@ -135,10 +135,6 @@ def options_from_env() -> dict[str, Any]:
     options: dict[str, Any] = {option: value for option, value in values.items() if value}
     if token_file := clean_path(os.getenv("SPRAWL_TOKEN_FILE", "")):
         if "token" in options:
-            raise _invalid("set either SPRAWL_TOKEN or SPRAWL_TOKEN_FILE, not both")
+            raise invalid_parameter("set either SPRAWL_TOKEN or SPRAWL_TOKEN_FILE, not both")
         options["token"] = Path(token_file)
     return options
-
-
-def _invalid(detail: str) -> InvalidRequest:
-    return InvalidRequest(detail, code="invalid_parameter")

@@ -6,7 +6,7 @@ from typing import Final
 
 from sprawl.client._values import TextLike
 from sprawl.client.durations import Seconds, to_seconds
-from sprawl.errors import InvalidRequest
+from sprawl.errors import invalid_parameter
 from sprawl.limits import DELAY_S_MAX
 from sprawl.util.text import bare_time
 
@@ -28,7 +28,7 @@ def with_delay(
     """
     if at is not None:
         if delay_s is not None:
-            raise _invalid("give either delay_s or at, not both")
+            raise invalid_parameter("give either delay_s or at, not both")
         added = {DELAY_HEADER: f"sprawl-at={_time_text(at)}"}
     elif delay_s is not None:
         added = _delay_header(to_seconds(delay_s))
@@ -41,7 +41,7 @@ def _delay_header(delay_s: object) -> dict[str, str]:
     if isinstance(delay_s, bool) or not isinstance(delay_s, int | float):
         raise TypeError(f"delay_s must be a number of seconds, not {type(delay_s).__name__}")
     if not 0 <= delay_s <= DELAY_S_MAX:
-        raise _invalid(f"delay_s must be between 0 and {DELAY_S_MAX}, not {delay_s}")
+        raise invalid_parameter(f"delay_s must be between 0 and {DELAY_S_MAX}, not {delay_s}")
     return {DELAY_HEADER: f"sprawl-delay={delay_s}".removesuffix(".0")} if delay_s else {}
 
 
@@ -52,9 +52,5 @@ def _time_text(at: object) -> str:
     if not isinstance(at, datetime):
         raise TypeError(f"at must be a datetime or RFC 3339 text, not {type(at).__name__}")
     if at.utcoffset() is None:
-        raise _invalid(f"at has no time zone: {at}; use at.astimezone() for local time")
+        raise invalid_parameter(f"at has no time zone: {at}; use at.astimezone() for local time")
     return at.astimezone(UTC).isoformat().replace("+00:00", "Z")
-
-
-def _invalid(detail: str) -> InvalidRequest:
-    return InvalidRequest(detail, code="invalid_parameter")

@@ -4,22 +4,20 @@ import os
 import re
 from collections.abc import Iterable
 from functools import partial
-from typing import TYPE_CHECKING, Final, Self
+from typing import TYPE_CHECKING, Self
 from urllib.parse import unquote, urlsplit
 
 import msgspec
 
 from sprawl.client.message import ENVELOPE_MAGIC, Message
 from sprawl.client.validation import check_payload, to_bytes
-from sprawl.errors import DecryptionFailed, InvalidRequest
+from sprawl.errors import DecryptionFailed, invalid_parameter
 
 if TYPE_CHECKING:
     from sprawl.client.envelope import Encryptor
 
 KeySource = str | bytes | os.PathLike[str]
 """The path of a PEM file, or its contents."""
-
-_invalid: Final = partial(InvalidRequest, code="invalid_parameter")
 
 
 class Encryption:
@@ -61,7 +59,7 @@ class Encryption:
             key for item in _as_key_sources(private_keys) for key in load_private_keys(item)
         ]
         if not self._public_keys and not self._private_keys:
-            raise _invalid("Encryption needs recipients, private_keys or both")
+            raise invalid_parameter("Encryption needs recipients, private_keys or both")
         self._allow_plaintext = allow_plaintext
         self._allow_tombstones = allow_tombstones
         self._encryptor = Encryptor(self._public_keys)
@@ -127,7 +125,7 @@ class Encryption:
     def encryptor(self) -> "Encryptor":
         """Return the encryptor. Raise ``InvalidRequest`` if there are no recipients."""
         if not self._public_keys:
-            raise _invalid(
+            raise invalid_parameter(
                 "cannot publish: Encryption has no recipients; add their public keys, "
                 "or use a client without encryption to publish plaintext"
             )
@@ -136,9 +134,9 @@ class Encryption:
     def check_consumer(self, ack: str = "explicit") -> None:
         """Raise ``InvalidRequest`` unless messages can be consumed safely in this ack mode."""
         if not self._private_keys:
-            raise _invalid("cannot consume: Encryption has no private_keys")
+            raise invalid_parameter("cannot consume: Encryption has no private_keys")
         if ack != "explicit":
-            raise _invalid(
+            raise invalid_parameter(
                 f'decryption requires a subscription with ack "explicit"; with "{ack}", '
                 "a message that cannot be decrypted would be acknowledged and lost"
             )

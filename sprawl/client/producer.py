@@ -32,7 +32,7 @@ from sprawl.client.exit_flush import UNFLUSHED, InlineExecutor
 from sprawl.client.partitions import Partitions
 from sprawl.client.pure.compression import check_codec
 from sprawl.client.validation import check_payload, encode_payload, metadata_size, to_bytes
-from sprawl.errors import Closed, InvalidRequest, QueueFull, SprawlError
+from sprawl.errors import Closed, QueueFull, SprawlError, invalid_parameter
 
 if TYPE_CHECKING:
     from sprawl.client.spans import Spans
@@ -40,7 +40,6 @@ if TYPE_CHECKING:
 OnFull = Literal["block", "raise", "drop"]
 
 _log: Final = get_logger(__name__)
-_invalid: Final = partial(InvalidRequest, code="invalid_parameter")
 
 # Minimum time between two warnings about failed messages.
 _WARNING_INTERVAL_S: Final = 10.0
@@ -71,15 +70,19 @@ class Producer(Collector[Batch]):
         encryption: Encryption | None = None,
     ) -> None:
         if not 1 <= max_batch_bytes <= (limit := limits.BATCH_BYTES_MAX // 2):
-            raise _invalid(f"max_batch_bytes must be between 1 and {limit}, not {max_batch_bytes}")
+            raise invalid_parameter(
+                f"max_batch_bytes must be between 1 and {limit}, not {max_batch_bytes}"
+            )
         if max_in_flight < 1:
-            raise _invalid(f"max_in_flight must be at least 1, not {max_in_flight}")
+            raise invalid_parameter(f"max_in_flight must be at least 1, not {max_in_flight}")
         if compression not in CODECS:
-            raise _invalid(f'compression must be one of {", ".join(CODECS)}, not "{compression}"')
+            raise invalid_parameter(
+                f'compression must be one of {", ".join(CODECS)}, not "{compression}"'
+            )
         if not IS_NATIVE:
             check_codec(CODECS[compression])
         if on_full not in {"block", "raise", "drop"}:
-            raise _invalid(f'on_full must be one of block, raise, drop, not "{on_full}"')
+            raise invalid_parameter(f'on_full must be one of block, raise, drop, not "{on_full}"')
         self._encryptor = None if encryption is None else encryption.encryptor()
         envelope_bytes = 0 if self._encryptor is None else self._encryptor.overhead_bytes
         super().__init__(
@@ -246,7 +249,7 @@ class Producer(Collector[Batch]):
         """
         seconds = bounds.SHUTDOWN_FLUSH_S if timeout_s is None else to_seconds(timeout_s)
         if not seconds >= 0:
-            raise _invalid(f"timeout_s must be at least 0, not {seconds}")
+            raise invalid_parameter(f"timeout_s must be at least 0, not {seconds}")
         self._is_closed = True
         self.send()
         batches = list(self._sealed_batches)
@@ -302,11 +305,13 @@ class Producer(Collector[Batch]):
             if loop is current.loop or (loop is None and not current.loop.is_running()):
                 return current
             if self.pending_count:
-                raise _invalid(
+                raise invalid_parameter(
                     "the producer is in use on another event loop; create one producer per loop"
                 )
         if loop is None:
-            raise _invalid("no event loop is running; use sprawl.client.sync outside asyncio")
+            raise invalid_parameter(
+                "no event loop is running; use sprawl.client.sync outside asyncio"
+            )
         error = self._first_error
         if self.pending_count:
             self._warn_pending("the event loop was closed")

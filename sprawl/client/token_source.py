@@ -14,7 +14,7 @@ from typing import Final, Self
 
 from sprawl.client import bounds
 from sprawl.client._logging import get_logger
-from sprawl.errors import InvalidRequest, NotAllowed
+from sprawl.errors import NotAllowed, invalid_parameter
 from sprawl.util.text import clean_value
 
 TokenFunction = Callable[[], str | Awaitable[str]]
@@ -106,7 +106,7 @@ def clean_token(text: str) -> str:
     """Remove whitespace, quotes and a ``Bearer`` prefix. Raise ``InvalidRequest`` if invalid."""
     token = re.sub(r"(?i)^bearer +", "", clean_value(text))
     if not re.fullmatch(r"[!-~]*", token):
-        raise _invalid("invalid token: expected one word of printable ASCII characters")
+        raise invalid_parameter("invalid token: expected one word of printable ASCII characters")
     return token
 
 
@@ -115,13 +115,15 @@ def _read_file(path: Path) -> str:
         with path.open(encoding="utf-8-sig") as file:
             text = file.read(_FILE_BYTES_MAX + 1)
     except OSError as error:
-        raise _invalid(f"cannot read the token file {path}: {error.strerror}") from None
+        raise invalid_parameter(f"cannot read the token file {path}: {error.strerror}") from None
     except UnicodeDecodeError:
-        raise _invalid(f"the token file {path} is not valid UTF-8; save it as UTF-8") from None
+        raise invalid_parameter(
+            f"the token file {path} is not valid UTF-8; save it as UTF-8"
+        ) from None
     if len(text) > _FILE_BYTES_MAX:
-        raise _invalid(f"the token file {path} is larger than {_FILE_BYTES_MAX} bytes")
+        raise invalid_parameter(f"the token file {path} is larger than {_FILE_BYTES_MAX} bytes")
     if not (token := clean_token(text)):
-        raise _invalid(f"the token file {path} is empty")
+        raise invalid_parameter(f"the token file {path} is empty")
     return token
 
 
@@ -135,7 +137,7 @@ async def _call_function(function: TokenFunction) -> str:
     if not isinstance(result, str):
         raise TypeError(f"the token function must return str, not {type(result).__name__}")
     if not (token := clean_token(result)):
-        raise _invalid("the token function returned an empty string")
+        raise invalid_parameter("the token function returned an empty string")
     return token
 
 
@@ -146,7 +148,3 @@ def _jwt_expiry(token: str) -> float | None:
         return float(json.loads(base64.urlsafe_b64decode(claims + "=="))["exp"])
     except ValueError, KeyError, TypeError:
         return None
-
-
-def _invalid(detail: str) -> InvalidRequest:
-    return InvalidRequest(detail, code="invalid_parameter")

@@ -27,7 +27,7 @@ from sprawl.client.stop_signals import is_raised_by_signal, on_stop_signal
 from sprawl.client.subscription import Subscription
 from sprawl.client.subscriptions import SubscriptionConfig, SubscriptionOptions, Subscriptions
 from sprawl.client.worker_setup import ensure_subscription
-from sprawl.errors import InvalidRequest, Timeout
+from sprawl.errors import Timeout, invalid_parameter
 
 if TYPE_CHECKING:
     from sprawl.client.handler_threads import HandlerThreads
@@ -75,13 +75,15 @@ class Worker:
         names = [one.name for one in subscriptions]
         self._topics = _topics_by_name(names, topics)
         if not isinstance(concurrency, int) or concurrency < 1:
-            raise _invalid(f"concurrency must be a positive integer, not {concurrency!r}")
+            raise invalid_parameter(f"concurrency must be a positive integer, not {concurrency!r}")
         if not isinstance(max_prefetch, int) or max_prefetch < 0:
-            raise _invalid(f"max_prefetch must be an integer of at least 0, not {max_prefetch!r}")
+            raise invalid_parameter(
+                f"max_prefetch must be an integer of at least 0, not {max_prefetch!r}"
+            )
         if not drain_timeout_s >= 0:
-            raise _invalid(f"drain_timeout_s must be at least 0, not {drain_timeout_s}")
+            raise invalid_parameter(f"drain_timeout_s must be at least 0, not {drain_timeout_s}")
         if options and not update and len(self._topics) < len(names):
-            raise _invalid(
+            raise invalid_parameter(
                 f"{', '.join(options)} can only be set together with topics or update=True"
             )
         _check_ack_mode(options.get("ack", "explicit"))
@@ -130,7 +132,7 @@ class Worker:
             InvalidRequest: The worker is already running, or the ack mode is not ``explicit``.
         """
         if self._loop is not None:
-            raise _invalid(f"the worker of {self.name} is already running")
+            raise invalid_parameter(f"the worker of {self.name} is already running")
         self._changed, self._puller = asyncio.Event(), Puller(self._free_count)
         self._fatal_error, self._has_failed = None, False
         self._loop = asyncio.get_running_loop()
@@ -476,7 +478,9 @@ class BlockingWorker:
 def _topics_by_name(names: Sequence[str], topics: WorkerTopics | None) -> dict[str, Sequence[str]]:
     """Validate a worker's subscription names, and return the topics that are given for each."""
     if not names or len(set(names)) < len(names):
-        raise _invalid(f"a worker needs one or more distinct subscription names, not {names}")
+        raise invalid_parameter(
+            f"a worker needs one or more distinct subscription names, not {names}"
+        )
     if topics is None:
         return {}
     if not isinstance(topics, Mapping) and len(names) > 1:
@@ -486,19 +490,15 @@ def _topics_by_name(names: Sequence[str], topics: WorkerTopics | None) -> dict[s
     by_name = dict(topics) if isinstance(topics, Mapping) else {names[0]: topics}
     for name, given in by_name.items():
         if name not in names:
-            raise _invalid(f"topics has the key {name!r}, which is not one of {names}")
+            raise invalid_parameter(f"topics has the key {name!r}, which is not one of {names}")
         if isinstance(given, str):
             raise TypeError(f"topics must be a list of names, such as [{given!r}]")
     return by_name
 
 
-def _invalid(detail: str) -> InvalidRequest:
-    return InvalidRequest(detail, code="invalid_parameter")
-
-
 def _check_ack_mode(mode: str) -> None:
     if mode != "explicit":
-        raise _invalid(f'a worker needs ack="explicit" to retry messages, not "{mode}"')
+        raise invalid_parameter(f'a worker needs ack="explicit" to retry messages, not "{mode}"')
 
 
 def _is_async(handler: Handler) -> bool:
