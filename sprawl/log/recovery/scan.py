@@ -286,11 +286,6 @@ def _read_index(store: LogStore, summaries: Summaries = _NO_SUMMARIES) -> _Index
     return index
 
 
-def corrupt_ranges(store: PayloadStore, first_lsn: int, end_lsn: int) -> list[tuple[int, int]]:
-    """Log and return the (start, end) of each corrupt range in ``[first_lsn, end_lsn)``."""
-    return [(found.lsn, found.end_lsn) for found in find_corruption(store, first_lsn, end_lsn)]
-
-
 def find_corruption(store: PayloadStore, first_lsn: int, end_lsn: int) -> list[Corruption]:
     """Scan ``[first_lsn, end_lsn)``, and log and return the details of each corrupt range."""
     steps = store.scan(first_lsn, end_lsn, requires_end=False)

@@ -16,7 +16,6 @@ from sprawl.common.native_types import ReadRequest
 from sprawl.errors import SprawlError
 from sprawl.log.read.pages import CloudReadRequest, read_parts
 from sprawl.log.recovery.restore import RecoveryHooks
-from sprawl.log.recovery.scan import corrupt_ranges
 from sprawl.log.startup import open_tier
 from sprawl.log.store.boot_records import BootHistory, LogLocation
 from sprawl.log.store.log_store import LogStore
@@ -26,6 +25,7 @@ from sprawl.node.wiring.replica_storage import replay
 from sprawl.system.clock import SystemClock
 from sprawl.upgrade.pruning.pruned_log import PrunedLog
 from tests.models import envelope
+from tests.support.storage.payloads import corrupt_ranges
 
 NOW = 1_700_000_000 * 1_000_000_000
 SECOND = 1_000_000_000

@@ -13,6 +13,7 @@ import lmdb
 
 from sprawl._native import parse_extent
 from sprawl.common.native_types import Extent
+from sprawl.log.recovery.scan import find_corruption
 from sprawl.log.store.files import file_store
 from sprawl.log.store.files.layout import CHECKPOINT_KEY, lsn_key
 from sprawl.log.store.log_store import LogStore
@@ -184,3 +185,8 @@ def _file_offset(extent: log_files.Extent, lsn: int) -> int:
 
 def _flipped(data: bytes, at: int) -> bytes:
     return data[:at] + bytes([data[at] ^ 1]) + data[at + 1 :]
+
+
+def corrupt_ranges(store, first_lsn, end_lsn):
+    """Return the (start, end) of each corrupt range in ``[first_lsn, end_lsn)``."""
+    return [(found.lsn, found.end_lsn) for found in find_corruption(store, first_lsn, end_lsn)]

@@ -22,7 +22,6 @@ from sprawl.log.checkpoint.records import slot_states, states_of_windows
 from sprawl.log.cleanup import cleaning as cleaning_module
 from sprawl.log.cleanup.cleaning import Reclaimable, stage_cleaning
 from sprawl.log.index.windows import Windows, window_of
-from sprawl.log.recovery.scan import corrupt_ranges
 from sprawl.log.store.log_store import LogStore
 from sprawl.log.store.payloads import Cleaned
 from sprawl.log.store.state_store import counter_epoch, decode_counter
@@ -34,7 +33,7 @@ from tests.support.storage.local import (
     directory,
     steps,
 )
-from tests.support.storage.payloads import PAYLOAD_STORE, use_small_rewrites
+from tests.support.storage.payloads import PAYLOAD_STORE, corrupt_ranges, use_small_rewrites
 
 __all__ = ["directory", "steps"]  # fixtures
 

@@ -11,7 +11,6 @@ import pytest
 
 from sprawl.errors import LogDamaged, Unavailable
 from sprawl.limits import GIB, LOG_FILE_BYTES_MIN, LOG_OPEN_FILES_MAX, LOG_RECLAIM_DELAY_S, MIB
-from sprawl.log.recovery.scan import corrupt_ranges
 from sprawl.log.store.files.space import FileSpace
 from sprawl.log.store.payloads import Cleaned, Corruption, Pruned
 from sprawl.system import portable
@@ -19,7 +18,7 @@ from sprawl.system.clock import SECOND_NS
 from tests.models.log import envelopes
 from tests.support.fakes.clock import ManualClock
 from tests.support.storage.local import open_store
-from tests.support.storage.payloads import extent_at, flip_byte
+from tests.support.storage.payloads import corrupt_ranges, extent_at, flip_byte
 
 VALUE = b"v" * 10_000
 SIZE = len(envelopes(1, 0, VALUE)[0])

@@ -14,7 +14,7 @@ from sprawl.errors import DiskFull, LogDamaged, StartError
 from sprawl.limits import JOURNAL_PENDING_BYTES_MAX, JOURNAL_RECORD_BYTES_MAX, MIB
 from sprawl.log.index.floors import DROPPING_STATE, floor_states
 from sprawl.log.recovery.lost_entries import corruption_state
-from sprawl.log.recovery.scan import corrupt_ranges, scan_log
+from sprawl.log.recovery.scan import scan_log
 from sprawl.log.recovery.tail import open_journal, recovering
 from sprawl.log.store.boot_records import BootHistory, boot_state
 from sprawl.log.store.files.layout import ExtentKind, file_name
@@ -24,7 +24,7 @@ from sprawl.log.store.log_store import JOURNAL_STATE, LogStore
 from sprawl.log.store.log_writer import JournaledWriter
 from sprawl.system.clock import SystemClock
 from tests.models.log import envelopes
-from tests.support.storage.payloads import PAYLOAD_STORE
+from tests.support.storage.payloads import PAYLOAD_STORE, corrupt_ranges
 
 CRASHED = BootHistory(2, 1, was_clean=False)
 PAGE = 4_096
