@@ -10,6 +10,7 @@ import pytest
 from sprawl._native import SlotTable, slot_of
 from sprawl.cloud.connection.binding import MARKER_GRACE_ROUNDS
 from sprawl.cloud.connection.binding_plan import BucketStatus
+from sprawl.cloud.connection.peer_requests import GrantedPermit
 from sprawl.cloud.fencing.history import put_history
 from sprawl.cloud.store.client import RemoteStore
 from sprawl.cloud.store.layout import HISTORY_KEY, cluster_prefix
@@ -229,7 +230,7 @@ async def test_cleaned_sequences_count_as_deleted_only_without_remaining_message
 async def test_leader_with_corruption_does_not_skip_missing_data(
     replica: Replica, state: bytes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    cloud, call = replica.cloud, AsyncMock(return_value=(1, {}))
+    cloud, call = replica.cloud, AsyncMock(return_value=GrantedPermit(1, {}))
     if state:
         await replica.storage.tier.committer.put_states(
             {state: corruption_state([1])[CORRUPTION_STATE]}
