@@ -75,7 +75,7 @@ def test_only_one_module_builds_tls_contexts():
                     found.add(path)
                 case ast.Attribute(attr="verify_flags"):
                     found.add(path)
-    assert found == {PACKAGE / "tls.py"}
+    assert found == {PACKAGE / "util/tls.py"}
 
 
 def test_strict_verification_rejects_the_openssl_ca(files):

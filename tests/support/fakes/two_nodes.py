@@ -12,7 +12,6 @@ from typing import Final
 import httpx
 import pytest
 
-from sprawl._hot import interfaces
 from sprawl._hot.listener import Listener
 from sprawl._hot.timing import NodeTime
 from sprawl._native import Engine, SlotTable
@@ -62,7 +61,7 @@ class Node:
         )
         self.engine.set_slots(table)
         self.tasks = Tasks(pytest.fail)
-        self.listener: interfaces.Listener
+        self.listener: Listener
         self.forwarding: Forwarding
         self.link: Link
         self.sent: deque[bytes] = deque()
@@ -86,7 +85,7 @@ class Node:
         self.port: int = self.socket.getsockname()[1]
         self.url = f"http://127.0.0.1:{self.port}"
 
-    def _connected(self, listener: interfaces.Listener) -> None:
+    def _connected(self, listener: Listener) -> None:
         self.listener = listener
         self.forwarding = Forwarding(
             self.node_id,

@@ -6,12 +6,12 @@ from contextlib import suppress
 from pathlib import Path
 
 import pytest
-from msgspec import msgpack
 
 from sprawl._native import slot_of
 from sprawl.cloud.cleanup import reclaimer, trash
 from sprawl.cloud.commit import grace_periods
 from sprawl.cloud.merge import candidates, committer, merger, selection, staging
+from sprawl.cloud.merge.read_repair import RepairSegment
 from sprawl.cloud.store.bucket_reader import Bucket
 from sprawl.cloud.store.client import RemoteStore
 from sprawl.cloud.store.layout import cluster_prefix, object_day
@@ -301,7 +301,7 @@ async def test_a_slot_without_the_last_input_keeps_the_others(
 async def request_repair(cloud, part):
     while True:
         with suppress(Unavailable):
-            return bool(await cloud.read_repair.handle(msgpack.encode([part.encode()])))
+            return bool(await cloud.read_repair.serve(RepairSegment(part.encode())))
         await asyncio.sleep(0.01)
 
 

@@ -1,7 +1,7 @@
 """A forced removal waits until Raft can record its loss."""
 
 from types import SimpleNamespace
-from unittest.mock import AsyncMock
+from unittest.mock import AsyncMock, Mock
 
 from sprawl.cluster.control import ClusterState, Outcome
 from sprawl.cluster.control.commands import ForceRemove, Leave, Member
@@ -29,7 +29,9 @@ async def test_members_that_missed_the_upgrade_are_removed_together():
     remover = Remover(
         members["a"],
         SimpleNamespace(
-            node_ids=("b", "c"), call_address=AsyncMock(side_effect=ConnectionFailed(""))
+            node_ids=("b", "c"),
+            rpc=Mock(),
+            call_address=AsyncMock(side_effect=ConnectionFailed("")),
         ),
         SimpleNamespace(state=state, propose=propose, control=SimpleNamespace(wait=wait)),
         None,
