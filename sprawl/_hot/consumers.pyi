@@ -47,12 +47,22 @@ class QueueDriver:
     """The ``Watcher`` that reports new records and commits, or None until the node serves."""
 
     @property
+    def is_write_due(self) -> bool:
+        """Whether progress must be written in this event loop iteration."""
+
+    @property
     def busy(self) -> set[Any]:
         """The set to which a queue adds its owner when it is used."""
 
     def __init__(
         self, engine: Engine, ack_seal: AckSeal, busy: set[Any], now_ns: Callable[[], int]
     ) -> None: ...
+    def uncommitted_partitions(self) -> list[int] | None:
+        """Return the handles of the partitions whose appends in this tick a pull might lease."""
+
+    def end_tick(self, readers: list[tuple[object, int]]) -> None:
+        """Lease those appends for each (watched reader, handle), and append the due progress."""
+
     def flush(self) -> None:
         """Append the scheduled and deferred progress now. Its requests get any error."""
 

@@ -43,11 +43,13 @@ cdef class QueueDriver:
     cdef public object watcher
     cdef readonly object busy
     cdef dict queues
+    cdef dict by_watch_target
     cdef dict requests
     # The tasks that pull from other leaders, by request. One can outlive its request.
     cdef dict tasks
     cdef object events
     cdef bint is_dispatching
+    cdef readonly bint is_write_due
     cdef object alarm
     cdef long long last_alarm_ns
     # Completes at the next write of progress. Only Python callers need it.
@@ -58,6 +60,7 @@ cdef class QueueDriver:
         self.busy = busy
         self.now_ns = now_ns
         self.queues = {}
+        self.by_watch_target = {}
         self.requests = {}
         self.tasks = {}
         self.events = deque()
@@ -107,7 +110,8 @@ cdef class QueueDriver:
             if (request := self.requests.get(target)) is not None:
                 (request.on_turn or request.queue.owner.take_turn)(request)
         elif kind == WRITE:
-            get_running_loop().call_soon(self.flush)
+            self.is_write_due = True
+            get_running_loop().call_soon(self._flush_if_due)
         elif kind == TIMER:
             if self.alarm is not None:
                 self.alarm.cancel()
@@ -122,7 +126,23 @@ cdef class QueueDriver:
         self.native.run_timers(self.times())
         self.dispatch()
 
+    def uncommitted_partitions(self):
+        return self.native.uncommitted_partitions() if self.requests else None
+
+    def end_tick(self, list readers):
+        cdef Queue queue
+        for reader, handle in readers:
+            if (queue := self.by_watch_target.get(reader)) is not None:
+                self.is_write_due |= <bint>self.native.lease_uncommitted(queue.id, handle, self.times())
+        self._flush_if_due()
+        self.dispatch()
+
+    def _flush_if_due(self):
+        if self.is_write_due:
+            self.flush()
+
     def flush(self):
+        self.is_write_due = False
         written, self.written = self.written, None
         try:
             commit = self.native.flush(self.times())
@@ -216,8 +236,10 @@ cdef class Queue:
     def watch(self, target, has_shards):
         if self.watch_target is not None:
             self.driver.watcher.unwatch(self.watch_target)
+            self.driver.by_watch_target.pop(self.watch_target, None)
         self.watch_target = target
         if target is not None:
+            self.driver.by_watch_target[target] = self
             self.driver.native.rewatch(self.id, has_shards)
             self.driver.watcher.watch(target, self.wake)
 

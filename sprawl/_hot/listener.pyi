@@ -95,6 +95,9 @@ class Listener:
     def retry_leaderless(self) -> None:
         """Retry the requests that wait for a leader, its offsets, a key lookup or the throttle."""
 
+    def use_consumers(self, consumers: object) -> None:
+        """Let a ``QueueDriver`` lease the messages of each tick before the tick is committed."""
+
     def use_key_lookups(self, start: Callable[[], None]) -> None:
         """Call ``start`` after each tick in which publishes wait for a disk lookup of their keys."""
 

@@ -103,6 +103,12 @@ cdef class Listener:
         self.port.wake_committer = wake_committer
         self.port.read_disk = read_disk
 
+    def use_consumers(self, consumers):
+        """Let a ``QueueDriver`` lease the messages of each tick before the tick is committed."""
+        self.port.consumers = consumers
+        # This is the same clock, without a Python call.
+        consumers.now_ns = self.port.time.now_ns
+
     def use_key_lookups(self, start):
         """Call ``start()`` after each tick in which publishes wait for a lookup of their keys.
 

@@ -24,6 +24,7 @@ cdef class Port:
     cdef Py_ssize_t polled_count
     cdef NodeTime time
     cdef unsigned long long next_id
+    cdef object consumers
     cdef object wake_committer
     cdef object read_disk
     cdef object start_key_lookups
@@ -65,6 +66,7 @@ cdef class Port:
     cdef long long now(self) noexcept
     cdef void schedule(self)
     cdef void commit_tick(self, long long now_ns)
+    cdef void add_progress(self)
     cdef bint extend_tick(self)
     cdef list take_held(self)
     cdef bint fetch(self, object reader, object callback)

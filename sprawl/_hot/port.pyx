@@ -100,6 +100,8 @@ cdef class Port:
 
     cdef void commit_tick(self, long long now_ns):
         """Seal the tick's batches, pass them to the committer and wake the readers."""
+        if self.consumers is not None:
+            self.add_progress()
         cdef bint may_defer = now_ns < self.defer_until_ns
         self.extend_until_s = self.polled_count = 0
         woken, created, has_commit = self.engine.end_tick(self.now(), may_defer)
@@ -114,6 +116,18 @@ cdef class Port:
             self.watches.add_topics(created)
         if woken:
             self.watches.wake_readers(woken)
+
+    cdef void add_progress(self):
+        """Lease the tick's messages to waiting pulls, and add their leases and acks to its commit."""
+        handles = self.consumers.uncommitted_partitions()
+        if not handles and not self.consumers.is_write_due:
+            return
+        # This tick ends next, so the wait for its commit need not schedule another.
+        was_scheduled, self.tick_scheduled = self.tick_scheduled, True
+        try:
+            self.consumers.end_tick(self.watches.callback_readers(handles or []))
+        finally:
+            self.tick_scheduled = was_scheduled
 
     cdef bint extend_tick(self):
         """Keep the tick open if more publishes are likely to join it, and return whether it is.

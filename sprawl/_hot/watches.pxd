@@ -30,6 +30,7 @@ cdef class Watches:
     cdef void suspend(self, object reader)
     cdef void resume(self, object reader)
     cdef dict pattern_readers(self)
+    cdef list callback_readers(self, list handles)
     cdef void add_topics(self, list created)
     cdef void wake_readers(self, list woken)
     cdef void fire(self, Watch watch)

@@ -92,6 +92,16 @@ cdef class Watches:
                     readers[pattern] = watch.reader
         return readers
 
+    cdef list callback_readers(self, list handles):
+        """Return (reader, handle) for each callback that waits for one of these partitions."""
+        cdef Watch watch
+        readers = []
+        for handle in handles:
+            for watch in self.by_handle.get(handle, ()):
+                if watch.callback is not None and not watch.is_parked:
+                    readers.append((watch.reader, handle))
+        return readers
+
     cdef void add_topics(self, list created):
         """Offer new and grown topics to the readers whose patterns may match them."""
         cdef Watch watch

@@ -21,6 +21,7 @@ from tests.simulation.crash_scenarios import CRASH_SCENARIOS
 from tests.simulation.delivery_scenarios import DELIVERY_SCENARIOS
 from tests.simulation.direct_pull_scenarios import DIRECT_PULL_SCENARIOS
 from tests.simulation.guarantee_scenarios import GUARANTEE_SCENARIOS
+from tests.simulation.job_commit_scenarios import JOB_COMMIT_SCENARIOS
 from tests.simulation.membership_scenarios import MEMBERSHIP_SCENARIOS
 from tests.simulation.network_scenarios import NETWORK_SCENARIOS
 from tests.simulation.nodes import SimulatedNodes
@@ -171,7 +172,7 @@ SCENARIOS: Final = {
         slot_tables_survive_every_event,
     )
 }
-SCENARIOS.update(COLOCATION_SCENARIOS | DIRECT_PULL_SCENARIOS)
+SCENARIOS.update(COLOCATION_SCENARIOS | DIRECT_PULL_SCENARIOS | JOB_COMMIT_SCENARIOS)
 SCENARIOS.update(CLOUD_SCENARIOS | DELIVERY_SCENARIOS | GUARANTEE_SCENARIOS | TRANSACTION_SCENARIOS)
 SCENARIOS.update(PREVIEW_SCENARIOS | REPLICATION_SCENARIOS | SPACE_SCENARIOS)
 SCENARIOS.update(CLOCK_SCENARIOS | CRASH_SCENARIOS | NETWORK_SCENARIOS | STALL_SCENARIOS)

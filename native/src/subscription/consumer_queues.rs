@@ -249,6 +249,19 @@ impl ConsumerQueues {
         self.run(times, |queues, context| queues.wake(queue, context));
     }
 
+    fn uncommitted_partitions(&self) -> Vec<u32> {
+        let inner = self.engine.get().lock();
+        self.lock().uncommitted_partitions(&inner.edge.log)
+    }
+
+    /// Returns whether a write has become necessary.
+    fn lease_uncommitted(&self, queue: QueueId, handle: u32, times: Times) -> bool {
+        self.run(times, |queues, context| {
+            queues.lease_uncommitted(queue, handle, context);
+            queues.is_write_requested()
+        })
+    }
+
     fn wake_unblocked(&self, queue: QueueId, freed: bool, times: Times) {
         self.run(times, |queues, context| queues.wake_unblocked(queue, freed, context));
     }

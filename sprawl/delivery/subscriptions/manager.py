@@ -619,18 +619,17 @@ class Subscriptions:
         return self.factory.create(live.number, live.name, live.config).native
 
     def _background_jobs(self) -> Iterator[bool]:
-        """Run one background job per step. Yields True if another follows in the same tick."""
+        """Run the background jobs in steps. Yields True if another follows in the same tick."""
         backlogs = self.metrics.sum_backlogs(self.table.loaded_subscriptions)
         while True:
             # A standalone node keeps its log empty until the first subscription or group.
             if self.table.by_name or self.records.has_markers:
                 self.keyring.renew_keys()
             self._delete_idle_subscriptions(self.now_ns())
-            # Without subscriptions, the jobs cost less than an iteration of the event loop.
-            if self.table.loaded_subscriptions:
+            # An iteration of the event loop costs more than a job that has little to do.
+            if len(self.table.loaded_subscriptions) >= IDLE_CHECKS_MAX // TICKS_PER_S:
                 yield True
-            next(backlogs)
-            if self.table.loaded_subscriptions:
+            if next(backlogs):
                 yield True
             self.losses.update_predictions(self.table.loaded_subscriptions)
             yield False

@@ -76,8 +76,8 @@ class DeliveryMetrics:
         delivered, self._delivered_by_slot = self._delivered_by_slot, Counter()
         return delivered
 
-    def sum_backlogs(self, loaded: Collection[LiveSubscription]) -> Iterator[None]:
-        """Measure all backlogs once a second, in steps of bounded cost."""
+    def sum_backlogs(self, loaded: Collection[LiveSubscription]) -> Iterator[bool]:
+        """Measure all backlogs once a second, in bounded steps. Yield whether a step did work."""
         while True:
             began_ns = self._now_ns()
             total, spent = 0, 0
@@ -105,14 +105,14 @@ class DeliveryMetrics:
                     spent += 1 + cost
                     if spent >= _PARTITIONS_PER_TICK_MAX:
                         spent = 0
-                        yield
+                        yield True
                 total += backlog.messages
                 self._series.measure(live.name, live.config.topics, backlog)
             self.backlog = total
             self._series.finish_pass(self._now_ns())
-            yield
+            yield bool(loaded)
             while self._now_ns() - began_ns < SECOND_NS:
-                yield
+                yield False
 
     def scrape(
         self, is_visible: Callable[[str, Sequence[str]], bool]

@@ -33,6 +33,7 @@ mod retention_hold;
 mod scan;
 mod seek;
 mod summary;
+mod uncommitted;
 mod unlocated;
 
 pub use super::shard_scope::PartitionId;

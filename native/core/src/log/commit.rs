@@ -50,6 +50,15 @@ impl Log {
             && self.pending.iter().all(can_wait)
     }
 
+    /// Calls `read` with a log in which all sealed batches of a partition are visible.
+    pub fn read_uncommitted<R>(&mut self, handle: u32, read: impl FnOnce(&Self) -> R) -> R {
+        let partition = &mut self.storage.partitions[handle];
+        let visible = std::mem::replace(&mut partition.visible, partition.end);
+        let result = read(self);
+        self.storage.partitions[handle].visible = visible;
+        result
+    }
+
     /// Returns whether a tick has ended that is not yet synced and committed.
     #[must_use]
     pub fn has_commit_in_flight(&self) -> bool {

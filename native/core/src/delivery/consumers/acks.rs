@@ -41,7 +41,7 @@ impl<S: SharedSubscription> ConsumerQueues<S> {
         context: &mut Context<'_>,
     ) -> (Vec<AckResult>, bool) {
         let AckCommand { action, accepts_late, reason } = command;
-        let has_expired = self.expire_leases(queue_id, context.now_ns);
+        let has_expired = self.expire_leases(queue_id, context);
         let Some(queue) = self.queues.get(&queue_id) else {
             return (ack_ids.map(|_| Err(AckError::Elsewhere)).collect(), false);
         };

@@ -46,12 +46,20 @@ impl<S: SharedSubscription> ConsumerQueues<S> {
         self.commits.dirty.contains_key(&queue)
     }
 
+    /// Returns whether a write is due in this event loop iteration.
+    #[must_use]
+    pub fn is_write_requested(&self) -> bool {
+        self.commits.is_write_requested
+    }
+
     /// Takes the scheduled and deferred writes.
     ///
     /// The driver must also call this before it writes or unloads progress by itself. Otherwise a
     /// request could miss the truncation of the write that had its acks.
     pub fn take_write(&mut self) -> PendingWrite<'_, S> {
-        self.commits.is_write_requested = false;
+        if std::mem::take(&mut self.commits.is_write_requested) {
+            self.events.retain(|event| !matches!(event, Event::Write));
+        }
         if let Some(due_ns) = self.commits.deferred_until_ns.take() {
             self.timers.remove(&(due_ns, Timer::DeferredWrite));
         }

@@ -13,6 +13,7 @@ use crate::delivery::subscription::PullRequest;
 use crate::edge::Edge;
 use crate::ids::topic_id_text;
 use crate::limits::DISK_READ_S_MAX;
+use crate::log::Log;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
@@ -261,7 +262,7 @@ impl<S: SharedSubscription> ConsumerQueues<S> {
                 self.events.push(Event::Turn(first));
                 return;
             }
-            self.expire_leases(id, context.now_ns);
+            self.expire_leases(id, context);
             if !self.serve(first, RemoteState::default(), context).1 {
                 return;
             }
@@ -290,18 +291,19 @@ impl<S: SharedSubscription> ConsumerQueues<S> {
 
     /// Ends the leases and delays that are due, and serves the waiters.
     pub fn expire(&mut self, id: QueueId, context: &mut Context<'_>) {
-        if self.expire_leases(id, context.now_ns) {
+        if self.expire_leases(id, context) {
             self.wake(id, context);
         }
     }
 
     /// Returns `true` if messages became deliverable.
-    pub(super) fn expire_leases(&mut self, id: QueueId, now_ns: i64) -> bool {
+    pub(super) fn expire_leases(&mut self, id: QueueId, context: &Context<'_>) -> bool {
         let Some(queue) = self.queues.get(&id) else { return false };
-        let mut subscription = queue.subscription.lock();
+        let (mut subscription, now_ns) = (queue.subscription.lock(), context.now_ns);
         if subscription.due_ns() > now_ns {
             return false;
         }
+        subscription.confirm_commits(&context.edge.log, now_ns);
         let is_ready = subscription.expire(now_ns);
         let stalled = subscription.take_stalled();
         drop(subscription);
@@ -368,6 +370,34 @@ impl<S: SharedSubscription> ConsumerQueues<S> {
         attempt
     }
 
+    /// Returns the watched partitions with appends in the open tick, if a pull could lease those.
+    #[must_use]
+    pub fn uncommitted_partitions(&self, log: &Log) -> Vec<u32> {
+        if self.pull_ids.running.is_empty() || log.replication.has_replicas() {
+            return Vec::new();
+        }
+        log.unsealed().filter(|handle| log.partition(*handle).watchers > 0).collect()
+    }
+
+    /// Leases a partition's appends of the open tick to the first waiters, as long as those have a
+    /// pull id. Their responses wait for the next write, which the driver must add to this tick.
+    pub fn lease_uncommitted(&mut self, id: QueueId, handle: u32, context: &mut Context<'_>) {
+        for _ in 0..WAKE_PULLS_MAX {
+            let is_idle = |queue: &&Queue<S>| queue.settings.stores_leases && queue.is_exhausted();
+            let Some(&first) = self.queues.get(&id).filter(is_idle).and_then(|it| it.waiters.front()) else {
+                return;
+            };
+            let request = &self.requests[&first];
+            if request.key.is_none() {
+                return;
+            }
+            let limits = request.options.limits;
+            let credit = (limits.messages_max, limits.bytes_max);
+            let Some(batch) = self.lease(id, limits, credit, Some(handle), context) else { return };
+            self.complete(first, Some(batch), context.monotonic_ns);
+        }
+    }
+
     /// Queues a stream behind the other waiters, after it has leased everything that was available.
     /// Returns `false` if it must attempt again instead.
     pub fn requeue(&mut self, id: RequestId) -> bool {
@@ -394,7 +424,7 @@ impl<S: SharedSubscription> ConsumerQueues<S> {
     ) -> Option<Batch> {
         self.expire(id, context);
         let credit = self.queues.get(&id)?.credit(options, remote_in_flight)?;
-        self.lease(id, options.limits, credit, context)
+        self.lease(id, options.limits, credit, None, context)
     }
 
     /// Decides the next step of a pull. Also returns whether the next waiter must be woken.
@@ -430,7 +460,7 @@ impl<S: SharedSubscription> ConsumerQueues<S> {
         if may_poll && !is_back_from_shards && (polls_all || remote.may_have_messages) {
             return self.poll_shards(id, polls_all);
         }
-        if let Some(batch) = self.lease(queue_id, options.limits, credit, context) {
+        if let Some(batch) = self.lease(queue_id, options.limits, credit, None, context) {
             // Start the disk read now, so that new messages cannot starve older ones.
             self.read_ahead(queue_id);
             let wakes_next = remote.may_have_messages || !self.is_exhausted(queue_id);
@@ -529,11 +559,13 @@ impl<S: SharedSubscription> ConsumerQueues<S> {
         queue.awaiting_credit.push_back(id);
     }
 
+    /// Leases visible records, or else the `uncommitted` ones of a partition.
     fn lease(
         &mut self,
         id: QueueId,
         limits: PullRequest,
         (messages_max, bytes_max): (u64, usize),
+        uncommitted: Option<u32>,
         context: &mut Context<'_>,
     ) -> Option<Batch> {
         let queue = self.queues.get_mut(&id).filter(|queue| !queue.is_paused)?;
@@ -546,9 +578,14 @@ impl<S: SharedSubscription> ConsumerQueues<S> {
         let Edge { log, clock, stats, encoded, .. } = &mut *context.edge;
         let mut subscription = queue.subscription.lock();
         self.scratch.clear();
-        let pulled =
-            subscription.pull(log, clock, encoded, context.keys, &request, context.now_ns, &mut self.scratch);
-        queue.has_more = pulled.more;
+        let (keys, now_ns, out) = (context.keys, context.now_ns, &mut self.scratch);
+        let pulled = if let Some(handle) = uncommitted {
+            subscription.pull_uncommitted((log, handle), (clock, encoded, keys), &request, now_ns, out)
+        } else {
+            let pulled = subscription.pull(log, clock, encoded, keys, &request, now_ns, out);
+            queue.has_more = pulled.more;
+            pulled
+        };
         if pulled.messages == 0 {
             return None;
         }

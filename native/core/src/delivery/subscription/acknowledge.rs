@@ -227,6 +227,11 @@ impl Subscription {
         while let Some(&(_, at)) = self.due.first().filter(|(due_ns, _)| *due_ns <= now_ns) {
             self.due.pop_first();
             let source = &mut self.sources[at as usize];
+            if let Some(due_ns) = source.expiry_postponed_until_ns(now_ns) {
+                source.due_ns = due_ns;
+                self.due.insert((due_ns, at));
+                continue;
+            }
             source.due_ns = i64::MAX;
             let is_full = source.progress.is_full(&self.policy);
             let over = source.progress.expire(&self.policy, now_ns);

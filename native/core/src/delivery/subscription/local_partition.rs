@@ -2,6 +2,7 @@
 
 use super::burst::Burst;
 use super::requests_and_stats::PartitionStats;
+use super::uncommitted::Uncommitted;
 use crate::delivery::progress::{Policy, Progress};
 use crate::delivery::shard_scope::{PartitionId, PartitionRef};
 use crate::edge::read::reader::Filter;
@@ -77,6 +78,7 @@ pub(super) struct Source {
     pub unread: UnreadScan,
     pub checked: Checked,
     pub burst: Burst,
+    pub uncommitted: Option<Uncommitted>,
 }
 
 impl Source {
@@ -117,6 +119,7 @@ impl Source {
             unread: UnreadScan::new(0),
             checked: Checked::default(),
             burst: Burst::Behind,
+            uncommitted: None,
         }
     }
 

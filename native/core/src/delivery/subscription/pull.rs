@@ -47,7 +47,7 @@ pub(super) struct Pass<'a> {
     /// The length of `out` before the pull.
     start: usize,
     scanned_bytes: usize,
-    delivered: Pulled,
+    pub delivered: Pulled,
 }
 
 impl<'a> Pass<'a> {
@@ -79,6 +79,7 @@ impl Subscription {
         let mut pass = Pass::new((clock, encoded, keys), request, now_ns, out);
         self.take_updates(log);
         self.set_clock_lag(log.storage.clock.behind_wall_ns);
+        self.confirm_commits(log, now_ns);
         self.expire(now_ns);
         self.reads.cancel_deleted(log, &mut self.sources, &mut self.ready);
         self.release_suspect(log);
@@ -162,7 +163,8 @@ impl Subscription {
         self.refresh_claims();
         let partitions_count = self.sources.len();
         let source = &mut self.sources[at as usize];
-        if source.progress.is_invalid() {
+        // The commit of those records queues the partition again.
+        if source.progress.is_invalid() || source.is_ahead_of_commit(log) {
             return (true, false);
         }
         let (partition_id, is_redrive, next) = (source.id(), source.is_redrive, source.progress.next());

@@ -1,0 +1,95 @@
+//! Leases records in the tick that appends them, so that one commit covers a job and its lease.
+//!
+//! The progress then refers to records that no reader can see yet. A scan would take them for lost,
+//! so the partition is neither scanned nor expired until they are visible. The caller must withhold
+//! the messages until then. See "One commit per job" in `docs/design/consumer-queue.md`.
+
+use super::Subscription;
+use super::local_partition::Source;
+use super::pull::{Pass, ScanKind};
+use super::requests_and_stats::{PullRequest, Pulled};
+use crate::delivery::ack_id::AckKeys;
+use crate::edge::read::encode_cache::EncodeCache;
+use crate::log::Log;
+use crate::time_format::Clock;
+
+/// How long successive commits may keep a partition ahead of its visible records. This is less than
+/// the shortest lease.
+const AHEAD_NS_MAX: i64 = 50_000_000;
+
+/// The uncommitted records that a partition's progress includes.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Uncommitted {
+    end: u64,
+    /// When the first of them was scanned.
+    since_ns: i64,
+}
+
+impl Source {
+    /// Returns whether the progress includes records that are still not visible.
+    pub(super) fn is_ahead_of_commit(&mut self, log: &Log) -> bool {
+        self.uncommitted.take_if(|it| it.end <= log.partition(self.handle).visible);
+        self.uncommitted.is_some()
+    }
+
+    /// Returns when to check again if an expiry now could reach a record that is not visible.
+    pub(super) fn expiry_postponed_until_ns(&self, now_ns: i64) -> Option<i64> {
+        self.uncommitted.filter(|it| now_ns >= it.since_ns + AHEAD_NS_MAX).map(|_| now_ns + AHEAD_NS_MAX)
+    }
+}
+
+impl Subscription {
+    /// Like [`Subscription::pull`], for the records that the open tick has appended to one partition.
+    ///
+    /// It leases nothing unless the subscription is a plain queue that has scanned all visible
+    /// records, and the log is not replicated. Only a replicated log can be truncated.
+    pub fn pull_uncommitted(
+        &mut self,
+        (log, handle): (&mut Log, u32),
+        encoder: (&mut Clock, &mut EncodeCache, &AckKeys),
+        request: &PullRequest,
+        now_ns: i64,
+        out: &mut Vec<u8>,
+    ) -> Pulled {
+        let Some(at) = self.at(log, handle).filter(|at| self.may_scan_uncommitted(log, *at, now_ns)) else {
+            return Pulled::default();
+        };
+        log.seal_partition(handle);
+        let (source, end) = (&mut self.sources[at as usize], log.partition(handle).end);
+        if end <= source.progress.next().max(log.partition(handle).visible) {
+            return Pulled::default();
+        }
+        let since_ns = source.uncommitted.take().map_or(now_ns, |it| it.since_ns);
+        let mut pass = Pass::new(encoder, request, now_ns, out);
+        log.read_uncommitted(handle, |log| self.scan(log, at, &mut pass, ScanKind::Pull));
+        self.sources[at as usize].uncommitted = Some(Uncommitted { end, since_ns });
+        pass.delivered
+    }
+
+    fn may_scan_uncommitted(&mut self, log: &Log, at: u32, now_ns: i64) -> bool {
+        let is_plain = !(self.policy.is_fair || self.policy.drops_oldest || self.has_suspects())
+            && self.scope.is_none()
+            && self.fences.is_empty();
+        let source = &mut self.sources[at as usize];
+        let partition = log.partition(source.handle);
+        source.is_ahead_of_commit(log);
+        is_plain
+            && !log.replication.has_replicas()
+            && partition.transactions.is_none()
+            && !source.is_redrive
+            && !log.topics().is_deleted(source.topic, source.topic_id)
+            && log.topics().growth_times(source.topic).next().is_none()
+            // A filter would settle records, and acknowledged retention could remove them.
+            && source.filter(log, &self.patterns, &self.filter).is_empty()
+            && source.progress.next() >= partition.visible
+            && !source.progress.is_replaying()
+            && source.expiry_postponed_until_ns(now_ns).is_none()
+    }
+
+    /// Lets [`Subscription::expire`] reach the partitions that are due, if their records are visible.
+    pub fn confirm_commits(&mut self, log: &Log, now_ns: i64) {
+        for (_, at) in self.due.iter().take_while(|(due_ns, _)| *due_ns <= now_ns) {
+            self.sources[*at as usize].is_ahead_of_commit(log);
+        }
+    }
+}
