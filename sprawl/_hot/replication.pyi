@@ -4,6 +4,7 @@ import asyncio
 from collections.abc import Callable
 from typing import Protocol, final, type_check_only
 
+from sprawl._hot.commits import CommitNotifier
 from sprawl._native import Dispatcher
 
 @type_check_only
@@ -16,11 +17,6 @@ class _Replicator(Protocol):
     def has_unfinished_work(self) -> bool: ...
     def handle_events(self) -> None: ...
     def flush(self, *, send_commits: bool = False) -> bool: ...
-
-@type_check_only
-class _Log(Protocol):
-    def schedule_tick(self) -> None: ...
-    def on_replicated(self, woken: list[int]) -> None: ...
 
 @final
 class FlushScheduler:
@@ -36,7 +32,7 @@ class FlushScheduler:
     def __init__(
         self,
         replicator: _Replicator,
-        log: _Log,
+        log: CommitNotifier,
         loop: asyncio.AbstractEventLoop,
         *,
         after_full_flush: Callable[[], None],

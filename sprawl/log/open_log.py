@@ -48,8 +48,7 @@ class WindowPins:
 class OpenLog:
     """One log and its engine. Create it on the event loop.
 
-    Write only through ``committer``, and read on ``pool``. ``on_durable`` and ``on_failed`` are the
-    committer's callbacks.
+    Write only through ``committer``, and read on ``pool``. ``on_failed`` is the committer's callback.
     """
 
     def __init__(
@@ -58,7 +57,6 @@ class OpenLog:
         *,
         clock: Clock,
         now_ns: Callable[[], int],
-        on_durable: Callable[[int, int], None],
         on_failed: Callable[[SprawlError], None],
     ) -> None:
         store, engine = recovered.store, recovered.engine
@@ -81,18 +79,18 @@ class OpenLog:
         self.pool: Final = DiskPool()
         if self.has_cloud:
             store.expect_reads()
+        # Everything that the engine holds after recovery came from disk.
+        self.synced: Final = SyncProgress(engine.head_lsn())
         writer = JournaledWriter(store, recovered.journal)
         self.committer: Final = Committer(
             store,
             writer,
             EngineSource(engine, writer),
             clock=clock,
-            on_durable=on_durable,
+            on_durable=self.synced.on_durable,
             on_full=self._on_full,
             on_failed=on_failed,
         )
-        # Everything that the engine holds after recovery came from disk.
-        self.synced: Final = SyncProgress(engine.head_lsn())
         self.checkpointer: Final = Checkpointer(
             store, engine, self.committer, self.pool.run, now_ns, self.key_sources
         )

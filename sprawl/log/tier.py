@@ -81,9 +81,7 @@ class DiskTier(OpenLog):
         on_failed: Callable[[SprawlError], None],
         new_pruning: Callable[[DiskTier, Engine], Pruning],
     ) -> None:
-        super().__init__(
-            recovered, clock=clock, now_ns=now_ns, on_durable=self._on_durable, on_failed=on_failed
-        )
+        super().__init__(recovered, clock=clock, now_ns=now_ns, on_failed=on_failed)
         self.on_window_sealed: Callable[[], None] = lambda: None
         """Called after each seal. The cloud tier sets it."""
         self.subscriptions: Final = recovered.subscriptions
@@ -95,7 +93,6 @@ class DiskTier(OpenLog):
         self._day: int | None = None
         self._time_saved_at_ns = clock.monotonic_ns()
         self._listener: Listener | None = None
-        self._on_progress: Callable[[], None] | None = None
         self._compaction_task: asyncio.Task[None] | None = None
 
         self.pruning: Final[Pruning] = new_pruning(self, self.engine)
@@ -131,23 +128,17 @@ class DiskTier(OpenLog):
     def start(self, listener: Listener) -> None:
         """Connect the client listener and start the committer."""
         self._listener = listener
-        listener.use_disk(self.committer.wake, self.reader.read_any)
+        listener.use_disk(self.synced.on_appended, self.reader.read_any)
         listener.use_key_lookups(self.key_lookups.start)
         self.key_lookups.on_finished = listener.key_lookup_finished
-        self.synced.request_commit = listener.schedule_tick
+        self.synced.connect(
+            listener=listener,
+            wake_committer=self.committer.wake,
+            sealer=self.sealer,
+            maintenance=self.maintenance,
+        )
         self.committer.start()
         self.checkpointer.submit_job_ids()
-
-    def watch_progress(self, callback: Callable[[], None]) -> None:
-        """Call ``callback`` after every append and after every sync."""
-        assert self._listener is not None, "the disk tier has not been started"
-
-        def wake() -> None:
-            self.committer.wake()
-            callback()
-
-        self._listener.use_disk(wake, self.reader.read_any)
-        self._on_progress = callback
 
     def use_cloud(self, read_cloud: ReadCloud, make_room: MakeRoom) -> None:
         """Connect the cloud tier. ``make_room`` is called every second near the size limit."""
@@ -319,17 +310,6 @@ class DiskTier(OpenLog):
         )
 
     # --- Callbacks of the components ---
-
-    def _on_durable(self, end_lsn: int, mark: int) -> None:
-        assert self._listener is not None
-        self._listener.synced(end_lsn, mark)
-        self.synced.advance(end_lsn)
-        if self._on_progress is not None:
-            self._on_progress()
-        self.synced.wake_waiters()
-        self.sealer.seal_if_full()
-        if end_lsn >= self.maintenance.limit.next_check_lsn:
-            self.maintenance.maintain_early()
 
     def _on_sealed(self) -> None:
         self.on_window_sealed()

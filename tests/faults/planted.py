@@ -80,7 +80,7 @@ def _answer_before_sync() -> None:
     put = Committer._put
 
     def early(self: Committer, commit: Commit) -> None:
-        self._call_on_loop(self._on_durable, commit.end_lsn, commit.tick)
+        self._call_on_loop(self._reporter.report, commit.end_lsn, commit.tick)
         # The event loop sends the responses in this iteration or the next.
         for _ in range(2):
             turned = threading.Event()

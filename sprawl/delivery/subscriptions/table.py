@@ -67,7 +67,6 @@ class SubscriptionTable:
         """Called when this node becomes the owner of a subscription, or replaces it."""
         self.on_change: Callable[[str, SubscriptionConfig, bool], None] = lambda *_: None
         """Takes the name and config of an owned subscription, and whether it was added or removed."""
-        self.retention_holds_count = 0
         """The number of loaded subscriptions that hold retention."""
         self.is_draining = False
         self._by_id: Final[dict[int, LiveSubscription]] = {}
@@ -126,7 +125,6 @@ class SubscriptionTable:
         self._by_id[live.number] = live
         live.open()
         if live.config.hold_retention:
-            self.retention_holds_count += 1
             live.native.hold()
         self._scheduler.activate(live)
         if self._queues.watcher is not None:
@@ -162,7 +160,6 @@ class SubscriptionTable:
 
     def remove(self, live: LiveSubscription) -> None:
         """Unload a subscription, whichever node owns it, and release its retention hold."""
-        self.retention_holds_count -= live.config.hold_retention
         live.native.release_hold()
         del self._by_id[live.number]
         if self.is_owner(live):

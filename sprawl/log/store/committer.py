@@ -23,6 +23,7 @@ from typing import Final, Protocol
 
 from msgspec import Struct
 
+from sprawl._hot.commits import CommitNotifier, CommitReporter
 from sprawl._native import CommitSignal
 from sprawl.errors import DiskFailed, DiskFull, SprawlError, Unavailable
 from sprawl.limits import (
@@ -140,7 +141,6 @@ class Committer:
         self._log_writer = log
         self._source = source
         self._clock = clock
-        self._on_durable = on_durable
         self._on_full = on_full
         self._on_failed = on_failed
         self._loop = asyncio.get_running_loop()
@@ -154,8 +154,7 @@ class Committer:
         self._threads_ended: Final = asyncio.Event()
         # Set when a thread fails or stops with unwritten work. Neither then starts a write.
         self._is_aborted = False
-        self._has_reported_failure = False
-        self._reported_tick = 0
+        self._reporter: Final = CommitReporter(self._signal, on_durable)
         self._next_reader_check_ns = 0
         self._commit_thread: Final = threads.new_thread(
             "sprawl-committer", partial(self._run, self._write_commits)
@@ -164,7 +163,7 @@ class Committer:
 
     def start(self) -> None:
         """Start the threads, which immediately write whatever is pending."""
-        self._loop.add_reader(self._signal.fileno(), self._report_native_commits)
+        self._loop.add_reader(self._signal.fileno(), self._reporter.poll)
         self._commit_thread.start()
         self._job_thread.start()
 
@@ -350,7 +349,7 @@ class Committer:
         if commit.end_lsn > commit.first_lsn:
             self._log_writer.put(commit.first_lsn, commit.parts)
         took_ns = self._clock.monotonic_ns() - began_ns
-        self._call_on_loop(self._report_durable, commit.end_lsn, commit.tick)
+        self._call_on_loop(self._reporter.report, commit.end_lsn, commit.tick)
         stats = self._stats
         stats.commits += 1
         stats.log_bytes += commit.end_lsn - commit.first_lsn
@@ -363,7 +362,7 @@ class Committer:
     def _run_job_thread(self) -> None:
         self._run(self._run_jobs)
         self._commit_thread.join()
-        self._loop.call_soon_threadsafe(self._report_native_commits)
+        self._loop.call_soon_threadsafe(self._reporter.poll)
         self._loop.call_soon_threadsafe(self._threads_ended.set)
 
     def _run_jobs(self) -> bool:
@@ -423,64 +422,36 @@ class Committer:
         self, callback: Callable[..., object], arguments: tuple[object, ...]
     ) -> None:
         try:
-            self._report_native_commits()
+            self._reporter.poll()
         finally:
-            if not self._has_reported_failure:
+            if not self._reporter.is_stopped:
                 callback(*arguments)
 
     def _report_failure(self, failure: SprawlError) -> None:
-        self._has_reported_failure = True
+        self._reporter.is_stopped = True
         self._on_failed(failure)
 
-    def _report_native_commits(self) -> None:
-        """Report the newest commit that native code has written."""
-        if (newest := self._signal.take_synced()) is not None:
-            self._report_durable(*newest)
 
-    def _report_durable(self, end_lsn: int, tick: int) -> None:
-        """Call ``on_durable``, unless a later commit has already been reported."""
-        if tick > self._reported_tick and not self._has_reported_failure:
-            self._reported_tick = tick
-            self._on_durable(end_lsn, tick)
-
-
-class SyncProgress:
+class SyncProgress(CommitNotifier):
     """The synced log position, the tasks that wait for it, and stall detection."""
 
     def __init__(self, synced_lsn: int) -> None:
-        self.request_commit: Callable[[], None] = lambda: None
-        """Schedules a commit of all appends so far. The disk tier sets it when it starts."""
-        self._loop = asyncio.get_running_loop()
-        self._synced_lsn = synced_lsn
-        self._waiters: list[tuple[int, asyncio.Future[None]]] = []
+        self._loop: Final = asyncio.get_running_loop()
         self._stall_detector: Final = _StallDetector()
+        super().__init__(synced_lsn, self._stall_detector)
 
     async def wait(self, end_lsn: int) -> None:
         """Request a commit, and wait until the log is synced up to ``end_lsn``."""
-        if end_lsn > self._synced_lsn:
+        if end_lsn > self.synced_lsn:
             reached: asyncio.Future[None] = self._loop.create_future()
             self._waiters.append((end_lsn, reached))
             # Only the listener's timer would commit a background append, and shutdown stops it.
-            self.request_commit()
+            self.schedule_tick()
             await reached
-
-    def advance(self, end_lsn: int) -> None:
-        """Record that the log is synced up to ``end_lsn``. Call ``wake_waiters`` afterwards."""
-        self._synced_lsn, self._stall_detector.progress_at_s = end_lsn, time.monotonic()
-
-    def wake_waiters(self) -> None:
-        """Resume the tasks whose position has been synced."""
-        if self._waiters:
-            waiters, self._waiters = self._waiters, []
-            for wanted, reached in waiters:
-                if wanted > self._synced_lsn:
-                    self._waiters.append((wanted, reached))
-                elif not reached.done():
-                    reached.set_result(None)
 
     def check_stalled(self, head_lsn: int) -> bool:
         """Return True if data below ``head_lsn`` has waited too long; see ``_StallDetector``."""
-        return self._stall_detector.check(is_waiting=head_lsn > self._synced_lsn)
+        return self._stall_detector.check(is_waiting=head_lsn > self.synced_lsn)
 
 
 class _StallDetector:

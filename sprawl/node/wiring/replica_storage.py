@@ -57,6 +57,7 @@ class ReplicaStorage:
         is_volatile: bool = False,
     ) -> None:
         self.replicas: Final = engine.replicas
+        self.commits: Final = disk.synced
         self._engine = engine
         self._disk = disk
         self.ownership: Final = ownership
@@ -257,23 +258,15 @@ class ReplicaStorage:
                 if is_joining:
                     # After a crash at this point, the binding protocol supplies the identity.
                     await self._cloud.session.adopt(self._verified_identity)
-        self._disk.watch_progress(changed)
-
-    def schedule_tick(self) -> None:
-        """End the current tick soon, so that the entries appended in it are committed."""
-        assert self._listener is not None, "the edge must start before the cluster"
-        self._listener.schedule_tick()
+        self.commits.on_progress = changed
 
     def on_replicated(self, woken: list[int]) -> None:
         """Handle replication progress: send unblocked responses and wake readers.
 
         ``woken`` lists the partitions that have newly readable messages.
         """
-        assert self._listener is not None, "the edge must start before the cluster"
         self.ownership.apply_commits()
-        self._listener.on_replicated(woken)
-        # The memory tier may be unable to accept more entries until a window is sealed.
-        self._disk.sealer.seal_if_full()
+        self.commits.on_replicated(woken)
 
     def fail_pending_commits(self) -> None:
         """Fail the requests that may depend on an aborted entry, with an unknown outcome."""

@@ -120,6 +120,9 @@ class Storage:
         self.engine.synced(end_lsn, mark)
         self.marks.put_nowait(mark)
 
+    def on_replicated(self, woken: list[int]) -> None:
+        """Ignore replication progress, because no response is held."""
+
     def schedule_tick(self) -> None:
         self.engine.end_tick(self.now_ns)
         self.tier.committer.wake()

@@ -3,6 +3,7 @@
 from collections.abc import Awaitable, Callable
 from typing import Protocol
 
+from sprawl._hot.commits import CommitNotifier
 from sprawl._native import Replicas, SlotTable
 from sprawl.cluster.replication.drivers.snapshots import SnapshotStorage
 from sprawl.cluster.subscription_rpc import SubscriptionRpc
@@ -40,6 +41,10 @@ class ReplicatedLog(Protocol):
     @property
     def replicas(self) -> Replicas:
         """The native replication interface of the log."""
+
+    @property
+    def commits(self) -> CommitNotifier:
+        """Reports steady-state progress, which includes no subscription records."""
 
     @property
     def is_replica(self) -> bool:
@@ -120,9 +125,6 @@ class ReplicatedLog(Protocol):
 
         Return the encoded entries and the next sequence, or None if they are no longer stored.
         """
-
-    def schedule_tick(self) -> None:
-        """End the current tick soon, so that the entries appended in it are committed."""
 
     def on_replicated(self, woken: list[int]) -> None:
         """Wake the readers of the ``woken`` partitions, and recheck requests awaiting a commit."""

@@ -82,7 +82,7 @@ class Replication:
         self._unflushed_peers: Final[set[str]] = set()
         self._flushes: Final = FlushScheduler(
             self.replicator,
-            log,
+            log.commits,
             self._loop,
             after_full_flush=self._after_full_flush,
             end_idle=self._idle_timer.interrupt,

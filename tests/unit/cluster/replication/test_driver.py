@@ -49,6 +49,7 @@ def replication_of(node: Node, **members: object) -> Replication:
             corrupt_slots=lambda: 0,
             repairs=Mock(repair_batches=AsyncMock(), **{"quarantined.is_repairing": False}),
         ),
+        commits=Mock(),
         head_lsn=0,
         identity=b"",
         replication_error=AsyncMock(return_value=""),
