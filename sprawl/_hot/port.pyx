@@ -93,7 +93,7 @@ cdef class Port:
         if self.start_key_lookups is not None and self.engine.has_key_lookups():
             for start in self.start_key_lookups:
                 start()
-        if self.send_remote_requests is not None:
+        if self.send_remote_requests is not None and self.engine.has_remote_requests():
             self.send_remote_requests()
         cdef long long elapsed = read_clock(CLOCK_MONOTONIC) - started
         self.tick_time.add(elapsed)

@@ -187,6 +187,9 @@ class RemoteShards:
         self._slots_with_started_shards &= ~slots
         if slots & (self._remote_slots | slots_of(self._live.native.slots)):
             self._coordination.invalidate()
+            if not self._live.native.has_remote:
+                # The queue then serves pulls without calling ``coordinate``.
+                self.coordinate()
             # Pulls no longer do this once all partitions are local.
             self._coordination.update_local()
         if moved := slots & self._remote_slots:

@@ -54,9 +54,8 @@ pub(super) struct Queue<S> {
     /// The waiters whose timeouts were extended for a disk read or an unfinished scan.
     extended: Vec<RequestId>,
     rate_limit: Option<RateLimit>,
-    /// Whether this node owns a sharded subscription. The driver then makes every attempt, because
-    /// it knows the state of the other leaders.
-    pub has_shards: bool,
+    /// Whether this node owns a sharded subscription.
+    has_shards: bool,
     is_paused: bool,
     is_drained: bool,
     is_reading: bool,
@@ -72,6 +71,11 @@ pub(super) struct Queue<S> {
 impl<S: SharedSubscription> Queue<S> {
     pub fn has_remote(&self) -> bool {
         self.subscription.lock().remote_slots().next().is_some()
+    }
+
+    /// Returns whether the driver must make each attempt, because it knows the state of other leaders.
+    pub fn needs_driver(&self) -> bool {
+        self.has_shards && !self.subscription.lock().is_self_contained()
     }
 
     pub fn is_known_empty(&self, now_ns: i64) -> bool {
@@ -254,11 +258,11 @@ impl<S: SharedSubscription> ConsumerQueues<S> {
                 self.events.push(Event::Resume(id));
                 return;
             }
-            let has_shards = queue.has_shards;
+            let needs_driver = queue.needs_driver();
             self.dequeue(first);
             let request = self.requests.get_mut(&first).expect("a waiter is a request");
             request.has_turn = true;
-            if has_shards || request.options.is_task {
+            if needs_driver || request.options.is_task {
                 self.events.push(Event::Turn(first));
                 return;
             }

@@ -221,7 +221,7 @@ impl<S: SharedSubscription> ConsumerQueues<S> {
             Some(queue) if request.options.wait_ns > 0 && queue.is_known_empty(context.now_ns) => {
                 self.enqueue(id, deadline_ns, false);
             }
-            Some(queue) if queue.has_shards => self.events.push(Event::Turn(id)),
+            Some(queue) if queue.needs_driver() => self.events.push(Event::Turn(id)),
             _ => drop(self.attempt(id, RemoteState::default(), context)),
         }
     }

@@ -39,6 +39,10 @@ impl Subscription {
         self.isolation.is_paused = !is_allowed;
     }
 
+    pub(super) fn allows_suspects(&self) -> bool {
+        !self.isolation.is_paused
+    }
+
     /// Returns the index of the partition whose suspect is ready or in flight.
     fn trial_source(&self) -> Option<usize> {
         let trial = self.isolation.current?;

@@ -44,6 +44,8 @@ pub(super) struct Fences {
     claims_epoch: u64,
     /// Reports from other nodes by topic id.
     remote: HashMap<u64, Vec<KeyReport>>,
+    /// Whether the last reports were set by the owner, and had none from another node.
+    is_local: bool,
     next_check_ns: i64,
 }
 
@@ -101,11 +103,19 @@ impl Subscription {
             self.recheck_grown_topics();
         }
         self.fences.remote.clear();
+        self.fences.is_local = is_owner && reports.is_empty();
         let (claims, reports): (_, Vec<_>) = reports.into_iter().partition(KeyClaims::is_claims_report);
         self.claims.apply(claims, !is_owner);
         for report in reports {
             self.fences.remote.entry(report.topic_id).or_default().push(report);
         }
+    }
+
+    /// Returns `true` if this node owns the subscription, serves all its partitions, and has lifted the
+    /// constraints of other leaders.
+    #[must_use]
+    pub fn is_self_contained(&self) -> bool {
+        self.fences.is_local && self.allows_suspects() && self.remote_slots().next().is_none()
     }
 
     /// Fences the keyed records of grown topics again, because a delayed record may be leased without a claim.
