@@ -113,6 +113,7 @@ class Dispatcher:
 
     def disconnected(self, protocol: Connection) -> None:
         """Cancel the request of a client that has disconnected."""
+        self._direct_path.disconnected(protocol)
         if not self._consumers.disconnected(protocol):
             self._asgi.disconnected(protocol)
 

@@ -2,6 +2,10 @@
 
 import json
 import re
+import signal
+import socket
+import struct
+import time
 from collections import Counter
 from collections.abc import Iterator
 from contextlib import ExitStack, closing
@@ -14,6 +18,7 @@ import pytest
 from sprawl._native import slot_of
 from tests.support.api.calls import call
 from tests.support.api.raw_http import Wire, exchange, json_of, next_response, request
+from tests.support.api.tiers import post
 from tests.support.nodes.cluster import Nodes
 from tests.support.nodes.process import NodeProcess
 from tests.support.nodes.sharded import slot_rows, start_sharded
@@ -248,3 +253,34 @@ def test_a_delegate_checks_access_rules(nodes, tmp_path):
             for verb in ("pull", "ack"):
                 assert exchange(wire, worker.encode(verb, as_other, ack_ids=ids)).status == 403
             assert worker.post("ack", as_admin, ack_ids=ids)["results"] == ["ok"]
+
+
+def test_other_leaders_do_not_starve_the_jobs_that_the_owner_has_on_disk(queue):
+    owner = queue.owner
+    queue.publish(owner, 50)
+    post(owner.node, "/store/tiers", {"topic": queue.name, "tier": "disk"}).raise_for_status()
+    queue.publish(queue.others[0], 400)
+    payloads = (message["payload"] for _ in range(300) for message in owner.pull())
+    assert owner.node.name in payloads
+
+
+def test_direct_pull_leases_nothing_after_its_client_has_disconnected(queue, cluster):
+    worker = queue.others[0]
+    queue.publish(worker, 3_000)
+    acked, *held = worker.pull_until_direct() + worker.pull_until_direct()
+    followers = [node for node in cluster if node is not worker.node]
+    with socket.create_connection(("127.0.0.1", worker.node.port)) as connection:
+        connection.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+        # The pull waits for the commit of its ack until after the reset.
+        for node in followers:
+            node.signal(signal.SIGSTOP)
+        try:
+            connection.sendall(worker.encode("pull", max=7, ack_ids=ack_ids([acked])))
+            time.sleep(0.1)
+            connection.close()
+            time.sleep(0.1)
+        finally:
+            for node in followers:
+                node.signal(signal.SIGCONT)
+    time.sleep(0.5)
+    assert queue.call("GET").json()["in_flight"] <= len(held) + 1

@@ -357,9 +357,9 @@ impl ConsumerQueues {
     fn start(&self, id: RequestId, has_acked: bool, times: Times) {
         self.run(times, |queues, context| {
             if has_acked {
-                queues.start_after_acks(id, Vec::new(), context)
+                queues.start_after_acks(id, Vec::new(), context);
             } else {
-                queues.start(id, context)
+                queues.start(id, context);
             }
         });
     }

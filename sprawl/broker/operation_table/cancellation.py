@@ -79,6 +79,9 @@ async def cancel_as_leader(
     if isinstance(found, MessageState):
         return found
     state = await state_of(broker.engine, broker.disk_waits, live, request, found)
+    if state.name == "settled" and live.has_unwritten_acks:
+        await live.wait_until_appended()
+        await broker.wait_durable()
     if state.name in {"missing", "filtered", "settled", "invalid_progress"}:
         return state
     if live.is_closed:

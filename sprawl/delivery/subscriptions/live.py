@@ -43,7 +43,7 @@ NEVER_NS: Final = (1 << 63) - 1
 
 
 type _Step = tuple[bytes, int, bytes] | Completion | SprawlError | bool | None
-"""What a task's pull continues with: a batch, the end of its wait, an error, whether to poll all of
+"""The next step of a task's pull: a batch, the end of its wait, an error, whether to poll all of
 the other leaders, or None for another attempt."""
 
 
@@ -137,7 +137,7 @@ class LiveSubscription:
         has_disk: bool,
         on_nacked: Callable[[LiveSubscription], None],
     ) -> None:
-        """Wrap ``native``, the subscription's Rust state machine. It serves nobody until ``open``.
+        """Wrap ``native``, the subscription's Rust state machine. Call ``open`` before any pull.
 
         ``revision`` is its configuration version if sharded, else 0. It updates the node's metric
         ``counters``, and calls ``on_nacked`` after a consumer has reported failures.

@@ -11,6 +11,7 @@ from typing import Final, NamedTuple
 
 import orjson
 
+from sprawl._hot.consumers import Request
 from sprawl._hot.interfaces import Connection, ParsedRequest
 from sprawl._native import Completion, ConsumerRequest
 from sprawl.delivery.push.endpoint import Spawn
@@ -50,6 +51,7 @@ class DirectPullPath:
         self._spawn: Final = spawn
         self._respond: Final = respond
         self._reject: Final = reject
+        self._pulls: Final[dict[Connection, Request]] = {}
 
     def handle(self, connection: Connection, request: ParsedRequest) -> None:
         """Serve or forward a request."""
@@ -76,6 +78,11 @@ class DirectPullPath:
         else:
             _forward(connection, request, node_id)
 
+    def disconnected(self, connection: Connection) -> None:
+        """Cancel the pull, if any, of a client that has disconnected."""
+        if (queued := self._pulls.pop(connection, None)) is not None:
+            queued.cancel()
+
     async def _serve(self, call: _Call) -> None:
         connection, _, parsed, delegate = call
         if (queued := delegate.live.queue.open_request(parsed, connection)) is None:
@@ -97,6 +104,8 @@ class DirectPullPath:
             _forward(connection, call.request)
             return
         queued.restrict_to_shard(min(SHARD_READ_WAIT_S, remaining_s))
+        if parsed.is_pull:
+            self._pulls[connection] = queued
         has_freed = queued.start_parsed(parsed)
         if parsed.has_acks:
             delegate.record_acks(has_freed=has_freed)
@@ -104,6 +113,7 @@ class DirectPullPath:
     def _end(self, call: _Call, result: Completion | SprawlError) -> None:
         connection, request, parsed, delegate = call
         if parsed.is_pull:
+            self._pulls.pop(connection, None)
             has_leased = isinstance(result, Completion) and result.has_messages
             delegate.record_pull(parsed.worker_name, connection.peer[0], has_leased=has_leased)
         if isinstance(result, SprawlError):

@@ -22,3 +22,15 @@ async def test_automatic_ack_causes_a_pull_only_if_it_unblocks_messages(log):
         log.owner.all.acks.auto_ack_sent(live, options)
         await log.settle()
         assert live.shards.may_have_messages == has_more
+
+
+async def test_pull_that_has_polled_the_shards_waits_behind_earlier_ones(log):
+    await filled(log, "a1", "b1", start="latest")
+    first = await log.waiting()
+    live = log.owner.all.table.get("work")
+    live.shards._slots_to_poll |= live.shards._remote_slots
+    second = await log.waiting()
+    await log.until(lambda: live.consumers_count == 2)
+    await publish(log, "a2")
+    assert first.done() and not second.done()
+    second.cancel()

@@ -261,7 +261,7 @@ impl<S: SharedSubscription> ConsumerQueues<S> {
             let needs_driver = queue.needs_driver();
             self.dequeue(first);
             let request = self.requests.get_mut(&first).expect("a waiter is a request");
-            request.has_turn = true;
+            (request.has_turn, request.is_first) = (true, true);
             if needs_driver || request.options.is_task {
                 self.events.push(Event::Turn(first));
                 return;
@@ -413,7 +413,7 @@ impl<S: SharedSubscription> ConsumerQueues<S> {
             has_credit && queue.is_exhausted() && !queue.is_drained
         });
         if can_wait {
-            self.enqueue(id, request.deadline_ns, false);
+            self.enqueue(id, request.deadline_ns);
         }
         can_wait
     }
@@ -428,7 +428,10 @@ impl<S: SharedSubscription> ConsumerQueues<S> {
     ) -> Option<Batch> {
         self.expire(id, context);
         let credit = self.queues.get(&id)?.credit(options, remote_in_flight)?;
-        self.lease(id, options.limits, credit, None, context)
+        let batch = self.lease(id, options.limits, credit, None, context);
+        // Otherwise the messages of other leaders could starve the local ones that are on disk.
+        self.read_ahead(id);
+        batch
     }
 
     /// Decides the next step of a pull. Also returns whether the next waiter must be woken.
@@ -472,6 +475,7 @@ impl<S: SharedSubscription> ConsumerQueues<S> {
                 self.restore_deadlines(queue_id);
             }
             if options.is_task {
+                self.requests.entry(id).and_modify(|request| request.is_first = false);
                 return (Attempt::Leased(batch), wakes_next);
             }
             self.complete(id, Some(batch), now_ns);
@@ -502,7 +506,7 @@ impl<S: SharedSubscription> ConsumerQueues<S> {
             queue.extended.retain(|other| self.requests.contains_key(other));
             queue.extended.push(id);
         }
-        self.enqueue(id, until_ns, had_turn);
+        self.enqueue(id, until_ns);
         (Attempt::Pending, false)
     }
 
@@ -536,12 +540,12 @@ impl<S: SharedSubscription> ConsumerQueues<S> {
         }
     }
 
-    pub(super) fn enqueue(&mut self, id: RequestId, until_ns: i64, is_first: bool) {
+    pub(super) fn enqueue(&mut self, id: RequestId, until_ns: i64) {
         let request = self.requests.get_mut(&id).expect("it is being served");
         let queue = self.queues.get_mut(&request.queue).expect("it is being served");
         request.state = State::Queued { until_ns };
         self.timers.insert((until_ns, Timer::Timeout(id)));
-        if is_first {
+        if std::mem::take(&mut request.is_first) {
             queue.waiters.push_front(id);
         } else {
             queue.waiters.push_back(id);
@@ -558,7 +562,7 @@ impl<S: SharedSubscription> ConsumerQueues<S> {
             self.complete(id, None, monotonic_ns);
             return;
         }
-        request.state = State::AwaitingCredit { until_ns };
+        (request.state, request.is_first) = (State::AwaitingCredit { until_ns }, false);
         self.timers.insert((until_ns, Timer::Timeout(id)));
         queue.awaiting_credit.push_back(id);
     }

@@ -150,6 +150,8 @@ pub(super) struct Request {
     pub deadline_ns: i64,
     /// Whether it has been woken for messages, which the next waiter must get if this one leaves.
     pub has_turn: bool,
+    /// Whether it was woken as the first waiter, and keeps that place if it finds nothing.
+    pub is_first: bool,
     pub has_polled_shards: bool,
     pub remote_in_flight: (i64, i64),
     /// Set while it is `AtShards` if it must not continue afterwards.
@@ -180,6 +182,7 @@ impl<S: SharedSubscription> ConsumerQueues<S> {
             state: State::Opened,
             deadline_ns: 0,
             has_turn: false,
+            is_first: false,
             has_polled_shards: false,
             remote_in_flight: (0, 0),
             is_stopped: false,
@@ -219,7 +222,7 @@ impl<S: SharedSubscription> ConsumerQueues<S> {
         match self.queues.get(&queue_id) {
             // Another attempt would find nothing, and would seal the batches of this tick early.
             Some(queue) if request.options.wait_ns > 0 && queue.is_known_empty(context.now_ns) => {
-                self.enqueue(id, deadline_ns, false);
+                self.enqueue(id, deadline_ns);
             }
             Some(queue) if queue.needs_driver() => self.events.push(Event::Turn(id)),
             _ => drop(self.attempt(id, RemoteState::default(), context)),
@@ -265,7 +268,8 @@ impl<S: SharedSubscription> ConsumerQueues<S> {
 
     /// Fails a request whose acks or leases may not be durable.
     pub fn abort(&mut self, id: RequestId, failure: Failure, context: &mut Context<'_>) {
-        if self.requests.contains_key(&id) {
+        if let Some(request) = self.requests.get_mut(&id) {
+            request.awaits_acks = false;
             self.events.push(Event::Failed(id, failure));
             self.cancel(id, context);
         }
