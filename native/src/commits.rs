@@ -5,13 +5,13 @@
 //! compete with the event loop for the GIL. Commits are reported after fsync and in log order.
 use crate::journal::CommitWriter;
 use crate::slice::Slice;
-use crate::state::EngineState;
+use crate::state::{EngineState, locked};
 use pyo3::prelude::*;
 use sprawl_core::log::GroupCommit;
 use std::io::{Error, Read, Write};
 use std::os::fd::AsRawFd;
 use std::os::unix::net::UnixStream;
-use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
+use std::sync::{Condvar, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 const BUCKETS: usize = 40;
@@ -50,11 +50,6 @@ pub struct CommitSignal {
     completed: Mutex<Completed>,
     near: UnixStream,
     far: UnixStream,
-}
-
-/// Locks a mutex, ignoring poisoning because the state is plain data.
-pub fn locked<T>(state: &Mutex<T>) -> MutexGuard<'_, T> {
-    state.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[pymethods]

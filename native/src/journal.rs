@@ -1,7 +1,7 @@
 //! Journal file I/O, and the choice between the journal and a log file for each commit.
-use crate::commits::locked;
 use crate::log_files::{ExtentWriter, evict, os_error, sync_linked};
 use crate::slice::View;
+use crate::state::locked;
 use pyo3::prelude::*;
 use pyo3::types::PyBytes;
 use sprawl_core::disk::{self, JOURNAL_PAGE_LEN, JOURNAL_RECORD_HEADER_LEN};

@@ -1,9 +1,9 @@
 //! Reads pages of batches from the log files in one call without the GIL.
-use crate::commits::locked;
 use crate::log_files::{AlignedBuffer, DirectReader, ExtentReader, FileRange, os_error};
 use crate::named_tuples::ReadRequest;
 use crate::read_plan::{PageSet, ReadPlan};
 use crate::reader::{Page, want_of};
+use crate::state::locked;
 use pyo3::prelude::*;
 use sprawl_core::arena::{Chunk, Slice, Tail};
 use sprawl_core::envelope::{ENVELOPE_LEN, Envelope};

@@ -1,6 +1,6 @@
 //! Reads single records from the log files for a subscription, in one call without the GIL.
-use crate::commits::locked;
 use crate::log_files::{ExtentReader, FileRange};
+use crate::state::locked;
 use pyo3::prelude::*;
 use sprawl_core::delivery::record_read as core;
 use std::sync::{Arc, Mutex};

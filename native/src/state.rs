@@ -6,6 +6,11 @@ use sprawl_core::edge::{self, Edge};
 use std::collections::HashMap;
 use std::sync::{Mutex, MutexGuard, PoisonError, TryLockError};
 
+/// Locks a mutex, ignoring poisoning because the state is plain data.
+pub fn locked<T>(state: &Mutex<T>) -> MutexGuard<'_, T> {
+    state.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
 /// A cached read result, shared within a tick by readers at the same position.
 pub struct Shared {
     /// `None` if the read skipped every record it scanned.

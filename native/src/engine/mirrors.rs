@@ -1,6 +1,5 @@
 //! Lists mirror topics, and converts the setting `mirror` from and to a Python dict.
-use super::LogMirrors;
-use super::topic_config::member;
+use super::{LogMirrors, member};
 use pyo3::prelude::*;
 use pyo3::types::PyDict;
 use sprawl_core::log::{Mirror, Topic};

@@ -35,6 +35,7 @@ pub use keys::{JobIdReload, KeySearch};
 use crate::errors::to_py;
 use crate::state::{EngineState, Inner};
 use pyo3::prelude::*;
+use pyo3::types::PyDict;
 use sprawl_core::edge::Edge;
 use sprawl_core::edge::allowed_hosts::AllowedHosts;
 use sprawl_core::edge::rate_limits::Admission;
@@ -205,5 +206,16 @@ fn cloud_range(range: &PartitionRange) -> CloudRange {
         oldest_ns: range.oldest_ns,
         newest_ns: range.newest_ns,
         last_expiry_ns: range.last_expiry_ns,
+    }
+}
+
+/// Returns a member of a dict of settings, or `current` if it is absent or `None`.
+fn member<'py, T>(config: &Bound<'py, PyDict>, name: &str, current: T) -> PyResult<T>
+where
+    T: for<'a> FromPyObject<'a, 'py, Error = PyErr>,
+{
+    match config.get_item(name)? {
+        Some(value) if !value.is_none() => value.extract(),
+        _ => Ok(current),
     }
 }

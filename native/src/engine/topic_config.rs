@@ -1,5 +1,5 @@
 //! Converts a topic's settings from and to Python dicts.
-use super::LogTopics;
+use super::{LogTopics, member};
 use crate::errors::to_py;
 use pyo3::prelude::*;
 use pyo3::types::{PyBool, PyDict, PyString};
@@ -143,16 +143,6 @@ fn set_tagged(members: &Bound<'_, PyDict>, name: &str, value: &TaggedValue) -> P
         TaggedValue::Boolean(value) => members.set_item(name, value),
         TaggedValue::Integer(value) => members.set_item(name, value),
         TaggedValue::Text(value) => members.set_item(name, value),
-    }
-}
-
-pub(super) fn member<'py, T>(config: &Bound<'py, PyDict>, name: &str, current: T) -> PyResult<T>
-where
-    T: for<'a> FromPyObject<'a, 'py, Error = PyErr>,
-{
-    match config.get_item(name)? {
-        Some(value) if !value.is_none() => value.extract(),
-        _ => Ok(current),
     }
 }
 

@@ -1,6 +1,6 @@
 //! The folder of log files, with a bounded cache of open descriptors.
 use super::{os_error, sys};
-use crate::commits::locked;
+use crate::state::locked;
 use pyo3::prelude::*;
 use sprawl_core::disk::extent::{Extent, ExtentKind, FileHeader, PAGE_LEN};
 use std::collections::VecDeque;

@@ -1,8 +1,8 @@
 //! Appends extents to log files.
 use super::direct_writer::DirectWriter;
 use super::{os_error, sync_linked, sys};
-use crate::commits::locked;
 use crate::slice::View;
+use crate::state::locked;
 use pyo3::prelude::*;
 use sprawl_core::disk::extent::{Extent, ExtentKind, PAGE_LEN, Span, spans_of_entries};
 use std::fs::{File, OpenOptions};
