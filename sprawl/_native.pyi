@@ -3022,15 +3022,15 @@ class Subscription:
 
     @property
     def fenced_topics(self) -> list[int]:
-        """Ids of the topics whose ``key_reports`` are needed, including one for ``key_claims``."""
+        """Ids of the topics whose ``key_reports`` are needed, including one for ``key_locks``."""
 
     def key_reports(
         self, topic_ids: Sequence[int], keys_max: int, now_ns: int
     ) -> list[tuple[int, list[int], int, list[tuple[int, int]]]]:
         """Report at most ``keys_max`` unsettled keys in the local partitions of grown topics."""
 
-    def key_claims(self) -> list[tuple[int, list[int], int, list[tuple[int, int]]]]:
-        """Report the owner's claims on keys, or a shard's requests for claims, if there are any.
+    def key_locks(self) -> list[tuple[int, list[int], int, list[tuple[int, int]]]]:
+        """Report the owner's key locks, or a shard's requests for locks, if there are any.
 
         Each must add this to its key reports in every pull between them.
         """
@@ -3040,7 +3040,7 @@ class Subscription:
         allows_suspects: bool,
         reports: Sequence[tuple[int, list[int], int, list[tuple[int, int]]]],
         is_owner: bool,
-        claims_epoch: int,
+        locks_epoch: int,
     ) -> None:
         """Set whether this node may deliver suspects, and the key reports of the other nodes."""
 

@@ -305,25 +305,19 @@ impl Subscription {
             .collect()
     }
 
-    fn key_claims(&self) -> Vec<PyKeyReport> {
+    fn key_locks(&self) -> Vec<PyKeyReport> {
         let inner = self.engine.get().lock();
-        let claims = self.lock().subscription.key_claims(&inner.edge.log).into_iter();
-        claims.map(|report| (report.topic_id, report.partitions, report.until_ns, report.keys)).collect()
+        let locks = self.lock().subscription.key_locks(&inner.edge.log).into_iter();
+        locks.map(|report| (report.topic_id, report.partitions, report.until_ns, report.keys)).collect()
     }
 
-    fn coordinate(
-        &self,
-        allows_suspects: bool,
-        reports: Vec<PyKeyReport>,
-        is_owner: bool,
-        claims_epoch: u64,
-    ) {
+    fn coordinate(&self, allows_suspects: bool, reports: Vec<PyKeyReport>, is_owner: bool, locks_epoch: u64) {
         let report =
             |(topic_id, partitions, until_ns, keys)| KeyReport { topic_id, partitions, until_ns, keys };
         let subscription = &mut self.lock().subscription;
         subscription.allow_suspects(allows_suspects);
         subscription.key_rates().set_remote_owner(!is_owner);
-        subscription.set_key_reports(reports.into_iter().map(report).collect(), is_owner, claims_epoch);
+        subscription.set_key_reports(reports.into_iter().map(report).collect(), is_owner, locks_epoch);
     }
 
     fn take_key_usage(&self) -> Vec<u8> {

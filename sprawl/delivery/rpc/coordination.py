@@ -21,7 +21,7 @@ WITHHELD_PULL_ROUNDS: Final = 3
 """Rounds of pulls that a withheld message needs: find it, collect the reports, deliver it."""
 
 _REPORTED_KEYS_MAX: Final = 4_096
-# The topic id of a shard's requests for claims; see `key_claims.rs`.
+# The topic id of a shard's requests for locks; see `key_locks.rs`.
 _KEY_REQUESTS: Final = 2**64 - 2
 # A partition's requests can end this long before the owner learns that its leader has changed.
 _LEADER_CHANGE_NS: Final = 30 * SECOND_NS
@@ -31,9 +31,7 @@ def follow_directive(
     native: Subscription, directive: Directive, now_ns: Callable[[], int], *, is_owner: bool
 ) -> None:
     """Apply the subscription owner's cross-partition delivery constraints to local partitions."""
-    native.coordinate(
-        directive.allows_suspects, directive.reports, is_owner, directive.claims_epoch
-    )
+    native.coordinate(directive.allows_suspects, directive.reports, is_owner, directive.locks_epoch)
     if directive.key_rates:
         native.apply_key_rate_updates(directive.key_rates, now_ns())
 
@@ -47,7 +45,7 @@ def report_withheld(native: Subscription, wanted_topics: list[int], now_ns: int)
     usage = native.take_key_usage()
     if not (wanted_topics or native.has_suspects or native.fenced_topics):
         return Withheld(key_usage=usage) if usage else None
-    reports = native.key_reports(wanted_topics, _REPORTED_KEYS_MAX, now_ns) + native.key_claims()
+    reports = native.key_reports(wanted_topics, _REPORTED_KEYS_MAX, now_ns) + native.key_locks()
     return Withheld(native.has_suspects, native.fenced_topics, reports, usage)
 
 
@@ -72,7 +70,7 @@ class Coordination:
         self._key_rate_versions: Final[dict[str | None, int]] = {}
         self._seeks_in_progress = 0
         # The directive for when nothing is withheld. Its epoch differs from an earlier owner's.
-        self._default_directive = Directive(allows_suspects=False, claims_epoch=now_ns())
+        self._default_directive = Directive(allows_suspects=False, locks_epoch=now_ns())
         self._was_active = False
         self._inactive_since_ns = 0
         self.generation = 0
@@ -93,7 +91,7 @@ class Coordination:
             follow_directive(self._native, directive, self._now_ns, is_owner=True)
         else:
             self._withheld_by_node.clear()
-            self._native.coordinate(True, (), True, self._default_directive.claims_epoch)
+            self._native.coordinate(True, (), True, self._default_directive.locks_epoch)
 
     def build_directive(self, node_id: str | None) -> Directive:
         """Build the cross-partition delivery constraints for the next pull from a node."""
@@ -119,10 +117,10 @@ class Coordination:
         if node_id == self._node_id:
             reports = self._reports_for(node_id, [*own.fenced_topics, *wanted])
         else:
-            reports = self._reports_for(node_id, own.fenced_topics) + self._native.key_claims()
+            reports = self._reports_for(node_id, own.fenced_topics) + self._native.key_locks()
         allows_suspects = node_id == self._node_delivering_suspects
         return Directive(
-            allows_suspects, sorted(wanted), reports, self._default_directive.claims_epoch
+            allows_suspects, sorted(wanted), reports, self._default_directive.locks_epoch
         )
 
     def _reports_for(self, node_id: str | None, topics: list[int]) -> list[KeyReport]:
@@ -152,7 +150,7 @@ class Coordination:
         else:
             self._withheld_by_node[node_id] = replace(withheld, reports=_key_requests(withheld))
         if had_reports or self._withheld_by_node:
-            # The next directive must have the claims that follow from this report.
+            # The next directive must have the locks that follow from this report.
             self.update_local()
 
     def retain(self, leaders: AbstractSet[str | None]) -> None:
@@ -172,9 +170,9 @@ class Coordination:
         }
         inactive_ns = 0 if self._was_active else self._now_ns() - self._inactive_since_ns
         if self.is_active or inactive_ns < _LEADER_CHANGE_NS:
-            # A new leader restores leases without their claims.
-            epoch = max(self._default_directive.claims_epoch + 1, self._now_ns())
-            self._default_directive = replace(self._default_directive, claims_epoch=epoch)
+            # A new leader restores leases without their locks.
+            epoch = max(self._default_directive.locks_epoch + 1, self._now_ns())
+            self._default_directive = replace(self._default_directive, locks_epoch=epoch)
 
     @contextmanager
     def seek_in_progress(self) -> Iterator[None]:

@@ -71,14 +71,14 @@ class Directive(Struct, frozen=True, array_like=True):
 
     ``allows_suspects`` lets this leader deliver messages that may crash their consumer.
     ``wanted_topics`` requests its unacked keys, and ``reports`` has those of the other leaders.
-    ``claims_epoch`` changes when the owner may have lost requests for claims on keys.
+    ``locks_epoch`` changes when the owner may have lost requests for key locks.
     ``key_rates`` has the changed token buckets of ``max_rate_per_key``; see ``key_rates.rs``.
     """
 
     allows_suspects: bool = True
     wanted_topics: list[_U64] = []
     reports: list[KeyReport] = []
-    claims_epoch: _U64 = 0
+    locks_epoch: _U64 = 0
     key_rates: bytes = b""
 
 

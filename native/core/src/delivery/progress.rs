@@ -453,7 +453,7 @@ impl Progress {
         let had_key = !open.was_delayed || open.attempts.delivered > 0 && open.status != Status::Ready;
         let is_ordered = by_key && open.key != 0 && had_key;
         let is_first =
-            !is_ordered || self.keys.reclaim_key(&self.open, offset, open.origin(), open.is_detached);
+            !is_ordered || self.keys.reacquire_key(&self.open, offset, open.origin(), open.is_detached);
         if is_first {
             self.open.insert(offset, open);
         } else {

@@ -16,7 +16,7 @@ mod burst;
 mod crash_isolation;
 mod in_flight;
 mod inspect;
-mod key_claims;
+mod key_locks;
 mod lag;
 mod listing;
 mod local_partition;
@@ -120,7 +120,7 @@ pub struct Subscription {
     /// Whether the last pull found nothing to deliver.
     was_idle: bool,
     fences: partition_growth::Fences,
-    claims: key_claims::KeyClaims,
+    locks: key_locks::KeyLocks,
     key_rates: KeyRates,
     isolation: crash_isolation::Isolation,
 }
@@ -165,7 +165,7 @@ impl Subscription {
             has_freed: false,
             was_idle: false,
             fences: partition_growth::Fences::default(),
-            claims: key_claims::KeyClaims::default(),
+            locks: key_locks::KeyLocks::default(),
             isolation: crash_isolation::Isolation::default(),
         }
     }
@@ -227,7 +227,7 @@ impl Subscription {
         }
         let source = &mut self.sources[at as usize];
         source.progress.park_retries(&self.policy);
-        self.claims.note_change(at, source.is_redrive || source.progress.open.has_claimants);
+        self.locks.note_change(at, source.is_redrive || source.progress.open.has_contenders);
         // With a retention hold, skipped records must be persisted too so that the hold advances.
         let is_behind =
             (self.holding.is_some() || self.is_followed) && source.held != source.progress.kept_from();
@@ -257,7 +257,7 @@ impl Subscription {
     /// Rebuilds all queues after partitions were reindexed or repositioned.
     fn rebuild_queues(&mut self) {
         self.fences.invalidate();
-        self.claims.invalidate();
+        self.locks.invalidate();
         self.forget_ended_trial();
         self.reads.clear_queue();
         self.due.clear();

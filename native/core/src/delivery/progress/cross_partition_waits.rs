@@ -1,6 +1,6 @@
 //! Withholds records that this partition could deliver, but that must wait for other partitions.
 //!
-//! The subscription decides when a record is released; see its `partition_growth`, `key_claims` and
+//! The subscription decides when a record is released; see its `partition_growth`, `key_locks` and
 //! `crash_isolation` modules. None of this state is persisted: a withheld record is saved as ready.
 
 use super::{Open, Parked, Policy, Progress, Status};
@@ -47,11 +47,11 @@ impl Progress {
     }
 
     /// Returns the append time and key hash of the oldest unsettled record of each key. A delayed
-    /// record that is leased without a claim has the time 0.
+    /// record that is leased without a lock has the time 0.
     pub(crate) fn unsettled_keys(&self) -> impl Iterator<Item = (i64, u64)> + '_ {
         let open = self.open.values().filter_map(|open| {
-            let is_unclaimed = !open.is_claimant && matches!(open.status, Status::InFlight { .. });
-            let since_ns = if open.was_delayed { is_unclaimed.then_some(0)? } else { open.since_ns };
+            let lacks_lock = !open.is_contender && matches!(open.status, Status::InFlight { .. });
+            let since_ns = if open.was_delayed { lacks_lock.then_some(0)? } else { open.since_ns };
             Some((since_ns, open.key))
         });
         let parked = self.parked_in_order().take(REPORTED_PARKED_MAX);
@@ -84,16 +84,16 @@ impl Progress {
         self.parked.iter_from(from).map(|(_, parked)| parked).filter(|parked| parked.ordering_key() != 0)
     }
 
-    /// Returns the keys of the claimants that are leased or about to be, of which at most `fenced_max` wait. With
-    /// `is_redrive`, every record is a claimant.
-    pub(crate) fn claimant_keys(
+    /// Returns the keys of the contenders that are leased or about to be, of which at most `fenced_max` wait. With
+    /// `is_redrive`, every record is a contender.
+    pub(crate) fn contender_keys(
         &self,
         is_redrive: bool,
         fenced_max: usize,
     ) -> impl Iterator<Item = u64> + '_ {
         let mut fenced_count = 0;
         let is_active = move |open: &&Open| match open.status {
-            _ if open.key == 0 || !(is_redrive || open.is_claimant) => false,
+            _ if open.key == 0 || !(is_redrive || open.is_contender) => false,
             Status::Waiting { .. } | Status::Dead(_) => false,
             Status::Fenced => {
                 fenced_count += 1;

@@ -108,7 +108,7 @@ impl KeyOrder {
 
     /// Makes a record the blocker of its key. If an earlier record is unsettled, it queues the record
     /// instead and returns `false`.
-    fn claim_key(&mut self, records: &OpenRecords, offset: u64, key: u64, is_detached: bool) -> bool {
+    fn acquire_key(&mut self, records: &OpenRecords, offset: u64, key: u64, is_detached: bool) -> bool {
         let Some(oldest) = self.oldest_of_key(key) else {
             self.set_blocker(key, offset);
             return true;
@@ -138,8 +138,8 @@ impl KeyOrder {
         }
     }
 
-    /// Like [`KeyOrder::claim_key`], for a restored record of any kind.
-    pub(super) fn reclaim_key(
+    /// Like [`KeyOrder::acquire_key`], for a restored record of any kind.
+    pub(super) fn reacquire_key(
         &mut self,
         records: &OpenRecords,
         offset: u64,
@@ -150,7 +150,7 @@ impl KeyOrder {
             self.set_delayed_blocker(origin.key, offset);
             return true;
         }
-        self.claim_key(records, offset, origin.key, is_detached || origin.was_delayed)
+        self.acquire_key(records, offset, origin.key, is_detached || origin.was_delayed)
     }
 
     pub(super) fn set_blocker(&mut self, key: u64, offset: u64) {

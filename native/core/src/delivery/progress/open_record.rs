@@ -94,8 +94,8 @@ pub(super) struct Open {
     pub is_in_order: bool,
     /// Whether it was published with a delay.
     pub was_delayed: bool,
-    /// Whether it is a delayed record that must claim its key from the other partitions.
-    pub is_claimant: bool,
+    /// Whether it is a delayed record that must lock its key from the other partitions.
+    pub is_contender: bool,
     /// Whether the progress record stores its [`Origin`], so that a restore need not read it.
     pub is_detached: bool,
     /// Whether it counts as active for its key in fair delivery.
@@ -115,7 +115,7 @@ impl Open {
             lease: LeaseInfo::default(),
             is_in_order: false,
             was_delayed: origin.was_delayed,
-            is_claimant: false,
+            is_contender: false,
             is_detached: false,
             has_turn: false,
         }

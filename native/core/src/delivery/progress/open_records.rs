@@ -24,8 +24,8 @@ pub(crate) struct OpenRecords {
     pub(super) due_ns: i64,
     /// Consumer id and size of each record that is no longer in flight.
     pub(super) released: Vec<(u32, u32)>,
-    /// Whether a record may be a claimant that is leased or about to be.
-    pub(crate) has_claimants: bool,
+    /// Whether a record may be a contender that is leased or about to be.
+    pub(crate) has_contenders: bool,
     /// Whether the records are stored in the progress pages, and which have changed since the last page.
     is_paged: bool,
     changed: BTreeSet<u64>,
@@ -43,7 +43,7 @@ impl Default for OpenRecords {
             inherited_count: 0,
             due_ns: i64::MAX,
             released: Vec::new(),
-            has_claimants: false,
+            has_contenders: false,
             is_paged: false,
             changed: BTreeSet::new(),
         }
@@ -236,12 +236,12 @@ impl OpenRecords {
         must_wait
     }
 
-    /// Returns `true` if a ready record must claim its key. A delayed one must from the first time that it `may_have_moved`.
-    pub(crate) fn mark_claimant(&mut self, offset: u64, may_have_moved: bool) -> bool {
+    /// Returns `true` if a ready record must lock its key. A delayed one must from the first time that it `may_have_moved`.
+    pub(crate) fn mark_contender(&mut self, offset: u64, may_have_moved: bool) -> bool {
         let open = self.by_offset.get_mut(&offset).expect("a ready record is open");
-        open.is_claimant |= may_have_moved && open.was_delayed && open.key != 0;
-        self.has_claimants |= open.is_claimant;
-        open.is_claimant
+        open.is_contender |= may_have_moved && open.was_delayed && open.key != 0;
+        self.has_contenders |= open.is_contender;
+        open.is_contender
     }
 
     /// Makes the records wait for other partitions again before their next delivery.
@@ -250,12 +250,12 @@ impl OpenRecords {
     }
 
     /// Withholds a ready record until [`OpenRecords::unfence`] finds its key free.
-    pub(crate) fn fence_for_claim(&mut self, offset: u64) {
+    pub(crate) fn fence_for_lock(&mut self, offset: u64) {
         self.set_status(offset, Status::Fenced);
     }
 
     /// Releases the fenced records whose key hash and append time pass `is_in_order`, and whose key `is_free`,
-    /// given whether they are claimants. Returns `true` if there were any.
+    /// given whether they are contenders. Returns `true` if there were any.
     pub(crate) fn unfence(
         &mut self,
         is_in_order: impl Fn(u64, i64) -> bool,
@@ -264,7 +264,7 @@ impl OpenRecords {
         let before = self.fenced_count;
         for (offset, open) in &mut self.by_offset {
             let is_next = || open.is_in_order || open.was_delayed || is_in_order(open.key, open.since_ns);
-            if open.status == Status::Fenced && is_next() && is_free(open.key, open.is_claimant) {
+            if open.status == Status::Fenced && is_next() && is_free(open.key, open.is_contender) {
                 (open.status, open.is_in_order) = (Status::Ready, true);
                 self.ready.insert(*offset);
                 self.fenced_count -= 1;

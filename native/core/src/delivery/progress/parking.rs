@@ -185,7 +185,7 @@ impl Progress {
                 // A delayed record that is due joins its key's queue again when it is released.
                 let had_key = !record.was_delayed || record.attempts.delivered > 0 && due.ns != 0;
                 if policy.by_key && record.key != 0 && had_key {
-                    self.keys.reclaim_key(&self.open, due.offset, record.origin(), true);
+                    self.keys.reacquire_key(&self.open, due.offset, record.origin(), true);
                 }
             }
             self.release_ns =

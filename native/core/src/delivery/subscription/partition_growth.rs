@@ -4,11 +4,11 @@
 //! records appended before the *cutoff*, some minutes after the latest growth, can hold others back. Once they are settled, the
 //! topic is delivered without further checks. Records wait only for strictly older ones, so there is no deadlock.
 //!
-//! Delayed records are not fenced, but claim their keys; see `key_claims`. One that was leased before the growth or a restore
-//! has no claim. Its key is reported with the time 0, and until no partition reports one, records of any age are fenced.
+//! Delayed records are not fenced, but lock their keys; see `key_locks`. One that was leased before the growth or a restore
+//! has no lock. Its key is reported with the time 0, and until no partition reports one, records of any age are fenced.
 
 use super::Subscription;
-use super::key_claims::{KEY_CLAIMS, KeyClaims};
+use super::key_locks::{KEY_LOCKS, KeyLocks};
 use super::local_partition::Source;
 use crate::log::{Log, seconds};
 use std::collections::{BTreeSet, HashMap};
@@ -38,10 +38,10 @@ pub(super) struct Fences {
     waiting: BTreeSet<u64>,
     /// By topic id, a cutoff before which all keyed records are known to be settled.
     drained: HashMap<u64, i64>,
-    /// By topic id, the cutoff of a growth after which every leased delayed record was seen to have a claim.
-    claimed: HashMap<u64, i64>,
-    /// The owner changes this when it may have lost requests for claims.
-    claims_epoch: u64,
+    /// By topic id, the cutoff of a growth after which every leased delayed record was seen to have a lock.
+    locked: HashMap<u64, i64>,
+    /// The owner changes this when it may have lost requests for locks.
+    locks_epoch: u64,
     /// Reports from other nodes by topic id.
     remote: HashMap<u64, Vec<KeyReport>>,
     /// Whether the last reports were set by the owner, and had none from another node.
@@ -56,13 +56,13 @@ fn cutoff_ns(log: &Log, topic: u32) -> Option<i64> {
 
 impl Fences {
     /// Returns the append time from which keyed records of a topic must be fenced, and the one before which delayed
-    /// records must claim their keys. The first is [`i64::MAX`] and the second [`i64::MIN`] if none must.
+    /// records must lock their keys. The first is [`i64::MAX`] and the second [`i64::MIN`] if none must.
     pub(super) fn bounds_ns(&self, log: &Log, topic: u32, topic_id: u64) -> (i64, i64) {
         let Some(grown_ns) = log.topics().growth_times(topic).next() else { return (i64::MAX, i64::MIN) };
         let cutoff_ns = cutoff_ns(log, topic).unwrap_or(grown_ns);
         if self.drained.get(&topic_id) == Some(&cutoff_ns) {
             (i64::MAX, cutoff_ns)
-        } else if self.claimed.get(&topic_id) == Some(&cutoff_ns) {
+        } else if self.locked.get(&topic_id) == Some(&cutoff_ns) {
             (grown_ns, i64::MAX)
         } else {
             (i64::MIN, i64::MAX)
@@ -84,7 +84,7 @@ impl Fences {
     /// Discards what is known to be settled, because a seek may have reopened it.
     pub(super) fn invalidate(&mut self) {
         self.drained.clear();
-        self.claimed.clear();
+        self.locked.clear();
         self.remote.clear();
     }
 }
@@ -92,20 +92,20 @@ impl Fences {
 impl Subscription {
     /// Returns the ids of the topics for which this node needs key reports.
     pub fn fenced_topics(&mut self) -> impl Iterator<Item = u64> + '_ {
-        let claims = self.has_claims_to_send().then_some(KEY_CLAIMS);
-        self.fences.waiting.iter().copied().chain(claims)
+        let locks = self.has_locks_to_send().then_some(KEY_LOCKS);
+        self.fences.waiting.iter().copied().chain(locks)
     }
 
-    /// Replaces the key reports from other nodes. A new `claims_epoch` repeats the checks of grown topics.
-    pub fn set_key_reports(&mut self, reports: Vec<KeyReport>, is_owner: bool, claims_epoch: u64) {
-        let is_new_epoch = std::mem::replace(&mut self.fences.claims_epoch, claims_epoch) != claims_epoch;
+    /// Replaces the key reports from other nodes. A new `locks_epoch` repeats the checks of grown topics.
+    pub fn set_key_reports(&mut self, reports: Vec<KeyReport>, is_owner: bool, locks_epoch: u64) {
+        let is_new_epoch = std::mem::replace(&mut self.fences.locks_epoch, locks_epoch) != locks_epoch;
         if is_new_epoch {
             self.recheck_grown_topics();
         }
         self.fences.remote.clear();
         self.fences.is_local = is_owner && reports.is_empty();
-        let (claims, reports): (_, Vec<_>) = reports.into_iter().partition(KeyClaims::is_claims_report);
-        self.claims.apply(claims, !is_owner);
+        let (locks, reports): (_, Vec<_>) = reports.into_iter().partition(KeyLocks::is_locks_report);
+        self.locks.apply(locks, !is_owner);
         for report in reports {
             self.fences.remote.entry(report.topic_id).or_default().push(report);
         }
@@ -118,7 +118,7 @@ impl Subscription {
         self.fences.is_local && self.allows_suspects() && self.remote_slots().next().is_none()
     }
 
-    /// Fences the keyed records of grown topics again, because a delayed record may be leased without a claim.
+    /// Fences the keyed records of grown topics again, because a delayed record may be leased without a lock.
     fn recheck_grown_topics(&mut self) {
         self.fences.invalidate();
         self.sources.iter_mut().for_each(|source| source.progress.open.recheck_order());
@@ -132,8 +132,8 @@ impl Subscription {
         keys_max: usize,
         now_ns: i64,
     ) -> Option<KeyReport> {
-        if topic_id == KEY_CLAIMS {
-            return self.claims_response(log);
+        if topic_id == KEY_LOCKS {
+            return self.locks_response(log);
         }
         let topic = log.topics().find_id(topic_id)?;
         let mut until_ns = cutoff_ns(log, topic)?;
@@ -158,7 +158,7 @@ impl Subscription {
     /// Makes fenced records ready whose predecessors are settled. Returns `true` if there were any.
     pub(super) fn release_fenced(&mut self, log: &mut Log, now_ns: i64) -> bool {
         self.fences.next_check_ns = now_ns.saturating_add(CHECK_INTERVAL_NS);
-        self.grant_claims(log);
+        self.grant_locks(log);
         let mut has_released = false;
         for topic_id in std::mem::take(&mut self.fences.waiting) {
             let topic =
@@ -175,7 +175,7 @@ impl Subscription {
                 let partition = self.sources[at as usize].id();
                 let Source { progress, is_redrive, .. } = &mut self.sources[at as usize];
                 let is_free =
-                    |key, is_claimant| self.claims.allows(key, partition, *is_redrive || is_claimant);
+                    |key, is_contender| self.locks.allows(key, partition, *is_redrive || is_contender);
                 if progress.open.fenced_count() > 0 && progress.open.unfence(is_in_order, is_free) {
                     self.ready.push(at);
                     has_released = true;
@@ -209,7 +209,7 @@ impl Subscription {
             return (i64::MIN, oldest);
         }
         if until_ns > 0 && oldest.values().all(|oldest_ns| *oldest_ns > 0) {
-            self.fences.claimed.insert(topic_id, cutoff_ns);
+            self.fences.locked.insert(topic_id, cutoff_ns);
         }
         if until_ns < cutoff_ns {
             return (until_ns, oldest);

@@ -160,7 +160,7 @@ impl Subscription {
     /// Runs a scan of one partition and applies its effects. Returns whether it stayed within the
     /// limits of the pass, and whether the progress has changed.
     pub(super) fn scan(&mut self, log: &Log, at: u32, pass: &mut Pass<'_>, kind: ScanKind) -> (bool, bool) {
-        self.refresh_claims();
+        self.refresh_locks();
         let partitions_count = self.sources.len();
         let source = &mut self.sources[at as usize];
         // The commit of those records queues the partition again.
@@ -171,7 +171,7 @@ impl Subscription {
         self.index.remove_below(partition_id, || source.progress.floor());
         source.progress.filter_history = source.progress.filter_history.of(self.filter_id);
         source.progress.is_compacted = log.topics().may_have_compacted(source.topic);
-        let (fence_from_ns, claim_before_ns) = self.fences.bounds_ns(log, source.topic, source.topic_id);
+        let (fence_from_ns, lock_before_ns) = self.fences.bounds_ns(log, source.topic, source.topic_id);
         let before = pass.out.len();
         let mut scan = Scan {
             subscription: self.id,
@@ -183,8 +183,8 @@ impl Subscription {
             partitions_count,
             show_topic: is_redrive || self.patterns.len() > 1 || has_pattern(&self.patterns),
             fence_from_ns,
-            claim_before_ns,
-            claims: &self.claims,
+            lock_before_ns,
+            locks: &self.locks,
             key_rates: &mut self.key_rates,
             sequence: self.counts.delivered,
             is_dry_run: kind == ScanKind::DryRun,

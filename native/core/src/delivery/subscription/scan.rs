@@ -7,7 +7,7 @@ mod rescan;
 mod scattered;
 
 use super::batch_index::BatchIndex;
-use super::key_claims::KeyClaims;
+use super::key_locks::KeyLocks;
 use super::local_partition::{Source, Unwritten};
 use super::page_reader::Read;
 use super::record_cache::RecordCache;
@@ -76,9 +76,9 @@ pub(super) struct Scan<'a> {
     pub show_topic: bool,
     /// Append time from which keyed records wait for other partitions.
     pub fence_from_ns: i64,
-    /// Delayed records that were appended before this time must claim their keys.
-    pub claim_before_ns: i64,
-    pub claims: &'a KeyClaims,
+    /// Delayed records that were appended before this time must lock their keys.
+    pub lock_before_ns: i64,
+    pub locks: &'a KeyLocks,
     pub key_rates: &'a mut KeyRates,
     /// Deliveries that the subscription has made so far.
     pub sequence: u64,
@@ -297,15 +297,15 @@ impl Scan<'_> {
     fn has_room(&self) -> bool {
         let progress = &self.source.progress;
         progress.has_room(self.policy)
-            && !self.is_at_claim_limit()
+            && !self.is_at_lock_limit()
             && (!self.source.burst.is_active() || progress.is_below_drop_limit(self.policy))
     }
 
     #[inline]
-    fn is_at_claim_limit(&self) -> bool {
+    fn is_at_lock_limit(&self) -> bool {
         let progress = &self.source.progress;
         self.source.is_redrive
-            && progress.open.fenced_count() >= KeyClaims::PENDING_MAX
+            && progress.open.fenced_count() >= KeyLocks::PENDING_MAX
             && !progress.is_replaying()
     }
 
@@ -579,15 +579,15 @@ impl Scan<'_> {
         !is_ordered || self.source.progress.acquire_key(offset, key_hash(record))
     }
 
-    /// Returns `true` if a keyed record needs a claim that is not granted, or another record has claimed its key.
+    /// Returns `true` if a keyed record needs a lock that is not granted, or another record has locked its key.
     #[inline]
-    fn waits_for_claim(&mut self, batch: &BatchInfo, record: &RecordRef<'_>, offset: u64) -> bool {
+    fn waits_for_lock(&mut self, batch: &BatchInfo, record: &RecordRef<'_>, offset: u64) -> bool {
         let source = &mut *self.source;
-        let is_claimant = source.is_redrive
-            || self.claim_before_ns != i64::MIN
-                && source.progress.open.mark_claimant(offset, batch.append_ns < self.claim_before_ns);
-        (is_claimant || self.claims.is_active())
-            && !self.claims.allows(key_hash(record), source.id(), is_claimant)
+        let is_contender = source.is_redrive
+            || self.lock_before_ns != i64::MIN
+                && source.progress.open.mark_contender(offset, batch.append_ns < self.lock_before_ns);
+        (is_contender || self.locks.is_active())
+            && !self.locks.allows(key_hash(record), source.id(), is_contender)
     }
 
     /// Delivers a ready record. Returns `false` instead if it has to wait for other partitions.
@@ -596,8 +596,8 @@ impl Scan<'_> {
         if may_have_moved && self.source.progress.open.fence(offset) {
             return false;
         }
-        if self.policy.by_key && record.key.is_some() && self.waits_for_claim(batch, record, offset) {
-            self.source.progress.open.fence_for_claim(offset);
+        if self.policy.by_key && record.key.is_some() && self.waits_for_lock(batch, record, offset) {
+            self.source.progress.open.fence_for_lock(offset);
             return false;
         }
         if self.key_rates.is_enabled() && record.key.is_some() {

@@ -83,7 +83,7 @@ impl Scan<'_> {
             if self.is_full() || self.is_over_budget() {
                 return false;
             }
-            if self.is_at_claim_limit() {
+            if self.is_at_lock_limit() {
                 break;
             }
             if !self.read_record(offset, |scan, found| {
