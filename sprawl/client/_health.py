@@ -3,6 +3,8 @@
 A short response timeout would also fail requests that are only slow. Instead, a node that has been
 silent with requests pending gets a health check on a separate connection. The client fails over only
 if that check times out and another node then passes one, which rules out a stall of the client.
+It also fails over if the node reports that it has no quorum and another node is ready, because a
+node holds long polls until the quorum returns or their wait ends.
 
 A load balancer can also drop connections silently. If a reused connection stays silent after the node
 has passed a check on a new one, its idempotent requests are resent once.
@@ -17,15 +19,17 @@ import time
 from collections.abc import Callable
 from contextlib import closing
 from dataclasses import dataclass, replace
-from typing import Final
+from typing import Final, cast
 from weakref import WeakValueDictionary
 
 from sprawl.client import bounds
-from sprawl.client.http import Connection, Request, connect
+from sprawl.client.http import Connection, Request, Response, connect
 from sprawl.client.pool import Pool
+from sprawl.client.problem import error_of
 from sprawl.errors import SprawlError
 
 _HEALTH_REQUEST: Final = Request("GET", "/healthz")
+_READY_REQUEST: Final = Request("GET", "/ready")
 # Covers a timer that fires early, and the upload of a small request.
 _TIMER_SLACK_S: Final = 0.1
 # The time for which a client waits for another client's check before it sends its own.
@@ -152,12 +156,19 @@ class HealthMonitor:
         if self._pools == [pool]:
             return False  # There is no node to fail over to.
         responded_s = pool.responded_s
-        probe = self._loop.create_task(self._probe(pool))
+        probe = self._loop.create_task(self._probe(pool, _READY_REQUEST))
         try:
-            # Only silence counts. A node that is shutting down refuses connections but still responds.
             await asyncio.wait([probe], timeout=bounds.HEALTH_TIMEOUT_S)
-            healthy = None if probe.done() else await self._find_healthy(excluded=pool)
-            if healthy is None or probe.done() or pool.responded_s != responded_s:
+            if not probe.done():
+                # The survivor of two nodes is not ready, but it serves reads.
+                healthy = await self._find_healthy(_HEALTH_REQUEST, excluded=pool)
+                if probe.done() or pool.responded_s != responded_s:
+                    return False
+            elif (response := probe.result()) is not None and _lacks_quorum(response):
+                healthy = await self._find_healthy(_READY_REQUEST, excluded=pool)
+            else:
+                return False  # A node that is shutting down refuses connections but still responds.
+            if healthy is None:
                 return False
         finally:
             probe.cancel()
@@ -165,13 +176,17 @@ class HealthMonitor:
         pool.abandon_requests()
         return True
 
-    async def _find_healthy(self, excluded: Pool) -> Pool | None:
+    async def _find_healthy(self, request: Request, excluded: Pool) -> Pool | None:
         """Return the first configured node that passes a health check."""
-        probes = [self._loop.create_task(self._probe(p)) for p in self._pools if p is not excluded]
+        probes = {
+            self._loop.create_task(self._probe(pool, request)): pool
+            for pool in self._pools
+            if pool is not excluded
+        }
         try:
-            for probe in asyncio.as_completed(probes, timeout=bounds.HEALTH_TIMEOUT_S):
-                if (pool := await probe) is not None:
-                    return pool
+            async for probe in asyncio.as_completed(probes, timeout=bounds.HEALTH_TIMEOUT_S):
+                if (response := probe.result()) is not None and response.status < 500:
+                    return probes[cast("asyncio.Task[Response | None]", probe)]
         except TimeoutError:
             pass
         finally:
@@ -179,14 +194,15 @@ class HealthMonitor:
                 task.cancel()
         return None
 
-    async def _probe(self, pool: Pool) -> Pool | None:
-        """Send a health check, and return ``pool`` if it passes."""
+    async def _probe(self, pool: Pool, request: Request) -> Response | None:
+        """Send a health check, and return its response, or None if the connection fails."""
         connection = self._idle_connections.pop(pool, None)
         try:
             if connection is None or not connection.is_open:
                 connection = await _connect(pool)
-            response = await connection.send(_HEALTH_REQUEST)
-            self._checks_of(pool).responded_s = time.monotonic()
+            response = await connection.send(request)
+            if not _lacks_quorum(response):  # Otherwise each client must send its own check.
+                self._checks_of(pool).responded_s = time.monotonic()
             if not self._is_closed and pool not in self._idle_connections:
                 self._idle_connections[pool], connection = connection, None
         except SprawlError:
@@ -194,7 +210,11 @@ class HealthMonitor:
         finally:
             if connection is not None:
                 connection.close()
-        return pool if response.status < 500 else None
+        return response
+
+
+def _lacks_quorum(response: Response) -> bool:
+    return response.status == 503 and error_of(response).code == "no_quorum"
 
 
 async def _connect(pool: Pool) -> Connection:

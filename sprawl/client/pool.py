@@ -260,7 +260,7 @@ class _Deadline:
             if self._is_abandoned:
                 code = "connection_lost" if self.used_connections else "connection_failed"
                 raise ConnectionFailed(
-                    f"{url} did not respond to a health check", code=code
+                    f"{url} did not respond to a health check, or has no quorum", code=code
                 ) from None
             raise Timeout(f"no response from {url} within {self._timeout_s:g} s") from error
 

@@ -184,7 +184,7 @@ test("retries skip a frozen node until it responds again", async (context) => {
   const health = new Promise((resolve) => (thaw = () => resolve(json({}))));
   const intercept = (request) => {
     const path = new URL(request.url).pathname;
-    if (path.endsWith("/healthz")) return path === "/a/healthz" ? health : json({});
+    if (path.endsWith("/ready")) return path === "/a/ready" ? health : json({});
     if (paths.push(path) === 1) return hang(request);
     if (paths.length === 4) return sleep(0, json({}, 503), thaw());
     return json({}, path === "/a/x" ? 200 : 503);

@@ -96,7 +96,7 @@ def test_idle_workers_share_their_health_checks(client, admin, cluster, relay):
     time.sleep(4)
     counts = Counter(relay.requests)
     # Separate checks would be at least 16. A busy machine can delay one, so that all send theirs.
-    assert counts.keys() == {"healthz"} and counts["healthz"] <= 12, counts
+    assert counts.keys() == {"ready"} and counts["ready"] <= 12, counts
 
 
 def test_a_poll_waits_a_third_of_a_short_lease(client, admin, relay):

@@ -3,13 +3,14 @@
  *
  * A short timeout cannot do that, because long polls and slow commits are silent too. Instead, a
  * silent node gets a health check. It is unresponsive if that is overdue and another node responds
- * first, so a slow network or a blocked event loop causes no failover.
+ * first, so a slow network or a blocked event loop causes no failover. A node without a quorum holds
+ * long polls too, so it is treated likewise if another node is ready.
  *
  * The clients of a process share their checks of a node. Otherwise each waiting worker would send far
  * more checks than polls.
  */
 import { Condition } from "./condition.js";
-import type { Transport } from "./transport.js";
+import type { HttpResponse, Transport } from "./transport.js";
 
 const SILENCE_MS_MAX = 1_000;
 const PROBE_OVERDUE_MS = 1_000;
@@ -34,6 +35,8 @@ interface NodeState {
   readonly shared: SharedProbes;
   lastResponseMs: number;
   isUnresponsive: boolean;
+  /** Set if the last response was a failed health check. */
+  failure?: "no_quorum" | "not_ready";
   timer?: ReturnType<typeof setTimeout>;
   probe?: Promise<void>;
 }
@@ -134,37 +137,41 @@ export class NodePool {
     }, delayMs);
   }
 
-  /** Fails over from a silent node if another one responds first. */
+  /** Fails over from a silent node if another one responds first, or from one without a quorum to a ready one. */
   async #check(node: NodeState, timeoutMs: number): Promise<void> {
     const startMs = performance.now();
     if (startMs - node.lastResponseMs < SILENCE_MS_MAX) return;
-    const hasResponded = () => node.lastResponseMs >= startMs || this.#isClosed;
+    const lacksQuorum = () => node.lastResponseMs >= startMs && node.failure === "no_quorum";
+    const isUsable = () => (node.lastResponseMs >= startMs && !lacksQuorum()) || this.#isClosed;
     const overdueMs = Math.min(PROBE_OVERDUE_MS, timeoutMs / 2);
     this.#probe(node);
-    await this.#changed.waitFor(() => hasResponded() || !node.probe, overdueMs);
-    if (hasResponded()) return;
+    await this.#changed.waitFor(() => isUsable() || !node.probe, overdueMs);
+    if (isUsable()) return;
 
     const others = this.#nodes.filter((other) => other !== node);
     const sinceMs = performance.now();
-    const findOther = () => others.find((other) => other.lastResponseMs >= sinceMs);
-    const isDecided = () => hasResponded() || !!findOther() || !others.some(({ probe }) => probe);
+    // Any response is better than none: the survivor of two nodes is not ready, but it serves reads.
+    const findOther = () => others.find((other) => other.lastResponseMs >= sinceMs && !(lacksQuorum() && other.failure));
+    const isDecided = () => isUsable() || !!findOther() || !others.some(({ probe }) => probe);
     for (const other of others) this.#probe(other);
     await this.#changed.waitFor(isDecided, timeoutMs - overdueMs);
     const other = findOther();
-    if (hasResponded() || !other) return;
+    if (isUsable() || !other) return;
     node.isUnresponsive = true;
     if (this.#preferred === node) this.#preferred = other;
-    for (const request of node.requests) request.abort(new Error("the node is not responding"));
+    const reason = lacksQuorum() ? "the node has no quorum" : "the node is not responding";
+    for (const request of node.requests) request.abort(new Error(reason));
   }
 
   #probe(node: NodeState): void {
     if (node.probe || this.#isClosed) return;
     // Without headers, a browser sends no preflight request. A response of any status counts.
-    const url = `${node.url}/healthz`;
+    const url = `${node.url}/ready`;
     const send = async () => {
-      await this.#transport.send({ method: "GET", url, headers: {}, timeoutMs: PROBE_TIMEOUT_MS });
-      node.shared.respondedMs = performance.now();
-      this.#recordResponse(node);
+      const failure = failureOf(await this.#transport.send({ method: "GET", url, headers: {}, timeoutMs: PROBE_TIMEOUT_MS }));
+      // Without a quorum, each client must send its own check.
+      if (failure !== "no_quorum") node.shared.respondedMs = performance.now();
+      this.#recordResponse(node, failure);
     };
     const end = () => {
       node.probe = undefined;
@@ -173,11 +180,17 @@ export class NodePool {
     node.probe = send().then(end, end);
   }
 
-  #recordResponse(node: NodeState): void {
+  #recordResponse(node: NodeState, failure?: NodeState["failure"]): void {
+    node.failure = failure;
     node.lastResponseMs = performance.now();
     node.isUnresponsive = false;
     this.#changed.notify();
   }
+}
+
+function failureOf({ status, body }: HttpResponse): NodeState["failure"] {
+  if (status < 500) return undefined;
+  return body.includes('"no_quorum"') ? "no_quorum" : "not_ready";
 }
 
 function probesOf(url: string, transport: Transport): SharedProbes {
