@@ -57,19 +57,19 @@ def create_queue(admin, **settings):
     return name
 
 
-def until_waiting(admin, name, count=1):
-    """Wait until all jobs are acknowledged, and ``count`` pulls wait for more."""
+def until_waiting(admin, name):
+    """Wait until all jobs are acknowledged, and a pull waits for more."""
 
     def is_waiting():
         details = admin.subscriptions().get(name)
-        return not details.backlog and details.consumers >= count
+        return not details.backlog and details.consumers
 
     until(is_waiting)
 
 
-def until_polling(admin, relay, name, count=1):
-    until(lambda: relay.requests.count("poll") >= count)
-    until_waiting(admin, name, count)
+def until_polling(admin, relay, name, polls_count=1):
+    until(lambda: relay.requests.count("poll") >= polls_count)
+    until_waiting(admin, name)
 
 
 @pytest.mark.parametrize(
@@ -145,3 +145,11 @@ def test_an_interrupted_poll_is_repeated_without_a_wait(client, admin, relay):
     relay.is_down = False
     until(lambda: "poll" in relay.requests)
     assert relay.requests == ["pull", "poll"]
+
+
+def test_a_worker_with_several_polls_is_one_consumer(client, admin, relay):
+    client.start_worker(name := create_queue(admin), {"concurrency": 8})
+    until_polling(admin, relay, name)
+    admin.publish(name, "sleep 0.05")
+    until_polling(admin, relay, name, polls_count=3)
+    assert admin.subscriptions().get(name).consumers == 1

@@ -57,7 +57,10 @@ def list_workers(
 
 
 def count_consumers(table: WorkerTable, live: LiveSubscription, stats: SubscriptionStats) -> int:
-    """Count the streams, the waiting pulls, and the other workers that hold leases."""
+    """Count the streams, the waiting pulls, and the other workers that hold leases.
+
+    A client's worker can have several waiting pulls, so those of a named worker count once.
+    """
     connected = live.connected_consumers()
     if live.config.push is not None:
         return int(bool(connected or stats.in_flight))
@@ -67,4 +70,8 @@ def count_consumers(table: WorkerTable, live: LiveSubscription, stats: Subscript
         # A restart, failover or edit has dropped the consumer ids of some leases.
         now_ns = live.now_ns()
         busy |= {one.consumer for one in table.of(live) if one.extended_until_ns > now_ns}
-    return len(connected) + len(busy.difference(connected))
+    distinct = set(connected)
+    if len(distinct) == len(connected):
+        return len(distinct | busy)
+    unnamed = {one.consumer for one in table.of(live) if one.name == one.address}
+    return len((distinct | busy) - (distinct & unnamed)) + sum(one in unnamed for one in connected)
