@@ -223,7 +223,8 @@ class Scheduler[M]:
         elif not self._is_strict:
             hold_s = max(hold_s, _HOLD_S)
         until_s = now_s + hold_s
-        source.prefetched_until_s = until_s if pull.is_prefetch else -math.inf
+        # A rate limit can hold messages for minutes, which acks must not wait for.
+        source.prefetched_until_s = min(until_s, now_s + _HOLD_S) if pull.is_prefetch else -math.inf
         source.buffer.extend([(until_s, message) for message in messages])
         if source.is_closed:
             self.release_buffer(source, now_s)

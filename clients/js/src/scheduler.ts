@@ -153,7 +153,8 @@ export class Scheduler<M> {
     source.canRefill = isPrefetch && isFull;
     if (!isFull) source.window.recordShortResponse(receivedCount);
     const untilMs = nowMs + Math.max(holdMs || -Infinity, isPrefetch ? source.window.holdMs(pullMs) : HOLD_MS);
-    source.prefetchedUntilMs = isPrefetch ? untilMs : -Infinity;
+    // A rate limit can hold messages for minutes, which acks must not wait for.
+    source.prefetchedUntilMs = isPrefetch ? Math.min(untilMs, nowMs + HOLD_MS) : -Infinity;
     for (const message of messages) source.buffer.push({ untilMs, message });
     if (source.isClosed) this.releaseBuffer(source, nowMs);
   }
