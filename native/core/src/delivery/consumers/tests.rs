@@ -372,7 +372,9 @@ proptest! {
         attempts_max in prop_oneof![Just(1), Just(1_000)],
     ) {
         let mut node = Node::new(by_key, attempts_max);
-        ops.into_iter().for_each(|op| node.apply(op));
+        for op in ops {
+            node.apply(op);
+        }
         node.finish();
     }
 }
