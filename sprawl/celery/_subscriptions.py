@@ -125,7 +125,8 @@ class SharedSubscription:
                 _record_ack((self.name, message.id), acked_s + _ACK_OVERLAP_S)
             elif all(one.id != message.id for one in pulled):  # A pull accepts no late acks.
                 message.lease.is_settled = False
-                self.settle(message, ACK, pending, is_repeat=effect is None)
+                # A node forwards a poll again if the subscription fails over.
+                self.settle(message, ACK, pending, is_repeat=effect is None or wait_s > 0)
         messages, needs_limit = [], False
         for message in pulled:
             if _acks.get((self.name, message.id), 0) > self._pulled_s:

@@ -89,7 +89,7 @@ class Source(PullSource):
             for message in pull.acks:
                 self._unconfirmed.pop(message.id, None)
         if rejected := [(message, effect) for message, effect in acks if not effect]:
-            self._ack_late(rejected, {message.id for message in messages})
+            self._ack_late(rejected, {one.id for one in messages}, is_poll=bool(pull.wait_s))
         self._prefetch_revocations = revocations if pull.is_prefetch else None
         if pull.is_prefetch:
             self._prefetched.set()
@@ -146,15 +146,22 @@ class Source(PullSource):
         return self.track(message, result)
 
     def _ack_late(
-        self, rejected: Sequence[tuple[LeasedMessage, Effect]], redelivered_ids: set[str]
+        self,
+        rejected: Sequence[tuple[LeasedMessage, Effect]],
+        redelivered_ids: set[str],
+        *,
+        is_poll: bool,
     ) -> None:
-        """Repeat the acks that a pull has rejected, because a pull accepts no late ones."""
+        """Repeat the acks that a pull has rejected, because a pull accepts no late ones.
+
+        A poll carries no expiring ack, but a node forwards it again if the subscription fails over.
+        """
         for message, effect in rejected:
             if message.id in redelivered_ids:
                 self._remember(message)
             else:
                 message.lease.is_settled = False
-                self.track(message, message.ack(), is_repeat=effect is None)
+                self.track(message, message.ack(), is_repeat=effect is None or is_poll)
         if any(effect is False for _, effect in rejected):
             self._puller.release_buffer(self)  # A seek may have revoked their leases too.
 

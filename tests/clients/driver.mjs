@@ -205,7 +205,7 @@ export class Driver {
       drainTimeoutMs: drain_timeout_s && drain_timeout_s * 1000,
       update,
       settings,
-      onError() {},
+      onError: (error, job) => job || this.warningLog.push(error.message),
     });
     this.task = this.worker.run().catch((error) => this.log.push(["error", error.code]));
   }

@@ -383,12 +383,13 @@ export class Consumer {
   }
 
   async #send<T extends Results>(verb: string, fields: object | undefined, leases: Lease[], headers = this.#headers) {
-    let isRepeat = false;
     const body: { wait_s?: number; ack_ids?: string[] } = {
       ...fields,
       ack_ids: leases.length ? leases.map((lease) => lease.ackId) : undefined,
     };
     const waitMs = (body.wait_s ?? 0) * 1000;
+    // A poll carries no expiring ack, but a node forwards it again if the subscription fails over.
+    let isRepeat = waitMs > 0;
     const response = await this.#context.caller.call<T>("POST", `${this.#path}:${verb}`, {
       body,
       headers,
