@@ -5,7 +5,7 @@ of the owner's slot, so no guarantee depends on it. See "Colocation" in docs/des
 """
 
 import logging
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from typing import Final, NamedTuple
 
 from sprawl import jobs
@@ -42,6 +42,8 @@ class Colocation:
         self._delivery: Final = delivery
         self._peers: Final = peers
         self._previous_candidates: set[_Candidate] = set()
+        # For each candidate that shares its slot, another subscription that was in use there.
+        self._blockers: dict[LiveSubscription, LiveSubscription] = {}
 
     async def run(self) -> None:
         """Check the subscriptions that are in use, until cancelled."""
@@ -68,33 +70,51 @@ class Colocation:
                 yield _Candidate(live, leader)
 
     def _plan(self, candidates: list[_Candidate]) -> dict[int, str]:
-        if not candidates:
-            return {}
-        cluster = self._view.cluster
-        placement, movable = placement_of(cluster.placement), self._movable_slots(candidates)
+        # Some candidates can never move, so they must not cause a scan in every step.
+        self._blockers = {
+            live: other
+            for live, _ in candidates
+            if (other := self._blockers.get(live)) is not None and self._is_in_use(other)
+        }
+        candidates = [
+            one for one in candidates if one.live not in self._blockers and self._plan_move(one, {})
+        ]
+        movable = self._movable_slots(candidates) if candidates else set()
         planned: dict[int, str] = {}
-        for live, leader in candidates:
-            if live.slot not in movable:
-                continue
-            slots = slot_numbers(int.from_bytes(live.native.remote_slots, "little"))
-            overrides = {**cluster.leader_overrides, **planned}
-            next_leader = planned.get(slots[0], leader)
-            if changes := plan_colocation(live.slot, slots, next_leader, placement, overrides):
+        for candidate in candidates:
+            live = candidate.live
+            if live.slot in movable and (changes := self._plan_move(candidate, planned)):
                 planned |= changes
-                target = short_id(placement.target(live.slot, overrides | changes)[0])
+                target = short_id(next(iter(changes.values())))
                 _log.info("Serving subscription %s and its partitions on %s", live.name, target)
         return planned
 
+    def _plan_move(self, candidate: _Candidate, planned: Mapping[int, str]) -> dict[int, str]:
+        """Return the overrides that a candidate needs in addition to the ``planned`` ones."""
+        (live, leader), cluster = candidate, self._view.cluster
+        slots = slot_numbers(int.from_bytes(live.native.remote_slots, "little"))
+        placement, overrides = (
+            placement_of(cluster.placement),
+            {**cluster.leader_overrides, **planned},
+        )
+        return plan_colocation(
+            live.slot, slots, planned.get(slots[0], leader), placement, overrides
+        )
+
     def _movable_slots(self, candidates: list[_Candidate]) -> set[int]:
         """Return the candidates' slots that have no partition, and no other subscription in use."""
-        by_slot = {live.slot: live for live, _ in candidates}
-        movable, active = (
-            set(self._engine.unused_slots([*by_slot])),
-            self._delivery.scheduler.active,
-        )
+        movable = set(self._engine.unused_slots([live.slot for live, _ in candidates]))
+        users: dict[int, list[LiveSubscription]] = {slot: [] for slot in movable}
         for other in self._delivery if movable else ():
-            if by_slot.get(other.slot, other) is not other and (
-                other in active or other.connections or other.consumers_count
-            ):
-                movable.discard(other.slot)
+            if other.slot in users and self._is_in_use(other):
+                users[other.slot].append(other)
+        for live, _ in candidates:
+            if others := [one for one in users.get(live.slot, ()) if one is not live]:
+                self._blockers[live] = others[0]
+                movable.discard(live.slot)
         return movable
+
+    def _is_in_use(self, live: LiveSubscription) -> bool:
+        return self._delivery.table.is_owner(live) and bool(
+            live in self._delivery.scheduler.active or live.connections or live.consumers_count
+        )
