@@ -12,6 +12,7 @@ from collections import deque
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import replace
+from functools import partial
 from itertools import starmap
 from typing import Final, cast
 
@@ -468,32 +469,14 @@ class RemoteShards:
 
     async def list_messages(self, request: ListMessages) -> list[MessagePage]:
         """Return the page of each partition leader, including this node. Raises Unavailable."""
-        pages = []
-
-        async def list_at(node_id: str | None, led: Slots) -> None:
-            response = await self._request(node_id, led, request)
-            await read_chunks(self._router, node_id, response)
-            pages.append(decode_message(response.data, MessagePage))
-
-        slots = self._remote_slots | slots_of(self._live.native.slots)
         try:
-            await at_all_leaders(self._router, slots, list_at, SHARD_LEADER_WAIT_S)
+            return await self._collect(request, MessagePage)
         except Timeout as error:
             raise unreachable_error(error) from error
-        return pages
 
     async def list_totals(self) -> PartitionTotals:
         """Return the totals of all partitions, including local ones. Raises Unavailable or Timeout."""
-        found: PartitionTotals = []
-
-        async def list_at(node_id: str | None, led: Slots) -> None:
-            response = await self._request(node_id, led, ListTotals())
-            await read_chunks(self._router, node_id, response)
-            found.extend(decode_message(response.data, PartitionTotals))
-
-        slots = self._remote_slots | slots_of(self._live.native.slots)
-        await at_all_leaders(self._router, slots, list_at, SHARD_LEADER_WAIT_S)
-        return found
+        return [one for some in await self._collect(ListTotals(), PartitionTotals) for one in some]
 
     async def promote_retries(self) -> int:
         """Promote the retries on every partition leader, and return their number.
@@ -588,13 +571,19 @@ class RemoteShards:
 
     async def _request_all_leaders(self, slots: Slots, request: Request) -> list[Response]:
         """Send one request to each leader of ``slots``, and return their responses."""
-        responses = []
+        request_at = partial(self._request, request=request)
+        return await at_all_leaders(self._router, slots, request_at, SHARD_LEADER_WAIT_S)
 
-        async def request_at(node_id: str | None, led: Slots) -> None:
-            responses.append(await self._request(node_id, led, request))
+    async def _collect[T](self, request: Request, kind: type[T]) -> list[T]:
+        """Return the result in the ``data`` of each partition leader, including this node."""
 
-        await at_all_leaders(self._router, slots, request_at, SHARD_LEADER_WAIT_S)
-        return responses
+        async def collect_at(node_id: str | None, led: Slots) -> T:
+            response = await self._request(node_id, led, request)
+            await read_chunks(self._router, node_id, response)
+            return decode_message(response.data, kind)
+
+        slots = self._remote_slots | slots_of(self._live.native.slots)
+        return await at_all_leaders(self._router, slots, collect_at, SHARD_LEADER_WAIT_S)
 
     async def _send_best_effort(self, node_id: str | None, request: Request) -> None:
         """Send a best-effort request to a node. On failure, drop its cached consumer state."""
