@@ -67,7 +67,6 @@ class SubscriptionTable:
         """Called when this node becomes the owner of a subscription, or replaces it."""
         self.on_change: Callable[[str, SubscriptionConfig, bool], None] = lambda *_: None
         """Takes the name and config of an owned subscription, and whether it was added or removed."""
-        """The number of loaded subscriptions that hold retention."""
         self.is_draining = False
         self._by_id: Final[dict[int, LiveSubscription]] = {}
         self._served_slots_bitset: Slots | None = None
