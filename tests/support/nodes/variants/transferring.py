@@ -5,7 +5,7 @@ import random
 from typing import Final
 
 from sprawl.cli.node import main
-from sprawl.cluster.membership import cluster
+from sprawl.cluster.membership import components
 from sprawl.cluster.replication.drivers import replication as driver
 from sprawl.limits import SLOTS_COUNT
 
@@ -51,7 +51,7 @@ class _Spread(driver.Replication):
 def run(replication: type[driver.Replication]) -> int:
     """Run a node with the given replication driver."""
     driver.Replication = replication  # type: ignore[misc]
-    cluster.Replication = replication  # type: ignore[attr-defined,misc]
+    components.Replication = replication  # type: ignore[attr-defined,misc]
     return main()
 
 
