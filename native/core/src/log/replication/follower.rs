@@ -373,7 +373,9 @@ impl Log {
             && let Role::Following(following) = &mut stream.role
             && let Some(update) = stream.uncommitted.back().and_then(|entry| entry.update.as_ref())
         {
-            following.has_readers = self.storage.partitions[update.handle].watchers > 0;
+            // An earlier batch that is not committed yet may be in a partition with a reader.
+            following.has_readers &= stream.uncommitted.len() > 1;
+            following.has_readers |= self.storage.partitions[update.handle].watchers > 0;
         }
     }
 
