@@ -20,3 +20,6 @@ mod ready_queue;
 pub mod record_read;
 mod shard_scope;
 pub mod subscription;
+
+/// The shortest lease that a consumer can request.
+pub(crate) const LEASE_S_MIN: f64 = 0.1;

@@ -87,6 +87,8 @@ pub struct Subscription {
     ready: ReadyQueue,
     /// With fair delivery, partitions that may have keys that no scan has found yet.
     unscanned: ReadyQueue,
+    /// The partitions whose deliverable records a scan has skipped until a commit.
+    withheld: Vec<u32>,
     reads: PageReader,
     index: BatchIndex,
     cache: RecordCache,
@@ -145,6 +147,7 @@ impl Subscription {
             seen: 0,
             ready: ReadyQueue::default(),
             unscanned: ReadyQueue::default(),
+            withheld: Vec::new(),
             reads: PageReader::default(),
             index: BatchIndex::default(),
             cache: RecordCache::default(),

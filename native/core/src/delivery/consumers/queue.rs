@@ -51,7 +51,7 @@ pub(super) struct Queue<S> {
     pub topics: Arc<[String]>,
     pub waiters: VecDeque<RequestId>,
     pub awaiting_credit: VecDeque<RequestId>,
-    /// The waiters whose timeouts were extended for a disk read or an unfinished scan.
+    /// The waiters whose timeouts were extended for a disk read, a commit or an unfinished scan.
     extended: Vec<RequestId>,
     rate_limit: Option<RateLimit>,
     /// Whether this node owns a sharded subscription.
@@ -471,7 +471,7 @@ impl<S: SharedSubscription> ConsumerQueues<S> {
             // Start the disk read now, so that new messages cannot starve older ones.
             self.read_ahead(queue_id);
             let wakes_next = remote.may_have_messages || !self.is_exhausted(queue_id);
-            if !wakes_next {
+            if !wakes_next && !self.awaits_commit(queue_id, context) {
                 self.restore_deadlines(queue_id);
             }
             if options.is_task {
@@ -486,7 +486,8 @@ impl<S: SharedSubscription> ConsumerQueues<S> {
             // The scan budget was spent on skipped records.
             self.events.push(Event::Resume(queue_id));
         }
-        let is_unfinished = has_more || !is_blocked && self.read_ahead(queue_id);
+        let is_unfinished =
+            has_more || !is_blocked && (self.read_ahead(queue_id) || self.awaits_commit(queue_id, context));
         if may_poll && remote.may_have_messages && !has_more && now_ns < deadline_ns {
             // More remote messages have arrived during the requests.
             return self.poll_shards(id, false);
@@ -508,6 +509,10 @@ impl<S: SharedSubscription> ConsumerQueues<S> {
         }
         self.enqueue(id, until_ns);
         (Attempt::Pending, false)
+    }
+
+    fn awaits_commit(&self, id: QueueId, context: &Context<'_>) -> bool {
+        self.queues[&id].subscription.lock().awaits_commit(&context.edge.log)
     }
 
     fn poll_shards(&mut self, id: RequestId, all: bool) -> (Attempt, bool) {

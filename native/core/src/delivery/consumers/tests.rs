@@ -409,6 +409,29 @@ fn lease_outlasts_a_stalled_commit_of_its_message() {
 }
 
 #[test]
+fn pull_without_a_wait_gets_a_confirmed_job_behind_an_unsynced_lease() {
+    const PUBLISH: Op = Op::Publish { key: None };
+    const SHORT_PULL: Op = Op::Pull { has_id: false, wait_ms: 0, messages_max: 1, acks_count: 0 };
+    let mut node = Node::new(false, 5);
+    for op in [POLL, POLL, PUBLISH, PUBLISH, PUBLISH, PUBLISH, Op::EndTick] {
+        node.apply(op);
+    }
+    let storage = &mut node.edge.log.storage;
+    let first = storage.disk.take_commit(u64::MAX, &storage.memory).unwrap();
+    // Nothing is confirmed yet, so this pull has no reason to wait.
+    node.apply(SHORT_PULL);
+    assert_eq!(node.sent.len(), 2);
+    for op in [POLL, PUBLISH, Op::EndTick] {
+        node.apply(op);
+    }
+    node.edge.log.synced(first.end_lsn, first.mark);
+    for op in [SHORT_PULL, Op::Sync] {
+        node.apply(op);
+    }
+    assert_eq!(node.received.len(), 4);
+}
+
+#[test]
 fn rate_limit_spaces_the_waiters() {
     let mut node = Node::new(false, 5);
     node.queues.set_rate_limit(node.queue, 10.0, 1.0, node.now_ns);

@@ -163,8 +163,14 @@ impl Subscription {
         self.refresh_locks();
         let partitions_count = self.sources.len();
         let source = &mut self.sources[at as usize];
+        if source.progress.is_invalid() {
+            return (true, false);
+        }
         // The commit of those records queues the partition again.
-        if source.progress.is_invalid() || source.is_ahead_of_commit(log) {
+        if source.is_ahead_of_commit(log) {
+            if source.has_deliverable(log) && !self.withheld.contains(&at) {
+                self.withheld.push(at);
+            }
             return (true, false);
         }
         let (partition_id, is_redrive, next) = (source.id(), source.is_redrive, source.progress.next());

@@ -8,14 +8,16 @@ use super::Subscription;
 use super::local_partition::Source;
 use super::pull::{Pass, ScanKind};
 use super::requests_and_stats::{PullRequest, Pulled};
+use crate::delivery::LEASE_S_MIN;
 use crate::delivery::ack_id::AckKeys;
 use crate::edge::read::encode_cache::EncodeCache;
 use crate::log::Log;
 use crate::time_format::Clock;
 
-/// How long successive commits may keep a partition ahead of its visible records. This is less than
-/// the shortest lease.
+/// How long successive commits may keep a partition ahead of its visible records.
 const AHEAD_NS_MAX: i64 = 50_000_000;
+// A shorter lease could expire, and its record become dead, before the record can be read.
+const _: () = assert!(AHEAD_NS_MAX < (LEASE_S_MIN * 1e9) as i64);
 
 /// The uncommitted records that a partition's progress includes.
 #[derive(Clone, Copy, Debug)]
@@ -30,6 +32,11 @@ impl Source {
     pub(super) fn is_ahead_of_commit(&mut self, log: &Log) -> bool {
         self.uncommitted.take_if(|it| it.end <= log.partition(self.handle).visible);
         self.uncommitted.is_some()
+    }
+
+    /// Returns whether a scan may find a visible record to deliver.
+    pub(super) fn has_deliverable(&self, log: &Log) -> bool {
+        self.progress.next() < log.partition(self.handle).visible || self.progress.first_ready(0).is_some()
     }
 
     /// Returns when to check again if an expiry now could reach a record that is not visible.
@@ -84,6 +91,13 @@ impl Subscription {
             && source.progress.next() >= partition.visible
             && !source.progress.is_replaying()
             && source.expiry_postponed_until_ns(now_ns).is_none()
+    }
+
+    /// Returns whether a pull has skipped deliverable records, which the next commit releases.
+    pub fn awaits_commit(&mut self, log: &Log) -> bool {
+        let sources = &mut self.sources;
+        self.withheld.retain(|at| sources.get_mut(*at as usize).is_some_and(|it| it.is_ahead_of_commit(log)));
+        !self.withheld.is_empty()
     }
 
     /// Lets [`Subscription::expire`] reach the partitions that are due, if their records are visible.

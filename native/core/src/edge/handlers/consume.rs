@@ -2,6 +2,7 @@
 //!
 //! The parser reports no errors. It leaves an invalid or unusual request to the general parser.
 
+use crate::delivery::LEASE_S_MIN;
 use crate::delivery::ack_id::ACK_ID_LEN;
 use crate::delivery::consumers::{
     AckCommand, AckResult, AppliedAcks, Batch, Completion, ConsumerQueues, Context, PullKey, PullOptions,
@@ -18,7 +19,6 @@ use crate::limits::{
 use serde::{Deserialize, Deserializer};
 use std::borrow::Cow;
 
-const LEASE_S_MIN: f64 = 0.1;
 const PULL_ID_BYTES_MAX: usize = 64;
 
 /// Replaces the ack ids of a pull that a node forwards after applying them. It has a letter per id.
