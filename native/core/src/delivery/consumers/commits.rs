@@ -26,7 +26,7 @@ pub struct PendingWrite<'a, S> {
 pub(super) struct Commits {
     /// The queues with unwritten changes, and whether those include leases.
     dirty: BTreeMap<QueueId, bool>,
-    /// What waits for the next write, and for earlier writes to become durable.
+    /// The requests that wait for the next write, and for earlier writes to become durable.
     unwritten: Vec<(RequestId, Awaited)>,
     unsynced: HashMap<CommitId, Vec<(RequestId, Awaited)>>,
     is_write_requested: bool,

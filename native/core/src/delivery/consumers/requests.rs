@@ -39,7 +39,7 @@ pub struct PullOptions {
     /// Whether to ignore the partitions that other nodes lead.
     pub is_local: bool,
     /// Whether the pull leases only inside [`ConsumerQueues::attempt`], which then returns the batch.
-    /// That suits a task, which may be cancelled between its wakeup and its next step.
+    /// A task needs this, because it may be cancelled between its wakeup and its next step.
     pub is_task: bool,
 }
 
@@ -57,7 +57,7 @@ impl Default for PullOptions {
     }
 }
 
-/// What the driver knows of a subscription's partitions on other nodes.
+/// The state of a subscription's partitions on other nodes, as the driver knows it.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct RemoteState {
     /// Whether another leader may have deliverable messages.
@@ -113,7 +113,7 @@ pub enum Failure {
     Remote,
 }
 
-/// What a commit makes durable for a request.
+/// The part of a request that a commit makes durable.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Awaited {
     Acks,
@@ -232,7 +232,7 @@ impl<S: SharedSubscription> ConsumerQueues<S> {
     /// Completes a pull with the messages that the driver has leased from several leaders.
     ///
     /// Returns `true` if the driver must commit the leases and call [`ConsumerQueues::end_remote_commit`].
-    /// That applies to a pull with an id if some of the leases are `remote`.
+    /// A pull with an id needs this if some of the leases are `remote`.
     pub fn complete_from_shards(
         &mut self,
         id: RequestId,
@@ -352,7 +352,7 @@ impl<S: SharedSubscription> ConsumerQueues<S> {
         self.respond_if_durable(id);
     }
 
-    /// Moves a request to `Leased`. Returns `false` if it is there already, or has ended.
+    /// Moves a request to `Leased`. Returns `false` if it is already leased, or has ended.
     fn end_leasing(&mut self, id: RequestId) -> bool {
         self.dequeue(id);
         let Some(request) = self.requests.get_mut(&id).filter(|it| it.state != State::Leased) else {
