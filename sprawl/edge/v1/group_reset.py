@@ -151,6 +151,8 @@ async def _plan_changes(
         if one.is_time
     }
     found = await call.broker.storage.time_lookup.find_offsets(queries.values())
+    # If the group's slot has moved during the waits, its offsets would seem to be missing.
+    call.broker.delivery.require_local_slot(group_subscription_name(call.path["group"]))
     committed = call.broker.groups.offsets.committed_in(call.path["group"], bounds)
     previous = {(topic, number): offset for topic, number, offset in committed}
     changes: list[OffsetChange] = []
