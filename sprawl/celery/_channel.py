@@ -229,7 +229,7 @@ class Channel(StdChannel):
         if not self._topology.is_temporary(queue):
             discover = partial(self._topology.durable.sync_sources, queue)
         self._receiver.consumers[consumer_tag] = Consumer(
-            queue, no_ack, deliver, discover, self._forwarder(queue)
+            queue, no_ack, deliver, discover, self._forwarder(queue), _worker.runs_in_parallel(self)
         )
         self._update_consumers(queue)
         return consumer_tag

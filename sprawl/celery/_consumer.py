@@ -48,6 +48,8 @@ class Consumer:
     Attributes:
         deliver: Returns whether the application received the message.
         discover: For a durable queue, updates and returns the sources of its priority steps.
+        is_parallel: Whether its tasks run in parallel. Otherwise it needs them in order, which only
+            one request at a time guarantees.
     """
 
     queue: str
@@ -55,6 +57,7 @@ class Consumer:
     deliver: Callable[[Delivery], bool]
     discover: Callable[[], Awaitable[list[Source]]] | None
     forwarder: Forwarder
+    is_parallel: bool
     is_cancelled: bool = False
     number: int = field(default_factory=itertools.count().__next__)
 
@@ -103,6 +106,8 @@ class ConsumerSource(PullSource):
         self._owner = owner
         self._puller = puller
         self._last_pull: asyncio.Task[object] | None = None
+        if not consumer.is_parallel:
+            self.state.polls_max = 1
         if source.is_reply_queue:
             self.state.full_polls_count = 0  # The result has usually not arrived yet.
         self.refresh()
@@ -114,8 +119,9 @@ class ConsumerSource(PullSource):
 
     def refresh(self) -> None:
         """Apply the prefetch limit. Pause a paused queue's step, and a reply queue without a waiter."""
-        limit = self._owner.prefetch_limit(no_ack=self.consumer.no_ack)
-        self.state.overlap_count = math.ceil(limit / _OVERLAPPING_PULLS)
+        if self.consumer.is_parallel:
+            limit = self._owner.prefetch_limit(no_ack=self.consumer.no_ack)
+            self.state.overlap_count = math.ceil(limit / _OVERLAPPING_PULLS)
         inbox, source = self._owner.inbox, self.source
         is_unwanted = source.is_reply_queue and not (inbox.is_registered or inbox.waiters_count)
         self.state.is_paused = source.is_paused or is_unwanted

@@ -126,6 +126,12 @@ def worker_of(channel: object) -> Any:
     return next((one for one in tuple(_workers) if _task_channel(one) is channel), None)
 
 
+def runs_in_parallel(channel: object) -> bool:
+    """Return whether a channel delivers to a worker that can run several tasks at once."""
+    worker = worker_of(channel)
+    return worker is not None and (worker.pool.limit or 0) > 1
+
+
 def revocation_expiry_s() -> float:
     """Return the time for which a worker rejects new tasks with a revoked id."""
     return float(sys.modules["celery.worker.state"].REVOKE_EXPIRES)

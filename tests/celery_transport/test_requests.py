@@ -29,11 +29,18 @@ def backlog(client, namespace):
     return lambda: client.subscriptions().get(f"{namespace}.queue.jobs").backlog
 
 
+@pytest.fixture
+def parallel(monkeypatch):
+    """Make a Kombu consumer pull as a Celery worker with several processes does."""
+    monkeypatch.setattr("sprawl.celery._worker.runs_in_parallel", lambda _: True)
+
+
 def count_requests(relay):
     """Count the requests that lease or settle messages."""
     return Counter(one for one in relay.requests if one in {"poll", "pull", "ack", "nack"})
 
 
+@pytest.mark.usefixtures("parallel")
 @pytest.mark.parametrize("prefetch_count", [1, 16])
 def test_a_task_costs_a_waiting_consumer_one_pull(
     connection, worker, relay, backlog, prefetch_count
@@ -60,6 +67,7 @@ def test_an_idle_consumer_repeats_no_poll_and_closes_at_once(connection, worker,
     assert time.monotonic() - began_s < 2.5
 
 
+@pytest.mark.usefixtures("parallel")
 def test_a_backlog_needs_no_requests_for_acks(
     connection, client, namespace, worker, relay, backlog
 ):
@@ -75,7 +83,8 @@ def test_a_backlog_needs_no_requests_for_acks(
     assert counts["ack"] <= 2 and counts.total() <= 400 / 6, counts
 
 
-def test_concurrent_polls_deliver_tasks_in_order(connection, worker):
+def test_a_sequential_consumer_gets_tasks_in_order(connection, worker, relay):
+    relay.response_delays_s = [0.1, 0, 0] * 5
     received = consume(worker, declare(connection), prefetch_count=4)
     for number in range(0, 60, 3):
         for offset in range(3):
