@@ -210,8 +210,7 @@ class Settings:
     spread_leaders: bool = _option(
         True,
         "boolean",
-        "spread the leaders of new topics, move busy subscriptions to their partitions' leader, "
-        "and return slots to their preferred leaders",
+        "spread and restore leaders, and move busy subscriptions to their partitions' leader",
         "SPRAWL_SPREAD_LEADERS",
     )
 
