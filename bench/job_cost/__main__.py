@@ -18,7 +18,7 @@ def parse_options() -> argparse.Namespace:
     parser = argparse.ArgumentParser(
         prog=PROGRAM,
         description="Measure the cost of a job in a mostly empty queue.",
-        epilog="rows:\n" + "\n".join(f"  {name:22}{row.title}" for name, row in ROWS.items()),
+        epilog="rows:\n" + "\n".join(f"  {name:24}{row.title}" for name, row in ROWS.items()),
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
     add = parser.add_argument
