@@ -63,7 +63,7 @@ def test_quorum_is_the_default_and_survives_leader_loss(three: list[NodeProcess]
     }
     rejected = publish(three[1], "t", "x", params={"durability": "quorum-disk"})
     assert rejected.status_code == 422
-    assert rejected.json()["detail"].endswith("it offers: memory, quorum")
+    assert "it offers: memory, quorum." in rejected.json()["detail"]
     publisher = Publisher()
     for number in range(30):
         publisher.publish(three[number % 3])

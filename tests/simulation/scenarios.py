@@ -45,13 +45,13 @@ def kill_at_an_event(nodes: SimulatedNodes, _: Path) -> None:
     deployment, outcomes = Deployment(nodes, 1, None, 0), set()
     deployment.call("PUT", "/v1/topics/orders", {"partitions": 1})
     (node,) = deployment.nodes
-    for events_count in range(8):
+    for events_count in range(12):
         before = len(payloads(node, "orders"))
         deployment.kill_later(node, events_count)
         deployment.call("POST", _MESSAGES, content="m")
         deployment.await_kills()
         outcomes.add((deployment.was_retried, len(payloads(node, "orders")) - before))
-    assert node.log.read_text().count("ended with status -9") == 8
+    assert node.log.read_text().count("ended with status -9") == 12
     assert outcomes >= {(True, 1), (False, 1)}, outcomes
 
 

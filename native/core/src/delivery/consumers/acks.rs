@@ -10,7 +10,7 @@ pub type AckResult = Result<(), AckError>;
 /// An action on leased messages.
 #[derive(Clone, Copy, Debug)]
 pub struct AckCommand<'a> {
-    /// What to do.
+    /// The action to apply to each lease.
     pub action: AckAction,
     /// Whether to accept an expired lease whose message was not delivered again.
     pub accepts_late: bool,
