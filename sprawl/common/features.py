@@ -25,8 +25,11 @@ class Feature(IntEnum):
     The engine has a copy of those that it checks.
     """
 
+    JOB_LIFECYCLE = 13
+    """The records and peer messages of job history, job batches, replacement and key overrides."""
 
-SUPPORTED_FEATURE_LEVEL: Final = int(max(Feature, default=BASE_FEATURE_LEVEL))
+
+SUPPORTED_FEATURE_LEVEL: Final = int(max(Feature))
 """The highest level of this version. A new cluster starts with it, and an admin finalizes to it."""
 
 
