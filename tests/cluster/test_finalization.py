@@ -11,15 +11,13 @@ import httpx
 import pytest
 
 from sprawl.common.features import BASE_FEATURE_LEVEL as OLD
-from tests.compat.old_logs import file_contents
-from tests.support.api.backups import create_backup, restore_and_start, sprawlctl
+from sprawl.common.features import SUPPORTED_FEATURE_LEVEL as NEW
+from tests.support.api.backups import create_backup, restore_and_start
 from tests.support.api.calls import ask, payloads, store
 from tests.support.api.upgrades import finalize, until_level
 from tests.support.nodes.cluster import DISKLESS, until_both_replicate
-from tests.support.nodes.process import StartFailed
 from tests.support.nodes.sharded import start_sharded, until_settled
 from tests.support.nodes.sprawlctl import ctl
-from tests.support.nodes.variants.upgrading import NEXT_LEVEL as NEW
 from tests.support.nodes.variants.upgrading import STEPS
 from tests.support.polling import until
 
@@ -44,7 +42,7 @@ def _request(node):
 
 
 def test_a_new_node_has_nothing_to_finalize(nodes):
-    node = _start(nodes, "new", program="next-level")
+    node = _start(nodes, "new", program="sprawl")
     cluster = ask(node, "/v1/cluster")
     assert (cluster["upgrade"], cluster["feature_level"]) == ("none", NEW)
     assert cluster["members"][0]["version"] == cluster["version"]
@@ -78,30 +76,19 @@ def test_a_standalone_node_keeps_its_level_until_an_admin_finalizes(nodes, setti
     assert ask(node, "/v1/cluster")["feature_level"] == NEW
 
 
-def test_this_version_reads_a_directory_and_its_backups_only_until_finalization(nodes, tmp_path):
+def test_a_restore_keeps_the_level_of_its_backup(nodes, tmp_path):
     node = _start(nodes, "source")
     store(node, "t", "kept")
     create_backup(node, before := tmp_path / "before")
     restored = restore_and_start(nodes.make("restored"), before)
     assert ask(restored, "/v1/cluster")["feature_level"] == OLD
     assert payloads(restored, "t") == ["kept"]
-    assert node.stop() == 0
-    node.program = "sprawl"
-    node.start()
-    assert node.stop() == 0
 
-    node.program = "next-level"
-    node.start()
     finalize(node)
     create_backup(node, after := tmp_path / "after")
-    for words in ("verify", after), ("restore", after, "--take-over", "--path", tmp_path / "data"):
-        assert "too new for this sprawlctl" in sprawlctl("backup", *words, status=1).stderr
-    assert not (tmp_path / "data").exists()
-    node.kill()
-    before, node.program = file_contents(node.directory), "sprawl"
-    with pytest.raises(StartFailed, match="a finalized upgrade cannot be rolled back"):
-        node.start()
-    assert file_contents(node.directory) == before
+    restored = restore_and_start(nodes.make("finalized"), after)
+    assert ask(restored, "/v1/cluster")["feature_level"] == NEW
+    assert payloads(restored, "t") == ["kept"]
 
 
 @pytest.mark.long
@@ -122,7 +109,7 @@ def test_a_sole_member_that_finalized_without_raft_passes_its_level_on(nodes):
 @pytest.mark.no_failover
 def test_a_node_that_joins_takes_the_level_of_the_cluster(nodes):
     first = _start(nodes, "first")
-    second = _start(nodes, "second", first, program="next-level")
+    second = _start(nodes, "second", first, program="sprawl")
     assert _stored_level(second) == OLD
     finalize(second)
     third = _start(nodes, "third", first)
@@ -135,7 +122,7 @@ def test_a_node_that_joins_takes_the_level_of_the_cluster(nodes):
 def test_a_node_with_seeds_can_roll_back_until_it_creates_a_cluster(nodes):
     first, second = nodes.make("first"), nodes.make("second")
     for node in nodes.all:
-        node.program = "next-level"
+        node.program = "sprawl"
         node.settings["SPRAWL_CLUSTER_SEEDS"] = ",".join(
             f"127.0.0.1:{one.bind_port}" for one in nodes.all
         )

@@ -41,7 +41,6 @@ from tests.support.cloud.queries import settings_of
 from tests.support.nodes.cluster import close_and_report
 from tests.support.nodes.process import StartFailed
 from tests.support.nodes.sprawlctl import ctl
-from tests.support.nodes.variants.upgrading import NEXT_LEVEL
 from tests.support.polling import until
 
 pytestmark = [
@@ -142,17 +141,17 @@ def test_clients_run_through_every_transition(release, nodes, tmp_path):
             until(lambda: len(app.runs()) >= goal or sender.done(), timeout_s=180)
 
         try:
-            upgrade = CURRENT, "next-level", "pending"
-            for root, program, state in upgrade, (release, "sprawl", "none"), upgrade:
+            upgrade = CURRENT, "pending"
+            for root, state in upgrade, (release, "none"), upgrade:
                 for node in cluster:
                     wait_for_progress()
-                    restart_with(root, node, cluster, program)
+                    restart_with(root, node, cluster)
                     if root == CURRENT and node is cluster[0]:
                         _assert_in_progress(cluster)
                 assert ask(cluster[0], "/v1/cluster?load=true")["upgrade"] == state
             assert ctl(cluster[0], "doctor").returncode == 0
             assert ctl(cluster[1], "cluster", "upgrade").returncode == 0
-            until_level(cluster, NEXT_LEVEL)
+            until_level(cluster, SUPPORTED_FEATURE_LEVEL)
             wait_for_progress()
         finally:
             stop.set()
@@ -218,14 +217,14 @@ def test_the_release_rejects_a_finalized_directory_and_changes_nothing(release, 
     last = cluster[-1]
     store(last, "t", "kept")
     for node in cluster:
-        restart_with(CURRENT, node, cluster, "next-level")
+        restart_with(CURRENT, node, cluster)
     finalize(last)
     last.kill()
-    before, last.root, last.program = file_contents(last.directory), release, "sprawl"
+    before, last.root = file_contents(last.directory), release
     with pytest.raises(StartFailed, match="a finalized upgrade cannot be rolled back"):
         last.start()
     assert file_contents(last.directory) == before
-    last.root, last.program = CURRENT, "next-level"
+    last.root = CURRENT
     last.start()
     until_healthy(cluster)
     assert payloads(last, "t") == ["kept"]
@@ -233,7 +232,7 @@ def test_the_release_rejects_a_finalized_directory_and_changes_nothing(release, 
 
 def test_released_tools_restore_no_part_of_finalized_data(release, nodes, tmp_path):
     (node,) = _start(nodes, 1, **settings_of(tmp_path / "objects"))
-    restart_with(CURRENT, node, [node], "next-level")
+    restart_with(CURRENT, node, [node])
     finalize(node)
     store(node, "t", "kept")
     move_to("cloud", node, "t")
@@ -243,5 +242,7 @@ def test_released_tools_restore_no_part_of_finalized_data(release, nodes, tmp_pa
     words = "backup", "restore", backup, "--path", target, *options
     assert "too new for this sprawlctl" in run_ctl_of(release, *words, status=1).stderr
     words = "tier", "restore", "--path", target, *bucket_options(tmp_path / "objects")
-    assert f"feature level {NEXT_LEVEL}" in run_ctl_of(release, *words, status=1).stderr
+    assert (
+        f"feature level {SUPPORTED_FEATURE_LEVEL}" in run_ctl_of(release, *words, status=1).stderr
+    )
     assert not target.exists()

@@ -46,10 +46,10 @@ def until_healthy(cluster):
     until(lambda: not any(ask(node, "/health")["problems"] for node in cluster), timeout_s=SETTLE_S)
 
 
-def restart_with(root, node, cluster, program="sprawl"):
+def restart_with(root, node, cluster):
     """Restart a member with another source tree, and wait until the cluster is healthy."""
     assert node.stop() == 0
-    node.root, node.program = root, program
+    node.root, node.program = root, "sprawl"
     node.start()
     until_healthy(cluster)
 

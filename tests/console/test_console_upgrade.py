@@ -5,13 +5,12 @@ from contextlib import closing
 import pytest
 
 import sprawl
-from sprawl.common.features import BASE_FEATURE_LEVEL
+from sprawl.common.features import BASE_FEATURE_LEVEL, SUPPORTED_FEATURE_LEVEL
 from tests.compat.builds import release, with_release
 from tests.compat.versions import PREVIOUS
 from tests.support.api.upgrades import finalize
 from tests.support.nodes.cluster import Nodes
 from tests.support.nodes.sharded import until_settled
-from tests.support.nodes.variants.upgrading import NEXT_LEVEL
 
 __all__ = ["release"]
 
@@ -38,7 +37,7 @@ def test_overview_follows_an_upgrade_until_it_is_finalized(page, release, tmp_pa
     def upgrade(*upgraded):
         for node in upgraded:
             assert node.stop() == 0
-            node.root, node.program = current, "next-level"
+            node.root = current
             node.start()
             until_settled(nodes.all)
 
@@ -63,5 +62,5 @@ def test_overview_follows_an_upgrade_until_it_is_finalized(page, release, tmp_pa
         )
 
         finalize(first)
-        expect_nodes(page, *[(sprawl.__version__, str(NEXT_LEVEL))] * 3)
+        expect_nodes(page, *[(sprawl.__version__, str(SUPPORTED_FEATURE_LEVEL))] * 3)
         assert "upgrade" not in " ".join(page.texts(".notice"))

@@ -20,7 +20,6 @@ from pathlib import Path
 import httpx
 
 from sprawl.operator.status import timestamp
-from tests.support.nodes.variants import PROGRAMS
 from tests.support.programs.child_process import ROOT
 
 IMAGE = "sprawl:test"
@@ -38,15 +37,13 @@ _VOLUME_SYNC_S = 3
 class Kubelet:
     """Serves three hosts in three zones. ``pods`` has the running pods by uid.
 
-    ``images`` has the source tree of each image that can be pulled, and ``variants`` the test
-    program that replaces its node, if any.
+    ``images`` has the source tree of each image that can be pulled.
     """
 
     def __init__(self, plane):
         self.plane = plane
         self.pods = {}
         self.images = {IMAGE: ROOT}
-        self.variants = {}
         numbers = itertools.count()
         self.addresses = defaultdict(lambda: "127.1.{}.1{:02}".format(*divmod(next(numbers), 100)))
         # Like the kubelet's probes, these do not verify certificates.
@@ -263,8 +260,6 @@ class _Pod:
             self._plane.write_kubeconfig(self._directory / "kubeconfig", token["status"]["token"])
             arguments.append(f"--kubeconfig={self._directory / 'kubeconfig'}")
         command = _PROGRAMS.get(program, [program])
-        if program == "/app/sprawl" and (variant := self._kubelet.variants.get(container["image"])):
-            command = [sys.executable, *PROGRAMS[variant]]
         self.environment |= environment
         with (self._plane.directory / f"{self.name}.log").open("ab") as log:
             return subprocess.Popen(

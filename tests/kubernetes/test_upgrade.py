@@ -3,11 +3,10 @@
 import pytest
 
 import sprawl
-from sprawl.common.features import BASE_FEATURE_LEVEL
+from sprawl.common.features import BASE_FEATURE_LEVEL, SUPPORTED_FEATURE_LEVEL
 from tests.compat.builds import release, with_release
 from tests.compat.versions import CURRENT, PREVIOUS
 from tests.kubernetes.control_plane import wait_for
-from tests.support.nodes.variants.upgrading import NEXT_LEVEL
 
 __all__ = ["release"]
 
@@ -19,13 +18,12 @@ pytestmark = [
 ]
 
 OLD_IMAGE, OLD, OLD_LEVEL = "sprawl:previous", PREVIOUS, BASE_FEATURE_LEVEL
-NEW_IMAGE, NEW, NEW_LEVEL = "sprawl:next", sprawl.__version__, NEXT_LEVEL
+NEW_IMAGE, NEW, NEW_LEVEL = "sprawl:next", sprawl.__version__, SUPPORTED_FEATURE_LEVEL
 
 
 @pytest.fixture(autouse=True)
 def images(kubelet, release):
     kubelet.images |= {OLD_IMAGE: release, NEW_IMAGE: CURRENT}
-    kubelet.variants[NEW_IMAGE] = "next-level"
 
 
 def wait_for_status(cluster, version, level, upgrade):

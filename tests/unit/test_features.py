@@ -1,7 +1,6 @@
 """The feature check, in Python and in the engine."""
 
 import re
-from enum import IntEnum
 from pathlib import Path
 
 import pytest
@@ -17,6 +16,7 @@ from sprawl.common.features import (
 from sprawl.errors import NotAvailable
 
 ENGINE_TABLE = Path(__file__).parents[2] / "native/core/src/log/replication/cluster_features.rs"
+NEXT = Feature.JOB_LIFECYCLE
 
 
 def cluster_at(**levels):
@@ -27,21 +27,17 @@ def cluster_at(**levels):
     return ClusterView(members=members, leader_id=None)
 
 
-class Next(IntEnum):
-    FORMAT = BASE_FEATURE_LEVEL + 1
-
-
 def test_the_oldest_member_decides_and_the_error_names_the_command():
-    assert Member("a", "h", 1, 2, 1, Next.FORMAT).supports(Next.FORMAT)
-    assert not Member("b", "h", 1, 2, 1, BASE_FEATURE_LEVEL).supports(Next.FORMAT)
-    require_feature(cluster_at(a=Next.FORMAT, b=Next.FORMAT), Next.FORMAT, "a format")
-    message = f"a format requires feature level {Next.FORMAT}: .* `sprawlctl cluster upgrade`"
+    assert Member("a", "h", 1, 2, 1, NEXT).supports(NEXT)
+    assert not Member("b", "h", 1, 2, 1, BASE_FEATURE_LEVEL).supports(NEXT)
+    require_feature(cluster_at(a=NEXT, b=NEXT), NEXT, "a format")
+    message = f"a format requires feature level {NEXT}: .* `sprawlctl cluster upgrade`"
     with pytest.raises(NotAvailable, match=message):
-        require_feature(cluster_at(a=Next.FORMAT, b=BASE_FEATURE_LEVEL), Next.FORMAT, "a format")
+        require_feature(cluster_at(a=NEXT, b=BASE_FEATURE_LEVEL), NEXT, "a format")
 
 
 def test_every_feature_has_the_level_after_the_base_level():
-    assert {*Feature, SUPPORTED_FEATURE_LEVEL} in ({BASE_FEATURE_LEVEL}, {Next.FORMAT})
+    assert {*Feature, SUPPORTED_FEATURE_LEVEL} == {BASE_FEATURE_LEVEL + 1}
 
 
 def test_the_engine_has_the_same_levels():

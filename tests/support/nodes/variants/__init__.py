@@ -76,10 +76,8 @@ PROGRAMS: Final = {
         "from sprawl.cluster.links.hello import Hello; "
         "Hello.__init__.__defaults__ = (False, (5, 5), 8, 99)"
     ),
-    # Supports one more feature level.
-    "next-level": _patched(f"from {__name__} import upgrading; upgrading.support_next_level()"),
-    # As above, but a new directory starts below it, as after an upgrade that is not finalized. In
-    # the source tree of 0.6.0, it starts at level 11.
+    # A new directory starts at the base level, as after an upgrade that is not finalized. In the
+    # source tree of 0.6.0, it starts at level 11.
     "unfinalized": _patched(f"from {__name__} import upgrading; upgrading.start_unfinalized()"),
     # Crashes at the step of a finalization that CRASH_STEP names.
     "finalization-crash": _patched(f"from {__name__} import upgrading; upgrading.crash_at_step()"),

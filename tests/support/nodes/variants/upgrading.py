@@ -1,8 +1,7 @@
-"""Patches that give a node one more feature level, as the next change of a format will."""
+"""Patches that start a node before the finalization of an upgrade, and crash it during that."""
 
 import os
 import signal
-import sys
 from dataclasses import replace
 
 from sprawl.cluster.membership.admin import finalization
@@ -10,20 +9,12 @@ from sprawl.cluster.membership.joining.discovery import Discovery
 from sprawl.common.features import BASE_FEATURE_LEVEL, SUPPORTED_FEATURE_LEVEL
 from sprawl.node.data import directory
 
-NEXT_LEVEL = SUPPORTED_FEATURE_LEVEL + 1
 STEPS = ("before-check", "after-check", "before-write", "after-write", "after-boot")
 """Only the coordinator of a finalization reaches the first two."""
 
 
-def support_next_level():
-    for name, module in list(sys.modules.items()):
-        if name.startswith("sprawl") and "SUPPORTED_FEATURE_LEVEL" in vars(module):
-            module.SUPPORTED_FEATURE_LEVEL = NEXT_LEVEL
-
-
 def start_unfinalized():
     """Create a new directory at the base level, as the previous release would have."""
-    support_next_level()
     original = directory.next_identity
 
     def next_identity(found, *arguments):
@@ -59,7 +50,7 @@ def crash_at_step():
 
     def record_and_crash(self, level):
         record(self, level)
-        if level == NEXT_LEVEL:
+        if level == SUPPORTED_FEATURE_LEVEL:
             _crash_if("after-write")
 
     directory.Directory.record_feature_level = record_and_crash
