@@ -43,6 +43,7 @@ fault_pytest() { WORKERS=${WORKERS:-$(getconf _NPROCESSORS_ONLN)} parallel_pytes
 # Builds MinIO and the JavaScript client. If one cannot be built, pytest lists the tests that it skipped.
 build_test_programs() {
   scripts/minio.sh build >/dev/null || true
+  scripts/postgresql.sh install >/dev/null || true
   if command -v npm >/dev/null; then scripts/javascript.sh build || true; fi
 }
 

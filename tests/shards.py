@@ -44,7 +44,7 @@ SHARDS: Final = {
     ),
     "node-faults": ["faults/*"],
     "simulation": ["sim/*"],
-    "recipes": ["recipes/*"],
+    "recipes": ["recipes/*", "outbox/*"],
     "components": ["*"],
 }
 # These run in `make test-k8s` and `make image`.

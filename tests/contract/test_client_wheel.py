@@ -204,6 +204,12 @@ Client("http://localhost:{node.port}").producer(linger_ms=60_000).publish({topic
         assert [message.text for message in client.read(topic, follow=False)] == ["kept"]
 
 
+def test_the_client_has_the_outbox_commands(client_only, tmp_path):
+    database = f"--database=sqlite:///{tmp_path}/shop.db"
+    client_only.python("-m", "sprawl.outbox", "init", database)
+    assert "rows: 0" in client_only.python("-m", "sprawl.outbox", "status", database)
+
+
 @pytest.mark.long
 def test_celery_finds_the_transport_of_the_client(tmp_path, node, client_wheel):
     environment = Environment(tmp_path, [name for name in EVERYTHING if name != "uvloop"])

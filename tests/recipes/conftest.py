@@ -2,8 +2,8 @@
 
 import pytest
 
-from tests.recipes.postgresql import run_postgresql
 from tests.support.kafka.deployment import deploy
+from tests.support.programs.postgresql import run_postgresql
 
 
 @pytest.fixture

@@ -109,9 +109,10 @@ def debezium() -> str | None:
 
 
 def postgresql() -> str | None:
-    """Directory of PostgreSQL's programs, which Debian installs outside PATH."""
-    path = _working(*sorted(Path("/usr/lib/postgresql").glob("*/bin/initdb")), "initdb")
-    return path and str(Path(path).resolve().parent)
+    """Directory of PostgreSQL's programs."""
+    command = [_ROOT / "scripts/postgresql.sh", "find"]
+    found = subprocess.run(command, capture_output=True, text=True, timeout=120, check=False)
+    return found.stdout.strip() if found.returncode == 0 else None
 
 
 def quixstreams() -> str | None:
@@ -561,7 +562,7 @@ FINDERS: dict[str, tuple[Callable[[], str | None], str]] = {
     ),
     "flink": (flink, "no Flink (scripts/jars.sh install flink)"),
     "debezium": (debezium, "no Debezium (scripts/jars.sh install debezium)"),
-    "postgresql": (postgresql, "no PostgreSQL server (Debian: apt install postgresql)"),
+    "postgresql": (postgresql, "no PostgreSQL server (scripts/postgresql.sh install)"),
     "quixstreams": (quixstreams, "no Quix Streams (pip install -e '.[streams]')"),
     "kafka-java": (kafka_java, "no driver for Kafka's Java client (scripts/kafka-clients.sh)"),
     "franz-go": (franz_go, "no franz-go driver (scripts/kafka-clients.sh)"),

@@ -19,7 +19,7 @@ from sprawl.metrics.labeled import job_families
 from sprawl.node.tasks import Tasks
 
 SOURCE = Path(jobs.__file__).parents[1]
-OUTSIDE_THE_NODE = {"celery", "cli", "client", "mirror", "operator", "testing"}
+OUTSIDE_THE_NODE = {"celery", "cli", "client", "mirror", "operator", "outbox", "testing"}
 
 
 class SkippingSelector(selectors.SelectSelector):

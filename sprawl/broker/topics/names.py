@@ -11,8 +11,8 @@ from sprawl._native import pattern_matches
 from sprawl.delivery.state.config import SubscriptionConfig
 from sprawl.errors import InvalidRequest
 from sprawl.limits import TOPIC_BYTES_MAX
+from sprawl.util.topic_names import TOPIC_NAME_REGEX
 
-_TOPIC_NAME_REGEX: Final = re.compile(r"[A-Za-z0-9_~-]+(?:\.[A-Za-z0-9_~-]+)*", re.ASCII)
 _TOPIC_PATTERN_REGEX: Final = re.compile(
     r"(?:[A-Za-z0-9_~-]+|\*)(?:\.(?:[A-Za-z0-9_~-]+|\*))*(?:\.>)?|>", re.ASCII
 )
@@ -26,7 +26,7 @@ def check_topic_name(name: str, *, location: str = "") -> str:
     """
     if len(name) > TOPIC_BYTES_MAX:
         raise _invalid(f"topic name of {len(name)} bytes exceeds {TOPIC_BYTES_MAX}", location)
-    if _TOPIC_NAME_REGEX.fullmatch(name) is None:
+    if TOPIC_NAME_REGEX.fullmatch(name) is None:
         raise _invalid(
             f"topic name {name[:64]!r} must be tokens of A-Z a-z 0-9 _ ~ - joined by dots",
             location,

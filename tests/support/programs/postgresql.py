@@ -10,11 +10,31 @@ from dataclasses import dataclass
 from tests.support import needs
 from tests.support.ports import free_port
 
+# PostgreSQL does not run as root, and another user cannot enter pytest's directories.
+_USER = "nobody" if os.geteuid() == 0 else None
+
 
 @dataclass(frozen=True)
 class Database:
     programs: str
     port: int
+    directory: str
+
+    @property
+    def url(self) -> str:
+        return f"postgresql://shop@127.0.0.1:{self.port}/shop"
+
+    def run(self, program, *arguments):
+        command = [f"{self.programs}/{program}", "-D", "data", *arguments]
+        subprocess.run(command, cwd=self.directory, user=_USER, timeout=120, check=True)
+
+    def start(self):
+        options = f"-h 127.0.0.1 -p {self.port} -k '' -c wal_level=logical -c fsync=off"
+        self.run("pg_ctl", "start", "--log=log", "-o", options)
+
+    def crash(self):
+        """End all processes without a checkpoint, so that the next start is a crash recovery."""
+        self.run("pg_ctl", "stop", "--mode=immediate")
 
     def psql(self, user="shop", name="shop") -> list[str]:
         """Return the command of a client that prints bare values and exits on an error."""
@@ -34,23 +54,17 @@ class Database:
 
 @contextmanager
 def run_postgresql():
-    database = Database(needs.postgresql(), free_port())
-    # PostgreSQL does not run as root, and another user cannot enter pytest's directories.
-    user = "nobody" if os.geteuid() == 0 else None
     with tempfile.TemporaryDirectory() as directory:
-        if user:
-            shutil.chown(directory, user)
-
-        def run(program, *arguments):
-            command = [f"{database.programs}/{program}", "-D", "data", *arguments]
-            subprocess.run(command, cwd=directory, user=user, timeout=120, check=True)
-
-        run("initdb", "--username=postgres", "--auth=trust", "--no-sync", "--locale=C", "-EUTF8")
-        options = f"-h 127.0.0.1 -p {database.port} -k '' -c wal_level=logical -c fsync=off"
-        run("pg_ctl", "start", "--log=log", "-o", options)
+        if _USER:
+            shutil.chown(directory, _USER)
+        database = Database(needs.postgresql(), free_port(), directory)
+        database.run(
+            "initdb", "--username=postgres", "--auth=trust", "--no-sync", "--locale=C", "-EUTF8"
+        )
+        database.start()
         try:
             setup = "CREATE USER shop REPLICATION; CREATE DATABASE shop OWNER shop;"
             database.query(setup, user="postgres", name="postgres")
             yield database
         finally:
-            run("pg_ctl", "stop", "--mode=immediate")
+            database.crash()

@@ -1,0 +1,127 @@
+"""The relay's loop: take the lock, publish batches, and wait for commits."""
+
+import asyncio
+import logging
+import time
+from typing import Final, NamedTuple
+
+from sprawl.outbox._database import SESSION_TIMEOUT_S, Database, DatabaseError, connect
+from sprawl.outbox._round import Round
+from sprawl.outbox._sender import Sender
+from sprawl.outbox._table import NEVER_S, Table
+
+# Also finds the rows that are due again, or that an operator has changed.
+_IDLE_S: Final = 5.0
+_LOCK_POLL_S: Final = 1.0
+_RECONNECT_S: Final = 1.0
+_PAUSE_S_MIN: Final = 0.25
+_PAUSE_S_MAX: Final = 5.0
+_REMINDER_S: Final = 60.0
+
+_log: Final = logging.getLogger("sprawl.outbox")
+
+
+class _Pause(NamedTuple):
+    """The backoff of a topic that has failed. Times are monotonic."""
+
+    length_s: float
+    until_s: float
+    logged_s: float
+
+
+class Relay:
+    """Publishes the rows of one database. Only the relay that has its lock is active."""
+
+    def __init__(self, url: str, sender: Sender) -> None:
+        self._url: Final = url
+        self._sender: Final = sender
+        self._pauses: Final[dict[str, _Pause]] = {}
+        self._round: asyncio.Task[None] | None = None
+        self._is_stopping = False
+        self._reminder_s = 0.0
+
+    def stop(self, task: asyncio.Task[None]) -> None:
+        """End ``task``, which runs ``run``, after the current batch. A second call ends it now."""
+        if self._round is None or self._is_stopping:
+            task.cancel()
+        self._is_stopping = True
+
+    async def run(self) -> None:
+        """Run until stopped, through outages of the database and the broker. Raises SetupError."""
+        last_error = ""
+        while not self._is_stopping:
+            try:
+                async with connect(self._url) as database:
+                    await self._take_lock(database)
+                    last_error = ""
+                    await self._publish_rows(database)
+            except DatabaseError as error:
+                if str(error) != last_error:
+                    _log.warning("The database failed; reconnecting every second: %s", error)
+                last_error = str(error)
+                await asyncio.sleep(_RECONNECT_S)
+
+    async def _take_lock(self, database: Database) -> None:
+        if not await database.try_lock():
+            _log.info("Another relay is active; standing by")
+            while not await database.try_lock():  # noqa: ASYNC110 - another process has the lock
+                await asyncio.sleep(_LOCK_POLL_S)
+        _log.info("This relay is active")
+
+    async def _publish_rows(self, database: Database) -> None:
+        table = Table(database)
+        while not self._is_stopping:
+            # This discards the notifications of the commits that the query will see.
+            await database.wait_for_commit(0)
+            clock_s, now_s = time.monotonic(), await table.now_s()
+            paused = {t: one.until_s for t, one in self._pauses.items() if one.until_s > clock_s}
+            if rows := await table.fetch_batch(now_s, paused):
+                batch = Round(table, self._sender, rows, now_s)
+                await self._run_round(database, batch)
+                self._report(batch, {row.topic for row in rows})
+            else:
+                await database.wait_for_commit(min([clock_s + _IDLE_S, *paused.values()]) - clock_s)
+            await self._remind(table)
+
+    async def _run_round(self, database: Database, batch: Round) -> None:
+        """Keep the session alive during a slow round, and end the round if the lock is lost."""
+        task = self._round = asyncio.create_task(batch.run())
+        try:
+            while not (await asyncio.wait([task], timeout=SESSION_TIMEOUT_S / 6))[0]:
+                await database.query("SELECT 1")
+            task.result()
+        finally:
+            self._round = None
+            task.cancel()
+            await asyncio.gather(task, return_exceptions=True)
+
+    def _report(self, batch: Round, topics: set[str]) -> None:
+        """Log a round's failures, and pause the topics that have failed."""
+        for one in batch.failures:
+            _log.error(
+                "Row %d (job %r, topic %r) and later rows with its key are held %s: %s",
+                one.row_id, one.job_id, one.topic,
+                "until you retry or discard it" if one.retry_s == NEVER_S else "for a minute",
+                one.error,
+            )  # fmt: skip
+        clock_s = time.monotonic()
+        for topic in topics:
+            last = self._pauses.pop(topic, None)
+            if (error := batch.topic_errors.get(topic)) is None:
+                if last is not None:
+                    _log.info("Publishing to %r works again", topic)
+                continue
+            logged_s = clock_s if last is None else last.logged_s
+            if last is None or clock_s - logged_s > _REMINDER_S:
+                _log.warning("Cannot publish to %r; retrying: %s", topic, error.detail)
+                logged_s = clock_s
+            length_s = _PAUSE_S_MIN if last is None else min(2 * last.length_s, _PAUSE_S_MAX)
+            self._pauses[topic] = _Pause(length_s, clock_s + length_s, logged_s)
+
+    async def _remind(self, table: Table) -> None:
+        """Log the rows that wait for an operator, who may have missed the first message."""
+        if time.monotonic() < self._reminder_s:
+            return
+        self._reminder_s = time.monotonic() + _REMINDER_S
+        if count := await table.count_unknown():
+            _log.error("%d rows wait for you; see `python -m sprawl.outbox status`", count)

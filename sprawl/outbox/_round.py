@@ -1,0 +1,161 @@
+"""Publish one batch of rows.
+
+A row's ``Attempt`` is committed before its publish, and the row is deleted afterwards. A row that
+already has an attempt is resent while the broker remembers its id, and otherwise looked for in its
+partition. If neither shows whether it was stored, it waits for an operator.
+"""
+
+import asyncio
+import time
+from collections import defaultdict
+from collections.abc import Sequence
+from typing import Final
+
+from sprawl.client.topics import TopicDetails
+from sprawl.errors import NotAllowed, SprawlError, Timeout
+from sprawl.outbox._sender import Sender, is_rejection, is_remembered, plan_attempt
+from sprawl.outbox._table import NEVER_S, Attempt, Failure, Row, Table
+
+_REJECTED_RETRY_S: Final = 60
+# A relay that was frozen for longer may have lost its lock, so it reads the table again.
+_PLAN_AGE_S_MAX: Final = 15
+
+
+class Round:
+    """One batch. ``now_s`` is the database's time.
+
+    Attributes:
+        published: The ids of the rows that are in their topics.
+        failures: The rows that hold back their keys.
+        topic_errors: An error of each topic that cannot take its other rows now.
+    """
+
+    def __init__(self, table: Table, sender: Sender, rows: Sequence[Row], now_s: float) -> None:
+        self._table: Final = table
+        self._sender: Final = sender
+        self._now_s: Final = now_s
+        self._began_s: Final = time.monotonic()
+        self._by_topic: Final[dict[str, list[Row]]] = defaultdict(list)
+        for row in rows:
+            self._by_topic[row.topic].append(row)
+        self._new_attempts: Final[dict[int, Attempt]] = {}
+        # The rows to send, by topic and partition.
+        self._queues: Final[dict[tuple[str, int], list[Row]]] = defaultdict(list)
+        self._held_keys: Final[set[tuple[str, bytes | None]]] = set()
+        self._maybe_stored: Final[set[int]] = set()
+        self._cleared: Final[list[int]] = []
+        self.published: Final[list[int]] = []
+        self.failures: Final[list[Failure]] = []
+        self.topic_errors: Final[dict[str, SprawlError]] = {}
+
+    async def run(self) -> None:
+        """Publish the rows, and store the results."""
+        await asyncio.gather(*map(self._plan_topic, self._by_topic))
+        await self._table.set_attempts(list(self._new_attempts.items()))
+        await asyncio.gather(*(self._send_queue(*place) for place in self._queues))
+        await self._table.delete(self.published)
+        unsent = self._new_attempts.keys() - self._maybe_stored - set(self.published)
+        await self._table.set_attempts([(one, None) for one in (*unsent, *self._cleared)])
+        await self._table.record_failures([*self._topic_failures(), *self.failures])
+
+    def _topic_failures(self) -> list[Failure]:
+        """Put each topic's error on its oldest remaining row, where ``status`` shows it."""
+        done = {*self.published, *(one.row_id for one in self.failures)}
+        return [
+            Failure(row.id, row.job_id, topic, error.detail, None)
+            for topic, error in self.topic_errors.items()
+            for row in [one for one in self._by_topic[topic] if one.id not in done][:1]
+        ]
+
+    def _elapsed_s(self) -> float:
+        return time.monotonic() - self._began_s
+
+    async def _plan_topic(self, name: str) -> None:
+        rows = self._by_topic[name]
+        try:
+            topic = await self._sender.describe(name)
+            forgotten: dict[int, list[tuple[Row, Attempt]]] = defaultdict(list)
+            for row in rows:
+                if row.attempt and not is_remembered(row.attempt, topic, self._now_s):
+                    forgotten[row.attempt.partition].append((row, row.attempt))
+            for partition, attempts in forgotten.items():
+                await self._resolve(topic, partition, attempts)
+        except SprawlError as error:
+            self.topic_errors[name] = error
+            return
+        if forgotten:
+            return  # A search can take long, so the next round sends the topic's rows.
+        for row in rows:
+            if (attempt := row.attempt) is None:
+                attempt = self._new_attempts[row.id] = plan_attempt(row, topic, self._now_s)
+            self._queues[name, attempt.partition].append(row)
+
+    async def _resolve(
+        self, topic: TopicDetails | None, partition: int, attempts: Sequence[tuple[Row, Attempt]]
+    ) -> None:
+        """Find out whether attempts that the broker may have forgotten have stored their rows."""
+        searched = []
+        for row, attempt in attempts:
+            if attempt.topic_id not in ("", topic and topic.topic_id):
+                self._hold_unknown(row, "the topic has been deleted since")
+            elif topic is None:
+                self._cleared.append(row.id)
+            else:
+                searched.append((row, attempt))
+        if not searched:
+            return
+        rows, offset = [row for row, _ in searched], min(one.offset for _, one in searched)
+        try:
+            search = await self._sender.search(rows, partition, offset)
+        except NotAllowed:
+            for row in rows:
+                self._hold_unknown(row, "the relay may not read the topic")
+            return
+        for row, attempt in searched:
+            if row.id in search.found:
+                self.published.append(row.id)
+            elif search.last_missing_offset < attempt.offset:
+                self._cleared.append(row.id)
+            else:
+                self._hold_unknown(row, "the topic has removed messages since")
+
+    def _hold_unknown(self, row: Row, reason: str) -> None:
+        error = f"an interrupted publish may have stored this job, and {reason}"
+        self.failures.append(Failure(row.id, row.job_id, row.topic, error, NEVER_S))
+
+    async def _send_queue(self, topic: str, partition: int) -> None:
+        rows = self._queues[topic, partition]
+        try:
+            # A node rejects a whole batch for one row, and also if only some rows are duplicates.
+            is_batch = 1 < len(rows) == len({row.job_id for row in rows if row.attempt is None})
+            if is_batch and await self._send(rows, partition) is None:
+                return
+            for row in rows:
+                if (topic, row.key) in self._held_keys:
+                    continue
+                if (error := await self._send([row], partition)) is not None:
+                    retry_s = self._now_s + _REJECTED_RETRY_S
+                    self.failures.append(Failure(row.id, row.job_id, topic, error.detail, retry_s))
+                    if row.key is not None:
+                        self._held_keys.add((topic, row.key))
+                if self._elapsed_s() > _PLAN_AGE_S_MAX / 2:
+                    return
+        except SprawlError as error:
+            self.topic_errors[topic] = error
+
+    async def _send(self, rows: Sequence[Row], partition: int) -> SprawlError | None:
+        """Publish new rows, or one with an attempt. Return a rejection, and raise other errors."""
+        if (elapsed_s := self._elapsed_s()) > _PLAN_AGE_S_MAX:
+            raise Timeout(f"preparing the publish took {elapsed_s:.0f} s")
+        earlier = rows[0].attempt
+        age_s = None if earlier is None else self._now_s + elapsed_s - earlier.time_s
+        try:
+            await self._sender.publish(rows, partition, age_s)
+        except SprawlError as error:
+            if error.outcome == "unknown":
+                self._maybe_stored.update(row.id for row in rows)
+            if is_rejection(error):
+                return error
+            raise
+        self.published.extend(row.id for row in rows)
+        return None

@@ -1,0 +1,151 @@
+"""The relay's requests to the broker."""
+
+import math
+import time
+from collections.abc import Sequence
+from typing import Final, NamedTuple
+from urllib.parse import quote
+
+import msgspec
+
+from sprawl.client.caller import Caller
+from sprawl.client.codec import encode_batch, headers_of
+from sprawl.client.delay import with_delay
+from sprawl.client.http import Request
+from sprawl.client.partition_sender import placed_of
+from sprawl.client.partitions import Partitions
+from sprawl.client.reader import Reader
+from sprawl.client.routing import partition_of
+from sprawl.client.topics import TopicDetails
+from sprawl.client.validation import to_bytes
+from sprawl.errors import Conflict, InvalidRequest, NotFound, SprawlError
+from sprawl.outbox._enqueue import GENERATED_ID_PREFIX
+from sprawl.outbox._table import Attempt, Row
+
+# A node recognizes a resend for this long, whatever the topic's window is.
+_RESEND_WINDOW_S: Final = 120
+_RESEND_AGE_S_MAX: Final = 65_535
+# The time that a request may take to reach the partition's leader.
+_TRANSIT_S: Final = 40
+
+
+class Search(NamedTuple):
+    """The ids of the rows that a partition has, and the last offset that it lacks, or -1."""
+
+    found: set[int]
+    last_missing_offset: int
+
+
+def plan_attempt(row: Row, topic: TopicDetails | None, now_s: float) -> Attempt:
+    """Choose a row's partition as a node would, and note where that partition ends."""
+    if topic is None:
+        return Attempt(now_s, "", 0, 0, _RESEND_WINDOW_S)
+    if row.key is None:
+        number = partition_of(row.job_id.encode(), len(topic.partitions))
+    else:
+        partitioner = topic.config.get("partitioner", "xxh3")
+        number = partition_of(to_bytes(row.key), len(topic.partitions), partitioner)
+    offset = topic.partitions[number].high_offset
+    return Attempt(now_s, topic.topic_id, number, offset, _window_s(topic))
+
+
+def is_remembered(attempt: Attempt, topic: TopicDetails | None, now_s: float) -> bool:
+    """Return whether the broker is certain to recognize a resend of an attempt."""
+    window_s = min(attempt.window_s, _window_s(topic), _RESEND_AGE_S_MAX)
+    return 0 <= now_s - attempt.time_s < window_s - _TRANSIT_S
+
+
+def _window_s(topic: TopicDetails | None) -> int:
+    return max(_RESEND_WINDOW_S, 0 if topic is None else topic.config.get("dedup_window_s", 0))
+
+
+def is_rejection(error: SprawlError) -> bool:
+    """Return whether a message caused the error, so that others for its topic may succeed."""
+    is_final = not error.retryable and error.outcome == "none"
+    return is_final and error.status in (400, 409, 413) and error.code != "mirror_read_only"
+
+
+class Sender:
+    """Publishes rows, and looks for the messages of earlier attempts."""
+
+    def __init__(self, caller: Caller) -> None:
+        self._caller: Final = caller
+
+    async def describe(self, topic: str, query: str = "") -> TopicDetails | None:
+        """Return a topic's current offsets and settings, or None if it does not exist."""
+        try:
+            return await self._caller.call_json("GET", _path(topic) + query, None, TopicDetails)
+        except NotFound as error:
+            if error.code != "topic_not_found":
+                raise
+            return None
+
+    async def publish(self, rows: Sequence[Row], partition: int, age_s: float | None) -> None:
+        """Store all rows of one topic or none. ``age_s`` is the time since an earlier attempt.
+
+        A resend also matches a job that has been cancelled, whose id is otherwise free again.
+        """
+        if all(row.job_id.startswith(GENERATED_ID_PREFIX) for row in rows):
+            # No other job has these ids. Another relay may have sent them if this one was frozen.
+            age_s = _RESEND_AGE_S_MAX
+        headers = [("Content-Type", "application/x-sprawl-batch")]
+        if age_s is not None:
+            age_s = min(age_s + self._caller.retry.timeout_s, _RESEND_AGE_S_MAX)
+            headers.append(("Prefer", f"resend={math.ceil(age_s)}"))
+        topic = rows[0].topic
+        target = f"{_path(topic)}/messages?partition={partition}"
+        request = Request("POST", target, tuple(headers), _encode(rows), is_publish=True)
+        placed_of(await self._caller.call(request, to=self._caller.pool_for(topic, partition)))
+
+    async def search(self, rows: Sequence[Row], partition: int, offset: int) -> Search:
+        """Read a partition from ``offset`` until it ends or all rows are found.
+
+        A lookup by id would not do, because it cannot tell a removed job from one never stored.
+        """
+        topic = await self.describe(rows[0].topic, f"?leader_of={partition}")
+        if topic is None:
+            raise Conflict("the topic was deleted during a search")
+        end = topic.partitions[partition].high_offset
+        wanted: dict[tuple[str | None, bytes], list[int]] = {}
+        for row in rows:
+            wanted.setdefault((row.job_id, to_bytes(row.payload)), []).append(row.id)
+        found: set[int] = set()
+        last_missing = -1
+        if end <= offset:
+            # The end is only below an earlier one if the partition has lost messages.
+            return Search(set(), -1 if end == offset else offset)
+        reader = Reader(
+            self._caller, Partitions(self._caller), topic.name, from_=f"offset:{offset}",
+            partition=partition, follow=False, limit=None, key=None, headers=None, on_gap="skip",
+        )  # fmt: skip
+        try:
+            async for message in reader:
+                if message.offset > offset:
+                    last_missing = message.offset - 1
+                offset = message.offset + 1
+                found.update(wanted.pop((message.idempotency_key, message.data), ()))
+                if not wanted or offset >= end:
+                    break
+        finally:
+            await reader.aclose()
+        return Search(found, end - 1 if offset < end else last_missing)
+
+
+def _path(topic: str) -> str:
+    return f"/v1/topics/{quote(topic, safe='')}"
+
+
+def _encode(rows: Sequence[Row]) -> bytes:
+    """Encode a batch. Raises InvalidRequest or TooLarge, because any program can insert a row."""
+    now_ms, records = time.time_ns() // 1_000_000, []
+    try:
+        for row in rows:
+            own = msgspec.json.decode(row.headers or "{}", type=dict[str, str])
+            headers = headers_of(
+                with_delay(own, None, row.due_at), row.content_type, row.ttl_s, row.job_id
+            )
+            key = None if row.key is None else to_bytes(row.key, "key")
+            records.append((key, to_bytes(row.payload), headers, now_ms))
+        return encode_batch(records)
+    except (msgspec.DecodeError, TypeError, ValueError) as error:
+        raise InvalidRequest(f"the row is malformed: {error}") from error

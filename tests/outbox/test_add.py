@@ -1,0 +1,113 @@
+"""``outbox.add`` through each library: only a committed row becomes a job."""
+
+import asyncio
+import sqlite3
+import sys
+from contextlib import closing
+from datetime import datetime
+
+import psycopg
+import pytest
+import sqlalchemy
+from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
+from sqlalchemy.orm import Session
+
+from sprawl import outbox
+from sprawl.errors import InvalidRequest, TooLarge
+from tests.outbox.application import payloads
+from tests.support.programs.child_process import Program
+
+_DJANGO = """
+import sys
+from urllib.parse import urlsplit
+
+import django
+from django.conf import settings
+from django.db import connection, transaction
+from sprawl import outbox
+
+url, topic = urlsplit(sys.argv[1]), sys.argv[2]
+engine = "sqlite3" if url.scheme == "sqlite" else url.scheme
+database = {"NAME": url.path[1:], "HOST": url.hostname, "PORT": url.port, "USER": url.username}
+settings.configure(DATABASES={"default": {"ENGINE": f"django.db.backends.{engine}", **database}})
+django.setup()
+outbox.create_table(connection)
+with transaction.atomic():
+    outbox.add(connection, topic, "django", key="k")
+    with transaction.atomic():
+        outbox.add(connection, topic, "rolled back")
+        transaction.set_rollback(True)
+"""
+
+
+def _sqlalchemy_url(app):
+    return app.url.replace("postgresql:", "postgresql+psycopg:")
+
+
+async def _add_with_asyncio(app, topic):
+    engine = create_async_engine(_sqlalchemy_url(app))
+    async with await psycopg.AsyncConnection.connect(app.url) as plain, AsyncSession(engine) as orm:
+        for connection in (plain, orm):
+            with pytest.raises(TypeError, match="add_async"):
+                outbox.add(connection, topic, "not awaited")
+            await outbox.add_async(connection, topic, "rolled back")
+            await connection.rollback()
+            await outbox.add_async(connection, topic, "asyncio")
+            await connection.commit()
+    await engine.dispose()
+
+
+def test_only_committed_rows_of_each_library_are_published(app, client, topic):
+    engine = sqlalchemy.create_engine(_sqlalchemy_url(app))
+    with closing(app.connect()) as plain, Session(engine) as session, engine.connect() as core:
+        for name, connection in {"db-api": plain, "session": session, "core": core}.items():
+            outbox.create_table(connection)
+            outbox.add(connection, topic, "rolled back")
+            connection.rollback()
+            outbox.add(connection, topic, name)
+            connection.commit()
+    with pytest.raises(TypeError, match="Session or Connection, not sqlalchemy"):
+        outbox.add(engine, topic, "outside a transaction")
+    engine.dispose()
+    with Program(sys.executable, "-c", _DJANGO, app.url, topic) as django:
+        django.finish()
+    expected = [b"db-api", b"session", b"core", b"django"]
+    if not app.is_sqlite:
+        asyncio.run(_add_with_asyncio(app, topic))
+        expected += [b"asyncio"] * 2
+    text = "é'); DROP TABLE sprawl_outbox; -- %s ? :key"
+    options = {"key": b"\0\xff", "headers": {"Note": text}, "ttl_s": 7200, "delay_s": 3600}
+    client.subscriptions().put(topic, topics=[topic])
+    job_id = app.add(topic, json=[text], **options)
+
+    app.start_relay()
+    app.wait_for_rows()
+    assert payloads(client, topic)[:-1] == expected
+    *_, last = client.read(topic, follow=False)
+    assert (last.json(), last.key, last.headers["Note"]) == ([text], b"\0\xff", text)
+    assert (last.idempotency_key, last.ttl_s) == (job_id, 7200)
+    assert last.content_type == "application/json"
+    assert [one.state for one in client.explain(job_id).subscriptions] == ["delayed"]
+
+
+@pytest.mark.parametrize(
+    ("arguments", "error", "message"),
+    [
+        ({"topic": "a b"}, InvalidRequest, "topic name 'a b'"),
+        ({"data": 5}, TypeError, "json="),
+        ({"json": 1}, TypeError, "either data or json"),
+        ({"delay": 5}, TypeError, "unknown option 'delay'"),
+        ({"delay_s": -1}, InvalidRequest, "delay_s"),
+        ({"at": datetime(2030, 1, 1)}, InvalidRequest, "time zone"),  # noqa: DTZ001
+        ({"headers": {"a": b"\xff"}}, InvalidRequest, "UTF-8"),
+        ({"idempotency_key": "outbox-1"}, InvalidRequest, "reserved"),
+        ({"idempotency_key": "x" * 256}, InvalidRequest, "256 bytes"),
+        ({"key": "x" * 100_000}, TooLarge, "key"),
+    ],
+)
+def test_an_invalid_job_fails_in_the_application(arguments, error, message):
+    with closing(sqlite3.connect(":memory:")) as connection:
+        outbox.create_table(connection)
+        with pytest.raises(error, match=message):
+            outbox.add(connection, **{"topic": "jobs", "data": "x"} | arguments)
+        assert not connection.execute("SELECT * FROM sprawl_outbox").fetchall()
