@@ -3188,12 +3188,32 @@ class Subscription:
         key: bytes | None,
         due_ns: int | None,
         now_ns: int,
-    ) -> Literal["cancelled", "uncertain", "leased", "settled", "limit"] | None:
+    ) -> Literal["cancelled", "uncertain", "stopping", "leased", "settled", "limit"] | None:
         """Settle a message that no consumer has. Returns None if its partition is remote.
 
         ``uncertain`` means that it is cancelled, but a consumer may have it; see ``mark_recovered``.
         After a restore, the caller must first check the earlier offsets of ``message_state``.
         """
+
+    def cancel_lease(
+        self, partition_id: tuple[int, int], offset: int
+    ) -> Literal["stopping", "settled", "limit"] | None:
+        """Cancel a message for which ``cancel`` has just returned ``leased``.
+
+        It stays leased until its attempt ends. This needs ``Feature.JOB_LIFECYCLE``.
+        """
+
+    def heartbeat(self, leases: Sequence[tuple[str, bytes | None]], now_ns: int) -> list[str]:
+        """Keep the progress value of each ack id, and return ``ok``, ``cancelled`` or a rejection.
+
+        The result for a partition of another node is ``elsewhere``.
+        """
+
+    def serve_heartbeat(self, request: Request, is_paused: bool, now_ns: int) -> bytes | None:
+        """Return the HTTP response to a plain ``:heartbeat`` of local leases, or else None."""
+
+    def job_progress(self, position: tuple[int, int, int]) -> tuple[bytes, int] | None:
+        """Return the last progress value of a leased message as JSON, and its time."""
 
     def mark_recovered(
         self, now_ns: int, until_ns: int, partition_ids: Sequence[tuple[int, int]] | None = None
@@ -3256,8 +3276,8 @@ class Subscription:
 
         Its name is ``unread``, ``full`` (unread, and the partition is at its limit), ``ready``,
         ``leased``, ``delayed``, ``retry``, ``held``, ``fenced``, ``suspect``, ``dead``, ``settled``,
-        ``cancelled``, ``retry_limit`` (unread, behind too many retries), ``invalid_progress``, or
-        with fair delivery ``turn``, ``key_limit`` or ``key_rate``.
+        ``cancelled``, ``stopping`` (cancelled and still leased), ``retry_limit`` (unread, behind too
+        many retries), ``invalid_progress``, or with fair delivery ``turn``, ``key_limit`` or ``key_rate``.
 
         The list has the earlier offsets that may block it, whose keys are unknown after a restore.
         """

@@ -450,6 +450,12 @@ KEY_SCAN_S_MAX: Final = 10
 KEY_SCAN_RANGES_MAX: Final = 50_000
 # Characters of a nack or term reason; longer ones are truncated.
 REASON_LENGTH_MAX: Final = 1_024
+# Bytes of a running job's progress value, as JSON.
+JOB_PROGRESS_BYTES_MAX: Final = 1_024
+# Bytes of progress values that a subscription keeps for one partition; further jobs show none.
+JOB_PROGRESS_PARTITION_BYTES_MAX: Final = 4 * 1024 * 1024
+# Bytes of progress values that a node keeps; further jobs show none.
+JOB_PROGRESS_NODE_BYTES_MAX: Final = 64 * 1024 * 1024
 # WebSocket commands processed and fsynced as one group.
 COMMANDS_AT_ONCE_MAX: Final = 100
 # Size at which a group of WebSocket commands is closed.

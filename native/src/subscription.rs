@@ -3,6 +3,7 @@ mod acks;
 pub mod consumer_queues;
 pub mod consumer_requests;
 mod dead_letters;
+mod heartbeats;
 mod inspect;
 pub mod progress_records;
 mod settled;
@@ -142,6 +143,17 @@ pub struct PartitionStats {
 impl Subscription {
     fn lock(&self) -> MutexGuard<'_, State> {
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+fn cancel_outcome_name(outcome: CancelOutcome) -> &'static str {
+    match outcome {
+        CancelOutcome::Cancelled => "cancelled",
+        CancelOutcome::Uncertain => "uncertain",
+        CancelOutcome::Stopping => "stopping",
+        CancelOutcome::Leased => "leased",
+        CancelOutcome::Settled => "settled",
+        CancelOutcome::LimitReached => "limit",
     }
 }
 
@@ -448,13 +460,7 @@ impl Subscription {
         due_ns: Option<i64>,
         now_ns: i64,
     ) -> Option<&'static str> {
-        Some(match self.lock().subscription.cancel(partition_id, offset, key, due_ns, now_ns)? {
-            CancelOutcome::Cancelled => "cancelled",
-            CancelOutcome::Uncertain => "uncertain",
-            CancelOutcome::Leased => "leased",
-            CancelOutcome::Settled => "settled",
-            CancelOutcome::LimitReached => "limit",
-        })
+        self.lock().subscription.cancel(partition_id, offset, key, due_ns, now_ns).map(cancel_outcome_name)
     }
 
     fn promote(&self, partition_id: PartitionId, offset: u64, due_ns: Option<i64>, now_ns: i64) -> bool {

@@ -233,3 +233,6 @@ class HttpConsumers:
 
     def respond(self, connection: object, completion: Completion) -> None:
         """Finish the connection's current request with a successful response."""
+
+    def send(self, connection: object, response: bytes) -> None:
+        """Finish the connection's current request with an encoded response."""

@@ -467,6 +467,8 @@ cdef class HttpConsumers:
         guard = connection.guard
         if guard is not None and not self.may_consume(guard.principal, call[0]):
             return False
+        if call[1] == "heartbeat":
+            return self.serve_heartbeat(connection, http_request, owner)
         parsed = ConsumerRequest.parse(http_request, owner.lease_ns)
         if parsed is None or (request := (<Queue?>owner.queue).open_request(parsed, connection)) is None:
             return False
@@ -481,6 +483,12 @@ cdef class HttpConsumers:
         request.start_parsed(parsed)
         return True
 
+    cdef bint serve_heartbeat(self, connection, http_request, owner) except -1:
+        response = owner.native.serve_heartbeat(http_request, owner.is_paused, self.driver.now_ns())
+        if response is not None:
+            self.send(connection, response)
+        return response is not None
+
     def disconnected(self, connection):
         cdef Request request = self.pulls.pop(connection, None)
         if request is not None:
@@ -489,7 +497,10 @@ cdef class HttpConsumers:
         return request is not None
 
     cpdef respond(self, connection, completion):
-        connection.write(completion.response(self.driver.now_ns()))
+        self.send(connection, completion.response(self.driver.now_ns()))
+
+    cpdef send(self, connection, bytes response):
+        connection.write(response)
         was_finishing, self.is_finishing_response = self.is_finishing_response, True
         try:
             connection.finish(False)

@@ -1,5 +1,7 @@
 """The results of listing a subscription's messages and workers, and of promoting a message."""
 
+from typing import Any
+
 from sprawl.client._record import JsonRecord
 from sprawl.client.caller import Caller
 from sprawl.client.urls import path_segment
@@ -18,6 +20,9 @@ class MessageSummary(JsonRecord, frozen=True):
         blocked_by: Id of the earlier message with the same key.
         preview: The first 256 bytes of the payload, if it is text.
         payload_bytes: The size of the whole payload.
+        stopping: Whether the job was cancelled while it ran, and is still leased.
+        progress: The last value that its handler has passed to ``progress``.
+        progress_at: The time of that report.
     """
 
     id: str
@@ -35,6 +40,9 @@ class MessageSummary(JsonRecord, frozen=True):
     leased_at: str | None = None
     preview: str | None = None
     payload_bytes: int | None = None
+    stopping: bool = False
+    progress: Any = None
+    progress_at: str | None = None
 
 
 class MessagePage(JsonRecord, frozen=True):

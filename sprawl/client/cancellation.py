@@ -8,10 +8,15 @@ from sprawl.client.urls import path_segment
 
 
 class SubscriptionCancellation(JsonRecord, frozen=True):
-    """The result in one subscription: ``cancelled``, or too late as ``leased`` or ``settled``."""
+    """The result in one subscription: ``cancelled``, or too late as ``leased`` or ``settled``.
+
+    Attributes:
+        stopping: The job is ``leased``. Its worker is told to stop, and it is not retried.
+    """
 
     name: str
     result: str
+    stopping: bool = False
 
 
 class Cancellation(Result, frozen=True):
@@ -19,11 +24,13 @@ class Cancellation(Result, frozen=True):
 
     Attributes:
         cancelled: At least one subscription reads the message, and it was not too late for any.
+        stopping: A worker has the job, and is told to stop. Its handler may still finish.
     """
 
     id: str
     cancelled: bool
     subscriptions: list[SubscriptionCancellation]
+    stopping: bool = False
 
     def __bool__(self) -> bool:
         return self.cancelled

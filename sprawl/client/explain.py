@@ -1,5 +1,7 @@
 """The result of ``Client.explain``."""
 
+from typing import Any
+
 from sprawl.client._record import JsonRecord
 from sprawl.client._values import encode_query
 from sprawl.client.caller import Caller
@@ -18,6 +20,9 @@ class DeliveryExplanation(JsonRecord, frozen=True):
         blocked_by: Id of the earlier message with the same key.
         dead_letter: Id of the message's latest dead letter.
         redriven: Whether ``state`` describes a redriven copy.
+        stopping: Whether the job was cancelled while it ran, and is still leased.
+        progress: The last value that its handler has passed to ``progress``.
+        progress_at: The time of that report.
     """
 
     subscription: str
@@ -28,6 +33,9 @@ class DeliveryExplanation(JsonRecord, frozen=True):
     blocked_by: str | None = None
     dead_letter: str | None = None
     redriven: bool = False
+    stopping: bool = False
+    progress: Any = None
+    progress_at: str | None = None
 
 
 class Explanation(JsonRecord, frozen=True):

@@ -5,7 +5,7 @@ from contextlib import closing
 import pytest
 
 from sprawl._native import slot_of
-from tests.support.api import jobs
+from tests.support.api import jobs, running_jobs
 from tests.support.api.calls import ask, call, payloads
 from tests.support.api.queues import Queue
 from tests.support.nodes.cluster import Nodes
@@ -33,6 +33,7 @@ def cluster(tmp_path_factory):
         jobs.deliver_the_backlog_by_default,
         jobs.count_unhandled_dead_letters,
         jobs.list_schedules,
+        *running_jobs.SCENARIOS,
     ],
 )
 def test_scenario(cluster, scenario):

@@ -130,8 +130,9 @@ def test_a_cancelled_job_can_be_rescheduled_under_its_id(cluster):
         assert cancel(node, "again") == cancel(node, "again") == (True, {"again": "cancelled"})
     message_id = send(node, "again", "again")
     assert queue.take(1)[0]["id"] == message_id
-    assert cancel(node, "again") == (False, {"again": "leased"})
     assert send(node, "again", "again") == message_id
+    assert cancel(node, "again") == (False, {"again": "leased"})
+    assert send(node, "again", "again") != message_id
 
 
 @pytest.mark.long

@@ -14,7 +14,7 @@ from sprawl._native import encode_batch
 from sprawl.client.encryption import Encryption
 from sprawl.client.keys import to_pem
 from sprawl.client.sync import Client
-from tests.support.api import jobs
+from tests.support.api import jobs, running_jobs
 from tests.support.api.calls import ask, call, payloads
 from tests.support.api.queues import Queue, fail, failed_queue
 from tests.support.nodes.process import NodeProcess
@@ -42,6 +42,7 @@ def broker(tmp_path_factory):
         jobs.deliver_the_backlog_by_default,
         jobs.count_unhandled_dead_letters,
         jobs.list_schedules,
+        *running_jobs.SCENARIOS,
     ],
 )
 def test_scenario(broker, scenario):

@@ -31,6 +31,7 @@ from tests.simulation.restore_scenarios import RESTORE_SCENARIOS
 from tests.simulation.slot_state_scenarios import slot_tables_survive_every_event
 from tests.simulation.space_scenarios import SPACE_SCENARIOS
 from tests.simulation.stall_scenarios import STALL_SCENARIOS
+from tests.simulation.stopping_scenarios import STOPPING_SCENARIOS
 from tests.simulation.transaction_scenarios import TRANSACTION_SCENARIOS
 from tests.support.api.calls import ask, payloads
 from tests.support.kafka.nodes import connect
@@ -176,3 +177,4 @@ SCENARIOS.update(COLOCATION_SCENARIOS | DIRECT_PULL_SCENARIOS | JOB_COMMIT_SCENA
 SCENARIOS.update(CLOUD_SCENARIOS | DELIVERY_SCENARIOS | GUARANTEE_SCENARIOS | TRANSACTION_SCENARIOS)
 SCENARIOS.update(PREVIEW_SCENARIOS | REPLICATION_SCENARIOS | SPACE_SCENARIOS)
 SCENARIOS.update(CLOCK_SCENARIOS | CRASH_SCENARIOS | NETWORK_SCENARIOS | STALL_SCENARIOS)
+SCENARIOS.update(STOPPING_SCENARIOS)

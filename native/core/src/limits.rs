@@ -184,6 +184,12 @@ pub const PULL_BYTES_DEFAULT: usize = 1024 * 1024;
 pub const LEASE_S_MAX: u32 = 12 * 3_600;
 /// Characters of the reason for a nack or a termination that are kept.
 pub const REASON_LENGTH_MAX: usize = 1_024;
+/// Bytes of a running job's progress value, as JSON.
+pub const JOB_PROGRESS_BYTES_MAX: usize = 1_024;
+/// Bytes of progress values that a subscription keeps for one partition.
+pub const JOB_PROGRESS_PARTITION_BYTES_MAX: usize = 4 * 1024 * 1024;
+/// Bytes of progress values that a node keeps.
+pub const JOB_PROGRESS_NODE_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// Seconds that a pull waits for a disk read.
 pub const DISK_READ_S_MAX: i64 = 30;
 /// Workers that a node remembers.

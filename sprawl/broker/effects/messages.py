@@ -17,6 +17,7 @@ from sprawl.broker.operations.requests.transactions import TransactionDescriptio
 from sprawl.broker.services import BrokerServices
 from sprawl.broker.topics.retention import Retention
 from sprawl.broker.topics.stats import current_topic
+from sprawl.common.features import Feature
 from sprawl.delivery.subscriptions.live import LiveSubscription
 from sprawl.delivery.transactions.records import TopicPartition
 from sprawl.errors import Unavailable
@@ -28,6 +29,10 @@ _CANCEL_RESULT_BY_STATE: Final[Mapping[str, CancelResult]] = {
     "leased": "leased",
     "unknown": "uncertain",
 }
+_CANCEL_EFFECT_TEXTS: Final[Mapping[CancelResult, str]] = {
+    **dict.fromkeys(("cancelled", "uncertain"), "does not deliver the cancelled message"),
+    "stopping": "tells its worker to stop the running job, and does not retry it",
+}
 
 
 async def predict_cancel(
@@ -38,16 +43,19 @@ async def predict_cancel(
     for name in sorted(names):
         found = await broker.operations.run(ExplainDelivery(name, message_id))
         results[name] = _CANCEL_RESULT_BY_STATE.get(found.state, "settled")
+        if found.state == "leased" and broker.view.cluster.supports(Feature.JOB_LIFECYCLE):
+            results[name] = "stopping"
     return results
 
 
 def cancel_effects(results: Mapping[str, CancelResult]) -> Effects:
     """Return the effects of a cancellation with these results by subscription."""
-    names = (name for name, result in results.items() if result in ("cancelled", "uncertain"))
-    return Effects(
-        subject.effect("skip", f"{subject} does not deliver the cancelled message", Count(1))
-        for subject in (Subject("subscription", name) for name in names)
-    )
+    effects = Effects()
+    for name, result in results.items():
+        if (text := _CANCEL_EFFECT_TEXTS.get(result)) is not None:
+            subject = Subject("subscription", name)
+            effects.add(subject.effect("skip", f"{subject} {text}", Count(1)))
+    return effects
 
 
 async def preview_released_holds(

@@ -61,6 +61,7 @@ _STATE_EXPLANATIONS: Final[dict[str, tuple[DeliveryState, str]]] = {
         "the stored progress of its partition is invalid; seek to resume",
     ),
     "leased": ("leased", "a consumer has it and has not acknowledged it yet"),
+    "stopping": ("leased", "it was cancelled, and its consumer has not stopped yet"),
     "dead": ("dead_lettered", "its dead letter is not stored yet"),
     "filtered": ("filtered", "it lacks a header that the filter requires"),
     "skipped": ("skipped", "it was published before the subscription was created from latest"),
@@ -238,7 +239,15 @@ def describe_state(live: LiveSubscription, state: MessageState) -> DeliveryStatu
     elif state.detail and name != "acknowledged":
         reason += f": {state.detail}" if name == "filtered" else f"; last error: {state.detail}"
     attempts = None if name in {"acknowledged", "skipped", "cancelled"} else state.attempts
-    return DeliveryStatus(name, reason, attempts, state.until_ns or None, state.blocker)
+    return DeliveryStatus(
+        name,
+        reason,
+        attempts,
+        state.until_ns or None,
+        state.blocker,
+        is_stopping=state.name == "stopping",
+        progress=state.progress,
+    )
 
 
 def _describe_letter(letter: Message, *, is_purged: bool) -> DeliveryStatus:

@@ -50,7 +50,11 @@ async def list_local_messages(
         is_complete &= step.is_complete
         is_overdue = loop.time() >= deadline_s and (step.want is None or page is not None)
         if step.next_position is None or len(records) == request.limit or is_overdue:
-            return MessagePage(records, step.next_position, is_complete, previews)
+            progress = [
+                live.job_progress(one.state.position) if one.state.until_ns else None
+                for one in records
+            ]
+            return MessagePage(records, step.next_position, is_complete, previews, progress)
         start = step.next_position
         if step.want is None:
             await asyncio.sleep(0)
@@ -62,17 +66,18 @@ def _merge_pages(pages: Sequence[MessagePage], limit: int) -> MessagePage:
     """Merge the leaders' pages up to the first position at which one of them stopped."""
     # A partition that has just moved can be in two pages.
     records = {
-        one.state.position: (one, preview)
+        one.state.position: (one, preview, progress)
         for page in pages
-        for one, preview in zip_longest(page.records, page.previews)
+        for one, preview, progress in zip_longest(page.records, page.previews, page.progress)
     }
     positions = sorted(records)
     ends = [page.next_position for page in pages if page.next_position is not None]
     end = min(ends + positions[limit:], default=None)
     listed = [records[position] for position in positions if end is None or position < end]
     return MessagePage(
-        [one for one, _ in listed],
+        [one for one, _, _ in listed],
         end,
         all(page.is_complete for page in pages),
-        [preview for _, preview in listed],
+        [preview for _, preview, _ in listed],
+        [progress for _, _, progress in listed],
     )

@@ -101,6 +101,7 @@ async def state_of(
         append_ns=found.stored["append_ns"],
         has_dead_letters=live.native.dead_count > 0,
         cause=native.cause,
+        progress=live.job_progress(native.position),
     )
 
 

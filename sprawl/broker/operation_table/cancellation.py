@@ -19,6 +19,7 @@ from sprawl.broker.operation_table.row import Audit, Execution, Row
 from sprawl.broker.operations.requests.base import Operation
 from sprawl.broker.operations.requests.subscriptions import CancelDelivery, CancelResult
 from sprawl.broker.services import BrokerServices
+from sprawl.common.features import Feature
 from sprawl.delivery.rpc.messages import Cancel, MessageState
 from sprawl.delivery.subscriptions.consumer import not_leader_error
 from sprawl.delivery.subscriptions.live import LiveSubscription
@@ -27,6 +28,7 @@ from sprawl.errors import Conflict
 _CANCEL_RESULT_BY_STATE: Final[dict[str, CancelResult]] = {
     "cancelled": "cancelled",
     "uncertain": "uncertain",
+    "stopping": "stopping",
     "leased": "leased",
     "settled": "settled",
     "filtered": "settled",
@@ -88,7 +90,9 @@ async def cancel_as_leader(
         raise not_leader_error()
     place, due_ns = (request.topic_id, request.partition), found.stored["due_ns"]
     name = live.native.cancel(place, request.offset, ordering_key(found), due_ns, live.now_ns())
-    if name in {"cancelled", "uncertain"}:
+    if name == "leased" and broker.view.cluster.supports(Feature.JOB_LIFECYCLE):
+        name = live.native.cancel_lease(place, request.offset)
+    if name in {"cancelled", "uncertain", "stopping"}:
         live.mark_busy()
         live.wake_unblocked_consumers()
         # The release goes first, so that no failure leaves a cancelled message with its key.

@@ -5,6 +5,7 @@ from typing import Any, Final
 from sprawl.broker.operation_table import (
     cancellation,
     cluster,
+    heartbeats,
     members,
     messages,
     promotion,
@@ -19,6 +20,7 @@ from sprawl.broker.operations.requests.base import Operation
 _SUBJECTS: Final = (
     cancellation,
     cluster,
+    heartbeats,
     members,
     messages,
     promotion,

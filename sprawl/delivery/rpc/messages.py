@@ -5,7 +5,7 @@ decoding. A malformed message fails the call.
 """
 
 from collections.abc import Sequence
-from typing import Annotated, Final, Literal
+from typing import Annotated, Final, Literal, NamedTuple
 
 import msgspec
 from msgspec import Meta, Struct
@@ -15,6 +15,7 @@ from sprawl.delivery.rpc.states import UnsettledState
 from sprawl.delivery.rpc.stats import SubscriptionStats
 from sprawl.limits import (
     DELAY_S_MAX,
+    JOB_PROGRESS_BYTES_MAX,
     MESSAGE_LIST_PAGE_MAX,
     PULL_MESSAGES_MAX,
     REASON_LENGTH_MAX,
@@ -211,7 +212,7 @@ class CheckCursor(_Request, tag=14):
 
 
 class Cancel(Inspect, tag=15):
-    """Settle one message unless a consumer has it, and return its state afterwards."""
+    """Cancel one message, and return its state afterwards."""
 
 
 class AwaitDeadLetters(_Request, tag=16):
@@ -264,6 +265,15 @@ class Prefetch(Pull, tag=23):
 
 class ListTotals(_Request, tag=24):
     """Return the ``PartitionTotals`` of the receiver's partitions."""
+
+
+class Heartbeat(_Request, tag=26):
+    """Keep the progress values of some ack ids, and return whether their jobs were cancelled."""
+
+    leases: Annotated[
+        list[tuple[str, Annotated[bytes, Meta(max_length=JOB_PROGRESS_BYTES_MAX)] | None]],
+        Meta(max_length=PULL_MESSAGES_MAX),
+    ]
 
 
 class FindInterests(_Request, tag=40):
@@ -341,6 +351,7 @@ Request = (
     | AcknowledgeLate
     | AcknowledgeAsFollower
     | CommitLeases
+    | Heartbeat
     | Sent
     | Poll
     | GetStats
@@ -374,6 +385,13 @@ class Delegation(Struct, frozen=True, array_like=True):
     redirects: list[tuple[str, _U16]]
 
 
+class JobProgress(NamedTuple):
+    """The last progress value of a running job, as JSON, and the time of its report."""
+
+    value: bytes
+    at_ns: int
+
+
 class MessageState(Struct, frozen=True, array_like=True):
     """The response to ``Inspect``, ``Cancel`` and ``Promote``.
 
@@ -394,6 +412,7 @@ class MessageState(Struct, frozen=True, array_like=True):
     append_ns: int = 0
     has_dead_letters: bool = False
     cause: str = "unknown"
+    progress: JobProgress | None = None
 
 
 class MessagePage(Struct, frozen=True, array_like=True):
@@ -404,11 +423,12 @@ class MessagePage(Struct, frozen=True, array_like=True):
     is_complete: bool
     previews: Sequence[tuple[bytes, int] | None] = ()
     """The start and the size of each record's value."""
+    progress: Sequence[JobProgress | None] = ()
 
     def encode(self) -> bytes:
         """Encode the page without ``RecordState.cause``, which the wire format does not have."""
         records = [(state[:-1], *rest) for state, *rest in self.records]
-        return encode((records, self.next_position, self.is_complete, self.previews))
+        return encode((records, self.next_position, self.is_complete, self.previews, self.progress))
 
 
 class PromotedRetries(Struct, frozen=True, array_like=True):

@@ -15,6 +15,7 @@ _BLOCKER_STATES: Final[dict[str, UnsettledState]] = {
     "retry": "delayed",
     "fenced": "blocked",
     "leased": "leased",
+    "stopping": "leased",
     "dead": "dead_lettered",
 }
 

@@ -30,6 +30,7 @@ from sprawl.delivery.rpc.messages import (
     GetLeasedBatch,
     GetStats,
     GetStatsWithLeases,
+    Heartbeat,
     LeaderEnd,
     ListHolds,
     ListTotals,
@@ -221,6 +222,8 @@ class LocalShards:
                 response.withheld = report_withheld(native, directive.wanted_topics, self._now_ns())
             case Acknowledge():
                 await self._handle_acks(live, address, request, response)
+            case Heartbeat(leases):
+                response.outcome = native.heartbeat(leases, self._now_ns())
             case CommitLeases(is_follower):
                 followed = int.from_bytes(address.slots, "little") if is_follower else 0
                 written = live.write_soon(with_leases=True)

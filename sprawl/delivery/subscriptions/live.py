@@ -13,7 +13,7 @@ from typing import Final, Never, Protocol
 from sprawl._hot.consumers import Queue, QueueDriver, Request
 from sprawl._native import Completion, ConsumerRequest, ForwardedAcks, Subscription
 from sprawl.common.model import Slots
-from sprawl.delivery.rpc.messages import Directive, Verb
+from sprawl.delivery.rpc.messages import Directive, JobProgress, Verb
 from sprawl.delivery.rpc.outcomes import Outcomes
 from sprawl.delivery.state.config import SubscriptionConfig
 from sprawl.delivery.state.records import (
@@ -456,6 +456,11 @@ class LiveSubscription:
         sender.acks.forward(
             acks, written, verb, seconds, reason, accepts_late=accepts_late
         ).add_done_callback(partial(request.end_forwarded_acks, acks))
+
+    def job_progress(self, position: tuple[int, int, int]) -> JobProgress | None:
+        """Return the last progress value of a leased message in a local partition."""
+        report = self.native.job_progress(position)
+        return None if report is None else JobProgress(*report)
 
     @property
     def has_unwritten_acks(self) -> bool:

@@ -61,6 +61,7 @@ from sprawl.delivery.rpc.stats import SubscriptionStats
 from sprawl.delivery.subscriptions.ack_forwarding import AckForwarder
 from sprawl.delivery.subscriptions.consumer import PulledBatch, PullOptions, not_leader_error
 from sprawl.delivery.subscriptions.delegations import Delegations
+from sprawl.delivery.subscriptions.heartbeats import LeaseReport, apply_heartbeat
 from sprawl.delivery.subscriptions.live import NEVER_NS, LiveSubscription
 from sprawl.errors import SprawlError, Timeout, Unavailable
 from sprawl.limits import (
@@ -466,6 +467,10 @@ class RemoteShards:
         """Inspect, cancel or promote a message on its slot's leader. Raises Unavailable or Timeout."""
         (response,) = await self._request_all_leaders(slots_of([slot]), request)
         return response.inspected or MessageState("missing")
+
+    async def heartbeat(self, leases: Sequence[LeaseReport]) -> list[str]:
+        """Apply a worker's heartbeat at the leaders of its leases, including this node."""
+        return await apply_heartbeat(self._live, leases, self._router, self._request)
 
     async def list_messages(self, request: ListMessages) -> list[MessagePage]:
         """Return the page of each partition leader, including this node. Raises Unavailable."""

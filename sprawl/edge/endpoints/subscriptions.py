@@ -10,7 +10,9 @@ from sprawl.edge.endpoints.operations import operation_endpoint
 from sprawl.edge.schemas import requests, responses
 from sprawl.edge.schemas.diagnosis import DiagnosisPage, Workers
 from sprawl.edge.schemas.effects import Preview
+from sprawl.edge.schemas.heartbeats import Heartbeat, HeartbeatResults
 from sprawl.edge.v1 import diagnosis as v1_diagnosis
+from sprawl.edge.v1 import heartbeats as v1_heartbeats
 from sprawl.edge.v1 import subscriptions as v1_subscriptions
 from sprawl.limits import (
     LEASE_S_MAX,
@@ -191,6 +193,21 @@ def endpoints() -> Iterator[Endpoint]:
                 *(("not_available",) if verb == "nack" else ()),
             ),
         )
+    yield operation_endpoint(
+        "heartbeat",
+        summary="Report the progress of running jobs, and learn which were cancelled.",
+        handler=v1_heartbeats.heartbeat,
+        parameters=(_WORKER_NAME,),
+        request=Heartbeat,
+        responses={200: HeartbeatResults},
+        errors=(
+            "bad_json",
+            "invalid_member",
+            "missing_member",
+            "subscription_not_found",
+            "not_available",
+        ),
+    )
     yield Endpoint(
         method="GET",
         path=f"{one}/workers",

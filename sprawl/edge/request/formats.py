@@ -2,6 +2,7 @@
 
 from base64 import b64encode
 from datetime import UTC, datetime
+from typing import Any, TypedDict
 
 import orjson
 from starlette.responses import Response
@@ -22,6 +23,20 @@ def rfc3339(ns: int) -> str:
 def rfc3339_or_none(ns: int | None) -> str | None:
     """Format a time like ``rfc3339``, passing None through."""
     return None if ns is None else rfc3339(ns)
+
+
+class ProgressFields(TypedDict):
+    """The last value that a running job has reported, and the time of that report."""
+
+    progress: Any
+    progress_at: str | None
+
+
+def progress_fields(progress: tuple[bytes, int] | None) -> ProgressFields:
+    """Format a ``JobProgress`` for ``json_response``."""
+    if progress is None:
+        return {"progress": None, "progress_at": None}
+    return {"progress": orjson.Fragment(progress[0]), "progress_at": rfc3339(progress[1])}
 
 
 def go_duration(seconds: float) -> str:

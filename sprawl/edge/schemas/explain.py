@@ -1,6 +1,6 @@
 """Bodies of the requests that list, explain, cancel or promote messages."""
 
-from typing import Annotated, Literal, NotRequired, TypedDict
+from typing import Annotated, Any, Literal, NotRequired, TypedDict
 
 from msgspec import UNSET, Meta, Struct, UnsetType
 
@@ -17,7 +17,10 @@ from sprawl.limits import TOPIC_BYTES_MAX
 
 
 class DeliveryExplanation(TypedDict):
-    """The state of a message in one subscription. `until` is the end of its lease or delay."""
+    """The state of a message in one subscription. `until` is the end of its lease or delay.
+
+    A `stopping` job was cancelled and is still leased. `progress` is its handler's last report.
+    """
 
     subscription: str
     state: DeliveryState
@@ -27,6 +30,9 @@ class DeliveryExplanation(TypedDict):
     blocked_by: str | None
     dead_letter: str | None
     redriven: bool
+    stopping: bool
+    progress: Any
+    progress_at: Time | None
 
 
 class Explanation(TypedDict):
@@ -62,21 +68,27 @@ class CancelRequest(Struct, forbid_unknown_fields=True):
 
 
 class SubscriptionCancellation(TypedDict):
-    """The result in one subscription. `leased` and `settled` mean that it was too late.
+    """The result in one subscription. `leased` and `settled` mean that it was too late to prevent a run.
 
+    With `stopping`, the consumer is told to stop, and the message is not delivered again.
     With `uncertain`, the message is cancelled, but a consumer may have leased it before a failure.
     """
 
     name: str
     result: Literal["cancelled", "leased", "settled"]
+    stopping: NotRequired[bool]
     uncertain: NotRequired[bool]
 
 
 class Cancellation(WithEffects):
-    """`cancelled` is true if the message has subscriptions and was cancelled in all of them."""
+    """`cancelled` is true if the message has subscriptions and was cancelled in all of them.
+
+    `stopping` is true if a consumer has it in one of them, and is told to stop.
+    """
 
     id: str
     cancelled: bool
+    stopping: bool
     subscriptions: list[SubscriptionCancellation]
 
 
@@ -128,6 +140,9 @@ class UnsettledMessage(TypedDict):
     until: Time | None
     blocked_by: str | None
     leased_at: Time | None
+    stopping: bool
+    progress: Any
+    progress_at: Time | None
 
 
 class UnsettledMessagePage(TypedDict):

@@ -19,7 +19,11 @@ from sprawl.broker.operation_table.message_ids import (
     search_scope,
 )
 from sprawl.broker.operation_table.promotion import PromoteMessage
-from sprawl.broker.operations.requests.subscriptions import DeliveryStatus, ExplainDelivery
+from sprawl.broker.operations.requests.subscriptions import (
+    CancelResult,
+    DeliveryStatus,
+    ExplainDelivery,
+)
 from sprawl.broker.schedules.message import NAME_HEADER
 from sprawl.broker.subscriptions.access import visible_status
 from sprawl.broker.topics.lookup import find_topic
@@ -27,7 +31,12 @@ from sprawl.client._header_names import header_values
 from sprawl.client.replies import REPLY_HEADER, parse_reply_id
 from sprawl.client.timestamps import format_timestamp
 from sprawl.edge.request.call import Call
-from sprawl.edge.request.formats import json_response, rfc3339_or_none, text_or_base64
+from sprawl.edge.request.formats import (
+    json_response,
+    progress_fields,
+    rfc3339_or_none,
+    text_or_base64,
+)
 from sprawl.edge.request.json_body import decode
 from sprawl.edge.request.previews import effects_response, is_dry_run
 from sprawl.edge.request.query import choice
@@ -38,6 +47,7 @@ from sprawl.edge.schemas.explain import (
     Explanation,
     PromoteRequest,
     Promotion,
+    SubscriptionCancellation,
 )
 from sprawl.errors import SprawlError
 from sprawl.limits import EXPLAIN_SUBSCRIPTIONS_MAX
@@ -170,14 +180,18 @@ async def cancel(call: Call) -> Response:
     document: Cancellation = {
         "id": message_id,
         "cancelled": set(results.values()) == {"cancelled"},
-        "subscriptions": [
-            {"name": name, "result": "leased", "uncertain": True}
-            if result == "uncertain"
-            else {"name": name, "result": result}
-            for name, result in results.items()
-        ],
+        "stopping": "stopping" in results.values(),
+        "subscriptions": [_describe_cancellation(*one) for one in results.items()],
     }
     return effects_response(call, effects, document)
+
+
+def _describe_cancellation(name: str, result: CancelResult) -> SubscriptionCancellation:
+    if result == "stopping":
+        return {"name": name, "result": "leased", "stopping": True}
+    if result == "uncertain":
+        return {"name": name, "result": "leased", "uncertain": True}
+    return {"name": name, "result": result}
 
 
 async def promote(call: Call) -> Response:
@@ -225,4 +239,6 @@ def _describe_delivery(name: str, found: DeliveryStatus) -> DeliveryExplanation:
         "blocked_by": found.blocked_by,
         "dead_letter": found.dead_letter,
         "redriven": found.redriven,
+        "stopping": found.is_stopping,
+        **progress_fields(found.progress),
     }

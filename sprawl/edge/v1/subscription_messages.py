@@ -12,11 +12,11 @@ from sprawl.broker.messages.lookup import format_message_id, parse_message_id
 from sprawl.broker.operations.requests.subscriptions import RetryMessages
 from sprawl.client.timestamps import format_timestamp
 from sprawl.common.native_types import ListedRecord
-from sprawl.delivery.rpc.messages import ListMessages, MessageState
+from sprawl.delivery.rpc.messages import JobProgress, ListMessages, MessageState
 from sprawl.delivery.rpc.states import UnsettledState
 from sprawl.delivery.subscriptions.live import LiveSubscription
 from sprawl.edge.request.call import Call
-from sprawl.edge.request.formats import json_response, rfc3339_or_none
+from sprawl.edge.request.formats import json_response, progress_fields, rfc3339_or_none
 from sprawl.edge.request.json_body import decode
 from sprawl.edge.request.query import choice, integer
 from sprawl.edge.schemas.explain import UnsettledMessage, UnsettledMessagePage
@@ -42,7 +42,8 @@ async def page(call: Call) -> Response:
     end = found.next_position
     document: UnsettledMessagePage = {
         "messages": [
-            _describe(live, *one) for one in zip(found.records, found.previews, strict=True)
+            _describe(live, *one)
+            for one in zip(found.records, found.previews, found.progress, strict=True)
         ],
         "next_page_token": None if end is None else format_message_id(end),
         "complete": found.is_complete,
@@ -57,7 +58,10 @@ async def retry(call: Call) -> Response:
 
 
 def _describe(
-    live: LiveSubscription, record: ListedRecord, preview: tuple[bytes, int] | None
+    live: LiveSubscription,
+    record: ListedRecord,
+    preview: tuple[bytes, int] | None,
+    progress: JobProgress | None,
 ) -> UnsettledMessage:
     state = record.state
     topic_id, partition, offset = state.position
@@ -65,6 +69,7 @@ def _describe(
     if state.blocker is not None:
         blocker = format_message_id((topic_id, partition, state.blocker))
     status = describe_state(live, MessageState(state.name, blocker=blocker))
+    reported = progress_fields(progress)
     message: UnsettledMessage = {
         "id": format_message_id(state.position),
         "topic": record.topic,
@@ -79,6 +84,9 @@ def _describe(
         "until": rfc3339_or_none(state.until_ns or None),
         "blocked_by": blocker,
         "leased_at": rfc3339_or_none(state.leased_ns or None),
+        "stopping": status.is_stopping,
+        "progress": reported["progress"],
+        "progress_at": reported["progress_at"],
     }
     if record.key is not None:
         try:

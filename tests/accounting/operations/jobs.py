@@ -2,6 +2,7 @@
 
 import time
 from dataclasses import replace
+from typing import Any
 
 from sprawl.client.replies import ReplyAddress
 from tests.accounting.context import VERBS, Context
@@ -130,6 +131,7 @@ def cancel(context: Context) -> None:
         found = context.client.call("POST", f"/v1/messages/{name}:cancel")
         results = {one["name"]: one["result"] for one in found["subscriptions"]}
         uncertain = {one["name"] for one in found["subscriptions"] if one.get("uncertain")}
+        stopping = {one["name"] for one in found["subscriptions"] if one.get("stopping")}
         context.log(f"{message}: {results}, uncertain in {uncertain}")
         context.observe_elections()
         # A cancellation releases the idempotency key.
@@ -142,6 +144,38 @@ def cancel(context: Context) -> None:
                 raise Violation(f"cancel of {delivery} in {subscription.name} is {result}", "Q3")
             if result == "cancelled":
                 delivery.state, delivery.lease = "cancelled", None
+        for subscription, delivery in model.deliveries_of(message):
+            if subscription.name in stopping:
+                _end_cancelled_attempt(context, subscription, delivery)
+
+
+def _end_cancelled_attempt(
+    context: Context, subscription: Subscription, delivery: Delivery
+) -> None:
+    """Act as the worker of a cancelled job. Only an ack may keep it from ending as cancelled."""
+    client, lease, expected = context.client, delivery.lease, {"cancelled"}
+    if lease is not None:
+        ids, verb = {"ack_ids": [lease.ack_id]}, context.choose([*VERBS, "extend"])
+        (status,) = client.call("POST", f"{subscription.path}:heartbeat", ids)["results"]
+        if status not in {"cancelled", "unknown"}:
+            raise Violation(f"the heartbeat of the cancelled {delivery} is {status}", "Q3")
+        body = ids | {"lease_s": 0.1} if verb == "extend" else ids
+        (result,) = client.call("POST", f"{subscription.path}:{verb}", body)["results"]
+        context.log(f"{subscription.name}: {verb} of the cancelled job is {result}")
+        if verb == "ack" and (result == "ok" or client.was_retried):
+            expected = {"acknowledged"} if result == "ok" else {"acknowledged", "cancelled"}
+    found: dict[str, Any] = {}
+
+    def has_ended() -> bool:
+        path = f"{subscription.path}/messages/{delivery.message.id}"
+        found.update(client.call("GET", path))
+        return found.get("state") != "leased"
+
+    limit_s = subscription.config["lease_s"] + 60
+    context.wait_until(f"the attempt of {delivery} ends", has_ended, limit_s, "Q3")
+    if found.get("state") not in expected:
+        raise Violation(f"the cancelled {delivery} is {found}, expected {expected}", "Q3")
+    delivery.state, delivery.lease, delivery.has_cause = found["state"], None, True
 
 
 def _cancel_results(context: Context, subscription: Subscription, delivery: Delivery) -> set[str]:

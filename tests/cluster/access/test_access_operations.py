@@ -22,6 +22,7 @@ from websockets.sync.client import connect as connect_websocket
 from sprawl.broker.messages.publish import Record
 from sprawl.broker.operation_table.cancellation import CancelMessage
 from sprawl.broker.operation_table.execution import authorize
+from sprawl.broker.operation_table.heartbeats import SendHeartbeat
 from sprawl.broker.operation_table.members import ListLeaderMoves
 from sprawl.broker.operation_table.promotion import PromoteMessage
 from sprawl.broker.operation_table.row import Execution
@@ -316,6 +317,7 @@ def cases(topic_id, message_id):
             [
                 subscriptions.PullMessages(QUEUE, WORKER, 1, 1_000),
                 subscriptions.SettleMessages(QUEUE, WORKER, subscriptions.AckCommand("ack", ["x"])),
+                SendHeartbeat(QUEUE, [("x", None)]),
                 subscriptions.ExplainDelivery(QUEUE, message_id),
             ],
             {
@@ -324,7 +326,7 @@ def cases(topic_id, message_id):
                 "explain": http("GET", f"{queue}/messages/{message_id}"),
                 **{
                     verb: http("POST", f"{queue}:{verb}", {"ack_ids": ["x"]})
-                    for verb in ("ack", "nack", "extend", "term")
+                    for verb in ("ack", "nack", "extend", "term", "heartbeat")
                 },
             },
             "owner acl-consumer",
@@ -508,7 +510,7 @@ def test_endpoints_agree_with_the_rows_of_their_operations():
 def test_only_message_traffic_and_reads_are_left_out_of_the_audit_log():
     changes = (one for one in ENDPOINTS if one.method not in ("GET", "HEAD"))
     assert {one.name for one in changes if not is_audited(one)} == {
-        *("publish", "original_publish", "pull", "ack", "nack", "extend", "term"),
+        *("publish", "original_publish", "pull", "ack", "nack", "extend", "term", "heartbeat"),
         *("publish_transaction", "put_reply", "receive_reply"),
         *("post_ai_predictions", "post_ai_anomalies", "create_ticket"),
         *("report_mirrors", "put_mirror_offsets"),

@@ -39,6 +39,7 @@ mod held_ranges;
 mod inspect;
 mod invalid;
 mod invariants;
+mod job_reports;
 mod job_state;
 mod key_order;
 mod key_queues;
@@ -58,6 +59,7 @@ mod replay;
 mod rescan;
 mod settled_ranges;
 mod settlements;
+mod stopping;
 mod turns;
 mod unlocated;
 mod unread_delays;
@@ -68,6 +70,7 @@ pub use by_state::StateCounts;
 pub use cancellation::CancelOutcome;
 pub(crate) use failures::Timeout;
 pub use inspect::{DeliveryState, RecordState};
+pub use job_reports::JobReport;
 pub use open_record::Cause;
 pub use paged_record::{bundle, bundled_page_numbers, lacks_pages};
 pub use pages::PageWrites;
@@ -85,6 +88,7 @@ use cancellation::{Cancellations, Recovery};
 use delayed::Delays;
 use failures::Failures;
 use filtered::FilteredOffsets;
+use job_reports::JobReports;
 use key_order::KeyOrder;
 use key_queues::Held;
 use last_errors::LastErrors;
@@ -142,6 +146,7 @@ pub struct Progress {
     keyed_from: u64,
     pub(super) cancelled: Cancellations,
     last_errors: LastErrors,
+    reports: JobReports,
     pub(super) settlements: Settlements,
     /// Set for one lease after a crash or failover.
     recovery: Option<Box<Recovery>>,
@@ -558,6 +563,7 @@ impl Progress {
     /// Removes an open or parked record. If it was the blocker of its key, this unblocks the next one.
     pub fn settle(&mut self, offset: u64) {
         self.last_errors.forget(&mut self.pages, offset);
+        self.reports.forget(offset);
         self.keys.end_turn(&mut self.open, offset);
         let Some(open) = self.open.remove(offset) else {
             match self.keys.early.remove(&offset) {

@@ -14,6 +14,7 @@ mod assignment;
 mod batch_index;
 mod burst;
 mod crash_isolation;
+mod heartbeats;
 mod in_flight;
 mod inspect;
 mod key_locks;
@@ -37,6 +38,7 @@ mod uncommitted;
 mod unlocated;
 
 pub use super::shard_scope::PartitionId;
+pub use heartbeats::JobStatus;
 pub use lag::Lag;
 pub use listing::{ListRequest, ListStep, ListedRecord};
 pub use page_reader::Read;

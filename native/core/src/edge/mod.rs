@@ -47,10 +47,10 @@ pub mod trusted_proxies;
 
 pub use auth_state::{Credential, Denied, Verdict};
 pub use connection::{Connection, PendingRead, RequestPhase, Step};
-pub use handlers::consume;
 pub use handlers::lookup::Lookup;
 pub use handlers::read::Progress;
 pub use handlers::transaction::TransactionBatch;
+pub use handlers::{consume, heartbeat};
 pub use proxy::split::{Split, SubRequest};
 pub use request::exchange::Exchange;
 pub use request::publish_params::{PublishOptions, level};

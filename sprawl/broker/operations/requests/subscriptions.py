@@ -7,7 +7,7 @@ from msgspec import Struct
 
 from sprawl.broker.operations.requests.base import Operation
 from sprawl.broker.operations.requests.monitoring import Diagnosis
-from sprawl.delivery.rpc.messages import Verb
+from sprawl.delivery.rpc.messages import JobProgress, Verb
 from sprawl.delivery.rpc.stats import SubscriptionStats
 from sprawl.delivery.subscriptions.consumer import PulledBatch
 
@@ -24,9 +24,9 @@ DeliveryState = Literal[
     "unknown",
 ]
 
-CancelResult = Literal["cancelled", "uncertain", "leased", "settled"]
-"""A cancellation comes too late for a message that is ``leased`` or ``settled``. An ``uncertain`` one
-is cancelled, but a consumer may have it.
+CancelResult = Literal["cancelled", "uncertain", "stopping", "leased", "settled"]
+"""A ``stopping`` message is cancelled, but a consumer has it, and may have an ``uncertain`` one. A
+cancellation comes too late for a ``settled`` message, and before ``JOB_LIFECYCLE`` for a ``leased`` one.
 """
 
 PromoteResult = Literal["promoted", "waiting", "blocked", "leased", "settled"]
@@ -43,6 +43,8 @@ class DeliveryStatus(Struct, array_like=True, frozen=True):
     blocked_by: str | None = None
     dead_letter: str | None = None
     redriven: bool = False
+    is_stopping: bool = False
+    progress: JobProgress | None = None
 
 
 class AckCommand(NamedTuple):

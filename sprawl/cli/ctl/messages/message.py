@@ -1,5 +1,6 @@
 """``sprawlctl message``: fetch, explain, promote or cancel a message in any storage tier."""
 
+import asyncio
 from functools import partial
 from typing import Final
 from urllib.parse import urlencode
@@ -22,11 +23,13 @@ from sprawl.cli.ctl.messages.message_json import message_row
 from sprawl.cli.ctl.messages.sub import show
 from sprawl.client import Client, Message
 from sprawl.client import message as wire
+from sprawl.client.cancellation import SubscriptionCancellation
 from sprawl.client.encryption import Encryption
 from sprawl.client.urls import path_segment
 from sprawl.errors import BadAnswer
 from sprawl.util.decoding import prepared
 
+_STOP_POLL_S: Final = 0.2
 _topic_option: Final = click.option("--topic", metavar="NAME", help="Match ID only in this topic.")
 
 
@@ -88,6 +91,7 @@ async def explain(
 @click.argument("name", metavar="ID")
 @_topic_option
 @click.option("--subscription", metavar="NAME", help="Cancel it only in this subscription.")
+@click.option("--wait", is_flag=True, help="Wait until a running job has stopped or finished.")
 @yes_options
 @with_client
 @output_option
@@ -96,13 +100,14 @@ async def cancel(
     name: str,
     topic: str | None,
     subscription: str | None,
+    wait: bool,
     output: str,
     yes: bool,
     dry_run: bool,
 ) -> int:
-    """Withdraw a delayed or waiting message from its subscriptions.
+    """Cancel a waiting job, or tell the worker of a running one to stop.
 
-    Exits with status 1 if a consumer has it or has already settled it.
+    Exits with status 1 if the job has finished, or is running and may still finish.
     """
     given = {"subscription": subscription, "topic": topic}
     body = {field: value for field, value in given.items() if value is not None}
@@ -113,13 +118,30 @@ async def cancel(
         return exits.OK
     await confirm_effects(f"Cancel {name}?", find_effects, yes=yes)
     response = await client.cancel(name, subscription=subscription, topic=topic)
+    while wait and response.stopping:
+        await asyncio.sleep(_STOP_POLL_S)
+        # A dry run reports the same results, and is not written to the audit log.
+        response = await client.cancel(response.id, subscription=subscription, dry_run=True)
     results = response.subscriptions
-    out.rows([{"subscription": one.name, "result": one.result} for one in results], output)
+    out.rows([_cancellation_row(one, output) for one in results], output)
     if response.cancelled:
         return exits.OK
+    if response.stopping:
+        out.print_stderr(
+            f"sprawlctl: job {response.id} is running. Its worker is told to stop, and it will "
+            "not be retried. Use --wait to see whether it finishes first."
+        )
+        return exits.FAILED
     reason = "it is too late in some subscriptions" if results else "it has no subscription"
     out.print_stderr(f"sprawlctl: message {response.id} is not fully cancelled: {reason}")
     return exits.FAILED
+
+
+def _cancellation_row(found: SubscriptionCancellation, output: str) -> dict[str, object]:
+    row: dict[str, object] = {"subscription": found.name, "result": found.result}
+    if found.stopping:
+        row |= {"result": "stopping"} if output == "table" else {"stopping": True}
+    return row
 
 
 @message.command("promote")

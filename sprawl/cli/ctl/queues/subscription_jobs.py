@@ -1,5 +1,6 @@
 """``sprawlctl subscription messages``, ``retry`` and ``workers``: manage unsettled messages."""
 
+import json
 from typing import Any, Final
 from urllib.parse import urlencode
 
@@ -25,7 +26,7 @@ _MESSAGE_COLUMNS: Final = (
     "last_error",
     "payload",
 )
-_PAYLOAD_CHARACTERS_MAX: Final = 60
+_CELL_CHARACTERS_MAX: Final = 60
 _WORKER_COLUMNS: Final = ("name", "address", "state", "leased", "last_seen")
 
 
@@ -55,7 +56,8 @@ class _Workers(Struct):
 async def messages(client: Client, name: str, state: str | None, limit: int, output: str) -> None:
     """List a subscription's unsettled messages with their payloads, attempts and last errors.
 
-    UNTIL is when a delayed message is due, or when a lease expires.
+    UNTIL is when a delayed message is due, or when a lease expires. A stopping job was cancelled
+    while it ran.
     """
     found: list[dict[str, Any]] = []
     token: str | None = ""
@@ -71,9 +73,9 @@ async def messages(client: Client, name: str, state: str | None, limit: int, out
         found += page.messages
         token, is_complete = page.next_page_token, is_complete and page.complete
     if output == "table":
-        found = _select(
-            [one | {"payload": _format_payload(one)} for one in found], _MESSAGE_COLUMNS
-        )
+        has_progress = any(one.get("progress_at") for one in found)
+        columns = (*_MESSAGE_COLUMNS, "progress") if has_progress else _MESSAGE_COLUMNS
+        found = _select(list(map(_table_row, found)), columns)
     out.rows(found, output, if_empty=f"no {state or 'unsettled'} messages")
     if token is not None:
         out.print_stderr(f"stopped at --limit {limit}; there may be more messages")
@@ -116,15 +118,22 @@ async def workers(client: Client, name: str, output: str) -> None:
         out.rows(held, output)
 
 
+def _table_row(message: dict[str, Any]) -> dict[str, Any]:
+    progress = None
+    if message.get("progress_at"):
+        progress = _truncate(json.dumps(message["progress"], ensure_ascii=False))
+    state = "stopping" if message.get("stopping") else message["state"]
+    return message | {"state": state, "payload": _format_payload(message), "progress": progress}
+
+
 def _format_payload(message: dict[str, Any]) -> str | None:
     if "preview_base64" in message:
         return f"({message['payload_bytes']} bytes, binary)"
-    text: str = message.get("preview", "")
-    return (
-        f"{text[:_PAYLOAD_CHARACTERS_MAX]}…"
-        if len(text) > _PAYLOAD_CHARACTERS_MAX
-        else text or None
-    )
+    return _truncate(message.get("preview", "")) or None
+
+
+def _truncate(text: str) -> str:
+    return f"{text[:_CELL_CHARACTERS_MAX]}…" if len(text) > _CELL_CHARACTERS_MAX else text
 
 
 def _select(rows: list[dict[str, Any]], columns: tuple[str, ...]) -> list[dict[str, Any]]:

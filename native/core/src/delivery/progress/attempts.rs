@@ -54,6 +54,9 @@ impl Progress {
         let offsets: Vec<u64> =
             self.open.iter().filter(|(_, open)| is_its(open)).map(|(at, _)| *at).collect();
         for offset in &offsets {
+            if self.is_cancelled(*offset) {
+                self.withdraw_cancellation(*offset);
+            }
             self.settle(*offset);
         }
         offsets.len()
@@ -82,6 +85,16 @@ impl Progress {
 
     /// Acknowledges an in-flight record, or one leased until `until_ns` before a restart.
     pub fn ack(&mut self, offset: u64, attempt: u16, until_ns: i64, now_ns: i64) -> Result<(), Stale> {
+        let was_stopping = self.is_stopping(offset);
+        self.settle_acked(offset, attempt, until_ns, now_ns)?;
+        if was_stopping {
+            self.withdraw_cancellation(offset);
+        }
+        Ok(())
+    }
+
+    #[inline]
+    fn settle_acked(&mut self, offset: u64, attempt: u16, until_ns: i64, now_ns: i64) -> Result<(), Stale> {
         // A previous leader may have delivered a record after it last persisted the state.
         let is_newer = |(_, parked): (_, Parked)| parked.attempts.delivered < attempt && until_ns > now_ns;
         if self.parked.get(offset).is_some_and(is_newer) {
@@ -98,6 +111,7 @@ impl Progress {
             return Ok(());
         }
         self.resumed.ack(offset, attempt, until_ns, now_ns)?;
+        self.reports.forget(offset);
         self.last_errors.forget(&mut self.pages, offset);
         self.skip_settled_prefix();
         Ok(())
@@ -163,12 +177,19 @@ impl Progress {
     /// Marks an in-flight record for dead-lettering.
     pub fn terminate(&mut self, offset: u64, attempt: u16) -> Result<(), Stale> {
         self.in_flight(offset, attempt)?.release();
-        self.keys.end_turn(&mut self.open, offset);
-        self.set_status(offset, Status::Dead(Cause::Terminated));
+        self.reports.forget(offset);
+        if !self.end_cancelled_attempt(offset) {
+            self.keys.end_turn(&mut self.open, offset);
+            self.set_status(offset, Status::Dead(Cause::Terminated));
+        }
         Ok(())
     }
 
     fn fail(&mut self, policy: &Policy, offset: u64, until_ns: i64, now_ns: i64) {
+        self.reports.forget(offset);
+        if self.end_cancelled_attempt(offset) {
+            return;
+        }
         let until_ns = self.find(offset).map_or(until_ns, |open| until_ns.min(open.expiry_ns));
         let status = if self.attempts(offset).are_used_up(policy) {
             Status::Dead(Cause::Attempts)

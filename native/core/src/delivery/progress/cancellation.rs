@@ -22,8 +22,10 @@ pub enum CancelOutcome {
     /// The record will not be delivered again, but a consumer may have it under a lease that a crash kept from
     /// being stored.
     Uncertain,
-    /// A consumer has the record.
+    /// A consumer has the record. See [`Progress::cancel_lease`].
     Leased,
+    /// A consumer has the record, which will not be delivered again.
+    Stopping,
     /// The record is already settled or dead.
     Settled,
     /// The partition has reached its limit of cancellations.
@@ -55,7 +57,7 @@ impl Recovery {
     }
 }
 
-/// The offsets that must not be delivered. They count as settled.
+/// The offsets that must not be delivered. They count as settled, unless they are still leased.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Cancellations {
     offsets: BTreeSet<u64>,
@@ -152,6 +154,9 @@ impl Progress {
     /// settled. The caller must have checked that.
     pub fn cancel(&mut self, offset: u64, key: u64, due_ns: Option<i64>, now_ns: i64) -> CancelOutcome {
         self.end_recovery(now_ns);
+        if self.is_stopping(offset) {
+            return CancelOutcome::Stopping;
+        }
         if self.is_cancelled(offset) {
             let is_uncertain = self.recovery.as_ref().is_some_and(|it| it.cancelled.contains(&offset));
             return if is_uncertain { CancelOutcome::Uncertain } else { CancelOutcome::Cancelled };

@@ -49,7 +49,7 @@ impl RecordState {
             "settled" | "cancelled" => return None,
             "delayed" | "retry" => DeliveryState::Delayed,
             "held" | "fenced" | "invalid_progress" => DeliveryState::Blocked,
-            "leased" => DeliveryState::Leased,
+            "leased" | "stopping" => DeliveryState::Leased,
             "dead" => DeliveryState::Dead,
             _ => DeliveryState::Waiting,
         })
@@ -123,7 +123,10 @@ impl Progress {
 
     fn describe(&self, offset: u64, (status, attempts): (Status, Attempts), now_ns: i64) -> RecordState {
         let (name, until_ns, leased_ns) = match status {
-            Status::InFlight { until_ns, .. } => ("leased", until_ns, self.leases().info(offset).leased_ns),
+            Status::InFlight { until_ns, .. } => {
+                let name = if self.is_cancelled(offset) { "stopping" } else { "leased" };
+                (name, until_ns, self.leases().info(offset).leased_ns)
+            }
             Status::Waiting { until_ns } if until_ns > now_ns => ("retry", until_ns, 0),
             Status::Ready | Status::Waiting { .. } => ("ready", 0, 0),
             Status::Fenced => ("fenced", 0, 0),
@@ -144,7 +147,7 @@ impl Progress {
         if self.is_invalid() {
             return RecordState::named("invalid_progress");
         }
-        if self.is_cancelled(offset) {
+        if self.is_cancelled(offset) && !self.is_stopping(offset) {
             return RecordState::named("cancelled");
         }
         let early = self.keys.early.get(&offset).filter(|it| it.status.ignores_key());

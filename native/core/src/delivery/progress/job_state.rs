@@ -93,10 +93,12 @@ impl Progress {
 
     /// Forgets how the records below the log start offset were settled, and the errors of settled records.
     pub(crate) fn forget_history_below(&mut self, start_offset: u64) {
-        self.cancelled.forget_below(start_offset.min(self.floor()));
+        let settled_end = start_offset.min(self.floor());
+        self.cancelled.forget_below(settled_end);
         self.delays.release_located();
         self.settlements.forget_below(&mut self.pages, start_offset);
         self.filtered.forget_below(&mut self.pages, start_offset);
+        self.reports.forget_below(settled_end);
         if self.last_errors.bytes() > 0 {
             let floor = self.floor();
             self.last_errors.forget_range(&mut self.pages, 0..floor);

@@ -71,6 +71,9 @@ impl Progress {
 
     /// Stores the reason for which a consumer failed an unsettled record.
     pub fn set_last_error(&mut self, offset: u64, text: &str) {
+        if self.is_cancelled(offset) {
+            return;
+        }
         while self.last_errors.bytes + ENTRY_BYTES + text.len() > BYTES_MAX {
             let Some(&oldest) = self.last_errors.by_offset.keys().next() else { break };
             self.last_errors.forget(&mut self.pages, oldest);

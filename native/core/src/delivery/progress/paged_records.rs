@@ -63,6 +63,7 @@ impl Progress {
             match stored {
                 // On the last attempt, the consumer may finish even if leases are not inherited.
                 Status::InFlight { .. } if self.resumed.inherits_leases || is_last => {}
+                Status::InFlight { .. } if self.is_cancelled(offset) => {}
                 Status::InFlight { .. } => {
                     if open.attempts.is_unstarted() {
                         open.attempts.expire();

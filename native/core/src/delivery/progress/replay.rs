@@ -326,6 +326,7 @@ impl Progress {
         self.resumed.is_ordered = policy.by_key;
         self.resumed.is_fair = policy.is_fair;
         self.resumed.mark_exhausted(policy);
+        self.keep_stopping_leases();
         self.adopt_parked(policy);
     }
 

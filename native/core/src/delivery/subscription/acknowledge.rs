@@ -44,18 +44,9 @@ impl Subscription {
         reason: &str,
         now_ns: i64,
     ) -> Result<(), AckError> {
-        let id = keys.open(ack_id).map_err(|invalid| match invalid {
-            InvalidAckId::Forged => AckError::Forged,
-            InvalidAckId::Stale => AckError::Stale,
-        })?;
-        let seeks = id.subscription.wrapping_sub(self.id);
-        if seeks > u64::from(SEEKS_MAX) {
-            return Err(AckError::Foreign);
-        }
-        let unknown = if self.scope.is_some() { AckError::Elsewhere } else { AckError::Stale };
-        let &at = self.by_partition_id.get(&(id.topic_id, id.partition)).ok_or(unknown)?;
+        let (id, at) = self.open_ack_id(keys, ack_id)?;
         let progress = &mut self.sources[at as usize].progress;
-        if seeks != progress.seeks() {
+        if id.subscription.wrapping_sub(self.id) != progress.seeks() {
             return Err(AckError::Stale);
         }
         let was_full = progress.is_full(&self.policy);
@@ -104,6 +95,20 @@ impl Subscription {
         }
         self.changed(at, unwritten);
         done.map_err(|Stale| AckError::Stale)
+    }
+
+    /// Verifies an ack id of this subscription, and returns it with the index of its partition.
+    #[inline]
+    pub(super) fn open_ack_id(&self, keys: &AckKeys, ack_id: &[u8]) -> Result<(AckId, u32), AckError> {
+        let id = keys.open(ack_id).map_err(|invalid| match invalid {
+            InvalidAckId::Forged => AckError::Forged,
+            InvalidAckId::Stale => AckError::Stale,
+        })?;
+        if id.subscription.wrapping_sub(self.id) > u64::from(SEEKS_MAX) {
+            return Err(AckError::Foreign);
+        }
+        let unknown = if self.scope.is_some() { AckError::Elsewhere } else { AckError::Stale };
+        Ok((id, *self.by_partition_id.get(&(id.topic_id, id.partition)).ok_or(unknown)?))
     }
 
     /// Cancels a record with this key and due time; see [`Progress::cancel`]. Returns `None` if its

@@ -179,7 +179,7 @@ impl Source {
     /// offsets that follow cancelled ones.
     pub fn skip_cancelled(&self, log: &Log, mut from: u64) -> u64 {
         let partition = log.partition(self.handle);
-        while self.progress.is_cancelled(from) {
+        while self.progress.is_cancelled(from) && !self.progress.is_stopping(from) {
             let end = self.progress.cancelled.run_end(from);
             from = partition.hidden_until(end).min(partition.last_stable_offset()).max(end);
         }

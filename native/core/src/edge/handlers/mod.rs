@@ -1,9 +1,10 @@
 //! Handlers of the fast-path requests that this node serves itself.
 //!
 //! `publish` stores a body and writes the receipt, and `read` serves pages and streams. `consume`
-//! has the formats of pulls and acks.
+//! has the formats of pulls and acks, and `heartbeat` serves the heartbeats of running jobs.
 
 pub mod consume;
+pub mod heartbeat;
 mod import;
 mod internal_records;
 mod key_lookups;

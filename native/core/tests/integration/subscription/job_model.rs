@@ -3,12 +3,14 @@
 //! 1. A job uses an attempt only if a handler may have started it.
 //! 2. Two jobs with one key are never leased at once.
 //! 3. A restore changes nothing that a user can see of a job.
+//! 4. A cancelled job is never delivered again. If it is leased, it blocks its key until its attempt ends.
 
 use super::delays::Queue;
 use super::job_state::{Delivery, WORKER, pull, state_of};
 use super::paged_model::Store;
 use super::*;
 use sprawl_core::delivery::progress::{CancelOutcome, Settlement};
+use sprawl_core::delivery::subscription::JobStatus;
 use sprawl_core::log::Start;
 
 #[derive(Clone, Copy, Debug)]
@@ -22,6 +24,10 @@ enum Step {
     /// An action on a lease of a job that was delivered again.
     RespondTooLate(usize, AckAction),
     Cancel(usize),
+    /// Cancels a leased job.
+    Stop(usize),
+    /// Reports the progress of a leased job.
+    Report(usize, u8),
     Promote(usize),
     Wait(i64),
     StoreDeadLetters,
@@ -45,6 +51,8 @@ fn step() -> impl Strategy<Value = Step> {
             .prop_map(|(which, action, length)| Step::Respond(which, action, length)),
         2 => (any::<usize>(), action()).prop_map(|(which, action)| Step::RespondTooLate(which, action)),
         4 => prop_oneof![any::<usize>().prop_map(Step::Cancel), any::<usize>().prop_map(Step::Promote)],
+        4 => any::<usize>().prop_map(Step::Stop),
+        4 => (any::<usize>(), any::<u8>()).prop_map(|(which, value)| Step::Report(which, value)),
         7 => (1..35i64).prop_map(Step::Wait),
         3 => Just(Step::StoreDeadLetters),
         6 => Just(Step::Write),
@@ -79,6 +87,8 @@ struct Job {
     was_refunded: bool,
     has_timed_out: bool,
     error: Option<String>,
+    is_stopping: bool,
+    progress: Option<u8>,
 }
 
 impl Job {
@@ -156,7 +166,7 @@ impl Model {
         let job = &mut self.jobs[offset];
         job.attempts += u16::from(was_expired && job.is_unstarted);
         job.has_timed_out &= !was_expired;
-        job.error = (!reason.is_empty()).then(|| reason.into()).or(job.error.take());
+        job.error = (!reason.is_empty() && !job.is_stopping).then(|| reason.into()).or(job.error.take());
         if let AckAction::Extend(lease_ns) | AckAction::Start(lease_ns) = action {
             (job.state, job.until_ns) = (State::Leased, now_ns + lease_ns);
             job.is_unstarted &= action == AckAction::Extend(lease_ns);
@@ -165,9 +175,11 @@ impl Model {
             job.leased_ns = if was_expired { 0 } else { job.leased_ns };
             return;
         }
-        job.has_timed_out = false;
+        (job.has_timed_out, job.progress) = (false, None);
+        let was_stopping = std::mem::take(&mut job.is_stopping);
         (job.state, job.until_ns) = match action {
             AckAction::Ack => (State::Settled(Settlement::Acknowledged), 0),
+            _ if was_stopping => (State::Cancelled, 0),
             AckAction::Defer(_) => (State::Pending, 0),
             AckAction::Nack(delay_ns) if job.attempts != attempts_max => {
                 (State::Pending, now_ns + delay_ns.unwrap_or(RETRY))
@@ -186,6 +198,11 @@ impl Model {
             if job.state != State::Leased || job.until_ns > now_ns {
                 continue;
             }
+            job.progress = None;
+            if std::mem::take(&mut job.is_stopping) {
+                job.state = State::Cancelled;
+                continue;
+            }
             // A last attempt that may have died of another job's crash is repeated, if nothing was refunded before.
             let is_suspect = attempts_max > 1 && job.attempts == attempts_max && !job.was_refunded;
             if job.is_unstarted || is_suspect && !dead.contains(&offset) {
@@ -201,11 +218,31 @@ impl Model {
     fn cancel(&mut self, offset: usize) {
         let job = &mut self.jobs[offset];
         let outcome = self.queue.cancel(offset, job.key, job.delayed_until_ns);
-        if job.state == State::Leased && !job.must_confirm {
+        if job.is_stopping {
+            assert_eq!(outcome, CancelOutcome::Stopping);
+        } else if job.state == State::Leased && !job.must_confirm {
             assert_eq!(outcome, CancelOutcome::Leased);
+            let partition_id = self.queue.partition_id();
+            let outcome = self.queue.0.subscription.cancel_lease(partition_id, offset as u64);
+            assert_eq!(outcome, Some(CancelOutcome::Stopping));
+            job.is_stopping = true;
         } else {
             assert_eq!(outcome, CancelOutcome::Cancelled);
-            job.state = State::Cancelled;
+            (job.state, job.progress) = (State::Cancelled, None);
+        }
+    }
+
+    fn report(&mut self, offset: usize, value: u8) {
+        let (Harness { subscription, keys, now_ns, .. }, job) = (&mut self.queue.0, &mut self.jobs[offset]);
+        let status = subscription.heartbeat(keys, job.ack_ids.last().unwrap(), Some(&[value]), *now_ns);
+        assert_eq!(status, Ok(if job.is_stopping { JobStatus::Cancelled } else { JobStatus::Leased }));
+        job.progress = Some(value);
+    }
+
+    /// Progress values are not stored.
+    fn forget_progress(&mut self) {
+        for job in &mut self.jobs {
+            job.progress = None;
         }
     }
 
@@ -215,7 +252,10 @@ impl Model {
         for (offset, job) in self.jobs.iter_mut().enumerate().filter(|(_, job)| job.state != State::Cancelled)
         {
             let Job { key, delayed_until_ns, .. } = *job;
-            if offset >= next {
+            job.progress = None;
+            if std::mem::take(&mut job.is_stopping) {
+                job.state = State::Cancelled;
+            } else if offset >= next {
                 *job =
                     Job { key, delayed_until_ns, until_ns: delayed_until_ns.unwrap_or(0), ..Job::default() };
             } else if job.is_unsettled() {
@@ -266,6 +306,10 @@ impl Model {
                 };
                 self.cancel(at);
             }
+            Step::Stop(which) | Step::Report(which, _) => {
+                let Some(at) = self.pick(which, |it| it.state == State::Leased) else { return };
+                if let Step::Report(_, value) = step { self.report(at, value) } else { self.cancel(at) }
+            }
             Step::Promote(which) => {
                 let Some(at) = self.pick(which, |it| it.is_queued() && it.until_ns > now_ns) else { return };
                 let job = &mut self.jobs[at];
@@ -290,11 +334,13 @@ impl Model {
             Step::Restart => {
                 self.write();
                 self.store.restore(&mut self.queue);
+                self.forget_progress();
             }
             Step::Edit(is_fair) => {
                 let (.., state, leases) = self.queue.0.subscription.snapshot().next().unwrap();
                 self.queue.0.policy.is_fair = is_fair;
                 self.queue.inherit(&state, &leases.unwrap_or_default());
+                self.forget_progress();
             }
             Step::Seek(which) => self.seek(which % (self.jobs.len() + 1)),
         }
@@ -307,15 +353,18 @@ impl Model {
             let found = state_of(&self.queue, offset, job.key, job.delayed_until_ns);
             let is_right = match job.state {
                 State::Leased => {
-                    (found.name, found.until_ns) == ("leased", job.until_ns)
+                    (found.name, found.until_ns)
+                        == (if job.is_stopping { "stopping" } else { "leased" }, job.until_ns)
                         && (job.leased_ns == 0 || found.leased_ns == job.leased_ns)
                 }
                 State::Dead => found.name == "dead",
                 State::Cancelled => found.name == "cancelled",
                 State::Settled(cause) => found.settlement == Some(cause),
-                _ => !matches!(found.name, "leased" | "dead" | "cancelled" | "settled"),
+                _ => !matches!(found.name, "leased" | "stopping" | "dead" | "cancelled" | "settled"),
             };
             assert!(is_right, "{offset} is {found:?}, not {job:?}");
+            let report = subscription.last_report(self.queue.partition_id(), offset as u64);
+            assert_eq!(report.map(|it| it.value()[0]), job.progress, "{offset}");
             if job.is_unsettled() {
                 assert!(
                     found.attempts == job.attempts || found.name == "held",

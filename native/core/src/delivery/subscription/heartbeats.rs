@@ -1,0 +1,59 @@
+//! Exchanges the state of running jobs with their consumers: progress values and cancellations.
+
+use super::local_partition::Unwritten;
+use super::{AckError, PartitionId, Subscription};
+use crate::delivery::ack_id::AckKeys;
+use crate::delivery::progress::{CancelOutcome, JobReport, Stale};
+
+/// What a heartbeat tells the consumer of a lease.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum JobStatus {
+    /// The lease is valid, and the job may continue.
+    Leased,
+    /// The job was cancelled. Its lease may have ended since.
+    Cancelled,
+}
+
+impl Subscription {
+    /// Keeps a lease's `progress` value, if there is one, and returns whether its job was cancelled. This
+    /// changes no stored state.
+    ///
+    /// # Errors
+    /// The reason why the ack id does not name a lease.
+    pub fn heartbeat(
+        &mut self,
+        keys: &AckKeys,
+        ack_id: &[u8],
+        value: Option<&[u8]>,
+        now_ns: i64,
+    ) -> Result<JobStatus, AckError> {
+        let (id, at) = self.open_ack_id(keys, ack_id)?;
+        let progress = &mut self.sources[at as usize].progress;
+        let is_current = id.subscription.wrapping_sub(self.id) == progress.seeks()
+            && !progress.leases().has_other(id.offset, id.until_ms);
+        let reported =
+            if is_current { progress.report(id.offset, id.attempt, value, now_ns) } else { Err(Stale) };
+        match reported {
+            _ if progress.is_cancelled(id.offset) => Ok(JobStatus::Cancelled),
+            Ok(()) => Ok(JobStatus::Leased),
+            Err(Stale) => Err(AckError::Stale),
+        }
+    }
+
+    /// Returns the last progress value of a leased record.
+    #[must_use]
+    pub fn last_report(&self, partition_id: PartitionId, offset: u64) -> Option<&JobReport> {
+        self.sources[*self.by_partition_id.get(&partition_id)? as usize].progress.last_report(offset)
+    }
+
+    /// Cancels a record for which [`Subscription::cancel`] has just returned [`CancelOutcome::Leased`].
+    /// Returns `None` if its partition is not served here.
+    ///
+    /// Version 0.6.0 would retry such a record, so this needs `Feature::JOB_LIFECYCLE`.
+    pub fn cancel_lease(&mut self, partition_id: PartitionId, offset: u64) -> Option<CancelOutcome> {
+        let &at = self.by_partition_id.get(&partition_id)?;
+        let outcome = self.sources[at as usize].progress.cancel_lease(offset);
+        self.changed(at, Unwritten::Settled);
+        Some(outcome)
+    }
+}

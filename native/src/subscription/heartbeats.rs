@@ -1,0 +1,56 @@
+//! Bindings for the progress values and the cancellation of running jobs.
+use super::{Subscription, cancel_outcome_name};
+use crate::connection::Request;
+use pyo3::prelude::*;
+use pyo3::pybacked::{PyBackedBytes, PyBackedStr};
+use pyo3::types::PyBytes;
+use sprawl_core::delivery::subscription::{AckError, PartitionId};
+use sprawl_core::edge::heartbeat::{self, status_text};
+use sprawl_core::log::Feature;
+use sprawl_core::time_format::Clock;
+
+#[pymethods]
+impl Subscription {
+    fn heartbeat(&self, leases: Vec<(PyBackedStr, Option<PyBackedBytes>)>, now_ns: i64) -> Vec<&'static str> {
+        let (keys, mut state) = (self.seal.get().lock(), self.lock());
+        let apply = |(ack_id, value): &(PyBackedStr, Option<PyBackedBytes>)| match state
+            .subscription
+            .heartbeat(&keys, ack_id.as_bytes(), value.as_deref(), now_ns)
+        {
+            Err(AckError::Elsewhere) => "elsewhere",
+            result => status_text(result),
+        };
+        leases.iter().map(apply).collect()
+    }
+
+    fn serve_heartbeat<'py>(
+        &self,
+        py: Python<'py>,
+        request: &Request,
+        is_paused: bool,
+        now_ns: i64,
+    ) -> Option<Bound<'py, PyBytes>> {
+        if !self.engine.get().lock().edge.log.replication.features.supports(Feature::JOB_LIFECYCLE) {
+            return None;
+        }
+        let (keys, mut state, mut clock) = (self.seal.get().lock(), self.lock(), Clock::default());
+        let time = (now_ns, clock.date(now_ns));
+        let response =
+            heartbeat::serve(&mut state.subscription, &keys, &request.inner.body, is_paused, time)?;
+        Some(PyBytes::new(py, &response))
+    }
+
+    fn job_progress<'py>(
+        &self,
+        py: Python<'py>,
+        position: (u64, u16, u64),
+    ) -> Option<(Bound<'py, PyBytes>, i64)> {
+        let state = self.lock();
+        let report = state.subscription.last_report((position.0, position.1), position.2)?;
+        Some((PyBytes::new(py, report.value()), report.at_ns()))
+    }
+
+    fn cancel_lease(&self, partition_id: PartitionId, offset: u64) -> Option<&'static str> {
+        self.lock().subscription.cancel_lease(partition_id, offset).map(cancel_outcome_name)
+    }
+}

@@ -1,0 +1,53 @@
+"""Pass a worker's heartbeat to the leaders of its leases' partitions.
+
+A heartbeat writes nothing, and the worker repeats it every second. It is therefore not retried here,
+and a leader that does not respond delays the results of the others only briefly.
+"""
+
+import asyncio
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
+from itertools import starmap
+from typing import Final
+
+from sprawl._native import ForwardedAcks
+from sprawl.common.model import Slots, slot_bits
+from sprawl.delivery.rpc.messages import Heartbeat, Request, Response
+from sprawl.delivery.rpc.router import ShardRouter
+from sprawl.delivery.subscriptions.ack_forwarding import ELSEWHERE
+from sprawl.delivery.subscriptions.live import LiveSubscription
+from sprawl.errors import SprawlError
+
+_SHARD_TIMEOUT_S: Final = 0.8
+
+LeaseReport = tuple[str, bytes | None]
+"""An ack id, and its job's new progress value as JSON."""
+
+
+async def apply_heartbeat(
+    live: LiveSubscription,
+    leases: Sequence[LeaseReport],
+    router: ShardRouter,
+    request: Callable[[str | None, Slots, Request], Awaitable[Response]],
+) -> list[str]:
+    """Return the result for each lease, which is ``unknown`` if its leader has not responded.
+
+    ``request`` calls the shard that serves some slots.
+    """
+    results = live.native.heartbeat(leases, live.now_ns())
+    ack_ids, values = [ack_id for ack_id, _ in leases], dict(leases)
+    remote = ForwardedAcks(live.native, ack_ids, results)
+    remote_results: dict[str, str] = {}
+
+    async def send_to(node_id: str | None, slots: Slots) -> None:
+        sent = remote.ids_in(slot_bits(slots))
+        with suppress(SprawlError):
+            response = await request(node_id, slots, Heartbeat([(it, values[it]) for it in sent]))
+            remote_results.update(zip(sent, response.outcome, strict=False))
+
+    leaders = router.leaders(int.from_bytes(remote.slots, "little"))
+    with suppress(TimeoutError):
+        async with asyncio.timeout(_SHARD_TIMEOUT_S):
+            await asyncio.gather(*starmap(send_to, leaders.items()))
+    merged = map(remote_results.get, ack_ids, results, strict=True)
+    return ["unknown" if result == ELSEWHERE else result for result in merged]
