@@ -426,11 +426,45 @@ def seal_window(
 ) -> tuple[_WindowHeader, list[tuple[bytes, Slice]]]:
     """Index the output of ``LogStorage.window`` like ``build_window``, without verifying it."""
 
-def find_key(parts: Sequence[_Buffer], keyed: _Buffer, key: str) -> list[tuple[int, int, int]]:
-    """Find an idempotency key in the output of ``LogDedup.unindexed``.
+@final
+class KeyQuery:
+    """The entries that a search wants from the key index, which is section 6."""
 
-    Returns (topic id, partition, offset) tuples in log order. Releases the GIL from 64 KiB.
-    """
+    @staticmethod
+    def messages(id: str) -> KeyQuery:
+        """Find the messages that have this idempotency key or ``sprawl-job-id`` header."""
+
+    @staticmethod
+    def job_records(id: str) -> KeyQuery:
+        """Find those messages, and the job's dead letters, redriven copies and history records."""
+
+    @staticmethod
+    def history_of_key(key: bytes, start: tuple[int, int, int], count_max: int) -> KeyQuery:
+        """Find the history records with a message key, from ``start`` to its partition's end."""
+
+    @property
+    def first(self) -> bytes:
+        """The first possible match, encoded like the suffix of an index key."""
+
+    @property
+    def last(self) -> bytes:
+        """The last possible match, in the same encoding."""
+
+    @property
+    def count_max(self) -> int:
+        """The number of matches after which the search of one window may stop."""
+
+    def find_in(self, value: _Buffer) -> tuple[list[tuple[int, int, int]], bool]:
+        """Return a value's matches, and whether the next one may have more. Raises LogDamaged."""
+
+@final
+class UnindexedKeys:
+    """Some batches whose keys are in no window index yet."""
+
+    @property
+    def first_lsn(self) -> int: ...
+    def find(self, query: KeyQuery) -> list[tuple[int, int, int]]:
+        """Return the (topic id, partition, offset) of the matches. Releases the GIL."""
 
 def may_be_generated_key(key: str) -> bool:
     """Return whether an idempotency key has a form that some client generates for one call."""
@@ -1771,11 +1805,8 @@ class LogDedup:
     ) -> None:
         """Select the job ids that ``index_keys`` loads in recovery, and enable key checks."""
 
-    def unindexed(self, below_lsn: int) -> tuple[int, list[Slice], bytes] | None:
-        """Return the newest unindexed batches with idempotency keys below ``below_lsn``, if any.
-
-        The result is one bounded page of (first LSN, bytes, batch positions), for ``find_key``.
-        """
+    def unindexed(self, query: KeyQuery, below_lsn: int) -> UnindexedKeys | None:
+        """Return the newest unindexed batches below ``below_lsn`` that may match, if any."""
 
     def remembered_since(self, now_ns: int) -> int:
         """Return the earliest append time still within any topic's deduplication window."""
@@ -3284,13 +3315,13 @@ class Subscription:
 
     def list_messages(
         self,
-        state: str | None,
+        wanted: tuple[str | None, bytes | None],
         start: tuple[int, int, int],
         count_max: int,
         page: Page | None,
         now_ns: int,
     ) -> ListingStep:
-        """List the unsettled messages from ``start`` on, within the scan budget of one pull."""
+        """List the unsettled messages with a (state, key) from ``start`` on, in one bounded step."""
 
     def locate_delays(self, page: Page | None) -> tuple[bool, ReadRequest | None]:
         """Search for restored delayed messages. Return whether that is done, and a needed page."""

@@ -100,13 +100,6 @@ fn places(entries: impl IntoIterator<Item = KeyEntry>) -> Vec<PyPlace> {
 }
 
 #[pyfunction]
-fn find_key(py: Python<'_>, parts: Vec<View>, keyed: View, key: &str) -> PyResult<Vec<PyPlace>> {
-    let (parts, total) = slices(&parts);
-    let keyed = positions(&keyed);
-    released(py, total, || disk::find_key(&parts, &keyed, key.as_bytes())).map(places).map_err(corrupt)
-}
-
-#[pyfunction]
 fn may_be_generated_key(key: &str) -> bool {
     batch::is_generated_key(key.as_bytes())
 }
@@ -275,7 +268,6 @@ pub fn register(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_function(wrap_pyfunction!(dedup_without_partitions, module)?)?;
     module.add_function(wrap_pyfunction!(key_hash_range, module)?)?;
     module.add_function(wrap_pyfunction!(seal_window, module)?)?;
-    module.add_function(wrap_pyfunction!(find_key, module)?)?;
     module.add_function(wrap_pyfunction!(key_hash, module)?)?;
     module.add_function(wrap_pyfunction!(may_be_generated_key, module)?)?;
     module.add_function(wrap_pyfunction!(find_key_entries, module)?)?;

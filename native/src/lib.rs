@@ -23,6 +23,7 @@ mod journal;
 mod kafka;
 mod kafka_list_offsets;
 mod kafka_metadata;
+mod key_query;
 mod link;
 mod log_files;
 mod named_tuples;
@@ -70,6 +71,8 @@ mod _native {
     use super::kafka::{KafkaConnection, KafkaEpochSearch, KafkaFetch, KafkaFetchResponse};
     #[pymodule_export]
     use super::kafka_metadata::{KafkaMetadataResponse, KafkaPlacement};
+    #[pymodule_export]
+    use super::key_query::{KeyQuery, UnindexedKeys};
     #[pymodule_export]
     use super::log_files::{ExtentReader, ExtentWriter, LogFiles};
     #[pymodule_export]

@@ -8,7 +8,7 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING
 
-from sprawl._native import Page
+from sprawl._native import KeyQuery, Page
 from sprawl.common.native_types import ReadRequest
 from sprawl.delivery.subscriptions.consumer import leader_lost
 from sprawl.errors import Unavailable
@@ -17,8 +17,8 @@ from sprawl.log.index.windows import KeyMatches
 if TYPE_CHECKING:
     from sprawl._hot.listener import Listener
 
-FindKey = Callable[[str, int], Awaitable[KeyMatches | None]]
-"""Searches the next log windows below a position for an idempotency key.
+FindKey = Callable[[KeyQuery, int], Awaitable[KeyMatches | None]]
+"""Searches the key indexes of the next log windows below a position.
 
 None: no windows remain.
 """
@@ -100,13 +100,13 @@ class DiskWaits:
         self._disk_callbacks.after_key_lookup(finished.set)
         await finished.wait()
 
-    async def find_key(self, key: str, below_lsn: int) -> KeyMatches | None:
-        """Search the next part of the disk log below position ``below_lsn`` for an idempotency key.
+    async def find_key(self, query: KeyQuery, below_lsn: int) -> KeyMatches | None:
+        """Search the key index of the next part of the disk log below position ``below_lsn``.
 
         Returns the matches as (topic id, partition, offset) and the position to continue from, or
         None if nothing remains or there is no disk tier.
         """
-        return None if self._find_key is None else await self._find_key(key, below_lsn)
+        return None if self._find_key is None else await self._find_key(query, below_lsn)
 
     async def find_checkpointed_key(self, key: str) -> list[tuple[int, int, int]]:
         """Return (topic id, partition, offset) of a key's matches in deduplication checkpoints."""

@@ -12,7 +12,7 @@ from kombu import Message
 from kombu.utils.json import dumps, loads
 
 from sprawl.errors import InvalidRequest
-from sprawl.limits import DELAY_S_MAX, KEY_BYTES_MAX, TTL_S_MAX
+from sprawl.limits import DELAY_S_MAX, IDEMPOTENCY_KEY_BYTES_MAX, KEY_BYTES_MAX, TTL_S_MAX
 
 Envelope = dict[str, Any]
 """A message's ``body``, ``content-type``, ``content-encoding``, ``headers`` and ``properties``."""
@@ -68,6 +68,16 @@ def kind_of(envelope: Envelope) -> Kind:
     if "clock" in headers and ("ticket" in headers or "expires" in headers):
         return "control"
     return "event" if headers.keys() == {"hostname"} else "other"
+
+
+def task_id_of(envelope: Envelope) -> str | None:
+    """Return a task's id, or None for another message or an id that is too long for a lookup."""
+    headers = envelope["headers"]
+    if "task" not in headers or not headers.get("id"):
+        return None
+    task_id = str(headers["id"])
+    fits = task_id.isprintable() and len(task_id.encode()) <= IDEMPOTENCY_KEY_BYTES_MAX
+    return task_id if fits else None
 
 
 def due_time(envelope: Envelope) -> datetime | None:

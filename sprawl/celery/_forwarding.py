@@ -24,6 +24,7 @@ from sprawl.celery._subscriptions import ACK, RELEASE, SharedSubscription
 from sprawl.client import Client, LeasedMessage
 from sprawl.client._generated_keys import MARK
 from sprawl.client._logging import get_logger
+from sprawl.client.job_ids import JOB_ID_HEADER
 from sprawl.errors import InvalidRequest, SprawlError, StorageFull, TooLarge
 
 _PUBLISHED_HEADER: Final = "published-ms"
@@ -123,13 +124,15 @@ class Forwarder:
         return 0 if self._queues.limits(self._queue).is_any else wanted
 
     async def _publish(self, message: LeasedMessage, step: int) -> SprawlError | None:
-        first_ms = published_ms(message)
+        headers = {_PUBLISHED_HEADER: str(published_ms(message))}
+        if task_id := message.headers.get(JOB_ID_HEADER):
+            headers[JOB_ID_HEADER] = task_id
         try:
             await self._client.publish(
                 self._queues.topic(self._queue, step, is_delayed=False),
                 message.data,
                 key=message.key,
-                headers={_PUBLISHED_HEADER: str(first_ms)},
+                headers=headers,
                 content_type=message.content_type,
                 ttl_s=_envelope.stored_ttl_s(message.data),
                 # Nodes recognize this form as a generated key, and do not keep it as a job id.

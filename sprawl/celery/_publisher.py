@@ -23,6 +23,7 @@ from sprawl.celery._session import Session
 from sprawl.celery._topology import Topology, routing_headers
 from sprawl.client._generated_keys import new_key_prefix
 from sprawl.client._logging import get_logger
+from sprawl.client.job_ids import JOB_ID_HEADER
 from sprawl.errors import Conflict, RateLimited, SprawlError, StorageFull
 
 # Kombu passes the same properties to every attempt. This one holds the message after a failure.
@@ -41,6 +42,7 @@ class _Message:
     """A message as it is sent on every attempt, so that the broker deduplicates retries.
 
     Attributes:
+        task_id: The id under which the broker finds a task, including its retries.
         task_key: For a task with a long delay, an idempotency key that derives from its id.
         conflicting_queues: The queues in which another message has ``task_key``.
         revocation: For a ``revoke`` command, what to store.
@@ -57,6 +59,7 @@ class _Message:
     is_transient: bool
     uses_reserve: bool
     created_s: float
+    task_id: str | None
     task_key: str | None
     revocation: _revocations.Revocation | None
     conflicting_queues: set[str] = field(default_factory=set)
@@ -131,6 +134,7 @@ class Publisher:
             is_transient=properties.get("delivery_mode") == TRANSIENT_DELIVERY_MODE,
             uses_reserve=uses_reserve,
             created_s=time.monotonic(),
+            task_id=_envelope.task_id_of(envelope),
             task_key=task_key,
             revocation=_revocations.parse_command(envelope) if is_control else None,
         )
@@ -243,8 +247,10 @@ class Publisher:
             # All messages of a key share a partition, because its turns and leases are counted there.
             is_delayed = message.due is not None and message.key is None
             topic = self._topology.durable.topic(queue, step, is_delayed=is_delayed)
+            headers = {} if message.task_id is None else {JOB_ID_HEADER: message.task_id}
             if step != message.priority_step:
-                arguments["headers"] = {STEP_HEADER: str(message.priority_step)}
+                headers[STEP_HEADER] = str(message.priority_step)
+            arguments["headers"] = headers
             return arguments | {"topic": topic, "key": message.key, "at": message.due}
         topic = self._topology.exchange_topic(message.exchange)
         return arguments | {"topic": topic, "headers": routing_headers(message.routing_key)}

@@ -25,7 +25,7 @@ class JobOptions(TypedDict, total=False):
     """Options of a redrive or purge. A dead letter must meet all given conditions.
 
     Attributes:
-        ids: Ids of dead letters or of their original messages.
+        ids: Ids of dead letters, or any ids of their jobs, such as idempotency keys.
         topic: Topic of the original message.
         key: Message key.
         cause: Why the message was dead-lettered.

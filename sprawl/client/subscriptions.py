@@ -193,7 +193,7 @@ class Subscriptions:
         dry_run: bool = False,
         **options: Unpack[SubscriptionOptions],
     ) -> SubscriptionDetails:
-        """Create a subscription, or confirm that an identical one exists.
+        """Create a subscription, or confirm that it exists with the given settings.
 
         Args:
             name: Subscription name.

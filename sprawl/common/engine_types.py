@@ -96,6 +96,7 @@ class StoredMessage(TypedDict):
     headers: list[tuple[str | bytes, str | bytes]]
     null_headers: NotRequired[list[int]]
     omitted_headers: NotRequired[int]
+    idempotency_key: NotRequired[str]
     content_type: str | None
     timestamp_ms: int
     ttl_s: int | None

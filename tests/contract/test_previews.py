@@ -266,7 +266,8 @@ def test_a_dry_run_needs_the_rights_changes_nothing_and_predicts_the_effects(wor
         real = send(Prefer="return=representation") if 204 in endpoint.responses else send()
         assert (real.json()["effects"], real.json()["dry_run"]) == (dry.json()["effects"], False)
         warnings = real.headers.get_list("sprawl-warning", split_commas=True)
-        assert warnings == ([] if 204 in endpoint.responses else texts(dry))
+        is_quiet = 204 in endpoint.responses or route in {"cancel_message", "purge_dead_letters"}
+        assert warnings == ([] if is_quiet else texts(dry))
         assert world.state() != state
 
 

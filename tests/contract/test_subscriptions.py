@@ -477,7 +477,7 @@ def test_conflicting_config_for_same_name_is_rejected(start: Start) -> None:
     assert same.status_code == 200
     other = _call(node, "PUT", "work", {"topics": ["jobs", "more"]})
     assert (other.status_code, other.json()["code"]) == (409, "subscription_conflict")
-    assert "exists with other topics, from; ?replace=true" in other.json()["detail"]
+    assert "exists with other topics, from; edit it" in other.json()["detail"]
     for body, pointer in (
         ({"topics": []}, "/topics"),
         ({"topics": ["a..b"]}, "/topics/0"),

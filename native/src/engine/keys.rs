@@ -1,9 +1,9 @@
 //! Moves idempotency keys from memory to the indexes on disk, and looks them up there.
 use super::LogDedup;
-use super::storage::packed;
 use crate::disk::corrupt;
 use crate::errors::to_py;
-use crate::slice::{Slice, View};
+use crate::key_query::{KeyQuery, UnindexedKeys};
+use crate::slice::View;
 use pyo3::prelude::*;
 use pyo3::types::PyBytes;
 use sprawl_core::{batch, disk, log};
@@ -125,15 +125,9 @@ impl LogDedup {
         self.lock().edge.log.storage.dedup.lookups.finish_search(search, now_ns);
     }
 
-    fn unindexed<'py>(
-        &self,
-        py: Python<'py>,
-        below_lsn: u64,
-    ) -> Option<(u64, Vec<Slice>, Bound<'py, PyBytes>)> {
-        let log = &mut self.lock().edge.log;
-        let found = log.storage.dedup.unindexed(below_lsn, &log.storage.memory)?;
-        let slices = found.slices.into_iter().map(|inner| Slice { inner }).collect();
-        Some((found.first_lsn, slices, packed(py, &found.keyed)))
+    fn unindexed(&self, query: &KeyQuery, below_lsn: u64) -> Option<UnindexedKeys> {
+        let storage = &mut self.lock().edge.log.storage;
+        storage.dedup.unindexed(&query.inner, below_lsn, &storage.memory).map(|inner| UnindexedKeys { inner })
     }
 
     fn remembered_since(&self, now_ns: i64) -> i64 {

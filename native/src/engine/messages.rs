@@ -90,6 +90,9 @@ fn stored<'py>(
     if let count @ 1.. = stored_headers.omitted_count(RECORD_HEADERS_SHOWN_MAX) {
         result.set_item("omitted_headers", count)?;
     }
+    if let Some(key) = &found.idempotency_key {
+        result.set_item("idempotency_key", String::from_utf8_lossy(key))?;
+    }
     result.set_item("content_type", found.content_type.as_deref())?;
     result.set_item("timestamp_ms", found.timestamp_ms)?;
     result.set_item("ttl_s", found.ttl_s)?;

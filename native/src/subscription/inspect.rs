@@ -62,14 +62,14 @@ impl Subscription {
 
     fn list_messages(
         &self,
-        state: Option<&str>,
+        wanted: (Option<String>, Option<Vec<u8>>),
         start: (u64, u16, u64),
         count_max: usize,
         page: Option<&Page>,
         now_ns: i64,
     ) -> PyResult<ListingStep> {
-        let state = state.map(parse_state).transpose()?;
-        let request = ListRequest { state, start: ((start.0, start.1), start.2), count_max, now_ns };
+        let (state, key) = (wanted.0.as_deref().map(parse_state).transpose()?, wanted.1.as_deref());
+        let request = ListRequest { key, state, start: ((start.0, start.1), start.2), count_max, now_ns };
         let inner = self.engine.get().lock();
         let subscription = &self.lock().subscription;
         let mut step = subscription.list(&inner.edge.log, &request, page.map(|page| &page.inner));

@@ -6,6 +6,7 @@ from msgspec import Struct
 
 from sprawl.broker.dead_letters.offset_set import OffsetSet
 from sprawl.client._header_names import header_values
+from sprawl.client.job_ids import ids_of_letter
 from sprawl.client.message import Message
 
 Action = Literal["redrive", "purge"]
@@ -19,7 +20,7 @@ _OUTCOME_RANGES_MAX: Final = 1_024
 
 
 class Selection(Struct, frozen=True, omit_defaults=True):
-    """The conditions that a dead letter must meet. ``ids`` are its own or its original's."""
+    """The conditions that a dead letter must meet. ``ids`` are compared with ``ids_of_letter``."""
 
     ids: frozenset[str] | None = None
     topic: str | None = None
@@ -30,9 +31,8 @@ class Selection(Struct, frozen=True, omit_defaults=True):
     def matches(self, letter: Message) -> bool:
         """Return True if the dead letter meets every condition."""
         headers = letter.headers
-        ids = (letter.id, headers.get("dead-letter-origin"))
         return (
-            (self.ids is None or not self.ids.isdisjoint(ids))
+            (self.ids is None or not self.ids.isdisjoint(ids_of_letter(letter)))
             and self.topic in (None, headers.get("dead-letter-topic"))
             and self.cause in (None, headers.get("dead-letter-cause"))
             and (self.key is None or self.key.encode() == letter.key)

@@ -18,6 +18,7 @@ from sprawl.broker.messages.publish import Record
 from sprawl.broker.messages.read import read_partition
 from sprawl.broker.operations.router import OperationRouter
 from sprawl.broker.topics.config import CHARGED_TOPICS
+from sprawl.client._generated_keys import new_key_prefix
 from sprawl.client.message import Message
 from sprawl.delivery.state.redrive_topics import redrive_topics
 from sprawl.delivery.subscriptions.consumer import not_leader_error
@@ -111,9 +112,9 @@ class RedriveStore:
         topic = self._redrive_topics.copies
         headers, inherited = redriven_copy_headers(letter, encoded_headers)
         value = None if letter.is_tombstone else letter.data
-        record = Record(
-            topic, letter.key, value, headers, letter.content_type, inherited_headers=inherited
-        )
+        # The key index lists the ids of a job only in batches that have an idempotency key.
+        unique = f"{new_key_prefix()}0"
+        record = Record(topic, letter.key, value, headers, letter.content_type, unique, inherited)
         self._append(record, f"a copy of dead letter {letter.id}")
 
     async def sync(self) -> None:

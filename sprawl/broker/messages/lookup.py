@@ -1,8 +1,8 @@
 """Look up a message in any tier, by its broker-assigned id or its publisher's id.
 
-A publisher's id is an idempotency key of at most 255 bytes, and may look like a broker id. It is
-searched in memory and on disk, newest first, then in the saved indexes of uploaded windows, and last
-in the deduplication state.
+A publisher's id is an idempotency key or a ``sprawl-job-id`` header of at most 255 bytes, and may look
+like a broker id. It is searched in memory and on disk, newest first, then in the saved indexes of
+uploaded windows, and last in the deduplication state.
 """
 
 import asyncio
@@ -14,7 +14,7 @@ from typing import Final, Literal
 
 from msgspec import Struct
 
-from sprawl._native import Engine, find_key, topic_id_parse, topic_id_text
+from sprawl._native import Engine, KeyQuery, topic_id_parse, topic_id_text
 from sprawl.broker.disk_waits import DiskWaits
 from sprawl.common.engine_types import StoredMessage
 from sprawl.common.native_types import ReadRequest
@@ -223,19 +223,28 @@ async def find_by_key(
     return None
 
 
+async def search_index(
+    engine: Engine, disk: DiskWaits, query: KeyQuery
+) -> AsyncGenerator[Sequence[Position]]:
+    """Yield the local matches of a query in unordered groups, newest group first, with repeats."""
+    below_lsn = _LSN_MAX
+    while (unindexed := engine.dedup.unindexed(query, below_lsn)) is not None:
+        below_lsn = unindexed.first_lsn
+        yield await asyncio.to_thread(unindexed.find, query)
+    # Start from the top again, to cover batches that were indexed during the scan above.
+    below_lsn = _LSN_MAX
+    while (found := await disk.find_key(query, below_lsn)) is not None:
+        positions, below_lsn = found
+        yield positions
+
+
 async def positions_of_key(
     engine: Engine, disk: DiskWaits, key: str, scan: _Scan | None = None
 ) -> AsyncGenerator[Sequence[Position]]:
-    """Yield the local matches of a key in unordered groups, newest group first, with repeats."""
-    below_lsn = _LSN_MAX
-    while (unindexed := engine.dedup.unindexed(below_lsn)) is not None:
-        below_lsn, parts, keyed = unindexed
-        yield await asyncio.to_thread(find_key, parts, keyed, key)
-    # Start from the top again, to cover batches that were indexed during the scan above.
-    below_lsn = _LSN_MAX
-    while (found := await disk.find_key(key, below_lsn)) is not None:
-        positions, below_lsn = found
-        yield positions
+    """Like ``search_index``, for the messages with a publisher's id, including removed ones."""
+    async with aclosing(search_index(engine, disk, KeyQuery.messages(key))) as groups:
+        async for group in groups:
+            yield group
     # A checkpoint is complete before its window loses a key, so search it after the windows.
     yield await disk.find_checkpointed_key(key)
     # Without a disk tier, only this table has the keys of evicted messages.

@@ -23,6 +23,7 @@ from sprawl.broker.subscriptions.cursor_check import reject_diverged_cursor
 from sprawl.broker.subscriptions.default_in_flight import with_default_in_flight
 from sprawl.broker.subscriptions.default_start import default_start_of_put, mixed_start_positions
 from sprawl.broker.subscriptions.first_consumer import find_unconsumed_topics
+from sprawl.broker.subscriptions.redeclaration import with_tuned_settings
 from sprawl.broker.topics.names import check_topic_name, is_pattern
 from sprawl.delivery.rpc.messages import PartitionTotals
 from sprawl.delivery.state.config import SubscriptionConfig, check_name, read_config
@@ -89,6 +90,8 @@ async def _validate(it: Execution, op: _Put) -> _Validated:
             broker.engine, it.principal, config, stored, replaces=replaces
         )
         config = replace(config, start=start, is_default_start=start == "earliest")
+    if stored is not None and not replaces:
+        config = with_tuned_settings(config, fields, stored)
     _require_put(it, op, config)
     if config.push is not None:
         await broker.consumers.push.check(name, config.push)

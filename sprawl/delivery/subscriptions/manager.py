@@ -313,7 +313,7 @@ class Subscriptions:
         if known is not None and not replaces:
             raise Conflict(
                 f"subscription {name[:64]!r} exists with other {_differing_fields(known.config, config)}; "
-                "?replace=true changes it",
+                "edit it, or repeat the request with the option replace",
                 code="subscription_conflict",
             )
         self.require_capacity(name, config, creator)

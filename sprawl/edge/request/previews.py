@@ -4,13 +4,13 @@ The handler of such an endpoint authorizes and validates the request, computes i
 applies the change unless ``is_dry_run``.
 """
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Final
 
 from msgspec import to_builtins
 from starlette.responses import Response
 
-from sprawl.broker.effects.model import Effects
+from sprawl.broker.effects.model import Effect, Effects
 from sprawl.edge.request.call import Call
 from sprawl.edge.request.formats import json_response
 from sprawl.edge.request.query import flag
@@ -31,16 +31,17 @@ def effects_response(
     document: Mapping[str, object] | None = None,
     status: int = 200,
     *,
-    warns: bool = True,
+    requested: Iterable[Effect] = (),
 ) -> Response:
-    """Return ``document`` with the effects. With ``warns``, they also go into ``Sprawl-Warning``.
+    """Return ``document`` with the effects. All but the ``requested`` ones are also warnings.
 
     A dry run always gets 200. With ``Prefer: return=representation``, a 204 gets a body instead of
     the warnings.
     """
     is_dry, wants_body = is_dry_run(call), status == 204 and _prefers_representation(call)
-    if warns and not wants_body:
-        call.warnings.extend(_header_texts(effects.texts))
+    if not wants_body:
+        expected = set(requested)
+        call.warnings.extend(_header_texts([one.text for one in effects if one not in expected]))
     if status == 204 and not (is_dry or wants_body):
         return Response(status_code=204)
     fields = {**(document or {}), "dry_run": is_dry, "effects": to_builtins(list(effects))}

@@ -11,6 +11,7 @@ from sprawl.edge.schemas.fields import Count, Time, TopicName
 from sprawl.edge.schemas.responses import Message
 
 _Id = Annotated[str, Meta(max_length=64)]
+_JobId = Annotated[str, Meta(max_length=limits.IDEMPOTENCY_KEY_BYTES_MAX)]
 _Offset = Annotated[int, Meta(ge=0, le=limits.OFFSET_MAX)]
 _Headers = Annotated[
     dict[str, Annotated[str, Meta(max_length=limits.RECORD_HEADERS_BYTES_MAX)]],
@@ -19,9 +20,9 @@ _Headers = Annotated[
 
 
 class DeadLetterFilter(Struct, forbid_unknown_fields=True):
-    """Conditions that all have to hold. `ids` are those of dead letters or of their originals."""
+    """Conditions that all have to hold. `ids` are those of dead letters or of their jobs."""
 
-    ids: Annotated[list[_Id], Meta(max_length=limits.REDRIVE_IDS_MAX)] | UnsetType = UNSET
+    ids: Annotated[list[_JobId], Meta(max_length=limits.REDRIVE_IDS_MAX)] | UnsetType = UNSET
     topic: Annotated[str, Meta(max_length=limits.TOPIC_BYTES_MAX)] | UnsetType = UNSET
     key: Annotated[str, Meta(max_length=limits.KEY_BYTES_MAX)] | UnsetType = UNSET
     cause: Literal["terminated", "max_attempts"] | UnsetType = UNSET

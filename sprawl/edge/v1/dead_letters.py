@@ -61,10 +61,10 @@ async def purge(call: Call) -> Response:
     (spec, job_id), live = _read_job(call, "purge"), _subscription(call)
     effects = await preview_dead_letter_purge(call.broker, live, spec, _readable_topics(call, live))
     if is_dry_run(call):
-        return effects_response(call, effects)
+        return effects_response(call, effects, requested=effects)
     # The subscription may have been replaced during the wait.
     require_own(call.principal, call.broker.delivery, live.name)
-    return effects_response(call, effects, await _start_job(call, spec, job_id))
+    return effects_response(call, effects, await _start_job(call, spec, job_id), requested=effects)
 
 
 async def cancel(call: Call) -> Response:

@@ -9,6 +9,7 @@ from msgspec import UNSET
 from starlette.responses import Response
 
 from sprawl.broker.dead_letters.headers import origin_of
+from sprawl.broker.effects.messages import cancel_effects
 from sprawl.broker.explain.message import expiry_of
 from sprawl.broker.messages.lookup import FoundMessage
 from sprawl.broker.operation_table.cancellation import CancelMessage
@@ -183,7 +184,7 @@ async def cancel(call: Call) -> Response:
         "stopping": "stopping" in results.values(),
         "subscriptions": [_describe_cancellation(*one) for one in results.items()],
     }
-    return effects_response(call, effects, document)
+    return effects_response(call, effects, document, requested=cancel_effects(results))
 
 
 def _describe_cancellation(name: str, result: CancelResult) -> SubscriptionCancellation:

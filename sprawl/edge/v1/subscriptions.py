@@ -51,8 +51,9 @@ async def put(call: Call) -> Response:
     if is_dry_run(call) and name not in call.broker.delivery:
         return effects_response(call, effects)
     # A caller that names the start position knows what it skips.
-    warns = status != 201 or "from" not in fields
-    return effects_response(call, effects, await _describe_change(call), status, warns=warns)
+    requested = effects if status == 201 and "from" in fields else ()
+    document = await _describe_change(call)
+    return effects_response(call, effects, document, status, requested=requested)
 
 
 async def patch(call: Call) -> Response:

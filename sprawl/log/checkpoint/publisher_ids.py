@@ -15,7 +15,7 @@ from collections.abc import Iterable, Iterator
 from itertools import batched
 from typing import Final
 
-from sprawl._native import find_key_entries, key_hash
+from sprawl._native import KeyQuery
 from sprawl.limits import DEDUP_VALUES_PUT_MAX, KEY_WINDOWS_COUNT
 from sprawl.log.index.windows import KeyMatches, Window, find_key_in_window
 from sprawl.log.store.index_store import IndexStore, Section, section_key
@@ -59,15 +59,14 @@ def imported_publisher_id_states(values: Iterable[tuple[int, bytes]]) -> dict[by
     }
 
 
-def find_publisher_id(store: StateStore, key: str, below_lsn: int) -> KeyMatches | None:
-    """Search the next few uploaded log windows below ``below_lsn`` for an idempotency key.
+def find_publisher_id(store: StateStore, query: KeyQuery, below_lsn: int) -> KeyMatches | None:
+    """Search the next few uploaded log windows below ``below_lsn``.
 
     Return the matching (topic id, partition, offset) tuples and the next ``below_lsn``, or None if
     no window is left. Raises LogDamaged.
     """
     if below_lsn == _END_OF_SEARCH:
         return None
-    hashed = key_hash(key)
     with store.view() as states:
         for _ in range(KEY_WINDOWS_COUNT):
             newest = states.seek_le(
@@ -77,19 +76,20 @@ def find_publisher_id(store: StateStore, key: str, below_lsn: int) -> KeyMatches
                 break
             prefix = newest[0][:_PREFIX_BYTES]
             (below_lsn, _) = _WINDOW_KEY.unpack(prefix[len(PUBLISHER_ID_STATE) :])
-            if matches := find_key_in_window(states, prefix, hashed):
+            if matches := find_key_in_window(states, prefix, query):
                 return matches[::-1], below_lsn
         else:
             return (), below_lsn
-    return _find_imported(store, hashed)
+    return _find_imported(store, query)
 
 
-def _find_imported(store: StateStore, hashed: bytes) -> KeyMatches | None:
+def _find_imported(store: StateStore, query: KeyQuery) -> KeyMatches | None:
     matches: list[tuple[int, int, int]] = []
+    lowest, highest = query.first[:_HASH_BYTES], query.last[:_HASH_BYTES]
     for name in store.names(PUBLISHER_ID_STATE + _WINDOW_LSN.pack(IMPORTED_WINDOW)):
         first, last = name[_PREFIX_BYTES:-_HASH_BYTES], name[-_HASH_BYTES:]
-        if first <= hashed <= last and (value := store.get(name)):
-            matches += find_key_entries(value, hashed)[0]
+        if first <= highest and lowest <= last and (value := store.get(name)):
+            matches += query.find_in(value)[0]
     return (matches[::-1], _END_OF_SEARCH) if matches else None
 
 

@@ -16,13 +16,12 @@ from typing import TYPE_CHECKING, Final
 from msgspec import Struct
 
 from sprawl._native import (
+    KeyQuery,
     TtlIndex,
     all_entries,
     bloom_admits,
     check_index_value,
     find_entries,
-    find_key_entries,
-    key_hash,
     last_sequences,
     locate_bloom_block,
     window_header,
@@ -168,17 +167,18 @@ PartitionBatch = tuple[int, int, int, int, int, int]
 """An indexed batch: topic id, partition, base offset, record count, position and length."""
 
 
-def find_key_in_window(values: View, prefix: bytes, hashed: bytes) -> list[tuple[int, int, int]]:
-    """Return (topic id, partition, offset) of a window's records with a hashed idempotency key.
+def find_key_in_window(values: View, prefix: bytes, query: KeyQuery) -> list[tuple[int, int, int]]:
+    """Return (topic id, partition, offset) of a window's first records that match a query.
 
     ``values`` holds the window's key section, each value stored under ``prefix`` plus its first
-    hash. Raises LogDamaged.
+    entry. Raises LogDamaged.
     """
     matches: list[tuple[int, int, int]] = []
-    found = values.seek_le(prefix + hashed, prefix) or values.seek_ge(prefix, prefix)
+    found = values.seek_le(prefix + query.first, prefix) or values.seek_ge(prefix, prefix)
     while found is not None:
-        some, is_more = find_key_entries(found[1], hashed)
+        some, is_more = query.find_in(found[1])
         matches += some
+        is_more &= len(matches) < query.count_max
         found = values.seek_ge(found[0] + b"\0", prefix) if is_more else None
     return matches
 
@@ -309,29 +309,23 @@ class Windows(WindowList):
             step = 2 * step if is_growing else step // 2
         return offset
 
-    def find_key(self, key: str, below_lsn: int) -> KeyMatches | None:
-        """Search the windows that start below ``below_lsn``, newest first, for an idempotency key.
+    def find_key(self, query: KeyQuery, below_lsn: int) -> KeyMatches | None:
+        """Search the key indexes of the windows that start below ``below_lsn``, newest first.
 
         Stops at the first window with a match, or after ``KEY_WINDOWS_COUNT`` windows. Return the
         matching (topic id, partition, offset) tuples and the next ``below_lsn``, or None if no
         window is left to search. Raises IndexCorrupted.
         """
-        hashed = key_hash(key)
-        looked = last_lsn = 0
-        for window in reversed(self.overlapping(0, below_lsn)):
-            if not window.has_keys:
-                continue
-            matches = self._find_key_in(window, hashed)
-            looked, last_lsn = looked + 1, window.first_lsn
-            if matches or looked == KEY_WINDOWS_COUNT:
-                return matches[::-1], window.first_lsn
-        return None if looked == 0 else ((), last_lsn)
-
-    def _find_key_in(self, window: Window, hashed: bytes) -> list[tuple[int, int, int]]:
-        """Return (topic id, partition, offset) of the window's records with this key hash."""
-        section = section_key(window.first_lsn, Section.KEYS)
-        with self._index.view() as index, reporting_index_corruption(window):
-            return find_key_in_window(index, section, hashed)
+        windows = [one for one in self.overlapping(0, below_lsn) if one.has_keys]
+        if not (windows := windows[-KEY_WINDOWS_COUNT:]):
+            return None
+        with self._index.view() as index:
+            for window in reversed(windows):
+                section = section_key(window.first_lsn, Section.KEYS)
+                with reporting_index_corruption(window):
+                    if matches := find_key_in_window(index, section, query):
+                        return matches[::-1], window.first_lsn
+        return (), windows[0].first_lsn
 
     def verify_window_index(self, window: Window) -> None:
         """Raise IndexCorrupted if any value of the window's index is missing or corrupt."""

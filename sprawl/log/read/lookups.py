@@ -5,7 +5,7 @@ from functools import partial
 from itertools import islice
 from typing import Final, NamedTuple
 
-from sprawl._native import TtlIndex, find_key_entries, key_hash
+from sprawl._native import KeyQuery, TtlIndex, find_key_entries, key_hash
 from sprawl.common.native_types import CloudSpan
 from sprawl.limits import RETIRE_LOOKUP_BYTES
 from sprawl.log.checkpoint.key_search import find_checkpoint_values
@@ -93,16 +93,16 @@ class LogLookups:
                 await self._batch_repair.repair_entry(error.window, error.lsn)
         return await self._fetch_pruned(slot, first, end) if isinstance(found, Pruned) else found
 
-    async def find_key(self, key: str, below_lsn: int) -> KeyMatches | None:
-        """Search the next few sealed log windows below ``below_lsn`` for an idempotency key.
+    async def find_key(self, query: KeyQuery, below_lsn: int) -> KeyMatches | None:
+        """Search the next few sealed log windows below ``below_lsn``.
 
         Return the matching (topic id, partition, offset) tuples and the next ``below_lsn``, or None
         if no window is left. Raise LogDamaged if a corrupt index cannot be rebuilt.
         """
-        found = await self._index_repair.run(partial(self._windows.find_key, key, below_lsn))
+        found = await self._index_repair.run(partial(self._windows.find_key, query, below_lsn))
         # Continue with the windows that have moved to the cloud.
         return found or await self._run_in_pool(
-            partial(find_publisher_id, self._store.state, key, below_lsn)
+            partial(find_publisher_id, self._store.state, query, below_lsn)
         )
 
     async def keys_indexed_since_ns(self) -> int:

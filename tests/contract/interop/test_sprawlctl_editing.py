@@ -71,7 +71,7 @@ def test_replace_names_the_options_that_it_resets(ctl, topic):
     ctl(f"{create} --max-attempts 3 --replace")
     assert not ctl.stderr
     ctl(f"{create} --lease 5s", fails=True)
-    assert "`subscription edit`" in ctl.stderr
+    assert "exists with other lease_s; edit it" in ctl.stderr
     ctl(f"{create} --lease 5s --replace")
     assert "--replace reset max_attempts (was 3);" in ctl.stderr
 

@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from sprawl._native import slot_of, topic_id_parse
+from sprawl._native import KeyQuery, slot_of, topic_id_parse
 from sprawl.errors import Unavailable
 from sprawl.log import slot_drop
 from sprawl.log.checkpoint.records import load_subscriptions, subscription_states
@@ -41,7 +41,7 @@ async def assert_dropped(leader, follower):
     assert follower.engine.topics.get("gone")["config"]["ttl_s"] == 1_000
     assert follower.replicas.positions([SLOT])[0][2:] == (0, 0, 0, 0)
     assert await follower.tier.lookups.read_stream(SLOT, 0, 9, 1 << 20) is None
-    assert await follower.tier.lookups.find_key("key-1", 1 << 62) is None
+    assert await follower.tier.lookups.find_key(KeyQuery.messages("key-1"), 1 << 62) is None
     assert await follower.messages("kept") == await leader.messages("kept")
 
 

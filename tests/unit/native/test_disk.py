@@ -292,6 +292,7 @@ def test_ring_lists_keyed_batches_and_each_can_be_looked_up(
         hashed = _native.key_hash(key)
         assert hashed == model.key_hash(key)
         own = [tuple(entry[1:4]) for entry in expected if entry[0] == hashed]
-        assert sorted(_native.find_key(split_log(data, log), keyed, key)) == own
+        query = _native.KeyQuery.messages(key)
+        assert [one for _, v in section(plain(made), 6) for one in query.find_in(v)[0]] == own
         found = [_native.find_key_entries(v, hashed)[0] for _, v in section(plain(made), 6)]
         assert [place for some in found for place in some] == own

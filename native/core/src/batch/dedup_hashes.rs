@@ -127,18 +127,29 @@ pub fn record_hash(record: &RecordRef<'_>, ignores_tracing: bool) -> u64 {
 
 /// Returns the records of a stored batch that have idempotency keys.
 pub fn keyed(envelope: &Envelope, bytes: &[u8]) -> Result<Vec<Keyed>, BatchError> {
+    keyed_visiting(envelope, bytes, |_, _| {})
+}
+
+/// Like [`keyed`], and calls `visit` with the index of every record and the record.
+pub fn keyed_visiting(
+    envelope: &Envelope,
+    bytes: &[u8],
+    mut visit: impl FnMut(u32, &RecordRef<'_>),
+) -> Result<Vec<Keyed>, BatchError> {
     let (mut out, mut scratch) = (Vec::new(), Vec::new());
     let records = records(bytes, &mut scratch)?;
     let (base, has_job_ids) = (records.header().base_offset, envelope.flags & FLAG_JOB_IDS != 0);
     for record in records {
         let record = record?;
+        let delta = record.offset.wrapping_sub(base) as u32;
+        visit(delta, &record);
         let Some(key) = record.idempotency_key else { continue };
         let delay_s = || {
             let due_ns = delay::due_ns(record.headers, envelope.append_ns).unwrap_or(envelope.append_ns);
             u32::try_from((due_ns - envelope.append_ns) / 1_000_000_000).unwrap_or(u32::MAX)
         };
         out.push(Keyed {
-            delta: record.offset.wrapping_sub(base) as u32,
+            delta,
             key: key_hash(key),
             content: record_hash(&record, has_job_ids),
             job_delay_s: has_job_ids.then(|| job_delay_s(key, delay_s)).flatten(),

@@ -17,6 +17,7 @@ mod erase;
 mod error;
 mod header;
 mod http_limits;
+mod lookup_ids;
 mod record;
 mod reserved;
 mod timestamps;
@@ -30,13 +31,14 @@ pub use control::{ControlRecord, clear_transactional_bit, encode_gap, encode_ski
 pub use dead_letters::{BROKER_HEADERS_BYTES_MAX, is_copy};
 pub(crate) use dead_letters::{DEAD_LETTER_KEY, original_idempotency_key};
 pub use dedup_hashes::{
-    EVICTABLE_DELAY_S, Keyed, content_hash, is_generated_key, job_delay_s, key_hash, keyed,
+    EVICTABLE_DELAY_S, Keyed, content_hash, is_generated_key, job_delay_s, key_hash, keyed, keyed_visiting,
     may_enclose_job_id, record_hash,
 };
 pub use erase::erase_records;
 pub use error::BatchError;
 pub use header::{HEADER_LEN, Header, stamp};
 pub use http_limits::is_extended;
+pub use lookup_ids::{LOOKUP_KIND_BITS, LookupKind, history_key_hash, push_lookup_hashes};
 pub use record::{
     Headers, RecordRef, Records, base_timestamp_ms, encoded_records, least_ttl_s, record, records,
 };

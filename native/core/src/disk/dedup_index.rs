@@ -1,6 +1,7 @@
 //! The deduplication sections of a window index, used to recognize retried publishes.
 //!
-//! Section 6 lists every idempotency key by hash and also serves message lookups by key. Section 7
+//! Section 6 lists every idempotency key by hash and also serves message lookups by key. It has the
+//! lookup ids of jobs too, with an append time of 0, so that deduplication sees them as expired. Section 7
 //! lists the latest [`PRODUCER_BATCHES_COUNT`] batches per producer and partition, in log order.
 use super::index_keys::{BODY_BYTES_MAX, Section, open_sized};
 use super::{Corruption, field, i64_at, u16_at, u32_at, u64_at};
@@ -38,12 +39,29 @@ pub struct KeyEntry {
 }
 
 impl KeyEntry {
-    /// Appends an entry to `out` for each record in the batch that has an idempotency key.
+    /// Appends an entry to `out` for each idempotency key in the batch and, if it has any, for each lookup id.
     pub(super) fn push_all(envelope: &Envelope, bytes: &[u8], out: &mut Vec<Self>) -> Result<(), Corruption> {
-        let found = batch::keyed(envelope, bytes).map_err(|error| {
+        let mut ids = Vec::new();
+        let found = batch::keyed_visiting(envelope, bytes, |delta, record| {
+            batch::push_lookup_hashes(record, |hash| ids.push((hash, delta)));
+        });
+        let found = found.map_err(|error| {
             Corruption::new(format!("cannot read the idempotency keys of a batch: {error}"))
         })?;
+        if found.is_empty() {
+            // A seal reads only the batches with keys, and a rebuild must give the same index.
+            return Ok(());
+        }
         let base = u64::from_be_bytes(field(bytes, 0));
+        out.extend(ids.into_iter().map(|(key, delta)| Self {
+            key,
+            topic_id: envelope.topic_id,
+            partition: envelope.partition,
+            offset: base + u64::from(delta),
+            append_ns: 0,
+            content: 0,
+            job_delay_s: None,
+        }));
         out.extend(found.into_iter().map(|record| Self {
             key: record.key,
             topic_id: envelope.topic_id,
@@ -68,7 +86,7 @@ impl KeyEntry {
         out[52..56].copy_from_slice(&self.job_delay_s.unwrap_or_default().to_le_bytes());
     }
 
-    fn read(bytes: &[u8; KEY_ENTRY_LEN]) -> Self {
+    pub(super) fn read(bytes: &[u8; KEY_ENTRY_LEN]) -> Self {
         Self {
             key: u128::from_be_bytes(field(bytes, 0)),
             topic_id: u64_at(bytes, 16),

@@ -55,21 +55,6 @@ pub fn seal(first_lsn: u64, parts: &[&[u8]], keyed: &[u32]) -> Result<Window, Co
     build_with(first_lsn, parts, false, &[], Some(keyed), false)
 }
 
-/// Finds the records with idempotency key `key` in unindexed log bytes. `keyed` is as in [`seal`].
-pub fn find_key(parts: &[&[u8]], keyed: &[u32], key: &[u8]) -> Result<Vec<KeyEntry>, Corruption> {
-    let (mut stream, mut scratch, mut found) = (Stream::new(parts), Vec::new(), Vec::new());
-    let (hash, mut at) = (batch::key_hash(key), 0);
-    for &next in keyed {
-        stream.advance(u64::from(next - at));
-        at = next;
-        let (envelope, length) = stream.envelope(u64::from(at), &mut scratch)?;
-        let bytes = stream.peek(length, &mut scratch).expect("an envelope is whole");
-        KeyEntry::push_all(&envelope, &bytes[ENVELOPE_LEN..], &mut found)?;
-        found.retain(|entry| entry.key == hash);
-    }
-    Ok(found)
-}
-
 fn build_with(
     first_lsn: u64,
     parts: &[&[u8]],

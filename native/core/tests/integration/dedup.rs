@@ -230,10 +230,9 @@ impl Node {
         let is_it = |entry: disk::KeyEntry| {
             (entry.key, entry.topic_id, entry.offset) == (batch::key_hash(&key), topic_id, offset)
         };
-        let mut below_lsn = u64::MAX;
-        while let Some(some) = self.log.storage.dedup.unindexed(below_lsn, &self.log.storage.memory) {
-            let parts: Vec<&[u8]> = some.slices.iter().map(|slice| &**slice).collect();
-            if disk::find_key(&parts, &some.keyed, &key).unwrap().into_iter().any(is_it) {
+        let (query, mut below_lsn) = (disk::KeyQuery::messages(&key), u64::MAX);
+        while let Some(some) = self.log.storage.dedup.unindexed(&query, below_lsn, &self.log.storage.memory) {
+            if some.find(&query).unwrap().iter().any(|it| (it.0, it.2) == (topic_id, offset)) {
                 return true;
             }
             below_lsn = some.first_lsn;
@@ -515,12 +514,18 @@ fn key_lookup_pages_through_unindexed_batches() {
             node.commit();
         }
     }
-    let (mut below_lsn, mut looks, mut found) = (u64::MAX, 0, Vec::new());
-    while let Some(some) = node.log.storage.dedup.unindexed(below_lsn, &node.log.storage.memory) {
-        let parts: Vec<&[u8]> = some.slices.iter().map(|slice| &**slice).collect();
-        found.extend(disk::find_key(&parts, &some.keyed, b"7").unwrap());
-        below_lsn = some.first_lsn;
-        looks += 1;
-    }
-    assert_eq!((looks, found.len(), found[0].offset), (2, 1, 7));
+    let mut search = || {
+        let (query, storage) = (disk::KeyQuery::messages(b"7"), &mut node.log.storage);
+        let (mut below_lsn, mut looks, mut found) = (u64::MAX, 0, Vec::new());
+        while let Some(some) = storage.dedup.unindexed(&query, below_lsn, &storage.memory) {
+            found.extend(some.find(&query).unwrap().into_iter().map(|it| it.2));
+            below_lsn = some.first_lsn;
+            looks += 1;
+        }
+        assert_eq!(found, [7]);
+        looks
+    };
+    assert!(search() > 2);
+    // Only the incomplete last region and the one with the key are read again.
+    assert_eq!(search(), 2);
 }

@@ -3,8 +3,10 @@
 import os
 import re
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
+from contextlib import suppress
 from functools import partial
+from itertools import filterfalse
 from typing import Any, Final
 
 import click
@@ -24,8 +26,9 @@ from sprawl.cli.ctl.messages.pub import header
 from sprawl.client import Client
 from sprawl.client.dead_letters import DeadLetterJob, DeadLetters
 from sprawl.client.effects import Effect
+from sprawl.client.job_ids import ids_of_letter
 from sprawl.client.subscriptions import path_of
-from sprawl.errors import NotFound
+from sprawl.errors import NotFound, SprawlError
 from sprawl.util.decoding import prepared
 
 _BROKER_ID: Final = re.compile(r"[a-z2-7]{13}-[0-9]+-[0-9]+")
@@ -65,9 +68,9 @@ def _job_options[Command: Callable[..., Any]](command: Command) -> Command:
 def redrive(**arguments: Any) -> None:
     """Deliver dead letters again, to SUBSCRIPTION only.
 
-    Redrives all dead letters unless IDs or filters are given. An ID is that of a dead letter or of
-    its original, or the original's idempotency key. The job runs on the server and continues if
-    this command is interrupted.
+    Redrives all dead letters unless IDs or filters are given. An ID is that of a dead letter, or
+    any id of its job. It is an error if no ID matches. The redrive runs on the server and continues
+    if this command is interrupted.
     """
     _run_job("redrive", **arguments)
 
@@ -118,7 +121,7 @@ def _run_job(
     async def work(client: Client) -> None:
         letters = client.dead_letters(subscription)
         if "ids" in options:
-            options["ids"] = [await _broker_id(client, name) for name in options["ids"]]
+            options["ids"] = await _with_broker_ids(client, options["ids"])
         await _replace_binary_key(letters, options)
         find_effects = partial(_preview_purge, client, subscription, options)
         if dry_run:
@@ -138,6 +141,10 @@ def _run_job(
         out.record(document_of(job), output)
         if job.state in {"failed", "cancelled"}:
             raise click.ClickException(f"{action} did not finish: {job.error or job.state}")
+        if given["ids"] and job.state == "done" and not job.messages:
+            raise NotFound(
+                f"no pending dead letter of {subscription} matches {', '.join(given['ids'])[:200]}"
+            )
 
     run_with(nodes, work)
 
@@ -150,9 +157,13 @@ async def _preview_purge(
     return await preview(client, "POST", f"{path_of(subscription)}:purge-dead-letters", body)
 
 
-async def _broker_id(client: Client, name: str) -> str:
-    """Look up an idempotency key, because a job selects only by broker-assigned ids."""
-    return name if _BROKER_ID.fullmatch(name) else (await fetch_message(client, name)).id
+async def _with_broker_ids(client: Client, ids: Sequence[str]) -> list[str]:
+    """Add the broker ids of idempotency keys, because a node of 0.6.0 selects only by those."""
+    found = list(ids)
+    for name in filterfalse(_BROKER_ID.fullmatch, ids):
+        with suppress(SprawlError):
+            found.append((await fetch_message(client, name)).id)
+    return found
 
 
 async def _replace_binary_key(letters: DeadLetters, options: dict[str, Any]) -> None:
@@ -165,8 +176,7 @@ async def _replace_binary_key(letters: DeadLetters, options: dict[str, Any]) -> 
         options["ids"] = [
             letter.id
             async for letter in letters.list()
-            if letter.key == key
-            and (not wanted or {letter.id, letter.headers.get("dead-letter-origin")} & {*wanted})
+            if letter.key == key and (not wanted or ids_of_letter(letter) & {*wanted})
         ]
         if not options["ids"]:
             raise NotFound(f"no dead letter has the key {options['key']}") from None

@@ -1,7 +1,7 @@
 """``sprawlctl subscription``: manage subscriptions."""
 
-from collections.abc import Awaitable, Callable, Iterator
-from contextlib import contextmanager, suppress
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from functools import partial
 from typing import Any, cast
 
@@ -39,7 +39,7 @@ from sprawl.client.subscriptions import (
     encode_options,
     path_of,
 )
-from sprawl.errors import Conflict, NotFound
+from sprawl.errors import NotFound
 
 
 @click.group(commands=[messages, retry, workers])
@@ -131,16 +131,14 @@ def create(
 
     async def find_effects(client: Client) -> list[Effect]:
         body = encode_options(cast("SubscriptionOptions", options))
-        with _advise_edit():
-            return await preview(client, "PUT", path_of(name) + "?replace=true" * replace, body)
+        return await preview(client, "PUT", path_of(name) + "?replace=true" * replace, body)
 
     async def apply(subscriptions: Subscriptions) -> SubscriptionDetails:
         before = {}
         if replace:
             with suppress(NotFound):
                 before = current_options((await subscriptions.get(name)).config)
-        with _advise_edit():
-            details = await subscriptions.put(name, replace=replace, **options)
+        details = await subscriptions.put(name, replace=replace, **options)
         if resets := describe_resets(before, current_options(details.config), options):
             out.print_stderr(
                 f"warning: --replace reset {', '.join(resets)}; "
@@ -158,15 +156,6 @@ def create(
         yes=yes,
         dry_run=dry_run,
     )
-
-
-@contextmanager
-def _advise_edit() -> Iterator[None]:
-    try:
-        yield
-    except Conflict as error:
-        detail = error.detail.replace("?replace=true", "`subscription edit`")
-        raise Conflict(detail, code=error.code) from error
 
 
 @subscription.command("edit")

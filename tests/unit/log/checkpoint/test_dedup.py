@@ -8,7 +8,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from sprawl._native import key_hash_range, topic_id_parse
+from sprawl._native import KeyQuery, key_hash_range, topic_id_parse
 from sprawl.broker.disk_waits import DiskWaits
 from sprawl.broker.messages.lookup import find_message
 from sprawl.broker.messages.publish import Record, publish_local, publish_records_local
@@ -484,7 +484,9 @@ async def test_message_is_found_by_publisher_id_in_the_cloud(
 
     async def offsets(key: str) -> list[int]:
         below_lsn, places = 1 << 62, []
-        while (found := await storage.tier.lookups.find_key(key, below_lsn)) is not None:
+        while (
+            found := await storage.tier.lookups.find_key(KeyQuery.messages(key), below_lsn)
+        ) is not None:
             some, below_lsn = found
             places += [offset for _, _, offset in some]
         return places
@@ -522,7 +524,10 @@ async def test_publisher_ids_of_cloud_messages_stay_within_their_disk_budget(
         storage.now_ns += 2 * WINDOW
     sizes = storage.tier.store.state.sizes(b"sent:")
     assert 0 < sum(len(name) + size for name, size in sizes) <= 400
-    found = [await storage.tier.lookups.find_key(f"k{number}", 1 << 62) for number in range(6)]
+    found = [
+        await storage.tier.lookups.find_key(KeyQuery.messages(f"k{number}"), 1 << 62)
+        for number in range(6)
+    ]
     are_found = [bool(one and one[0]) for one in found]
     assert are_found == [number >= 6 - len(sizes) for number in range(6)]
     assert await storage.tier.stop()

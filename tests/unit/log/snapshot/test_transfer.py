@@ -4,6 +4,7 @@ from random import Random
 
 import pytest
 
+from sprawl._native import KeyQuery
 from sprawl.cloud.plan.window_queries import WindowQueries
 from sprawl.errors import InvalidRequest
 from sprawl.log.catalogue.segments import Catalogue
@@ -221,7 +222,7 @@ async def test_key_index_of_uploaded_windows(nodes):
     await source.tier.maintenance.release_to_cloud(source.tier.windows.all[0])
     assert await copy(source, receiver) is None
     for offset, key in enumerate("abc"):
-        [place], below_lsn = await receiver.tier.lookups.find_key(key, 1 << 62)
+        [place], below_lsn = await receiver.tier.lookups.find_key(KeyQuery.messages(key), 1 << 62)
         assert place[1:] == (0, offset)
-        assert await receiver.tier.lookups.find_key(key, below_lsn) is None
-    assert await receiver.tier.lookups.find_key("d", 1 << 62) is None
+        assert await receiver.tier.lookups.find_key(KeyQuery.messages(key), below_lsn) is None
+    assert await receiver.tier.lookups.find_key(KeyQuery.messages("d"), 1 << 62) is None

@@ -19,7 +19,9 @@ const PREVIEW_BYTES: usize = 256;
 
 /// The parameters of [`Subscription::list`].
 #[derive(Clone, Copy, Debug)]
-pub struct ListRequest {
+pub struct ListRequest<'a> {
+    /// The key to list; `None` for all.
+    pub key: Option<&'a [u8]>,
     /// The state to list; `None` for all.
     pub state: Option<DeliveryState>,
     /// The first partition and offset to consider.
@@ -64,14 +66,14 @@ pub struct ListStep {
 struct Lister<'a> {
     subscription: &'a Subscription,
     log: &'a Log,
-    request: &'a ListRequest,
+    request: &'a ListRequest<'a>,
     step: ListStep,
 }
 
 impl Subscription {
     /// Runs one step of a listing. `page` is the one that an earlier step wanted.
     #[must_use]
-    pub fn list(&self, log: &Log, request: &ListRequest, page: Option<&Arc<Page>>) -> ListStep {
+    pub fn list(&self, log: &Log, request: &ListRequest<'_>, page: Option<&Arc<Page>>) -> ListStep {
         let (first, first_offset) = request.start;
         let ids = self.sources.iter().enumerate().map(|(at, source)| (source.id(), at));
         let mut remaining: BinaryHeap<_> = ids.filter(|(id, _)| *id >= first).map(Reverse).collect();
@@ -163,13 +165,16 @@ impl Lister<'_> {
     }
 
     fn list_batch(&mut self, source: &Source, batch: &Batch<'_>, from: u64) -> u64 {
-        let ListRequest { state: wanted, count_max, now_ns, .. } = *self.request;
+        let ListRequest { key, state: wanted, count_max, now_ns, .. } = *self.request;
         let (log, records, mut next) = (self.log, &mut self.step.records, batch.end());
         self.step.scanned_bytes +=
             self.subscription.visit_unsettled((log, source), batch, from, now_ns, |record, state| {
                 let Some(state) = state.filter(|it| wanted.is_none() || it.delivery_state() == wanted) else {
                     return;
                 };
+                if key.is_some() && record.key != key {
+                    return;
+                }
                 if records.len() >= count_max {
                     next = next.min(record.offset as u64);
                     return;

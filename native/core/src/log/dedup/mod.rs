@@ -21,15 +21,14 @@ pub(super) mod producer_eviction;
 pub(super) mod producers;
 pub(super) mod released;
 pub(super) mod settled_offsets;
+pub(super) mod unindexed;
 
 use super::clock::{LogClock, millis, seconds};
 use super::memory::MemoryTier;
 use super::storage::Storage;
 use super::topics::config::Config;
-use crate::arena::Slice;
 use crate::batch::Keyed;
 use crate::disk::{KEY_ENTRY_LEN, KeyEntry};
-use crate::limits::WINDOW_BYTES_MAX;
 use crate::problem::{Code, Problem};
 use checks::KeyChecks;
 use hashbrown::{HashMap, HashSet};
@@ -40,6 +39,7 @@ use lookups::{KeyLookups, Lookup};
 use producer_eviction::{ExcessProducers, KEYS_PER_PRODUCER};
 use released::{KeyRelease, ReleasedKeys};
 use std::collections::VecDeque;
+use unindexed::RegionFilters;
 
 /// Seconds for which a key is remembered even if its topic's window is shorter. It covers the retry
 /// deadlines of the clients.
@@ -50,9 +50,6 @@ const EVICTABLE_SHARE: usize = 4;
 
 /// Publishes prepare for checks this many seconds before a key expires, because sweeps can be late.
 const EXPIRY_NOTICE_S: u64 = 10;
-
-/// Maximum batches per [`Deduplicator::unindexed`] call, which blocks publishes.
-const UNINDEXED_COUNT_MAX: usize = 4096;
 
 /// Expired idempotency keys removed per sweep call. On an idle node nothing else removes them.
 const KEYS_EXPIRED_MAX: usize = 4096;
@@ -104,16 +101,6 @@ fn needs_full_search(config: &Config) -> bool {
     config.earlier_layouts.is_some() || (1..RETRY_WINDOW_S).contains(&config.dedup_window_s)
 }
 
-/// Log bytes containing batches whose idempotency keys are not yet in a window index.
-pub struct UnindexedKeyBatches {
-    /// LSN of the first such batch.
-    pub first_lsn: u64,
-    /// The log bytes starting at `first_lsn`.
-    pub slices: Vec<Slice>,
-    /// Positions of the batches with idempotency keys, relative to `first_lsn`.
-    pub keyed: Vec<u32>,
-}
-
 /// The idempotency keys of a node, and where the log has keys that are not indexed yet.
 pub struct Deduplicator {
     /// The keys that are not indexed on disk.
@@ -144,6 +131,7 @@ pub struct Deduplicator {
     disk_capacity: usize,
     /// Ascending LSNs of unindexed batches that contain idempotency keys.
     keyed_lsns: VecDeque<u64>,
+    region_filters: RegionFilters,
     /// The longest deduplication window of any topic since startup.
     window_s_max: u64,
     /// Deduplication windows, by topic id, that replicated topic records have extended since the
@@ -168,6 +156,7 @@ impl Deduplicator {
             capacity: keys_max.saturating_mul(FINGERPRINTS_PER_KEY),
             disk_capacity: usize::MAX,
             keyed_lsns: VecDeque::new(),
+            region_filters: RegionFilters::default(),
             window_s_max: Config::default().dedup_window_s,
             longer_windows: HashMap::new(),
         }
@@ -359,6 +348,7 @@ impl Deduplicator {
     /// Stops tracking keyed batches below `lsn`, which are now indexed or evicted.
     pub(super) fn untrack_keyed_batches_below(&mut self, lsn: u64) {
         while self.keyed_lsns.pop_front_if(|at| *at < lsn).is_some() {}
+        self.region_filters.remove_below(lsn);
     }
 
     /// Returns the positions, relative to `first_lsn`, of batches with idempotency keys in
@@ -385,22 +375,6 @@ impl Deduplicator {
             self.keyed_lsns.remove(at);
             self.keyed_lsns.push_back(to_lsn);
         }
-    }
-
-    /// Returns the newest unindexed batches with idempotency keys below `below_lsn`, or `None` if
-    /// there are none.
-    pub fn unindexed(&mut self, below_lsn: u64, memory: &MemoryTier) -> Option<UnindexedKeyBatches> {
-        self.untrack_keyed_batches_below(memory.evicted_lsn());
-        let end = self.keyed_lsns.partition_point(|&at| at < below_lsn);
-        let end_lsn = self.keyed_lsns.get(end).copied().unwrap_or_else(|| memory.ring().head_lsn());
-        let last_lsn = *self.keyed_lsns.get(end.checked_sub(1)?)?;
-        // Relative positions must fit in 32 bits.
-        let least_lsn = last_lsn.saturating_sub(WINDOW_BYTES_MAX);
-        let start = self.keyed_lsns.partition_point(|&at| at < least_lsn);
-        let found = self.keyed_lsns.range(start.max(end.saturating_sub(UNINDEXED_COUNT_MAX))..end);
-        let first_lsn = *found.clone().next()?;
-        let keyed = found.map(|at| (at - first_lsn) as u32).collect();
-        Some(UnindexedKeyBatches { first_lsn, slices: memory.ring().range(first_lsn, end_lsn), keyed })
     }
 
     /// Records the settings of a topic.

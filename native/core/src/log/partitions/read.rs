@@ -14,6 +14,8 @@ pub struct OwnedRecord {
     pub value: Vec<u8>,
     /// Whether the value is null.
     pub is_tombstone: bool,
+    /// The key that deduplicated it.
+    pub idempotency_key: Option<Vec<u8>>,
     /// Key.
     pub key: Option<Vec<u8>>,
     /// The headers as they are stored. A list could be 24 times as large.
@@ -174,6 +176,7 @@ impl Topics {
         Some(OwnedRecord {
             value: record.value.unwrap_or_default().to_vec(),
             is_tombstone: record.value.is_none(),
+            idempotency_key: record.idempotency_key.map(<[u8]>::to_vec),
             key: record.key.map(<[u8]>::to_vec),
             encoded_headers: record.headers.encoded().1.to_vec(),
             content_type: record.content_type.map(str::to_owned),

@@ -1,0 +1,122 @@
+//! Searches section 6 of a window index, or log bytes that have no index yet.
+
+use super::Corruption;
+use super::dedup_index::{KEY_ENTRY_LEN, KeyEntry};
+use super::index_keys::{HEAD_LEN, Section, open_sized};
+use super::slice_stream::Stream;
+use crate::batch::{LOOKUP_KIND_BITS, LookupKind, history_key_hash, key_hash};
+use crate::envelope::ENVELOPE_LEN;
+use std::ops::RangeInclusive;
+
+/// A topic id, a partition and an offset.
+pub type Place = (u64, u16, u64);
+
+const FIRST_PLACE: Place = (0, 0, 0);
+const LAST_PLACE: Place = (u64::MAX, u16::MAX, u64::MAX);
+
+/// The entries that a search wants, as a range in the order of section 6.
+#[derive(Clone, Debug)]
+pub struct KeyQuery {
+    range: RangeInclusive<(u128, Place)>,
+    /// Whether a miss must prove that the value is intact. Hits are always verified.
+    verifies_misses: bool,
+}
+
+impl KeyQuery {
+    /// Finds the messages that have `id` as their idempotency key or their job id.
+    #[must_use]
+    pub fn messages(id: &[u8]) -> Self {
+        Self::of_hashes(key_hash(id), LookupKind::Message as u128, true)
+    }
+
+    /// Finds those messages, and the job's dead letters, redriven copies and history records.
+    ///
+    /// This search visits every window, so it does not read a whole value for a miss.
+    #[must_use]
+    pub fn job_records(id: &[u8]) -> Self {
+        Self::of_hashes(key_hash(id), LOOKUP_KIND_BITS, false)
+    }
+
+    /// Finds the history records with a message key, from `start` to the end of its partition.
+    #[must_use]
+    pub fn history_of_key(key: &[u8], start: Place) -> Self {
+        let hash = history_key_hash(key);
+        Self { range: (hash, start)..=(hash, (start.0, start.1, u64::MAX)), verifies_misses: false }
+    }
+
+    fn of_hashes(hash: u128, bits: u128, verifies_misses: bool) -> Self {
+        Self { range: (hash & !bits, FIRST_PLACE)..=(hash | bits, LAST_PLACE), verifies_misses }
+    }
+
+    /// Returns the first possible match, encoded like the suffix of an index key.
+    #[must_use]
+    pub fn first_key(&self) -> Vec<u8> {
+        encode(*self.range.start())
+    }
+
+    /// Like [`KeyQuery::first_key`], for the last possible match.
+    #[must_use]
+    pub fn last_key(&self) -> Vec<u8> {
+        encode(*self.range.end())
+    }
+
+    /// Returns the [`fingerprint`] that all matches have.
+    #[must_use]
+    pub fn fingerprint(&self) -> u32 {
+        fingerprint(self.range.start().0)
+    }
+
+    /// Returns the place of an entry if it matches.
+    #[must_use]
+    pub fn matching(&self, entry: &KeyEntry) -> Option<Place> {
+        let order = order_of(entry);
+        self.range.contains(&order).then_some(order.1)
+    }
+
+    /// Returns the matches in a value of section 6, and whether the next value may have more.
+    ///
+    /// # Errors
+    /// The value is corrupt.
+    pub fn find_in(&self, value: &[u8]) -> Result<(Vec<Place>, bool), Corruption> {
+        let entries = value.get(HEAD_LEN..).unwrap_or_default().as_chunks::<KEY_ENTRY_LEN>().0;
+        let start = entries.partition_point(|it| order_of(&KeyEntry::read(it)) < *self.range.start());
+        let found: Vec<Place> =
+            entries[start..].iter().map_while(|it| self.matching(&KeyEntry::read(it))).collect();
+        if self.verifies_misses || !found.is_empty() || entries.is_empty() {
+            open_sized(value, Section::Keys, KEY_ENTRY_LEN)?;
+        }
+        let has_more = start + found.len() == entries.len();
+        Ok((found, has_more))
+    }
+}
+
+fn encode((hash, (topic_id, partition, offset)): (u128, Place)) -> Vec<u8> {
+    [&hash.to_be_bytes()[..], &topic_id.to_be_bytes(), &partition.to_be_bytes(), &offset.to_be_bytes()]
+        .concat()
+}
+
+fn order_of(entry: &KeyEntry) -> (u128, Place) {
+    (entry.key, (entry.topic_id, entry.partition, entry.offset))
+}
+
+/// Returns 32 bits of a hash that do not depend on its [`LookupKind`].
+#[must_use]
+pub fn fingerprint(hash: u128) -> u32 {
+    (hash >> 96) as u32
+}
+
+/// Returns the entries that section 6 will have for unindexed log bytes. `keyed` is as in [`super::seal`].
+///
+/// # Errors
+/// A batch is corrupt.
+pub fn unindexed_entries(parts: &[&[u8]], keyed: &[u32]) -> Result<Vec<KeyEntry>, Corruption> {
+    let (mut stream, mut scratch, mut entries, mut at) = (Stream::new(parts), Vec::new(), Vec::new(), 0);
+    for &next in keyed {
+        stream.advance(u64::from(next - at));
+        at = next;
+        let (envelope, length) = stream.envelope(u64::from(at), &mut scratch)?;
+        let bytes = stream.peek(length, &mut scratch).expect("an envelope is whole");
+        KeyEntry::push_all(&envelope, &bytes[ENVELOPE_LEN..], &mut entries)?;
+    }
+    Ok(entries)
+}

@@ -1,0 +1,16 @@
+"""The headers that carry a job's ids, in its message and in its dead letter."""
+
+from typing import Final
+
+from sprawl.client.message import Message
+
+JOB_ID_HEADER: Final = "sprawl-job-id"
+"""A publisher's id that several messages may share, such as the retries of a Celery task."""
+ORIGIN_HEADER: Final = "dead-letter-origin"
+IDEMPOTENCY_KEY_HEADER: Final = "dead-letter-idempotency-key"
+
+
+def ids_of_letter(letter: Message) -> set[str]:
+    """Return a dead letter's own id, and every id of the job that it stands for."""
+    names = JOB_ID_HEADER, ORIGIN_HEADER, IDEMPOTENCY_KEY_HEADER
+    return {letter.id, *(letter.headers[name] for name in names if name in letter.headers)}
