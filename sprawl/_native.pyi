@@ -1418,6 +1418,9 @@ class Engine:
     def publish_record(self, topic: str, batch: bytes, now_ns: int) -> tuple[bytes, int]:
         """Publish a one-record batch of the node's own. The result is as for ``publish_json``."""
 
+    def is_history_topic(self, name: str) -> bool:
+        """Return whether the broker has created a live topic as a subscription's history."""
+
     def publish_records(
         self, topic: str, batch: bytes, now_ns: int
     ) -> tuple[list[tuple[str, str, bool, list[int]]], int]:
@@ -2877,6 +2880,24 @@ class DeadLetterStep:
     oversized: list[tuple[_DeadLetterOrigin, str, str]]
     """The messages whose dead letters do not fit a batch, with an error code and detail."""
 
+def is_valid_output(output: bytes) -> bool:
+    """Return whether an ack may carry this JSON text as the handler's result."""
+
+@final
+class PendingOutcomes:
+    """The oldest outcomes of one destination. They are kept until ``remove_outcomes``."""
+
+    is_full: bool
+    """Whether more may be waiting."""
+    def __len__(self) -> int: ...
+    def history_batches(
+        self, subscription: Subscription, name: str, topic: str
+    ) -> list[tuple[int, bytes]]:
+        """Return the history records of the subscription ``name``, by partition of ``topic``."""
+
+    def replies(self) -> list[tuple[str, str, bytes]]:
+        """Return the topic, the reply id and the reply of each request."""
+
 @final
 class DeadLetterCopier:
     """Builds the dead letters of one subscription in log order. It tries each message once."""
@@ -2982,6 +3003,7 @@ class Subscription:
         key_interval_ns: int = 0,
         revision: int = 0,
         redrive_topic: str | None = None,
+        has_history: bool = False,
     ) -> Subscription:
         """Create a subscription positioned at the first record of every matching topic.
 
@@ -3148,6 +3170,31 @@ class Subscription:
 
     def last_retry_ns(self, partition_id: tuple[int, int], now_ns: int) -> int:
         """Return an upper bound for the due times of a local partition's retries, or ``now_ns``."""
+
+    def waiting_destinations(self) -> list[str]:
+        """Return the names of the queues whose outcomes the caller must store or resolve."""
+
+    def pending_outcomes(self, destination: str) -> PendingOutcomes:
+        """Return about 1 MiB of a destination's oldest outcomes."""
+
+    def remove_outcomes(self, pending: PendingOutcomes) -> None:
+        """Remove outcomes that their destination has stored."""
+
+    def count_rejected_history(self, pending: PendingOutcomes, count: int) -> None:
+        """Count some of these outcomes as dropped from the history."""
+
+    def resolve_outcomes(self, page: Page | None) -> tuple[int, ReadRequest | None]:
+        """Route outcomes whose messages are in memory or in ``page``.
+
+        Returns their number, and the page that the others need.
+        """
+
+    def store_history_with_progress(self, name: str, topic: str) -> None:
+        """Without replicas, append the history in the commits of the progress until that fails."""
+
+    history_dropped: int
+    def take_history_dropped(self) -> int:
+        """Return the number of history records that were dropped since the last call."""
 
     def set_over_limit(self, partition_id: tuple[int, int], end: int, now_ns: int) -> None:
         """Dead-letter instead of retrying below ``end`` for 3 s, if attempts are unlimited."""
@@ -4401,6 +4448,9 @@ class ConsumerQueues:
         """Forget the ended consumers of the last recorded worker, if it has over ``count_max``."""
 
     def workers(self, subscription: int) -> list[Worker]: ...
+    def worker_name(self, subscription: int, consumer: int) -> str:
+        """Return the name of the worker that has a consumer id, or an empty string."""
+
     def other_consumers(self, subscription: int) -> list[tuple[int, int]]:
         """Return the ids of streams and other pulls, each with its worker's own consumer id."""
 

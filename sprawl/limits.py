@@ -590,6 +590,14 @@ DIAGNOSIS_STALL_S: Final = 60
 DIAGNOSIS_RECENT_S: Final = 900
 # Time after which a node ends its part of a page of `/v1/diagnoses`.
 DIAGNOSIS_PAGE_S: Final = 1
+# Bytes of a handler's result, as JSON text.
+RESULT_BYTES_MAX: Final = 1 * MIB
+# Bytes of the body of a pull, an ack or a term, which may carry results.
+ACK_BODY_BYTES_MAX: Final = 2 * MIB
+# Bytes of a partition's outcomes that wait for the history topic. Beyond that, the oldest are dropped.
+HISTORY_PENDING_BYTES_MAX: Final = 64 * MIB
+# Initial `retention.age_s` of a history topic.
+HISTORY_RETENTION_S: Final = 7 * 86_400
 # Bytes of one reply to a request.
 REPLY_BYTES_MAX: Final = COLD_BODY_BYTES_MAX
 # Bytes of the replies that a node holds while no requester waits for them.

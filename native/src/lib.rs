@@ -94,6 +94,8 @@ mod _native {
         Completion, ConsumerRequest, decode_ack_results, encode_pull_body, is_valid_pull_id,
     };
     #[pymodule_export]
+    use super::subscription::outcomes::{PendingOutcomes, is_valid_output};
+    #[pymodule_export]
     use super::subscription::progress_records::{
         bundle_progress, progress_kept_from, progress_lacks_pages, progress_page_numbers,
     };

@@ -5,6 +5,7 @@ pub mod consumer_requests;
 mod dead_letters;
 mod heartbeats;
 mod inspect;
+pub mod outcomes;
 pub mod progress_records;
 mod settled;
 
@@ -166,7 +167,7 @@ fn decode(state: &[u8], leases: Option<&[u8]>) -> Progress {
 #[pymethods]
 impl Subscription {
     #[new]
-    #[pyo3(signature = (engine, id, topics, *, slot, consumers_settle, dead_letter, ack_seal, in_flight_max, by_key, retry_ns, attempts_max, drops_oldest, headers, is_fair = false, in_flight_per_key_max = 0, key_interval_ns = 0, revision = 0, redrive_topic = None))]
+    #[pyo3(signature = (engine, id, topics, *, slot, consumers_settle, dead_letter, ack_seal, in_flight_max, by_key, retry_ns, attempts_max, drops_oldest, headers, is_fair = false, in_flight_per_key_max = 0, key_interval_ns = 0, revision = 0, redrive_topic = None, has_history = false))]
     #[allow(clippy::too_many_arguments, clippy::fn_params_excessive_bools)] // keyword-only settings
     fn new(
         engine: Py<Engine>,
@@ -187,6 +188,7 @@ impl Subscription {
         key_interval_ns: i64,
         revision: u32,
         redrive_topic: Option<String>,
+        has_history: bool,
     ) -> Self {
         let policy = Policy {
             in_flight_max,
@@ -197,6 +199,8 @@ impl Subscription {
             is_fair,
             in_flight_per_key_max,
             key_interval_ns,
+            has_outcomes: true,
+            has_history,
             ..Policy::default()
         };
         let headers = headers.into_iter().map(|(name, value)| (name.into_bytes(), value.into_bytes()));
@@ -460,6 +464,8 @@ impl Subscription {
         due_ns: Option<i64>,
         now_ns: i64,
     ) -> Option<&'static str> {
+        let inner = self.engine.get().lock();
+        self.lock().subscription.follow_features(&inner.edge.log);
         self.lock().subscription.cancel(partition_id, offset, key, due_ns, now_ns).map(cancel_outcome_name)
     }
 

@@ -23,6 +23,8 @@ from sprawl.errors import SprawlError
 
 # No further search starts after this time, because clients repeat a request after three seconds.
 _SEARCH_S_MAX: Final = 2
+# See `native/core/src/delivery/subscription/acknowledge.rs`.
+_LETTER_WITHDRAWN: Final = "withdrawn"
 
 
 class LateAcks(Struct, frozen=True):
@@ -51,7 +53,9 @@ class LateAcks(Struct, frozen=True):
                 # The other acks have taken effect, so a failure here only leaves these stale.
                 with suppress(SprawlError):
                     stale = {key: index for index, key in keys if results[index] == "stale"}
-                    for index in await self._withdraw(live, stale):
+                    withdrawn = await self._withdraw(live, stale)
+                    await self._record_outcomes(live, [ack_ids[index] for index in withdrawn])
+                    for index in withdrawn:
                         results[index] = "ok"
                 error = None
             except SprawlError as failure:
@@ -66,6 +70,17 @@ class LateAcks(Struct, frozen=True):
 
         self.spawn("broker.late-acks", finish())
         return results, done
+
+    async def _record_outcomes(self, live: LiveSubscription, ack_ids: list[str]) -> None:
+        """Have the partitions' leaders queue the outcomes of acks that they have rejected."""
+        if not ack_ids:
+            return
+        try:
+            await self.delivery.acks.apply(live.name, "ack", ack_ids, reason=_LETTER_WITHDRAWN)
+        except SprawlError:
+            # With a history, an ack is confirmed only if it will have a record.
+            if live.config.history:
+                raise
 
     async def _withdraw(self, live: LiveSubscription, index_by_key: dict[str, int]) -> list[int]:
         """Withdraw the dead letters with these keys, and return the indexes of those that were."""

@@ -22,6 +22,7 @@ class LocalBroker(BrokerServices):
         self.disk_waits.attach(notifications)
         self.delivery.table.attach(notifications)
         self.delivery.broker = ShardHandlers(self)
+        self.delivery.scheduler.outcomes = self.outcomes.writer
         self.dead_letters.start(self)
         self.consumers.start(self)
         self.producers.start(self)
@@ -45,7 +46,7 @@ class LocalBroker(BrokerServices):
         """Cancel the background tasks and save the open leases."""
         self.producers.transactions.stop()
         self.storage.compactions.stop()
-        self.dead_letters.writer.stop()
+        self.outcomes.writer.stop()
         for task in self._tasks:
             task.cancel()
         self.delivery.loader.write_all(tuple(self.delivery.table.loaded_subscriptions))

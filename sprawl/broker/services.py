@@ -35,6 +35,8 @@ from sprawl.broker.mirrors.status import MirrorMonitor
 from sprawl.broker.node_view import NodeView
 from sprawl.broker.operations.requests.base import Caller, Operation
 from sprawl.broker.operations.router import OperationRouter, Table
+from sprawl.broker.outcomes.history import HistoryDestination
+from sprawl.broker.outcomes.writer import OutcomeWriter
 from sprawl.broker.peers import Peers
 from sprawl.broker.replies import ReplyStore
 from sprawl.broker.reply_forwarder import ReplyForwarder
@@ -134,6 +136,7 @@ class BrokerServices(ABC):
         self.consumers: Final = ConsumerServices(
             self, delivery.push, self.storage.search, self.dead_letters.redrives
         )
+        self.outcomes: Final = OutcomeServices(self, self.dead_letters.writer)
         self.monitoring: Final = MonitoringServices(
             self, delivery.push, self.storage.time_lookup, predictor
         )
@@ -324,8 +327,7 @@ class DeadLetterServices:
             self.writer.prepare_topic = protection.store_sources
 
     def start(self, broker: BrokerServices) -> None:
-        """Start accepting dead letters, and resume the redrives."""
-        broker.delivery.scheduler.dead_letters = self.writer
+        """Resume the redrives, and start counting dead letters."""
         self.redrives.start()
         broker.start_task("broker.dead-letter-depth", self.depth.run(broker.delivery))
         if self.protection is not None:
@@ -368,6 +370,16 @@ class ConsumerServices:
         if broker.peers is not None and broker.view.settings.spread_leaders:
             colocation = Colocation(broker.engine, broker.view, broker.delivery, broker.peers)
             broker.start_task("broker.colocation", colocation.run())
+
+
+class OutcomeServices:
+    """Passes the outcomes of delivery attempts to their destinations."""
+
+    def __init__(self, broker: BrokerServices, dead_letters: DeadLetterWriter) -> None:
+        engine = broker.engine
+        self.writer: Final = OutcomeWriter(engine, broker.disk_waits, dead_letters, broker.spawn)
+        self.history: Final = HistoryDestination(engine, broker.operations)
+        self.writer.add(self.history)
 
 
 class MonitoringServices:

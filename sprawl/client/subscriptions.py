@@ -44,6 +44,8 @@ class SubscriptionOptions(TypedDict, total=False):
         on_full: At ``max_in_flight``, pause delivery (``block``), drop the oldest messages
             (``drop_oldest``) or ``disconnect`` stalled consumers.
         hold_retention: Prevent topic retention from removing unsettled messages.
+        history: Record each attempt and its result in the topic ``NAME.history``. A worker turns
+            this on if it creates the subscription.
         max_rate: Messages per second across all consumers. 0 is unlimited.
         fair: Let keys take turns, so that one key's backlog does not delay the others.
         max_in_flight_per_key: Maximum number of leased messages per key. 0 is unlimited. Requires
@@ -65,6 +67,7 @@ class SubscriptionOptions(TypedDict, total=False):
     push: Mapping[str, object]
     on_full: Literal["block", "drop_oldest", "disconnect"]
     hold_retention: bool
+    history: bool
     max_rate: float
     fair: bool
     max_in_flight_per_key: int
@@ -92,6 +95,7 @@ class SubscriptionConfig(JsonRecord, frozen=True, rename={"from_": "from"}):
     fair: bool = False
     max_in_flight_per_key: int = 0
     max_rate_per_key: float = 0
+    history: bool = False
 
 
 class SubscriptionPartition(JsonRecord, frozen=True):
@@ -129,6 +133,7 @@ class SubscriptionDetails(Result, frozen=True):
         states: Unsettled messages by state.
         diagnosis: Why it makes no progress or loses messages, or None.
         filtered: Messages that the subscription's filter rejected.
+        history_dropped: History records that the history topic did not accept in time.
         due: The backlog without the messages that wait for a delay or a retry.
     """
 
@@ -160,6 +165,7 @@ class SubscriptionDetails(Result, frozen=True):
     dead_letter_depth: int | None = None
     diagnosis: Diagnosis | None = None
     filtered: int = 0
+    history_dropped: int = 0
 
 
 class SubscriptionSummary(SubscriptionConfig, frozen=True, kw_only=True):

@@ -58,6 +58,8 @@ SUBSCRIPTION_SETTINGS: Final = (
     Setting("on_full", Literal["block", "drop_oldest", "disconnect"], "block",
             "Policy for slow consumers, which applies at max_in_flight", link="reference/subscriptions.md#options"),
     Setting("hold_retention", bool, False, "Keep unacknowledged messages beyond retention"),
+    Setting("history", bool, False, "Record each attempt and its result in the topic NAME.history",
+            link="reference/job-history.md"),
     Setting("max_rate", number(0, limits.SUBSCRIPTION_RATE_MAX), 0,
             "Deliveries per second over all consumers", is_zero_unlimited=True),
     Setting("fair", bool, False,

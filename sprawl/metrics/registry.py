@@ -117,6 +117,7 @@ COUNTERS: Final[Mapping[str, tuple[str, str]]] = {
     "route_cache_misses": ("route cache misses", ""),
     "subscription_filtered_messages": ("messages that a subscription's filter rejected", ""),
     "subscription_dropped_messages": ("messages dropped in favor of newer ones", ""),
+    "subscription_history_dropped": ("history records that their topic did not accept in time", ""),
     "subscription_blocked_pulls": ("pulls blocked by a subscription limit", ""),
     "subscription_disconnects": ("consumers disconnected because they stalled", ""),
     "subscription_deliveries": ("messages delivered to consumers, including redeliveries", ""),

@@ -23,7 +23,14 @@ from sprawl.operator.users import apply_user
 _FINALIZER: Final = f"{GROUP}/delete"
 _OPERATOR_FIELDS: Final = ("cluster", "name", "deletionPolicy")
 # A node omits these settings of a subscription while they have their defaults.
-_OPTIONAL_FIELDS: Final = ("push", "max_rate", "fair", "max_in_flight_per_key", "max_rate_per_key")
+_OPTIONAL_FIELDS: Final = (
+    "push",
+    "history",
+    "max_rate",
+    "fair",
+    "max_in_flight_per_key",
+    "max_rate_per_key",
+)
 _NOT_FOUND: Final = ("topic_not_found", "subscription_not_found", "user_not_found")
 # The user cannot have been created: authentication is off, or the name is in the auth file.
 _USER_NOT_STORED: Final = ("not_available", "user_conflict")

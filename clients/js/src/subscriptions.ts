@@ -24,6 +24,8 @@ export interface SubscriptionSettings {
   on_full?: "block" | "drop_oldest" | "disconnect";
   idle_expiry_s?: number;
   hold_retention?: boolean;
+  /** Records each attempt and its result in the topic `NAME.history`. On if a worker creates the subscription. */
+  history?: boolean;
 }
 
 export interface SubscriptionConfig extends SubscriptionSettings {
@@ -42,7 +44,7 @@ export interface SubscriptionSetup {
 }
 
 /** The settings that a response omits when they have these values. */
-const OMITTED_DEFAULTS = { max_rate: 0, fair: false, max_in_flight_per_key: 0, max_rate_per_key: 0 };
+const OMITTED_DEFAULTS = { history: false, max_rate: 0, fair: false, max_in_flight_per_key: 0, max_rate_per_key: 0 };
 
 export function subscriptionPath(name: string): string {
   return `/v1/subscriptions/${segment(name, "subscription name")}`;

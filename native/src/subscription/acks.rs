@@ -25,6 +25,8 @@ struct RemoteAck {
     /// Position in the request.
     index: usize,
     id: [u8; ACK_ID_LEN],
+    /// The handler's result, which follows the id in a request. Usually empty.
+    output: Vec<u8>,
     /// `None` while the partition is unknown here.
     slot: Option<u16>,
 }
@@ -55,8 +57,8 @@ impl ForwardedAcks {
         results: Vec<AckResult>,
     ) -> Self {
         let remote = ack_ids.zip(&results).enumerate().filter_map(|(index, (id, result))| {
-            let id = id.try_into().ok().filter(|_| *result == Err(AckError::Elsewhere))?;
-            Some(RemoteAck { index, id, slot: None })
+            let (id, output) = id.split_first_chunk().filter(|_| *result == Err(AckError::Elsewhere))?;
+            Some(RemoteAck { index, id: *id, output: output.to_vec(), slot: None })
         });
         let remote = remote.collect();
         let acks = Self { inner: Mutex::new(Forwarded { results, remote }) };
@@ -99,8 +101,8 @@ impl ForwardedAcks {
     }
 
     fn ids_in<'py>(&self, py: Python<'py>, slots: &[u8]) -> PyResult<Bound<'py, PyList>> {
-        let ids: Vec<_> =
-            self.lock().remote.iter().filter(|ack| ack.is_in(slots)).map(|ack| ack.id).collect();
+        let with_output = |ack: &RemoteAck| [&ack.id[..], &ack.output].concat();
+        let ids: Vec<_> = self.lock().remote.iter().filter(|ack| ack.is_in(slots)).map(with_output).collect();
         PyList::new(py, ids.iter().map(|id| std::str::from_utf8(id).unwrap_or_default()))
     }
 
@@ -137,7 +139,10 @@ impl Subscription {
     fn dead_letter_keys(&self, ack_ids: Vec<PyBackedStr>, attempts_max: u16) -> Vec<(usize, String)> {
         let keys = self.seal.get().lock();
         let key_of = |ack_id: &PyBackedStr| {
-            let id = keys.open(ack_id.as_bytes()).ok().filter(|id| id.attempt >= attempts_max)?;
+            let id = keys
+                .open(ack_id.as_bytes().get(..ACK_ID_LEN)?)
+                .ok()
+                .filter(|id| id.attempt >= attempts_max)?;
             key_of_delivery(self.id, &id)
         };
         ack_ids.iter().enumerate().filter_map(|(index, ack_id)| Some((index, key_of(ack_id)?))).collect()

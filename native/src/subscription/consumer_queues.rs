@@ -16,6 +16,7 @@ use sprawl_core::delivery::consumers::{
 use sprawl_core::delivery::subscription::{self as core, AckAction, AckError, PullRequest};
 use sprawl_core::edge::consume::result_text;
 use sprawl_core::edge::read::encode::Form;
+use sprawl_core::log::Feature;
 use std::ops::{Deref, DerefMut};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
@@ -311,7 +312,8 @@ impl ConsumerQueues {
 
     // Requests
 
-    /// Opens a parsed request, and returns it with its worker's consumer id. Returns `None` for a repeat.
+    /// Opens a parsed request, and returns it with its worker's consumer id. Returns `None` for a repeat,
+    /// and for results that the cluster cannot store yet.
     fn open_request(
         &self,
         queue: QueueId,
@@ -320,6 +322,11 @@ impl ConsumerQueues {
         now_ns: i64,
     ) -> Option<(RequestId, u32)> {
         let (credential, address, bytes_max) = caller;
+        let is_finalized =
+            || self.engine.get().lock().edge.log.replication.features.supports(Feature::JOB_LIFECYCLE);
+        if request.inner.has_outputs() && !is_finalized() {
+            return None;
+        }
         self.lock().open_parsed(queue, &request.inner, (&credential, &address, bytes_max), now_ns)
     }
 
@@ -331,7 +338,7 @@ impl ConsumerQueues {
         times: Times,
     ) -> (bool, Option<ForwardedAcks>) {
         let applied = self.run(times, |queues, context| queues.start_parsed(id, &request.inner, context));
-        let ack_ids = request.inner.ack_ids.iter().map(|id| &id[..]);
+        let ack_ids = request.inner.acks();
         (
             applied.has_freed,
             applied.forwarded.map(|it| ForwardedAcks::from_results(subscription, ack_ids, it)),
@@ -511,6 +518,10 @@ impl ConsumerQueues {
             self.lock().workers.prune_consumers(subscription, &connected.into_iter().collect());
         }
         Ok(())
+    }
+
+    fn worker_name(&self, subscription: u64, consumer: u32) -> String {
+        self.lock().workers.name_of(subscription, consumer).to_owned()
     }
 
     fn workers(&self, subscription: u64) -> Vec<Worker> {

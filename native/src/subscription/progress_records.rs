@@ -134,6 +134,7 @@ pub(super) fn write_progress<'a>(
     for (subscription, all) in subscriptions {
         let state = &mut subscription.lock().subscription;
         if subscription.revision > 0 || log.storage.disk.has_disk() {
+            state.store_local_outcomes(log, now_ns);
             let states = state.take_states(log, all, subscription.consumers_settle);
             for (_, (_, topic_id, ..)) in &states {
                 log.note_progress(*topic_id);

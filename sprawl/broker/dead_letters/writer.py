@@ -34,7 +34,6 @@ from sprawl.limits import DEAD_LETTERS_AT_ONCE, PAGE_KEPT_S, SUBSCRIPTION_LEASES
 from sprawl.system.clock import SECOND_NS
 
 _log: Final = logging.getLogger("sprawl.delivery")
-_LOG_INTERVAL_NS: Final = 60 * SECOND_NS
 _RETRY_PAUSE_NS: Final = SECOND_NS // 2
 # Rejected dead letters can stay for days. Their retries take at most a tenth of the time.
 _REJECTED_PAUSE_FACTOR: Final = 9
@@ -208,7 +207,7 @@ class DeadLetterWriter:
         self._record_settled(live, step.settled_count, outcome)
         for origin, code, detail in step.oversized:
             self._record_rejection(live, [origin], code, detail, outcome)
-        if step.looped is not None and _should_log(live, "loop", self._now_ns()):
+        if step.looped is not None and live.should_log("loop"):
             topic, _, message_id = step.looped
             _log.warning(
                 "subscription %s leaves message %s in topic %s: "
@@ -276,7 +275,7 @@ class DeadLetterWriter:
         outcome: _Outcome,
     ) -> None:
         outcome.rejected += [RejectedLetter(*origin, code) for origin in origins]
-        if origins and _should_log(live, "rejected", self._now_ns()):
+        if origins and live.should_log("rejected"):
             _log.error(
                 "dead letter %s of subscription %s was rejected by topic %s: %s",
                 origins[0][2],
@@ -286,7 +285,7 @@ class DeadLetterWriter:
             )
 
     def _report_temporary_failure(self, live: LiveSubscription, outcome: _Outcome) -> None:
-        if outcome.error is not None and _should_log(live, "failed", self._now_ns()):
+        if outcome.error is not None and live.should_log("failed"):
             _log.warning(
                 "will retry storing dead letters of %s: %s", live.name, outcome.error.detail
             )
@@ -300,11 +299,3 @@ def _end_attempt(worker: _Worker) -> None:
     if worker.attempt is not None:
         worker.attempt.set_result(None)
         worker.attempt = None
-
-
-def _should_log(live: LiveSubscription, event: str, now_ns: int) -> bool:
-    """Limit each kind of log line to one per minute and subscription."""
-    if now_ns < live.muted_until_ns.get(event, 0):
-        return False
-    live.muted_until_ns[event] = now_ns + _LOG_INTERVAL_NS
-    return True

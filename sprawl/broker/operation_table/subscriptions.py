@@ -16,6 +16,7 @@ from sprawl.broker.operation_table.row import Audit, Execution, Row
 from sprawl.broker.operation_table.seek_check import prepare_seek
 from sprawl.broker.operations.requests import subscriptions as requests
 from sprawl.broker.operations.routing import BY_SUBSCRIPTION
+from sprawl.broker.outcomes.history_setting import require_history
 from sprawl.broker.services import BrokerServices
 from sprawl.broker.subscriptions import access
 from sprawl.broker.subscriptions.admin import flush_dead_letters, seek_subscription
@@ -83,6 +84,11 @@ async def _validate(it: Execution, op: _Put) -> _Validated:
     reject_redrive_topic(config.dead_letter, location="/dead_letter")
     live = broker.delivery.table.by_name.get(name)
     stored = None if live is None else live.config
+    if stored is not None and not replaces and "history" not in fields:
+        # A worker may have turned it on, although its declaration does not name it.
+        config = replace(config, history=stored.history)
+    if config.history and not (stored is not None and stored.history):
+        require_history(broker, it.principal, name)
     if "max_in_flight" not in fields:
         config = with_default_in_flight(config, None if replaces else stored)
     if "from" not in fields:

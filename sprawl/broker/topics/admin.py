@@ -269,15 +269,20 @@ class TopicAdmin:
         )
 
 
-async def ensure_topic(engine: Engine, router: OperationRouter, name: str) -> None:
-    """Create a missing topic with default settings on any leader, and wait until it is known here.
+async def ensure_topic(
+    engine: Engine, router: OperationRouter, name: str, config: Mapping[str, object] | None = None
+) -> None:
+    """Create a missing topic on any leader, and wait until it is known here.
 
     Raises Unavailable on failure or timeout.
     """
     try:
-        await router.run(PutTopic(name, {}))
+        # The topic may exist elsewhere, with settings that were edited.
+        await router.run(PutTopic(name, dict(config or {}), "create" if config else "any"))
     except SprawlError as error:
-        raise Unavailable(f"cannot create topic {name}: {error.detail}", retry_after_s=1) from error
+        if not (config and isinstance(error, PreconditionFailed)):
+            detail = f"cannot create topic {name}: {error.detail}"
+            raise Unavailable(detail, retry_after_s=1) from error
     if not await await_metadata(engine, name, lambda topic: topic is not None, PUBLISH_TIMEOUT_S):
         raise Unavailable(f"topic {name} has not been replicated to this node yet", retry_after_s=1)
 

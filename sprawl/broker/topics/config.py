@@ -25,6 +25,8 @@ COUNTS_BY_NAME: Final = "$counts_by_name"
 """Another such member. It makes a dead-letter topic count against every quota that matches it."""
 CHARGED_TOPICS: Final = "$charged_topics"
 """Another such member. The quotas that cover one of its comma-separated items pay for the topic."""
+IS_HISTORY: Final = "$history"
+"""Another such member. The wildcards of subscriptions skip a topic that has it."""
 # Leaves room for the other tagged settings.
 _SOURCES_CHARS_MAX: Final = 6_000
 
@@ -110,7 +112,9 @@ def _engine_config(engine: Engine, name: str, config: Mapping[str, object]) -> d
     if isinstance(added := config.get(DEAD_LETTER_SOURCES), list):
         stored = engine.dead_letters.stored_sources(name)
         tagged[DEAD_LETTER_SOURCES] = _join_sources([*stored, *added])
-    tagged |= {one: config[one] for one in (COUNTS_BY_NAME, CHARGED_TOPICS) if one in config}
+    tagged |= {
+        one: config[one] for one in (COUNTS_BY_NAME, CHARGED_TOPICS, IS_HISTORY) if one in config
+    }
     for setting in TOPIC_SETTINGS:
         if setting.tagged and setting.is_in(config):
             value = setting.read(config, setting.default)

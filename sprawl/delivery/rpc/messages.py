@@ -22,6 +22,7 @@ from sprawl.limits import (
     SHARD_POSITIONS_MAX,
     SLOTS_COUNT,
     STATS_LEASES_MAX,
+    WORKER_NAME_LENGTH_MAX,
 )
 from sprawl.rpc.request import (
     decode_message,
@@ -263,6 +264,13 @@ class Prefetch(Pull, tag=23):
     """Like ``Pull``, and mark the leases as unstarted."""
 
 
+class NamedPull(Pull, tag=64):
+    """Like ``Pull`` or ``Prefetch``, for a subscription whose history names the worker."""
+
+    is_prefetch: bool
+    worker: Annotated[str, Meta(max_length=WORKER_NAME_LENGTH_MAX)]
+
+
 class ListTotals(_Request, tag=24):
     """Return the ``PartitionTotals`` of the receiver's partitions."""
 
@@ -347,6 +355,7 @@ Query = (
 Request = (
     Pull
     | Prefetch
+    | NamedPull
     | Acknowledge
     | AcknowledgeLate
     | AcknowledgeAsFollower

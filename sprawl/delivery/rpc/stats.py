@@ -68,6 +68,7 @@ _SUMMED_FIELDS: Final = (
     "lost",
     "dropped",
     "filtered",
+    "history_dropped",
     "blocked",
     "partitions_count",
 )
@@ -101,6 +102,7 @@ class SubscriptionStats:
     dropped: int = 0
     filtered: int = 0
     blocked: int = 0
+    history_dropped: int = 0
     not_due: int = 0
     partitions: list[PartitionSummary] = field(default_factory=list)
     states: StateSummary = field(default_factory=StateSummary)
@@ -187,6 +189,7 @@ async def collect_stats(live: StatsSource, leases_max: int = 1) -> SubscriptionS
         health.imminent_loss = live.loss if live.loss.is_near(live.now_ns()) else None
     stats.dead_letters, stats.lost = native.dead_count, native.lost
     stats.dropped, stats.filtered, stats.blocked = native.dropped, native.filtered, native.blocked
+    stats.history_dropped = native.history_dropped
     return stats
 
 

@@ -34,6 +34,7 @@ from sprawl.delivery.rpc.messages import (
     LeaderEnd,
     ListHolds,
     ListTotals,
+    NamedPull,
     NextChunk,
     Poll,
     Prefetch,
@@ -296,13 +297,18 @@ class LocalShards:
             # The owner disconnects the consumer when it gets this response.
             response.has_more = True
             return
+        is_prefetch = isinstance(take, Prefetch)
+        if isinstance(take, NamedPull):
+            is_prefetch, workers = take.is_prefetch, self._delivery.workers
+            if take.worker and workers.touch(live, take.worker.encode(), "") != take.consumer:
+                workers.add_consumer(live, take.worker.encode(), "", take.consumer)
         options = PullOptions(
             consumer=take.consumer,
             form=take.form,
             messages_max=take.messages_max,
             bytes_max=take.bytes_max,
             lease_ns=take.lease_ns,
-            is_prefetch=isinstance(take, Prefetch),
+            is_prefetch=is_prefetch,
         )
         try:
             # Respond early during a slow disk read, so that the owner can try other shards.

@@ -17,6 +17,7 @@ from sprawl.system.clock import SECOND_NS
 from sprawl.util.text import canonical_position
 
 DEAD_LETTER_SUFFIX: Final = ".dead"
+HISTORY_SUFFIX: Final = ".history"
 # Less than one message a day.
 _RATE_MIN: Final = 0.00001
 
@@ -68,6 +69,7 @@ class SubscriptionConfig:
     fair: bool = False
     max_in_flight_per_key: int = 0
     max_rate_per_key: float = 0
+    history: bool = False
     is_default_start: bool = field(default=False, compare=False)
 
     @property
@@ -95,6 +97,7 @@ class SubscriptionConfig:
         optional_fields = {
             "max_rate": self.max_rate,
             "fair": self.fair,
+            "history": self.history,
             "max_in_flight_per_key": self.max_in_flight_per_key,
             "max_rate_per_key": self.max_rate_per_key,
         }
@@ -129,6 +132,11 @@ def check_name(name: str, noun: str = "subscription") -> None:
             f"of at most {length_max} characters",
             code="invalid_parameter",
         )
+
+
+def history_topic(name: str) -> str:
+    """Return the name of a subscription's history topic."""
+    return name + HISTORY_SUFFIX
 
 
 def read_config(name: str, members: Mapping[str, object]) -> SubscriptionConfig:
@@ -168,6 +176,7 @@ def read_config(name: str, members: Mapping[str, object]) -> SubscriptionConfig:
     given.setdefault("dead_letter", name + DEAD_LETTER_SUFFIX)
     config = SubscriptionConfig(topics=topics, headers=tuple(sorted(headers.items())), **given)  # type: ignore[arg-type]
     _check_fair_delivery(config)
+    _check_history(name, config)
     return config
 
 
@@ -196,6 +205,19 @@ def _check_fair_delivery(config: SubscriptionConfig) -> None:
             code="invalid_member",
             location="/max_rate_per_key",
         )
+
+
+def _check_history(name: str, config: SubscriptionConfig) -> None:
+    topic = history_topic(name)
+    if config.history and len(topic) > TOPIC_BYTES_MAX:
+        problem = f"would be longer than {TOPIC_BYTES_MAX} characters; choose a shorter name"
+    elif config.history and topic == config.dead_letter:
+        problem = "is also the dead-letter topic; change dead_letter"
+    else:
+        return
+    raise InvalidRequest(
+        f"the history topic {topic[:64]!r} {problem}", code="invalid_member", location="/history"
+    )
 
 
 def _read_push(given: Mapping[str, object]) -> PushConfig:

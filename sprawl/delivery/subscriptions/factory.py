@@ -48,6 +48,7 @@ def new_native_subscription(
         key_interval_ns=config.key_interval_ns,
         revision=revision,
         redrive_topic=redrive_topic,
+        has_history=config.history,
     )
 
 

@@ -40,6 +40,7 @@ from sprawl.system.clock import SECOND_NS
 
 NEVER_NS: Final = (1 << 63) - 1
 """A deadline that never arrives."""
+_LOG_INTERVAL_NS: Final = 60 * SECOND_NS
 
 
 type _Step = tuple[bytes, int, bytes] | Completion | SprawlError | bool | None
@@ -176,8 +177,8 @@ class LiveSubscription:
         self._queues: Final = driver.native
         self._counters = counters
         self._now_ns = driver.now_ns
-        # When each kind of dead-letter problem may be logged again.
-        self.muted_until_ns: Final[dict[str, int]] = {}
+        # When each kind of problem may be logged again.
+        self._muted_until_ns: Final[dict[str, int]] = {}
         self._is_paused = False
         self.positioned: LastSeek | None = None
         # The name of the principal that created it. Empty if authentication was off.
@@ -298,6 +299,17 @@ class LiveSubscription:
     def now_ns(self) -> int:
         """Return the node time."""
         return self._now_ns()
+
+    def should_log(self, problem: str) -> bool:
+        """Return True at most once a minute for each kind of problem."""
+        if (now_ns := self._now_ns()) < self._muted_until_ns.get(problem, 0):
+            return False
+        self._muted_until_ns[problem] = now_ns + _LOG_INTERVAL_NS
+        return True
+
+    def worker_name(self, consumer: int) -> str:
+        """Return the name of the worker that has a consumer id, or an empty string."""
+        return self._queues.worker_name(self.number, consumer)
 
     def mark_recovered(self, since_ns: int) -> None:
         """Note that the leases granted just before a failure at ``since_ns`` may have been lost."""

@@ -166,7 +166,7 @@ class Subscriptions:
             self.queues,
             counters=self.metrics.counters,
             has_disk=records.has_disk,
-            on_nacked=self.scheduler.store_dead_letters,
+            on_nacked=self.scheduler.store_outcomes,
         )
         self.loader: Final = SubscriptionLoader(
             self.table,

@@ -1,5 +1,6 @@
 """Collect subscription counters and gauges, node-wide and per subscription."""
 
+import logging
 from collections import Counter
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from typing import Final
@@ -12,6 +13,8 @@ from sprawl.limits import (
 )
 from sprawl.metrics.labeled import SubscriptionValues
 from sprawl.system.clock import SECOND_NS
+
+_log: Final = logging.getLogger("sprawl.delivery")
 
 _NATIVE_COUNTER_NAMES: Final = (
     "subscription_deliveries",
@@ -39,7 +42,7 @@ class DeliveryMetrics:
     def __init__(self, now_ns: Callable[[], int]) -> None:
         self._now_ns: Final = now_ns
         self.counters: Final = dict.fromkeys(
-            (*_NATIVE_COUNTER_NAMES, "subscription_disconnects"), 0
+            (*_NATIVE_COUNTER_NAMES, "subscription_disconnects", "subscription_history_dropped"), 0
         )
         """Totals since startup, by metric name."""
         self.in_flight = 0
@@ -53,6 +56,14 @@ class DeliveryMetrics:
         in_flight = live.native.in_flight_count
         self.in_flight += in_flight - live.in_flight_count
         live.in_flight_count = in_flight
+        if dropped := live.native.take_history_dropped():
+            self.counters["subscription_history_dropped"] += dropped
+            if live.should_log("history dropped"):
+                _log.warning(
+                    "subscription %s has dropped %d history records, which its history topic did not accept",
+                    live.name,
+                    dropped,
+                )
         *counts, redelivered = live.native.take_counts()
         if any(counts):
             live.outcomes.record(counts, in_flight, self._now_ns())

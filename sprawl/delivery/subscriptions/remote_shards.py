@@ -35,6 +35,7 @@ from sprawl.delivery.rpc.messages import (
     ListTotals,
     MessagePage,
     MessageState,
+    NamedPull,
     PartitionTotals,
     Poll,
     Position,
@@ -383,13 +384,18 @@ class RemoteShards:
         self, node_id: str | None, slots: Slots, options: PullOptions, *, is_stream: bool
     ) -> Response:
         is_auto = self._live.config.ack == "auto" and node_id != self._router.node_id
-        request = (Prefetch if options.is_prefetch else Pull)(
+        fields = (
             self._router.new_consumer() if is_auto else options.consumer,
             options.form,
             min(options.messages_max, PULL_MESSAGES_MAX),
             min(options.bytes_max, _BYTES_MAX),
             options.lease_ns,
         )
+        if self._live.config.history and node_id != self._router.node_id:
+            worker = self._live.worker_name(options.consumer)
+            request: Pull = NamedPull(*fields, options.is_prefetch, worker)
+        else:
+            request = (Prefetch if options.is_prefetch else Pull)(*fields)
         # Unmark while the request is in flight. The response says whether there is more.
         self._slots_to_poll &= ~slots
         try:

@@ -19,13 +19,13 @@ from sprawl.system.clock import SECOND_NS
 _SUBSCRIPTIONS_PER_STEP: Final = 32
 
 
-class DeadLetterSink(Protocol):
-    """Stores dead letters. Implemented by ``broker.dead_letters.writer.DeadLetterWriter``."""
+class OutcomeSink(Protocol):
+    """Stores dead letters and other outcomes. Implemented by ``broker.outcomes.writer``."""
 
     def wake(self, live: LiveSubscription) -> None:
-        """Start storing a subscription's pending dead letters in the background."""
+        """Start storing a subscription's pending dead letters and outcomes in the background."""
 
-    def current_attempt(self, live: LiveSubscription) -> asyncio.Future[None] | None:
+    def dead_letter_attempt(self, live: LiveSubscription) -> asyncio.Future[None] | None:
         """Return a shared future for the end of the attempt at new dead letters, if one runs."""
 
 
@@ -52,7 +52,7 @@ class Scheduler:
         """Subscriptions in use or with dead letters, ordered by their last maintenance time."""
         self.busy: Final[set[LiveSubscription]] = set()
         """Subscriptions to visit in the next tick. They add themselves when used."""
-        self.dead_letters: DeadLetterSink | None = None
+        self.outcomes: OutcomeSink | None = None
         """Set by the broker before the node starts serving."""
         self.failure_holds: FailureHolds | None = None
         """Also set by the broker."""
@@ -69,7 +69,7 @@ class Scheduler:
         has_work = (
             live.native.has_pending_progress
             or live.native.due_ns != NEVER_NS
-            or live.native.dead(1)
+            or _has_outcomes(live)
         )
         if live.config.hold_retention or has_work:
             self.active.setdefault(live, 0)
@@ -80,16 +80,16 @@ class Scheduler:
         self.active.pop(live, None)
         self.busy.discard(live)
 
-    def store_dead_letters(self, live: LiveSubscription) -> None:
-        """Hold a subscription's failed messages, and wake the dead-letter writer for dead ones."""
+    def store_outcomes(self, live: LiveSubscription) -> None:
+        """Hold a subscription's failed messages, and start storing its outcomes."""
         if self.failure_holds is not None:
             self.failure_holds.hold_failures(live)
-        if self.dead_letters is not None and live.native.dead(1):
-            self.dead_letters.wake(live)
+        if self.outcomes is not None:
+            self.outcomes.wake(live)
 
     def dead_letter_attempt(self, live: LiveSubscription) -> asyncio.Future[None] | None:
         """Return a shared future for the dead letters that are being stored, if there are any."""
-        return None if self.dead_letters is None else self.dead_letters.current_attempt(live)
+        return None if self.outcomes is None else self.outcomes.dead_letter_attempt(live)
 
     def start_unknown_topic_grace(self) -> None:
         """Keep restored progress for unknown topics until they have had time to replicate."""
@@ -117,7 +117,7 @@ class Scheduler:
                 continue
             self.active.setdefault(live, 0)
             live.expire_leases()
-            self.store_dead_letters(live)
+            self.store_outcomes(live)
             self._schedule_deadline(live)
             self._advance_hold(live)
         if now_ns >= self._unknown_topics_deadline_ns and self._engine.has_all_metadata:
@@ -128,7 +128,7 @@ class Scheduler:
         if visited:
             write_progress(visited, with_leases=True)
             for live in visited:
-                self.store_dead_letters(live)
+                self.store_outcomes(live)
                 self._collect_metrics_and_deactivate_idle(live, now_ns)
         return len(visited) == _SUBSCRIPTIONS_PER_STEP or bool(
             self._outdated or (self._deadline_heap and self._deadline_heap[0][0] <= now_ns)
@@ -186,6 +186,12 @@ class Scheduler:
         if unused_ns >= PAGE_KEPT_S * SECOND_NS:
             native.release_page()
         is_unused = unused_ns >= SECOND_NS and live not in self.busy
-        if is_unused and not (native.has_page or native.has_pending_progress or native.dead(1)):
+        if is_unused and not (
+            native.has_page or native.has_pending_progress or _has_outcomes(live)
+        ):
             self._schedule_deadline(live)
             self.deactivate(live)
+
+
+def _has_outcomes(live: LiveSubscription) -> bool:
+    return bool(live.native.dead(1) or live.native.waiting_destinations())

@@ -15,6 +15,8 @@ from sprawl.edge.v1 import diagnosis as v1_diagnosis
 from sprawl.edge.v1 import heartbeats as v1_heartbeats
 from sprawl.edge.v1 import subscriptions as v1_subscriptions
 from sprawl.limits import (
+    ACK_BODY_BYTES_MAX,
+    COLD_BODY_BYTES_MAX,
     LEASE_S_MAX,
     PULL_MESSAGES_MAX,
     READ_BYTES_MAX,
@@ -107,6 +109,7 @@ def endpoints() -> Iterator[Endpoint]:
             ),
         ),
         request=requests.Pull,
+        body_bytes_max=ACK_BODY_BYTES_MAX,
         responses={200: responses.Deliveries},
         errors=(
             "bad_json",
@@ -184,13 +187,14 @@ def endpoints() -> Iterator[Endpoint]:
             handler=partial(v1_subscriptions.settle, requests.ACK_REQUESTS[verb]),
             parameters=(_WORKER_NAME,) if verb == "extend" else (),
             request=requests.ACK_REQUESTS[verb],
+            body_bytes_max=ACK_BODY_BYTES_MAX if verb in {"ack", "term"} else COLD_BODY_BYTES_MAX,
             responses={200: responses.Verdicts},
             errors=(
                 "bad_json",
                 "invalid_member",
                 "missing_member",
                 "subscription_not_found",
-                *(("not_available",) if verb == "nack" else ()),
+                *(() if verb == "extend" else ("not_available",)),
             ),
         )
     yield operation_endpoint(

@@ -6,15 +6,17 @@ The HTTP handlers and the subscription WebSocket share these functions.
 from collections.abc import Iterable
 from typing import Final
 
-from msgspec import UNSET, to_builtins
+from msgspec import UNSET, json, to_builtins
 
-from sprawl._native import Credit
+from sprawl._native import Credit, is_valid_output
 from sprawl.broker.operations.requests.subscriptions import AckCommand, WorkerIdentity
 from sprawl.broker.subscriptions.pull import Consumer, Pulls, pull_bytes_max
+from sprawl.common.features import Feature, FeatureSupport, require_feature
 from sprawl.delivery.rpc.messages import Form, Verb
 from sprawl.edge.request.json_body import convert, parse
-from sprawl.edge.schemas.requests import Ack, CreditGrant, Extend, Nack, Pull, Term
-from sprawl.errors import InvalidRequest
+from sprawl.edge.schemas.requests import Ack, AckWithOutputs, CreditGrant, Extend, Nack, Pull, Term
+from sprawl.errors import InvalidRequest, TooLarge
+from sprawl.limits import RESULT_BYTES_MAX
 from sprawl.security.principal import Principal
 
 ACK_RESULTS_HEADER: Final = b"forwarded-ack-results"
@@ -48,6 +50,47 @@ def open_consumer(
     )
 
 
+def attach_outputs(request: Pull | AckWithOutputs, pointer: str = "") -> list[str]:
+    """Return a request's ack ids, each followed by the JSON text of its result, if it has one."""
+    ack_ids = request.ack_ids or []
+    if request.outputs is UNSET:
+        return ack_ids
+    if len(request.outputs) != len(ack_ids):
+        raise InvalidRequest(
+            f"outputs has {len(request.outputs)} items, but ack_ids has {len(ack_ids)}; "
+            "use null for a message without a result",
+            code="invalid_member",
+            location=f"{pointer}/outputs",
+        )
+    joined = []
+    for index, (ack_id, output) in enumerate(zip(ack_ids, request.outputs, strict=True)):
+        text, location = (
+            b"" if output is None else json.encode(output),
+            f"{pointer}/outputs/{index}",
+        )
+        if len(text) > RESULT_BYTES_MAX:
+            raise TooLarge(
+                f"result of {len(text)} bytes exceeds the limit of {RESULT_BYTES_MAX}; nothing was "
+                "acknowledged, so send the request again with a smaller result or with null",
+                location=location,
+            )
+        if text and not is_valid_output(text):
+            raise InvalidRequest(
+                "a result needs exactly one of json, base64, error and encrypted, "
+                "with fewer than 128 levels of nesting",
+                code="invalid_member",
+                location=location,
+            )
+        joined.append(ack_id + text.decode())
+    return joined
+
+
+def require_outputs(cluster: FeatureSupport, request: Pull | Ack) -> None:
+    """Raise NotAvailable for results that an older partition leader could not read."""
+    if isinstance(request, Pull | AckWithOutputs) and request.outputs is not UNSET:
+        require_feature(cluster, Feature.JOB_LIFECYCLE, "outputs")
+
+
 def ack_command(request: Ack, default_lease_s: float, pointer: str = "") -> AckCommand:
     """Convert an ack, nack, extend or term request to a broker command.
 
@@ -61,6 +104,8 @@ def ack_command(request: Ack, default_lease_s: float, pointer: str = "") -> AckC
             code="missing_member",
             location=f"{pointer}/ack_ids",
         )
+    if isinstance(request, AckWithOutputs):
+        ack_ids = attach_outputs(request, pointer)
     if isinstance(request, Nack):
         delay_s = None if request.delay_s is UNSET else request.delay_s
         if request.untried:

@@ -38,7 +38,7 @@ def effects_response(
     A dry run always gets 200. With ``Prefer: return=representation``, a 204 gets a body instead of
     the warnings.
     """
-    is_dry, wants_body = is_dry_run(call), status == 204 and _prefers_representation(call)
+    is_dry, wants_body = is_dry_run(call), status == 204 and prefers(call, "return=representation")
     if not wants_body:
         expected = set(requested)
         call.warnings.extend(_header_texts([one.text for one in effects if one not in expected]))
@@ -56,6 +56,7 @@ def _header_texts(texts: Sequence[str]) -> list[str]:
     return [one[:_WARNING_LENGTH_MAX] for one in escaped]
 
 
-def _prefers_representation(call: Call) -> bool:
+def prefers(call: Call, preference: str) -> bool:
+    """Return whether a ``Prefer`` header of the request has a preference."""
     preferences = ",".join(call.headers.getlist("prefer")).lower().replace(" ", "")
-    return "return=representation" in preferences.split(",")
+    return preference in preferences.split(",")

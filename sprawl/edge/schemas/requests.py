@@ -17,6 +17,7 @@ from sprawl.configs.subscription import (
     TopicName,
 )
 from sprawl.configs.topic import TOPIC_SETTINGS
+from sprawl.edge.schemas.replies import Reply
 
 # The largest integer that every JSON implementation represents exactly is 2**53 - 1.
 _Amount = Annotated[int, Meta(ge=0, le=(1 << 53) - 1)]
@@ -24,6 +25,7 @@ _Ttl = Annotated[int, Meta(ge=0, le=limits.TTL_S_MAX)]
 _AckId = Annotated[str, Meta(max_length=128)]
 _AckIds = Annotated[list[_AckId], Meta(max_length=limits.PULL_MESSAGES_MAX)]
 # A long reason is truncated later. Rejecting it would leave the message leased.
+Outputs = Annotated[list[Reply | None], Meta(max_length=limits.PULL_MESSAGES_MAX)]
 _Reason = Annotated[str, Meta(max_length=limits.COLD_BODY_BYTES_MAX)]
 _IdempotencyKey = Annotated[str, Meta(min_length=1, max_length=limits.IDEMPOTENCY_KEY_BYTES_MAX)]
 
@@ -77,6 +79,7 @@ class Pull(_Strict):
     """A request for messages. The messages in `ack_ids` are acknowledged first."""
 
     ack_ids: _AckIds | UnsetType = UNSET
+    outputs: Outputs | UnsetType = UNSET
     max: Annotated[int, Meta(ge=1, le=limits.PULL_MESSAGES_MAX)] = limits.PULL_MESSAGES_DEFAULT
     max_bytes: Annotated[int, Meta(ge=1, le=limits.READ_BYTES_MAX)] = limits.PULL_BYTES_DEFAULT
     wait_s: Annotated[float, Meta(ge=0, le=limits.READ_WAIT_S_MAX)] = 0
@@ -109,6 +112,15 @@ class Ack(_Strict):
     late: bool = False
 
 
+class AckWithOutputs(Ack):
+    """Messages to acknowledge. `ack_ids` is required, and `outputs` has a result or null for each.
+
+    With `late`, an expired lease is accepted unless its message was delivered again.
+    """
+
+    outputs: Outputs | UnsetType = UNSET
+
+
 class Nack(Ack):
     """Messages to redeliver. With `untried`, the delivery does not count as an attempt."""
 
@@ -127,14 +139,14 @@ class Extend(Ack):
     started: bool = False
 
 
-class Term(Ack):
+class Term(AckWithOutputs):
     """Messages to move to the dead-letter topic without further retries."""
 
     reason: _Reason = ""
 
 
 ACK_REQUESTS: Final[dict[str, type[Ack]]] = {
-    "ack": Ack,
+    "ack": AckWithOutputs,
     "nack": Nack,
     "extend": Extend,
     "term": Term,

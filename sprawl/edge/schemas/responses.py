@@ -218,6 +218,7 @@ class Subscription(WithEffects):
     lost: Count
     dropped: Count
     filtered: Count
+    history_dropped: Count
     blocked: Count
     disconnected: Count
     consumers: Count

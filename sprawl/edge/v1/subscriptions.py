@@ -13,17 +13,24 @@ from sprawl.broker.operation_table.execution import authorize, execute
 from sprawl.broker.operation_table.subscriptions import ConcurrentEdit
 from sprawl.broker.operations.requests import subscriptions as operations
 from sprawl.broker.operations.requests.base import Operation
+from sprawl.broker.outcomes.history_setting import gets_preferred_history
 from sprawl.broker.subscriptions.access import visible_config
 from sprawl.broker.subscriptions.listing import subscriptions_page
 from sprawl.delivery.rpc.states import COUNT_FIELDS
 from sprawl.delivery.state.config import check_name
 from sprawl.edge.access.origin import check_origin
 from sprawl.edge.request.call import Call
-from sprawl.edge.request.consumer_requests import ACK_RESULTS_HEADER, ack_command, identify_worker
+from sprawl.edge.request.consumer_requests import (
+    ACK_RESULTS_HEADER,
+    ack_command,
+    attach_outputs,
+    identify_worker,
+    require_outputs,
+)
 from sprawl.edge.request.formats import json_response, rfc3339_or_none
 from sprawl.edge.request.ignored_input import ignored
 from sprawl.edge.request.json_body import decode, decode_fields
-from sprawl.edge.request.previews import effects_response, is_dry_run
+from sprawl.edge.request.previews import effects_response, is_dry_run, prefers
 from sprawl.edge.request.query import duration_s, flag, integer
 from sprawl.edge.request.subscription_patch import apply_patch, decode_patch
 from sprawl.edge.schemas import requests
@@ -45,6 +52,9 @@ async def put(call: Call) -> Response:
     name = call.path["name"]
     check_name(name)
     fields = decode_fields(call.body, requests.SubscriptionConfig)
+    is_preferred = "history" not in fields and prefers(call, "history")
+    if is_preferred and gets_preferred_history(call.broker, call.principal, name):
+        fields["history"] = True
     effects, status = await call.change(
         operations.PutSubscription(name, fields, flag(call.query, "replace"))
     )
@@ -125,6 +135,7 @@ async def pull(call: Call) -> Response:
         if "pull-id" in call.headers:
             call.warnings.append(ignored("header", "Pull-Id", "a stream cannot be repeated"))
         return stream_response(call, form, request)
+    require_outputs(call.view.cluster, request)
     execution, headers = call.execution(), dict(call.headers.raw)
     forwarded_results = headers.get(ACK_RESULTS_HEADER)
     operation = operations.PullMessages(
@@ -134,7 +145,7 @@ async def pull(call: Call) -> Response:
         request.max_bytes,
         request.wait_s,
         request.lease_s or None,
-        request.ack_ids or [],
+        attach_outputs(request),
         headers.get(b"pull-id"),
         has_acked=forwarded_results is not None,
     )
@@ -221,6 +232,7 @@ async def settle(model: type[requests.Ack], call: Call) -> Response:
     """Acknowledge, redeliver or dead-letter messages, or extend their leases."""
     name, worker = call.path["name"], identify_worker(call.headers.raw, call.peer)
     request = decode(call.take_body(), model)
+    require_outputs(call.view.cluster, request)
     command = ack_command(request, call.broker.delivery.table.get(name).config.lease_s)
     return json_response(
         {"results": await call.run(operations.SettleMessages(name, worker, command))}
@@ -253,6 +265,7 @@ async def _describe(call: Call) -> dict[str, object]:
         "lost": stats.lost,
         "dropped": stats.dropped,
         "filtered": stats.filtered,
+        "history_dropped": stats.history_dropped,
         "blocked": stats.states.blocked,
         "disconnected": found.disconnected,
         "consumers": found.consumers,

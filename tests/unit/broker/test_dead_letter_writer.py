@@ -9,6 +9,7 @@ import pytest
 from sprawl._native import decode_batches
 from sprawl.broker.dead_letters.writer import DeadLetterWriter
 from sprawl.broker.messages.publish import publish_records_local
+from sprawl.broker.outcomes.writer import OutcomeWriter
 from sprawl.errors import Timeout
 from sprawl.system.clock import SECOND_NS
 from tests.support.fakes.delivery import DeliveryHarness
@@ -33,7 +34,9 @@ class Broker(DeliveryHarness):
             view,
             lambda _, work: asyncio.create_task(work),
         )
-        self.all.scheduler.dead_letters = self.writer
+        self.all.scheduler.outcomes = OutcomeWriter(
+            self.engine, self, self.writer, lambda _, work: asyncio.create_task(work)
+        )
 
     def schedule_tick(self):
         self.engine.end_tick(self.now_ns)

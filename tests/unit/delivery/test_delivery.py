@@ -461,6 +461,7 @@ async def test_counters_track_message_outcomes() -> None:
         "subscription_filtered_messages": 0,
         "subscription_blocked_pulls": 0,
         "subscription_disconnects": 0,
+        "subscription_history_dropped": 0,
     }
     in_all = {"subscriptions": 1, "subscription_backlog": 1, "subscription_in_flight": 1}
     assert harness.all.gauges() == in_all | {"subscriptions_near_loss": 0}

@@ -41,8 +41,8 @@ async def test_stored_dead_letters_wake_a_consumer_without_a_poll(log: ShardedLo
     await filled(log, "b1", "b2", max_in_flight=1)
     attempt = asyncio.get_running_loop().create_future()
     shard = log.nodes["b"].all
-    shard.scheduler.dead_letters = SimpleNamespace(
-        wake=lambda _: None, current_attempt=lambda _: None if attempt.done() else attempt
+    shard.scheduler.outcomes = SimpleNamespace(
+        wake=lambda _: None, dead_letter_attempt=lambda _: None if attempt.done() else attempt
     )
     assert await log.apply_ack("term", *await log.pull()) == ["ok"]
     waiting = await log.waiting()

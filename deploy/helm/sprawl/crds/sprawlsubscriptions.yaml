@@ -64,6 +64,7 @@ spec:
                     concurrency: {"type": "integer", "minimum": 1, "maximum": 512, "description": "Maximum concurrent webhook requests."}
                 onFull: {"type": "string", "enum": ["block", "disconnect", "drop_oldest"], "description": "Policy for slow consumers, which applies at max_in_flight."}
                 holdRetention: {"type": "boolean", "description": "Keep unacknowledged messages beyond retention."}
+                history: {"type": "boolean", "description": "Record each attempt and its result in the topic NAME.history."}
                 maxRate: {"type": "number", "minimum": 0, "maximum": 1000000, "description": "Deliveries per second over all consumers; 0 is unlimited."}
                 fair: {"type": "boolean", "description": "Let keys take turns, so that one key's backlog does not delay the others."}
                 maxInFlightPerKey: {"type": "integer", "minimum": 0, "maximum": 2000, "description": "Leased messages per key, with fair and order none; 0 is unlimited."}

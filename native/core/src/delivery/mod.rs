@@ -15,6 +15,7 @@ mod filter_history;
 pub mod key_rates;
 mod lease_record;
 mod offset_bitmap;
+pub mod outcomes;
 pub mod progress;
 mod ready_queue;
 pub mod record_read;

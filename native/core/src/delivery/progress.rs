@@ -47,6 +47,7 @@ mod last_errors;
 mod leases;
 mod open_record;
 mod open_records;
+mod outcome_queues;
 mod page_format;
 mod paged_record;
 mod paged_records;
@@ -72,6 +73,8 @@ pub(crate) use failures::Timeout;
 pub use inspect::{DeliveryState, RecordState};
 pub use job_reports::JobReport;
 pub use open_record::Cause;
+pub(super) use outcome_queues::{LatestAttempt, StoredOutcome};
+pub(super) use page_format::{read_sized, write_sized};
 pub use paged_record::{bundle, bundled_page_numbers, lacks_pages};
 pub use pages::PageWrites;
 pub use policy::Policy;
@@ -94,6 +97,7 @@ use key_queues::Held;
 use last_errors::LastErrors;
 use open_record::{LeaseInfo, Open, Status};
 use open_records::OpenRecords;
+use outcome_queues::OutcomeQueues;
 use pages::Pages;
 use parking::Parked;
 use replay::{Origin, Resumed, Saved};
@@ -148,6 +152,7 @@ pub struct Progress {
     last_errors: LastErrors,
     reports: JobReports,
     pub(super) settlements: Settlements,
+    pub(super) outcomes: OutcomeQueues,
     /// Set for one lease after a crash or failover.
     recovery: Option<Box<Recovery>>,
     /// The stored progress, if it could not be decoded.
@@ -204,7 +209,8 @@ impl Progress {
         self.open.clear();
         let open = OpenRecords::with_released(std::mem::take(&mut self.open.released));
         let old = std::mem::replace(self, Self::new(next));
-        let Self { mut pages, filter_history, cancelled, settlements, totals, .. } = old;
+        let Self { mut pages, filter_history, cancelled, settlements, mut outcomes, totals, .. } = old;
+        outcomes.jobs.clear();
         let (pages, seeks) = (pages.cleared(), (old.seeks + 1) & SEEKS_MAX);
         *self = Self {
             open,
@@ -213,6 +219,7 @@ impl Progress {
             filtered: old.filtered,
             cancelled,
             settlements,
+            outcomes,
             since_ns,
             seeks,
             totals,
@@ -265,7 +272,11 @@ impl Progress {
     pub fn kept_from(&self) -> u64 {
         let listed = self.resumed.listed.first_key_value();
         let after = self.keys.anchors.values().min().copied().unwrap_or(u64::MAX);
-        listed.map_or(u64::MAX, |(offset, _)| *offset).min(after).min(self.floor())
+        listed
+            .map_or(u64::MAX, |(offset, _)| *offset)
+            .min(after)
+            .min(self.floor())
+            .min(self.first_unresolved())
     }
 
     /// Counts the unsettled records below `end`. This is an estimate until [`Progress::is_counted`].
@@ -564,6 +575,7 @@ impl Progress {
     pub fn settle(&mut self, offset: u64) {
         self.last_errors.forget(&mut self.pages, offset);
         self.reports.forget(offset);
+        self.outcomes.forget_job(offset);
         self.keys.end_turn(&mut self.open, offset);
         let Some(open) = self.open.remove(offset) else {
             match self.keys.early.remove(&offset) {

@@ -21,6 +21,7 @@ mod key_locks;
 mod lag;
 mod listing;
 mod local_partition;
+mod outcomes;
 mod page_reader;
 mod partition_growth;
 mod persistence;
@@ -127,6 +128,7 @@ pub struct Subscription {
     locks: key_locks::KeyLocks,
     key_rates: KeyRates,
     isolation: crash_isolation::Isolation,
+    outcomes: outcomes::Outcomes,
 }
 
 impl Subscription {
@@ -172,6 +174,7 @@ impl Subscription {
             fences: partition_growth::Fences::default(),
             locks: key_locks::KeyLocks::default(),
             isolation: crash_isolation::Isolation::default(),
+            outcomes: outcomes::Outcomes::default(),
         }
     }
 
@@ -252,6 +255,9 @@ impl Subscription {
         if source.progress.has_dead() {
             self.dead.push(at);
         }
+        if source.progress.outcomes.bytes() > 0 {
+            self.outcomes.partitions.push(at);
+        }
         if unwritten > source.unwritten {
             source.unwritten = unwritten;
             let queue = if unwritten == Unwritten::Settled { &mut self.settled } else { &mut self.delivered };
@@ -266,6 +272,7 @@ impl Subscription {
         self.forget_ended_trial();
         self.reads.clear_queue();
         self.due.clear();
+        self.outcomes.partitions.clear();
         for queue in
             [&mut self.ready, &mut self.unscanned, &mut self.dead, &mut self.delivered, &mut self.settled]
         {

@@ -275,7 +275,9 @@ impl Twin {
             Op::AckAll(of) => {
                 let its = self.shares.iter().filter(|(_, (consumer, _))| *consumer == of);
                 let its: Vec<u64> = its.map(|(offset, _)| *offset).collect();
-                assert_eq!(self.progress.ack_all(of), its.len());
+                let leased = self.progress.leased_to(of);
+                assert_eq!(leased.len(), its.len());
+                leased.into_iter().for_each(|offset| self.progress.ack_leased(offset));
                 for offset in its {
                     self.is_settled[offset as usize] = true;
                     self.delivered.remove(&offset);

@@ -33,6 +33,14 @@ const DELIVERY_SETTINGS = [
   { path: "/max_attempts", label: "Maximum attempts", codec: COUNT, fallback: 10, zero: "Unlimited", hint: "Then a message is dead-lettered" },
   { path: "/retry", label: "Retry delays", codec: DURATIONS, fallback: [1, 5, 30, 120], hint: "Separated by commas. The last one repeats" },
   { path: "/dead_letter", label: "Dead-letter topic", placeholder: "NAME.dead", isAdvanced: true },
+  {
+    path: "/history",
+    label: "History",
+    codec: BOOLEAN,
+    choices: { false: "Off", true: "Record each attempt" },
+    fallback: false,
+    isAdvanced: true,
+  },
   { path: "/order", label: "Order", choices: { key: "In order for each key", none: "Any order" }, fallback: "key", isAdvanced: true },
   {
     path: "/fair",

@@ -49,7 +49,7 @@ impl<S: SharedSubscription> ConsumerQueues<S> {
         let apply =
             |id| subscription.apply_action(context.keys, id, action, accepts_late, reason, context.now_ns);
         let results: Vec<_> = ack_ids.map(apply).collect();
-        let has_freed = subscription.take_freed();
+        let (has_freed, is_urgent) = (subscription.take_freed(), subscription.take_urgent_outcomes());
         drop(subscription);
         self.events.push(Event::Used(queue_id));
         let is_extension = matches!(action, AckAction::Extend(_) | AckAction::Start(_));
@@ -57,7 +57,7 @@ impl<S: SharedSubscription> ConsumerQueues<S> {
             if queue.settings.stores_progress {
                 self.mark_dirty(queue_id, is_extension);
             }
-            if action != AckAction::Ack && !is_extension {
+            if is_urgent || action != AckAction::Ack && !is_extension {
                 self.events.push(Event::Nacked(queue_id));
             }
         }

@@ -76,7 +76,7 @@ pub enum Event {
     ScanAhead(QueueId),
     /// Disconnect these consumers, whose leases have expired in a full partition.
     Stalled(QueueId, Vec<u32>),
-    /// Messages have failed. Hold them and store the dead letters.
+    /// Messages have failed, or outcomes are urgent. Hold the messages, and store dead letters and outcomes.
     Nacked(QueueId),
     /// Call [`ConsumerQueues::take_write`] at the end of this event loop iteration.
     Write,

@@ -590,6 +590,9 @@ impl<S: SharedSubscription> ConsumerQueues<S> {
         let request = PullRequest { messages_max: messages_max.min(allowance), bytes_max, ..limits };
         let Edge { log, clock, stats, encoded, .. } = &mut *context.edge;
         let mut subscription = queue.subscription.lock();
+        if subscription.has_history() {
+            subscription.set_worker(self.workers.name_of(queue.settings.subscription, limits.consumer));
+        }
         self.scratch.clear();
         let (keys, now_ns, out) = (context.keys, context.now_ns, &mut self.scratch);
         let pulled = if let Some(handle) = uncommitted {

@@ -86,6 +86,13 @@ impl WorkerTable {
         self.by_subscription.get(&subscription).into_iter().flat_map(|it| it.by_sequence.values())
     }
 
+    /// Returns the name of the worker that has a consumer id, or an empty string.
+    #[must_use]
+    pub fn name_of(&self, subscription: u64, consumer: u32) -> &str {
+        let has_id = |it: &&Worker| it.consumer == consumer || it.other_consumers.contains(&consumer);
+        self.of(subscription).rev().find(has_id).map_or("", |worker| &worker.name)
+    }
+
     /// Returns whether a lease that began with a worker's last request would still be valid.
     #[must_use]
     pub fn may_hold_leases(&self, subscription: u64, default_lease_ns: i64, now_ns: i64) -> bool {

@@ -9,6 +9,7 @@ use super::RecordId;
 use super::letter::{Letter, Sender};
 use super::path::Path;
 use crate::batch::{self, Builder, RecordRef};
+use crate::delivery::outcomes::reader::{Location, locate};
 use crate::delivery::subscription::{Dead, PartitionId, Subscription};
 use crate::edge::read::encode::write_id;
 use crate::log::page::{Page, Want};
@@ -21,8 +22,6 @@ use std::sync::Arc;
 const STEP_RECORDS_MAX: usize = 4_096;
 const STEP_BYTES_MAX: usize = 1024 * 1024;
 const STEP_READ_BYTES_MAX: usize = 4 * 1024 * 1024;
-/// A read asks for a full page if the next dead record is at most this many offsets away.
-const NEARBY_OFFSETS: u64 = 256;
 
 /// A dead record, and its partition's seek count when it was listed.
 #[derive(Clone, Copy, Debug)]
@@ -216,45 +215,22 @@ impl Copier {
 
     /// Handles the first queued record and the later ones of its batch, or asks for its page.
     fn copy_next(&mut self, context: &mut Context<'_>) {
-        let (log, first) = (context.log, self.queue[0]);
-        let Dead { topic_id, partition: number, offset, .. } = first.dead;
-        let Some(topic) = log.topics().find_id(topic_id) else {
-            self.queue.pop_front();
-            return context.lose(&first);
-        };
-        let handle = log.topics().get(topic).handles.as_slice().get(usize::from(number)).copied();
-        // A deleted topic may be undeleted, and a replica may catch up.
-        let is_readable = |handle: &u32| {
-            !log.topics().is_deleted(topic, topic_id)
-                && log.is_local(*handle)
-                && !context.subscription.is_ahead(log, topic_id, number, offset)
-        };
-        let Some(handle) =
-            handle.filter(|handle| is_readable(handle) && first.is_current(context.subscription))
-        else {
+        let (first, page) = (self.queue[0], self.page.clone());
+        if !first.is_current(context.subscription) {
             self.queue.pop_front();
             return;
-        };
-        let (partition, page) = (log.partition(handle), self.page.clone());
-        let batch = if offset < partition.start_offset() {
-            None
-        } else if !log.storage.disk.has_disk() || offset >= partition.memory_start() {
-            log.partitions().batches(handle, offset, &log.storage.memory).next()
-        } else if let Some(page) = page.as_ref().filter(|page| page.covers(topic_id, number, offset)) {
-            page.batches(offset).next().filter(|_| page.gap_at(offset).is_none())
-        } else {
-            let nearby_end = (first.partition_id(), offset + NEARBY_OFFSETS);
-            let records = u64::from(self.queue.get(1).is_none_or(|next| next.record_id() > nearby_end));
-            let end = partition.memory_start();
-            self.wanted_tier_end = if offset < partition.cloud_end() { partition.cloud_end() } else { end };
-            context.step.want = Some(Want { topic_id, partition: number, offset, since_ns: 0, end, records });
-            return;
-        };
-        if let Some(batch) = batch.filter(|batch| batch.base <= offset) {
-            self.copy_batch(context, topic, &batch);
-        } else {
-            self.queue.pop_front();
-            context.lose(&first);
+        }
+        let next = self.queue.get(1).map(Pending::record_id);
+        match locate(context.log, context.subscription, page.as_deref(), first.record_id(), next) {
+            Location::Batch(topic, batch) => self.copy_batch(context, topic, &batch),
+            Location::Unread { want, tier_end } => {
+                (context.step.want, self.wanted_tier_end) = (Some(want), tier_end)
+            }
+            Location::Unavailable => _ = self.queue.pop_front(),
+            Location::Removed => {
+                self.queue.pop_front();
+                context.lose(&first);
+            }
         }
     }
 

@@ -48,18 +48,19 @@ impl Progress {
         self.open.released.drain(..)
     }
 
-    /// Settles all records leased to a consumer and returns their number.
-    pub fn ack_all(&mut self, of: u32) -> usize {
+    /// Returns the offsets of the records that are leased to a consumer.
+    #[must_use]
+    pub fn leased_to(&self, of: u32) -> Vec<u64> {
         let is_its = |open: &Open| matches!(open.status, Status::InFlight { consumer, .. } if consumer == of);
-        let offsets: Vec<u64> =
-            self.open.iter().filter(|(_, open)| is_its(open)).map(|(at, _)| *at).collect();
-        for offset in &offsets {
-            if self.is_cancelled(*offset) {
-                self.withdraw_cancellation(*offset);
-            }
-            self.settle(*offset);
+        self.open.iter().filter(|(_, open)| is_its(open)).map(|(at, _)| *at).collect()
+    }
+
+    /// Acknowledges a record that [`Progress::leased_to`] has returned.
+    pub fn ack_leased(&mut self, offset: u64) {
+        if self.is_cancelled(offset) {
+            self.withdraw_cancellation(offset);
         }
-        offsets.len()
+        self.settle(offset);
     }
 
     /// Returns a record's attempt counts, or `Stale` unless this attempt is in flight.
@@ -243,7 +244,8 @@ impl Progress {
                 let attempts = self.attempts(offset);
                 attempts.expire();
                 let is_unstarted = attempts.is_unstarted();
-                self.failures.timeouts.push(Timeout { offset, sequence, is_unstarted });
+                let attempt = self.latest_attempt(offset);
+                self.failures.timeouts.push(Timeout { offset, sequence, is_unstarted, attempt });
                 self.fail(policy, offset, now_ns, now_ns);
             } else {
                 self.set_status(offset, Status::Ready);

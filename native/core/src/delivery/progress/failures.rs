@@ -22,6 +22,7 @@ pub(crate) struct Timeout {
     pub sequence: u64,
     /// Whether the lease was not started, and so was refunded.
     pub is_unstarted: bool,
+    pub attempt: super::LatestAttempt,
 }
 
 /// The failed attempts that the subscription has yet to act on.

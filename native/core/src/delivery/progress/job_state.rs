@@ -99,6 +99,9 @@ impl Progress {
         self.settlements.forget_below(&mut self.pages, start_offset);
         self.filtered.forget_below(&mut self.pages, start_offset);
         self.reports.forget_below(settled_end);
+        if self.outcomes.jobs.first_key_value().is_some_and(|(offset, _)| *offset < start_offset) {
+            self.outcomes.jobs = self.outcomes.jobs.split_off(&self.floor());
+        }
         if self.last_errors.bytes() > 0 {
             let floor = self.floor();
             self.last_errors.forget_range(&mut self.pages, 0..floor);

@@ -27,6 +27,10 @@ const FILTERED: u8 = 7;
 const NO_KEY_RANGE: u8 = 8;
 const KEY_RANGE: u8 = 9;
 
+/// The kinds of a part of an outcome. Its id takes the place of the offset.
+const NO_OUTCOME: u8 = 16;
+const OUTCOME: u8 = 17;
+
 /// The stored form of an open record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct PagedRecord {
@@ -46,6 +50,7 @@ pub(super) enum EntryId {
     Filtered(u64),
     Error(u64),
     Settled(u64),
+    Outcome(u64),
     /// The key, and the start of its range.
     SettledBacklog(u64, u64),
 }
@@ -63,6 +68,7 @@ impl EntryId {
         | Self::Filtered(number)
         | Self::Error(number)
         | Self::Settled(number)
+        | Self::Outcome(number)
         | Self::SettledBacklog(number, _)) = self;
         number
     }
@@ -84,6 +90,8 @@ pub(super) enum Change<'a> {
     Error(u64, Option<&'a str>),
     /// The start of a range of settled records, and its end with their cause.
     Settled(u64, Option<(u64, Settlement)>),
+    /// The id and the contents of an entry of the outcome queues.
+    Outcome(u64, Option<&'a [u8]>),
     /// Like `Settled`, for the records of one key: the key and the start, and the end with the cause.
     SettledBacklog((u64, u64), Option<(u64, Settlement)>),
 }
@@ -93,6 +101,7 @@ impl Change<'_> {
     pub fn text_bytes(&self) -> usize {
         match self {
             Self::Error(_, Some(text)) => text.len(),
+            Self::Outcome(_, Some(bytes)) => bytes.len(),
             _ => 0,
         }
     }
@@ -107,6 +116,7 @@ impl Change<'_> {
             Self::Filtered(block, _) => EntryId::Filtered(block),
             Self::Error(offset, _) => EntryId::Error(offset),
             Self::Settled(start, _) => EntryId::Settled(start),
+            Self::Outcome(id, _) => EntryId::Outcome(id),
             Self::SettledBacklog((key, start), _) => EntryId::SettledBacklog(key, start),
         }
     }
@@ -190,6 +200,7 @@ pub(super) fn encode<'a>(changes: impl Iterator<Item = Change<'a>>) -> Vec<u8> {
             Change::Open(offset, _)
             | Change::Error(offset, _)
             | Change::Settled(offset, _)
+            | Change::Outcome(offset, _)
             | Change::SettledBacklog((_, offset), _) => {
                 write_tag(&mut out, EXTENDED, &mut previous, offset);
                 write_extended(&mut out, &mut previous, change);
@@ -210,6 +221,11 @@ fn write_extended<'a>(out: &mut Vec<u8>, previous: &mut Previous<'a>, change: Ch
             previous.error = text;
         }
         Change::Error(..) => out.push(NO_ERROR),
+        Change::Outcome(_, Some(bytes)) => {
+            out.push(OUTCOME);
+            write_sized(out, bytes);
+        }
+        Change::Outcome(..) => out.push(NO_OUTCOME),
         Change::Settled(start, Some((end, cause))) => {
             out.extend([RANGE, cause as u8]);
             leb128::write(out, end - start);
@@ -237,6 +253,8 @@ fn read_extended<'a>(rest: &mut &'a [u8], previous: &mut Previous<'a>, offset: u
             Change::Error(offset, Some(previous.error))
         }
         SAME_ERROR => Change::Error(offset, Some(previous.error)),
+        NO_OUTCOME => Change::Outcome(offset, None),
+        OUTCOME => Change::Outcome(offset, Some(read_sized(rest)?)),
         NO_RANGE => Change::Settled(offset, None),
         RANGE => Change::Settled(offset, Some(read_range(rest, offset)?)),
         NO_KEY_RANGE => Change::SettledBacklog((read_u64(rest)?, offset), None),
@@ -296,12 +314,12 @@ fn read_record(rest: &mut &[u8], previous: &mut Previous<'_>) -> Option<PagedRec
     Some(PagedRecord { saved, origin, lease })
 }
 
-pub(super) fn write_sized(out: &mut Vec<u8>, bytes: &[u8]) {
+pub(crate) fn write_sized(out: &mut Vec<u8>, bytes: &[u8]) {
     leb128::write(out, bytes.len() as u64);
     out.extend_from_slice(bytes);
 }
 
-pub(super) fn read_sized<'a>(rest: &mut &'a [u8]) -> Option<&'a [u8]> {
+pub(crate) fn read_sized<'a>(rest: &mut &'a [u8]) -> Option<&'a [u8]> {
     let length = usize::try_from(leb128::read(rest)?).ok()?;
     let (bytes, after) = rest.split_at_checked(length)?;
     *rest = after;

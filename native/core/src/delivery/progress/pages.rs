@@ -1,7 +1,7 @@
 //! Stores the parts of the progress that can grow large, at a cost that depends only on the changes.
 //!
 //! Parked records, cancellations, promotions, stored backlogs, last errors, the causes of settlements,
-//! filtered offsets, and the open records if there are many, form the *paged state*. Its changes are
+//! filtered offsets, outcomes, and the open records if there are many, form the *paged state*. Its changes are
 //! appended as immutable, numbered pages. The progress record names the range of pages in effect, and has the
 //! latest changes until they fill a page. Pages are written before the record that names them and
 //! deleted after the one that drops them, so every prefix of the log is consistent.
@@ -88,6 +88,11 @@ impl Pages {
         self.changed_text_bytes += text_bytes;
     }
 
+    pub fn note_outcome(&mut self, id: u64, bytes: usize) {
+        self.note(EntryId::Outcome(id));
+        self.changed_text_bytes += bytes;
+    }
+
     /// Returns a state without pages, which remembers to delete the current ones.
     pub fn cleared(&mut self) -> Self {
         let mut obsolete = std::mem::take(&mut self.obsolete);
@@ -118,6 +123,7 @@ impl<'a> PagedState<'a> {
             + keys.queues.stored_keys().len()
             + job_state_count
             + self.progress.filtered.blocks.len()
+            + self.progress.outcomes.entries.len()
     }
 
     /// Iterates over the paged state, starting at an entry.
@@ -139,6 +145,7 @@ impl<'a> PagedState<'a> {
         let filtered = start(EntryId::Filtered, true).map(|from| self.progress.filtered.blocks.range(from..));
         let errors = start(EntryId::Error, true).map(|from| last_errors.by_offset().range(from..));
         let settled = start(EntryId::Settled, true).map(|from| settlements.ranges.range(from..));
+        let outcomes = start(EntryId::Outcome, true).map(|from| self.progress.outcomes.entries.range(from..));
         let first_backlog =
             if let EntryId::SettledBacklog(key, start) = from { (key, start) } else { (0, 0) };
         let settled_backlogs = settlements.backlogs.range(first_backlog..);
@@ -150,6 +157,7 @@ impl<'a> PagedState<'a> {
             .chain(filtered.into_iter().flatten().map(|(block, bits)| Change::Filtered(*block, *bits)))
             .chain(errors.into_iter().flatten().map(|(offset, text)| Change::Error(*offset, Some(text))))
             .chain(settled.into_iter().flatten().map(|(start, range)| Change::Settled(*start, Some(*range))))
+            .chain(outcomes.into_iter().flatten().map(|(id, bytes)| Change::Outcome(*id, Some(bytes))))
             .chain(settled_backlogs.map(|(id, range)| Change::SettledBacklog(*id, Some(*range))))
     }
 
@@ -179,6 +187,7 @@ impl<'a> PagedState<'a> {
             EntryId::Settled(start) => {
                 Change::Settled(start, progress.settlements.ranges.get(&start).copied())
             }
+            EntryId::Outcome(id) => Change::Outcome(id, progress.outcomes.entries.get(&id).map(|it| &**it)),
             EntryId::SettledBacklog(key, start) => Change::SettledBacklog(
                 (key, start),
                 progress.settlements.backlogs.get(&(key, start)).copied(),
@@ -259,7 +268,8 @@ impl Progress {
                 + self.open.changed().len()
                 + text_weight(self.pages.changed_text_bytes)
         });
-        let others_count = self.paged().uncancelled_count() + text_weight(self.last_errors.bytes());
+        let others_count =
+            self.paged().uncancelled_count() + text_weight(self.last_errors.bytes() + self.outcomes.bytes());
         if !has_many && others_count <= policy.listed_retries_max {
             self.pages = self.pages.cleared();
             self.keys.queues.changed = None;
@@ -346,6 +356,7 @@ impl Progress {
             Change::Filtered(block, bits) => self.filtered.set_bits(block, bits),
             Change::Error(offset, Some(text)) => self.last_errors.insert(offset, text),
             Change::Error(offset, None) => _ = self.last_errors.remove(offset),
+            Change::Outcome(id, bytes) => self.outcomes.set(id, bytes),
             Change::Settled(start, Some(range)) => _ = self.settlements.ranges.insert(start, range),
             Change::Settled(start, None) => _ = self.settlements.ranges.remove(&start),
             Change::SettledBacklog(id, Some(range)) => _ = self.settlements.backlogs.insert(id, range),

@@ -30,6 +30,10 @@ pub struct Policy {
     pub listed_retries_max: usize,
     /// How far node time is behind the wall clock. Delayed records are released this much earlier.
     pub clock_lag_ns: i64,
+    /// Whether outcomes are queued. The driver must then pass them to their destinations.
+    pub has_outcomes: bool,
+    /// Whether every outcome goes to a history topic.
+    pub has_history: bool,
 }
 
 impl Default for Policy {
@@ -47,6 +51,8 @@ impl Default for Policy {
             key_interval_ns: 0,
             listed_retries_max: 128,
             clock_lag_ns: 0,
+            has_outcomes: false,
+            has_history: false,
         }
     }
 }

@@ -1,12 +1,18 @@
 //! Ends delivery attempts: acks, nacks, lease timeouts and dead letters.
 
 use super::local_partition::{UnreadScan, Unwritten};
+use super::outcomes::{Ending, Report};
 use super::requests_and_stats::{AckAction, AckError, Dead, MS_NS};
 use super::{PartitionId, Subscription};
-use crate::delivery::ack_id::{AckId, AckKeys, InvalidAckId};
+use crate::delivery::ack_id::{ACK_ID_LEN, AckId, AckKeys, InvalidAckId};
+use crate::delivery::outcomes::{OutcomeKind, is_valid_output};
 use crate::delivery::progress::{CancelOutcome, Progress, SEEKS_MAX, Settlement, Stale, Totals};
 use crate::log::Log;
 use xxhash_rust::xxh3::xxh3_64;
+
+/// The reason of a late ack that the owner has accepted by withdrawing the dead letter. Only its outcome is left
+/// to record. A consumer cannot give a reason for an ack.
+const LETTER_WITHDRAWN: &str = "withdrawn";
 
 fn has_unblocked(progress: &Progress) -> bool {
     progress.first_ready(0).is_some()
@@ -32,6 +38,7 @@ impl Subscription {
 
     /// Like [`Subscription::acknowledge`]. `accepts_late` also accepts a lease that has expired; see
     /// [`Progress::restore_lease`]. A `reason` that is not empty becomes the record's last error.
+    /// The handler's result may follow the ack id, in the form that [`is_valid_output`] accepts.
     ///
     /// # Errors
     /// The reason why the action had no effect.
@@ -44,6 +51,10 @@ impl Subscription {
         reason: &str,
         now_ns: i64,
     ) -> Result<(), AckError> {
+        let (ack_id, output) = ack_id.split_at(ack_id.len().min(ACK_ID_LEN));
+        if !output.is_empty() && !is_valid_output(output) {
+            return Err(AckError::Forged);
+        }
         let (id, at) = self.open_ack_id(keys, ack_id)?;
         let progress = &mut self.sources[at as usize].progress;
         if id.subscription.wrapping_sub(self.id) != progress.seeks() {
@@ -66,6 +77,15 @@ impl Subscription {
             let keeps_lease = matches!(action, AckAction::Extend(_) | AckAction::Start(_));
             progress.restore_lease(&self.policy, offset, attempt, keeps_lease, now_ns);
         }
+        let kind = match action {
+            AckAction::Ack => Some(OutcomeKind::Acknowledged),
+            AckAction::Extend(_) | AckAction::Start(_) => None,
+            _ if progress.is_cancelled(offset) => Some(OutcomeKind::Cancelled),
+            AckAction::Nack(_) | AckAction::Term => Some(OutcomeKind::Failed),
+            AckAction::Defer(_) => None,
+        };
+        let ending = kind.and_then(|_| self.ending_of(at, offset, true));
+        let progress = &mut self.sources[at as usize].progress;
         let done = match action {
             AckAction::Ack if accepts_late && progress.ack_parked(offset, attempt) => Ok(()),
             AckAction::Ack => {
@@ -82,7 +102,19 @@ impl Subscription {
             progress.set_last_error(offset, reason);
         }
         self.has_freed |= was_full || has_unblocked(progress);
+        if done.is_ok()
+            && matches!(action, AckAction::Nack(_) | AckAction::Defer(_))
+            && !progress.is_dead(offset)
+        {
+            progress.outcomes.forget_job(offset);
+        }
+        let is_withdrawn = action == AckAction::Ack && reason == LETTER_WITHDRAWN;
+        if let Some(kind) = kind.filter(|_| done.is_ok() || is_withdrawn) {
+            let error = if action == AckAction::Ack { "" } else { reason };
+            self.add_outcome(at, ending, kind, Report { delivery: attempt, error, output }, now_ns);
+        }
         let unwritten = match (done, action) {
+            _ if is_withdrawn => Unwritten::Settled,
             (Err(Stale), _) => Unwritten::Nothing,
             (Ok(()), AckAction::Extend(_)) => Unwritten::Delivered,
             (Ok(()), _) => Unwritten::Settled,
@@ -94,7 +126,7 @@ impl Subscription {
             AckAction::Defer(_) | AckAction::Extend(_) | AckAction::Start(_) | AckAction::Term => {}
         }
         self.changed(at, unwritten);
-        done.map_err(|Stale| AckError::Stale)
+        if is_withdrawn { Ok(()) } else { done.map_err(|Stale| AckError::Stale) }
     }
 
     /// Verifies an ack id of this subscription, and returns it with the index of its partition.
@@ -123,8 +155,11 @@ impl Subscription {
     ) -> Option<CancelOutcome> {
         let &at = self.by_partition_id.get(&partition_id)?;
         let key = key.map_or(0, |key| xxh3_64(key).max(1));
+        let is_repeat = self.sources[at as usize].progress.is_cancelled(offset);
+        let ending = self.ending_of(at, offset, false).filter(|_| !is_repeat).map(Ending::without_lease);
         let outcome = self.sources[at as usize].progress.cancel(offset, key, due_ns, now_ns);
         if matches!(outcome, CancelOutcome::Cancelled | CancelOutcome::Uncertain) {
+            self.add_outcome(at, ending, OutcomeKind::Cancelled, Report::default(), now_ns);
             // The last dry run and the last measurement of the lag may have stopped at this record.
             let source = &mut self.sources[at as usize];
             source.checked.unread = None;
@@ -195,10 +230,15 @@ impl Subscription {
         for partition_id in self.in_flight.take_partition_ids(consumer) {
             let Some(&at) = self.by_partition_id.get(&partition_id) else { continue };
             self.has_freed |= self.sources[at as usize].burst.is_active();
-            let progress = &mut self.sources[at as usize].progress;
-            let was_full = progress.is_full(&self.policy);
-            let count = progress.ack_all(consumer) as u64;
-            self.has_freed |= was_full || has_unblocked(progress);
+            let progress = &self.sources[at as usize].progress;
+            let (was_full, offsets) = (progress.is_full(&self.policy), progress.leased_to(consumer));
+            let count = offsets.len() as u64;
+            for offset in offsets {
+                let ending = self.ending_of(at, offset, true);
+                self.sources[at as usize].progress.ack_leased(offset);
+                self.add_outcome(at, ending, OutcomeKind::Acknowledged, Report::default(), 0);
+            }
+            self.has_freed |= was_full || has_unblocked(&self.sources[at as usize].progress);
             if count > 0 {
                 self.counts.acked += count;
                 self.changed(at, Unwritten::Settled);
@@ -244,6 +284,7 @@ impl Subscription {
                 self.stalled.extend(source.progress.open.released());
             }
             self.counts.expired += over as u64;
+            let first_timeout = timeouts.len();
             timeouts.extend(
                 std::mem::take(&mut source.progress.failures.timeouts)
                     .into_iter()
@@ -253,6 +294,9 @@ impl Subscription {
             is_ready |= source.progress.release_due(&self.policy, now_ns);
             is_ready |=
                 has_unblocked(&source.progress) || source.progress.delays.needs_reload(&self.policy, now_ns);
+            for (_, timeout) in &timeouts[first_timeout..] {
+                self.add_timeout(at, timeout, now_ns);
+            }
             self.changed(at, if over > 0 { Unwritten::Delivered } else { Unwritten::Nothing });
         }
         if !timeouts.is_empty() {
@@ -370,9 +414,15 @@ impl Subscription {
 
     fn settle_dead_as(&mut self, partition_id: PartitionId, offset: u64, cause: Settlement, totals: Totals) {
         let Some(&at) = self.by_partition_id.get(&partition_id) else { return };
+        let ending = self
+            .ending_of(at, offset, true)
+            .filter(|_| cause == Settlement::DeadLettered)
+            .map(Ending::without_lease);
         let progress = &mut self.sources[at as usize].progress;
+        let error = ending.as_ref().and_then(|_| progress.last_error(offset)).unwrap_or_default().to_owned();
         if progress.settle_dead(offset) {
             progress.record_settlement(offset..offset + 1, cause);
+            self.add_outcome(at, ending, OutcomeKind::Dead, Report { error: &error, ..Report::default() }, 0);
             self.tally(at, totals);
             self.changed(at, Unwritten::Settled);
         }

@@ -58,7 +58,7 @@ impl Subscription {
         if let Some(trial) = current {
             trial.oldest_timeout = trial.oldest_timeout.min(oldest);
         }
-        for (at, Timeout { offset, sequence, is_unstarted }) in timeouts {
+        for (at, Timeout { offset, sequence, is_unstarted, .. }) in timeouts {
             let source = &mut self.sources[at as usize];
             let partition_id = (source.topic_id, source.number);
             let trial = current.take_if(|trial| (trial.partition_id, trial.offset) == (partition_id, offset));

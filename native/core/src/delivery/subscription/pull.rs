@@ -160,6 +160,7 @@ impl Subscription {
     /// Runs a scan of one partition and applies its effects. Returns whether it stayed within the
     /// limits of the pass, and whether the progress has changed.
     pub(super) fn scan(&mut self, log: &Log, at: u32, pass: &mut Pass<'_>, kind: ScanKind) -> (bool, bool) {
+        self.follow_features(log);
         self.refresh_locks();
         let partitions_count = self.sources.len();
         let source = &mut self.sources[at as usize];
@@ -180,6 +181,7 @@ impl Subscription {
         let (fence_from_ns, lock_before_ns) = self.fences.bounds_ns(log, source.topic, source.topic_id);
         let before = pass.out.len();
         let mut scan = Scan {
+            outcomes: &mut self.outcomes,
             subscription: self.id,
             policy: &self.policy,
             filter: source.filter(log, &self.patterns, &self.filter),

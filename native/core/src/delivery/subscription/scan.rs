@@ -9,6 +9,7 @@ mod scattered;
 use super::batch_index::BatchIndex;
 use super::key_locks::KeyLocks;
 use super::local_partition::{Source, Unwritten};
+use super::outcomes::Outcomes;
 use super::page_reader::Read;
 use super::record_cache::RecordCache;
 use super::requests_and_stats::{MS_NS, PullRequest, Pulled};
@@ -17,6 +18,7 @@ use crate::delay;
 use crate::delivery::ack_id::{AckId, AckKeys};
 use crate::delivery::due_index::Due;
 use crate::delivery::key_rates::KeyRates;
+use crate::delivery::outcomes::Job;
 use crate::delivery::progress::{Offer, Policy, Progress};
 use crate::delivery::record_read::BatchInfo;
 use crate::edge::read::encode::{self, Form, Origin};
@@ -67,6 +69,7 @@ enum ScanEnd {
 pub(super) struct Scan<'a> {
     pub subscription: u64,
     pub policy: &'a Policy,
+    pub outcomes: &'a mut Outcomes,
     pub filter: &'a Filter,
     pub page: Option<&'a Arc<Page>>,
     pub index: &'a mut BatchIndex,
@@ -590,6 +593,18 @@ impl Scan<'_> {
             && !self.locks.allows(key_hash(record), source.id(), is_contender)
     }
 
+    /// Copies what the destinations of a record's outcome need, if it has any. Returns `true` for a request.
+    fn note_job(&mut self, batch: &BatchInfo, record: &RecordRef<'_>, offset: u64) -> bool {
+        let source = self.source.job_source(self.log, self.policy.has_history);
+        let Some(mut job) = Job::of(record, batch.append_ns, source) else { return false };
+        let Outcomes { worker, scratch, .. } = &mut *self.outcomes;
+        job.worker = worker.as_bytes();
+        scratch.clear();
+        job.encode(scratch);
+        self.source.progress.outcomes.jobs.insert(offset, scratch.as_slice().into());
+        !job.reply_to.is_empty()
+    }
+
     /// Delivers a ready record. Returns `false` instead if it has to wait for other partitions.
     fn deliver(&mut self, batch: &BatchInfo, record: &RecordRef<'_>, offset: u64) -> bool {
         let may_have_moved = self.policy.by_key && batch.append_ns >= self.fence_from_ns;
@@ -604,6 +619,9 @@ impl Scan<'_> {
             self.key_rates.charge(key_hash(record), self.now_ns);
         }
         self.note_expiry(batch, record, offset);
+        let may_have_destination = self.policy.has_history || { record.headers }.next().is_some();
+        let is_request =
+            may_have_destination && self.outcomes.is_enabled && self.note_job(batch, record, offset);
         let source = &mut *self.source;
         let before = self.out.len();
         debug_assert!(
@@ -639,6 +657,9 @@ impl Scan<'_> {
             }
             if attempts.needs_confirmation() {
                 out.extend_from_slice(b",\"confirm_start\":true");
+            }
+            if is_request {
+                out.extend_from_slice(b",\"reply_in_ack\":true");
             }
             encode::write_lease(out, clock, attempt, until_ms, |out| keys.seal(&id, out));
         };

@@ -8,6 +8,7 @@ use crate::delivery::consumers::{
     AckCommand, AckResult, AppliedAcks, Batch, Completion, ConsumerQueues, Context, PullKey, PullOptions,
     QueueId, RequestId, SharedSubscription,
 };
+use crate::delivery::outcomes::is_valid_output;
 use crate::delivery::subscription::{AckAction, AckError, PullRequest};
 use crate::edge::read::encode::Form;
 use crate::edge::request::slow_path::Request;
@@ -17,6 +18,7 @@ use crate::limits::{
     PULL_MESSAGES_MAX, REASON_LENGTH_MAX,
 };
 use serde::{Deserialize, Deserializer};
+use serde_json::value::RawValue;
 use std::borrow::Cow;
 
 const PULL_ID_BYTES_MAX: usize = 64;
@@ -30,6 +32,8 @@ pub const ACK_RESULTS_HEADER: &str = "forwarded-ack-results";
 struct Body<'a> {
     #[serde(borrow, deserialize_with = "present")]
     ack_ids: Option<Vec<&'a str>>,
+    #[serde(borrow, deserialize_with = "present")]
+    outputs: Option<Vec<Option<&'a RawValue>>>,
     #[serde(deserialize_with = "present")]
     max: Option<usize>,
     #[serde(deserialize_with = "present")]
@@ -56,7 +60,9 @@ fn present<'de, D: Deserializer<'de>, T: Deserialize<'de>>(from: D) -> Result<Op
 
 impl Body<'_> {
     fn has_fields(&self) -> bool {
-        let Self { ack_ids, max, max_bytes, wait_s, lease_s, late, delay_s, reason, untried, started } = self;
+        let Self {
+            ack_ids, max, max_bytes, wait_s, lease_s, late, delay_s, reason, untried, started, ..
+        } = self;
         ack_ids.is_some()
             || reason.is_some()
             || max.or(*max_bytes).is_some()
@@ -89,6 +95,8 @@ pub struct ConsumerRequest {
     pub worker_name: Vec<u8>,
     /// The ids to which `action` applies. Only a pull may have none.
     pub ack_ids: Vec<[u8; ACK_ID_LEN]>,
+    /// Empty, or for each ack id the id followed by the handler's result.
+    with_outputs: Vec<Vec<u8>>,
     /// The results of the acks that a forwarding node has applied.
     pub forwarded_results: Option<Vec<AckResult>>,
     action: AckAction,
@@ -115,11 +123,20 @@ impl ConsumerRequest {
             pull_id: None,
             worker_name: header("worker-name").unwrap_or_default().to_vec(),
             ack_ids: ack_ids.iter().map(|id| id.as_bytes().try_into().ok()).collect::<Option<_>>()?,
+            with_outputs: Vec::new(),
             forwarded_results: None,
             action: AckAction::Ack,
             accepts_late: verb != "pull" && body.late.take().unwrap_or_default(),
             reason: String::new(),
         };
+        if let Some(outputs) = body.outputs.take() {
+            let outputs = outputs.iter().map(|output| output.map_or("", RawValue::get).as_bytes());
+            let is_valid = matches!(verb, "pull" | "ack" | "term")
+                && outputs.len() == ack_ids.len()
+                && outputs.clone().all(|output| output.is_empty() || is_valid_output(output));
+            let joined = parsed.ack_ids.iter().zip(outputs).map(|(id, output)| [id, output].concat());
+            parsed.with_outputs = is_valid.then(|| joined.collect())?;
+        }
         if matches!(verb, "nack" | "term") {
             parsed.reason = body.reason.take().unwrap_or_default().chars().take(REASON_LENGTH_MAX).collect();
         }
@@ -164,6 +181,18 @@ impl ConsumerRequest {
             && !(has_acks && parsed.forwarded_results.is_some())
             && parsed.pull_id.as_deref().is_none_or(is_valid_pull_id);
         is_valid.then_some(parsed)
+    }
+
+    /// Returns `true` if the request has the results of handlers.
+    #[must_use]
+    pub fn has_outputs(&self) -> bool {
+        !self.with_outputs.is_empty()
+    }
+
+    /// Iterates over the ack ids. Each is followed by the handler's result, if there is one.
+    pub fn acks(&self) -> impl Iterator<Item = &[u8]> {
+        let with_output = |index: usize| self.with_outputs.get(index).map(Vec::as_slice);
+        self.ack_ids.iter().enumerate().map(move |(index, id)| with_output(index).unwrap_or(id))
     }
 
     /// Returns what the request does with its ack ids.
@@ -218,12 +247,7 @@ impl<S: SharedSubscription> ConsumerQueues<S> {
         context: &mut Context<'_>,
     ) -> AppliedAcks {
         if !request.ack_ids.is_empty() {
-            return self.start_with_acks(
-                id,
-                request.command(),
-                request.ack_ids.iter().map(|id| &id[..]),
-                context,
-            );
+            return self.start_with_acks(id, request.command(), request.acks(), context);
         }
         match &request.forwarded_results {
             Some(results) => self.start_after_acks(id, results.clone(), context),

@@ -3,6 +3,7 @@
 //! Each record is deduplicated by its own idempotency key, so a retry may group them differently.
 
 use crate::batch::{self, Builder, RecordRef};
+use crate::delivery::outcomes::OUTCOME_HEADER;
 use crate::edge::state::Edge;
 use crate::limits::RECORD_HEADERS_COUNT_MAX;
 use crate::log::{NewRecord, Options};
@@ -62,7 +63,10 @@ impl Edge {
             idempotency_key: record.idempotency_key,
         };
         // Until its dead letter is stored, a message can keep all later ones on a full disk.
-        let options = Options { uses_reserve: true, ..self.begin_internal_publish() };
+        // A history record keeps none.
+        let uses_reserve = new.headers.first().is_none_or(|(name, _)| *name != OUTCOME_HEADER)
+            || new.headers.iter().any(|(name, _)| *name == b"dead-letter-origin");
+        let options = Options { uses_reserve, ..self.begin_internal_publish() };
         if headers.is_some() && !batch::is_extended(record, 0) {
             self.log.storage.check_delay(topic, &new, Code::InvalidBatch, now_ns)?;
             match self.log.publish(topic, &new, &options, now_ns) {

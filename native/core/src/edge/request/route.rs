@@ -34,6 +34,13 @@ pub(crate) fn is_transaction(head: &Head<'_>) -> bool {
     head.method == Method::Post && head.path == "/v1/transactions"
 }
 
+/// Returns true for the requests of a consumer that may carry the results of handlers.
+pub(crate) fn may_have_outputs(head: &Head<'_>) -> bool {
+    head.method == Method::Post
+        && head.path.starts_with("/v1/subscriptions/")
+        && ["pull", "ack", "term"].iter().any(|verb| strip_verb(head.path, verb).is_some())
+}
+
 /// Returns the path without its suffix `:verb`, if it has one. The colon may be percent-encoded.
 pub(crate) fn strip_verb<'a>(path: &'a str, verb: &str) -> Option<&'a str> {
     let rest = path.strip_suffix(verb)?;

@@ -9,7 +9,7 @@ use crate::edge::proxy::retry;
 use crate::edge::read::encode::write_event_id;
 use crate::edge::request::exchange::Exchange;
 use crate::edge::request::route::{
-    FastRoute, NDJSON, check_origin, is_long_poll, is_media_type, is_transaction, route,
+    FastRoute, NDJSON, check_origin, is_long_poll, is_media_type, is_transaction, may_have_outputs, route,
 };
 use crate::edge::request::slow_path::Request;
 use crate::edge::reservation::SMALL_BODY_BYTES;
@@ -18,7 +18,9 @@ use crate::http::chunked::Decoder;
 use crate::http::head;
 use crate::http::response;
 use crate::http::{Framing, Head, HttpError, Known};
-use crate::limits::{ACTIVE_REQUEST_BYTES_MAX, BODY_BYTES_MAX, BUFFERED_BYTES_MAX, COLD_BODY_BYTES_MAX};
+use crate::limits::{
+    ACK_BODY_BYTES_MAX, ACTIVE_REQUEST_BYTES_MAX, BODY_BYTES_MAX, BUFFERED_BYTES_MAX, COLD_BODY_BYTES_MAX,
+};
 use crate::problem::Problem;
 
 impl Edge {
@@ -62,8 +64,13 @@ impl Edge {
         {
             return Ok(served);
         }
-        let bound =
-            if fast_route.is_some() || is_transaction(&head) { BODY_BYTES_MAX } else { COLD_BODY_BYTES_MAX };
+        let bound = if fast_route.is_some() || is_transaction(&head) {
+            BODY_BYTES_MAX
+        } else if may_have_outputs(&head) {
+            ACK_BODY_BYTES_MAX
+        } else {
+            COLD_BODY_BYTES_MAX
+        };
         let is_lines = matches!(fast_route, Some(FastRoute::Publish(_)))
             && is_media_type(head.get(Known::ContentType), NDJSON);
         // Two kinds of NDJSON body are buffered in full: HTTP/1.0, which cannot stream results in

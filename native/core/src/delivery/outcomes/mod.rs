@@ -1,0 +1,51 @@
+//! Passes the outcomes of delivery attempts to their destinations.
+//!
+//! An attempt's end and its outcome are one change of the partition's progress, which keeps the outcome
+//! until its destination has stored it. Destinations ignore repeats, so a crash neither loses nor
+//! duplicates one. Dead letters follow the same rule, with the dead records as their queue.
+//!
+//! `outcome` and `job` define what is kept, and `history` the records of a history topic. `reader` finds
+//! a message in the log. `progress/outcome_queues.rs` stores the queues, `subscription/outcomes.rs` fills
+//! them, and `sprawl/broker/outcomes/` does the I/O. See `docs/design/outcomes.md`.
+
+mod history;
+mod job;
+mod outcome;
+mod pending;
+pub(super) mod reader;
+
+pub(super) use history::HistoryEncoder;
+pub use history::{OUTCOME_HEADER, history_batches, is_history_topic};
+pub use job::Job;
+pub(super) use job::JobSource;
+pub use outcome::{Outcome, OutcomeKind, is_valid_output};
+pub use pending::PendingOutcomes;
+
+/// The receiver of a queue of outcomes. Its number is stored.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Destination {
+    /// The message must be read first, because this node has not delivered it.
+    Unresolved = 0,
+    /// The subscription's history topic. Only this queue overflows.
+    History = 1,
+    /// The client that waits for a reply.
+    Reply = 2,
+    /// The record of the job's batch.
+    Batch = 3,
+}
+
+impl Destination {
+    /// All destinations, by number.
+    pub const ALL: [Self; 4] = [Self::Unresolved, Self::History, Self::Reply, Self::Batch];
+
+    /// Returns the name that the Python bindings use.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Unresolved => "unresolved",
+            Self::History => "history",
+            Self::Reply => "reply",
+            Self::Batch => "batch",
+        }
+    }
+}

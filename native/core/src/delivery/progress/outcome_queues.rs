@@ -1,0 +1,200 @@
+//! The outcomes that their destinations have not stored yet, as entries of the paged state.
+//!
+//! An entry's id is its destination, a sequence number and a part number. Only an outcome with a large result
+//! has more than one part.
+
+use super::page_format::EntryId;
+use super::{Pages, Progress};
+use crate::delivery::outcomes::{Destination, Outcome};
+use crate::leb128;
+use crate::limits::HISTORY_PENDING_BYTES_MAX;
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::sync::Arc;
+
+const PART_BITS: u32 = 8;
+const DESTINATION_SHIFT: u32 = 56;
+/// The first part has all fields but the output.
+const PART_BYTES: usize = 16 * 1024;
+/// The entry that counts the history records that were dropped.
+const DROPPED_COUNT_ID: u64 = 127 << DESTINATION_SHIFT;
+/// The memory of an entry without its contents.
+const ENTRY_BYTES: usize = 48;
+
+/// A record's deliveries, those that were refunded, and the start of its latest lease or 0.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct LatestAttempt {
+    pub delivery: u16,
+    pub refunded: u16,
+    pub leased_ns: i64,
+}
+
+/// An outcome in a queue.
+#[derive(Clone, Debug)]
+pub(crate) struct StoredOutcome {
+    id: u64,
+    first_part: Arc<[u8]>,
+    /// All parts, if there are several.
+    joined: Vec<u8>,
+}
+
+impl StoredOutcome {
+    pub fn bytes(&self) -> &[u8] {
+        if self.joined.is_empty() { &self.first_part } else { &self.joined }
+    }
+
+    pub fn decode(&self) -> Option<Outcome<'_>> {
+        Outcome::decode(self.bytes())
+    }
+}
+
+#[derive(Clone, Debug, Default)]
+pub(crate) struct OutcomeQueues {
+    pub(super) entries: BTreeMap<u64, Arc<[u8]>>,
+    /// The size of each destination's entries.
+    bytes: [usize; Destination::ALL.len()],
+    /// The encoded `Job` of each delivered record that has a destination, by offset. It is not stored.
+    pub(crate) jobs: BTreeMap<u64, Arc<[u8]>>,
+}
+
+fn ids_of(destination: Destination) -> Range<u64> {
+    (destination as u64) << DESTINATION_SHIFT..(destination as u64 + 1) << DESTINATION_SHIFT
+}
+
+fn parts_of(id: u64) -> Range<u64> {
+    id..id + (1 << PART_BITS)
+}
+
+impl OutcomeQueues {
+    /// Returns the size of all queues.
+    #[inline]
+    pub fn bytes(&self) -> usize {
+        self.bytes.iter().sum()
+    }
+
+    /// Returns the size of one queue.
+    pub fn bytes_for(&self, destination: Destination) -> usize {
+        self.bytes[destination as usize]
+    }
+
+    /// Returns the number of history records that were dropped.
+    pub fn dropped_count(&self) -> u64 {
+        self.entries.get(&DROPPED_COUNT_ID).and_then(|bytes| leb128::read(&mut &**bytes)).unwrap_or(0)
+    }
+
+    /// Iterates over a queue, oldest first.
+    pub fn iter(&self, destination: Destination) -> impl Iterator<Item = StoredOutcome> {
+        self.first_parts(destination).map(|(&id, first_part)| {
+            let mut joined = Vec::new();
+            if first_part.len() == PART_BYTES {
+                self.entries.range(parts_of(id)).for_each(|(_, part)| joined.extend_from_slice(part));
+            }
+            StoredOutcome { id, first_part: Arc::clone(first_part), joined }
+        })
+    }
+
+    /// Iterates over the offsets of a queue's messages.
+    pub(super) fn offsets(&self, destination: Destination) -> impl Iterator<Item = u64> {
+        self.first_parts(destination).filter_map(|(_, part)| Some(Outcome::decode(part)?.offset))
+    }
+
+    fn first_parts(&self, destination: Destination) -> impl Iterator<Item = (&u64, &Arc<[u8]>)> {
+        self.entries.range(ids_of(destination)).filter(|(id, _)| id.trailing_zeros() >= PART_BITS)
+    }
+
+    /// Sets or removes an entry.
+    pub(super) fn set(&mut self, id: u64, value: Option<&[u8]>) {
+        let size = |value: Option<&[u8]>| value.map_or(0, |bytes| ENTRY_BYTES + bytes.len());
+        let before = match value {
+            Some(bytes) => self.entries.insert(id, bytes.into()),
+            None => self.entries.remove(&id),
+        };
+        if let Some(bytes) = self.bytes.get_mut((id >> DESTINATION_SHIFT) as usize) {
+            *bytes = *bytes + size(value) - size(before.as_deref());
+        }
+    }
+
+    fn remove(&mut self, pages: &mut Pages, id: u64) {
+        for part_id in parts_of(id) {
+            let Some(length) = self.entries.get(&part_id).map(|part| part.len()) else { break };
+            self.set(part_id, None);
+            pages.note(EntryId::Outcome(part_id));
+            if length < PART_BYTES {
+                break;
+            }
+        }
+    }
+
+    #[inline]
+    pub(crate) fn forget_job(&mut self, offset: u64) {
+        if !self.jobs.is_empty() {
+            self.jobs.remove(&offset);
+        }
+    }
+}
+
+impl Progress {
+    /// Appends an encoded outcome to a queue. Returns the number of history records that it has displaced.
+    pub(crate) fn push_outcome(&mut self, destination: Destination, bytes: &[u8]) -> u64 {
+        let (queues, ids) = (&mut self.outcomes, ids_of(destination));
+        let last = queues.entries.range(ids.clone()).next_back();
+        let first_id = last.map_or(ids.start, |(id, _)| ((id >> PART_BITS) + 1) << PART_BITS);
+        for (id, part) in parts_of(first_id).zip(bytes.chunks(PART_BYTES)) {
+            queues.set(id, Some(part));
+            self.pages.note_outcome(id, part.len());
+        }
+        let mut dropped_count = 0;
+        while queues.bytes_for(Destination::History) > HISTORY_PENDING_BYTES_MAX {
+            let Some((&oldest, _)) = queues.first_parts(Destination::History).next() else { break };
+            queues.remove(&mut self.pages, oldest);
+            dropped_count += 1;
+        }
+        self.count_dropped_history(dropped_count);
+        dropped_count
+    }
+
+    pub(crate) fn count_dropped_history(&mut self, count: u64) {
+        if count > 0 {
+            let mut total = Vec::new();
+            leb128::write(&mut total, self.outcomes.dropped_count() + count);
+            self.outcomes.set(DROPPED_COUNT_ID, Some(&total));
+            self.pages.note(EntryId::Outcome(DROPPED_COUNT_ID));
+        }
+    }
+
+    /// Removes an outcome from its queue. Returns `false` if the queue has dropped it, or was reloaded since.
+    pub(crate) fn remove_outcome(&mut self, stored: &StoredOutcome) -> bool {
+        let found = self.outcomes.entries.get(&stored.id);
+        let is_queued = found.is_some_and(|part| Arc::ptr_eq(part, &stored.first_part));
+        if is_queued {
+            self.outcomes.remove(&mut self.pages, stored.id);
+        }
+        is_queued
+    }
+
+    /// Returns the offsets of the messages whose outcomes a destination has yet to store, in any order.
+    pub fn offsets_awaiting(&self, destination: Destination) -> impl Iterator<Item = u64> {
+        self.outcomes.offsets(destination).chain(self.outcomes.offsets(Destination::Unresolved))
+    }
+
+    /// Returns the lowest offset that an unresolved outcome needs.
+    #[inline]
+    pub(super) fn first_unresolved(&self) -> u64 {
+        if self.outcomes.bytes_for(Destination::Unresolved) == 0 {
+            return u64::MAX;
+        }
+        self.outcomes.offsets(Destination::Unresolved).min().unwrap_or(u64::MAX)
+    }
+
+    pub(crate) fn latest_attempt(&self, offset: u64) -> LatestAttempt {
+        let attempts = self.status_of(offset).map_or_default(|(_, attempts)| attempts);
+        let leased_ns = self.leases().info(offset).leased_ns;
+        LatestAttempt { delivery: attempts.delivered, refunded: attempts.untried, leased_ns }
+    }
+
+    /// Returns `true` if a record was delivered since the progress was loaded, and is still open.
+    #[inline]
+    pub(crate) fn was_delivered_here(&self, offset: u64) -> bool {
+        self.open.get(offset).is_some_and(|open| open.sequence != 0)
+    }
+}

@@ -1,0 +1,116 @@
+//! Bindings that pass a subscription's outcomes to their destinations in batches.
+use super::Subscription;
+use crate::engine::Engine;
+use crate::named_tuples::ReadRequest;
+use crate::reader::{Page, read_request};
+use pyo3::exceptions::PyValueError;
+use pyo3::prelude::*;
+use pyo3::types::PyBytes;
+use sprawl_core::delivery::outcomes::{self, Destination, history_batches};
+use sprawl_core::log::name_hash;
+
+/// The outcomes of one step of a destination, and their size.
+const STEP_COUNT_MAX: usize = 4_096;
+const STEP_BYTES_MAX: usize = 1024 * 1024;
+
+#[pyclass(frozen, module = "sprawl._native")]
+pub struct PendingOutcomes {
+    inner: outcomes::PendingOutcomes,
+}
+
+#[pymethods]
+impl PendingOutcomes {
+    fn __len__(&self) -> usize {
+        self.inner.count()
+    }
+
+    #[getter]
+    fn is_full(&self) -> bool {
+        self.inner.is_full
+    }
+
+    fn history_batches<'py>(
+        &self,
+        py: Python<'py>,
+        subscription: &Subscription,
+        name: &str,
+        topic: &str,
+    ) -> Vec<(u16, Bound<'py, PyBytes>)> {
+        let engine = subscription.engine.get().lock();
+        let batches = history_batches(&engine.edge.log, (subscription.id, name), topic, &self.inner);
+        drop(engine);
+        let encode = |(partition, mut builder): (u16, sprawl_core::batch::Builder)| {
+            let mut bytes = Vec::new();
+            builder.finish_into(&mut bytes, 0, 0, None);
+            (partition, PyBytes::new(py, &bytes))
+        };
+        batches.into_iter().map(encode).collect()
+    }
+
+    fn replies<'py>(&self, py: Python<'py>) -> Vec<(String, String, Bound<'py, PyBytes>)> {
+        let replies = self.inner.iter().filter_map(|(_, outcome)| {
+            let (topic, id) = std::str::from_utf8(outcome.job.reply_to).ok()?.rsplit_once('/')?;
+            Some((topic.to_owned(), id.to_owned(), PyBytes::new(py, outcome.output)))
+        });
+        replies.collect()
+    }
+}
+
+#[pymethods]
+impl Subscription {
+    fn waiting_destinations(&self) -> Vec<&'static str> {
+        self.lock().subscription.waiting_destinations().map(Destination::name).collect()
+    }
+
+    fn pending_outcomes(&self, destination: &str) -> PyResult<PendingOutcomes> {
+        let found = Destination::ALL.into_iter().find(|it| it.name() == destination);
+        let found =
+            found.ok_or_else(|| PyValueError::new_err(format!("unknown destination {destination}")))?;
+        let inner = self.lock().subscription.pending_outcomes(found, STEP_COUNT_MAX, STEP_BYTES_MAX);
+        Ok(PendingOutcomes { inner })
+    }
+
+    fn remove_outcomes(&self, pending: &PendingOutcomes) {
+        self.lock().subscription.remove_outcomes(&pending.inner);
+    }
+
+    fn count_rejected_history(&self, pending: &PendingOutcomes, count: u64) {
+        self.lock().subscription.count_rejected_history(&pending.inner, count);
+    }
+
+    fn resolve_outcomes(&self, page: Option<&Page>) -> (usize, Option<ReadRequest>) {
+        let engine = self.engine.get().lock();
+        let page = page.map(|page| &*page.inner);
+        let (count, want) = self.lock().subscription.resolve_outcomes(&engine.edge.log, page);
+        (count, want.as_ref().map(read_request))
+    }
+
+    fn store_history_with_progress(&self, name: String, topic: String) {
+        let engine = self.engine.get().lock();
+        self.lock().subscription.store_history_with_progress(&engine.edge.log, name, topic);
+    }
+
+    #[getter]
+    fn history_dropped(&self) -> u64 {
+        self.lock().subscription.history_dropped()
+    }
+
+    fn take_history_dropped(&self) -> u64 {
+        self.lock().subscription.take_history_dropped()
+    }
+}
+
+#[pymethods]
+impl Engine {
+    fn is_history_topic(&self, name: &str) -> bool {
+        let log = &self.lock().edge.log;
+        let index = log.topics().find(name.as_bytes(), name_hash(name.as_bytes()));
+        index.is_some_and(|index| outcomes::is_history_topic(log, index))
+    }
+}
+
+/// Returns `true` if an ack may carry this JSON text as the handler's result.
+#[pyfunction]
+pub fn is_valid_output(output: &[u8]) -> bool {
+    outcomes::is_valid_output(output)
+}
