@@ -90,6 +90,7 @@ class Receiver:
         if lease.needs_confirmation:
             may_start = self.session.loop.call(delivery.subscription.confirm(delivery.message))
         else:
+            lease.is_started = True  # The event loop must not recall it after the next check.
             may_start = lease.is_started = not lease.is_lost
         if not may_start:
             self.settle(tag, RELEASE)

@@ -26,6 +26,7 @@ A ``worker`` leases messages as ``_scheduler`` decides, and handles each in ``jo
 | Workers | ``worker``, ``worker_setup``, ``_worker_source``, ``_worker_name``, ``stop_signals`` |
 | Scheduling, also for Celery | ``_scheduler``, ``_prefetch``, ``_puller`` |
 | Handlers | ``job_runner``, ``handler_threads``, ``final_failure`` |
+| Progress and stopping | ``heartbeats``, ``stopping``, ``abandoned_jobs`` |
 | Administration | ``topics``, ``subscriptions``, ``schedules``, ``dead_letters``, ``admin_requests`` |
 | Result types | ``explain``, ``cancellation``, ``effects``, ``_jobs``, ``_record`` |
 | Encryption | ``encryption``, ``keys``, ``envelope``, ``decrypting`` |
@@ -44,12 +45,14 @@ if TYPE_CHECKING:
     from sprawl.client.message import Message, Outgoing, Receipt
     from sprawl.client.producer import Producer
     from sprawl.client.reader import Reader
+    from sprawl.client.stopping import JobStopped
     from sprawl.client.subscription import Subscription
     from sprawl.errors import SprawlError
 
 __all__ = [
     "Client",
     "Delivery",
+    "JobStopped",
     "LeasedMessage",
     "Message",
     "Outgoing",
@@ -63,6 +66,7 @@ __all__ = [
 _MODULES: Final = {
     "Client": "sprawl.client.client",
     "Delivery": "sprawl.client.backend",
+    "JobStopped": "sprawl.client.stopping",
     "LeasedMessage": "sprawl.client.lease",
     "Message": "sprawl.client.message",
     "Outgoing": "sprawl.client.message",

@@ -19,6 +19,8 @@ from gevent.monkey import get_original
 
 _WAIT_STEP_S: Final = 3_600
 
+current_greenlet: Final = gevent.getcurrent
+
 
 class GreenletWaiter:
     """Suspends the calling greenlet until any thread wakes it."""
@@ -55,6 +57,10 @@ class GeventLoop(asyncio.SelectorEventLoop):
     def spawn(self, function: Callable[[], object]) -> None:
         """Start a greenlet in the application's thread."""
         self.call_in_hub(gevent.spawn, function)
+
+    def kill(self, greenlet: object, error: type[BaseException]) -> None:
+        """Raise ``error`` in a greenlet of the application's thread."""
+        self.call_in_hub(gevent.kill, greenlet, error)
 
     def run_in_executor[T](  # type: ignore[override]
         self, executor: Any, func: Callable[..., T], *args: Any

@@ -14,6 +14,7 @@ from sprawl.client.subscriptions import SubscriptionConfig
 _ROUND_TRIPS: Final = 3
 _HORIZON_S_MAX: Final = 0.5
 _HOLD_S_MIN: Final = 0.25
+_UNCHECKED_S_MIN: Final = 0.05
 _PULL_SAMPLES: Final = 8
 _JOB_SAMPLES: Final = 16
 _DEFAULT_MAX_IN_FLIGHT: Final = 1_000
@@ -56,6 +57,11 @@ class PrefetchWindow:
         """Return how long the messages of a pull that took ``pull_s`` may wait for a handler."""
         # If the process was blocked during the pull, their leases may have expired already.
         return min(max(2 * self._horizon_s, _HOLD_S_MIN), self._lease_s / 2 - pull_s)
+
+    @property
+    def unchecked_s(self) -> float:
+        """The wait after which a message starts only once a node has checked for its cancellation."""
+        return max(2 * self._horizon_s, _UNCHECKED_S_MIN)
 
     def record_job(self, duration_s: float) -> None:
         """Record the time for which a job used the worker's capacity."""

@@ -139,9 +139,10 @@ class Source(PullSource):
             return None
         delay_s = None
         if message.lease.is_in_thread:
+            _leave_to_expire_if_cancelled(message)
             # The worker is stopping, and the next attempt must not overlap this one.
             scheduled_s = self._config.retry[: message.attempt][-1:]
-            delay_s = max([_remaining_s(message), *scheduled_s])
+            delay_s = max([remaining_s(message), *scheduled_s])
         result = message.term(reason) if is_final else message.nack(delay_s, reason=reason)
         return self.track(message, result)
 
@@ -208,12 +209,21 @@ def release(message: LeasedMessage, *, is_running: bool = False) -> asyncio.Futu
 
     If its handler still runs, it is not delivered again before its lease would have ended.
     """
-    delay_s = _remaining_s(message) if is_running or message.lease.is_in_thread else None
+    delay_s = None
+    if is_running or message.lease.is_in_thread:
+        _leave_to_expire_if_cancelled(message)
+        delay_s = remaining_s(message)
     # Closing the subscription waits for this request. If it fails, the lease expires.
     result = message.nack(delay_s, untried=True)
     result.add_done_callback(asyncio.Future.exception)
     return result
 
 
-def _remaining_s(message: LeasedMessage) -> float:
+def _leave_to_expire_if_cancelled(message: LeasedMessage) -> None:
+    """Keep the key of a job whose handler still runs. A nack would settle a cancelled one at once."""
+    message.lease.is_settled |= message.lease.stop_reason == "cancelled"
+
+
+def remaining_s(message: LeasedMessage) -> float:
+    """Return the time until a message's lease ends."""
     return max(message.lease.until_s - asyncio.get_running_loop().time(), 0)

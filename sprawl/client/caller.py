@@ -6,6 +6,7 @@ an unknown outcome, so does the final error. A purge, a seek or an undelete is n
 """
 
 import asyncio
+import copy
 import math
 import random
 from collections.abc import Awaitable, Callable, Iterable
@@ -59,6 +60,13 @@ class Caller:
         self.preferred_index = 0
         self._warnings = NodeWarnings()
         forking.register(self)
+
+    def clone(self, retry: Retry) -> Caller:
+        """Return an open caller for the same nodes, with its own connections."""
+        clone = copy.copy(self)
+        clone.reset_after_fork()
+        clone.retry, clone.is_closing, clone.is_closed = retry, False, False
+        return clone
 
     def reset_after_fork(self) -> None:
         """Forget the parent's connections and idempotency keys."""

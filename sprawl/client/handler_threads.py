@@ -9,6 +9,7 @@ is waiting for a thread, and the loop polls for results until then.
 
 import asyncio
 import contextvars
+import ctypes
 import inspect
 import threading
 from collections import deque
@@ -18,7 +19,8 @@ from queue import SimpleQueue
 from typing import TYPE_CHECKING, Any, Final
 
 from sprawl.client._threads import is_gevent_patched, submit
-from sprawl.client.lease import LeasedMessage
+from sprawl.client.lease import Lease, LeasedMessage
+from sprawl.client.stopping import JobStopped
 from sprawl.client.sync_subscription import LeasedMessage as BlockingMessage
 from sprawl.client.sync_subscription import to_blocking
 from sprawl.errors import Closed
@@ -49,11 +51,17 @@ class HandlerThreads:
         self._loop = asyncio.get_running_loop()
         self._calls: SimpleQueue[_Call | None] | GreenletQueue[_Call | None] = SimpleQueue()
         self._spawn: Callable[[Callable[[], None]], None] = _start_thread
+        self._current: Callable[[], Any] = threading.current_thread
+        self._raise_in: Callable[[Any, type[BaseException]], None] | None = _raise_in_thread
+        # The thread or greenlet of each handler that is running.
+        self._running: dict[Lease, object] = {}
         if is_gevent_patched():
             from sprawl.client import _gevent
 
+            self._current, self._raise_in = _gevent.current_greenlet, None
             if isinstance(self._loop, _gevent.GeventLoop):
                 self._calls, self._spawn = _gevent.GreenletQueue(self._loop), self._loop.spawn
+                self._raise_in = self._loop.kill
         self._loop_thread = threading.current_thread()
         self._outcomes: deque[tuple[_Call, _Outcome]] = deque()
         self._poll_timer: asyncio.TimerHandle | None = None
@@ -91,6 +99,20 @@ class HandlerThreads:
             return self._loop.create_task(work)  # The caller is a coroutine and awaits the task.
         return submit(self._loop, work)(None)
 
+    def interrupt(self) -> None:
+        """Raise ``JobStopped`` in the running handlers. Make no further calls afterwards.
+
+        A thread that is blocked outside the interpreter gets the exception when that call returns.
+        """
+        if self._raise_in is not None:
+            for runner in self._running.copy().values():
+                self._raise_in(runner, JobStopped)
+
+    def thread_of(self, lease: Lease) -> threading.Thread | None:
+        """Return the thread that is running a message's handler, unless that is a greenlet."""
+        runner = self._running.get(lease)
+        return runner if isinstance(runner, threading.Thread) else None
+
     def close(self) -> None:
         """Let each thread exit after its current call."""
         self._is_closed = True
@@ -119,25 +141,36 @@ class HandlerThreads:
                 future.set_result(outcome)
 
     def _run_queued_calls(self) -> None:
-        while self._run(self._calls.get()):
-            if self._calls.empty() and not self._is_wakeup_pending:
-                self._is_wakeup_pending = True
-                with suppress(RuntimeError):  # The loop has closed.
-                    self._loop.call_soon_threadsafe(self._collect_outcomes)
+        runner = self._current()
+        with suppress(JobStopped):  # The interrupt can arrive after the handler has returned.
+            while self._run(self._calls.get(), runner):
+                if self._calls.empty() and not self._is_wakeup_pending:
+                    self._is_wakeup_pending = True
+                    with suppress(RuntimeError):  # The loop has closed.
+                        self._loop.call_soon_threadsafe(self._collect_outcomes)
 
-    def _run(self, call: _Call | None) -> bool:
+    def _run(self, call: _Call | None, runner: object) -> bool:
         """Run a call unless it was cancelled. Return False when the thread should exit."""
         if call is None:
             return False
         context, message, future = call
         outcome: _Outcome = None, None
         try:
+            self._running[message.lease] = runner
             if not future.cancelled():
                 outcome = context.run(self._handler, to_blocking(message, self)), None
         except BaseException as error:  # noqa: BLE001 - handle() raises it
             outcome = None, error
+        del self._running[message.lease]
         self._outcomes.append((call, outcome))
         return True
+
+
+def _raise_in_thread(thread: threading.Thread, error: type[BaseException]) -> None:
+    assert thread.ident is not None
+    ctypes.pythonapi.PyThreadState_SetAsyncExc(
+        ctypes.c_ulong(thread.ident), ctypes.py_object(error)
+    )
 
 
 def _start_thread(target: Callable[[], None]) -> None:

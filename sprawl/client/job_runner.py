@@ -80,6 +80,8 @@ class JobRunner:
 
         def expire() -> None:
             message.lease.is_overdue = True
+            if message.lease.stop_reason != "cancelled":
+                message.lease.stop_reason = "timeout"
             task.cancel()
 
         timer = asyncio.get_running_loop().call_later(timeout_s, expire)

@@ -5,23 +5,29 @@ application references its message, so an abandoned message is redelivered.
 """
 
 import asyncio
+from collections.abc import Awaitable, Callable, Generator
 from functools import partial
 from types import TracebackType
-from typing import Final, Self
+from typing import Any, Final, Self
 
+from sprawl.client._logging import get_logger
 from sprawl.client._values import plain_text
 from sprawl.client.ack_batcher import AckBatcher, Effect
 from sprawl.client.durations import Seconds, to_seconds
 from sprawl.client.message import Message
+from sprawl.client.stopping import JobStopped, StopReason, is_stop
+from sprawl.client.validation import encode_json
 from sprawl.errors import InvalidRequest, SprawlError
-from sprawl.limits import DELAY_S_MAX, LEASE_S_MAX, REASON_LENGTH_MAX
+from sprawl.limits import DELAY_S_MAX, JOB_PROGRESS_BYTES_MAX, LEASE_S_MAX, REASON_LENGTH_MAX
+
+_log: Final = get_logger("sprawl.client.worker")
 
 
 class Lease:
     """A consumer's exclusive claim on one message. Times use the event loop's clock.
 
     Attributes:
-        is_lost: A node has reported that the lease has expired.
+        is_lost: A node has reported that the lease has expired, or it was recalled.
         is_confidential: The message was end-to-end encrypted.
         is_started: The application has begun to process the message. Any thread may set this.
         is_prefetched: The node knows of no start, so it refunds the attempt if the lease expires.
@@ -33,13 +39,22 @@ class Lease:
         failure_reason: Set after a term, or a nack that counts the attempt.
         term_reason: Set if the message was dead-lettered.
         result: That of a worker's last ack, nack or term.
+        checked_s: When a pull or a heartbeat last showed whether the job was cancelled.
+        stop_reason: Set once the handler should stop.
+        handler_task: The task to cancel with the job, while it awaits the handler.
+        progress: The progress value that no heartbeat has carried yet, as JSON.
+        report_progress: Queues such a value.
+        has_invalid_progress: An invalid value was logged.
     """
 
     __slots__ = (
         "__weakref__",
         "_acks",
         "ack_id",
+        "checked_s",
         "failure_reason",
+        "handler_task",
+        "has_invalid_progress",
         "is_confidential",
         "is_in_thread",
         "is_interrupted",
@@ -49,16 +64,26 @@ class Lease:
         "is_prefetched",
         "is_settled",
         "is_started",
+        "progress",
+        "report_progress",
         "requires_start_confirmation",
         "result",
         "seeks",
         "since_s",
+        "stop_reason",
         "term_reason",
         "until_s",
     )  # fmt: skip
 
     def __init__(
-        self, verdicts: AckBatcher, ack_id: str, since_s: float, until_s: float, *, is_settled: bool
+        self,
+        verdicts: AckBatcher,
+        ack_id: str,
+        since_s: float,
+        until_s: float,
+        report_progress: Callable[[Lease, bytes], None],
+        *,
+        is_settled: bool,
     ) -> None:
         self._acks: Final = verdicts
         self.since_s: Final = since_s
@@ -78,6 +103,12 @@ class Lease:
         self.term_reason: str | None = None
         self.result: asyncio.Future[Effect] | None = None
         self.seeks = 0
+        self.checked_s = since_s
+        self.stop_reason: StopReason | None = None
+        self.handler_task: asyncio.Task[Any] | None = None
+        self.progress: bytes | None = None
+        self.report_progress: Final = report_progress
+        self.has_invalid_progress = False
 
     @property
     def is_foreign(self) -> bool:
@@ -98,6 +129,29 @@ class Lease:
         self.ack_id = ack_id
         self.until_s = until_s
         self.is_lost = False
+
+    def cancel(self) -> None:
+        """Keep a cancelled job from starting, or tell its handler to stop."""
+        self.stop_reason = "cancelled"
+        self.recall()
+        # A thread cannot be cancelled, and keeps its share of the worker's concurrency.
+        if self.handler_task is not None and not self.is_in_thread and not self.is_settled:
+            task, self.handler_task = self.handler_task, None
+            task.cancel()
+
+    def recall(self) -> None:
+        """Release the message without using an attempt, unless it has started."""
+        if not self.is_started:
+            self.is_lost = True
+            # A thread that starts it sets ``is_started`` first, and then checks ``is_lost``.
+            if not self.is_started:
+                self.settle("nack", untried=True).add_done_callback(asyncio.Future.exception)
+
+    def is_stopped_by(self, error: BaseException | None) -> bool:
+        """Return whether a handler's exception ends the attempt without failing it."""
+        return self.stop_reason == "cancelled" or (
+            self.stop_reason == "shutdown" and is_stop(error)
+        )
 
     def settle(self, verb: str, **members: object) -> asyncio.Future[Effect]:
         """Send an ack, nack or term, unless the message is already settled.
@@ -209,6 +263,25 @@ def _no_effect() -> asyncio.Future[Effect]:
     return result
 
 
+class _Queued:
+    """The result of ``progress``, which the caller may await like those of the other methods."""
+
+    def __await__(self) -> Generator[None]:
+        yield from ()
+
+
+_QUEUED: Final = _Queued()
+
+
+def _encode_progress(value: object) -> bytes:
+    encoded = encode_json(value)
+    if len(encoded) > JOB_PROGRESS_BYTES_MAX:
+        raise ValueError(
+            f"it has {len(encoded)} bytes as JSON, and the limit is {JOB_PROGRESS_BYTES_MAX}"
+        )
+    return encoded
+
+
 class LeasedMessage(Message, frozen=True, gc=False, kw_only=True):
     """A message that is leased to this consumer until it is settled.
 
@@ -226,6 +299,43 @@ class LeasedMessage(Message, frozen=True, gc=False, kw_only=True):
 
     attempt: int
     lease: Lease
+
+    @property
+    def is_stopping(self) -> bool:
+        """Whether the handler should stop. ``stop_reason`` says why."""
+        return self.lease.stop_reason is not None
+
+    @property
+    def stop_reason(self) -> StopReason | None:
+        """``cancelled``, ``shutdown`` or ``timeout`` once the handler should stop."""
+        return self.lease.stop_reason
+
+    def raise_if_stopping(self) -> None:
+        """End the handler if it should stop. Returning instead would acknowledge the job.
+
+        Raises:
+            JobStopped: The job is stopping. A worker returns it without using an attempt.
+        """
+        if self.lease.stop_reason is not None:
+            raise JobStopped(f"message {self.id} is stopping: {self.lease.stop_reason}")
+
+    def progress(self, value: object) -> Awaitable[None]:
+        """Report how far the job has come. This does not wait, and any thread may call it.
+
+        The latest value is sent at most twice a second. An invalid one is logged as an error and
+        dropped, because an exception would make the job run again.
+
+        Args:
+            value: Any JSON value of up to 1 KiB except None. It is not encrypted.
+        """
+        lease = self.lease
+        try:
+            lease.report_progress(lease, _encode_progress(value))
+        except (TypeError, ValueError, RecursionError, SprawlError) as error:
+            if not lease.has_invalid_progress:
+                lease.has_invalid_progress = True
+                _log.error("Cannot report the progress of message %s: %s", self.id, error)
+        return _QUEUED
 
     def ack(self) -> asyncio.Future[Effect]:
         """Acknowledge the message as processed.
@@ -298,7 +408,7 @@ class LeasedMessage(Message, frozen=True, gc=False, kw_only=True):
             await self.ack()
         elif self.lease.is_overdue:
             return  # The worker reports the timeout.
-        elif self.lease.is_interrupted:
+        elif self.lease.is_interrupted or self.lease.is_stopped_by(error):
             self.nack(untried=True)
         elif is_failure(error):
             await self.nack(reason=self.lease.reason_for(error))

@@ -3,7 +3,8 @@
 A lease is extended while its message is buffered or referenced by the application. If a node
 redelivers a message that is still held, the existing lease continues and the application does not
 see the message twice. Prefetched messages are released when their leases may have been revoked:
-after a seek by this client, or when a node reports a stale ack id.
+after a seek by this client, or when a node reports a stale ack id. ``heartbeats`` recalls them
+after a cancellation or a pause.
 
 A prefetched message uses no attempt until the node learns that it has started, usually from the
 next extension. If the node cannot afford to learn that late, it asks for a confirmed start.
@@ -25,6 +26,7 @@ from sprawl.client.caller import Caller
 from sprawl.client.decrypting import decrypt_or_nack
 from sprawl.client.durations import Seconds, to_seconds
 from sprawl.client.encryption import Encryption
+from sprawl.client.heartbeats import Heartbeats
 from sprawl.client.http import Request
 from sprawl.client.lease import Lease, LeasedMessage, is_failure
 from sprawl.client.message import members_of
@@ -98,6 +100,7 @@ class Subscription:
         # The values of ``revocation_count`` when the pulls of the page and of ``_pull_task`` started.
         self._page_revocations = self._pull_revocations = 0
         self._leases: WeakValueDictionary[str, Lease] = WeakValueDictionary()
+        self.heartbeats: Final = Heartbeats(caller, self._path, self._leases.values)
         self._lease_s = 0.0
         self.max_rate = 0.0
         self._is_explicit = True
@@ -136,6 +139,7 @@ class Subscription:
         self._acks.loop = asyncio.get_running_loop()
         self._caller.state.resources.add(self)
         if self._is_explicit:
+            self.heartbeats.open()
             self._extend_task = asyncio.get_running_loop().create_task(
                 self._extend_leases(), name=f"leases of {self.name}"
             )
@@ -161,6 +165,7 @@ class Subscription:
         finally:
             self._acks.close()
             self._starts.close()
+            self.heartbeats.close()
             if self._extend_task is not None:
                 self._extend_task.cancel()
 
@@ -392,6 +397,8 @@ class Subscription:
             ]
         except ValueError as error:
             raise BadAnswer(f"invalid pull response for {self.name}: {error}") from error
+        if messages:
+            self.heartbeats.watch()
         if is_started:
             for message in messages:
                 message.lease.is_started = True
@@ -417,7 +424,12 @@ class Subscription:
             lease.renew(pulled.ack_id, until_s)
         else:
             lease = self._leases[pulled.id] = Lease(
-                self._acks, pulled.ack_id, now_s, until_s, is_settled=not self._is_explicit
+                self._acks,
+                pulled.ack_id,
+                now_s,
+                until_s,
+                self.heartbeats.report,
+                is_settled=not self._is_explicit,
             )
             lease.seeks = self._seek_counter.value
         lease.is_prefetched = page.prefetched

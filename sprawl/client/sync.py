@@ -25,6 +25,7 @@ from sprawl.client.producer import Producer as AsyncProducer
 from sprawl.client.publisher import PublishOptions
 from sprawl.client.reader import OnGap
 from sprawl.client.reader import Reader as AsyncReader
+from sprawl.client.stopping import JobStopped
 from sprawl.client.subscription import Subscription as AsyncSubscription
 from sprawl.client.subscriptions import SubscriptionOptions
 from sprawl.client.sync_dead_letters import DeadLetters
@@ -44,6 +45,7 @@ __all__ = [
     "Client",
     "Delivery",
     "Encryption",
+    "JobStopped",
     "LeasedMessage",
     "Message",
     "Outgoing",

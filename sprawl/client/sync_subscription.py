@@ -16,6 +16,7 @@ from sprawl.client.background import BackgroundLoop, LoopCaller
 from sprawl.client.durations import Seconds
 from sprawl.client.lease import LeasedMessage as AsyncLeasedMessage
 from sprawl.client.message import Message
+from sprawl.client.stopping import StopReason
 from sprawl.client.subscription import Subscription as AsyncSubscription
 from sprawl.client.subscriptions import Subscriptions as AsyncSubscriptions
 from sprawl.client.sync_methods import blocking, blocking_iterator
@@ -24,13 +25,42 @@ from sprawl.client.sync_methods import blocking, blocking_iterator
 class LeasedMessage(Message, frozen=True, gc=False, kw_only=True):
     """The blocking form of ``sprawl.client.LeasedMessage``.
 
-    Used in a ``with`` block, it is acked on success and nacked on an exception. Each method waits
-    for the response and raises ``SprawlError`` if the request fails.
+    Used in a ``with`` block, it is acked on success and nacked on an exception. Each request waits
+    for its response, and raises ``SprawlError`` if it fails.
     """
 
     attempt: int
     leased: AsyncLeasedMessage
     loop: LoopCaller
+
+    @property
+    def is_stopping(self) -> bool:
+        """Whether the handler should stop. ``stop_reason`` says why."""
+        return self.leased.lease.stop_reason is not None
+
+    @property
+    def stop_reason(self) -> StopReason | None:
+        """``cancelled``, ``shutdown`` or ``timeout`` once the handler should stop."""
+        return self.leased.lease.stop_reason
+
+    def raise_if_stopping(self) -> None:
+        """End the handler if it should stop. Returning instead would acknowledge the job.
+
+        Raises:
+            JobStopped: The job is stopping. A worker returns it without using an attempt.
+        """
+        self.leased.raise_if_stopping()
+
+    def progress(self, value: object) -> None:
+        """Report how far the job has come. This does not wait, and any thread may call it.
+
+        The latest value is sent at most twice a second. An invalid one is logged as an error and
+        dropped, because an exception would make the job run again.
+
+        Args:
+            value: Any JSON value of up to 1 KiB except None. It is not encrypted.
+        """
+        self.leased.progress(value)
 
     def ack(self) -> Effect:
         """Acknowledge the message as processed.

@@ -17,19 +17,21 @@ from sprawl.client._logging import get_logger
 from sprawl.client._prefetch import PrefetchWindow
 from sprawl.client._puller import Puller
 from sprawl.client._threads import is_gevent_patched
-from sprawl.client._worker_source import Source, release
+from sprawl.client._worker_source import Source, release, remaining_s
 from sprawl.client.ack_batcher import Effect
 from sprawl.client.final_failure import FinalFailures, JobRejected, with_traceback
 from sprawl.client.job_runner import AsyncHandler, JobRunner
 from sprawl.client.lease import Lease, LeasedMessage
 from sprawl.client.replies import reply_id_of
 from sprawl.client.stop_signals import is_raised_by_signal, on_stop_signal
+from sprawl.client.stopping import is_stop
 from sprawl.client.subscription import Subscription
 from sprawl.client.subscriptions import SubscriptionConfig, SubscriptionOptions, Subscriptions
 from sprawl.client.worker_setup import ensure_subscription
 from sprawl.errors import Timeout, invalid_parameter
 
 if TYPE_CHECKING:
+    from sprawl.client.abandoned_jobs import AbandonedJob
     from sprawl.client.handler_threads import HandlerThreads
 
 Handler = Callable[[Any], Any]
@@ -42,6 +44,8 @@ _log: Final = get_logger(__name__)
 
 # The time for which a cancelled worker waits for its pulls, whose messages would stay leased.
 _CANCEL_WAIT_S: Final = 2.0
+# The time in which interrupted threads can run their ``finally`` blocks.
+_UNWIND_WAIT_S: Final = 2.0
 
 
 class Worker:
@@ -101,6 +105,8 @@ class Worker:
         self._loop: asyncio.AbstractEventLoop | None = None
         self._run_task: asyncio.Task[Any] | None = None
         self._running: dict[asyncio.Task[None], LeasedMessage] = {}
+        # Jobs that were returned with a delay, because their threads were still blocked.
+        self._abandoned: list[AbandonedJob] = []
         # Attempts that have timed out in a thread that still runs, each with the call that fails it.
         self._overdue: dict[Lease, Callable[[], object]] = {}
         self._changed = asyncio.Event()
@@ -162,11 +168,15 @@ class Worker:
                 await self._consume(configs, handler)
         finally:
             self._loop = self._run_task = None
+            # Closing the subscriptions has sent their nacks.
+            while self._abandoned:
+                self._abandoned.pop().watch()
 
     def stop(self) -> None:
         """Stop pulling permanently, and make ``run`` return once the running handlers finish.
 
-        This method does not wait. It can be called from any thread, and from a handler.
+        Their jobs have ``is_stopping`` from now on. This method does not wait. It can be called from
+        any thread, and from a handler.
         """
         self._is_stopping = True
         if (loop := self._loop) is not None:
@@ -218,6 +228,7 @@ class Worker:
         try:
             await self._wait_until(lambda: self._is_ending)
             puller.close()
+            self._announce_shutdown()
             for task in (requests := puller.tasks | self._confirming):
                 task.add_done_callback(lambda _: self._changed.set())
             await asyncio.gather(
@@ -231,6 +242,10 @@ class Worker:
         if self._fatal_error is not None:
             raise self._fatal_error
 
+    def _announce_shutdown(self) -> None:
+        for message in self._running.values():
+            message.lease.stop_reason = message.lease.stop_reason or "shutdown"
+
     async def _interrupt(self, watchers: list[asyncio.Task[None]], pulls_wait_s: float) -> None:
         """Cancel the remaining handlers and requests, and release their messages."""
         if self._running:
@@ -238,16 +253,20 @@ class Worker:
                 "Worker %s: releasing %d unfinished message(s)", self.name, len(self._running)
             )
         unfinished, pulls = dict(self._running), set(self._puller.tasks)
+        self._announce_shutdown()
         for message in unfinished.values():
             message.lease.is_interrupted = True
-        for task in (tasks := [*watchers, *self._confirming, *unfinished]):
+        tasks = [*watchers, *self._confirming, *unfinished]
+        in_threads = {task for task, message in unfinished.items() if message.lease.is_in_thread}
+        for task in set(tasks) - in_threads:
             task.cancel()
+        if self._threads is not None:
+            self._threads.interrupt()
         try:
             try:
-                if pulls and pulls_wait_s:
-                    await asyncio.wait(pulls, timeout=pulls_wait_s)
+                await asyncio.gather(_wait(pulls, pulls_wait_s), _wait(in_threads, _UNWIND_WAIT_S))
             finally:
-                for task in pulls:
+                for task in pulls | in_threads:
                     task.cancel()
             await asyncio.wait([*tasks, *pulls], timeout=bounds.DRAIN_S_MAX)
         finally:
@@ -256,6 +275,28 @@ class Worker:
                 release(message, is_running=not task.done())
             while self._overdue:
                 self._overdue.popitem()[1]()
+
+    def _release_stopped(self, source: Source, message: LeasedMessage) -> None:
+        """Return the job of a handler that was told to stop, without using an attempt."""
+        lease, name = message.lease, source.subscription.name
+        is_cancelled, was_settled = lease.stop_reason == "cancelled", lease.is_settled
+        thread = None if self._threads is None else self._threads.thread_of(lease)
+        release(message)
+        if is_cancelled:
+            _log.info("Worker %s: message %s was cancelled", name, message.id)
+        elif thread is not None and not was_settled:
+            from sprawl.client.abandoned_jobs import AbandonedJob
+
+            _log.warning(
+                "Worker %s: the handler of message %s is still running; the message is released "
+                "when the handler ends or this process exits",
+                name,
+                message.id,
+            )
+            caller, delay_s = source.subscription._caller, remaining_s(message)  # noqa: SLF001
+            self._abandoned.append(AbandonedJob(caller, name, message.id, thread, delay_s))
+        elif not (was_settled or lease.is_interrupted):
+            _log.info("Worker %s: released message %s, whose handler has stopped", name, message.id)
 
     def _fail(self, error: BaseException) -> None:
         """End this run, and make it raise ``error`` unless that is a cancellation."""
@@ -282,17 +323,26 @@ class Worker:
         return 0 if self._is_ending or self._confirming else self._concurrency - len(self._running)
 
     def _start(self, handler: AsyncHandler, source: Source, messages: list[LeasedMessage]) -> None:
-        if self._acks_before_start or any(one.lease.needs_confirmation for one in messages):
-            task = asyncio.create_task(self._confirm_and_start(handler, source, messages))
+        assert self._loop is not None
+        is_old = self._loop.time() - messages[0].lease.checked_s > source.window.unchecked_s
+        if is_old or self._acks_before_start or any(it.lease.needs_confirmation for it in messages):
+            task = asyncio.create_task(
+                self._confirm_and_start(handler, source, messages, is_old=is_old)
+            )
             self._confirming.add(task)
             task.add_done_callback(partial(self._on_confirmed, messages))
         else:
             self._start_handlers(handler, source, messages)
 
     async def _confirm_and_start(
-        self, handler: AsyncHandler, source: Source, messages: list[LeasedMessage]
+        self, handler: AsyncHandler, source: Source, messages: list[LeasedMessage], *, is_old: bool
     ) -> None:
-        """Wait for the confirmations that these messages need, and for the urgent acks."""
+        """Wait for the confirmations that these messages need, and for the urgent acks.
+
+        With ``is_old``, they have waited so long that a cancellation or a pause may have occurred.
+        """
+        if is_old and not all(one.lease.is_settled for one in messages):
+            await source.subscription.heartbeats.check()
         acks, confirm = list(self._acks_before_start), source.subscription.confirm_start
         await asyncio.gather(*(confirm(one) for one in messages if one.lease.needs_confirmation))
         if acks:
@@ -339,10 +389,16 @@ class Worker:
         failure = reply = raised = None
         loop, task = asyncio.get_running_loop(), asyncio.current_task()
         try:
-            if runner is None:
-                await handler(message)
-            else:
-                reply = await runner.run(handler, name, message, is_request=reply_id is not None)
+            lease.handler_task = task
+            try:
+                if runner is None:
+                    await handler(message)
+                else:
+                    reply = await runner.run(
+                        handler, name, message, is_request=reply_id is not None
+                    )
+            finally:
+                lease.handler_task = None
         except BaseException as error:
             if asyncio.current_task(loop) is not task:
                 raise  # The garbage collector is closing this coroutine.
@@ -350,8 +406,10 @@ class Worker:
                 release(message)
                 raise
             # A handler can also get CancelledError from something that it awaits.
-            if lease.is_interrupted or self._is_cancelled(error):
-                release(message)
+            if lease.is_interrupted or lease.is_stopped_by(error) or self._is_cancelled(error):
+                if not (is_stop(error) or isinstance(error, asyncio.CancelledError)):
+                    _log.exception("Worker %s: message %s failed while stopping", name, message.id)
+                self._release_stopped(source, message)
                 return
             _log.exception(
                 "Worker %s: message %s failed on attempt %d", name, message.id, message.attempt
@@ -365,7 +423,7 @@ class Worker:
             self._check_stuck_threads()
         if runner is not None and reply_id is not None and reply is not None:
             await runner.reply(message, reply_id, reply)
-        if self._final_failures is not None:
+        if self._final_failures is not None and lease.stop_reason != "cancelled":
             failure = await self._report_if_final(name, message, raised) or failure
         await self._settle(source, message, failure, is_request=reply_id is not None)
 
@@ -473,6 +531,11 @@ class BlockingWorker:
     def stop(self) -> None:
         """Make ``run`` return once the running handlers finish. See ``Worker.stop``."""
         self._worker.stop()
+
+
+async def _wait(tasks: set[asyncio.Task[None]], timeout_s: float) -> None:
+    if tasks and timeout_s:
+        await asyncio.wait(tasks, timeout=timeout_s)
 
 
 def _topics_by_name(names: Sequence[str], topics: WorkerTopics | None) -> dict[str, Sequence[str]]:

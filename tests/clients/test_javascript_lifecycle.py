@@ -17,6 +17,7 @@ from sprawl.testing import Node
         "lifecycle",
         pytest.param("failures", marks=pytest.mark.medium),
         pytest.param("final-failure", marks=pytest.mark.medium),
+        pytest.param("stopping", marks=pytest.mark.medium),
         pytest.param("partitions", marks=pytest.mark.long),
     ],
 )

@@ -1,11 +1,12 @@
 """Cancellation, acknowledged retention, dead-letter depth, rate limits and schedules on four nodes."""
 
+import asyncio
 from contextlib import closing
 
 import pytest
 
 from sprawl._native import slot_of
-from tests.support.api import jobs, running_jobs
+from tests.support.api import jobs, running_jobs, stopping_workers
 from tests.support.api.calls import ask, call, payloads
 from tests.support.api.queues import Queue
 from tests.support.nodes.cluster import Nodes
@@ -38,6 +39,12 @@ def cluster(tmp_path_factory):
 )
 def test_scenario(cluster, scenario):
     scenario(cluster[1], scenario.__name__)
+
+
+@pytest.mark.parametrize("index", range(4))
+def test_a_busy_worker_learns_of_cancellations_on_any_node(cluster, index):
+    urls = cluster[index].url, cluster[index - 1].url
+    asyncio.run(stopping_workers.cancel_busy_handlers(*urls, f"busy-{index}"))
 
 
 def test_consumers_share_the_rate(cluster):

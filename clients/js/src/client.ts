@@ -52,7 +52,9 @@ export interface Effect {
 export interface Cancellation {
   id: string;
   cancelled: boolean;
-  subscriptions: { name: string; result: "cancelled" | "leased" | "settled" }[];
+  /** Whether a worker has the job, and is told to stop. The job is not retried, but its handler may still finish. */
+  stopping?: boolean;
+  subscriptions: { name: string; result: "cancelled" | "leased" | "settled"; stopping?: boolean }[];
   dry_run?: boolean;
   /** What the request did or would do. */
   effects?: Effect[];

@@ -1,11 +1,14 @@
 /** A worker's requests to one subscription: pulls, lease extensions and settlements. */
+import { segment } from "./caller.js";
 import type { CallOptions, Caller } from "./caller.js";
 import { Condition } from "./condition.js";
 import { decryptAll } from "./encrypted-messages.js";
-import { ACK, Lease } from "./job.js";
-import type { Settlement, WireJob } from "./job.js";
+import { Heartbeats } from "./heartbeats.js";
+import { ACK, Lease, RELEASE } from "./job.js";
+import type { ProgressSink, Settlement, WireJob } from "./job.js";
 import { randomHex } from "./message.js";
 import { PrefetchWindow } from "./prefetch.js";
+import { warnOnce } from "./reporting.js";
 import { pollWaitMs, REQUEST_MESSAGES_MAX, SourceState } from "./scheduler.js";
 import type { Pull } from "./scheduler.js";
 import { subscriptionPath } from "./subscriptions.js";
@@ -39,7 +42,7 @@ interface Page extends Results {
 /** What the messages of one pull have in common. */
 interface Delivery {
   topic: string;
-  untilMs: number;
+  receivedMs: number;
   isPrefetched: boolean;
   isLate: boolean;
 }
@@ -59,7 +62,6 @@ interface Finished {
   isRefundable: boolean;
 }
 
-const RELEASE: Settlement = { verb: "nack", fields: { untried: true } };
 const UNCONFIRMED_MAX = 2 * REQUEST_MESSAGES_MAX;
 const CONFIG_REFRESH_MS = 10_000;
 // The least time that a request gets in addition to `outageTimeoutMs`.
@@ -71,7 +73,10 @@ export class Consumer {
   readonly state: SourceState<Lease>;
   /** The pending acks of messages with confirmed starts, which may have no attempt left. */
   readonly acksBeforeStart = new Set<Promise<unknown>>();
+  readonly heartbeats: Heartbeats;
+  readonly progress: ProgressSink;
   readonly #context: ConsumerContext;
+  readonly #name: string;
   readonly #path: string;
   readonly #headers: RequestHeaders;
   /** The buffered and running messages, by id. */
@@ -101,6 +106,10 @@ export class Consumer {
     this.state = new SourceState(pollWaitMs(config.lease_s * 1000), window, context.caller.isInBrowser ? 1 : undefined);
     this.#maxAttempts = config.max_attempts;
     this.#path = subscriptionPath(name);
+    this.#name = name;
+    const recall = (leases: Lease[]) => void this.release(leases);
+    this.heartbeats = new Heartbeats(context.caller, this.#path, this.#leases, recall, this.#closed.signal);
+    this.progress = { report: (...report) => this.heartbeats.report(...report), reject: (error) => context.report(error) };
     this.#headers = { "Worker-Name": context.workerName };
     const extend = () => this.#extensionsCount || void this.extendLeases();
     this.#extender = setInterval(extend, (config.lease_s * 1000) / 4);
@@ -129,8 +138,9 @@ export class Consumer {
     const nowMs = performance.now();
     // The leases in a late response may have expired, so their starts are confirmed too.
     const isLate = nowMs - pull.beganMs > lease_s * 500;
-    const delivery = { topic, untilMs: nowMs + lease_s * 1000, isPrefetched: !!page.prefetched, isLate };
+    const delivery = { topic, receivedMs: nowMs, isPrefetched: !!page.prefetched, isLate };
     const leases = page.messages.map((wire) => this.#accept(wire, delivery)).filter((lease) => !!lease);
+    if (leases.length) this.heartbeats.watch();
     return { leases, receivedCount, holdMs, hasStaleAck: !!page.results?.includes("stale") };
   }
 
@@ -281,20 +291,35 @@ export class Consumer {
     }
   }
 
+  /** Tells the running handlers that the worker is shutting down. */
+  announceShutdown(): void {
+    for (const lease of this.#leases.values()) lease.stopReason ??= "shutdown";
+  }
+
   /** Aborts the signals of the handlers that are still running. Their results no longer apply. */
   interrupt(): void {
     for (const lease of this.#leases.values()) {
       lease.isReleased = true;
-      lease.controller.abort(new Error("the worker has stopped"));
+      clearTimeout(lease.timeout);
+      lease.stop(lease.stopReason ?? "shutdown");
     }
   }
 
-  /** Releases the messages of the interrupted handlers. One whose handler still runs returns after `lease_s`. */
-  close(): void {
+  /**
+   * Releases the messages of the interrupted handlers. Unless the process `isExiting`, one whose handler
+   * still runs returns when that ends, or else after `lease_s`.
+   */
+  close(isExiting: boolean): void {
     clearInterval(this.#extender);
     this.#closed.abort();
     const { lease_s, retry = [] } = this.config;
     for (const lease of [...this.#leases.values()]) {
+      // A nack would settle a cancelled job at once, and unblock its key while its handler runs.
+      const isRunning = lease.isStarted && (!lease.hasEnded || lease.overdueSettlement);
+      if (lease.stopReason === "cancelled" && isRunning && !isExiting) {
+        this.#leases.delete(lease.wire.id);
+        continue;
+      }
       // A timeout uses an attempt, or a job that always hangs would never become a dead letter.
       if (!lease.overdueSettlement) continue;
       const { verb, fields } = lease.overdueSettlement;
@@ -302,9 +327,22 @@ export class Consumer {
       this.finish(lease, { verb, fields: verb === "nack" ? { ...fields, delay_s } : fields });
     }
     const unfinished = [...this.#leases.values()];
-    const isRunning = (lease: Lease) => lease.isStarted && !lease.hasEnded;
-    void this.release(unfinished.filter(isRunning), { verb: "nack", fields: { untried: true, delay_s: lease_s } });
-    void this.release(unfinished.filter((lease) => !isRunning(lease)));
+    const isDelayed = (lease: Lease) => lease.isStarted && !lease.hasEnded && !isExiting;
+    void this.release(unfinished.filter((lease) => !isDelayed(lease)));
+    const delayed = this.release(unfinished.filter(isDelayed), { verb: "nack", fields: { untried: true, delay_s: lease_s } });
+    const untilMs = performance.now() + lease_s * 1000;
+    for (const lease of unfinished.filter(isDelayed)) {
+      warnOnce(`the handler of message ${lease.wire.id} ignores job.signal; the message is released when it ends, or in ${lease_s} s`);
+      lease.endDelay = () => delayed.then(() => this.#promote(lease, untilMs));
+    }
+  }
+
+  /** Ends a message's delay, unless `untilMs` has passed. A later delay would be that of another attempt. */
+  async #promote({ wire }: Lease, untilMs: number): Promise<void> {
+    if (performance.now() >= untilMs) return;
+    const options = { body: { subscription: this.#name }, timeoutMs: STOP_TIMEOUT_MS };
+    // After a failure, the delay ends by itself.
+    await this.#context.caller.call("POST", `/v1/messages/${segment(wire.id, "message id")}:promote`, options).catch(() => {});
   }
 
   /** Reloads the settings, because an edit can forbid prefetching. */
@@ -321,12 +359,13 @@ export class Consumer {
   }
 
   /** Tracks a delivery, and returns its lease if its handler has yet to be scheduled. */
-  #accept(wire: WireJob, { topic, untilMs, isPrefetched, isLate }: Delivery): Lease | undefined {
+  #accept(wire: WireJob, { topic, receivedMs, isPrefetched, isLate }: Delivery): Lease | undefined {
     // A message that is still held has come back because its lease expired.
     const held = this.#leases.get(wire.id);
     const lease = held ?? new Lease(wire, topic);
     lease.ackId = wire.ack_id;
-    lease.untilMs = untilMs;
+    lease.checkedMs = receivedMs;
+    lease.untilMs = receivedMs + this.config.lease_s * 1000;
     lease.isPrefetched = isPrefetched;
     lease.requiresStartConfirmation = isPrefetched && (isLate || !!wire.confirm_start);
     if (held) return undefined;

@@ -2,10 +2,11 @@ import type { Caller } from "./caller.js";
 import { describeError, SprawlError } from "./errors.js";
 import { callFailureHook, rejectionError, withTraceback } from "./final-failure.js";
 import type { FailureHook } from "./final-failure.js";
-import { ACK, Job } from "./job.js";
-import type { Lease, Settlement } from "./job.js";
+import { ACK, Job, RELEASE } from "./job.js";
+import type { Lease, ProgressSink, Settlement } from "./job.js";
 import type { Reply } from "./message.js";
 import { replyIdOf, resultReply, sendReply } from "./replies.js";
+import { isStop } from "./stopping.js";
 
 /** Processes one message. Its result is the reply if the message is a request. */
 export type Handler = (job: Job) => unknown;
@@ -22,8 +23,8 @@ export class JobRunner {
   ) {}
 
   /** Never rejects. The result does not apply if the lease has been released meanwhile. */
-  async run(lease: Lease, consumer: { isLastAttempt(job: Job): Promise<boolean> }): Promise<Settlement> {
-    const job = new Job(lease.wire, lease.topic, lease);
+  async run(lease: Lease, consumer: { progress: ProgressSink; isLastAttempt(job: Job): Promise<boolean> }): Promise<Settlement> {
+    const job = new Job(lease.wire, lease.topic, lease, consumer.progress);
     const replyId = replyIdOf(lease.wire, job.topic);
     let settlement: Settlement;
     let failure: Reply["error"];
@@ -34,8 +35,10 @@ export class JobRunner {
       settlement = lease.choice ?? ACK;
       if (replyId && !lease.choice && !lease.isReleased) await this.#sendResult(job, replyId, result);
     } catch (error) {
-      if (!lease.isReleased) this.report(error, job);
+      const isStopped = isStop(error) && lease.stopReason !== undefined && !lease.handlerEnd;
+      if (!lease.isReleased && !isStopped) this.report(error, job);
       lease.hasEnded = true;
+      if (isStopped || lease.stopReason === "cancelled") return lease.choice ?? RELEASE;
       thrown = { error };
       failure = describeError(error);
       // The text can quote a decrypted payload, and a reason is stored unencrypted.
@@ -50,7 +53,7 @@ export class JobRunner {
       );
     }
     const { onFinalFailure, keepTraceback } = this.failureOptions;
-    if (settlement === ACK || !(onFinalFailure || keepTraceback)) return settlement;
+    if (settlement === ACK || lease.stopReason === "cancelled" || !(onFinalFailure || keepTraceback)) return settlement;
     const isFinal = settlement.verb === "term" || (await consumer.isLastAttempt(job));
     if (!isFinal || lease.isReleased) return settlement;
     if (onFinalFailure) await callFailureHook(onFinalFailure, job, thrown ? thrown.error : rejectionError(settlement));
@@ -74,16 +77,15 @@ export class JobRunner {
     const { handler, timeoutMs } = this;
     if (timeoutMs === undefined) return handler(job);
     return new Promise((resolve, reject) => {
-      const timer = setTimeout(() => {
+      lease.timeout = setTimeout(() => {
         const error = new Error(`the handler did not return within ${timeoutMs} ms`);
         lease.handlerEnd = ended;
         reject(Object.assign(error, { name: "TimeoutError" }));
-        lease.controller.abort(error);
+        lease.stop("timeout", error);
       }, timeoutMs);
-      job.signal.addEventListener("abort", () => clearTimeout(timer));
       const ended = (async () => handler(job))()
         .then(resolve, reject)
-        .finally(() => clearTimeout(timer));
+        .finally(() => clearTimeout(lease.timeout));
     });
   }
 }

@@ -1,10 +1,13 @@
-import { checkRange, describeError } from "./errors.js";
+import { checkRange, describeError, invalid } from "./errors.js";
 import { Message } from "./message.js";
 import type { WireMessage } from "./message.js";
 import { checkOptions } from "./options.js";
 import { warnOnce } from "./reporting.js";
+import { createController, JobStopped } from "./stopping.js";
+import type { StopReason } from "./stopping.js";
 
 const DELAY_MS_MAX = 366 * 86_400_000;
+const PROGRESS_BYTES_MAX = 1_024;
 
 export interface WireJob extends WireMessage {
   attempt: number;
@@ -19,6 +22,13 @@ export interface Settlement {
 }
 
 export const ACK: Settlement = { verb: "ack" };
+export const RELEASE: Settlement = { verb: "nack", fields: { untried: true } };
+
+/** Receives the progress of a job. */
+export interface ProgressSink {
+  report(lease: Lease, json: string): void;
+  reject(error: Error): void;
+}
 
 /** A worker's claim on one message. */
 export class Lease {
@@ -40,6 +50,16 @@ export class Lease {
   isReleased = false;
   /** When the lease ends unless it is extended. */
   untilMs = 0;
+  /** When a pull or a heartbeat last showed whether the job was cancelled. */
+  checkedMs = 0;
+  /** Set once the handler should stop. */
+  stopReason?: StopReason;
+  /** The progress value that no heartbeat has carried yet, as JSON. */
+  progress?: string;
+  /** The timer of the worker's `timeoutMs`. */
+  timeout?: ReturnType<typeof setTimeout>;
+  /** Ends the delay with which a stopping worker has released the job of a running handler. */
+  endDelay?: () => Promise<void>;
   #controller?: AbortController;
 
   constructor(
@@ -55,7 +75,14 @@ export class Lease {
 
   /** Created on demand, because it costs more than the rest of a job. */
   get controller(): AbortController {
-    return (this.#controller ??= new AbortController());
+    return (this.#controller ??= createController());
+  }
+
+  /** Tells the handler to stop, and aborts its signal. A cancellation overrides other reasons. */
+  stop(reason: StopReason, error?: Error): void {
+    if (this.stopReason !== "cancelled") this.stopReason = reason;
+    const text = reason === "cancelled" ? "the job was cancelled" : "the worker has stopped";
+    this.controller.abort(error ?? new JobStopped(text));
   }
 }
 
@@ -64,17 +91,51 @@ export class Job extends Message {
   /** The delivery attempt, starting at 1. */
   readonly attempt: number;
   readonly #lease: Lease;
+  readonly #sink: ProgressSink;
+  #hasInvalidProgress = false;
 
   /** @internal */
-  constructor(wire: WireJob, topic: string, lease: Lease) {
+  constructor(wire: WireJob, topic: string, lease: Lease, sink: ProgressSink) {
     super(wire, topic);
     this.attempt = wire.attempt;
     this.#lease = lease;
+    this.#sink = sink;
   }
 
-  /** Aborted at the worker's `timeoutMs` or `drainTimeoutMs`. Pass it to `fetch` and the like. */
+  /** Aborted by a cancellation, and at the worker's `timeoutMs` or `drainTimeoutMs`. Pass it to `fetch` and the like. */
   get signal(): AbortSignal {
     return this.#lease.controller.signal;
+  }
+
+  /** Whether the handler should stop. In a shutdown, this is set `drainTimeoutMs` before `signal` is aborted. */
+  get isStopping(): boolean {
+    return this.#lease.stopReason !== undefined;
+  }
+
+  /** Why the handler should stop, if it should. */
+  get stopReason(): StopReason | undefined {
+    return this.#lease.stopReason;
+  }
+
+  /** Ends the handler if it should stop, without using an attempt. Returning instead would acknowledge the job. */
+  throwIfStopping(): void {
+    if (this.isStopping) throw new JobStopped(`message ${this.id} is stopping: ${this.stopReason}`);
+  }
+
+  /**
+   * Reports how far the job has come, as any JSON value of up to 1 KiB except null. It is not encrypted.
+   *
+   * The latest value is sent at most twice a second. An invalid one goes to the worker's `onError`,
+   * because an exception would make the job run again.
+   */
+  progress(value: unknown): void {
+    try {
+      this.#sink.report(this.#lease, encodeProgress(value));
+    } catch (error) {
+      if (this.#hasInvalidProgress) return;
+      this.#hasInvalidProgress = true;
+      this.#sink.reject(invalid(`cannot report the progress of message ${this.id}: ${describeError(error).message}`));
+    }
   }
 
   /** Retries the message once the handler returns, by default on the `retry` schedule. */
@@ -101,4 +162,13 @@ export class Job extends Message {
       warnOnce(`ignoring ${settlement.verb}() for a message of ${this.topic}: ${cause}`);
     }
   }
+}
+
+function encodeProgress(value: unknown): string {
+  const json: string | undefined = JSON.stringify(value);
+  if (json === undefined) throw new TypeError(`JSON cannot represent ${typeof value}`);
+  // A character has at most three bytes for each of its code units.
+  const size = json.length * 3 > PROGRESS_BYTES_MAX ? new TextEncoder().encode(json).length : 0;
+  if (size > PROGRESS_BYTES_MAX) throw new RangeError(`it has ${size} bytes as JSON, and the limit is ${PROGRESS_BYTES_MAX}`);
+  return json;
 }

@@ -24,6 +24,11 @@ export interface JobInfo {
   /** The id of the earlier message that holds the job's key. */
   blocked_by: string | null;
   leased_at: string | null;
+  /** Whether the job was cancelled while it ran, and is still leased. */
+  stopping?: boolean;
+  /** The last value that its handler has passed to `job.progress`, and the time of that report. */
+  progress?: unknown;
+  progress_at?: string | null;
   /** The first 256 bytes of the payload, if it is text. */
   preview?: string;
   payload_bytes?: number;

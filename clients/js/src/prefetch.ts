@@ -8,6 +8,7 @@ import type { SubscriptionConfig } from "./subscriptions.js";
 const ROUND_TRIPS = 3;
 const HORIZON_MS_MAX = 500;
 const HOLD_MS_MIN = 250;
+const UNCHECKED_MS_MIN = 50;
 const PULL_SAMPLES = 8;
 const JOB_SAMPLES = 16;
 const DEFAULT_MAX_IN_FLIGHT = 1_000;
@@ -50,6 +51,11 @@ export class PrefetchWindow {
   holdMs(pullMs: number): number {
     // If the event loop was blocked during the pull, their leases may have expired already.
     return Math.min(Math.max(2 * this.#horizonMs, HOLD_MS_MIN), this.#leaseMs / 2 - pullMs);
+  }
+
+  /** The wait after which a message starts only once a node has checked for its cancellation. */
+  get uncheckedMs(): number {
+    return Math.max(2 * this.#horizonMs, UNCHECKED_MS_MIN);
   }
 
   /** Records the time for which a job used the worker's capacity. */

@@ -85,7 +85,7 @@ export class Puller {
   }
 
   async #release(consumer: Consumer, leases: Lease[]): Promise<void> {
-    await consumer.release(leases);
+    await consumer.release(leases.filter((lease) => !lease.isReleased));
     this.#scheduler.confirmRelease(consumer.state);
     this.wake();
   }
@@ -99,6 +99,8 @@ export class Puller {
 
   async #startHandlers(consumer: Consumer, leases: Lease[]): Promise<void> {
     const consumers = [...this.#consumers.values()];
+    // They have waited so long that a cancellation or a pause may have occurred.
+    if (performance.now() - leases[0]!.checkedMs > consumer.state.window.uncheckedMs) await consumer.heartbeats.check();
     const acks = consumers.flatMap(({ acksBeforeStart }) => [...acksBeforeStart]);
     if (acks.length || leases.some((lease) => lease.needsConfirmation)) {
       await Promise.all([consumer.confirmStarts(leases), ...acks]);
@@ -112,7 +114,7 @@ export class Puller {
         await Promise.all(consumers.map((one) => one.extendLeases()));
         sinceMs = performance.now();
       }
-      if (this.#isStopping || lease.needsConfirmation || lease.untilMs <= sinceMs) unusable.push(lease);
+      if (this.#isStopping || lease.isReleased || lease.needsConfirmation || lease.untilMs <= sinceMs) unusable.push(lease);
       else {
         lease.isStarted = true;
         this.#executor.start(consumer, lease);

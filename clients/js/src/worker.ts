@@ -71,6 +71,7 @@ export class Worker {
   #run?: Promise<void>;
   #failure?: { error: unknown };
   #hasEnded = false;
+  #isExiting = false;
 
   /** @internal */
   constructor(
@@ -129,11 +130,15 @@ export class Worker {
   }
 
   /**
-   * Stops pulling, and resolves once the running handlers have finished. After `drainTimeoutMs`,
-   * it releases their messages without using an attempt. The message of a handler that ignores its
-   * signal returns only after `lease_s`. A handler must not await this.
+   * Stops pulling, sets `isStopping` on the running jobs, and resolves once their handlers have finished.
+   * After `drainTimeoutMs`, it releases their messages without using an attempt. A handler must not await this.
+   *
+   * The message of a handler that ignores its signal returns when that ends, or after `lease_s`. Pass
+   * `exiting` if you call `process.exit` next, to release it at once.
    */
-  async stop(): Promise<void> {
+  async stop(options: { exiting?: boolean } = {}): Promise<void> {
+    // As a signal listener, this method gets the signal's name.
+    this.#isExiting ||= options?.exiting === true;
     this.#stopPulling();
     await this.#run?.catch(() => undefined);
     this.#onEnd();
@@ -159,10 +164,11 @@ export class Worker {
     });
     this.#puller.wake();
     await this.#changed.waitFor(() => signal.aborted);
+    for (const consumer of consumers) consumer.announceShutdown();
     await this.#changed.waitFor(() => !this.#runningCount && !this.#overdueCount, this.#drainTimeoutMs);
     for (const consumer of consumers) consumer.interrupt();
     await this.#changed.waitFor(() => !this.#runningCount, ABORT_WAIT_MS);
-    for (const consumer of consumers) consumer.close();
+    for (const consumer of consumers) consumer.close(this.#isExiting);
     await this.#changed.waitFor(() => !this.#requestsCount, SHUTDOWN_MS);
     if (this.#failure) throw this.#failure.error;
   }
@@ -174,7 +180,8 @@ export class Worker {
     consumer.state.window.recordJob(performance.now() - beganMs);
     this.#runningCount--;
     if (lease.handlerEnd) await this.#waitForOverdue(lease, settlement);
-    if (!lease.isReleased) consumer.finish(lease, settlement);
+    if (lease.isReleased) void lease.endDelay?.();
+    else consumer.finish(lease, settlement);
     this.#puller!.wake();
     if (!this.#runningCount) this.#changed.notify();
   }
