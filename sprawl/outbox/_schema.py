@@ -18,12 +18,12 @@ _TABLE: Final = """CREATE TABLE IF NOT EXISTS sprawl_outbox (
     payload {bytes} NOT NULL,
     content_type text,
     headers text,
-    ttl_s bigint,
+    ttl_s {integer},
     due_at text,
-    created_s double precision NOT NULL DEFAULT ({now_s}),
+    created_s {float} NOT NULL DEFAULT ({now_s}),
     attempt text,
     error text,
-    retry_s double precision
+    retry_s {float}
 )"""
 _INDEX: Final = """CREATE INDEX IF NOT EXISTS sprawl_outbox_held ON sprawl_outbox (topic, key)
     WHERE retry_s IS NOT NULL"""
@@ -40,6 +40,13 @@ def schema_statements(dialect: Dialect) -> tuple[str, ...]:
     if dialect == "sqlite":
         # Without AUTOINCREMENT, a new row could get the id of one that an operator has just seen.
         row_id = "integer PRIMARY KEY AUTOINCREMENT"
-        return _TABLE.format(id=row_id, bytes="blob", now_s=NOW_S[dialect]), _INDEX
+        table = _TABLE.format(
+            id=row_id, bytes="blob", integer="integer", float="real", now_s=NOW_S[dialect]
+        )
+        # Another program's value of the wrong type must fail in its INSERT, not in the relay.
+        return f"{table} STRICT", _INDEX
     row_id = "bigint GENERATED ALWAYS AS IDENTITY PRIMARY KEY"
-    return _TABLE.format(id=row_id, bytes="bytea", now_s=NOW_S[dialect]), _INDEX, *_NOTIFY
+    table = _TABLE.format(
+        id=row_id, bytes="bytea", integer="bigint", float="float8", now_s=NOW_S[dialect]
+    )
+    return table, _INDEX, *_NOTIFY

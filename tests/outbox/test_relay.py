@@ -1,5 +1,6 @@
 """The relay: order, repeated rows, rejected rows, the lock and its logs."""
 
+import sqlite3
 import time
 from contextlib import closing
 
@@ -10,6 +11,7 @@ from sprawl.client.sync import Client
 from sprawl.testing import Node
 from tests.outbox.application import Application, payloads, run_command, start_relay
 from tests.support.polling import until
+from tests.support.security.encryption import key_pair
 
 postgresql_only = pytest.mark.parametrize(
     "app", [pytest.param("postgresql", marks=pytest.mark.needs("postgresql"))], indirect=True
@@ -141,6 +143,23 @@ def test_a_cancelled_id_can_be_added_again(app, client, topic):
         app.wait_for_rows()
         assert client.cancel("trial-42", topic=topic)
     assert payloads(client, topic) == [b"same"] * 2
+
+
+@sqlite_only
+def test_encrypted_overdue_and_handwritten_rows(app, node, topic):
+    encryption = key_pair().encryption()
+    app.add(topic, "plaintext", at="2020-01-01T00:00:00Z", encryption=encryption)
+    assert b"plaintext" not in app.query("SELECT payload FROM sprawl_outbox")[0][0]
+    insert = f"INSERT INTO sprawl_outbox (job_id, topic, key, payload) VALUES ('own', '{topic}-2',"
+    with pytest.raises(sqlite3.IntegrityError):
+        app.query(f"{insert} 5, x'41')")
+    app.query(f"{insert} NULL, x'41')")
+    app.start_relay()
+    app.wait_for_rows()
+    with Client(node.url, encryption=encryption) as client:
+        assert payloads(client, topic) == [b"plaintext"]
+    with Client(node.url) as client:
+        assert payloads(client, f"{topic}-2") == [b"A"]
 
 
 def test_a_forbidden_topic_does_not_block_the_others(tmp_path):
