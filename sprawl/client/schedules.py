@@ -1,6 +1,7 @@
 """Schedule administration. Every request is idempotent and retried on failure."""
 
 import builtins
+import secrets
 from collections.abc import AsyncIterator, Mapping
 from datetime import tzinfo
 from typing import Any, Literal, TypedDict, Unpack
@@ -45,12 +46,13 @@ class ScheduleSummary(JsonRecord, frozen=True):
     """A schedule's times and progress.
 
     Attributes:
-        next_at: Time of the next occurrence.
+        next_at: Time of the next occurrence, or None while the schedule is paused.
         last_at: Time of the last published occurrence.
         published: Number of published occurrences.
         skipped: Number of missed occurrences that were not published.
         error: Why the next occurrence is not published.
         owner: The credential whose rights it has, or None if it was written without one.
+        paused: Whether it is paused.
     """
 
     name: str
@@ -65,6 +67,7 @@ class ScheduleSummary(JsonRecord, frozen=True):
     skipped: int = 0
     error: str | None = None
     owner: str | None = None
+    paused: bool = False
 
 
 class ScheduleDetails(ScheduleSummary, frozen=True):
@@ -75,6 +78,18 @@ class ScheduleDetails(ScheduleSummary, frozen=True):
     base64: str | None = None
     key: str | None = None
     headers: dict[str, str] = msgspec.field(default_factory=dict)
+
+
+class ScheduleRun(JsonRecord, frozen=True):
+    """The job that a manual run has published.
+
+    Attributes:
+        id: The job's idempotency key, which calls such as ``cancel`` accept.
+        topic: The schedule's topic.
+    """
+
+    id: str
+    topic: str
 
 
 class _Page(msgspec.Struct, frozen=True):
@@ -132,6 +147,50 @@ class Schedules:
             NotFound: The schedule does not exist.
         """
         return await self._caller.call_json("GET", _path(name), None, ScheduleDetails)
+
+    async def pause(self, name: str) -> ScheduleDetails:
+        """Stop a schedule until ``resume``. It stays paused after a ``put``.
+
+        Args:
+            name: Schedule name.
+
+        Returns:
+            The schedule's settings and progress.
+
+        Raises:
+            NotFound: The schedule does not exist.
+        """
+        return await self._caller.call_json("POST", f"{_path(name)}:pause", None, ScheduleDetails)
+
+    async def resume(self, name: str) -> ScheduleDetails:
+        """Continue a paused schedule. The occurrences of the pause are not published.
+
+        Args:
+            name: Schedule name.
+
+        Returns:
+            The schedule's settings and progress.
+
+        Raises:
+            NotFound: The schedule does not exist.
+        """
+        return await self._caller.call_json("POST", f"{_path(name)}:resume", None, ScheduleDetails)
+
+    async def run(self, name: str) -> ScheduleRun:
+        """Publish a schedule's message now, also if it is paused. Its next occurrence is unchanged.
+
+        Args:
+            name: Schedule name.
+
+        Returns:
+            The job's id and topic.
+
+        Raises:
+            NotFound: The schedule does not exist.
+        """
+        return await self._caller.call_json(
+            "POST", f"{_path(name)}:run", None, ScheduleRun, idempotency_key=secrets.token_hex(16)
+        )
 
     async def list(self, prefix: str = "") -> AsyncIterator[ScheduleSummary]:
         """List schedules, fetching pages as needed.

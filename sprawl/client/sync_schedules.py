@@ -14,5 +14,8 @@ class Schedules:
 
     put = blocking(AsyncSchedules.put)
     get = blocking(AsyncSchedules.get)
+    pause = blocking(AsyncSchedules.pause)
+    resume = blocking(AsyncSchedules.resume)
+    run = blocking(AsyncSchedules.run)
     list = blocking_iterator(AsyncSchedules.list)
     delete = blocking(AsyncSchedules.delete)

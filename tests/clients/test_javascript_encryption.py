@@ -78,6 +78,19 @@ def javascript(compiled_client, url, topic):
     return run
 
 
+def test_a_manual_run_publishes_the_encrypted_message(javascript, python, topic):
+    python.schedules().put(topic, topic=topic, cron="@yearly", data="secret")
+    paused, job, resumed = javascript("""
+        return [
+          await client.pauseSchedule(topic),
+          await client.runSchedule(topic),
+          await client.resumeSchedule(topic),
+        ];""")
+    assert (paused["paused"], resumed["paused"]) == (True, False)
+    (message,) = python.read(topic, follow=False)
+    assert (message.data, message.idempotency_key) == (b"secret", job["id"])
+
+
 def test_python_decrypts_every_publish_path(javascript, python, topic):
     javascript("""
         const messages = [{ data: "hé", key: "ключ" }, { json: [1], key: "" }, Buffer.of(0, 255), ""];

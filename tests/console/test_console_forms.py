@@ -168,6 +168,15 @@ def test_create_edit_and_delete_a_schedule(page, node, api):
     )
     assert page.texts("main img, main b") == []
 
+    page.click("Pause")
+    page.expect("Paused", ".badge")
+    page.click("Run now")
+    page.submit()
+    page.expect("Published job", ".notice")
+    assert api.ok("GET", "topics/reports")["messages"] == 1
+    page.click("Resume")
+    page.expect("Active", ".badge")
+
     page.click("Schedules")
     page.expect("0 9 * * mon-fri (Europe/Berlin)", "td")
     page.click("Create schedule")

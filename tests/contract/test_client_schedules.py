@@ -20,6 +20,9 @@ def test_schedules_are_created_listed_and_deleted(node):
         assert (message.data, client.explain(message.id).schedule) == (b"\xff", name)
         assert [(one.name, one.every_s) for one in schedules.list(name)] == [(name, 1)]
         assert schedules.get(name).owner is None
+        assert schedules.pause(name).paused and next(schedules.list(name)).next_at is None
+        assert client.explain(schedules.run(name).id, topic=name).schedule == name
+        assert schedules.resume(name).next_at
         schedules.delete(name)
         with pytest.raises(NotFound):
             schedules.get(name)

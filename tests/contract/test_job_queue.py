@@ -43,6 +43,7 @@ def broker(tmp_path_factory):
         jobs.count_unhandled_dead_letters,
         jobs.list_schedules,
         *running_jobs.SCENARIOS,
+        jobs.pause_and_run_a_schedule,
     ],
 )
 def test_scenario(broker, scenario):

@@ -21,13 +21,14 @@ HARMLESS_ROUTES = {
     # They add or restore something.
     *("publish", "publish_transaction", "put_reply", "create_ticket", "create_user"),
     *("import_users", "put_schedule", "undelete_topic", "redrive", "run_backup_step"),
+    "run_schedule",
     *("report_mirrors", "put_mirror_offsets", "fork_cloud_tier", "flush_cloud_tier"),
     *("forget_promotion", "update_copied_acls"),
     # A consumer handles its own messages.
     *("pull", "ack", "nack", "extend", "term", "receive_reply"),
     # They change only when or where messages are delivered.
     *("pause", "resume", "promote_message", "retry_messages", "cancel_redrive"),
-    *("rebalance", "drain_member", "decommission_member"),
+    *("rebalance", "drain_member", "decommission_member", "pause_schedule", "resume_schedule"),
     # It erases only what the topics' settings remove anyway.
     "start_compaction",
     # Its dry run checks the members instead.
@@ -45,7 +46,7 @@ HARMLESS_COMMANDS = {
     "key": "generate rotate show",
     "message": "explain get promote",
     "mirror": "copy-back forget plan run status verify",
-    "schedule": "create ls show",
+    "schedule": "create ls pause resume run show",
     "secure": "add-node init remove-node renew",
     "subscription": "ls messages pause resume retry show workers",
     "tier": "accept-empty-bucket compact fork move query restore status verify",

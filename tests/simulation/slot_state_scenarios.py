@@ -45,7 +45,8 @@ def _write_offset(deployment: Deployment, name: str) -> IsKept:
 def _write_schedule(deployment: Deployment, name: str) -> IsKept:
     path = f"/v1/schedules/{name}"
     deployment.call("PUT", path, {"topic": name, "every_s": 86_400})
-    return lambda: deployment.request("GET", path).is_success
+    deployment.call("POST", f"{path}:pause", {})
+    return lambda: deployment.request("GET", path).json().get("paused") is True
 
 
 def _write_reply(deployment: Deployment, name: str) -> IsKept:

@@ -17,6 +17,8 @@ import { prepareCall } from "./raw-call.js";
 import { Reader } from "./reader.js";
 import type { ReadOptions } from "./reader.js";
 import { newReplyAddress, receiveReply, REPLY_HEADER } from "./replies.js";
+import { changeSchedule, runSchedule } from "./schedules.js";
+import type { ScheduleInfo, ScheduleRun } from "./schedules.js";
 import { TokenSource } from "./token.js";
 import type { Token } from "./token.js";
 import { runTransaction } from "./transaction.js";
@@ -204,6 +206,21 @@ export class Client {
   /** Lists a subscription's workers and the jobs that they hold. */
   async listWorkers(subscription: string): Promise<WorkerList> {
     return listWorkers(this.#caller, subscription);
+  }
+
+  /** Stops a schedule until it is resumed. */
+  async pauseSchedule(name: string): Promise<ScheduleInfo> {
+    return changeSchedule(this.#caller, name, "pause");
+  }
+
+  /** Continues a paused schedule. The occurrences of the pause are not published. */
+  async resumeSchedule(name: string): Promise<ScheduleInfo> {
+    return changeSchedule(this.#caller, name, "resume");
+  }
+
+  /** Publishes a schedule's message now, also if it is paused. */
+  async runSchedule(name: string): Promise<ScheduleRun> {
+    return runSchedule(this.#caller, name);
   }
 
   /**

@@ -12,6 +12,7 @@ export type { Producer, ProducerOptions } from "./producer.js";
 export type { MessageOptions, Outgoing, Publishable, PublishOptions, Receipt } from "./publisher.js";
 export type { Reader, ReadOptions } from "./reader.js";
 export type { StopReason } from "./stopping.js";
+export type { ScheduleInfo, ScheduleRun } from "./schedules.js";
 export type { SubscriptionSettings } from "./subscriptions.js";
 export type { Token } from "./token.js";
 export type { Transaction, TransactionOptions } from "./transaction.js";

@@ -9,7 +9,9 @@ const PUBLISH = /^POST \/v1\/(transactions|topics\/.+\/messages)$/;
 const LEGACY_PUBLISH = /^POST \/publish$/;
 const REPLY = /^PUT \/v1\/topics\/.+\/replies\//;
 const SCHEDULE = /^PUT \/v1\/schedules\//;
+const SCHEDULE_RUN = /^POST \/v1\/schedules\/[^/]+:run$/;
 const IDEMPOTENT = [
+  /^POST \/v1\/schedules\/[^/]+:(pause|resume)$/,
   /^(GET|HEAD|OPTIONS|PUT|PATCH|DELETE) /,
   /^POST \/v1\/subscriptions\/[^/]+:(ack|nack|extend|term|pause|resume)$/,
   /^POST \/v1\/messages\/.+:(cancel|promote)$/,
@@ -34,6 +36,7 @@ export async function prepareCall(
     if (SCHEDULE.test(route)) return { body: await encryptSchedule(encryption, body) };
   }
   if (PUBLISH.test(route)) return { body, headers: { "Idempotency-Key": randomHex(16) }, isPublish: true };
+  if (SCHEDULE_RUN.test(route)) return { body, headers: { "Idempotency-Key": randomHex(16) }, isIdempotent: true };
   if (!LEGACY_PUBLISH.test(route)) return { body, isIdempotent: IDEMPOTENT.some((one) => one.test(route)) };
   // This route deduplicates by the id in the body.
   const message = JSON.parse(JSON.stringify(body ?? null)) as { id?: unknown } | null;

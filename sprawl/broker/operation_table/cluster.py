@@ -7,6 +7,7 @@ from msgspec.structs import replace
 
 from sprawl.broker.operation_table.row import Audit, Execution, Row
 from sprawl.broker.operations.requests import groups, monitoring, schedules, users
+from sprawl.broker.operations.requests.base import Caller
 from sprawl.broker.operations.routing import BY_SLOT, COORDINATOR, Route
 from sprawl.delivery.groups.configs import GroupConfig
 from sprawl.delivery.groups.names import group_subscription_name, slot_of_group
@@ -103,6 +104,29 @@ ROWS: Final[tuple[Row[Any], ...]] = (
         schedules.DeleteSchedule,
         handler=lambda it, op: it.broker.admin.schedules.serve_delete(op.name, it.principal),
         audit=Audit("delete_schedule", "DELETE", _SCHEDULE_PATH),
+    ),
+    _schedule_change(
+        schedules.PauseSchedule,
+        handler=lambda it, op: it.broker.admin.schedules.serve_pause(
+            op.name, it.principal, is_paused=True
+        ),
+        audit=Audit("pause_schedule", "POST", f"{_SCHEDULE_PATH}:pause"),
+    ),
+    _schedule_change(
+        schedules.ResumeSchedule,
+        handler=lambda it, op: it.broker.admin.schedules.serve_pause(
+            op.name, it.principal, is_paused=False
+        ),
+        audit=Audit("resume_schedule", "POST", f"{_SCHEDULE_PATH}:resume"),
+    ),
+    Row(
+        schedules.RunSchedule,
+        None,
+        lambda it, op: it.broker.admin.schedules.run_now(
+            it.caller or Caller(None, ""), op.name, op.request_id
+        ),
+        permission="publish",
+        audit=Audit("run_schedule", "POST", f"{_SCHEDULE_PATH}:run"),
     ),
     _schedule(
         schedules.DescribeSchedule,

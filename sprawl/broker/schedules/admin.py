@@ -1,4 +1,4 @@
-"""Create, describe, list and delete schedules, on the leader of each name's slot.
+"""Create, describe, list, pause, run and delete schedules, on the leader of each name's slot.
 
 A schedule belongs to the credential that created it. An admin that writes it takes it over only if
 that credential may not publish it. Others see it only if they may read its topic, because it
@@ -15,6 +15,7 @@ from msgspec.structs import replace
 
 from sprawl import jobs
 from sprawl._native import Engine
+from sprawl.broker.messages.publish import publish
 from sprawl.broker.node_view import NodeView
 from sprawl.broker.operations.requests.base import Caller
 from sprawl.broker.operations.requests.schedules import (
@@ -23,14 +24,17 @@ from sprawl.broker.operations.requests.schedules import (
     PutSchedule,
     ScheduleStatus,
 )
+from sprawl.broker.operations.requests.topics import DescribeTopic
 from sprawl.broker.operations.router import OperationRouter
 from sprawl.broker.schedules.message import (
     NAME_HEADER,
     TIME_HEADER,
+    manual_run_id,
     message_headers,
     schedule_clock_s,
+    schedule_record,
 )
-from sprawl.broker.schedules.quotas import check_schedule_quotas
+from sprawl.broker.schedules.quotas import ManualRunQuota, check_schedule_quotas
 from sprawl.broker.topics.names import check_topic_name
 from sprawl.client.codec import headers_of
 from sprawl.delivery.schedules.config import ScheduleConfig
@@ -81,6 +85,7 @@ class ScheduleAdmin:
         self._delivery: Final = state.subscriptions
         self._table: Final = state.schedules
         self._wait_durable: Final = wait_durable
+        self._run_quota: Final = ManualRunQuota()
 
     async def put(
         self, caller: Caller, name: str, config: ScheduleConfig
@@ -134,14 +139,44 @@ class ScheduleAdmin:
                     retry_after_s=1,
                 )
 
-    async def check_delete(self, caller: Caller, name: str) -> None:
-        """Raise the error that deleting a schedule would, and change nothing."""
-        await self._router.run(DescribeSchedule(name), caller)
+    async def describe_own(self, caller: Caller, name: str) -> ScheduleStatus:
+        """Return a schedule, or raise the error that changing it would."""
+        status = await self._router.run(DescribeSchedule(name), caller)
         if (principal := caller.principal) is None or principal.admin:
-            return
+            return status
         own = await self.find(author=principal.name, prefix=name)
         if not (rights.may_publish_any(principal) and any(one.name == name for one in own)):
             raise _not_author_error(principal, name)
+        return status
+
+    async def run_now(self, caller: Caller, name: str, request_id: str) -> tuple[str, str]:
+        """Publish a schedule's message with the caller's rights. The schedule does not change."""
+        config, principal = (await self.describe_own(caller, name)).config, caller.principal
+        rights.require_publish(principal, config.topic)
+        if not rights.may_auto_create(principal, config.topic):
+            # This raises NotFound, where the publish would create the topic.
+            await self._router.run(DescribeTopic(config.topic))
+        if principal is not None:
+            self._run_quota.charge(principal, config, asyncio.get_running_loop().time())
+        job_id = manual_run_id(name, "" if principal is None else principal.name, request_id)
+        record = schedule_record(name, config, int(schedule_clock_s(self._node_view)), job_id)
+        try:
+            await publish(self._router, record, self._node_view.now_ns())
+        except SprawlError as error:
+            # A conflict means that an earlier try has published it, with another time.
+            if error.code != "idempotency_conflict":
+                raise
+        return job_id, config.topic
+
+    async def serve_pause(
+        self, name: str, principal: Principal | None, *, is_paused: bool
+    ) -> ScheduleStatus:
+        """Durably pause or resume one of the caller's schedules."""
+        _require_author(principal, schedule := self._find_local(name))
+        now_s = int(schedule_clock_s(self._node_view))
+        schedule = self._table.set_paused(schedule, is_paused, now_s)
+        await self._wait_durable()
+        return _status(schedule)
 
     def serve_describe(self, name: str, principal: Principal | None) -> ScheduleStatus:
         """Return a schedule that the caller may see."""
@@ -294,6 +329,7 @@ def _status(schedule: Schedule) -> ScheduleStatus:
         schedule.error,
         definition.author_name,
         definition.is_revoked,
+        definition.is_paused,
     )
 
 

@@ -6,6 +6,7 @@ from typing import Final
 
 from sprawl.broker.messages.publish import Record
 from sprawl.broker.node_view import NodeView
+from sprawl.delivery.schedules.config import ScheduleConfig
 from sprawl.delivery.schedules.table import ScheduleDefinition
 from sprawl.system.clock import SECOND_NS
 
@@ -33,14 +34,24 @@ def message_headers(name: str, headers: dict[str, str], time_s: int) -> dict[str
 
 def occurrence_record(definition: ScheduleDefinition, time_s: int) -> Record:
     """Build the record of the occurrence at ``time_s``. Every node builds the same one."""
-    config = definition.config
-    headers = message_headers(definition.name, config.headers, time_s)
+    # The secret keeps another publisher to the topic from using the key first.
+    job_id = blake2b(b"%d" % time_s, key=definition.secret, digest_size=16).hexdigest()
+    return schedule_record(definition.name, definition.config, time_s, job_id)
+
+
+def manual_run_id(name: str, user: str, request_id: str) -> str:
+    """Return the idempotency key of a manual run, which is the same for a retry of its request."""
+    return blake2b(f"{name}\0{user}\0{request_id}".encode(), digest_size=16).hexdigest()
+
+
+def schedule_record(name: str, config: ScheduleConfig, time_s: int, job_id: str) -> Record:
+    """Build a schedule's message, with ``time_s`` in its headers."""
+    headers = message_headers(name, config.headers, time_s)
     return Record(
         config.topic,
         None if config.key is None else config.key.encode(),
         config.value,
-        [(name.encode(), value.encode()) for name, value in headers.items()],
+        [(header.encode(), value.encode()) for header, value in headers.items()],
         content_type="application/json" if config.value_field == "json" else None,
-        # The secret keeps another publisher to the topic from using the key first.
-        idempotency_key=blake2b(b"%d" % time_s, key=definition.secret, digest_size=16).hexdigest(),
+        idempotency_key=job_id,
     )

@@ -114,7 +114,7 @@ class ScheduleOwners:
 
     def _update_error(self, schedule: Schedule) -> None:
         owner = owner_rights(self.rules, schedule.definition)
-        if schedule.progress.next_s is None:
+        if schedule.progress.next_s is None or schedule.definition.is_paused:
             return
         if not rights.may_publish(owner, schedule.definition.config.topic):
             schedule.error = OWNER_ERROR

@@ -101,7 +101,9 @@ class SchedulePublisher:
         schedule.is_resolved.set()
 
     async def _publish_occurrences(self, schedule: Schedule) -> None:
-        while (next_s := schedule.progress.next_s) is not None:
+        while (
+            not schedule.definition.is_paused and (next_s := schedule.progress.next_s) is not None
+        ):
             now_s = schedule_clock_s(self._node_view)
             pause_s = min(next_s - now_s, _SLEEP_S_MAX)
             if pause_s <= 0:

@@ -4,7 +4,7 @@ The limits apply when a schedule is written, so that a quota never delays an occ
 """
 
 from collections.abc import Sequence
-from math import fsum
+from math import ceil, fsum
 from typing import Final
 
 from sprawl.delivery.schedules.config import ScheduleConfig
@@ -43,6 +43,28 @@ def check_schedule_quotas(
                 f"{author.name!r} would have {new:.10g} {unit} on this node, but its limit is "
                 f"{limit}; delete or reduce one of its schedules"
             )
+
+
+class ManualRunQuota:
+    """Limits the bytes of a credential's manual runs, whose requests are too small to count."""
+
+    def __init__(self) -> None:
+        # The time at which each credential's earlier runs are paid off.
+        self._paid_at_s: dict[str, float] = {}
+
+    def charge(self, caller: Principal, config: ScheduleConfig, now_s: float) -> None:
+        """Count a run. Raises RateLimited if earlier ones exceed a burst of one second."""
+        if not (limit := caller.quotas.publish_bytes_per_s):
+            return
+        self._paid_at_s = {name: at_s for name, at_s in self._paid_at_s.items() if at_s > now_s}
+        paid_at_s = self._paid_at_s.get(caller.name, now_s)
+        if (wait_s := paid_at_s - now_s - 1) > 0:
+            raise RateLimited(
+                f"the manual runs of {caller.name!r} exceed its quota of {limit} published bytes "
+                "per second",
+                retry_after_s=ceil(wait_s),
+            )
+        self._paid_at_s[caller.name] = paid_at_s + _size(config) / limit
 
 
 def largest_author(table: ScheduleTable, rules: RuleAuthenticator | None) -> Usage:

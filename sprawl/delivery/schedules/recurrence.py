@@ -18,6 +18,7 @@ from typing import Final
 from zoneinfo import ZoneInfo
 
 from cronsim import CronSim, CronSimError
+from msgspec.structs import replace
 
 from sprawl.delivery.schedules.config import ScheduleConfig, ScheduleProgress
 from sprawl.errors import InvalidRequest, NotAvailable
@@ -107,6 +108,16 @@ def skip_missed(config: ScheduleConfig, progress: ScheduleProgress, now_s: int) 
             break
         next_s, skipped = following_s, skipped + 1
     return ScheduleProgress(next_s, progress.last_s, progress.published, skipped)
+
+
+def resumed_progress(
+    config: ScheduleConfig, progress: ScheduleProgress, now_s: int
+) -> ScheduleProgress:
+    """Advance past every occurrence up to ``now_s``, without counting it. An interval keeps its phase."""
+    if (next_s := progress.next_s) is None or next_s > now_s:
+        return progress
+    last_due_s = now_s - (now_s - next_s) % config.every_s if config.every_s else now_s
+    return replace(progress, next_s=occurrence_after(config, last_due_s))
 
 
 def _cron_occurrence_after(cron: str, zone: ZoneInfo, time_s: int) -> int | None:

@@ -16,7 +16,7 @@ from msgspec import Struct, json
 from msgspec.structs import replace
 
 from sprawl.delivery.schedules.config import ScheduleConfig, ScheduleProgress
-from sprawl.delivery.schedules.recurrence import occurrence_after
+from sprawl.delivery.schedules.recurrence import occurrence_after, resumed_progress
 from sprawl.delivery.state.decoding import DECODE_ERRORS, log_invalid_record
 from sprawl.delivery.state.records import Records, slot_of_subscription
 from sprawl.limits import SCHEDULES_MAX
@@ -37,7 +37,8 @@ class ScheduleDefinition(Struct, frozen=True, omit_defaults=True):
 
     ``secret`` stays the same when the schedule is replaced. ``author`` names the credential whose
     rights it has, and is empty if authentication was off. The JWT fields are from its principal.
-    For a token of the auth file, ``jwt_claims`` has the id of its line instead.
+    For a token of the auth file, ``jwt_claims`` has the id of its line instead. ``is_paused`` needs
+    ``Feature.JOB_LIFECYCLE``, because 0.6.0 would ignore it.
     """
 
     name: str
@@ -46,6 +47,7 @@ class ScheduleDefinition(Struct, frozen=True, omit_defaults=True):
     config: ScheduleConfig
     jwt_conditions: tuple[str, ...] | None = None
     jwt_claims: ClaimValues = ()
+    is_paused: bool = False
 
     @property
     def owner(self) -> Owner:
@@ -125,7 +127,7 @@ class ScheduleTable:
     ) -> Schedule:
         """Create or replace a schedule. It keeps its next occurrence unless its times change.
 
-        Raises RateLimited at the limit on schedules.
+        A paused schedule stays paused. Raises RateLimited at the limit on schedules.
         """
         if (known := self.by_name.get(name)) is None:
             self.shares.require(owner_of(author, config.topic), len(self.by_name))
@@ -151,6 +153,16 @@ class ScheduleTable:
         if known is None or progress != known.progress:
             schedule.is_resolved.set()
         return schedule
+
+    def set_paused(self, schedule: Schedule, is_paused: bool, now_s: int) -> Schedule:
+        """Pause a schedule, or resume it with its first occurrence after ``now_s``."""
+        if schedule.definition.is_paused == is_paused:
+            return schedule
+        definition, progress = replace(schedule.definition, is_paused=is_paused), schedule.progress
+        if not is_paused:
+            progress = resumed_progress(definition.config, progress, now_s)
+        self._write(definition.name, json.encode(definition), json.encode(progress))
+        return self._add(definition, progress)
 
     def revoke_author(self, schedule: Schedule) -> None:
         """Keep a schedule from getting the rights of a later credential with its author's name."""

@@ -44,6 +44,7 @@ class ScheduleSummary(TypedDict):
     timezone: NotRequired[str]
     every_s: NotRequired[Count]
     missed: MissedPolicy
+    paused: bool
     next_at: Time | None
     last_at: Time | None
     published: Count
@@ -59,6 +60,13 @@ class Schedule(ScheduleSummary):
     base64: NotRequired[str]
     key: NotRequired[str]
     headers: dict[str, str]
+
+
+class ScheduleRun(TypedDict):
+    """The job that a manual run has published. `id` is its idempotency key."""
+
+    id: str
+    topic: TopicName
 
 
 class SchedulePage(TypedDict):

@@ -1,5 +1,6 @@
 """Handlers for ``/v1/schedules``. Any node serves them, through operations on the slot leaders."""
 
+import secrets
 from base64 import b64decode, b64encode
 from codecs import BOM_UTF8
 
@@ -12,9 +13,13 @@ from sprawl.broker.effects.schedules import preview_schedule_delete
 from sprawl.broker.operations.requests.schedules import (
     DeleteSchedule,
     DescribeSchedule,
+    PauseSchedule,
+    ResumeSchedule,
+    RunSchedule,
     ScheduleStatus,
 )
 from sprawl.broker.schedules.message import format_occurrence
+from sprawl.common.features import Feature, require_feature
 from sprawl.delivery.schedules.config import ScheduleConfig, ValueField
 from sprawl.delivery.schedules.recurrence import find_timezone
 from sprawl.delivery.state.config import check_name
@@ -47,10 +52,32 @@ async def delete(call: Call) -> Response:
     name, caller = _name(call), call.caller
     effects = await preview_schedule_delete(call.broker, name)
     if is_dry_run(call):
-        await call.broker.admin.schedules.check_delete(caller, name)
+        await call.broker.admin.schedules.describe_own(caller, name)
     else:
         await call.broker.operations.run(DeleteSchedule(name), caller)
     return effects_response(call, effects, status=204)
+
+
+async def pause(call: Call) -> Response:
+    """Stop a schedule until it is resumed."""
+    return await _change_state(call, PauseSchedule(_name(call)))
+
+
+async def resume(call: Call) -> Response:
+    """Continue a paused schedule with its next occurrence."""
+    return await _change_state(call, ResumeSchedule(_name(call)))
+
+
+async def _change_state(call: Call, request: PauseSchedule | ResumeSchedule) -> Response:
+    require_feature(call.view.cluster, Feature.JOB_LIFECYCLE, "pausing or resuming a schedule")
+    return json_response(_details(await call.broker.operations.run(request, call.caller)))
+
+
+async def run(call: Call) -> Response:
+    """Publish a schedule's message now."""
+    request_id = call.headers.get("idempotency-key") or secrets.token_hex(16)
+    job_id, topic = await call.run(RunSchedule(_name(call), request_id))
+    return json_response({"id": job_id, "topic": topic})
 
 
 async def page(call: Call) -> Response:
@@ -114,6 +141,7 @@ def _read_value(request: ScheduleRequest, body: bytes) -> tuple[bytes, ValueFiel
 
 def _summary(status: ScheduleStatus) -> dict[str, object]:
     config, progress = status.config, status.progress
+    next_s = None if status.is_paused else progress.next_s
     cron = {"cron": config.cron, "timezone": config.timezone}
     return {
         "name": status.name,
@@ -121,7 +149,8 @@ def _summary(status: ScheduleStatus) -> dict[str, object]:
         "owner": status.author or None,
         **({"every_s": config.every_s} if config.every_s else cron),
         "missed": config.missed,
-        "next_at": None if progress.next_s is None else format_occurrence(progress.next_s),
+        "paused": status.is_paused,
+        "next_at": None if next_s is None else format_occurrence(next_s),
         "last_at": None if progress.last_s is None else format_occurrence(progress.last_s),
         "published": progress.published,
         "skipped": progress.skipped,

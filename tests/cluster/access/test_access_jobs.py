@@ -63,6 +63,10 @@ def test_a_schedule_belongs_to_its_author(secured):
     assert secured.call("producer", "PUT", path, json=forbidden).status_code == 403
     assert secured.call("app", "PUT", path, json=body).status_code == 403
     assert secured.call("app", "DELETE", path).status_code == 403
+    for verb in ("pause", "run", "resume"):
+        for role in ("app", "consumer", "outsider"):
+            assert secured.call(role, "POST", f"{path}:{verb}").status_code == 403
+        secured.ok("producer", "POST", f"{path}:{verb}")
     for role, may_see in {"producer": 1, "consumer": 1, "observer": 0, "outsider": 0}.items():
         assert secured.call(role, "GET", path).status_code == (200 if may_see else 403)
         assert len(secured.ok(role, "GET", "/v1/schedules?prefix=own")["schedules"]) == may_see
@@ -79,6 +83,7 @@ def test_a_schedule_must_fit_the_quota_of_its_author(secured):
     rejected = secured.call("scheduler", "PUT", path, json=body | {"every_s": 1})
     assert (rejected.status_code, "6000 scheduled bytes per" in rejected.text) == (429, True)
     secured.ok("scheduler", "PUT", path, json=body | {"every_s": 60})
+    assert 429 in {secured.call("scheduler", "POST", f"{path}:run").status_code for _ in range(8)}
     secured.ok("scheduler", "DELETE", path)
 
 

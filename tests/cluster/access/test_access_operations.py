@@ -393,6 +393,16 @@ def cases(topic_id, message_id):
         "show schedule": Case(
             [schedules.DescribeSchedule("daily")], {"http": http("GET", schedule)}, "creator reader"
         ),
+        **{
+            f"{verb} schedule": Case(
+                [request], {"http": http("POST", f"{schedule}:{verb}")}, "creator"
+            )
+            for verb, request in {
+                "pause": schedules.PauseSchedule("daily"),
+                "resume": schedules.ResumeSchedule("daily"),
+            }.items()
+        },
+        "run schedule": Case([], {"http": http("POST", f"{schedule}:run")}, "creator"),
         "delete schedule": Case(
             [schedules.DeleteSchedule("daily")],
             {"http": http("DELETE", schedule)},
@@ -487,6 +497,7 @@ def test_every_operation_has_a_case_or_needs_an_admin():
     covered = {type(one) for case in CASES.values() for one in case.operations}
     # Only HTTP can send these, and the cases that change messages use their routes.
     covered |= {CancelMessage, PromoteMessage}
+    covered.add(schedules.RunSchedule)  # Only HTTP can send it, as "run schedule" does.
     covered.add(ListLeaderMoves)  # `test_access_routes` checks the right of its endpoint.
     everything = dict.fromkeys(("publish", "read", "manage"), (">",))
     caller = Caller(Principal("app", monitor=True, subscriptions=("*",), **everything), "")

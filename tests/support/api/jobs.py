@@ -210,3 +210,39 @@ def list_schedules(node, name):
     assert [one["name"] for one in listed] == names
     assert listed[0]["timezone"] == "Asia/Tokyo"
     assert listed[0]["next_at"].endswith("-12-31T15:00:00Z")
+
+
+def pause_and_run_a_schedule(node, name):
+    path, body = f"schedules/{name}", {"topic": name, "payload": "tick", "every_s": 1}
+    call(node, "PUT", path, **body, missed="all")
+    until(lambda: occurrences(node, name))
+    for _ in range(2):
+        paused = call(node, "POST", f"{path}:pause").json()
+        assert (paused["paused"], paused["next_at"]) == (True, None)
+    paused_s = time.time()
+    assert call(node, "PUT", path, **body | {"payload": "new"}, missed="all").json()["paused"]
+
+    def run():
+        url, headers = f"{node.url}/v1/{path}:run", {"Idempotency-Key": "once"}
+        return httpx.post(url, headers=headers, timeout=60).raise_for_status().json()
+
+    job = run()
+    time.sleep(2)  # Two occurrences pass, and the retry gets another time.
+    assert run() == job and job["topic"] == name
+    message = ask(node, f"/v1/messages/{job['id']}")
+    assert (message["payload"], message["headers"]["schedule-name"]) == ("new", name)
+    stored = ask(node, f"/v1/topics/{name}/messages?from=earliest")["messages"]
+    assert [one["payload"] for one in stored].count("new") == 1
+    assert ask(node, f"/v1/{path}")["published"] == paused["published"]
+
+    resumed_s = time.time()
+    assert not call(node, "POST", f"{path}:resume").json()["paused"]
+    until(lambda: max(occurrences(node, name)) > resumed_s)
+    assert ask(node, f"/v1/{path}")["skipped"] == 0
+    call(node, "DELETE", path)
+    manual_s = datetime.fromisoformat(message["headers"]["schedule-time"]).timestamp()
+    times = occurrences(node, name)
+    times.remove(manual_s)
+    assert not [one for one in times if paused_s < one <= resumed_s]
+    for verb in ("pause", "resume", "run"):
+        assert httpx.post(f"{node.url}/v1/{path}:{verb}").json()["code"] == "schedule_not_found"

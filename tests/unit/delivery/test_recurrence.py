@@ -10,7 +10,7 @@ import pytest
 
 from sprawl.delivery.schedules import recurrence
 from sprawl.delivery.schedules.config import ScheduleConfig, ScheduleProgress
-from sprawl.delivery.schedules.recurrence import occurrence_after, skip_missed
+from sprawl.delivery.schedules.recurrence import occurrence_after, resumed_progress, skip_missed
 from sprawl.delivery.schedules.table import ScheduleTable
 from sprawl.errors import InvalidRequest, NotAvailable
 from tests.models.cron import DAY_S, distinct_transitions, occurrences
@@ -147,3 +147,18 @@ def test_an_invalid_record_does_not_keep_other_schedules_from_loading(caplog):
     table.load(records.write_all.call_args.args[0], found)
     assert list(table.by_name) == ["valid"]
     assert "invalid schedule record" in caplog.text
+
+
+@pytest.mark.parametrize(
+    ("times", "now_s", "next_s"),
+    [
+        ({"every_s": 100}, 59, 60),
+        ({"every_s": 100}, 60, 160),
+        ({"every_s": 100}, 1_059, 1_060),
+        ({"cron": "* * * * *"}, 600, 660),
+    ],
+)
+def test_resuming_continues_after_now_and_counts_nothing(times, now_s, next_s):
+    config = ScheduleConfig("jobs", missed="all", **times)
+    resumed = resumed_progress(config, ScheduleProgress(60, 0, 1, 2), now_s)
+    assert resumed == ScheduleProgress(next_s, 0, 1, 2)

@@ -21,6 +21,7 @@ class ScheduleStatus(Struct, array_like=True, frozen=True):
     error: str | None = None
     author: str = ""
     is_revoked: bool = False
+    is_paused: bool = False
 
 
 class PutSchedule(Operation[tuple[ScheduleStatus, bool]], tag=13, frozen=True):
@@ -40,6 +41,25 @@ class DeleteSchedule(Operation[None], tag=15, frozen=True):
     """Delete a schedule."""
 
     name: str
+
+
+class PauseSchedule(Operation[ScheduleStatus], tag=190, frozen=True):
+    """Stop a schedule until it is resumed. Needs ``Feature.JOB_LIFECYCLE``."""
+
+    name: str
+
+
+class ResumeSchedule(Operation[ScheduleStatus], tag=191, frozen=True):
+    """Continue a paused schedule. Needs ``Feature.JOB_LIFECYCLE``."""
+
+    name: str
+
+
+class RunSchedule(Operation[tuple[str, str]], frozen=True):
+    """Publish a schedule's message now, once per ``request_id``. Return the job's id and topic."""
+
+    name: str
+    request_id: str
 
 
 class ListSchedules(Operation[list[ScheduleStatus]], tag=16, frozen=True, omit_defaults=True):

@@ -105,6 +105,36 @@ async def show(client: Client, name: str, output: str) -> None:
     _print_schedule(await client.get(_path(name)), output)
 
 
+@schedule.command("pause")
+@click.argument("name")
+@with_client
+@output_option
+async def pause(client: Client, name: str, output: str) -> None:
+    """Stop a schedule until it is resumed."""
+    await client.schedules().pause(name)
+    out.rows([{"schedule": name, "status": "paused"}], output)
+
+
+@schedule.command("resume")
+@click.argument("name")
+@with_client
+@output_option
+async def resume(client: Client, name: str, output: str) -> None:
+    """Continue a paused schedule. The occurrences of the pause are not published."""
+    next_at = (await client.schedules().resume(name)).next_at
+    out.rows([{"schedule": name, "status": "resumed", "next_at": next_at}], output)
+
+
+@schedule.command("run")
+@click.argument("name")
+@with_client
+@output_option
+async def run(client: Client, name: str, output: str) -> None:
+    """Publish a schedule's message now, also if it is paused."""
+    job = await client.schedules().run(name)
+    out.rows([{"schedule": name, "topic": job.topic, "id": job.id}], output)
+
+
 @schedule.command("delete")
 @click.argument("name")
 @yes_options
@@ -148,6 +178,8 @@ def _table_row(found: dict[str, object]) -> dict[str, object]:
     cron = found.get("cron")
     times = f"{cron} ({found['timezone']})" if cron else f"every {found['every_s']}s"
     progress = {field: found.get(field) for field in ("next_at", "last_at", "owner", "error")}
+    if found.get("paused"):
+        progress["next_at"] = "paused"
     return {"name": found["name"], "topic": found["topic"], "schedule": times, **progress}
 
 

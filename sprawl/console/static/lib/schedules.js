@@ -16,6 +16,7 @@ import { formatDuration } from "./units.js";
  * @property {string} [timezone]
  * @property {number} [every_s]
  * @property {string} missed
+ * @property {boolean} paused
  * @property {string | null} next_at
  * @property {string | null} last_at
  * @property {number} published

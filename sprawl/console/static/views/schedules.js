@@ -1,15 +1,15 @@
 // @ts-check
 // The list of schedules, and the page of one schedule.
 import { DialogButton } from "../components/dialog.js";
-import { Badge, Empty, Loaded, Notice } from "../components/feedback.js";
+import { Badge, Empty, Failure, Loaded, Notice } from "../components/feedback.js";
 import { Search } from "../components/form.js";
 import { Card, Header, Stats } from "../components/page.js";
 import { SettingsList } from "../components/settings-form.js";
 import { SortedTable } from "../components/sorted-table.js";
-import { list, request } from "../lib/api.js";
+import { list, post, request } from "../lib/api.js";
 import { NONE, ago, count, duration, time } from "../lib/format.js";
-import { html } from "../lib/preact.js";
-import { POLL_MS, useResource } from "../lib/resource.js";
+import { html, useState } from "../lib/preact.js";
+import { POLL_MS, useAction, useResource } from "../lib/resource.js";
 import { useRights } from "../lib/rights.js";
 import { link, navigate } from "../lib/router.js";
 import { describeRecurrence, loadSchedule, schedulePath } from "../lib/schedules.js";
@@ -30,7 +30,10 @@ function timeUntilNext({ next_at }) {
 }
 
 /** @type {(schedule: ScheduleSummary) => unknown} */
-const stateBadge = ({ error }) => html`<${Badge} tone=${error ? "bad" : "good"}>${error ? "Failing" : "Active"}<//>`;
+function stateBadge({ error, paused }) {
+  if (paused) return html`<${Badge} tone="warn">Paused<//>`;
+  return html`<${Badge} tone=${error ? "bad" : "good"}>${error ? "Failing" : "Active"}<//>`;
+}
 
 /** @type {Column<ScheduleSummary>[]} */
 const COLUMNS = [
@@ -88,14 +91,23 @@ export function SchedulePage({ name }) {
   const { data: schedule, reload } = resource;
   const { admin, caller, publish } = useRights();
   const remove = () => request("DELETE", schedulePath(name)).then(() => navigate(link("schedules")));
+  const toggle = useAction(() => post(`${schedulePath(name)}:${schedule?.paused ? "resume" : "pause"}`).then(reload));
+  const [runId, setRunId] = useState("");
+  const run = async () => setRunId((await post(`${schedulePath(name)}:run`)).id);
   return html`
     <${Header} section="schedules" title=${name} badge=${schedule && stateBadge(schedule)}>
       ${schedule && (admin || (schedule.owner === caller.name && publish(schedule.topic))) && html`
         <${EditSchedule} schedule=${schedule} reload=${reload} />
+        <button onClick=${toggle.run}>${schedule.paused ? "Resume" : "Pause"}</button>
+        <${DialogButton} label="Run now" title="Run schedule" action=${run}>
+          <p>This publishes the schedule's message to ${schedule.topic} once. The next occurrence does not change.</p>
+        <//>
         <${DialogButton} danger label="Delete" title="Delete schedule" confirmName=${name} action=${remove}
           preview=${() => [{ method: "DELETE", path: schedulePath(name) }]}>
           <p>This stops the schedule. The topic keeps the messages that it has published.</p>
         <//>`}
     <//>
+    <${Failure} error=${toggle.error} />
+    ${runId && html`<${Notice}>Published job <code>${runId}</code>.<//>`}
     <${Loaded} resource=${resource}>${details}<//>`;
 }
