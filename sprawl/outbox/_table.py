@@ -19,7 +19,7 @@ _LISTED_ERRORS_MAX: Final = 100
 
 
 class Attempt(Struct, frozen=True):
-    """What a later relay needs to find out whether a publish has stored a row.
+    """The position of a publish, with which a later relay checks whether it stored a row.
 
     If it has, the message is in ``partition`` at ``offset`` or above. ``topic_id`` is empty if the
     topic did not exist. ``window_s`` is how long the topic then remembered idempotency keys.
