@@ -3873,7 +3873,7 @@ def acl_verdict(
 def acls_name_topic(indexes: Sequence[AclIndex], topic: str, operation: int) -> bool:
     """Return True if a binding with exactly this name allows the operation."""
 
-def has_dead_letter_suffix(name: str) -> bool:
+def has_outcome_suffix(name: str) -> bool:
     """Return True if a name or pattern ends in ``.dead``, also before a restore renamed it."""
 
 def acls_allow_any(indexes: Sequence[AclIndex], resource_type: int, operation: int) -> bool:

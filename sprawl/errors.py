@@ -91,6 +91,7 @@ _RECORDS: Final = (
     Record("subscription_conflict", 409, False, "Subscription configuration conflict"),
     Record("user_conflict", 409, False, "User already exists or is in the auth file"),
     Record("ambiguous_message_id", 409, False, "Id matches several messages"),
+    Record("ambiguous_subscription", 409, False, "Several subscriptions deliver the job"),
     Record("search_limit_exceeded", 409, False, "Search took too long"),
     Record("last_replica", 409, False, "Last replica"),
     Record("cannot_force", 409, False, "Removal cannot be forced"),

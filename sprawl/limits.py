@@ -436,6 +436,10 @@ SCHEDULE_DEDUP_WINDOW_S_MIN: Final = 60
 EXPLAIN_SUBSCRIPTIONS_MAX: Final = 100
 # Time that an explanation may spend searching a dead-letter topic.
 EXPLAIN_SEARCH_S: Final = 5
+# History records of one job that a status shows; it omits the earlier ones.
+JOB_HISTORY_SHOWN_MAX: Final = 100
+# Time for which one status request can wait for the end of its job.
+JOB_WAIT_S_MAX: Final = 60
 # Messages in one page of a subscription's listing, and the time that a leader searches for them.
 MESSAGE_LIST_PAGE_MAX: Final = 1_000
 MESSAGE_LIST_SCAN_S: Final = 0.5

@@ -52,8 +52,8 @@ pub fn acls_name_topic(indexes: Vec<PyRef<'_, AclIndex>>, topic: &str, operation
 }
 
 #[pyfunction]
-pub fn has_dead_letter_suffix(name: &str) -> bool {
-    sprawl_core::ids::has_dead_letter_suffix(name.as_bytes())
+pub fn has_outcome_suffix(name: &str) -> bool {
+    sprawl_core::ids::has_outcome_suffix(name.as_bytes())
 }
 
 #[pyclass(frozen, module = "sprawl._native")]

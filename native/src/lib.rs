@@ -52,7 +52,7 @@ mod _native {
 
     #[pymodule_export]
     use super::access::{
-        AclIndex, Grant, QuotaUsage, acl_verdict, acls_allow_any, acls_name_topic, has_dead_letter_suffix,
+        AclIndex, Grant, QuotaUsage, acl_verdict, acls_allow_any, acls_name_topic, has_outcome_suffix,
         pattern_covers,
     };
     #[pymodule_export]

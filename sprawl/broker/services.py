@@ -380,6 +380,8 @@ class OutcomeServices:
         self.writer: Final = OutcomeWriter(engine, broker.disk_waits, dead_letters, broker.spawn)
         self.history: Final = HistoryDestination(engine, broker.operations)
         self.writer.add(self.history)
+        if (protection := broker.dead_letters.protection) is not None:
+            self.history.prepare_topic = protection.store_history_sources
 
 
 class MonitoringServices:

@@ -28,6 +28,7 @@ A ``worker`` leases messages as ``_scheduler`` decides, and handles each in ``jo
 | Handlers | ``job_runner``, ``handler_threads``, ``final_failure`` |
 | Progress and stopping | ``heartbeats``, ``stopping``, ``abandoned_jobs`` |
 | Administration | ``topics``, ``subscriptions``, ``schedules``, ``dead_letters``, ``admin_requests`` |
+| Following a job | ``job_status``, ``job_ids`` |
 | Result types | ``explain``, ``cancellation``, ``effects``, ``_jobs``, ``_record`` |
 | Encryption | ``encryption``, ``keys``, ``envelope``, ``decrypting`` |
 | Tracing | ``tracing``, ``spans`` |

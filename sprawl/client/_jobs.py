@@ -8,11 +8,14 @@ from sprawl.client.urls import path_segment
 
 
 class MessageSummary(JsonRecord, frozen=True):
-    """An unsettled message of a subscription, without its payload.
+    """A job of a subscription, without its payload.
 
     Attributes:
         state: ``waiting``, ``delayed``, ``blocked``, ``leased`` or ``dead_lettered``. A retry is
-            ``delayed`` with at least one attempt.
+            ``delayed`` with at least one attempt. A finished job can also be ``acknowledged`` or
+            ``cancelled``.
+        publisher_id: For a finished job, the id that its publisher chose.
+        ended: When it finished.
         reason: A description for people. Its wording may change.
         attempts: Delivery attempts so far.
         last_error: The reason for the last failed attempt.
@@ -43,6 +46,8 @@ class MessageSummary(JsonRecord, frozen=True):
     stopping: bool = False
     progress: Any = None
     progress_at: str | None = None
+    publisher_id: str | None = None
+    ended: str | None = None
 
 
 class MessagePage(JsonRecord, frozen=True):

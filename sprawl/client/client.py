@@ -30,6 +30,7 @@ from sprawl.client.encryption import Encryption, is_publish_path
 from sprawl.client.explain import Explanation, explain_message
 from sprawl.client.final_failure import FailureHook, FinalFailures
 from sprawl.client.job_runner import JobRunner
+from sprawl.client.job_status import JobQuery, JobStatus
 from sprawl.client.message import Outgoing, Receipt
 from sprawl.client.outage_log import retry_during_outage
 from sprawl.client.partitions import Partitions
@@ -553,6 +554,56 @@ class Client:
         """Return the API that lists, redrives and purges a subscription's dead letters."""
         return DeadLetters(self._caller, subscription)
 
+    async def status(
+        self, job: Receipt | TextLike, *, subscription: str | None = None, topic: str | None = None
+    ) -> JobStatus:
+        """Get a job's state, attempts, error and progress.
+
+        Args:
+            job: Its receipt, or any of its ids. An id that was used again means the newest job.
+            subscription: Needed only if several subscriptions deliver it.
+            topic: Match the id only in this topic.
+
+        Returns:
+            The job's status in one subscription.
+
+        Raises:
+            Conflict: Several subscriptions deliver it, and none is named.
+            NotFound: The job or the subscription does not exist.
+            Expired: No record of the job is left.
+        """
+        return await JobQuery(self._caller, job, subscription, topic).status()
+
+    async def result(
+        self,
+        job: Receipt | TextLike,
+        *,
+        timeout_s: Seconds = bounds.CALL_TIMEOUT_S,
+        subscription: str | None = None,
+        topic: str | None = None,
+    ) -> Any:
+        """Wait for a job to finish, and return its result. Its subscription must keep a history.
+
+        Args:
+            job: Its receipt, or any of its ids.
+            timeout_s: Time to wait, including the job's retries.
+            subscription: Needed only if several subscriptions deliver it.
+            topic: Match the id only in this topic.
+
+        Returns:
+            The handler's result: bytes unchanged, and any other value as decoded JSON. None if the
+            worker does not store results.
+
+        Raises:
+            HandlerFailed: The job was dead-lettered, cancelled or skipped. See ``members["state"]``.
+            Timeout: It has not finished in time. It may still do so.
+            Conflict: Its subscription keeps no history, or several deliver it.
+            NotFound: The job or the subscription does not exist.
+            Expired: No record of the job is left.
+        """
+        query = JobQuery(self._caller, job, subscription, topic)
+        return await query.result(to_seconds(timeout_s), self._replies.decode)
+
     async def explain(
         self, message_id: str, *, subscription: str | None = None, topic: str | None = None
     ) -> Explanation:
@@ -568,7 +619,7 @@ class Client:
 
         Raises:
             NotFound: The message or the subscription does not exist.
-            Expired: The message is no longer stored.
+            Expired: No record of the message is left.
         """
         return await explain_message(self._caller, message_id, subscription, topic)
 
@@ -594,7 +645,7 @@ class Client:
         Raises:
             Conflict: The idempotency key matches several messages, so none was cancelled.
             NotFound: The message or the subscription does not exist.
-            Expired: The message is no longer stored.
+            Expired: No record of the message is left.
         """
         return await cancel_message(self._caller, message_id, subscription, topic, dry_run=dry_run)
 
@@ -614,7 +665,7 @@ class Client:
         Raises:
             Conflict: The idempotency key matches several messages, so none was promoted.
             NotFound: The message or the subscription does not exist.
-            Expired: The message is no longer stored.
+            Expired: No record of the message is left.
         """
         return await promote_message(self._caller, message_id, subscription, topic)
 

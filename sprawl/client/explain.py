@@ -8,6 +8,24 @@ from sprawl.client.caller import Caller
 from sprawl.client.urls import path_segment
 
 
+class Attempt(JsonRecord, frozen=True):
+    """A record of a job's history. Times are in RFC 3339 format.
+
+    Attributes:
+        attempt: The attempt's number, which starts again at 1 after a redrive.
+        outcome: ``acknowledged``, ``failed``, or ``expired`` for a lease that timed out. A job that
+            ends otherwise has one more record, with ``dead`` or ``cancelled``.
+    """
+
+    attempt: int
+    outcome: str
+    ended: str
+    started: str | None = None
+    worker: str | None = None
+    error: str | None = None
+    redriven: bool = False
+
+
 class DeliveryExplanation(JsonRecord, frozen=True):
     """The state of a message in one subscription.
 
@@ -23,6 +41,7 @@ class DeliveryExplanation(JsonRecord, frozen=True):
         stopping: Whether the job was cancelled while it ran, and is still leased.
         progress: The last value that its handler has passed to ``progress``.
         progress_at: The time of that report.
+        history: The attempts that have ended, if the subscription keeps a history.
     """
 
     subscription: str
@@ -36,13 +55,16 @@ class DeliveryExplanation(JsonRecord, frozen=True):
     stopping: bool = False
     progress: Any = None
     progress_at: str | None = None
+    history: list[Attempt] = []  # noqa: RUF012 - msgspec copies it
 
 
 class Explanation(JsonRecord, frozen=True):
     """Where a message is stored, and its state in the subscriptions of its topic.
 
     Attributes:
-        tier: The fastest tier that has it: ``memory``, ``disk`` or ``cloud``.
+        tier: The fastest tier that has it: ``memory``, ``disk`` or ``cloud``. It is ``removed`` if
+            only a dead letter or the history is left.
+        publisher_id: The id that its publisher chose, if any.
         isr: The replicas that are in sync.
         expires: When it is removed, or None if it has neither a TTL nor an age limit.
         expires_by: ``ttl``, ``retention`` or ``acknowledgement``.
@@ -69,6 +91,7 @@ class Explanation(JsonRecord, frozen=True):
     schedule: str | None = None
     expects_reply: bool = False
     hidden_by: str | None = None
+    publisher_id: str | None = None
 
 
 async def explain_message(

@@ -1,4 +1,4 @@
-"""The headers that carry a job's ids, in its message and in its dead letter."""
+"""The headers that carry a job's ids, in its message and in the records about it."""
 
 from typing import Final
 
@@ -7,6 +7,8 @@ from sprawl.client.message import Message
 JOB_ID_HEADER: Final = "sprawl-job-id"
 """A publisher's id that several messages may share, such as the retries of a Celery task."""
 ORIGIN_HEADER: Final = "dead-letter-origin"
+REDRIVE_ORIGIN_HEADER: Final = "redrive-origin"
+HISTORY_ORIGIN_HEADER: Final = "history-origin"
 IDEMPOTENCY_KEY_HEADER: Final = "dead-letter-idempotency-key"
 
 

@@ -35,6 +35,8 @@ class Receipt(JsonRecord, frozen=True, gc=False):
         replicas_count: Replicas that had the message when it was acknowledged.
         fsynced_count: Replicas that had synced it to disk.
         is_duplicate: The message was already stored, and this receipt refers to the original.
+        idempotency_key: The key that ``Client.publish`` sent. With it, a publisher that may not
+            consume the job can get its result.
     """
 
     id: str
@@ -46,6 +48,7 @@ class Receipt(JsonRecord, frozen=True, gc=False):
     replicas_count: int = 1
     fsynced_count: int = 0
     is_duplicate: bool = False
+    idempotency_key: str | None = None
 
 
 class Outgoing(msgspec.Struct, frozen=True, gc=False, kw_only=True):

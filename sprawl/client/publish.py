@@ -138,7 +138,7 @@ class _Receipt(msgspec.Struct, frozen=True):
     durability: _Durability
     topic: str = ""
 
-    def convert(self, topic: str, response: Response) -> Receipt:
+    def convert(self, topic: str, response: Response, key: str | None = None) -> Receipt:
         """Return the public form. Raises ValueError for a malformed timestamp."""
         return Receipt(
             id=self.id,
@@ -150,6 +150,7 @@ class _Receipt(msgspec.Struct, frozen=True):
             replicas_count=self.durability.replicas,
             fsynced_count=self.durability.fsynced,
             is_duplicate=response.headers.get("sprawl-duplicate") == "true",
+            idempotency_key=key,
         )
 
 
@@ -160,12 +161,13 @@ class _TransactionResults(msgspec.Struct, frozen=True):
 _RECEIPT_DECODER = msgspec.json.Decoder(_Receipt)
 
 
-def receipt_of(response: Response, topic: str) -> Receipt:
+def receipt_of(response: Response, topic: str, idempotency_key: TextLike | None = None) -> Receipt:
     """Parse the response to a single publish, sent either as a raw body or as a batch."""
+    key = None if idempotency_key is None else str(idempotency_key)
     try:
-        return _RECEIPT_DECODER.decode(response.body).convert(topic, response)
+        return _RECEIPT_DECODER.decode(response.body).convert(topic, response, key)
     except msgspec.DecodeError, ValueError:
-        return placed_of(response).receipt(topic, 0)
+        return msgspec.structs.replace(placed_of(response).receipt(topic, 0), idempotency_key=key)
 
 
 def transaction_receipts(response: Response) -> list[Receipt]:

@@ -121,4 +121,6 @@ class Publisher:
         if (partition := options.partition) is None:
             partition = self.choose_partition(topic, message, self.partitions.last_known(topic))
         leader = self.caller.pool_for(topic, partition)
-        return receipt_of(await self.caller.call(request, to=leader), topic)
+        return receipt_of(
+            await self.caller.call(request, to=leader), topic, message.idempotency_key
+        )

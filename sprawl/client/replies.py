@@ -93,7 +93,7 @@ class Replies:
             response = await self._caller.call_alone(request, retry=retry, answer_timeout_s=wait_s)
             try:
                 if (reply := json.loads(response.body)["reply"]) is not None:
-                    return self._open(reply)
+                    return self.decode(reply)
             except (ValueError, KeyError, TypeError) as error:
                 raise BadAnswer(f"invalid reply from {address.topic}: {error!r}") from error
 
@@ -105,7 +105,8 @@ class Replies:
             raise TooLarge(f"reply of {len(body)} bytes exceeds the limit of {REPLY_BYTES_MAX}")
         return body
 
-    def _open(self, reply: dict[str, Any]) -> Any:
+    def decode(self, reply: dict[str, Any]) -> Any:
+        """Return the value of a reply or a stored result, or raise ``HandlerFailed``."""
         if self._encryption is not None:
             # Decryption rejects a plaintext reply, unless the client allows plaintext.
             is_encrypted = "encrypted" in reply

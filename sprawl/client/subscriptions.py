@@ -330,22 +330,26 @@ class Subscriptions:
                 yield subscription
 
     async def messages(
-        self, name: str, *, state: str | None = None
+        self, name: str, *, state: str | None = None, key: str | None = None
     ) -> AsyncIterator[MessageSummary]:
-        """List a subscription's unsettled messages without leasing them, fetching pages as needed.
+        """List a subscription's jobs without leasing them, fetching pages as needed.
 
         Args:
             name: Subscription name.
-            state: Only ``waiting``, ``delayed``, ``blocked``, ``leased`` or ``dead_lettered`` ones.
+            state: ``waiting``, ``delayed``, ``blocked``, ``leased``, ``dead_lettered``,
+                ``acknowledged``, ``cancelled`` or ``all``. The default is ``all`` with ``key``, and
+                otherwise the unsettled jobs.
+            key: Only the jobs with this message key.
 
         Yields:
-            Messages by partition and offset.
+            Unsettled jobs by partition and offset, and then the finished ones in the history.
 
         Raises:
             NotFound: The subscription does not exist.
         """
         call, path = self._caller.call_alone, f"{path_of(name)}/messages"
-        async for page in list_pages(call, path, {"state": state}, MessagePage, "message"):
+        query = {"state": state, "key": key}
+        async for page in list_pages(call, path, query, MessagePage, "message"):
             for message in page.messages:
                 yield message
 

@@ -423,6 +423,8 @@ class Client:
 
     request = blocking(AsyncClient.request)
     publish_batch = blocking(AsyncClient.publish_batch)
+    status = blocking(AsyncClient.status)
+    result = blocking(AsyncClient.result)
     explain = blocking(AsyncClient.explain)
     cancel = blocking(AsyncClient.cancel)
     promote = blocking(AsyncClient.promote)

@@ -71,7 +71,7 @@ class BlockingPublisher:
             return self._loop.call(self._publish_on_loop(topic, message, options))
         if isinstance(result, Response) and result.status < 400:
             self._caller.report_warnings(result)
-            return receipt_of(result, topic)
+            return receipt_of(result, topic, message.idempotency_key)
         self._routes_until_s = 0.0
         request = publish_request(topic, message, **options._asdict())
         try:
@@ -81,7 +81,7 @@ class BlockingPublisher:
         except Closed as error:
             error.may_be_done = True
             raise
-        return receipt_of(response, topic)
+        return receipt_of(response, topic, message.idempotency_key)
 
     def close(self) -> None:
         """Close the idle connections, and fail the requests in progress."""

@@ -4,7 +4,7 @@ A principal of None means that authentication is off, which allows everything. A
 be a pattern, and is then allowed only if one granted pattern covers all that it can match.
 
 A matching Kafka ACL takes precedence over the other rights of a principal, unless it is an admin.
-A right on a default dead-letter topic also needs that right on the topic's sources.
+A right on a default dead-letter topic or a history topic also needs that right on the topic's sources.
 """
 
 import ipaddress
@@ -18,7 +18,7 @@ from sprawl._native import (
     acl_verdict,
     acls_allow_any,
     acls_name_topic,
-    has_dead_letter_suffix,
+    has_outcome_suffix,
     pattern_covers,
 )
 from sprawl.errors import NotAllowed, NotFound
@@ -132,6 +132,11 @@ def may_read_any(principal: Principal) -> bool:
     return bool(principal.read) or has_any_acl(principal, ResourceType.TOPIC, AclOperation.READ)
 
 
+def may_follow_any(principal: Principal) -> bool:
+    """Return True if a caller that is not an admin may see the status of some topic's jobs."""
+    return may_read_any(principal) or may_publish_any(principal)
+
+
 def may_fetch(principal: Principal | None, topic: str) -> bool:
     """Return True if the caller may read ``topic`` directly, which stores no state."""
     return may_use_topic(principal, topic, AclOperation.READ)
@@ -195,6 +200,23 @@ def may_consume(principal: Principal | None, name: str, topics: Iterable[str]) -
     if topics and _belongs_to_another(principal, name):
         return False
     return _allows_subscription(principal, principal.read, name, topics, AclOperation.READ)
+
+
+def may_read_outcomes(principal: Principal | None, topic: str) -> bool:
+    """Return True if ``topic`` is ``NAME.dead`` or ``NAME.history``, and the caller may consume NAME.
+
+    The topic may have records of topics that the subscription no longer reads. The caller must not get
+    those unless it may read their topic.
+    """
+    if principal is None or not has_outcome_suffix(topic):
+        return principal is None
+    name = topic.rpartition(".")[0]
+    found = principal.policy.find_subscription(name)
+    return (
+        found is not None
+        and may_consume(principal, name, found.topics)
+        and not acls_deny(principal, ResourceType.TOPIC, topic, AclOperation.READ)
+    )
 
 
 def lacks_grant(principal: Principal, name: str) -> bool:
@@ -269,9 +291,10 @@ def forbidden(principal: Principal | None, action: str) -> NotAllowed:
 
 def dead_letter_hint(topic: str) -> str:
     """Return an explanation to append to a denial, if the sources of ``topic`` can be its cause."""
-    if not has_dead_letter_suffix(topic):
+    if not has_outcome_suffix(topic):
         return ""
-    return "; a dead-letter topic also needs that right on the topics of its subscription"
+    kind = "history" if topic.endswith(".history") else "dead-letter"
+    return f"; a {kind} topic also needs that right on the topics of its subscription"
 
 
 def require_publish(principal: Principal | None, topic: str) -> None:
@@ -344,7 +367,7 @@ def _allows_topic(
     principal: Principal, patterns: tuple[str, ...], topic: str, operation: AclOperation
 ) -> bool:
     return _allows_name(principal, patterns, topic, operation) and (
-        not has_dead_letter_suffix(topic) or _allows_sources(principal, patterns, topic, operation)
+        not has_outcome_suffix(topic) or _allows_sources(principal, patterns, topic, operation)
     )
 
 
@@ -356,7 +379,7 @@ def _allows_sources(
     A right that ends in ``.dead`` or an ACL with the topic's name is meant for dead letters, so it
     needs no right on their sources. Reading the sources suffices for every operation but Write.
     """
-    named = [one for one in patterns if has_dead_letter_suffix(one)]
+    named = [one for one in patterns if has_outcome_suffix(one)]
     indexes, readable = [one.index for one in principal.acls], principal.read + principal.fetch
     pending, seen = [topic], {topic}
     while pending:

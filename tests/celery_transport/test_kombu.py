@@ -187,6 +187,10 @@ def test_dlq_ls_names_rejected_tasks(cluster, connection, client, namespace):
 
     assert until(tasks) == [("shop.charge\x1b[2J", "id-1")]
     assert "shop.charge\\x1b[2J  id-1" in ctl(cluster[0], "dlq", "ls", name).stdout
+    explained = ctl(cluster[0], "message", "explain", "id-1", "--subscription", name)
+    assert explained.stdout.startswith(f"{name}: dead_lettered")
+    assert client.dead_letters(name).redrive(ids=["id-1"]).messages == 1
+    assert client.cancel("id-1", subscription=name)
 
 
 def test_a_delayed_task_waits_in_the_broker_and_keeps_no_finished_ones(

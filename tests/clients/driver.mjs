@@ -230,6 +230,17 @@ export class Driver {
     return jobs;
   }
 
+  async follow_job(name, id, key) {
+    const result = await this.client.result(id, { timeoutMs: 30_000 });
+    const [status, explanation] = [await this.client.status(id), await this.client.explain(id)];
+    return {
+      result,
+      outcomes: status.history.map(({ outcome }) => outcome),
+      state: explanation.subscriptions[0].state,
+      listed: (await Array.fromAsync(this.client.listJobs(name, { key }))).map((job) => job.id),
+    };
+  }
+
   async promote(id) {
     return (await this.client.promote(id)).promoted;
   }

@@ -245,6 +245,16 @@ class PythonDriver:
         fields = ("id", "state", "attempts", "last_error")
         return [{field: getattr(job, field) for field in fields} async for job in jobs]
 
+    async def follow_job(self, name, job_id, key):
+        result = await self.client.result(job_id, timeout_s=30)
+        status, explanation = await self.client.status(job_id), await self.client.explain(job_id)
+        return {
+            "result": result,
+            "outcomes": [one.outcome for one in status.history],
+            "state": explanation.subscriptions[0].state,
+            "listed": [one.id async for one in self.client.subscriptions().messages(name, key=key)],
+        }
+
     async def promote(self, message_id):
         return bool(await self.client.promote(message_id))
 

@@ -604,6 +604,26 @@ def test_a_rate_limited_subscription_keeps_its_priority(client, admin, name):
 
 
 @pytest.mark.medium
+def test_a_job_is_followed_to_its_result(client, admin, name):
+    admin.subscriptions().put(name, topics=[name], from_="earliest", history=True, retry=[0])
+    message_id = admin.publish(name, "job", key="a&b", idempotency_key=f"{name}/1").id
+    admin.publish(name, "job", idempotency_key=f"{name}/2")
+    assert admin.cancel(f"{name}/2")
+    path = f"/v1/subscriptions/{name}"
+    for verb, fields in (("nack", {}), ("ack", {"outputs": [{"json": [1, "two"]}]})):
+        (message,) = admin.post(f"{path}:pull", {"wait_s": 30})["messages"]
+        admin.post(f"{path}:{verb}", {"ack_ids": [message["ack_id"]], **fields})
+    assert client.follow_job(name, f"{name}/1", "a&b") == {
+        "result": [1, "two"],
+        "outcomes": ["failed", "acknowledged"],
+        "state": "acknowledged",
+        "listed": [message_id],
+    }
+    with pytest.raises(DriverError, match=r"handler_failed.*is cancelled"):
+        client.follow_job(name, f"{name}/2", "a&b")
+
+
+@pytest.mark.medium
 def test_a_retrying_job_is_listed_and_promoted(client, admin, name):
     message_id = admin.publish(name, "fail 1").id
     client.start_worker(name, {"retry": [600]})

@@ -44,7 +44,7 @@ HARMLESS_COMMANDS = {
     "dlq": "cancel ls show status",
     "group": "ls show",
     "key": "generate rotate show",
-    "message": "explain get promote",
+    "message": "explain get promote result status",
     "mirror": "copy-back forget plan run status verify",
     "schedule": "create ls pause resume run show",
     "secure": "add-node init remove-node renew",

@@ -15,6 +15,7 @@ import orjson
 from kio.index import load_request_schema
 from msgspec import structs
 
+from sprawl.broker.operation_table.job_history import ListHistoryOfKey
 from sprawl.broker.operations.requests import subscriptions
 from sprawl.broker.operations.requests.groups import FindOffsetLookups
 from sprawl.broker.operations.requests.idempotency_keys import CheckCancelled
@@ -271,6 +272,7 @@ def _operations() -> dict[str, Mapping[str, bytes]]:
         subscriptions.SettleMessages("billing", worker, subscriptions.AckCommand("nack", ["a"], 5)),
         subscriptions.RetryMessages("billing"),
         PutReply("orders", "0" * 64, b'{"json":1}', "shop"),
+        ListHistoryOfKey("ocr.history", 0, b"doc-7", 5, 100),
         CheckCancelled(9, (77, 1), 5, 2),
     )
     bodies = (msgspec.msgpack.encode([one, None, 1]) for one in requests)

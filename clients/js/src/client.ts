@@ -4,8 +4,10 @@ import { checkEncryption, encryptAll } from "./encrypted-messages.js";
 import { EncryptingDispatcher } from "./encrypting-dispatcher.js";
 import type { Encryption } from "./encryption.js";
 import { checkRange, invalid, SprawlError } from "./errors.js";
+import { explainMessage, getStatus, waitForResult } from "./job-status.js";
+import type { Explanation, JobScope, JobStatus } from "./job-status.js";
 import { listJobs, listWorkers } from "./listings.js";
-import type { JobInfo, JobState, WorkerList } from "./listings.js";
+import type { JobFilter, JobInfo, WorkerList } from "./listings.js";
 import { randomHex } from "./message.js";
 import { checkOptions, CLIENT_OPTIONS, headersToObject } from "./options.js";
 import { Producer } from "./producer.js";
@@ -92,10 +94,11 @@ export class Client {
   async publish(topic: string, message: Publishable, options: PublishOptions & MessageOptions = {}): Promise<Receipt> {
     checkOptions("publish", options, [...PUBLISH_OPTIONS, ...MESSAGE_OPTIONS]);
     const [fields] = await encryptAll(this.#caller.encryption, [toFields(message, options)]);
-    const encoded = this.#publisher.encode(fields!);
+    const idempotencyKey = (fields!.idempotencyKey as string | undefined) ?? this.#publisher.generateKey();
+    const encoded = this.#publisher.encode(fields!, idempotencyKey);
     const [result] = await this.#publisher.publish(topic, [encoded], options);
     if (result instanceof SprawlError) throw result;
-    return result!;
+    return { ...result!, idempotencyKey };
   }
 
   /**
@@ -191,16 +194,43 @@ export class Client {
     return this.call("POST", `/v1/messages/${segment(id, "message id")}:cancel${dryRun ? "?dry_run=true" : ""}`, body);
   }
 
+  /** Gets a job's state, attempts, error and progress. `job` is its receipt or any of its ids. */
+  async status(job: Receipt | string, options: JobScope = {}): Promise<JobStatus> {
+    checkOptions("status", options, ["subscription", "topic"]);
+    return getStatus(this.#caller, job, options);
+  }
+
+  /**
+   * Waits for a job to finish, and resolves to its result, or to null if the worker stores none. Its
+   * subscription must keep a history.
+   *
+   * Rejects with the code `handler_failed` if the job was dead-lettered or cancelled, or `timeout`.
+   */
+  async result<T = unknown>(job: Receipt | string, options: JobScope & { timeoutMs?: number } = {}): Promise<T> {
+    checkOptions("result", options, ["subscription", "topic", "timeoutMs"]);
+    const { timeoutMs = this.#caller.timeoutMs, ...scope } = options;
+    return (await waitForResult(this.#caller, job, scope, checkRange("timeoutMs", timeoutMs, 1))) as T;
+  }
+
+  /** Finds out what each subscription has done with a message. */
+  async explain(id: string, options: JobScope = {}): Promise<Explanation> {
+    checkOptions("explain", options, ["subscription", "topic"]);
+    return explainMessage(this.#caller, id, options);
+  }
+
   /** Makes a delayed or retrying job due now. `subscription` and `topic` are as for `cancel`. */
   async promote(id: string, options: { subscription?: string; topic?: string } = {}): Promise<Promotion> {
     checkOptions("promote", options, ["subscription", "topic"]);
     return this.call("POST", `/v1/messages/${segment(id, "message id")}:promote`, options);
   }
 
-  /** Iterates over a subscription's unsettled jobs, by partition and offset. */
-  listJobs(subscription: string, options: { state?: JobState } = {}): AsyncIterable<JobInfo> {
-    checkOptions("listJobs", options, ["state"]);
-    return listJobs(this.#caller, subscription, options.state);
+  /**
+   * Iterates over a subscription's unsettled jobs, and then over the finished ones in its history. The
+   * default `state` is `all` with a `key`, and otherwise any unsettled one.
+   */
+  listJobs(subscription: string, options: JobFilter = {}): AsyncIterable<JobInfo> {
+    checkOptions("listJobs", options, ["state", "key"]);
+    return listJobs(this.#caller, subscription, options);
   }
 
   /** Lists a subscription's workers and the jobs that they hold. */

@@ -4,9 +4,15 @@ import { subscriptionPath } from "./subscriptions.js";
 import { queryString } from "./urls.js";
 
 /** A job that waits for a retry is `delayed`, with `attempts` above 0. */
-export type JobState = "waiting" | "delayed" | "blocked" | "leased" | "dead_lettered";
+export type JobState = "waiting" | "delayed" | "blocked" | "leased" | "dead_lettered" | "acknowledged" | "cancelled";
 
-/** An unsettled message of a subscription, without its payload. Times are in RFC 3339 format. */
+export interface JobFilter {
+  state?: JobState | "all";
+  /** The message key. */
+  key?: string;
+}
+
+/** A job of a subscription, without its payload. Times are in RFC 3339 format. */
 export interface JobInfo {
   id: string;
   topic: string;
@@ -32,6 +38,9 @@ export interface JobInfo {
   /** The first 256 bytes of the payload, if it is text. */
   preview?: string;
   payload_bytes?: number;
+  /** For a finished job, the id that its publisher chose, and the time of its end. */
+  publisher_id?: string | null;
+  ended?: string;
 }
 
 export interface WorkerInfo {
@@ -58,10 +67,10 @@ interface Page {
 
 const PAGE_JOBS_MAX = 1_000;
 
-export async function* listJobs(caller: Caller, name: string, state?: JobState): AsyncIterable<JobInfo> {
+export async function* listJobs(caller: Caller, name: string, filter: JobFilter): AsyncIterable<JobInfo> {
   let token: string | undefined;
   do {
-    const query = queryString({ state, limit: PAGE_JOBS_MAX, page_token: token });
+    const query = queryString({ ...filter, limit: PAGE_JOBS_MAX, page_token: token });
     const page = await caller.call<Page>("GET", `${subscriptionPath(name)}/messages?${query}`);
     yield* page.messages;
     token = page.next_page_token ?? undefined;

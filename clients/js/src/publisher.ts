@@ -39,6 +39,8 @@ export interface Receipt {
   timestamp: string;
   /** Whether the message was already stored, and this receipt refers to the original. */
   duplicate: boolean;
+  /** The key that `Client.publish` sent. With it, a publisher that may not consume the job can get its result. */
+  idempotencyKey?: string;
   durability?: { asked: string; reached: string; replicas: number; fsynced: number };
 }
 

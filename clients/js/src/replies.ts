@@ -60,21 +60,25 @@ export async function receiveReply(
     return caller.call<{ reply: Reply | null }>("POST", path, { ...options, body: { secret, wait_s: waitS } });
   };
   for (;;) {
-    let { reply } = await caller.longPoll(POLL_S, poll, signal);
-    if (!reply) continue;
-    if (caller.encryption) reply = await decryptReply(caller.encryption, reply);
-    if (reply.error) {
-      const { type: error_type, message: error_message } = reply.error;
-      const detail = `${error_type}: ${error_message}`;
-      const problem = { code: "handler_failed", detail, error_type, error_message };
-      throw new SprawlError({ ...problem, outcome: "unknown" });
-    }
-    if (reply.encrypted !== undefined) {
-      const detail = "the reply is encrypted, but this client has no encryption keys";
-      throw new SprawlError({ code: "decryption_failed", detail, outcome: "unknown" });
-    }
-    return reply.base64 === undefined ? reply.json : Uint8Array.fromBase64(reply.base64);
+    const { reply } = await caller.longPoll(POLL_S, poll, signal);
+    if (reply) return decodeResult(caller, reply);
   }
+}
+
+/** Returns the value of a reply or a stored result, or throws its error. */
+export async function decodeResult(caller: Caller, reply: Reply): Promise<unknown> {
+  if (caller.encryption) reply = await decryptReply(caller.encryption, reply);
+  if (reply.error) {
+    const { type: error_type, message: error_message } = reply.error;
+    const detail = `${error_type}: ${error_message}`;
+    const problem = { code: "handler_failed", detail, error_type, error_message };
+    throw new SprawlError({ ...problem, outcome: "unknown" });
+  }
+  if (reply.encrypted !== undefined) {
+    const detail = "the reply is encrypted, but this client has no encryption keys";
+    throw new SprawlError({ code: "decryption_failed", detail, outcome: "unknown" });
+  }
+  return reply.base64 === undefined ? reply.json : Uint8Array.fromBase64(reply.base64);
 }
 
 /** Copies a result. With `isStrict`, this throws if JSON would lose part of it. */

@@ -3,7 +3,7 @@
 use crate::acls::{
     ALTER_CONFIGS, Acls, CLUSTER, CLUSTER_NAME, CREATE, DELETE, READ, TOPIC, TRANSACTIONAL_ID, WRITE,
 };
-use crate::ids::{has_dead_letter_suffix, pattern_covers};
+use crate::ids::{has_outcome_suffix, pattern_covers};
 use crate::log::Log;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
@@ -72,7 +72,7 @@ impl LastPublish {
         }
         let is_allowed = grant.may_publish(log, topic);
         // The sources of a dead-letter topic can change while the grant stays the same.
-        if is_allowed && grant.acls.has_topic_bindings() && !has_dead_letter_suffix(topic.as_bytes()) {
+        if is_allowed && grant.acls.has_topic_bindings() && !has_outcome_suffix(topic.as_bytes()) {
             self.grant = Some(Arc::clone(grant));
             topic.clone_into(&mut self.topic);
         }
@@ -169,13 +169,13 @@ impl Grant {
         let requested = requested.as_bytes();
         let is_named = |topic: &[u8]| {
             let mut granted = patterns.iter().map(String::as_bytes);
-            granted.any(|it| has_dead_letter_suffix(it) && pattern_covers(it, topic))
+            granted.any(|it| has_outcome_suffix(it) && pattern_covers(it, topic))
                 || self.acls.names_topic(topic, operation)
         };
         let is_allowed = |topic: &[u8]| self.allows(patterns, topic, operation);
         self.is_admin
             || is_allowed(requested)
-                && (!has_dead_letter_suffix(requested) || log.allows_sources(requested, is_named, is_allowed))
+                && (!has_outcome_suffix(requested) || log.allows_sources(requested, is_named, is_allowed))
     }
 
     fn allows(&self, patterns: &[String], requested: &[u8], operation: u8) -> bool {

@@ -248,11 +248,12 @@ fn unexpected(name: &[u8], index: usize) -> String {
     )
 }
 
-/// Returns true if a topic name or pattern has the suffix of a default dead-letter topic.
+/// Returns true if a topic name or pattern has the suffix of a default dead-letter topic or a history topic.
 #[inline]
 #[must_use]
-pub fn has_dead_letter_suffix(name: &[u8]) -> bool {
-    original_name(name).ends_with(b".dead")
+pub fn has_outcome_suffix(name: &[u8]) -> bool {
+    let name = original_name(name);
+    name.ends_with(b".dead") || name.ends_with(b".history")
 }
 
 pub(crate) fn is_internal(topic: &[u8]) -> bool {

@@ -8,12 +8,12 @@ from typing import Final
 
 from sprawl.broker.messages.lookup import FoundMessage
 from sprawl.broker.messages.publish import Header, InheritedHeaders
+from sprawl.client.job_ids import REDRIVE_ORIGIN_HEADER
 from sprawl.client.message import Message
 from sprawl.delivery.state.redrive_topics import is_redrive_topic
 from sprawl.limits import TOPIC_BYTES_MAX
 
 DEAD_LETTER_ID_HEADER: Final = "redrive-letter"
-_ORIGIN_HEADER: Final = "redrive-origin"
 _TOPIC_HEADER: Final = "redrive-topic"
 _REDRIVE_COUNT_HEADER: Final = "redrive-count"
 _COUNT_DIGITS_MAX: Final = 9
@@ -35,7 +35,7 @@ def redriven_copy_headers(
     # Any publisher to the dead-letter topic can set these headers, so their length is capped.
     added = {
         DEAD_LETTER_ID_HEADER: letter.id,
-        _ORIGIN_HEADER: headers.get("dead-letter-origin", letter.id)[:TOPIC_BYTES_MAX],
+        REDRIVE_ORIGIN_HEADER: headers.get("dead-letter-origin", letter.id)[:TOPIC_BYTES_MAX],
         _TOPIC_HEADER: headers.get("dead-letter-topic", letter.topic)[:TOPIC_BYTES_MAX],
         _REDRIVE_COUNT_HEADER: str(int(count) + 1 if count.isdecimal() else 1),
     }
@@ -52,6 +52,6 @@ def origin_of(found: FoundMessage) -> tuple[str, str]:
     if not is_redrive_topic(found.stored["topic"]):
         return found.message_id, found.stored["topic"]
     headers = {name: str(value) for name, value in found.stored["headers"]}
-    return headers.get(_ORIGIN_HEADER, found.message_id), headers.get(
+    return headers.get(REDRIVE_ORIGIN_HEADER, found.message_id), headers.get(
         _TOPIC_HEADER, found.stored["topic"]
     )

@@ -1,4 +1,4 @@
-"""Keep track of the topics whose rights protect each default dead-letter topic.
+"""Keep track of the topics whose rights protect each default dead-letter topic and history topic.
 
 Every node registers the topics of all subscriptions with its engine. They are also stored in the
 dead-letter topic's record before it gets a letter, so that they outlast an edit or a deletion of the
@@ -11,7 +11,7 @@ from contextlib import contextmanager, suppress
 from typing import Final
 
 from sprawl import jobs
-from sprawl._native import Engine, has_dead_letter_suffix, pattern_covers
+from sprawl._native import Engine, has_outcome_suffix, pattern_covers
 from sprawl.broker.messages.read import read_partition
 from sprawl.broker.operations.requests.topics import PutMode, PutTopic
 from sprawl.broker.operations.router import OperationRouter
@@ -20,7 +20,7 @@ from sprawl.broker.topics.names import check_topic_name, subscribed_names
 from sprawl.broker.topics.stats import leader_offsets
 from sprawl.client.message import Message
 from sprawl.common.model import COORDINATOR_SLOT
-from sprawl.delivery.state.config import DEAD_LETTER_SUFFIX, SubscriptionConfig
+from sprawl.delivery.state.config import DEAD_LETTER_SUFFIX, SubscriptionConfig, history_topic
 from sprawl.delivery.subscriptions.live import LiveSubscription
 from sprawl.delivery.subscriptions.manager import Subscriptions
 from sprawl.errors import InvalidRequest, NotFound, SprawlError
@@ -67,9 +67,14 @@ class DeadLetterProtection:
 
     async def store_sources(self, live: LiveSubscription) -> None:
         """Add a subscription's topics and payers to its dead-letter topic, creating it if needed."""
-        topic = live.config.dead_letter
-        if topic != live.name + DEAD_LETTER_SUFFIX:
-            return
+        if live.config.dead_letter == live.name + DEAD_LETTER_SUFFIX:
+            await self._store_sources_and_payers(live, live.config.dead_letter)
+
+    async def store_history_sources(self, live: LiveSubscription) -> None:
+        """Like ``store_sources``, for a subscription's history topic."""
+        await self._store_sources_and_payers(live, history_topic(live.name))
+
+    async def _store_sources_and_payers(self, live: LiveSubscription, topic: str) -> None:
         await self._store_missing(topic, live.config.topics, "any")
         charged = self._charged_topics(live)
         if charged and charged != self._engine.quotas.charged_topics(topic):
@@ -91,13 +96,15 @@ class DeadLetterProtection:
         await jobs.every("broker.dead-letter-sources", _BACKFILL_CHECK_S, read_new_letters)
 
     def _track(self, name: str, config: SubscriptionConfig, is_added: bool) -> None:
-        if config.dead_letter != name + DEAD_LETTER_SUFFIX:
-            return
-        if is_added:
-            self._engine.dead_letters.add_sources(config.dead_letter, config.topics)
-            self.on_protected()
-        else:
-            self._engine.dead_letters.remove_sources(config.dead_letter, config.topics)
+        topics = [history_topic(name)] * config.history
+        if config.dead_letter == name + DEAD_LETTER_SUFFIX:
+            topics.append(config.dead_letter)
+        for topic in topics:
+            if is_added:
+                self._engine.dead_letters.add_sources(topic, config.topics)
+                self.on_protected()
+            else:
+                self._engine.dead_letters.remove_sources(topic, config.topics)
 
     async def _store_missing(self, topic: str, sources: Iterable[str], mode: PutMode) -> None:
         stored = self._engine.dead_letters.stored_sources(topic)
@@ -120,7 +127,7 @@ class DeadLetterProtection:
         after = None
         while True:
             page, after = engine.topics.page("", after, TOPICS_PAGE_MAX, search=DEAD_LETTER_SUFFIX)
-            for topic in filter(has_dead_letter_suffix, (one["name"] for one in page)):
+            for topic in filter(has_outcome_suffix, (one["name"] for one in page)):
                 if {topic, ">"}.isdisjoint(engine.dead_letters.stored_sources(topic)):
                     with _collect_error(errors):
                         await self._store_sources_of_letters(topic)

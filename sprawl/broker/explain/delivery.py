@@ -19,12 +19,17 @@ from sprawl.broker.dead_letters.headers import DEAD_LETTER_ID_HEADER
 from sprawl.broker.dead_letters.redrive_ledger import LATE_ACK
 from sprawl.broker.dead_letters.redrive_manager import RedriveManager
 from sprawl.broker.disk_waits import DiskWaits
-from sprawl.broker.explain.message_state import at_partition_leader, inspect_message
+from sprawl.broker.explain.message_state import at_partition_leader, inspect_message, is_removed
 from sprawl.broker.messages.lookup import parse_message_id
 from sprawl.broker.messages.read import read_partition
-from sprawl.broker.operations.requests.subscriptions import DeliveryState, DeliveryStatus
+from sprawl.broker.operations.requests.subscriptions import (
+    DeliveryState,
+    DeliveryStatus,
+    JobEvidence,
+)
 from sprawl.broker.operations.router import OperationRouter
 from sprawl.broker.topics.stats import current_topic, leader_offsets
+from sprawl.client.job_ids import REDRIVE_ORIGIN_HEADER
 from sprawl.client.message import Message
 from sprawl.cluster.reads.partitions import Partitions
 from sprawl.delivery.rpc.messages import Inspect, MessageState
@@ -77,6 +82,7 @@ _CAUSE_EXPLANATIONS: Final[dict[str, tuple[DeliveryState, str]]] = {
     ),
     "dead_lettered": ("dead_lettered", "it failed, and its dead letter has been removed"),
 }
+_RECORDED_STATES: Final = {"acknowledged": "settled", "cancelled": "cancelled"}
 
 
 class DeliveryExplainer(Struct, frozen=True):
@@ -89,23 +95,71 @@ class DeliveryExplainer(Struct, frozen=True):
     redrives: RedriveManager
     partitions: Partitions | None
 
-    async def explain(self, message_id: str) -> DeliveryStatus:
+    async def explain(self, message_id: str, evidence: JobEvidence | None = None) -> DeliveryStatus:
         """Explain the message with this broker id. Raises NotFound, Expired or Unavailable."""
         state = await self._inspect_message(message_id)
-        if state.name == "missing":
-            detail = f"subscription {self.live.name} has no message {message_id[:64]!r}"
-            raise NotFound(detail, code="message_not_found")
-        if state.name == "expired":
-            raise Expired(f"message {message_id} has expired", code="message_expired")
-        if state.name != "settled" or not self._may_have_dead_letter(state):
-            return describe_state(self.live, state)
         try:
             async with asyncio.timeout(EXPLAIN_SEARCH_S):
-                return await self._explain_settled(state)
+                if is_removed(state):
+                    found = await self._explain_removed(message_id, evidence)
+                else:
+                    found = await self._explain_stored(state, evidence)
         except TimeoutError, Expired:
             return DeliveryStatus(
                 "unknown", "it is settled, but the dead-letter search did not finish"
             )
+        if found is not None:
+            return found
+        if state.name == "expired":
+            raise Expired(f"message {message_id} has expired", code="message_expired")
+        detail = f"subscription {self.live.name} has no message {message_id[:64]!r}"
+        raise NotFound(detail, code="message_not_found")
+
+    async def find_pending_copy(
+        self, origin: str, since_ns: int
+    ) -> tuple[Message, MessageState] | None:
+        """Return the newest redriven copy of a message that no consumer has settled, and its state."""
+        if (await self.redrives.ledger(self.live)).job is None:
+            return None
+        topic = redrive_topics(self.live.slot, self.live.number).copies
+        for copy in await self._find_newest([topic], since_ns, {REDRIVE_ORIGIN_HEADER: origin}):
+            state = await self._inspect_message(copy.id)
+            is_passed_over = state.name == "settled" and state.cause in {"skipped", "dropped"}
+            if is_passed_over or (state.name in _STATE_EXPLANATIONS and state.name != "settled"):
+                return copy, state
+        return None
+
+    async def _explain_stored(
+        self, state: MessageState, evidence: JobEvidence | None
+    ) -> DeliveryStatus | None:
+        if state.name == "missing":
+            return None
+        is_recorded = evidence is not None and evidence.outcome == "acknowledged"
+        if state.name == "settled" and state.cause == "acknowledged" and is_recorded:
+            return DeliveryStatus(*_CAUSE_EXPLANATIONS["acknowledged"])
+        if state.name != "settled" or not self._may_have_dead_letter(state):
+            return describe_state(self.live, state)
+        return await self._explain_settled(state)
+
+    async def _explain_removed(
+        self, message_id: str, evidence: JobEvidence | None
+    ) -> DeliveryStatus | None:
+        """Explain a removed message by its history, its dead letters and its copies."""
+        if evidence is None:
+            return await self._explain_pending_copy(MessageState("settled", origin=message_id))
+        if evidence.outcome in _RECORDED_STATES:
+            state, reason = _STATE_EXPLANATIONS[_RECORDED_STATES[evidence.outcome]]
+            prefix = "after a redrive, " * evidence.is_redriven
+            return DeliveryStatus(state, prefix + reason, redriven=evidence.is_redriven)
+        found = await self._explain_settled(
+            MessageState(
+                "settled", origin=message_id, append_ns=evidence.published_ns, cause="dead_lettered"
+            )
+        )
+        if found.dead_letter is None and evidence.outcome in {"failed", "expired"}:
+            reason = "it was removed after a failed attempt, and its history has no final outcome"
+            return DeliveryStatus("unknown", reason)
+        return found
 
     def _may_have_dead_letter(self, state: MessageState) -> bool:
         # The partitions of a topic that an edit has removed and added again count from zero.
@@ -128,7 +182,7 @@ class DeliveryExplainer(Struct, frozen=True):
             if ledger.action_taken_on(letter.id) is None:
                 return _describe_letter(letter, is_purged=False)
         # A copy can outlive its dead letter.
-        if ledger.job is not None and (pending := await self._explain_pending_copy(state)):
+        if pending := await self._explain_pending_copy(state):
             return pending
         if state.cause in _CAUSE_EXPLANATIONS and (state.cause != "dead_lettered" or not letters):
             return describe_state(live, state)
@@ -156,14 +210,8 @@ class DeliveryExplainer(Struct, frozen=True):
         return self._describe_copy(state, letters[0].id)
 
     async def _explain_pending_copy(self, original: MessageState) -> DeliveryStatus | None:
-        topic = redrive_topics(self.live.slot, self.live.number).copies
-        headers = {"redrive-origin": original.origin}
-        for copy in await self._find_newest([topic], original.append_ns, headers):
-            state = await self._inspect_message(copy.id)
-            is_passed_over = state.name == "settled" and state.cause in {"skipped", "dropped"}
-            if is_passed_over or (state.name in _STATE_EXPLANATIONS and state.name != "settled"):
-                return self._describe_copy(state, copy.headers[DEAD_LETTER_ID_HEADER])
-        return None
+        found = await self.find_pending_copy(original.origin, original.append_ns)
+        return found and self._describe_copy(found[1], found[0].headers[DEAD_LETTER_ID_HEADER])
 
     def _describe_copy(self, state: MessageState, letter_id: str) -> DeliveryStatus:
         found = describe_state(self.live, state)
@@ -182,7 +230,7 @@ class DeliveryExplainer(Struct, frozen=True):
     ) -> list[Message]:
         """Return the last messages with these headers since ``since_ns``, newest first."""
         # Another leader's clock may be behind.
-        since = datetime.fromtimestamp(since_ns // SECOND_NS - CLOCK_STEP_S_MAX, UTC)
+        since = datetime.fromtimestamp(max(0, since_ns // SECOND_NS - CLOCK_STEP_S_MAX), UTC)
         found: list[Message] = []
         for topic in topics:
             with suppress(NotFound):

@@ -44,7 +44,7 @@ async def list_local_messages(
             raise not_leader_error()
         live.expire_leases()
         left = request.limit - len(records)
-        step = native.list_messages((request.state, None), start, left, page, live.now_ns())
+        step = native.list_messages((request.state, request.key), start, left, page, live.now_ns())
         records += step.records
         previews += step.previews
         is_complete &= step.is_complete

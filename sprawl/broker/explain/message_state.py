@@ -20,6 +20,11 @@ NO_RECORD: Final = MessageState("missing", detail="the offset has no record")
 """The state of an offset for which a retry would find no message either."""
 
 
+def is_removed(state: MessageState) -> bool:
+    """Return True if the state is that of an offset whose message is gone."""
+    return state.name == "expired" or state == NO_RECORD
+
+
 async def at_partition_leader(
     engine: Engine,
     live: LiveSubscription,

@@ -16,6 +16,7 @@ from msgspec import Struct
 
 from sprawl._native import Engine, KeyQuery, topic_id_parse, topic_id_text
 from sprawl.broker.disk_waits import DiskWaits
+from sprawl.client.job_ids import HISTORY_ORIGIN_HEADER
 from sprawl.common.engine_types import StoredMessage
 from sprawl.common.native_types import ReadRequest
 from sprawl.errors import Expired, NotFound, Unavailable
@@ -162,7 +163,9 @@ async def find_message(
         position = (parsed[1], int(parsed[2]), int(parsed[3]))
         # Only a reader of the topic may learn where it ends, or what was removed from it.
         topic = topic_name(engine, topic_id_parse(position[0]) or 0)
-        if topic is not None and not rights.may_read(principal, topic):
+        if topic is not None and not (
+            rights.may_read(principal, topic) or rights.may_read_outcomes(principal, topic)
+        ):
             raise rights.forbidden(principal, f"read message {message_id!r}")
         try:
             found = await read_at(engine, disk, message_id, position)
@@ -176,7 +179,7 @@ async def find_message(
                 "or belonged to a transaction that was aborted, or its message was settled and removed"
             )
             raise NoRecordError(detail, code="message_not_found") from None
-        if found is not None and not rights.may_read(principal, found.stored["topic"]):
+        if found is not None and not _may_read_message(engine, principal, found):
             raise rights.forbidden(principal, f"read message {message_id!r}")
         if found is not None and scope and scope.topic not in {None, found.stored["topic"]}:
             found = None
@@ -195,6 +198,19 @@ async def find_message(
     if reason is not None and not includes_uncommitted:
         raise NotFound(f"message {found.message_id} {reason}", code="message_not_found")
     return found
+
+
+def _may_read_message(engine: Engine, principal: Principal | None, found: FoundMessage) -> bool:
+    """Also allow a consumer its subscription's dead letters and history, of topics that it may read."""
+    topic = found.stored["topic"]
+    if rights.may_read(principal, topic):
+        return True
+    headers = dict(found.stored["headers"])
+    source = headers.get("dead-letter-topic")
+    if source is None and (origin := parse_message_id(str(headers.get(HISTORY_ORIGIN_HEADER)))):
+        source = topic_name(engine, origin[0])
+    is_readable = isinstance(source, str) and rights.may_read(principal, source)
+    return is_readable and rights.may_read_outcomes(principal, topic)
 
 
 async def find_by_key(

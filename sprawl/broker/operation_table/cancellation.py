@@ -9,12 +9,13 @@ from typing import Any, Final
 from sprawl.broker.effects.messages import cancel_effects, predict_cancel, preview_released_holds
 from sprawl.broker.effects.model import Effects
 from sprawl.broker.explain.message_state import find_requested, ordering_key, state_of
+from sprawl.broker.operation_table.job_lookup import MessageTarget
 from sprawl.broker.operation_table.message_changes import (
     change_in_subscription,
     message_change_row,
     run_in_subscriptions,
 )
-from sprawl.broker.operation_table.message_ids import MessageTarget, authorize_change
+from sprawl.broker.operation_table.message_ids import authorize_change
 from sprawl.broker.operation_table.row import Audit, Execution, Row
 from sprawl.broker.operations.requests.base import Operation
 from sprawl.broker.operations.requests.subscriptions import CancelDelivery, CancelResult
@@ -43,7 +44,7 @@ class CancelMessage(Operation[tuple[str, dict[str, CancelResult], Effects]], fro
 
 
 async def _cancel(it: Execution, op: CancelMessage) -> tuple[str, dict[str, CancelResult], Effects]:
-    message_id, names = await authorize_change(it, op.target, "cancel")
+    message_id, names, finished = await authorize_change(it, op.target, "cancel")
     released = await preview_released_holds(it.broker, it.principal, message_id, names)
     if op.is_dry:
         results = await predict_cancel(it.broker, message_id, names)
@@ -52,6 +53,8 @@ async def _cancel(it: Execution, op: CancelMessage) -> tuple[str, dict[str, Canc
         results = await run_in_subscriptions(it.broker.operations, operations, "cancelled")
     if effects := cancel_effects(results):
         effects.add(*released)
+    for name, state in finished.items():
+        results[name] = "cancelled" if state == "cancelled" else "settled"
     return message_id, results, effects
 
 

@@ -5,7 +5,8 @@ from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
 from typing import Any, Final
 
-from sprawl.broker.explain.message_state import at_partition_leader
+from sprawl.broker.explain.delivery import DeliveryExplainer
+from sprawl.broker.explain.message_state import at_partition_leader, is_removed
 from sprawl.broker.messages.lookup import message_not_found, parse_message_id
 from sprawl.broker.operation_table.row import Row
 from sprawl.broker.operations.requests.base import Operation
@@ -27,6 +28,18 @@ message_change_row: Final = partial(
     permission="consume",
     check=lambda it, op: require_change_messages(it.principal, it.broker.delivery, op.subscription),
 )
+
+
+def explainer_of(broker: BrokerServices, live: LiveSubscription) -> DeliveryExplainer:
+    """Return the explainer of an owned subscription."""
+    return DeliveryExplainer(
+        live,
+        broker.engine,
+        broker.disk_waits,
+        broker.operations,
+        broker.dead_letters.redrives,
+        broker.partitions,
+    )
 
 
 async def run_in_subscriptions[Result](
@@ -64,13 +77,20 @@ async def change_in_subscription[Request: Inspect](
     kind: type[Request],
     change: Callable[[BrokerServices, LiveSubscription, Request], Awaitable[MessageState]],
 ) -> MessageState:
-    """As the owner of ``live``, have the leader of a message's partition run ``change``."""
+    """As the owner of ``live``, have the leader of a message's partition run ``change``.
+
+    If the message has been redriven, this changes its copy instead.
+    """
     if (position := parse_message_id(message_id)) is None:
         raise message_not_found(message_id)
     request = kind(*position)
     locally = partial(change, broker, live, request)
     state = await at_partition_leader(broker.engine, live, request, locally)
-    if state.name == "expired":
+    if state.name == "settled" or is_removed(state):
+        copy = await explainer_of(broker, live).find_pending_copy(message_id, state.append_ns)
+        if copy is not None:
+            return await change_in_subscription(broker, live, copy[0].id, kind, change)
+    if is_removed(state):
         raise Expired(f"message {message_id} has expired", code="message_expired")
     if state.name == "missing":
         # The subscription has not added a new topic yet, or has just changed.

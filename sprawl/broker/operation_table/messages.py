@@ -9,9 +9,9 @@ from typing import Any, Final
 import msgspec
 
 from sprawl._native import slot_of
-from sprawl.broker.explain.delivery import DeliveryExplainer
 from sprawl.broker.messages.publish import publish_local, publish_records_local
 from sprawl.broker.messages.read import read_local
+from sprawl.broker.operation_table.message_changes import explainer_of
 from sprawl.broker.operation_table.row import Audit, Execution, Row
 from sprawl.broker.operation_table.subscriptions import PATH, subscription_row
 from sprawl.broker.operation_table.topics import BY_PARTITION
@@ -92,17 +92,8 @@ async def _explain(
     broker = it.broker
     broker.delivery.require_local_slot(op.subscription)
     live = broker.delivery.table.get(op.subscription)
-    explainer = DeliveryExplainer(
-        live,
-        broker.engine,
-        broker.disk_waits,
-        broker.operations,
-        broker.dead_letters.redrives,
-        broker.partitions,
-    )
-    return access.visible_status(
-        it.principal, broker.engine, await explainer.explain(op.message_id)
-    )
+    found = await explainer_of(broker, live).explain(op.message_id, op.evidence)
+    return access.visible_status(it.principal, broker.engine, found)
 
 
 async def _inspect_jobs(it: Execution, op: keys.InspectJobs) -> object:

@@ -21,6 +21,7 @@ Permission = Literal[
     "publish",
     "fetch",
     "read",
+    "follow",
     "consume",
     "manage",
     "own",
@@ -29,7 +30,8 @@ Permission = Literal[
 
 ``describe``, ``publish``, ``fetch``, ``read`` and ``manage`` apply to the path's ``{topic}``.
 ``describe``, ``consume``, ``manage`` and ``own`` apply to the subscription in its ``{name}``. Without
-such a parameter, the caller needs the right for at least one topic.
+such a parameter, the caller needs the right for at least one topic. ``follow`` is ``read`` or
+``publish``.
 """
 
 _TOPIC_RULES: Final = {
@@ -43,6 +45,7 @@ _GENERAL_RULES: Final = {
     "monitor": rights.may_monitor,
     "publish": rights.may_publish_any,
     "read": rights.may_read_any,
+    "follow": rights.may_follow_any,
 }
 _SUBSCRIPTION_RULES: Final = {
     "describe": access.require_describe,
@@ -76,4 +79,5 @@ def authorize(
     ):
         right = "read" if permission in ("consume", "manage") else permission
         if not (right in _GENERAL_RULES and _GENERAL_RULES[right](principal)):
-            raise rights.forbidden(principal, f"use this route without the {right} right")
+            needed = "read or publish" if right == "follow" else right
+            raise rights.forbidden(principal, f"use this route without the {needed} right")

@@ -5,8 +5,6 @@ from typing import Final, Literal
 from msgspec import Raw, Struct
 
 OUTCOME_HEADER: Final = "history-outcome"
-ORIGIN_HEADER: Final = "history-origin"
-JOB_ID_HEADER: Final = "sprawl-job-id"
 
 OutcomeName = Literal["acknowledged", "failed", "expired", "dead", "cancelled"]
 

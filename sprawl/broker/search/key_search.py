@@ -26,10 +26,13 @@ from sprawl.broker.messages.lookup import (
 )
 from sprawl.broker.node_view import NodeView
 from sprawl.broker.search.cloud_scan import CloudKeyScan
+from sprawl.broker.search.job_records import JobRecord, find_local_records
 from sprawl.broker.topics.names import subscribed_names
+from sprawl.client.job_ids import JOB_ID_HEADER
 from sprawl.cluster.reads.messages import Search
 from sprawl.cluster.reads.partitions import Partitions
 from sprawl.common.engine_types import StoredMessage
+from sprawl.common.features import Feature
 from sprawl.errors import Conflict, Expired, SprawlError
 from sprawl.limits import KEY_MATCHES_MAX
 from sprawl.rpc.request import decode_message
@@ -41,6 +44,8 @@ class KeyMatch(Struct, frozen=True, array_like=True):
     message_id: str
     topic: str
     append_ns: int
+    is_job_id: bool = False
+    """Whether it matched by its ``sprawl-job-id``, which the messages of one job share."""
 
 
 class _Newest(Struct, frozen=True):
@@ -135,6 +140,29 @@ class MessageSearch(Struct, frozen=True):
         unique = {one.message_id: one for one in found if is_wanted(one.topic)}
         return sorted(unique.values(), key=attrgetter("append_ns"), reverse=True)
 
+    async def find_job_records(
+        self, job_id: str, patterns: tuple[str, ...] | None
+    ) -> tuple[list[JobRecord], bool]:
+        """Return the records of the jobs with an id, and whether every slot could be searched.
+
+        ``patterns`` limit the topics of the jobs, not those of their records.
+        """
+        request = Search(job_id, frozenset(), patterns, finds_job_records=True)
+        partitions = self.partitions
+        if partitions is None or self.engine.leads_all:
+            return await self._find_local_records(request), True
+        if not self.view.cluster.supports(Feature.JOB_LIFECYCLE):
+            return [], True
+        found: dict[str, JobRecord] = {}
+
+        async def ask(node_id: str) -> None:
+            records = decode_message(await partitions.search(node_id, request), list[JobRecord])
+            found.update((one.record_id, one) for one in records)
+
+        searched = _searched_nodes(await self._ask_leaders(ask))
+        slots = self.view.cluster.slots()
+        return [*found.values()], not any(searched.isdisjoint(one.in_sync) for one in slots)
+
     async def serve(self, request: Search) -> bytes:
         """Search this node's replicas for a peer. Raises Expired if all matches have expired.
 
@@ -142,12 +170,18 @@ class MessageSearch(Struct, frozen=True):
         epochs. Before that, acknowledged messages can be invisible.
         """
         is_wanted, is_current = partial(_is_requested, request), self.engine.has_all_metadata
+        if request.finds_job_records:
+            return encode(await self._find_local_records(request))
         if request.lists_matches:
             return encode(await self._list_local(request.idempotency_key, is_wanted))
         found = await self._find_local(request, is_wanted)
         if found is None and not is_current:
             raise incomplete_search_error()
         return encode(found)
+
+    async def _find_local_records(self, request: Search) -> list[JobRecord]:
+        is_wanted = partial(_is_requested, request)
+        return await find_local_records(self.engine, self.disk, request.idempotency_key, is_wanted)
 
     async def _find_local(self, request: Search, is_wanted: TopicFilter) -> FoundMessage | None:
         key = request.idempotency_key
@@ -179,7 +213,7 @@ class MessageSearch(Struct, frozen=True):
                     matches.append(KeyMatch(format_message_id(position), topic, 0))
             else:
                 if found is not None and found.is_committed:
-                    matches.append(_as_match(found))
+                    matches.append(_as_match(found, key))
         return matches
 
     async def _ask_leaders(
@@ -223,8 +257,10 @@ def _excluding(request: Search, found: FoundMessage) -> Search:
     return replace(request, excluded=request.excluded | {found.stored["topic"]})
 
 
-def _as_match(found: FoundMessage) -> KeyMatch:
-    return KeyMatch(found.message_id, found.stored["topic"], found.stored["append_ns"])
+def _as_match(found: FoundMessage, key: str) -> KeyMatch:
+    stored = found.stored
+    is_job_id = (JOB_ID_HEADER, key) in stored["headers"]
+    return KeyMatch(found.message_id, stored["topic"], stored["append_ns"], is_job_id)
 
 
 def _searched_nodes(errors: dict[str, SprawlError | None]) -> set[str]:

@@ -12,7 +12,12 @@ from sprawl._native import Engine, pattern_covers
 from sprawl.broker.messages.lookup import parse_message_id
 from sprawl.broker.operations.requests.subscriptions import DeliveryStatus
 from sprawl.delivery.groups.names import is_group_subscription
-from sprawl.delivery.state.config import DEAD_LETTER_SUFFIX, PushConfig, SubscriptionConfig
+from sprawl.delivery.state.config import (
+    DEAD_LETTER_SUFFIX,
+    PushConfig,
+    SubscriptionConfig,
+    history_topic,
+)
 from sprawl.delivery.state.redrive_topics import is_redrive_topic, redrive_topics
 from sprawl.delivery.subscriptions.live import LiveSubscription
 from sprawl.delivery.subscriptions.manager import Subscriptions
@@ -36,20 +41,18 @@ def may_describe(principal: Principal | None, delivery: Subscriptions, name: str
 def may_read_dead_letters(principal: Principal | None, name: str, topic: str) -> bool:
     """Return True if a consumer of the subscription may list and redrive its letters in ``topic``.
 
-    A granted name includes its default dead-letter topic. That may have letters from topics that the
+    Its default dead-letter topic needs no right of its own. That may have letters from topics that the
     subscription no longer reads, which a listing must hide.
     """
-    if principal is None or rights.may_read(principal, topic):
-        return True
-    if topic == name + DEAD_LETTER_SUFFIX and rights.may_read(
-        rights.ignoring_sources(principal), topic
-    ):
-        return True
-    return (
-        topic == name + DEAD_LETTER_SUFFIX
-        and rights.is_granted_name(principal, name)
-        and not rights.acls_deny(principal, ResourceType.TOPIC, topic, AclOperation.READ)
+    return rights.may_read(principal, topic) or (
+        topic == name + DEAD_LETTER_SUFFIX and rights.may_read_outcomes(principal, topic)
     )
+
+
+def may_read_history(principal: Principal | None, name: str) -> bool:
+    """Return True if the caller may see the errors, workers and results of the subscription's jobs."""
+    topic = history_topic(name)
+    return rights.may_read(principal, topic) or rights.may_read_outcomes(principal, topic)
 
 
 def require_consume(principal: Principal | None, delivery: Subscriptions, name: str) -> None:
@@ -194,7 +197,7 @@ def visible_status(
     if (position := parse_message_id(found.dead_letter or "")) is None:
         return found
     ((_, topic, _),) = engine.topics.for_segment([position[0]])
-    if rights.may_read(principal, topic or ">"):
+    if rights.may_read(principal, topic or ">") or rights.may_read_outcomes(principal, topic or ""):
         return found
     if found.state != "dead_lettered":
         return structs.replace(found, dead_letter=None)

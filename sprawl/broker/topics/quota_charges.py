@@ -3,9 +3,9 @@
 from collections.abc import Mapping
 from typing import Any, Final
 
-from sprawl._native import Engine, has_dead_letter_suffix, pattern_covers
+from sprawl._native import Engine, has_outcome_suffix, pattern_covers
 from sprawl.broker.topics.config import COUNTS_BY_NAME
-from sprawl.delivery.state.config import DEAD_LETTER_SUFFIX
+from sprawl.delivery.state.config import DEAD_LETTER_SUFFIX, HISTORY_SUFFIX
 from sprawl.delivery.subscriptions.live import LiveSubscription
 from sprawl.errors import Unavailable
 from sprawl.security import rights
@@ -54,13 +54,13 @@ def charge_growth(
 
     A team could otherwise escape its partition quota with a subscription to another team's topic.
     """
-    if principal is None or principal.admin or not has_dead_letter_suffix(name):
+    if principal is None or principal.admin or not has_outcome_suffix(name):
         return config
     _, current = engine.topic_id_and_partitions(name) or (0, 1)
     if config.get("partitions", 1) <= current:
         return config
     # A right that names dead-letter topics does not cover a topic with another suffix.
-    sibling = name.rpartition(DEAD_LETTER_SUFFIX)[0] + ".live"
+    sibling = name[: max(map(name.rfind, (DEAD_LETTER_SUFFIX, HISTORY_SUFFIX)))] + ".live"
     operations = AclOperation.CREATE, AclOperation.ALTER
     if any(rights.may_change_topic(principal, sibling, one) for one in operations):
         return {**config, COUNTS_BY_NAME: True}

@@ -97,7 +97,7 @@ class Search(PeerRequest[bytes], frozen=True, tag=3):
     """Requests the newest message with an idempotency key, outside the ``excluded`` topics.
 
     ``patterns`` limits the topics, and adds a scan of the cloud tier. ``lists_matches`` requests the
-    ids of all matches. A peer below feature level 10 ignores both.
+    ids of all matches. ``finds_job_records`` requests a list of ``JobRecord``, from feature level 13.
     """
 
     wire = Wire(Channel.READS, STORAGE_TIMEOUT_S)
@@ -105,6 +105,7 @@ class Search(PeerRequest[bytes], frozen=True, tag=3):
     excluded: frozenset[str]
     patterns: tuple[str, ...] | None = None
     lists_matches: bool = False
+    finds_job_records: bool = False
 
 
 class CountCommitted(PeerRequest[list[_Offset | None]], frozen=True, tag=4):

@@ -5,7 +5,7 @@ from collections.abc import Iterable
 from typing import Final
 from urllib.parse import unquote
 
-from sprawl._native import has_dead_letter_suffix
+from sprawl._native import has_outcome_suffix
 from sprawl.security import rights
 from sprawl.security.acls import AclSet
 from sprawl.security.principal import Principal
@@ -40,7 +40,7 @@ def uses_dead_letters(principal: Principal, request: OpenRequest) -> bool:
     """Return True if a request names a dead-letter topic, also through a subscription."""
     target = request[0]
     _, topics = _consumed(principal, target) or ("", (target,))
-    return any(map(has_dead_letter_suffix, topics))
+    return any(map(has_outcome_suffix, topics))
 
 
 def is_allowed(principal: Principal, request: OpenRequest) -> bool:

@@ -3,7 +3,6 @@
 from collections.abc import Iterator
 from typing import Final
 
-from sprawl.delivery.rpc.states import UnsettledState
 from sprawl.edge.endpoints.endpoint import Endpoint, Parameter, integer
 from sprawl.edge.endpoints.operations import operation_endpoint
 from sprawl.edge.schemas.dead_letters import DeadLetterJob, DeadLetterPage, DeadLetterRequest
@@ -13,14 +12,16 @@ from sprawl.edge.schemas.explain import (
     CancelRequest,
     DeliveryExplanation,
     Explanation,
+    ListedState,
     PromoteRequest,
     Promotion,
     Retried,
     UnsettledMessagePage,
 )
+from sprawl.edge.schemas.job_status import JobStatus
 from sprawl.edge.schemas.requests import Nothing
-from sprawl.edge.v1 import dead_letters, messages, subscription_messages
-from sprawl.limits import MESSAGE_LIST_PAGE_MAX, READ_LIMIT_MAX
+from sprawl.edge.v1 import dead_letters, job_status, messages, subscription_messages
+from sprawl.limits import JOB_WAIT_S_MAX, MESSAGE_LIST_PAGE_MAX, READ_LIMIT_MAX
 
 _JOB_ERRORS: Final = (
     "bad_json",
@@ -57,6 +58,28 @@ def endpoints() -> Iterator[Endpoint]:
         responses={200: Explanation},
         errors=(*_LOOKUP_ERRORS, "invalid_parameter", "invalid_topic", "search_limit_exceeded"),
     )
+    yield Endpoint(
+        method="GET",
+        path="/v1/messages/{id}:status",
+        name="job_status",
+        summary="Show a job's state, attempts, progress and result, or wait for its end.",
+        permission="follow",
+        handler=job_status.status,
+        parameters=(
+            Parameter("subscription", str, "Needed if several subscriptions deliver the job."),
+            Parameter("topic", str, "Match the id only in this topic."),
+            Parameter("wait_s", integer(0, JOB_WAIT_S_MAX), "Time to wait for the job to end."),
+            Parameter("idempotency_key", str, "Shows that a publisher asks for its own job."),
+        ),
+        responses={200: JobStatus},
+        errors=(
+            *_LOOKUP_ERRORS,
+            "invalid_parameter",
+            "invalid_topic",
+            "search_limit_exceeded",
+            "ambiguous_subscription",
+        ),
+    )
     yield operation_endpoint(
         "cancel_message",
         summary="Withdraw a delayed or waiting message from its subscriptions.",
@@ -86,11 +109,14 @@ def endpoints() -> Iterator[Endpoint]:
         method="GET",
         path=f"{one}/messages",
         name="list_subscription_messages",
-        summary="List unsettled messages with their state, attempts, last error and due time.",
+        summary="List jobs with their state, attempts, last error and due time.",
         permission="consume",
         handler=subscription_messages.page,
         parameters=(
-            Parameter("state", UnsettledState, "List only the messages in this state."),
+            Parameter(
+                "state", ListedState, "The default is all with `key`, else the unsettled ones."
+            ),
+            Parameter("key", str, "List only the messages with this key."),
             Parameter("limit", integer(1, MESSAGE_LIST_PAGE_MAX), "Maximum number of messages."),
             Parameter("page_token", str, "The `next_page_token` of the previous page."),
         ),

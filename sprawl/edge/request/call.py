@@ -157,13 +157,7 @@ class Call(Struct, kw_only=True):
         body, self.body = self.body, b""
         return body
 
-    async def find_message(
-        self,
-        message_id: str,
-        scope: SearchScope | None = None,
-        *,
-        includes_uncommitted: bool = False,
-    ) -> FoundMessage:
+    async def find_message(self, message_id: str, scope: SearchScope | None = None) -> FoundMessage:
         """Find a message that the caller may read. Raises as ``lookup.find_message`` does."""
         search = partial(
             self.broker.storage.search.find_newest, patterns=scope.patterns if scope else None
@@ -171,9 +165,7 @@ class Call(Struct, kw_only=True):
         find = partial(
             find_message, self.engine, self.broker.disk_waits, message_id, self.principal
         )
-        return await await_message(
-            self.engine, partial(find, search, scope, includes_uncommitted=includes_uncommitted)
-        )
+        return await await_message(self.engine, partial(find, search, scope))
 
 
 Handler = Callable[[Call], Response | Awaitable[Response]]

@@ -9,20 +9,35 @@ from sprawl.broker.operations.requests.subscriptions import (
     DeliveryState,
     PromoteResult,
 )
+from sprawl.broker.outcomes.history_record import OutcomeName
 from sprawl.common.engine_types import HiddenBy
 from sprawl.delivery.rpc.states import UnsettledState
 from sprawl.edge.schemas.effects import WithEffects
 from sprawl.edge.schemas.fields import Count, Time
 from sprawl.limits import TOPIC_BYTES_MAX
 
+FinishedState = Literal["acknowledged", "cancelled", "dead_lettered"]
+ListedState = Literal[UnsettledState, "acknowledged", "cancelled", "all"]
 
-class DeliveryExplanation(TypedDict):
+
+class Attempt(TypedDict):
+    """A record of a job's history. `dead` and `cancelled` follow the record of the last attempt."""
+
+    attempt: Count
+    outcome: OutcomeName
+    redriven: bool
+    worker: str | None
+    started: Time | None
+    ended: Time
+    error: str | None
+
+
+class DeliveryFields(TypedDict):
     """The state of a message in one subscription. `until` is the end of its lease or delay.
 
     A `stopping` job was cancelled and is still leased. `progress` is its handler's last report.
     """
 
-    subscription: str
     state: DeliveryState
     reason: str
     attempts: Count | None
@@ -33,21 +48,30 @@ class DeliveryExplanation(TypedDict):
     stopping: bool
     progress: Any
     progress_at: Time | None
+    history: list[Attempt]
+
+
+class DeliveryExplanation(DeliveryFields):
+    """A message in one subscription. `history` is empty unless the caller may read that."""
+
+    subscription: str
 
 
 class Explanation(TypedDict):
     """Where a message is stored, when it expires, and its state in the topic's subscriptions.
 
     `hidden_by` names the transaction that keeps consumers from reading it: its own, which is open or
-    was aborted, or an earlier one in its partition that is still open.
+    was aborted, or an earlier one in its partition that is still open. A message in the `tier` `removed`
+    is known only from its dead letters, its redriven copies or its history.
     """
 
     id: str
+    publisher_id: str | None
     topic: str
     partition: Count
     offset: Count
     timestamp: Time
-    tier: Literal["memory", "disk", "cloud"]
+    tier: Literal["memory", "disk", "cloud", "removed"]
     hidden_by: HiddenBy | None
     leader: str | None
     replicas: list[str]
@@ -118,9 +142,10 @@ class Retried(TypedDict):
 
 
 class UnsettledMessage(TypedDict):
-    """A message that a subscription has yet to settle. `until` is the end of its lease or delay.
+    """A job in a subscription's listing. `until` is the end of its lease or delay.
 
-    `preview`, or `preview_base64` for binary data, has the first 256 bytes of the payload.
+    `preview`, or `preview_base64` for binary data, has the first 256 bytes of the payload. A finished job
+    comes from the history, and has `ended` and `publisher_id` instead.
     """
 
     id: str
@@ -133,7 +158,7 @@ class UnsettledMessage(TypedDict):
     preview: NotRequired[str]
     preview_base64: NotRequired[str]
     payload_bytes: NotRequired[Count]
-    state: UnsettledState
+    state: Literal[UnsettledState, FinishedState]
     reason: str
     attempts: Count
     last_error: str | None
@@ -143,6 +168,8 @@ class UnsettledMessage(TypedDict):
     stopping: bool
     progress: Any
     progress_at: Time | None
+    publisher_id: NotRequired[str | None]
+    ended: NotRequired[Time]
 
 
 class UnsettledMessagePage(TypedDict):

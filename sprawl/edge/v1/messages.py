@@ -11,22 +11,25 @@ from starlette.responses import Response
 from sprawl.broker.dead_letters.headers import origin_of
 from sprawl.broker.effects.messages import cancel_effects
 from sprawl.broker.explain.message import expiry_of
-from sprawl.broker.messages.lookup import FoundMessage
+from sprawl.broker.messages.lookup import FoundMessage, parse_message_id
 from sprawl.broker.operation_table.cancellation import CancelMessage
-from sprawl.broker.operation_table.message_ids import (
+from sprawl.broker.operation_table.job_lookup import (
+    Job,
     MessageTarget,
-    find_subscribers,
+    explain_job,
     is_visible,
+    load_records,
+    resolve_job,
     search_scope,
 )
+from sprawl.broker.operation_table.message_ids import find_subscribers
 from sprawl.broker.operation_table.promotion import PromoteMessage
 from sprawl.broker.operations.requests.subscriptions import (
     CancelResult,
     DeliveryStatus,
-    ExplainDelivery,
 )
 from sprawl.broker.schedules.message import NAME_HEADER
-from sprawl.broker.subscriptions.access import visible_status
+from sprawl.broker.subscriptions.access import may_read_history, visible_status
 from sprawl.broker.topics.lookup import find_topic
 from sprawl.client._header_names import header_values
 from sprawl.client.replies import REPLY_HEADER, parse_reply_id
@@ -50,7 +53,8 @@ from sprawl.edge.schemas.explain import (
     Promotion,
     SubscriptionCancellation,
 )
-from sprawl.errors import SprawlError
+from sprawl.edge.v1.job_attempts import describe_attempts
+from sprawl.errors import Expired, NotFound, SprawlError
 from sprawl.limits import EXPLAIN_SUBSCRIPTIONS_MAX
 from sprawl.system.clock import SECOND_NS
 
@@ -60,8 +64,8 @@ _REQUESTS_AT_ONCE: Final = 16
 async def get(call: Call) -> Response:
     """Return one message by id, in the same format as a topic read."""
     form = choice(call.query, "value", "text", ("text", "base64", "json"))
-    topic = call.query.get("topic")
-    scope = None if topic is None else search_scope(call.execution(), call.path["id"], topic)
+    target = MessageTarget(call.path["id"], call.query.get("topic"), None)
+    scope = None if target.topic is None else search_scope(call.execution(), target)
     found = await call.find_message(call.path["id"], scope)
     return json_response(_describe(found, form))
 
@@ -131,35 +135,58 @@ def _value(payload: bytes, form: str) -> dict[str, object]:
 
 
 async def explain_message(call: Call) -> Response:
-    """Return a message's location, expiry and state in each subscription."""
-    wanted = call.query.get("subscription")
-    scope = search_scope(call.execution(), call.path["id"], call.query.get("topic"), wanted)
-    found = await call.find_message(call.path["id"], scope, includes_uncommitted=True)
+    """Return a message's state in each subscription, its location and its expiry."""
+    it = call.execution()
+    target = MessageTarget(call.path["id"], call.query.get("topic"), call.query.get("subscription"))
+    job = await resolve_job(it, target.id, search_scope(it, target))
+    subscribers = await find_subscribers(it, job.topic, target.subscription)
+    names = [one.name for one in subscribers if is_visible(it, one)]
+    _, partition, offset = parse_message_id(job.id) or (0, 0, 0)
+    document: Explanation = {
+        "id": job.id,
+        "publisher_id": job.chosen_id,
+        "topic": job.topic,
+        "partition": partition,
+        "offset": offset,
+        "timestamp": format_timestamp(job.published_ns // 1_000_000),
+        "tier": "removed",
+        "hidden_by": None,
+        "leader": None,
+        "replicas": [],
+        "isr": [],
+        "expires": None,
+        "expires_by": None,
+        "schedule": None,
+        "expects_reply": False,
+        "subscriptions": await _explain_in_subscriptions(call, job, names),
+        "subscriptions_count": len(names),
+    }
+    if job.message is not None:
+        _add_storage(call, document, job.message)
+    return json_response(document)
+
+
+def _add_storage(call: Call, document: Explanation, found: FoundMessage) -> None:
+    """Fill in what only a stored message can tell."""
     topic = find_topic(call.engine, found.stored["topic"])
     (slot,) = call.view.cluster.slots([topic["partitions"][found.partition]["slot"]])
     expires_ns, expires_by = expiry_of(call.engine, call.principal, topic, found.stored)
-    subscribers = await find_subscribers(call.execution(), topic["name"], wanted)
-    names = [one.name for one in subscribers if is_visible(call.execution(), one)]
     schedule = dict(found.stored["headers"]).get(NAME_HEADER)
-    document: Explanation = {
-        "id": found.message_id,
-        "topic": origin_of(found)[1],
-        "partition": found.partition,
-        "offset": found.offset,
-        "timestamp": format_timestamp(found.stored["timestamp_ms"]),
-        "tier": found.tier,
-        "hidden_by": found.stored.get("hidden_by"),
-        "leader": slot.leader,
-        "replicas": list(slot.replicas),
-        "isr": list(slot.in_sync),
-        "expires": rfc3339_or_none(expires_ns),
-        "expires_by": expires_by,
-        "schedule": schedule if isinstance(schedule, str) else None,
-        "expects_reply": _expects_reply(found),
-        "subscriptions": await _explain_in_subscriptions(call, found.message_id, names),
-        "subscriptions_count": len(names),
-    }
-    return json_response(document)
+    document.update(
+        {
+            "topic": origin_of(found)[1],
+            "timestamp": format_timestamp(found.stored["timestamp_ms"]),
+            "tier": found.tier,
+            "hidden_by": found.stored.get("hidden_by"),
+            "leader": slot.leader,
+            "replicas": list(slot.replicas),
+            "isr": list(slot.in_sync),
+            "expires": rfc3339_or_none(expires_ns),
+            "expires_by": expires_by,
+            "schedule": schedule if isinstance(schedule, str) else None,
+            "expects_reply": _expects_reply(found),
+        }
+    )
 
 
 def _expects_reply(found: FoundMessage) -> bool:
@@ -169,9 +196,15 @@ def _expects_reply(found: FoundMessage) -> bool:
 
 async def explain_delivery(call: Call) -> Response:
     """Return a message's state in one subscription."""
-    name = call.path["name"]
-    found = await call.run(ExplainDelivery(name, call.path["id"]))
-    return json_response(_describe_delivery(name, found))
+    it, target = call.execution(), MessageTarget(call.path["id"], None, call.path["name"])
+    name, job_id = call.path["name"], target.id
+    # This node owns the subscription, and may not store the message. Its leader finds a broker id.
+    if parse_message_id(job_id) is None:
+        call.broker.delivery.table.get(name)
+        job = await resolve_job(it, job_id, search_scope(it, target))
+    else:
+        job = await load_records(it, Job(id=job_id, origin=job_id, topic="", published_ns=0))
+    return json_response(_describe_delivery(call, name, job, await explain_job(it, job, name)))
 
 
 async def cancel(call: Call) -> Response:
@@ -214,23 +247,29 @@ def _target(call: Call, request: CancelRequest) -> MessageTarget:
 
 
 async def _explain_in_subscriptions(
-    call: Call, message_id: str, names: list[str]
+    call: Call, job: Job, names: list[str]
 ) -> list[DeliveryExplanation]:
     limiter = asyncio.Semaphore(_REQUESTS_AT_ONCE)
 
     async def ask(name: str) -> DeliveryExplanation:
         try:
             async with limiter:
-                found = await call.broker.operations.run(ExplainDelivery(name, message_id))
+                found = await explain_job(call.execution(), job, name)
         except SprawlError as error:
             # The detail could name a dead-letter topic that the caller may not see.
             found = DeliveryStatus("unknown", f"the lookup failed with {error.code}")
-        return _describe_delivery(name, visible_status(call.principal, call.engine, found))
+            if job.message is None and isinstance(error, Expired | NotFound):
+                found = DeliveryStatus("unknown", "it was removed, and left no record here")
+        return _describe_delivery(call, name, job, found)
 
     return await asyncio.gather(*map(ask, names[:EXPLAIN_SUBSCRIPTIONS_MAX]))
 
 
-def _describe_delivery(name: str, found: DeliveryStatus) -> DeliveryExplanation:
+def _describe_delivery(
+    call: Call, name: str, job: Job, status: DeliveryStatus
+) -> DeliveryExplanation:
+    found = visible_status(call.principal, call.engine, status)
+    history = job.history(name) if may_read_history(call.principal, name) else []
     return {
         "subscription": name,
         "state": found.state,
@@ -242,4 +281,5 @@ def _describe_delivery(name: str, found: DeliveryStatus) -> DeliveryExplanation:
         "redriven": found.redriven,
         "stopping": found.is_stopping,
         **progress_fields(found.progress),
+        "history": describe_attempts((entry for _, entry in history), has_details=True),
     }

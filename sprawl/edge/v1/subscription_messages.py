@@ -1,5 +1,6 @@
-"""The handlers that list a subscription's unsettled messages and retry the failed ones."""
+"""The handlers that list a subscription's jobs and retry the failed ones."""
 
+import re
 from base64 import b64encode
 from codecs import getincrementaldecoder
 from typing import Final, cast, get_args
@@ -8,9 +9,12 @@ from starlette.responses import Response
 
 from sprawl.broker.explain.delivery import describe_state
 from sprawl.broker.explain.listing import list_messages
-from sprawl.broker.messages.lookup import format_message_id, parse_message_id
+from sprawl.broker.messages.lookup import Position, format_message_id, parse_message_id
+from sprawl.broker.operation_table.job_history import HistoryPosition, list_finished
 from sprawl.broker.operations.requests.subscriptions import RetryMessages
+from sprawl.broker.subscriptions.access import may_read_history
 from sprawl.client.timestamps import format_timestamp
+from sprawl.common.features import Feature, require_feature
 from sprawl.common.native_types import ListedRecord
 from sprawl.delivery.rpc.messages import JobProgress, ListMessages, MessageState
 from sprawl.delivery.rpc.states import UnsettledState
@@ -19,28 +23,89 @@ from sprawl.edge.request.call import Call
 from sprawl.edge.request.formats import json_response, progress_fields, rfc3339_or_none
 from sprawl.edge.request.json_body import decode
 from sprawl.edge.request.query import choice, integer
-from sprawl.edge.schemas.explain import UnsettledMessage, UnsettledMessagePage
+from sprawl.edge.schemas.explain import ListedState, UnsettledMessage, UnsettledMessagePage
 from sprawl.edge.schemas.requests import Nothing
-from sprawl.errors import InvalidRequest
-from sprawl.limits import MESSAGE_LIST_PAGE_MAX
+from sprawl.edge.v1.job_attempts import FINISHED_STATES, describe_finished
+from sprawl.errors import Conflict, InvalidRequest
+from sprawl.limits import KEY_BYTES_MAX, MESSAGE_LIST_PAGE_MAX
+from sprawl.security import rights
 
 _LIMIT_DEFAULT: Final = 100
+_HISTORY_TOKEN: Final = re.compile(r"history-([0-9]{1,4})-([0-9]{1,18})")
 
 
 async def page(call: Call) -> Response:
-    """Return one page of a subscription's unsettled messages."""
-    state = None
+    """Return one page of a subscription's jobs: first the unsettled ones, then the finished ones."""
+    live, key = call.broker.delivery.table.get(call.path["name"]), _key_of(call)
+    state = "" if key is None else "all"
     if "state" in call.query:
-        state = cast("UnsettledState", choice(call.query, "state", "", get_args(UnsettledState)))
+        state = choice(call.query, "state", "", get_args(ListedState))
     limit = integer(call.query, "limit", _LIMIT_DEFAULT, 1, MESSAGE_LIST_PAGE_MAX)
-    token = call.query.get("page_token")
+    token = call.query.get("page_token", "")
+    is_unsettled = state in ("", "all", *get_args(UnsettledState))
+    has_history = live.config.history and may_read_history(call.principal, live.name)
+    if not (is_unsettled or has_history):
+        raise Conflict(
+            f"subscription {live.name} has no history of {state} jobs that the caller may read; "
+            "turn on its setting history",
+            code="subscription_conflict",
+        )
+    lists_finished = has_history and state in ("all", *FINISHED_STATES.values())
+    document: UnsettledMessagePage = {"messages": [], "next_page_token": None, "complete": True}
+    start = _HISTORY_TOKEN.fullmatch(token)
+    if is_unsettled and start is None:
+        wanted = cast("UnsettledState | None", None if state in {"", "all"} else state)
+        document = await _list_unsettled(
+            call, live, ListMessages(wanted, _start_of(token), limit, key)
+        )
+    elif token and start is None:
+        raise _invalid_token_error()
+    if lists_finished and document["next_page_token"] is None:
+        records, end = await list_finished(
+            call.broker,
+            live.name,
+            outcome=next((one for one, name in FINISHED_STATES.items() if name == state), None),
+            key=key,
+            start=HistoryPosition(*map(int, start.groups())) if start else HistoryPosition(),
+            limit=limit - len(document["messages"]),
+        )
+        # The history can have jobs of topics that the subscription no longer reads.
+        document["messages"] += [
+            describe_finished(one, one.topic)
+            for one in records
+            if one.topic is not None and rights.may_read(call.principal, one.topic)
+        ]
+        document["next_page_token"] = end and f"history-{end.partition}-{end.offset}"
+    return json_response(document)
+
+
+def _key_of(call: Call) -> bytes | None:
+    if (key := call.query.get("key")) is None:
+        return None
+    require_feature(call.view.cluster, Feature.JOB_LIFECYCLE, "a listing by key")
+    if not 0 < len(encoded := key.encode(errors="replace")) <= KEY_BYTES_MAX:
+        detail = f"key has {len(encoded)} bytes; a key has 1 to {KEY_BYTES_MAX}"
+        raise InvalidRequest(detail, code="invalid_parameter", location="key")
+    return encoded
+
+
+def _start_of(token: str) -> Position:
     if (start := parse_message_id(token) if token else (0, 0, 0)) is None:
-        detail = "page_token is invalid; use the next_page_token of the previous page"
-        raise InvalidRequest(detail, code="invalid_parameter", location="page_token")
-    live = call.broker.delivery.table.get(call.path["name"])
-    found = await list_messages(call.broker.disk_waits, live, ListMessages(state, start, limit))
+        raise _invalid_token_error()
+    return start
+
+
+def _invalid_token_error() -> InvalidRequest:
+    detail = "page_token is invalid; use the next_page_token of the previous page"
+    return InvalidRequest(detail, code="invalid_parameter", location="page_token")
+
+
+async def _list_unsettled(
+    call: Call, live: LiveSubscription, request: ListMessages
+) -> UnsettledMessagePage:
+    found = await list_messages(call.broker.disk_waits, live, request)
     end = found.next_position
-    document: UnsettledMessagePage = {
+    return {
         "messages": [
             _describe(live, *one)
             for one in zip(found.records, found.previews, found.progress, strict=True)
@@ -48,7 +113,6 @@ async def page(call: Call) -> Response:
         "next_page_token": None if end is None else format_message_id(end),
         "complete": found.is_complete,
     }
-    return json_response(document)
 
 
 async def retry(call: Call) -> Response:

@@ -26,6 +26,7 @@ ALLOWED = {
     "publish": {"admin", "producer"},
     "fetch": FETCHERS,
     "read": READERS,
+    "follow": READERS | {"producer"},
     "consume": READERS,
     "manage": {"admin", "owner"},
     "own": {"admin", "owner"},

@@ -13,7 +13,9 @@ class HistoryQueue:
 
     def publish(self, job_id, key=None):
         headers = {"idempotency-key": job_id} | ({"sprawl-key": key} if key else {})
-        response = self.http.post(f"/v1/topics/{self.name}/messages", content="job", headers=headers)
+        response = self.http.post(
+            f"/v1/topics/{self.name}/messages", content="job", headers=headers
+        )
         return response.raise_for_status().json()["id"]
 
     def pull(self, **fields):

@@ -34,7 +34,7 @@ _PLACEHOLDER = re.compile(r"\b(ACK_ID|CURSOR)\b")
 _NODE = re.compile(r"sprawl(?!\S)(?!.* -(printConfig|h|helpAll)\b)")
 _READ_ONLY = re.compile(
     r"cat |(curl|api) (?!(.* )?(-d|-X|--json|--data-binary) )"
-    r"|sprawlctl (cluster$|doctor|sub |message explain|tier (query|verify)|\w+ (ls|show|status)\b)"
+    r"|sprawlctl (cluster$|doctor|sub |message explain|subscription messages|tier (query|verify)|\w+ (ls|show|status)\b)"
 )
 
 

@@ -26,7 +26,11 @@ def test_cached_heads_match_the_general_encoder():
     ):
         address.token_source.value = token
         message = Outgoing(
-            data=data, key=key, headers=headers, content_type=content_type, idempotency_key=idempotency_key
+            data=data,
+            key=key,
+            headers=headers,
+            content_type=content_type,
+            idempotency_key=idempotency_key,
         )
         expected = publish_request(topic, message, **options._asdict()).encode(address)
         assert encoder.encode(address, topic, message, options) == expected

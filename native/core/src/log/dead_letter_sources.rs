@@ -1,11 +1,11 @@
-//! The topics and patterns from which each default dead-letter topic receives messages.
+//! The topics and patterns from which each default dead-letter topic or history topic receives messages.
 //!
 //! Access to a dead-letter topic depends on them; see "Dead-letter topics" in `docs/design/users.md`.
 //! They come from the subscriptions that exist, and from the topic's record, which outlives those.
 
 use super::topics::name_hash;
 use super::{Log, TaggedValue};
-use crate::ids::{has_dead_letter_suffix, original_name, pattern_covers, valid_topic};
+use crate::ids::{has_outcome_suffix, original_name, pattern_covers, valid_topic};
 use crate::problem::{Code, Problem};
 use crate::trie::pattern_matches;
 use hashbrown::HashSet;
@@ -114,7 +114,7 @@ impl Log {
     /// pattern needs none, because it [skips](Log::hides_dead_letters) what it does not cover.
     #[must_use]
     pub fn dead_letter_sources<'a>(&'a self, topic: &'a [u8]) -> Vec<&'a str> {
-        if !self.dead_letters.is_enabled || !has_dead_letter_suffix(topic) {
+        if !self.dead_letters.is_enabled || !has_outcome_suffix(topic) {
             return Vec::new();
         }
         if let Some(wildcard) = memchr::memchr(b'*', topic) {
@@ -141,7 +141,7 @@ impl Log {
     ) -> bool {
         let (mut pending, mut seen) = (vec![topic], HashSet::new());
         while let Some(name) = pending.pop() {
-            if !has_dead_letter_suffix(name) || is_named(name) {
+            if !has_outcome_suffix(name) || is_named(name) {
                 continue;
             }
             for source in self.dead_letter_sources(name).into_iter().map(str::as_bytes) {
@@ -163,7 +163,7 @@ impl Log {
     pub(crate) fn hides_dead_letters(&self, patterns: &[impl AsRef<str>], topic: u32) -> bool {
         self.dead_letters.is_enabled && {
             let name = &*self.topics().get(topic).name;
-            has_dead_letter_suffix(name) && !self.covers_sources(patterns, name)
+            has_outcome_suffix(name) && !self.covers_sources(patterns, name)
         }
     }
 
@@ -173,7 +173,7 @@ impl Log {
         // The caller's rights were checked for the topics that such a pattern matches.
         let is_named = |name: &[u8]| {
             let matches = |it| pattern_matches(it, name) || pattern_matches(it, original_name(name));
-            patterns().any(|it| has_dead_letter_suffix(it) && matches(it))
+            patterns().any(|it| has_outcome_suffix(it) && matches(it))
         };
         self.allows_sources(topic, is_named, |source| patterns().any(|it| pattern_covers(it, source)))
     }

@@ -3,7 +3,7 @@
 use super::topics::name_hash;
 use super::topics::quota_table::{Attribution, Footprint, may_hold_dead_letters};
 use super::{Config, Log, TaggedValue};
-use crate::ids::{has_dead_letter_suffix, original_name};
+use crate::ids::{has_outcome_suffix, original_name};
 use crate::problem::Problem;
 
 /// The partitions that each periodic measurement visits besides those of changed topics. This
@@ -124,7 +124,7 @@ impl Log {
     /// There are none if only its name decides, because a user has added partitions to it.
     fn quota_sources(&self, name: &[u8], index: Option<u32>, config: Option<&Config>) -> Vec<String> {
         let counts_by_name = tagged(config, COUNTS_BY_NAME_SETTING).is_some();
-        if counts_by_name || !has_dead_letter_suffix(name) {
+        if counts_by_name || !has_outcome_suffix(name) {
             return Vec::new();
         }
         let stored = self.stored_dead_letter_sources_at(index);

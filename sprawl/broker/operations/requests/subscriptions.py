@@ -47,6 +47,14 @@ class DeliveryStatus(Struct, array_like=True, frozen=True):
     progress: JobProgress | None = None
 
 
+class JobEvidence(NamedTuple):
+    """What a subscription's stored records say about a job: its last outcome, if it has a history."""
+
+    published_ns: int
+    outcome: str = ""
+    is_redriven: bool = False
+
+
 class AckCommand(NamedTuple):
     """An action on leased messages.
 
@@ -174,10 +182,11 @@ class RetryMessages(Operation[int], tag=129, frozen=True):
 
 
 class ExplainDelivery(Operation[DeliveryStatus], tag=8, frozen=True):
-    """Explain what a subscription has done with a message."""
+    """Explain what a subscription has done with a message, which may be removed if there is evidence."""
 
     subscription: str
     message_id: str
+    evidence: JobEvidence | None = None
 
 
 class CancelDelivery(Operation[CancelResult], tag=12, frozen=True):

@@ -11,7 +11,6 @@ import msgspec
 from sprawl.cli.ctl.common import exits
 from sprawl.cli.ctl.common import output as out
 from sprawl.cli.ctl.common.encryption import MessageDecoder, decrypt_options
-from sprawl.cli.ctl.common.escapes import escape_line
 from sprawl.cli.ctl.common.options import nodes_option, output_option, yes_options
 from sprawl.cli.ctl.common.previews import (
     confirm_effects,
@@ -19,6 +18,8 @@ from sprawl.cli.ctl.common.previews import (
     print_preview,
 )
 from sprawl.cli.ctl.common.runner import run, with_client
+from sprawl.cli.ctl.messages import job_status
+from sprawl.cli.ctl.messages.explanation import print_explanation
 from sprawl.cli.ctl.messages.message_json import message_row
 from sprawl.cli.ctl.messages.sub import show
 from sprawl.client import Client, Message
@@ -35,7 +36,11 @@ _topic_option: Final = click.option("--topic", metavar="NAME", help="Match ID on
 
 @click.group()
 def message() -> None:
-    """Look up, promote or cancel a message by id."""
+    """Look up, follow, promote or cancel a message by id."""
+
+
+message.add_command(job_status.status)
+message.add_command(job_status.result)
 
 
 @message.command("get")
@@ -68,23 +73,23 @@ def get(
 @click.argument("name", metavar="ID")
 @_topic_option
 @click.option("--subscription", metavar="NAME", help="Explain only this subscription.")
+@click.option("--storage", is_flag=True, help="Also show the tier, the replicas and the expiry.")
 @with_client
 @output_option
 async def explain(
-    client: Client, name: str, topic: str | None, subscription: str | None, output: str
+    client: Client,
+    name: str,
+    topic: str | None,
+    subscription: str | None,
+    storage: bool,
+    output: str,
 ) -> None:
-    """Show where a message is stored and its state in each subscription."""
+    """Show what each subscription has done with a message, and its earlier attempts."""
     found = await client.explain(name, subscription=subscription, topic=topic)
-    row = msgspec.to_builtins(found)
-    if output != "table":
-        out.record(row, output)
-        return
-    row["subscriptions"] = row.pop("subscriptions_count")
-    out.record(row, output)
-    for one in found.subscriptions:
-        facts = {"attempts": one.attempts, "until": one.until, "dead letter": one.dead_letter}
-        known = "".join(f", {label} {value}" for label, value in facts.items() if value)
-        out.line(f"\n{one.subscription}: {one.state}{known}\n  {escape_line(one.reason)}")
+    if output == "table":
+        print_explanation(found, with_storage=storage)
+    else:
+        out.record(msgspec.to_builtins(found), output)
 
 
 @message.command("cancel")

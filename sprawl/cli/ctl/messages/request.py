@@ -66,12 +66,12 @@ def request(
                     raise
                 advice = f"`sprawlctl message cancel {message_id}` withdraws it"
                 raise Timeout(f"{error.detail}; {advice}") from error
-        _print_result(result, output)
+        print_result(result, output)
 
     run(work())
 
 
-def _print_result(result: object, output: str) -> None:
+def print_result(result: object, output: str) -> None:
     """Print the reply as in the HTTP API for the JSON formats, and otherwise only its value."""
     if output in {"json", "ndjson"}:
         reply = (

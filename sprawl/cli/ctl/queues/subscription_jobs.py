@@ -26,6 +26,7 @@ _MESSAGE_COLUMNS: Final = (
     "last_error",
     "payload",
 )
+_FINISHED_COLUMNS: Final = ("publisher_id", "ended")
 _CELL_CHARACTERS_MAX: Final = 60
 _WORKER_COLUMNS: Final = ("name", "address", "state", "leased", "last_seen")
 
@@ -43,7 +44,12 @@ class _Workers(Struct):
 
 @click.command("messages")
 @click.argument("name")
-@click.option("--state", type=click.Choice(STATES), help="List only the messages in this state.")
+@click.option(
+    "--state",
+    type=click.Choice([*STATES, "acknowledged", "cancelled", "all"]),
+    help="List the jobs in this state. Finished ones come from the history.",
+)
+@click.option("--key", help="List the jobs with this key, including finished ones.")
 @click.option(
     "--limit",
     type=click.IntRange(min=1),
@@ -53,10 +59,12 @@ class _Workers(Struct):
 )
 @with_client
 @output_option
-async def messages(client: Client, name: str, state: str | None, limit: int, output: str) -> None:
-    """List a subscription's unsettled messages with their payloads, attempts and last errors.
+async def messages(
+    client: Client, name: str, state: str | None, key: str | None, limit: int, output: str
+) -> None:
+    """List a subscription's jobs with their payloads, attempts and last errors.
 
-    UNTIL is when a delayed message is due, or when a lease expires. A stopping job was cancelled
+    Without --state or --key, it lists the unsettled ones. UNTIL is when a delayed message is due, or when a lease expires. A stopping job was cancelled
     while it ran.
     """
     found: list[dict[str, Any]] = []
@@ -65,18 +73,27 @@ async def messages(client: Client, name: str, state: str | None, limit: int, out
     while token is not None and len(found) < limit:
         query = {
             "state": state,
+            "key": key,
             "limit": min(limit - len(found), _PAGE_MAX),
             "page_token": token,
         }
-        given = urlencode({key: value for key, value in query.items() if value})
+        given = urlencode(
+            {field: value for field, value in query.items() if value}, errors="replace"
+        )
         page = read(await client.get(f"{path_of(name)}/messages?{given}"), _MessagePage)
         found += page.messages
         token, is_complete = page.next_page_token, is_complete and page.complete
     if output == "table":
         has_progress = any(one.get("progress_at") for one in found)
-        columns = (*_MESSAGE_COLUMNS, "progress") if has_progress else _MESSAGE_COLUMNS
+        has_finished = any("ended" in one for one in found)
+        columns = (
+            *_MESSAGE_COLUMNS,
+            *["progress"] * has_progress,
+            *_FINISHED_COLUMNS * has_finished,
+        )
         found = _select(list(map(_table_row, found)), columns)
-    out.rows(found, output, if_empty=f"no {state or 'unsettled'} messages")
+    kind = "matching" if key or state == "all" else state or "unsettled"
+    out.rows(found, output, if_empty=f"no {kind} messages")
     if token is not None:
         out.print_stderr(f"stopped at --limit {limit}; there may be more messages")
     if not is_complete:

@@ -3,7 +3,7 @@
 //! The log does not know which subscriptions read a topic. `sprawl/broker/interests/acknowledged.py`
 //! finds the offset from their progress.
 
-use crate::ids::has_dead_letter_suffix;
+use crate::ids::has_outcome_suffix;
 use crate::ids::redrive_slot;
 use crate::log::Log;
 use crate::log::topics::config::CleanupPolicy;
@@ -21,7 +21,7 @@ impl Log {
         self.topics().matching(pattern).take(EXAMINED_TOPICS_MAX).any(|index| {
             let topic = self.topics().get(index);
             !topic.config.as_deref().is_some_and(|config| config.retention_acknowledged)
-                && !has_dead_letter_suffix(&topic.name)
+                && !has_outcome_suffix(&topic.name)
                 && redrive_slot(&topic.name).is_none()
         })
     }

@@ -4,7 +4,7 @@
 //! stale, so no check has to visit the others. `log::topic_quotas` takes the measurements.
 
 use super::pending_creations::PendingCreations;
-use crate::ids::{has_dead_letter_suffix, original_name, pattern_covers, redrive_slot};
+use crate::ids::{has_outcome_suffix, original_name, pattern_covers, redrive_slot};
 use crate::problem::{Code, Problem};
 use hashbrown::{HashMap, HashSet};
 use std::collections::{BTreeMap, BTreeSet};
@@ -86,7 +86,7 @@ impl Quota {
 
     /// Returns true if a topic that this quota covers has only the dead letters of other topics.
     fn exempts(&self, name: &[u8], sources: &[String]) -> bool {
-        let names_topic = |it: &[u8]| has_dead_letter_suffix(it) && pattern_covers(it, original_name(name));
+        let names_topic = |it: &[u8]| has_outcome_suffix(it) && pattern_covers(it, original_name(name));
         !sources.is_empty()
             && !sources.iter().any(|source| self.covers(source.as_bytes()))
             && !self.patterns.iter().any(|pattern| names_topic(pattern.as_bytes()))
@@ -95,7 +95,7 @@ impl Quota {
 
 /// Returns true if more than a topic's name decides its quotas.
 pub(crate) fn may_hold_dead_letters(name: &[u8]) -> bool {
-    has_dead_letter_suffix(name) || redrive_slot(name).is_some()
+    has_outcome_suffix(name) || redrive_slot(name).is_some()
 }
 
 /// Determines which quotas apply to a topic that holds dead letters or their copies.

@@ -1,0 +1,27 @@
+"""The body of a job's status."""
+
+from typing import Any
+
+from sprawl.edge.schemas.explain import DeliveryFields
+from sprawl.edge.schemas.fields import Time
+
+
+class JobStatus(DeliveryFields):
+    """One job in one subscription, which is null if the caller may not see it or there is none.
+
+    `final` means that the job will not run again without a redrive or a seek. `result` has one of
+    `json`, `base64`, `encrypted` and `error`. A `redacted` status lacks the result, errors, workers and
+    progress, because the caller neither consumes the subscription nor has shown that it is the publisher.
+    """
+
+    id: str
+    publisher_id: str | None
+    topic: str
+    key: str | None
+    published: Time
+    subscription: str | None
+    final: bool
+    has_history: bool
+    redacted: bool
+    error: str | None
+    result: Any

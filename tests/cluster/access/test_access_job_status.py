@@ -1,0 +1,83 @@
+"""Who may see a job's status, its result, its history and its dead letter."""
+
+import uuid
+
+import pytest
+
+from sprawl.client.sync import Client
+from sprawl.errors import NotAllowed
+from sprawl.security.principal import Principal
+from tests.support.polling import until
+
+
+def run_job(secured, verb, **fields):
+    """Publish a job as the producer, and settle it. Return its subscription and its receipt."""
+    unique = uuid.uuid4().hex
+    name, topic = f"team-{unique}", f"orders.{unique}"
+    assert secured.subscribe("owner", name, topic, history=True).is_success
+    with Client(secured.nodes[-1].url, token=secured.tokens["producer"]) as client:
+        receipt = client.publish(topic, "job", key="secret-key", idempotency_key=fields.pop("id"))
+    path = f"/v1/subscriptions/{name}"
+    (message,) = secured.ok("owner", "POST", f"{path}:pull", json={"wait_s": 30})["messages"]
+    secured.ok("owner", "POST", f"{path}:{verb}", json={"ack_ids": [message["ack_id"]], **fields})
+    return name, receipt
+
+
+@pytest.mark.parametrize("has_own_id", [True, False])
+def test_a_publisher_gets_the_result_of_its_own_job_only(secured, has_own_id):
+    job_id = uuid.uuid4().hex if has_own_id else None
+    _, receipt = run_job(secured, "ack", id=job_id, outputs=[{"json": "secret-result"}])
+    path = f"/v1/messages/{receipt.id}"
+    with Client(secured.nodes[0].url, token=secured.tokens["producer"]) as client:
+        for _ in ("stored", "removed"):
+            assert client.result(receipt) == client.result(job_id or receipt) == "secret-result"
+            with pytest.raises(NotAllowed, match="pass the receipt"):
+                client.result(receipt.id)
+            guess = secured.call("producer", "GET", f"{path}:status?idempotency_key=guess")
+            assert (guess.json()["state"], guess.json()["redacted"]) == ("acknowledged", True)
+            assert "secret" not in guess.text
+            assert "team-" not in guess.text
+            assert secured.ok("owner", "GET", f"{path}:status")["result"]
+            assert "secret-result" not in secured.call("consumer", "GET", f"{path}:status").text
+            assert (
+                secured.ok("consumer", "GET", f"{path}:explain")["subscriptions"][0]["history"]
+                == []
+            )
+            for role in ("outsider", "viewer", "unprivileged"):
+                assert secured.call(role, "GET", f"{path}:status").status_code == 403
+            assert (
+                secured.call("outsider", "GET", f"/v1/messages/{job_id}:status").status_code == 404
+            )
+            assert secured.call("producer", "GET", f"{path}:explain").status_code == 403
+            secured.ok("admin", "POST", f"/v1/topics/{receipt.topic}:purge")
+            until(lambda: secured.call("admin", "GET", path).status_code == 410)
+
+
+def test_a_consumer_reads_its_dead_letters_and_its_history(secured):
+    name, receipt = run_job(secured, "term", id=None, reason="secret-error")
+    path = f"/v1/subscriptions/{name}"
+    (letter,) = until(lambda: secured.ok("owner", "GET", f"{path}/dead-letters")["messages"])
+    assert secured.ok("owner", "GET", f"/v1/messages/{letter['id']}")["payload"] == "job"
+    found = secured.ok("owner", "GET", f"/v1/messages/{receipt.id}:explain")["subscriptions"][0]
+    assert (found["dead_letter"], "secret-error" in found["reason"]) == (letter["id"], True)
+    until(lambda: secured.ok("owner", "GET", f"{path}/messages?key=secret-key")["messages"])
+    for role in ("consumer", "outsider"):
+        assert secured.call(role, "GET", f"/v1/messages/{letter['id']}").status_code == 403
+    for role in ("consumer", "producer"):
+        assert (
+            "secret-error"
+            not in secured.call(role, "GET", f"/v1/messages/{receipt.id}:status").text
+        )
+
+
+def test_a_history_topic_has_the_protection_of_its_sources(secured):
+    name, receipt = run_job(secured, "ack", id=None)
+    path = f"/v1/topics/{name}.history/messages"
+    until(lambda: secured.call("admin", "GET", f"{path}?from=earliest").json().get("messages"))
+    secured.add(Principal(f"{name}-a", read=(f"{name}.>",), publish=(f"{name}.>",)))
+    secured.add(Principal(f"{name}-b", read=(f"{name}.>", receipt.topic)))
+    for _ in ("subscribed", "deleted"):
+        assert secured.call(f"{name}-a", "GET", path).status_code == 403
+        assert secured.call(f"{name}-a", "POST", path, content="forged").status_code == 403
+        assert secured.call(f"{name}-b", "GET", path).status_code == 200
+        secured.call("admin", "DELETE", f"/v1/subscriptions/{name}")

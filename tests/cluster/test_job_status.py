@@ -1,0 +1,278 @@
+"""Follow a job by any of its ids, also after its message is removed, on one node and on four."""
+
+import json
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
+from uuid import uuid4
+
+import httpx
+import pytest
+
+from sprawl.client.job_ids import JOB_ID_HEADER
+from sprawl.client.sync import Client
+from sprawl.errors import Conflict, Expired, HandlerFailed, NotFound, Timeout
+from tests.support.api.job_history import HistoryQueue
+from tests.support.api.tiers import to_disk
+from tests.support.cloud.queries import settings_of
+from tests.support.cloud.tier import to_cloud
+from tests.support.nodes.cluster import Nodes
+from tests.support.nodes.sharded import start_sharded
+from tests.support.nodes.sprawlctl import ctl
+from tests.support.polling import until
+
+
+@pytest.fixture(
+    scope="module",
+    params=[pytest.param(1, marks=pytest.mark.medium), pytest.param(4, marks=pytest.mark.long)],
+)
+def cluster(request, tmp_path_factory):
+    with closing(Nodes(tmp_path_factory.mktemp("status"))) as nodes:
+        yield [nodes.start("n0")] if request.param == 1 else start_sharded(nodes, 4)
+        for node in nodes.all:
+            assert "Traceback" not in node.log.read_text()
+
+
+@pytest.fixture
+def http(cluster):
+    with httpx.Client(base_url=cluster[0].url, timeout=60) as client:
+        yield client
+
+
+@pytest.fixture
+def client(cluster):
+    with Client(cluster[-1].url) as client:
+        yield client
+
+
+@pytest.fixture
+def name():
+    return f"jobs-{uuid4().hex}"
+
+
+def publish_task(client, topic, task_id):
+    return client.publish(topic, "task", headers={JOB_ID_HEADER: task_id}).id
+
+
+def remove_messages(client, http, topic, last_id):
+    client.topics().purge(topic)
+    until(lambda: http.get(f"/v1/messages/{last_id}").status_code == 410)
+
+
+def wait_for_letters(client, name, count):
+    until(lambda: len(list(client.dead_letters(name).list())) == count)
+
+
+def outcomes(found):
+    return [(one.attempt, one.outcome, one.error) for one in found.history]
+
+
+def test_a_status_has_the_attempts_and_the_result(cluster, http, client, name):
+    queue = HistoryQueue(http, name, retry=[0])
+    message_id = queue.publish(name, key="doc-7")
+    found = client.status(name)
+    assert (found.id, found.state, found.final, found.history) == (message_id, "waiting", False, [])
+    queue.settle("nack", queue.pull(), reason="ValueError: blurred")
+    leased = queue.pull()
+    queue.records(1)
+    found = client.status(message_id)
+    assert (found.state, found.attempts, found.error) == ("leased", 2, "ValueError: blurred")
+    queue.settle("ack", leased, outputs=[{"json": {"words": 3}}])
+    assert client.result(name) == {"words": 3}
+
+    expected = [(1, "failed", "ValueError: blurred"), (2, "acknowledged", None)]
+    for _ in ("stored", "removed"):
+        for job_id in (name, message_id):
+            found = client.status(job_id)
+            assert (found.state, found.final, found.error) == ("acknowledged", True, None)
+            assert (found.publisher_id, found.key, outcomes(found)) == (name, "doc-7", expected)
+            assert {one.worker for one in found.history} == {"scanner-1"}
+            assert outcomes(client.explain(job_id).subscriptions[0]) == expected
+            alone = http.get(f"/v1/subscriptions/{name}/messages/{job_id}").json()
+            assert (alone["state"], len(alone["history"])) == ("acknowledged", 2)
+        remove_messages(client, http, name, message_id)
+    assert client.explain(name).tier == "removed"
+    lines = ctl(cluster[-1], "message", "explain", name).stdout.splitlines()
+    assert lines[0] == f"{name}: acknowledged"
+    assert lines[2].endswith("on scanner-1: ValueError: blurred")
+    assert not any(line.startswith("tier") for line in lines)
+    assert json.loads(ctl(cluster[-1], "message", "result", name).stdout) == {"words": 3}
+
+
+def test_acknowledged_retention_keeps_the_outcomes_apart(http, client, name):
+    http.put(f"/v1/topics/{name}", json={"retention": {"acknowledged": True}}).raise_for_status()
+    queue = HistoryQueue(http, name, order="none")
+    states = ("cancelled", "acknowledged", "dead_lettered")
+    ids = [queue.publish(f"{name}-{state}") for state in states]
+    assert client.cancel(f"{name}-cancelled")
+    queue.settle("ack", queue.pull(max=1))
+    queue.settle("term", queue.pull(max=1), reason="unreadable")
+    queue.records(4)
+    until(lambda: http.get(f"/v1/messages/{ids[-1]}").status_code == 410)
+    for state, message_id in zip(states, ids, strict=True):
+        for job_id in (f"{name}-{state}", message_id):
+            assert client.explain(job_id).subscriptions[0].state == state
+            assert bool(client.cancel(job_id)) == (state == "cancelled")
+    assert client.result(ids[1]) is None
+    for state, text in (("cancelled", "it was cancelled"), ("dead_lettered", "unreadable")):
+        with pytest.raises(HandlerFailed, match=text) as caught:
+            client.result(f"{name}-{state}")
+        assert caught.value.members["state"] == state
+
+
+@pytest.mark.parametrize("form", ["key", "header"])
+def test_a_dead_letter_and_its_copy_keep_the_ids_of_a_removed_job(http, client, name, form):
+    queue = HistoryQueue(http, name, history=False)
+    message_id = queue.publish(name) if form == "key" else publish_task(client, name, name)
+    queue.settle("term", queue.pull(), reason="unreadable")
+    wait_for_letters(client, name, 1)
+    remove_messages(client, http, name, message_id)
+    for job_id in (name, message_id):
+        found = client.status(job_id)
+        assert (found.id, found.state, found.error) == (message_id, "dead_lettered", "unreadable")
+        assert client.cancel(job_id).subscriptions[0].result == "settled"
+
+    assert client.dead_letters(name).redrive(ids=[name]).messages == 1
+    client.topics().purge(f"{name}.dead")
+    queue.settle("nack", queue.pull(), delay_s=600)
+    found = client.status(name)
+    assert (found.state, found.redriven) == ("delayed", True)
+    assert client.promote(name)
+    assert client.cancel(message_id, dry_run=True)
+    assert client.cancel(name)
+    assert queue.pull(wait_s=0) == []
+
+
+def test_a_cancellation_reaches_the_copy_of_a_stored_job(http, client, name):
+    queue = HistoryQueue(http, name, history=False)
+    queue.publish(name)
+    queue.settle("term", queue.pull())
+    assert client.dead_letters(name).redrive().messages == 1
+    assert client.cancel(name)
+    assert (client.status(name).state, queue.pull(wait_s=0)) == ("cancelled", [])
+
+
+def test_a_task_id_means_its_unsettled_message_in_any_topic(http, client, name):
+    queue = HistoryQueue(http, name, topics=[name, f"{name}-delayed"])
+    publish_task(client, name, name)
+    queue.settle("ack", queue.pull())
+    retry = publish_task(client, f"{name}-delayed", name)
+    assert (client.status(name).id, client.status(name).history) == (retry, [])
+    assert client.cancel(name).id == retry
+
+
+def test_a_waiting_request_returns_at_the_end_of_its_job(http, client, name):
+    queue = HistoryQueue(http, name, retry=[0], order="none")
+    queue.publish(f"{name}-first")
+    queue.settle("ack", queue.pull())
+    queue.records(1)
+    queue.publish(name)
+    with pytest.raises(Timeout, match="has no result") as caught:
+        client.result(name, timeout_s=0.2)
+    assert caught.value.members["id"]
+    large = "x" * 100_000
+    with ThreadPoolExecutor() as pool:
+        waiting = pool.submit(http.get, f"/v1/messages/{name}:status?wait_s=60")
+        queue.settle("nack", queue.pull())
+        queue.records(2)
+        assert not waiting.done()
+        queue.settle("ack", queue.pull(), outputs=[{"json": large}])
+        assert waiting.result(30).json()["result"] == {"json": large}
+
+
+def test_a_result_waits_for_the_first_subscription(http, client, name):
+    receipt = client.publish(name, "job")
+    assert client.status(receipt).subscription is None
+    with ThreadPoolExecutor() as pool:
+        waiting = pool.submit(client.result, receipt, timeout_s=60)
+        queue = HistoryQueue(http, name)
+        queue.settle("ack", queue.pull(), outputs=[{"base64": "AP8="}])
+        assert waiting.result() == b"\0\xff"
+
+
+def test_the_subscription_must_be_clear_and_have_a_history(http, client, name):
+    HistoryQueue(http, name, history=False).publish(name)
+    with pytest.raises(Conflict, match="turn on its setting history"):
+        client.result(name)
+    HistoryQueue(http, f"{name}-a", topics=[name])
+    HistoryQueue(http, f"{name}-filtered", topics=[name], filter={"headers": {"a": "b"}})
+    assert client.status(name).subscription == f"{name}-a"
+    HistoryQueue(http, f"{name}-b", topics=[name])
+    with pytest.raises(Conflict) as caught:
+        client.status(name)
+    assert caught.value.members["subscriptions"] == [f"{name}-a", f"{name}-b"]
+    assert client.status(name, subscription=name).has_history is False
+    with pytest.raises(NotFound):
+        client.status(f"{name}-unknown")
+    assert http.get(f"/v1/messages/{name}:status?wait_s=61").status_code == 400
+
+
+def test_a_record_in_another_topic_is_not_believed(http, client, name):
+    queue = HistoryQueue(http, name)
+    message_id = queue.publish(name)
+    record = {
+        "outcome": "acknowledged",
+        "subscription": name,
+        "message_id": message_id,
+        "attempt": 1,
+        "ended_at": "2099-01-01T00:00:00.000Z",
+    }
+    headers = {"history-origin": message_id, JOB_ID_HEADER: name}
+    client.publish(f"{name}-forged", json=record, headers=headers)
+    client.publish(f"{name}.history", json=record | {"ended_at": "never"}, headers=headers)
+    headers = {"dead-letter-origin": message_id, "dead-letter-subscription": name}
+    client.publish(f"{name}-forged", "letter", headers=headers)
+    assert client.status(name).history == []
+    remove_messages(client, http, name, message_id)
+    with pytest.raises(Expired):
+        client.status(message_id)
+
+
+def test_jobs_are_listed_by_key_and_state(http, client, name):
+    queue = HistoryQueue(http, name, order="none")
+    ids = [queue.publish(f"{name}-{at}", key="ab"[at % 2]) for at in range(8)]
+    assert client.cancel(ids[4])
+    for verb in ("ack", "ack", "term", "ack"):
+        queue.settle(verb, queue.pull(max=1))
+    queue.records(6)
+
+    def listed(**query):
+        found, token = [], ""
+        while token is not None:
+            params = {"limit": 1, "page_token": token, **query}
+            page = http.get(f"/v1/subscriptions/{name}/messages", params=params).json()
+            assert len(page["messages"]) <= 1
+            found, token = found + page["messages"], page["next_page_token"]
+        whole = client.subscriptions().messages(name, **query)
+        assert [one.id for one in whole] == [one["id"] for one in found]
+        return sorted((ids.index(one["id"]), one["state"]) for one in found)
+
+    assert listed() == [(5, "waiting"), (6, "waiting"), (7, "waiting")]
+    of_a = [(0, "acknowledged"), (2, "dead_lettered"), (4, "cancelled"), (6, "waiting")]
+    assert listed(key="a") == of_a
+    assert listed(key="b", state="waiting") == [(5, "waiting"), (7, "waiting")]
+    assert listed(key="b", state="acknowledged") == [(1, "acknowledged"), (3, "acknowledged")]
+    assert listed(state="dead_lettered") == [(2, "dead_lettered")]
+    assert [at for at, _ in listed(state="all")] == list(range(8))
+    assert listed(key="unknown") == []
+    for query in ("key=", "state=done", "state=cancelled&page_token=x"):
+        assert http.get(f"/v1/subscriptions/{name}/messages?{query}").status_code == 400
+
+
+@pytest.mark.long
+def test_the_history_is_found_on_disk_and_in_the_bucket(tmp_path, name):
+    (objects := tmp_path / "objects").mkdir()
+    with closing(Nodes(tmp_path)) as nodes:
+        node = nodes.start("n0", **settings_of(objects))
+        with httpx.Client(base_url=node.url, timeout=60) as http, Client(node.url) as client:
+            queue = HistoryQueue(http, name)
+            message_id = queue.publish(name, key="doc-7")
+            queue.settle("ack", queue.pull(), outputs=[{"json": 3}])
+            queue.records(1)
+            remove_messages(client, http, name, message_id)
+            for move in (to_disk, to_cloud):
+                move(node, f"{name}.history")
+                node.kill()
+                node.start()
+                assert client.result(name) == client.result(message_id) == 3
+                (found,) = client.subscriptions().messages(name, key="doc-7")
+                assert found.publisher_id == name
