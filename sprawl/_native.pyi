@@ -1968,6 +1968,9 @@ class LogSettled:
     ) -> bool:
         """Return whether ``ranges`` would add to a partition's settled ranges."""
 
+    def is_replaced(self, partition_id: tuple[int, int], offset: int) -> bool:
+        """Return whether a later publish has replaced a message of a local partition."""
+
     def version(self) -> int:
         """Return a number that changes with the settled ranges, or 0 if there are none."""
 

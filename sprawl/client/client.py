@@ -41,6 +41,7 @@ from sprawl.client.publish import (
 )
 from sprawl.client.publisher import Publisher, PublishOptions
 from sprawl.client.reader import OnGap, Reader
+from sprawl.client.replacement import OnDuplicate, replacement_headers
 from sprawl.client.replies import REPLY_HEADER, Replies, ReplyAddress, no_reply_error
 from sprawl.client.retry import DEFAULT_TRIES_MAX, Retry
 from sprawl.client.schedules import Schedules
@@ -167,6 +168,9 @@ class Client:
         if_match: int | None = None,
         tombstone: bool = False,
         use_reserve: bool = False,
+        on_duplicate: OnDuplicate = "keep",
+        max_delay_s: Seconds | None = None,
+        request_id: TextLike | None = None,
     ) -> Receipt:
         """Publish one message and wait for its acknowledgement.
 
@@ -188,6 +192,11 @@ class Client:
             tombstone: Send a null value, which deletes ``key`` from a compacted topic.
             use_reserve: Accept the message up to 99% of the disk limit, instead of 95%. For a
                 consumer that must publish before it can acknowledge.
+            on_duplicate: ``replace`` makes the message replace the waiting job with its
+                ``idempotency_key``, and restarts the delay. ``keep`` keeps the first message.
+            max_delay_s: With ``replace``, the longest total delay over all replacements.
+            request_id: With ``replace``, identifies a repeat of this call, which then replaces
+                nothing. Generated if omitted, so that retries are safe.
 
         Returns:
             The message's position and the durability it reached.
@@ -198,8 +207,10 @@ class Client:
             PreconditionFailed: ``if_match`` did not match.
             SprawlError: Any other failure. Its ``outcome`` says whether the message may be stored.
         """
+        replacement = replacement_headers(on_duplicate, max_delay_s, request_id, idempotency_key)
+        options = PublishOptions(durability, partition, if_match, use_reserve, replacement)
         return await self._publisher.publish_new(
-            topic, PublishOptions(durability, partition, if_match, use_reserve), self._tracing,
+            topic, options, self._tracing,
             data, json, key, headers, content_type, ttl_s, delay_s, at, idempotency_key, tombstone,
         )  # fmt: skip
 

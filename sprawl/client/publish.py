@@ -20,6 +20,7 @@ from sprawl.client.delay import DELAY_HEADER, with_delay
 from sprawl.client.http import Request, Response
 from sprawl.client.message import Outgoing, Receipt, milliseconds
 from sprawl.client.partition_sender import placed_of
+from sprawl.client.replacement import RequestHeaders
 from sprawl.client.validation import check_payload, encode_payload, to_bytes
 from sprawl.errors import BadAnswer, SprawlError, error_for
 from sprawl.util.decoding import prepared
@@ -36,6 +37,7 @@ def publish_request(
     partition: int | None,
     if_match: int | None,
     use_reserve: bool = False,
+    replacement: RequestHeaders = (),
 ) -> Request:
     """Validate ``message``, which must have an idempotency key, and build its request.
 
@@ -49,7 +51,7 @@ def publish_request(
     record_headers = headers_of(
         message.headers, message.content_type, message.ttl_s, message.idempotency_key
     )
-    headers: list[tuple[str, str]] = []
+    headers = list(replacement)
     if durability is not None:
         headers.append(("Sprawl-Durability", plain_text(durability)))
     if partition is not None:

@@ -35,6 +35,7 @@ class PublishEncoder:
             message.key is not None
             or header_line is None
             or message.ttl_s
+            or options.replacement
             or type(data) is not bytes
             or len(data) > PAYLOAD_BYTES_MAX
             or type(key) is not str

@@ -12,6 +12,7 @@ from sprawl.client.encryption import Encryption
 from sprawl.client.message import Outgoing, Receipt
 from sprawl.client.partitions import Partitions
 from sprawl.client.publish import fits_headers, publish_request, receipt_of
+from sprawl.client.replacement import RequestHeaders
 from sprawl.client.routing import partition_of
 from sprawl.client.tracing import Tracing
 from sprawl.client.validation import encode_payload, to_bytes
@@ -25,6 +26,7 @@ class PublishOptions(NamedTuple):
     partition: int | None
     if_match: int | None
     use_reserve: bool = False
+    replacement: RequestHeaders = ()
 
 
 class Publisher:

@@ -25,6 +25,7 @@ from sprawl.client.producer import Producer as AsyncProducer
 from sprawl.client.publisher import PublishOptions
 from sprawl.client.reader import OnGap
 from sprawl.client.reader import Reader as AsyncReader
+from sprawl.client.replacement import OnDuplicate, replacement_headers
 from sprawl.client.stopping import JobStopped
 from sprawl.client.subscription import Subscription as AsyncSubscription
 from sprawl.client.subscriptions import SubscriptionOptions
@@ -159,6 +160,9 @@ class Client:
         if_match: int | None = None,
         tombstone: bool = False,
         use_reserve: bool = False,
+        on_duplicate: OnDuplicate = "keep",
+        max_delay_s: Seconds | None = None,
+        request_id: TextLike | None = None,
     ) -> Receipt:
         """Publish one message and wait for its acknowledgement.
 
@@ -180,6 +184,11 @@ class Client:
             tombstone: Send a null value, which deletes ``key`` from a compacted topic.
             use_reserve: Accept the message up to 99% of the disk limit, instead of 95%. For a
                 consumer that must publish before it can acknowledge.
+            on_duplicate: ``replace`` makes the message replace the waiting job with its
+                ``idempotency_key``, and restarts the delay. ``keep`` keeps the first message.
+            max_delay_s: With ``replace``, the longest total delay over all replacements.
+            request_id: With ``replace``, identifies a repeat of this call, which then replaces
+                nothing. Generated if omitted, so that retries are safe.
 
         Returns:
             The message's position and the durability it reached.
@@ -191,15 +200,15 @@ class Client:
             SprawlError: Any other failure. Its ``outcome`` says whether the message may be stored.
         """
         spans, publisher = self._tracing.spans, self._publisher
+        replacement = replacement_headers(on_duplicate, max_delay_s, request_id, idempotency_key)
+        options = PublishOptions(durability, partition, if_match, use_reserve, replacement)
 
         def send(headers: Mapping[str, TextLike | bytes] | None) -> Receipt:
             message = publisher.prepare(
                 data, json, key, headers, content_type, ttl_s, delay_s, at,
                 idempotency_key or publisher.new_idempotency_key(), tombstone,
             )  # fmt: skip
-            return publisher.publish(
-                topic, message, PublishOptions(durability, partition, if_match, use_reserve)
-            )
+            return publisher.publish(topic, message, options)
 
         if spans is None:
             return send(headers)

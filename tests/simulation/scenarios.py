@@ -18,6 +18,7 @@ from tests.simulation.clock_scenarios import CLOCK_SCENARIOS
 from tests.simulation.cloud_scenarios import CLOUD_SCENARIOS
 from tests.simulation.colocation_scenarios import COLOCATION_SCENARIOS
 from tests.simulation.crash_scenarios import CRASH_SCENARIOS
+from tests.simulation.debounce_scenarios import DEBOUNCE_SCENARIOS
 from tests.simulation.delivery_scenarios import DELIVERY_SCENARIOS
 from tests.simulation.direct_pull_scenarios import DIRECT_PULL_SCENARIOS
 from tests.simulation.guarantee_scenarios import GUARANTEE_SCENARIOS
@@ -173,6 +174,7 @@ SCENARIOS: Final = {
         slot_tables_survive_every_event,
     )
 }
+SCENARIOS.update(DEBOUNCE_SCENARIOS)
 SCENARIOS.update(COLOCATION_SCENARIOS | DIRECT_PULL_SCENARIOS | JOB_COMMIT_SCENARIOS)
 SCENARIOS.update(CLOUD_SCENARIOS | DELIVERY_SCENARIOS | GUARANTEE_SCENARIOS | TRANSACTION_SCENARIOS)
 SCENARIOS.update(PREVIEW_SCENARIOS | REPLICATION_SCENARIOS | SPACE_SCENARIOS)

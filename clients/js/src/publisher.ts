@@ -5,6 +5,8 @@ import type { Problem } from "./errors.js";
 import { findLoss } from "./json.js";
 import { randomHex } from "./message.js";
 import { headersToObject } from "./options.js";
+import { toReplacement } from "./replacement.js";
+import type { Replacement } from "./replacement.js";
 import { warnOnce } from "./reporting.js";
 
 /** A message with its metadata. Set either `data` or `json`. */
@@ -22,6 +24,12 @@ export interface Outgoing {
   at?: Date | string;
   /** Deduplicates the message within the topic's window. */
   idempotencyKey?: string;
+  /** `replace` replaces the waiting job with this `idempotencyKey`, and restarts the delay. */
+  onDuplicate?: "keep" | "replace";
+  /** With `replace`, the longest total delay over all replacements. */
+  maxDelayMs?: number;
+  /** With `replace`, identifies a repeat of this publish. Generated if omitted, so that retries are safe. */
+  requestId?: string;
 }
 
 /** The metadata of a message, which `publish` also accepts as options. */
@@ -60,6 +68,7 @@ export interface MessageFields {
   delayS: number | undefined;
   at: unknown;
   idempotencyKey: unknown;
+  replacement?: Replacement | undefined;
   /** If `data` is an envelope, the field that held the payload. */
   encrypted?: "data" | "json";
 }
@@ -73,7 +82,9 @@ export interface PublishObserver {
 }
 
 export const PUBLISH_OPTIONS = ["durability", "signal"];
-export const MESSAGE_OPTIONS = ["key", "headers", "ttlMs", "delayMs", "at", "idempotencyKey"] as const;
+export const MESSAGE_OPTIONS = [
+  "key", "headers", "ttlMs", "delayMs", "at", "idempotencyKey", "onDuplicate", "maxDelayMs", "requestId",
+] as const;
 const FIELDS = ["data", "json", ...MESSAGE_OPTIONS];
 export const BATCH_MESSAGES_MAX = 1_000;
 // A character takes at most three bytes, and a node accepts a body of 16 MiB.
@@ -86,7 +97,8 @@ export function toFields(given: Publishable, options?: MessageOptions): MessageF
   if (unknown !== undefined) {
     throw new TypeError(`unknown message field "${unknown}"; pass { json: value } to send JSON`);
   }
-  const { data, json, key, headers, ttlMs, delayMs, at, idempotencyKey } = withOptions(message ?? {}, options);
+  const merged = withOptions(message ?? {}, options);
+  const { data, json, key, headers, ttlMs, delayMs, at, idempotencyKey } = merged;
   if ((data === undefined) === (json === undefined)) {
     throw new TypeError("a message needs either data or json");
   }
@@ -106,6 +118,7 @@ export function toFields(given: Publishable, options?: MessageOptions): MessageF
     delayS: delayMs === undefined ? undefined : delayMs / 1000,
     at: at instanceof Date ? at.toISOString() : toJsonValue(at),
     idempotencyKey: toJsonValue(idempotencyKey),
+    replacement: toReplacement(merged),
   };
 }
 
@@ -136,7 +149,7 @@ function toJsonValue(value: unknown): unknown {
 /** Returns the JSON text of a message in a batch or a transaction. */
 export function encodeMessage(
   caller: Caller,
-  { data, json, key, headers, ttlS, delayS, at, encrypted }: MessageFields,
+  { data, json, key, headers, ttlS, delayS, at, replacement, encrypted }: MessageFields,
   { topic, idempotencyKey }: { topic?: string; idempotencyKey?: unknown },
 ): string {
   if (caller.encryption && !encrypted) throw new Error("internal error: a message was not encrypted");
@@ -151,6 +164,7 @@ export function encodeMessage(
     delay_s: delayS,
     at,
     idempotency_key: idempotencyKey,
+    ...replacement,
   });
   return json === undefined ? text : `{"json":${json},${text.slice(1)}`;
 }

@@ -39,6 +39,8 @@ export class TopicSender implements QueueOwner {
   #requestsCount = 0;
   #retryingCount = 0;
   #isRunning = false;
+  /** A binary batch cannot replace jobs, so the topic then uses one JSON request at a time. */
+  #hasReplacements = false;
 
   constructor(
     readonly publisher: Publisher,
@@ -59,6 +61,7 @@ export class TopicSender implements QueueOwner {
 
   enqueue(deliveries: Delivery[]): void {
     for (const delivery of deliveries) this.#unrouted.push({ delivery, position: this.#nextPosition++ });
+    this.#hasReplacements ||= deliveries.some(({ fields }) => fields.replacement);
     if (this.#isRunning) this.#changed.notify();
     else void this.#run();
   }
@@ -111,7 +114,8 @@ export class TopicSender implements QueueOwner {
 
   async #startRequests(): Promise<void> {
     const canSendBinary = this.publisher.caller.transport.sendBinary && !this.usesJsonForQuota;
-    const metadata = canSendBinary ? await this.#metadata.get() : undefined;
+    const known = canSendBinary ? await this.#metadata.get() : undefined;
+    const metadata = this.#hasReplacements ? undefined : known;
     if (this.#routing && !(metadata && hasSamePartitioning(metadata, this.#routing))) {
       return this.#discardRouting();
     }

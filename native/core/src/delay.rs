@@ -3,7 +3,7 @@
 //! Its name is empty, because released clients can decode that, which is not true of an unknown
 //! one-byte reserved name. Its value has a prefix, which distinguishes it from a Kafka producer's
 //! header with that name. A relative delay is kept as given, which makes a retried publish identical
-//! to the first one.
+//! to the first one. A semicolon starts a [`Replacement`](crate::replacement::Replacement).
 
 use crate::time_format::{parse_duration, parse_rfc3339};
 
@@ -42,7 +42,7 @@ pub fn due_ns<'a>(mut headers: impl Iterator<Item = (&'a [u8], &'a [u8])>, appen
 /// Converts a header value to a due time. Returns `None` if the value is malformed.
 pub(crate) fn parse(value: &[u8], append_ns: i64) -> Option<i64> {
     let (prefix, text) = split(value)?;
-    let text = std::str::from_utf8(text.trim_ascii()).ok()?;
+    let text = std::str::from_utf8(text.split(|byte| *byte == b';').next()?.trim_ascii()).ok()?;
     if prefix == AT_PREFIX {
         return parse_rfc3339(text);
     }

@@ -48,6 +48,7 @@ pub mod memory_ring;
 pub mod offset_set;
 pub mod partitioner;
 pub mod problem;
+pub mod replacement;
 pub mod route_cache;
 pub mod segment;
 pub mod slot_table;

@@ -23,6 +23,12 @@ impl OffsetSet {
         self.start_by_end.is_empty()
     }
 
+    /// Returns the number of ranges.
+    #[must_use]
+    pub fn range_count(&self) -> usize {
+        self.start_by_end.len()
+    }
+
     /// Returns the offset after the highest one, or 0.
     #[must_use]
     pub fn end(&self) -> u64 {

@@ -31,6 +31,10 @@ impl LogSettled {
             && ranges.into_iter().any(|(start, end)| !settled.missing_from(start..end).is_empty())
     }
 
+    fn is_replaced(&self, partition_id: (u64, u16), offset: u64) -> bool {
+        self.lock().edge.log.storage.replaced.contains(partition_id, offset)
+    }
+
     fn version(&self) -> u64 {
         self.lock().edge.log.storage.settled.version()
     }

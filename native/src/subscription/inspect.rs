@@ -55,8 +55,10 @@ impl Subscription {
         now_ns: i64,
     ) -> Option<(RecordState, Vec<u64>)> {
         let (id, offset) = ((position.0, position.1), position.2);
+        let inner = self.engine.get().lock();
         let subscription = &self.lock().subscription;
         let (state, unreplayed) = subscription.state_of(id, offset, key, due_ns, now_ns)?;
+        let state = subscription.with_replacement(&inner.edge.log, (id, offset), state);
         Some((record_state((id, offset), state, subscription), unreplayed))
     }
 

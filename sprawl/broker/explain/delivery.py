@@ -59,6 +59,7 @@ _STATE_EXPLANATIONS: Final[dict[str, tuple[DeliveryState, str]]] = {
     "suspect": ("waiting", "its lease timed out, and its last attempt has to run in isolation"),
     "delayed": ("delayed", "it is not due yet"),
     "retry": ("delayed", "it was nacked and waits for its next attempt"),
+    "predecessor": ("blocked", "the job that it replaces is still running"),
     "held": ("blocked", "earlier message {blocker} has the same key and is not settled"),
     "fenced": ("blocked", "its key may be in use after a redrive, or after partitions were added"),
     "invalid_progress": (
@@ -80,6 +81,7 @@ _CAUSE_EXPLANATIONS: Final[dict[str, tuple[DeliveryState, str]]] = {
         "skipped",
         "it was dropped by on_full, or its dead letter would have formed a loop",
     ),
+    "replaced": ("replaced", "a later publish with its id replaced it"),
     "dead_lettered": ("dead_lettered", "it failed, and its dead letter has been removed"),
 }
 _RECORDED_STATES: Final = {"acknowledged": "settled", "cancelled": "cancelled"}

@@ -43,6 +43,10 @@ class _HiddenOffsetError(Expired):
     """An offset without a record, which a transaction may explain."""
 
 
+class ReplacedError(Expired):
+    """The message was removed after a later publish had replaced it."""
+
+
 class NoRecordError(NotFound):
     """The message id names an offset that exists, but has no record and never will."""
 
@@ -172,6 +176,11 @@ async def find_message(
         except Expired as error:
             if topic is None and not rights.may_read(principal, ">"):
                 raise rights.forbidden(principal, f"read message {message_id!r}") from None
+            if engine.settled.is_replaced(
+                (topic_id_parse(position[0]) or 0, position[1]), position[2]
+            ):
+                detail = f"message {message_id} was replaced by a later publish with its id"
+                raise ReplacedError(f"{detail}, and removed", code="message_expired") from None
             if not isinstance(error, _HiddenOffsetError):
                 raise
             detail = (

@@ -4,7 +4,7 @@
 themselves, because a missing field has its own error code (``missing_member``).
 """
 
-from typing import Annotated, Any, Final
+from typing import Annotated, Any, Final, Literal
 
 from msgspec import UNSET, Meta, Struct, UnsetType, defstruct, field, structs
 
@@ -176,6 +176,9 @@ class PublishMessage(_Strict):
     content_type: Annotated[str, Meta(max_length=limits.CONTENT_TYPE_BYTES_MAX)] | UnsetType = UNSET
     ttl_s: _Ttl | UnsetType = UNSET
     idempotency_key: _IdempotencyKey | UnsetType = UNSET
+    on_duplicate: Literal["keep", "replace"] = "keep"
+    max_delay_s: Annotated[float, Meta(gt=0, le=limits.DELAY_S_MAX)] | UnsetType = UNSET
+    request_id: _IdempotencyKey | UnsetType = UNSET
     delay_s: Annotated[float, Meta(ge=0, le=limits.DELAY_S_MAX)] | UnsetType = UNSET
     at: Annotated[str, Meta(description="RFC 3339 time of delivery.")] | UnsetType = UNSET
 

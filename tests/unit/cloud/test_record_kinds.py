@@ -110,7 +110,8 @@ async def test_every_kind_survives_every_copy(nodes, worker, place, tmp_path):
         # Segments hide settled rows themselves, and a restore may assign later offsets again.
         # No requester waits for a reply across a restore.
         lost = {"PENDING_OFFSET", "OFFSET_HISTORY", "REPLY", "SETTLED_RANGES", "TIME_INDEX"}
-        assert lost_kinds(store, records) == lost
+        # Scans rebuild the replaced ranges from the records that replace them.
+        assert lost_kinds(store, records) == lost | {"REPLACED_RANGES"}
 
 
 @pytest.mark.parametrize("key", [b"Z" * 18, b"Z" * 19, b"o" * 18, b"o", b""])

@@ -11,6 +11,7 @@ from tests.support.storage.local import new_engine
 # The engine, the storage tiers or the migration read these.
 KINDS_WITHOUT_TABLE = (
     *("START_OFFSET", "DELAY_HOLD", "SETTLED_RANGES", "TIME_INDEX", "RELEASED_KEY"),
+    "REPLACED_RANGES",
     *("HIDDEN_ROWS", "LOST_BATCH", "COPIED_MARKER"),
 )
 

@@ -5,6 +5,7 @@
 use super::{BatchError, RecordRef, records};
 use crate::delay;
 use crate::envelope::{Envelope, FLAG_JOB_IDS};
+use crate::replacement::Replacement;
 use xxhash_rust::xxh3::{Xxh3, xxh3_128};
 
 /// A record with an idempotency key.
@@ -125,7 +126,7 @@ pub fn record_hash(record: &RecordRef<'_>, ignores_tracing: bool) -> u64 {
     content_hash(record.key, content_type, record.value, record.headers, ignores_tracing)
 }
 
-/// Returns the records of a stored batch that have idempotency keys.
+/// Returns the index entries of a stored batch: one for each idempotency key, and more for a replacement.
 pub fn keyed(envelope: &Envelope, bytes: &[u8]) -> Result<Vec<Keyed>, BatchError> {
     keyed_visiting(envelope, bytes, |_, _| {})
 }
@@ -148,12 +149,16 @@ pub fn keyed_visiting(
             let due_ns = delay::due_ns(record.headers, envelope.append_ns).unwrap_or(envelope.append_ns);
             u32::try_from((due_ns - envelope.append_ns) / 1_000_000_000).unwrap_or(u32::MAX)
         };
-        out.push(Keyed {
-            delta,
-            key: key_hash(key),
-            content: record_hash(&record, has_job_ids),
-            job_delay_s: has_job_ids.then(|| job_delay_s(key, delay_s)).flatten(),
-        });
+        let job_delay_s = has_job_ids.then(|| job_delay_s(key, delay_s)).flatten();
+        match Replacement::of(record.headers) {
+            Some(marker) => out.extend(marker.index_entries(key, delta, job_delay_s)),
+            None => out.push(Keyed {
+                delta,
+                key: key_hash(key),
+                content: record_hash(&record, has_job_ids),
+                job_delay_s,
+            }),
+        }
     }
     Ok(out)
 }

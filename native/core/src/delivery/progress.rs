@@ -56,6 +56,7 @@ mod parking;
 mod policy;
 mod promotion;
 mod removal;
+mod replaced;
 mod replay;
 mod rescan;
 mod settled_ranges;
@@ -78,6 +79,7 @@ pub(super) use page_format::{read_sized, write_sized};
 pub use paged_record::{bundle, bundled_page_numbers, lacks_pages};
 pub use pages::PageWrites;
 pub use policy::Policy;
+pub(super) use replaced::{LeasedJob, LogUpdate};
 pub use settlements::Settlement;
 pub(super) use unread_delays::UnreadDelays;
 
@@ -100,6 +102,7 @@ use open_records::OpenRecords;
 use outcome_queues::OutcomeQueues;
 use pages::Pages;
 use parking::Parked;
+use replaced::Replacements;
 use replay::{Origin, Resumed, Saved};
 use settlements::Settlements;
 use std::ops::AddAssign;
@@ -149,6 +152,7 @@ pub struct Progress {
     /// the restored state describes every unsettled record.
     keyed_from: u64,
     pub(super) cancelled: Cancellations,
+    pub(super) replacements: Replacements,
     last_errors: LastErrors,
     reports: JobReports,
     pub(super) settlements: Settlements,

@@ -30,6 +30,7 @@ mod reads;
 mod record_cache;
 mod redrive;
 mod removed_records;
+mod replaced;
 mod requests_and_stats;
 mod retention_hold;
 mod scan;

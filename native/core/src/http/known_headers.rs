@@ -89,8 +89,14 @@ known! {
     SprawlDurability "sprawl-durability" true;
     /// Key of the record.
     SprawlKey "sprawl-key" true;
+    /// The bound on the total wait of a job that is replaced.
+    SprawlMaxDelay "sprawl-max-delay" true;
+    /// Whether the publish replaces the waiting job with its idempotency key.
+    SprawlOnDuplicate "sprawl-on-duplicate" true;
     /// Partition of the record.
     SprawlPartition "sprawl-partition" true;
+    /// Identifies the retries of a publish that replaces a job.
+    SprawlRequestId "sprawl-request-id" true;
     /// The record's TTL.
     SprawlTtl "sprawl-ttl" true;
     /// W3C trace context.
@@ -132,10 +138,13 @@ impl Known {
             (15, b'a') => Self::AcceptEncoding,
             (15, b'i') => Self::IdempotencyKey,
             (16, b'c') => Self::ContentEncoding,
+            (16, b's') if name[7] | 0x20 == b'm' => Self::SprawlMaxDelay,
             (16, b's') => Self::SprawlPartition,
             (17, b's') if name[1] | 0x20 == b'e' => Self::SecWebSocketKey,
+            (17, b's') if name[7] | 0x20 == b'r' => Self::SprawlRequestId,
             (17, b's') => Self::SprawlDurability,
             (17, b't') => Self::TransferEncoding,
+            (19, b's') => Self::SprawlOnDuplicate,
             (21, b's') => Self::SecWebSocketVersion,
             (22, b's') => Self::SecWebSocketProtocol,
             (24, b's') => Self::SecWebSocketExtensions,

@@ -8,6 +8,7 @@
 //! are ignored.
 
 pub mod legacy;
+mod replace;
 mod single_pass;
 
 use std::borrow::Cow;
@@ -25,6 +26,7 @@ use crate::limits::{
     KEY_BYTES_MAX, PAYLOAD_BYTES_MAX, RECORD_HEADERS_BYTES_MAX, RECORD_HEADERS_COUNT_MAX, TTL_S_MAX,
 };
 use crate::problem::{Code, Problem};
+use crate::replacement::ReplaceOptions;
 use crate::time_format::{parse_rfc3339, strip_time_prefix};
 
 /// Headers of a record, in the order sent.
@@ -220,6 +222,8 @@ struct Message<'a> {
     content_type: Option<Cow<'a, str>>,
     /// The record header that stores `delay_s` or `at`.
     delay: Option<(&'static str, Cow<'a, str>)>,
+    /// Boxed, because few messages have any.
+    replace: Option<Box<ReplaceOptions>>,
 }
 
 fn item(text: &str, strict: bool) -> Result<Item<'_>, Problem> {
@@ -233,7 +237,7 @@ fn add_delay(headers: &mut RecordHeaders<'_>, prefix: &str, text: &str) {
     headers.extend(delay::header_value(prefix, text).map(|value| ("".into(), value.into())));
 }
 
-pub(super) const MESSAGE_MEMBERS: [&str; 11] = [
+pub(super) const MESSAGE_MEMBERS: [&str; 14] = [
     "payload",
     "json",
     "base64",
@@ -245,6 +249,9 @@ pub(super) const MESSAGE_MEMBERS: [&str; 11] = [
     "at",
     "tombstone",
     "content_type",
+    "on_duplicate",
+    "max_delay_s",
+    "request_id",
 ];
 
 /// The fields that a node adds to a message that it returns.
@@ -301,6 +308,9 @@ impl<'a> Message<'a> {
         };
         if let Some((prefix, text)) = self.delay {
             add_delay(&mut self.headers, prefix, &text);
+        }
+        if let Some(options) = self.replace {
+            replace::add_marker(&mut self.headers, *options, self.idempotency_key.is_some())?;
         }
         Ok(Item {
             content,
@@ -465,6 +475,9 @@ impl<'a> Members<'a> for Message<'a> {
             }),
             "content_type" => self.set_content_type(name, members.next_value()?),
             "delay_s" | "at" => self.set_delay(name, members.next_value()?),
+            "on_duplicate" | "max_delay_s" | "request_id" => {
+                self.set_replace_option(name, &members.next_value()?)
+            }
             _ => {
                 members.next_value::<IgnoredAny>()?;
             }

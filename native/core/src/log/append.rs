@@ -16,6 +16,7 @@ use crate::envelope::{
     ENVELOPE_LEN, Envelope, FLAG_CONTROL, FLAG_JOB_IDS, FLAG_PLAIN, FLAG_TRANSACTIONAL, KIND_BATCH,
 };
 use crate::problem::{Code, Problem};
+use crate::replacement::Replacement;
 use std::collections::HashMap;
 
 /// A pending batch is sealed before the end of its tick when it reaches this size or count.
@@ -50,7 +51,7 @@ pub struct BatchReceipt {
 /// Returns an upper bound on the ring bytes a record needs, assuming its own batch and
 /// maximum-length varints.
 #[inline]
-fn footprint(record: &NewRecord<'_>) -> usize {
+pub(super) fn footprint(record: &NewRecord<'_>) -> usize {
     let numbers = 10;
     let headers: usize = record.headers.iter().map(|(n, v)| n.len() + v.len() + 2 * numbers).sum();
     let reserved = [record.key, record.content_type, record.idempotency_key];
@@ -89,7 +90,7 @@ enum KeyUse {
 }
 
 impl Original {
-    fn receipt(&self, topic: u32) -> Receipt {
+    pub(super) fn receipt(&self, topic: u32) -> Receipt {
         let Self { partition, offset, append_ms, .. } = *self;
         Receipt { topic, partition: partition.into(), offset, append_ms, duplicate: true }
     }
@@ -168,6 +169,9 @@ impl Log {
         }
         let mut remember = None;
         if let Some(key) = record.idempotency_key {
+            if let Some(marker) = Replacement::of(record.headers.iter().copied()) {
+                return self.publish_replacing(handle, (record, key), marker, options, now_ns);
+            }
             match self.check_key(handle, (record, key), options, now_ns)? {
                 KeyUse::Duplicate(original) => {
                     self.storage.partitions.counters.duplicates += 1;
@@ -198,22 +202,35 @@ impl Log {
                 &self.replication,
             )?;
         }
-        let topic_ttl = self.storage.topics.get(topic).config.as_deref().map_or(0, |config| config.ttl_s);
-        let (offset, append_ns) = self.add_to_batch(handle, record, topic_ttl, now_ns, options.producer)?;
-        let append_ms = millis(append_ns);
+        let (offset, append_ns) = self.append_admitted(topic, handle, record, options.producer, now_ns)?;
         if let Some(new) = remember {
             self.remember_key(handle, new, offset, append_ns);
         }
+        Ok(stored(offset, millis(append_ns), false))
+    }
+
+    /// Appends a record that has passed all checks. Returns its offset and append time.
+    #[inline(always)]
+    pub(super) fn append_admitted(
+        &mut self,
+        topic: u32,
+        handle: u32,
+        record: &NewRecord<'_>,
+        producer: Option<Producer>,
+        now_ns: i64,
+    ) -> Result<(u64, i64), Problem> {
+        let topic_ttl = self.storage.topics.get(topic).config.as_deref().map_or(0, |config| config.ttl_s);
+        let (offset, append_ns) = self.add_to_batch(handle, record, topic_ttl, now_ns, producer)?;
         if !record.headers.is_empty() {
             self.hold_if_delayed(handle, offset, record.headers.iter().copied());
         }
-        if let Some(producer) = options.producer {
-            self.storage.record_producer(handle, producer, 1, offset, append_ms);
+        if let Some(producer) = producer {
+            self.storage.record_producer(handle, producer, 1, offset, millis(append_ns));
         }
         self.storage.partitions.counters.records += 1;
         self.storage.partitions.counters.value_bytes += record.value.len() as u64;
         self.activity.traffic.add(topic, self.storage.topics.get(topic), 1, record.value.len());
-        Ok(stored(offset, append_ms, false))
+        Ok((offset, append_ns))
     }
 
     /// Decides whether a record with the idempotency key `key` is a duplicate.
@@ -264,6 +281,10 @@ impl Log {
                 return Err(Problem::new(Code::InvalidMember, detail).at(format!("/messages/{at}")));
             }
             if let Some(key) = record.idempotency_key {
+                if Replacement::of(record.headers.iter().copied()).is_some() {
+                    let detail = "an atomic publish cannot replace a job; publish it without atomic=true";
+                    return Err(Problem::new(Code::InvalidMember, detail).at(format!("/messages/{at}")));
+                }
                 let key_use = self.check_key(handle, (record, key), options, now_ns).map_err(|problem| {
                     let is_conflict = problem.code == Code::IdempotencyConflict;
                     if is_conflict { problem.at(format!("/messages/{at}")) } else { problem }
@@ -467,6 +488,7 @@ impl Log {
         Ok(BatchReceipt { first: Receipt { offset: base, append_ms, ..receipt.first }, ..receipt })
     }
 
+    #[inline(always)] // it has a second, cold caller
     fn add_to_batch(
         &mut self,
         handle: u32,
@@ -529,10 +551,13 @@ impl Log {
         Ok((offset, append_ns))
     }
 
-    /// Seals all pending batches into the ring.
+    /// Seals all pending batches into the ring, and then lists the records that they replace.
     pub fn seal(&mut self, _now_ns: i64) {
         while let Some(last) = self.pending.last() {
             self.seal_partition(last.handle);
+        }
+        if self.storage.replaced.has_unwritten() {
+            self.append_replaced_pages();
         }
     }
 

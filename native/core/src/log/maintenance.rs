@@ -37,6 +37,7 @@ impl Log {
         self.expire(now_ns);
         self.storage.dedup.expire_keys(now_ns, &self.storage.clock);
         self.expire_released_keys(now_ns);
+        self.remove_replaced();
         if self.storage.partitions.expiry.is_late(now_ns) || self.storage.partitions.expiry.is_behind(now_ns)
         {
             return true;

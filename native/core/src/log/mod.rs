@@ -113,6 +113,7 @@ pub use retention::limits::{Limits, OverLimitPartition};
 pub use retention::record_time::TimestampCutoff;
 pub use settled::SettledRanges;
 pub use settled::batches::SettledPart;
+pub use settled::replaced::{Replaced, ReplacedRanges};
 pub use setup::Setup;
 pub use storage::Storage;
 pub use topic_admin::PutOutcome;

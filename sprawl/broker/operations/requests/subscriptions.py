@@ -18,6 +18,7 @@ DeliveryState = Literal[
     "leased",
     "acknowledged",
     "cancelled",
+    "replaced",
     "skipped",
     "filtered",
     "dead_lettered",

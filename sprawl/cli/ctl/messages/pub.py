@@ -21,6 +21,7 @@ from sprawl.client import Outgoing
 from sprawl.client.delay import with_delay
 from sprawl.client.encryption import Encryption
 from sprawl.client.publisher import PublishOptions
+from sprawl.client.replacement import OnDuplicate, RequestHeaders, replacement_headers
 from sprawl.client.tracing import Tracing
 from sprawl.errors import TooLarge
 from sprawl.limits import PAYLOAD_BYTES_MAX
@@ -31,6 +32,8 @@ _OPTIONS_BY_HEADER: Final = {
     "sprawl-delay": "--delay",
     "sprawl-durability": "--durability",
     "sprawl-key": "--key",
+    "sprawl-max-delay": "--max-delay",
+    "sprawl-on-duplicate": "--on-duplicate",
     "sprawl-partition": "--partition",
     "sprawl-ttl": "--ttl",
 }
@@ -102,6 +105,13 @@ def _parse_encoding(name: str) -> str:
 )
 @click.option("--id", "name", default=None, help="Idempotency key for deduplicating retries.")
 @click.option(
+    "--on-duplicate",
+    type=click.Choice(["keep", "replace"]),
+    default="keep",
+    help="Keep the waiting job with this --id, or replace it and restart its delay.",
+)
+@click.option("--max-delay", type=Duration(), help="Longest total delay of a job that is replaced.")
+@click.option(
     "--if-match",
     type=click.IntRange(0),
     default=None,
@@ -168,6 +178,8 @@ def pub(
     at: str | None,
     durability: str | None,
     name: str | None,
+    on_duplicate: OnDuplicate,
+    max_delay: float | None,
     if_match: int | None,
     partition: int | None,
     count: int | None,
@@ -217,6 +229,7 @@ def pub(
         raise click.UsageError("--delay cannot be combined with --at")
     if tombstone and (key is None or payload is not None or lines):
         raise click.UsageError(f"--tombstone needs --key, and takes no payload or {line_flag}")
+    replacement = _parse_replacement(on_duplicate, max_delay, name)
     _warn_about_request_headers(fields)
 
     async def publish_one(data: bytes | None) -> int:
@@ -224,7 +237,7 @@ def pub(
             publish = partial(
                 publisher.publish_new,
                 topic,
-                PublishOptions(durability, partition, if_match),
+                PublishOptions(durability, partition, if_match, replacement=replacement),
                 Tracing(None, publisher.caller),
                 data,
                 json=UNSET,
@@ -325,6 +338,16 @@ def pub(
                 f"warning: the input looks like several messages but is published as one; {advice}"
             )
         run(publish_one(data))
+
+
+def _parse_replacement(
+    on_duplicate: OnDuplicate, max_delay_s: float | None, name: str | None
+) -> RequestHeaders:
+    if on_duplicate == "replace" and not name:
+        raise click.UsageError("--on-duplicate replace needs --id, the id of the job")
+    if max_delay_s is not None and (on_duplicate != "replace" or not max_delay_s):
+        raise click.UsageError("--max-delay needs --on-duplicate replace, and must be above 0")
+    return replacement_headers(on_duplicate, max_delay_s, None, name)
 
 
 def _check_resume_options(

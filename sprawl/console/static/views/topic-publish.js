@@ -11,6 +11,7 @@ import { parseHeaders } from "../lib/settings.js";
 import { parseDuration } from "../lib/units.js";
 
 const FORMATS = { json: "JSON", payload: "Text", base64: "Base64" };
+const ON_DUPLICATE = { keep: "Keep the waiting job", replace: "Replace the waiting job" };
 
 function encodeValue({ format, value }) {
   if (format === "payload") return JSON.stringify(value);
@@ -28,6 +29,9 @@ async function publish(name, values) {
     key: values.key || undefined,
     ttl_s: parseDuration(values.ttl.trim() || "0") || undefined,
     delay_s: parseDuration(values.delay.trim() || "0") || undefined,
+    idempotency_key: values.id || undefined,
+    on_duplicate: values.on_duplicate === "replace" ? "replace" : undefined,
+    max_delay_s: parseDuration(values.max_delay.trim() || "0") || undefined,
   });
   const { results: [result] } = await request("POST", `${topicPath(name)}/messages`, {
     query: { partition: values.partition },
@@ -54,6 +58,11 @@ export function Publish({ title, topic, reload }) {
           <${Field} label="Delay" name="delay" size="12" placeholder="Such as 15m" />
           <${Field} label="TTL" name="ttl" size="12" placeholder="Such as 7d" />
         </div>
+        <div class="row">
+          <${Field} label="Job ID" name="id" placeholder="None" />
+          <${Field} as="select" label="If the ID is in use" name="on_duplicate">${options(ON_DUPLICATE)}<//>
+          <${Field} label="Maximum wait" name="max_delay" size="12" placeholder="Such as 1h" />
+        </div>
         <${Field} as="textarea" label="Value" name="value" rows="10" placeholder='{"total": 12}' />
         <${Field} as="textarea" label="Headers, one per line" name="headers" rows="2" placeholder="region: eu" />
         <div class="row">
@@ -63,7 +72,7 @@ export function Publish({ title, topic, reload }) {
         <${Failure} error=${error} />
         ${result && html`
           <${Notice} tone="good">
-            <strong>Published to partition ${result.partition} at offset ${String(result.offset)}</strong>
+            <strong>${result.duplicate ? "Already published" : "Published"} to partition ${result.partition} at offset ${String(result.offset)}</strong>
             ${read(topic.name) && html`<a href=${link("messages", result.id)}>View message</a>`}
           <//>`}
       </form>

@@ -29,17 +29,20 @@ pub enum Settlement {
     Unknown,
     /// It precedes the position at which the subscription started to read the topic.
     BeforeStart,
+    /// A later record with its idempotency key replaced it.
+    Replaced,
 }
 
 impl Settlement {
     /// The causes by the number that stores them.
-    pub(super) const ALL: [Self; 6] = [
+    pub(super) const ALL: [Self; 7] = [
         Self::Acknowledged,
         Self::Skipped,
         Self::Dropped,
         Self::DeadLettered,
         Self::Unknown,
         Self::BeforeStart,
+        Self::Replaced,
     ];
 
     /// Returns the name that the Python bindings use.
@@ -51,6 +54,7 @@ impl Settlement {
             Self::Dropped => "dropped",
             Self::DeadLettered => "dead_lettered",
             Self::Unknown => "unknown",
+            Self::Replaced => "replaced",
         }
     }
 }

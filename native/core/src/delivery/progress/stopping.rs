@@ -29,7 +29,8 @@ impl Progress {
         self.is_cancelled(offset) && self.is_leased(offset)
     }
 
-    fn is_leased(&self, offset: u64) -> bool {
+    /// Returns whether a consumer has the record, also under a restored lease.
+    pub(crate) fn is_leased(&self, offset: u64) -> bool {
         matches!(self.status_of(offset), Some((Status::InFlight { .. }, _)))
     }
 

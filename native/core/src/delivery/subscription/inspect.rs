@@ -64,8 +64,11 @@ impl Subscription {
             let found = source.progress.state_of(&self.policy, offset, key_hash(&record), due_ns, now_ns);
             let Some(state) = found.delivery_state() else { continue };
             let is_expired = ttl_s.is_some_and(|ttl_s| is_over(expiry_ns(record.ttl_s, ttl_s, append_ns)));
-            let is_kept = matches!(state, DeliveryState::Leased | DeliveryState::Dead)
-                || !is_expired && filter.takes(&record);
+            let is_started = matches!(state, DeliveryState::Leased | DeliveryState::Dead);
+            if !is_started && source.is_replaced(log, offset) {
+                continue;
+            }
+            let is_kept = is_started || !is_expired && filter.takes(&record);
             visit(&record, is_kept.then_some(found));
         }
         batch.bytes.len() + inflated.len()

@@ -2,8 +2,8 @@
 //!
 //! A delayed record ages from its due time, and any other record from its append time.
 
-use super::Subscription;
 use super::local_partition::{Source, UnreadScan};
+use super::{PartitionId, Subscription};
 use crate::delivery::progress::{Progress, UnreadDelays};
 use crate::log::Log;
 use crate::{batch, delay};
@@ -30,14 +30,15 @@ pub struct Lag {
 
 impl UnreadScan {
     /// Continues through the records in memory, and returns the number of bytes scanned.
-    fn advance(&mut self, log: &Log, handle: u32, progress: &Progress) -> usize {
+    fn advance(&mut self, log: &Log, (handle, id): (u32, PartitionId), progress: &Progress) -> usize {
+        let is_settled = |offset| progress.is_cancelled(offset) || log.storage.replaced.contains(id, offset);
         let mut bytes = 0;
         for batch in log.partitions().committed_batches(handle, self.to, &log.storage.memory) {
             let (append_ns, mut inflated) = (batch.envelope.append_ns, Vec::new());
             let from = std::mem::replace(&mut self.to, batch.end());
             for record in batch::records(batch.bytes, &mut inflated).into_iter().flatten().flatten() {
                 bytes += RECORD_BYTES;
-                if record.offset as u64 >= from && !progress.is_cancelled(record.offset as u64) {
+                if record.offset as u64 >= from && !is_settled(record.offset as u64) {
                     let due_ns = delay::due_ns(record.headers, append_ns);
                     self.due_ns = self.due_ns.min(due_ns.unwrap_or(append_ns));
                     if progress.delays.is_promoted(record.offset as u64) {
@@ -121,7 +122,12 @@ fn find_unread_delays(source: &mut Source, log: &Log) -> usize {
         for record in batch::records(batch.bytes, &mut inflated).into_iter().flatten().flatten() {
             bytes += RECORD_BYTES;
             let offset = record.offset as u64;
-            if offset >= first && !progress.is_cancelled(offset) && !progress.delays.is_promoted(offset) {
+            let is_replaced = log.storage.replaced.contains((source.topic_id, source.number), offset);
+            if offset >= first
+                && !is_replaced
+                && !progress.is_cancelled(offset)
+                && !progress.delays.is_promoted(offset)
+            {
                 let due_ns = log.storage.clock.reported_due_ns(record.headers, append_ns);
                 found.extend(due_ns.filter(|ns| *ns > now_ns));
             }
@@ -150,7 +156,8 @@ fn oldest_due_ns(source: &mut Source, log: &Log, cost: &mut usize) -> i64 {
         return due_ns.min(unread.due_ns).min(append_ns);
     }
     if unread.to < partition.last_stable_offset() {
-        *cost += unread.advance(log, source.handle, progress) / BYTES_PER_COST;
+        *cost +=
+            unread.advance(log, (source.handle, (source.topic_id, source.number)), progress) / BYTES_PER_COST;
     }
     due_ns.min(unread.due_ns)
 }

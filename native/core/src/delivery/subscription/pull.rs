@@ -10,7 +10,7 @@ use crate::delivery::progress::Totals;
 use crate::edge::read::encode::Form;
 use crate::edge::read::encode_cache::EncodeCache;
 use crate::limits::{PULL_PARTITIONS_MAX, READ_SCAN_BYTES_MAX};
-use crate::log::Log;
+use crate::log::{Log, Replaced};
 use crate::time_format::Clock;
 use std::collections::BTreeSet;
 
@@ -112,6 +112,7 @@ impl Subscription {
             source.burst.begin(log, source.handle, source.progress.next(), now_ns);
             let (is_done, _) = self.scan(log, at, &mut pass, ScanKind::Pull);
             let source = &mut self.sources[at as usize];
+            source.update_log(log);
             if is_done {
                 source.burst.note_pull(log, source.handle, &source.progress, &self.policy);
             }
@@ -162,6 +163,7 @@ impl Subscription {
     pub(super) fn scan(&mut self, log: &Log, at: u32, pass: &mut Pass<'_>, kind: ScanKind) -> (bool, bool) {
         self.follow_features(log);
         self.refresh_locks();
+        self.settle_replaced(log, at);
         let partitions_count = self.sources.len();
         let source = &mut self.sources[at as usize];
         if source.progress.is_invalid() {
@@ -196,6 +198,9 @@ impl Subscription {
             key_rates: &mut self.key_rates,
             sequence: self.counts.delivered,
             is_dry_run: kind == ScanKind::DryRun,
+            replaced: log.storage.replaced.of(partition_id).map(Replaced::offsets),
+            has_settled_replaced: false,
+            reports_starts: log.storage.replaced.tracks_starts(partition_id),
             source,
             log,
             clock: pass.clock,

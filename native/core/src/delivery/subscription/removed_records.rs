@@ -83,6 +83,7 @@ impl Subscription {
             if log.topics().is_deleted(source.topic, source.topic_id) {
                 continue;
             }
+            is_changed |= self.settle_replaced(log, at);
             if self.settle_below_start(log, at) {
                 self.changed(at, Unwritten::Nothing);
                 is_changed = true;

@@ -3,6 +3,7 @@
 mod delayed;
 mod dry_run;
 mod fair;
+mod replaced;
 mod rescan;
 mod scattered;
 
@@ -19,7 +20,7 @@ use crate::delivery::ack_id::{AckId, AckKeys};
 use crate::delivery::due_index::Due;
 use crate::delivery::key_rates::KeyRates;
 use crate::delivery::outcomes::Job;
-use crate::delivery::progress::{Offer, Policy, Progress};
+use crate::delivery::progress::{LogUpdate, Offer, Policy, Progress};
 use crate::delivery::record_read::BatchInfo;
 use crate::edge::read::encode::{self, Form, Origin};
 use crate::edge::read::encode_cache::EncodeCache;
@@ -28,6 +29,7 @@ use crate::envelope::ENVELOPE_LEN;
 use crate::log::expiry_ns;
 use crate::log::page::{Page, Want};
 use crate::log::{Batch, LOST_TAIL_OFFSETS, Log};
+use crate::offset_set::OffsetSet;
 use crate::time_format::Clock;
 use scattered::Found;
 use std::collections::BTreeMap;
@@ -87,6 +89,11 @@ pub(super) struct Scan<'a> {
     pub sequence: u64,
     /// Whether the scan only updates the counts, and stops where it would lease a record.
     pub is_dry_run: bool,
+    /// The partition's replaced offsets, whether the scan has settled a ready one, and whether the log
+    /// tracks the partition's deliveries.
+    pub replaced: Option<&'a OffsetSet>,
+    pub has_settled_replaced: bool,
+    pub reports_starts: bool,
     pub source: &'a mut Source,
     pub log: &'a Log,
     pub clock: &'a mut Clock,
@@ -371,6 +378,10 @@ impl Scan<'_> {
 
     /// Delivers or settles a ready record. Returns `true` if it was neither, and is needed again.
     fn deliver_found(&mut self, offset: u64, found: Found<'_>) -> bool {
+        if self.is_replaced(offset) {
+            self.settle_replaced(offset);
+            return false;
+        }
         let Some((batch, record)) = found.filter(|(batch, record)| !self.is_expired(batch, record)) else {
             self.lose(offset);
             return false;
@@ -392,7 +403,9 @@ impl Scan<'_> {
             self.delivered.messages += 1;
             true
         } else {
-            due_ns.is_some() && !self.acquire_key(record, offset) || !self.deliver(batch, record, offset)
+            self.waits_for_predecessor(record, offset)
+                || due_ns.is_some() && !self.acquire_key(record, offset)
+                || !self.deliver(batch, record, offset)
         }
     }
 
@@ -497,7 +510,10 @@ impl Scan<'_> {
             let is_expired = self.is_expired(batch, &record);
             // A new filter does not apply to a record that is leased or dead.
             let is_match = self.matches_filter(&record);
+            self.follow_marker(&record);
+            let is_replaced = self.is_replaced(offset);
             let is_unwanted = !is_match
+                || is_replaced
                 || self.source.progress.is_cancelled(offset)
                 || settled.is_some_and(|it| it.contains(offset));
             if is_unwanted && !self.source.progress.resumed.outlives_ttl(offset) {
@@ -506,6 +522,9 @@ impl Scan<'_> {
                 let count = self.source.progress.skip_and_count(offset, key);
                 if !is_match && !is_expired && (count > 0 || is_held) {
                     self.note_filtered(offset);
+                }
+                if is_replaced && (count > 0 || is_held) {
+                    self.source.progress.record_replaced(offset);
                 }
                 self.count_filtered(if is_match { 0 } else { count });
                 continue;
@@ -543,7 +562,9 @@ impl Scan<'_> {
                 && !self.is_dry_run
                 && self.source.progress.leases().may_grant(self.policy)
             {
-                if is_ordered || self.acquire_key(&record, offset) {
+                if !self.waits_for_predecessor(&record, offset)
+                    && (is_ordered || self.acquire_key(&record, offset))
+                {
                     self.deliver(batch, &record, offset);
                 }
             } else if is_expired {
@@ -629,6 +650,9 @@ impl Scan<'_> {
             "leasing record {offset} exceeds the in-flight limit"
         );
         let mut attempts = source.progress.deliver(offset, self.until_ns, self.request.consumer);
+        if self.reports_starts {
+            source.progress.replacements.log_updates.push(LogUpdate::Started(offset));
+        }
         if self.request.is_prefetch {
             attempts = source.progress.prefetch(self.policy, offset);
         }

@@ -70,6 +70,7 @@ impl Subscription {
         let mut pass = Pass::new(encoder, request, now_ns, out);
         log.read_uncommitted(handle, |log| self.scan(log, at, &mut pass, ScanKind::Pull));
         self.sources[at as usize].uncommitted = Some(Uncommitted { end, since_ns });
+        self.sources[at as usize].update_log(log);
         pass.delivered
     }
 

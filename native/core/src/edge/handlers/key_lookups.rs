@@ -7,13 +7,14 @@
 use crate::batch::{self, Header};
 use crate::edge::connection::{Connection, Lines, State};
 use crate::edge::request::exchange::Exchange;
-use crate::edge::request::publish_params::PublishOptions;
+use crate::edge::request::publish_params::{PublishOptions, replacement};
 use crate::edge::request::route::{BATCH, FastRoute, MESSAGES_JSON, NDJSON, is_media_type};
 use crate::edge::state::Edge;
 use crate::http::Known;
 use crate::json::ndjson::{last_line_end, parse_line, split_lines};
 use crate::json::publish::{Item, for_each_message, legacy::parse_legacy};
 use crate::log::{KeyQuery, Log, NewRecord, Options, Producer};
+use crate::replacement::Replacement;
 use memchr::memmem;
 use std::ops::ControlFlow;
 
@@ -53,7 +54,26 @@ impl KeyRequests {
     }
 
     fn add_item(&mut self, log: &mut Log, item: &Item<'_>, options: &Options) {
-        self.add(log, &with_keys(item.key.as_deref(), item.idempotency_key.as_deref()), false, options);
+        let headers = item.headers.iter().map(|(name, value)| (name.as_bytes(), value.as_bytes()));
+        let record = with_keys(item.key.as_deref(), item.idempotency_key.as_deref());
+        self.add_single(log, &record, Replacement::of(headers), options);
+    }
+
+    /// Adds a record that is not in a binary batch, and may replace a job.
+    fn add_single(
+        &mut self,
+        log: &mut Log,
+        record: &NewRecord<'_>,
+        marker: Option<Replacement>,
+        options: &Options,
+    ) {
+        match marker {
+            Some(marker) => {
+                self.is_waiting |=
+                    log.replacement_awaits_keys((self.topic, record), &marker, options, self.now_ns)
+            }
+            None => self.add(log, record, false, options),
+        }
     }
 
     fn add_lines(&mut self, log: &mut Log, text: &[u8], requested: &PublishOptions) {
@@ -147,7 +167,12 @@ impl Edge {
                 let bytes;
                 (bytes, rest) = rest.split_at(verified.length);
                 if verified.has_keys {
-                    self.request_keys_of_batch(&mut requests, (bytes, &verified.header), options);
+                    self.request_keys_of_batch(
+                        &mut requests,
+                        (bytes, &verified.header),
+                        replacement(head, true).ok()?,
+                        options,
+                    );
                 }
             }
         } else if is_media_type(content_type, MESSAGES_JSON) {
@@ -163,9 +188,14 @@ impl Edge {
             requests.add_lines(&mut self.log, body, &requested);
         } else {
             let (key, idempotency_key) = (head.get(Known::SprawlKey), Some(head.get(Known::IdempotencyKey)?));
-            let options = if requests.needs_full_search { parse()?.options } else { Options::default() };
+            let marker = replacement(head, true).ok()?;
+            let options = if requests.needs_full_search || marker.is_some() {
+                parse()?.options
+            } else {
+                Options::default()
+            };
             let record = NewRecord { key, idempotency_key, ..NewRecord::default() };
-            requests.add(&mut self.log, &record, false, &options);
+            requests.add_single(&mut self.log, &record, marker, &options);
         }
         Some(requests)
     }
@@ -174,6 +204,7 @@ impl Edge {
         &mut self,
         requests: &mut KeyRequests,
         (bytes, header): (&[u8], &Header),
+        marker: Option<Replacement>,
         options: Options,
     ) {
         let options = Options { producer: Producer::of(header), ..options };
@@ -183,7 +214,11 @@ impl Edge {
                 idempotency_key: record.idempotency_key,
                 ..NewRecord::default()
             };
-            requests.add(&mut self.log, &record, true, &options);
+            if marker.is_some() {
+                requests.add_single(&mut self.log, &record, marker, &options);
+            } else {
+                requests.add(&mut self.log, &record, true, &options);
+            }
         }
     }
 }

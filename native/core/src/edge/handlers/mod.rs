@@ -13,5 +13,6 @@ pub(super) mod lookup;
 pub(super) mod ndjson;
 pub(super) mod publish;
 pub(super) mod read;
+mod replace;
 pub(super) mod transaction;
 mod transactional_writes;

@@ -1,11 +1,14 @@
 //! Publish handlers for raw bodies, JSON batches, NDJSON and binary batches.
 
+use super::replace::FailedReplacements;
 use crate::batch::{self, BatchError, Verified};
 use crate::edge::awaited_slots::ANY_SLOT;
 use crate::edge::rate_limits::Address;
 use crate::edge::read::encode::write_id;
 use crate::edge::request::exchange::Exchange;
-use crate::edge::request::publish_params::{PublishOptions, check_record, delay_values, parse_ttl_header};
+use crate::edge::request::publish_params::{
+    PublishOptions, check_record, delay_values, has_delay_options, parse_ttl_header, replacement,
+};
 use crate::edge::request::route::{BATCH, IMPORT, MESSAGES_JSON, NDJSON, is_media_type};
 use crate::edge::request::warnings::Warnings;
 use crate::edge::state::Edge;
@@ -211,8 +214,8 @@ impl Edge {
             }
         }
         let delays;
-        if head.get(Known::SprawlDelay).is_some() || head.get(Known::SprawlAt).is_some() {
-            delays = delay_values(head);
+        if has_delay_options(head) {
+            delays = delay_values(head)?;
             headers.extend(delays.iter().map(|value| (&b""[..], value.as_bytes())));
         }
         let idempotency_key = head.get(Known::IdempotencyKey);
@@ -276,12 +279,16 @@ impl Edge {
                 )?;
                 return Ok(durability);
             }
+            let mut failed = FailedReplacements::default();
             for_each_message(body, |_, item| {
                 if !results.is_empty() {
                     results.push(b',');
                 }
-                let receipt = item
-                    .and_then(|item| edge.publish_item(index, &item, &requested.options, exchange.now_ns));
+                let receipt = item.and_then(|item| {
+                    failed.check(&item)?;
+                    edge.publish_item(index, &item, &requested.options, exchange.now_ns)
+                        .inspect_err(|problem| failed.add(&item, problem))
+                });
                 match &receipt {
                     Ok(receipt) => edge.write_receipt(receipt, durability, &mut results),
                     Err(problem) => Self::write_problem_item(problem, &mut results),
@@ -475,6 +482,7 @@ impl Edge {
             return Err(Problem::new(Code::InvalidBatch, "the body contains no batch"));
         }
         requested.check_batches(exchange.head, verified.len())?;
+        let marker = replacement(exchange.head, true)?;
         let mut results = std::mem::take(&mut self.scratch);
         results.clear();
         let done = self.publish_into(topic, Some(exchange.address), exchange.now_ns, |edge, index| {
@@ -487,8 +495,15 @@ impl Edge {
                     results.push(b',');
                 }
                 let checked = if batch.is_extended { edge.check_record_sizes(index, bytes) } else { Ok(()) };
-                let published = checked.and_then(|()| {
-                    edge.log.publish_batch(index, bytes, batch, &requested.options, exchange.now_ns)
+                let published = checked.and_then(|()| match marker {
+                    Some(marker) => edge.publish_replacing_batch(
+                        exchange,
+                        index,
+                        (bytes, batch),
+                        marker,
+                        &requested.options,
+                    ),
+                    None => edge.log.publish_batch(index, bytes, batch, &requested.options, exchange.now_ns),
                 });
                 match published {
                     Ok(receipt) => edge.write_batch_receipt(&receipt, durability, &mut results),

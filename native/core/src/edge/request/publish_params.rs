@@ -13,10 +13,14 @@ use crate::log::Level;
 use crate::log::Producer;
 use crate::log::{Expect, Options};
 use crate::problem::{Code, Problem};
+use crate::replacement::{ReplaceOption, ReplaceOptions, Replacement};
 use crate::time_format::{parse_whole_seconds, strip_time_prefix};
+use std::time::Duration;
 
 /// The `Sprawl-Delay` of a batch whose records carry their own delays. It has no effect.
 const DELAY_PER_RECORD: &[u8] = b"per-record";
+
+const REPLACE_HEADERS: [Known; 3] = [Known::SprawlOnDuplicate, Known::SprawlMaxDelay, Known::SprawlRequestId];
 
 /// The options in a publish request's query and headers.
 #[derive(Clone, Copy, Default)]
@@ -172,6 +176,9 @@ impl PublishOptions {
     /// with several batches, which are stored independently.
     pub(crate) fn check_batches(&self, head: &Head<'_>, count: usize) -> Result<(), Problem> {
         check_single(head, self.is_tombstone, "each record of a batch carries its own")?;
+        if count > 1 {
+            reject_replace_headers(head, "send one batch with one record")?;
+        }
         if self.options.producer.is_some() {
             let detail = "Producer-Id, Producer-Epoch and Producer-Seq number a single message; a batch carries \
                           these numbers in its own header";
@@ -190,6 +197,7 @@ impl PublishOptions {
     /// sequence would make every message after the first a duplicate.
     pub(crate) fn check_items(&self, head: &Head<'_>) -> Result<(), Problem> {
         check_single(head, self.is_tombstone, "set it as a field of each message")?;
+        reject_replace_headers(head, "set it as a field of each message")?;
         if self.options.producer.is_none() {
             return Ok(());
         }
@@ -234,6 +242,14 @@ fn check_single(head: &Head<'_>, is_tombstone: bool, instead: &str) -> Result<()
             return Ok(());
         };
     Err(Problem::new(Code::InvalidHeader, format!("header {name} applies to a single message; {instead}")))
+}
+
+/// Rejects the headers of a replacement. `instead` is the advice in the error.
+fn reject_replace_headers(head: &Head<'_>, instead: &str) -> Result<(), Problem> {
+    REPLACE_HEADERS.into_iter().find(|known| head.get(*known).is_some()).map_or(Ok(()), |known| {
+        let detail = format!("header {} applies to a single message; {instead}", known.name());
+        Err(Problem::new(Code::InvalidHeader, detail))
+    })
 }
 
 /// Parses the query parameter `value`.
@@ -297,13 +313,65 @@ pub(crate) fn parse_ttl_header(value: &[u8]) -> Result<u64, Problem> {
     })
 }
 
-/// Converts `Sprawl-Delay` and `Sprawl-At` to values of the delay header.
+/// Returns whether a publish has a header that [`delay_values`] converts.
+#[inline]
+pub(crate) fn has_delay_options(head: &Head<'_>) -> bool {
+    [Known::SprawlDelay, Known::SprawlAt]
+        .into_iter()
+        .chain(REPLACE_HEADERS)
+        .any(|known| head.get(known).is_some())
+}
+
+/// Converts `Sprawl-Delay`, `Sprawl-At` and the options of a replacement to values of the delay header.
 #[cold]
-pub(crate) fn delay_values(head: &Head<'_>) -> Vec<String> {
+pub(crate) fn delay_values(head: &Head<'_>) -> Result<Vec<String>, Problem> {
+    for (known, name) in [(Known::SprawlDelay, "Sprawl-Delay"), (Known::SprawlAt, "Sprawl-At")] {
+        if let Some(value) = head.get(known).filter(|value| value.contains(&b';')) {
+            return Err(invalid(name, value, "a value without a semicolon"));
+        }
+    }
     let text = |known| head.get(known).map(String::from_utf8_lossy);
     let delay = text(Known::SprawlDelay).and_then(|delay| delay::header_value(DELAY_PREFIX, &delay));
     let at = text(Known::SprawlAt).and_then(|at| delay::header_value(AT_PREFIX, strip_time_prefix(&at)));
-    delay.into_iter().chain(at).collect()
+    let mut values: Vec<_> = delay.into_iter().chain(at).collect();
+    if let Some(marker) = replacement(head, head.get(Known::IdempotencyKey).is_some())? {
+        let last = values.pop();
+        values.push(marker.header_value(last.as_deref()));
+    }
+    Ok(values)
+}
+
+/// Parses the headers of a publish that replaces a waiting job.
+pub(crate) fn replacement(
+    head: &Head<'_>,
+    has_idempotency_key: bool,
+) -> Result<Option<Replacement>, Problem> {
+    let mut options = ReplaceOptions::default();
+    if let Some(value) = head.get(Known::SprawlOnDuplicate) {
+        options
+            .set_on_duplicate(value)
+            .map_err(|expected| invalid("Sprawl-On-Duplicate", value, &expected))?;
+    }
+    if let Some(value) = head.get(Known::SprawlMaxDelay) {
+        let delay_ns = delay::parse(&[DELAY_PREFIX.as_bytes(), value].concat(), 0);
+        let delay_s = delay_ns
+            .filter(|_| !value.contains(&b';'))
+            .map(|ns| Duration::from_nanos(ns as u64).as_secs_f64());
+        options.set_max_delay(delay_s).map_err(|expected| invalid("Sprawl-Max-Delay", value, &expected))?;
+    }
+    if let Some(value) = head.get(Known::SprawlRequestId) {
+        options.set_request_id(value).map_err(|expected| invalid("Sprawl-Request-Id", value, &expected))?;
+    }
+    options.finish(has_idempotency_key).map_err(|option| {
+        let detail = match option {
+            ReplaceOption::OnDuplicate => {
+                "Sprawl-On-Duplicate: replace needs an Idempotency-Key, the id of the job"
+            }
+            ReplaceOption::MaxDelay => "Sprawl-Max-Delay needs Sprawl-On-Duplicate: replace",
+            ReplaceOption::RequestId => "Sprawl-Request-Id needs Sprawl-On-Duplicate: replace",
+        };
+        Problem::new(Code::InvalidHeader, detail)
+    })
 }
 
 /// Validates the headers that become record fields, so that errors can name the HTTP header.

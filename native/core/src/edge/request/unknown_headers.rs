@@ -4,8 +4,17 @@ use crate::http::known_headers::{has_sprawl_prefix, record_header_name};
 use crate::http::{Head, Known};
 use crate::problem::{Code, Problem};
 
-const SUGGESTIONS: [&str; 6] =
-    ["Sprawl-Key", "Sprawl-TTL", "Sprawl-Delay", "Sprawl-At", "Sprawl-Partition", "Sprawl-Durability"];
+const SUGGESTIONS: [&str; 9] = [
+    "Sprawl-On-Duplicate",
+    "Sprawl-Max-Delay",
+    "Sprawl-Request-Id",
+    "Sprawl-Key",
+    "Sprawl-TTL",
+    "Sprawl-Delay",
+    "Sprawl-At",
+    "Sprawl-Partition",
+    "Sprawl-Durability",
+];
 
 /// The headers that `sprawl/delivery/push` sends. A webhook's URL may be that of a publish.
 const WEBHOOK_HEADERS: [&str; 5] = [

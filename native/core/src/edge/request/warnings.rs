@@ -13,11 +13,14 @@ use crate::json::publish::legacy::IGNORED_FIELDS_MAX as WARNINGS_MAX;
 const NAME_CHARS_MAX: usize = 64;
 
 /// The headers that only a `/v1` publish interprets.
-const PUBLISH_HEADERS: [Known; 11] = [
+const PUBLISH_HEADERS: [Known; 14] = [
     Known::SprawlAt,
     Known::SprawlDelay,
     Known::SprawlKey,
+    Known::SprawlMaxDelay,
+    Known::SprawlOnDuplicate,
     Known::SprawlPartition,
+    Known::SprawlRequestId,
     Known::SprawlTtl,
     Known::IdempotencyKey,
     Known::IfMatch,

@@ -20,6 +20,7 @@ pub(super) mod originals;
 pub(super) mod producer_eviction;
 pub(super) mod producers;
 pub(super) mod released;
+mod replacing;
 pub(super) mod settled_offsets;
 pub(super) mod unindexed;
 

@@ -11,6 +11,7 @@ use crate::log::clock::{millis, seconds};
 use crate::log::topics::earlier_layouts::{EarlierLayouts, Layout};
 use crate::log::{Log, NewRecord, Options};
 use crate::problem::{Code, Problem};
+use crate::replacement::Replacement;
 use hashbrown::HashSet;
 
 /// Seconds for which clients may still use a topic's previous layout.
@@ -55,6 +56,16 @@ impl<'a> KeyQuery<'a> {
     pub(crate) fn new(idempotency_key: &'a [u8], record_key: Option<&'a [u8]>, options: &Options) -> Self {
         let hash = batch::key_hash(idempotency_key);
         Self { idempotency_key, hash, record_key, resend_age_s: options.resend_age_s }
+    }
+
+    /// Returns the query for an earlier attempt of a replacing publish, if it has a request id. Such an id
+    /// matches for as long as it is remembered.
+    pub(super) fn of_request(
+        id: &'a [u8],
+        record_key: Option<&'a [u8]>,
+        marker: &Replacement,
+    ) -> Option<Self> {
+        Some(Self { idempotency_key: id, hash: marker.request_hash(id)?, record_key, resend_age_s: u16::MAX })
     }
 
     /// Returns whether the request is marked as a resend whose first attempt may have stored `original`.

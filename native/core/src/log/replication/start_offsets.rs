@@ -4,7 +4,7 @@
 //! the leader included, applies it once it commits. The record is in `$sys.subscriptions`, so
 //! checkpoints, snapshots and backups carry it. See `docs/design/replication.md`.
 //!
-//! The pages of settled ranges wait for their commit here too.
+//! The pages of settled and replaced ranges wait for their commit here too.
 
 use super::Replication;
 use super::leadership::SlotLeader;
@@ -12,7 +12,7 @@ use crate::log::disk::DiskTier;
 use crate::log::partitions::Partitions;
 use crate::log::settled::pages::SettledPage;
 use crate::log::topics::Topics;
-use crate::log::topics::record_kinds::START_OFFSET;
+use crate::log::topics::record_kinds::{SETTLED_RANGES, START_OFFSET};
 use std::collections::{BTreeMap, VecDeque};
 
 /// Partitions per sweep that are checked for a start offset that the other replicas lack.
@@ -65,10 +65,10 @@ impl StartOffsets {
         self.uncommitted_pages.entry(slot).or_default().push_back((sequence, page));
     }
 
-    /// Returns whether a page of a partition in `slot` is waiting for its commit.
+    /// Returns whether a page of settled ranges of a partition in `slot` is waiting for its commit.
     pub(crate) fn has_uncommitted_page(&self, slot: u16, partition_id: (u64, u16)) -> bool {
         let mut pages = self.uncommitted_pages.get(&slot).into_iter().flatten();
-        pages.any(|(_, page)| page.partition_id == partition_id)
+        pages.any(|(_, page)| page.kind == SETTLED_RANGES && page.partition_id == partition_id)
     }
 
     /// Returns whether any proposed offset has not been appended yet.

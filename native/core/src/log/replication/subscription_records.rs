@@ -12,8 +12,8 @@ use crate::log::disk::DiskTier;
 use crate::log::memory::{Location, MemoryTier};
 use crate::log::topics::internal::{IN_SLOT, StateRecord, key_in_slot, kind_of};
 use crate::log::topics::record_kinds::{
-    COMMITTED_OFFSET_KINDS, CONFIG, LEASES, PROGRESS, PROGRESS_PAGE, RELEASED_KEY, SETTLED_RANGES,
-    SHARD_PROGRESS, START_OFFSET, TIME_INDEX,
+    COMMITTED_OFFSET_KINDS, CONFIG, LEASES, PROGRESS, PROGRESS_PAGE, RELEASED_KEY, REPLACED_RANGES,
+    SETTLED_RANGES, SHARD_PROGRESS, START_OFFSET, TIME_INDEX,
 };
 use crate::log::verified_entries::parsed;
 use std::collections::BTreeMap;
@@ -76,9 +76,14 @@ impl Replication {
                 }
                 may_hold |= kind_of(key) == Some(CONFIG);
                 let is_reported = match (kind_of(key), key) {
-                    (None | Some(LEASES | RELEASED_KEY | SETTLED_RANGES | START_OFFSET | TIME_INDEX), _) => {
-                        false
-                    }
+                    (
+                        None
+                        | Some(
+                            LEASES | RELEASED_KEY | REPLACED_RANGES | SETTLED_RANGES | START_OFFSET
+                            | TIME_INDEX,
+                        ),
+                        _,
+                    ) => false,
                     (Some(PROGRESS), _) => may_hold,
                     (Some(kind @ (SHARD_PROGRESS | PROGRESS_PAGE)), &[_, high, low, ..]) => {
                         reported_slots.insert(u16::from_be_bytes([high, low]))

@@ -144,6 +144,7 @@ impl Storage {
         for Keyed { delta, key, .. } in batch::keyed(envelope, batch).expect("stored batches were verified") {
             self.dedup.keys.remove(key, handle, base + u64::from(delta));
         }
+        self.restore_replaced_ids(handle, envelope, batch);
     }
 
     /// Re-appends uncommitted envelopes at the head when they are less than half of the memory they

@@ -5,7 +5,7 @@
 
 use crate::leb128;
 use crate::log::topics::internal::{IN_SLOT, key_in_slot};
-use crate::log::topics::record_kinds::SETTLED_RANGES;
+use crate::log::topics::record_kinds::{REPLACED_RANGES, SETTLED_RANGES};
 use crate::offset_set::OffsetSet;
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -16,6 +16,8 @@ pub(super) const PAGE_RANGES_MAX: usize = 128;
 /// A record that writes or deletes a page.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct SettledPage {
+    /// The record kind: settled or replaced ranges.
+    pub kind: u8,
     pub partition_id: (u64, u16),
     pub key: u64,
     /// Ascending ranges, or `None` for a deletion.
@@ -25,10 +27,13 @@ pub(crate) struct SettledPage {
 impl SettledPage {
     /// Decodes a `$sys.subscriptions` record. Returns `None` for another kind or a malformed value.
     pub(crate) fn decode(key: &[u8], value: Option<&[u8]>) -> Option<Self> {
-        let [IN_SLOT, _, _, SETTLED_RANGES, fields @ ..] = key else { return None };
+        let [IN_SLOT, _, _, kind @ (SETTLED_RANGES | REPLACED_RANGES), fields @ ..] = key else {
+            return None;
+        };
         let (topic_id, fields) = fields.get(8..)?.split_first_chunk()?;
         let (partition, key) = fields.split_first_chunk()?;
         Some(Self {
+            kind: *kind,
             partition_id: (u64::from_be_bytes(*topic_id), u16::from_be_bytes(*partition)),
             key: u64::from_be_bytes(key.try_into().ok()?),
             ranges: value.map_or(Some(None), |value| decode_ranges(value).map(Some))?,
@@ -38,7 +43,7 @@ impl SettledPage {
     /// Returns the record's key and value. The key starts like a progress key, for subscription 0.
     pub(super) fn encode(&self, slot: u16) -> (Vec<u8>, Option<Vec<u8>>) {
         let (topic_id, partition) = self.partition_id;
-        let mut key = [&key_in_slot(slot)[..], &[SETTLED_RANGES], &[0; 8], &topic_id.to_be_bytes()].concat();
+        let mut key = [&key_in_slot(slot)[..], &[self.kind], &[0; 8], &topic_id.to_be_bytes()].concat();
         key.extend(partition.to_be_bytes());
         key.extend(self.key.to_be_bytes());
         (key, self.ranges.as_deref().map(encode_ranges))
@@ -103,7 +108,7 @@ impl StoredRanges {
             replaced.remove(key);
         }
         let records = written.into_iter().rev().chain(replaced.into_iter().map(|key| (key, None)));
-        records.map(|(key, ranges)| SettledPage { partition_id, key, ranges }).collect()
+        records.map(|(key, ranges)| SettledPage { kind: SETTLED_RANGES, partition_id, key, ranges }).collect()
     }
 
     /// Returns the span of the page with `offset` and of its small neighbours from offset `from` on.

@@ -6,6 +6,7 @@ use crate::log::replication::Replication;
 use crate::log::replication::leadership::SlotLeader;
 use crate::log::storage::Storage;
 use crate::log::topics::config::CleanupPolicy;
+use crate::log::topics::record_kinds::SETTLED_RANGES;
 use crate::offset_set::OffsetSet;
 use std::ops::Range;
 
@@ -60,9 +61,23 @@ impl Storage {
             replication.leadership.leader_of(slot) == SlotLeader::Here
                 && replication.check_leads(slot).is_ok()
         };
-        if pages.is_empty() || !is_leader || !self.disk.has_disk() {
-            return;
+        if is_leader && self.disk.has_disk() {
+            self.write_pages(handle, pages, replication);
         }
+    }
+
+    /// Appends pages to the slot of a led partition. Without a disk tier, it only applies them.
+    pub(super) fn write_pages(
+        &mut self,
+        handle: u32,
+        pages: Vec<SettledPage>,
+        replication: &mut Replication,
+    ) {
+        if pages.is_empty() || !self.disk.has_disk() {
+            return pages.into_iter().for_each(|page| self.apply_settled_page(page));
+        }
+        let slot = self.partitions[handle].slot;
+        let is_replicated = replication.is_replicated(slot);
         let encoded: Vec<_> = pages.iter().map(|page| page.encode(slot)).collect();
         let records: Vec<_> = encoded.iter().map(|(key, value)| (&key[..], value.as_deref())).collect();
         self.record_subscriptions(slot, &records, self.clock.now_ns(), replication)
@@ -79,7 +94,12 @@ impl Storage {
     /// Applies a committed page.
     pub(in crate::log) fn apply_settled_page(&mut self, page: SettledPage) {
         let handle = self.topics.find_partition(page.partition_id.0, page.partition_id.1);
-        self.settled.apply(page, handle.map_or(0, |handle| self.partitions[handle].retained_start));
+        let retained_start = handle.map_or(0, |handle| self.partitions[handle].retained_start);
+        if page.kind == SETTLED_RANGES {
+            self.settled.apply(page, retained_start);
+        } else {
+            self.replaced.apply(page, retained_start);
+        }
     }
 
     /// Loads a committed record from a checkpoint or a snapshot, if it is a page of settled ranges.
@@ -94,8 +114,15 @@ impl Storage {
         let partition = &self.partitions[handle];
         let partition_id = (self.topics.get(partition.topic).id, partition.number);
         if let Some(stored) = self.settled.by_partition.remove(&partition_id) {
-            let pages = stored.keys.into_iter().map(|key| SettledPage { partition_id, key, ranges: None });
+            let pages = stored.keys.into_iter().map(|key| SettledPage {
+                kind: SETTLED_RANGES,
+                partition_id,
+                key,
+                ranges: None,
+            });
             self.append_settled_pages(handle, pages.collect(), replication);
         }
+        let pages = self.replaced.forget(partition_id);
+        self.append_settled_pages(handle, pages, replication);
     }
 }

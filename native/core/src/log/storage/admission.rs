@@ -11,6 +11,7 @@ use crate::log::replication::Replication;
 use crate::log::topics::config::check_compactable;
 use crate::log::topics::new_record::{Expect, NewRecord, Options};
 use crate::problem::{Code, Problem};
+use crate::replacement::Replacement;
 
 /// The end of a `storage_full` message.
 const FREE_SPACE_ADVICE: &str = "To free space, purge a topic with `sprawlctl topic purge NAME` or POST \
@@ -271,17 +272,28 @@ impl Storage {
         if record.headers.is_empty() {
             return Ok(());
         }
-        self.check_delay_headers(topic, record.headers.iter().copied(), record.ttl_s, code, now_ns)
+        let may_replace = record.idempotency_key.is_some();
+        self.check_delay_headers(
+            topic,
+            (record.headers.iter().copied(), may_replace),
+            record.ttl_s,
+            code,
+            now_ns,
+        )
     }
 
     /// Like [`Storage::check_delay`], for every record of a verified batch.
     pub(crate) fn check_batch_delays(&self, topic: u32, bytes: &[u8], now_ns: i64) -> Result<(), Problem> {
         for (index, record) in batch::records(bytes, &mut Vec::new())?.enumerate() {
             let record = record?;
-            self.check_delay_headers(topic, record.headers, record.ttl_s, Code::InvalidBatch, now_ns)
-                .map_err(|problem| {
-                    Problem::new(problem.code, format!("record {index}: {}", problem.detail))
-                })?;
+            self.check_delay_headers(
+                topic,
+                (record.headers, false),
+                record.ttl_s,
+                Code::InvalidBatch,
+                now_ns,
+            )
+            .map_err(|problem| Problem::new(problem.code, format!("record {index}: {}", problem.detail)))?;
         }
         Ok(())
     }
@@ -290,7 +302,7 @@ impl Storage {
     fn check_delay_headers<'a>(
         &self,
         topic: u32,
-        headers: impl Iterator<Item = (&'a [u8], &'a [u8])>,
+        (headers, may_replace): (impl Iterator<Item = (&'a [u8], &'a [u8])>, bool),
         ttl_s: Option<u32>,
         code: Code,
         now_ns: i64,
@@ -300,8 +312,14 @@ impl Storage {
         if delays.next().is_some() {
             return Err(Problem::new(code, "a message can have one delay or one delivery time, not several"));
         }
-        let due_ns =
-            self.clock.parse_delivery(value, now_ns).ok_or_else(|| Problem::new(code, malformed(value)))?;
+        // Only the leader may write a marker into the log, because it names other records.
+        let is_allowed = !value.contains(&b';')
+            || may_replace && Replacement::of([(&b""[..], value)].into_iter()).is_some();
+        let due_ns = self
+            .clock
+            .parse_delivery(value, now_ns)
+            .filter(|_| is_allowed)
+            .ok_or_else(|| Problem::new(code, malformed(value)))?;
         let delay_ns = due_ns.saturating_sub(now_ns);
         let reject = |why: String| {
             let delay_s = delay_ns.unsigned_abs().div_ceil(1_000_000_000);

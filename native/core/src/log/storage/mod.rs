@@ -21,6 +21,7 @@ use super::partitions::Partitions;
 use super::partitions::partition::{Partition, TierTotals};
 use super::replication::Replication;
 use super::settled::SettledRanges;
+use super::settled::replaced::ReplacedRanges;
 use super::setup::Setup;
 use super::topic_admin::id_text;
 use super::topics::internal::{CONFIGS_ID, MANIFESTS_ID};
@@ -44,6 +45,8 @@ pub struct Storage {
     pub recovered: RecoveredOffsets,
     /// The offsets above the log start offsets that no consumer needs.
     pub settled: SettledRanges,
+    /// The offsets of the jobs that later records have replaced.
+    pub replaced: ReplacedRanges,
     /// The idempotency keys.
     pub dedup: Deduplicator,
     /// Node time.
@@ -60,6 +63,7 @@ impl Storage {
             disk: DiskTier::new(setup.disk_lsn),
             recovered: RecoveredOffsets::default(),
             settled: SettledRanges::default(),
+            replaced: ReplacedRanges::default(),
             dedup: Deduplicator::new(setup.dedup_keys_max),
             clock: LogClock::default(),
             setup,
@@ -181,6 +185,7 @@ impl Storage {
         self.recovered.reset(handle);
         let partition = &self.partitions[handle];
         self.settled.forget(self.topics.get(partition.topic).id, partition.number);
+        self.replaced.forget((self.topics.get(partition.topic).id, partition.number));
     }
 
     /// Records a downtime interval and extends all idempotency keys by its length.

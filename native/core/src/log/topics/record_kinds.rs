@@ -132,6 +132,8 @@ record_kinds! {
     DELAY_HOLD = b'D', 19, Slot, WithTopic;
     /// A page of the offsets above a partition's log start offset that no consumer needs.
     SETTLED_RANGES = b'S', 27, Bulk, WithTopic;
+    /// A page of the offsets of the jobs that later records have replaced.
+    REPLACED_RANGES = b'E', 27, Bulk, WithTopic;
     /// A page of a partition's time index.
     TIME_INDEX = b'T', 20, Disk, Explicit;
     /// Releases the idempotency key of a cancelled message.

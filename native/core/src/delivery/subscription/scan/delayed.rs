@@ -105,7 +105,11 @@ impl Scan<'_> {
                 let record = record.expect("stored batches were verified");
                 let offset = u64::try_from(record.offset).unwrap_or_default();
                 let due_ns = delay::due_ns(record.headers, batch.envelope.append_ns);
-                let Some(due_ns) = due_ns.filter(|_| range.contains(&offset)) else { continue };
+                self.follow_marker(&record);
+                let Some(due_ns) = due_ns.filter(|_| range.contains(&offset) && !self.is_replaced(offset))
+                else {
+                    continue;
+                };
                 if self.filter.takes(&record) {
                     self.source.progress.reload_delayed(offset, due_ns);
                     count += 1;

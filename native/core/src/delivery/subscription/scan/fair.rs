@@ -94,7 +94,8 @@ impl Scan<'_> {
             }
         }
         // Settled records may have left a key with only evicted ones, or opened one that is in no queue yet.
-        let has_opened = self.lost + self.filtered > 0 && self.source.progress.first_ready(0).is_some();
+        let has_opened = (self.lost + self.filtered > 0 || self.has_settled_replaced)
+            && self.source.progress.first_ready(0).is_some();
         is_scanned && !has_opened && !self.source.progress.release_due(self.policy, self.now_ns)
     }
 }

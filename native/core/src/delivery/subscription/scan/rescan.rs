@@ -59,7 +59,8 @@ impl Scan<'_> {
                     continue;
                 }
                 let key = key_hash(&record);
-                let is_removed = self.is_expired(&info, &record) || settled.contains(offset);
+                let is_removed =
+                    self.is_expired(&info, &record) || settled.contains(offset) || self.is_replaced(offset);
                 if !is_removed && self.filter.takes(&record) {
                     count += usize::from(self.source.progress.offer_rescanned(self.policy, offset, key));
                     continue;

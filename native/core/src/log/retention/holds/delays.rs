@@ -311,7 +311,7 @@ impl Log {
         found
     }
 
-    pub(super) fn epoch_and_end(&self, handle: u32) -> (u32, u64) {
+    pub(in crate::log) fn epoch_and_end(&self, handle: u32) -> (u32, u64) {
         let partitions = &self.storage.partitions;
         (self.replication.leadership.epoch(handle, partitions), partitions[handle].end)
     }
@@ -323,7 +323,7 @@ impl Log {
         has_limit && topic.deleted_ns == 0 && self.removable_end(handle) > 0
     }
 
-    pub(super) fn hold_key(&self, handle: u32) -> PartitionId {
+    pub(in crate::log) fn hold_key(&self, handle: u32) -> PartitionId {
         let partition = &self.storage.partitions[handle];
         (self.storage.topics.get(partition.topic).id, partition.number)
     }

@@ -1,0 +1,102 @@
+//! Settles the records that a later one has replaced, and tracks those that consumers still have.
+//!
+//! Nothing here is persisted except the cause of a settlement, because the log has the replaced offsets.
+
+use super::{Progress, Settlement, Status};
+use crate::log::Replaced;
+use std::collections::BTreeMap;
+
+/// What a pull must tell the log about a record.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum LogUpdate {
+    /// It was delivered.
+    Started(u64),
+    /// A scanned record replaces it, but the log does not list it yet.
+    Replaced(u64),
+}
+
+/// What is known about the idempotency key of a leased record.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum LeasedJob {
+    Unread,
+    Id(u128),
+    /// The record is gone, so it may belong to any job.
+    Removed,
+}
+
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Replacements {
+    /// The version of the replaced offsets that was last applied.
+    version: u64,
+    /// The replaced records that are leased. Their successors wait for them.
+    pub leased: BTreeMap<u64, LeasedJob>,
+    pub log_updates: Vec<LogUpdate>,
+}
+
+impl Progress {
+    /// Returns whether [`Progress::settle_replaced`] may have work to do.
+    #[inline]
+    pub(crate) fn lags_replacements(&self, replaced: &Replaced) -> bool {
+        self.replacements.version != replaced.version() || !self.replacements.leased.is_empty()
+    }
+
+    /// Settles the open, parked and scheduled records that are replaced, except leased and dead ones. Returns
+    /// `true` if there were any. The others are skipped when a scan reaches them.
+    pub(crate) fn settle_replaced(&mut self, replaced: &Replaced) -> bool {
+        let (mut tracked, mut scheduled): (Vec<u64>, Vec<u64>) = Default::default();
+        tracked.extend(self.replacements.leased.keys());
+        for block in replaced.blocks_since(self.replacements.version) {
+            let early = self.keys.early.range(block.clone()).map(|(offset, _)| *offset);
+            let listed = self.statuses(block.clone()).map(|(offset, ..)| offset).chain(early);
+            tracked.extend(listed.filter(|offset| replaced.offsets().contains(*offset)));
+            let pending = self.delays.schedule.iter().flat_map(|it| it.loaded_from(block.start));
+            let pending = pending.map(|due| due.offset).take_while(|offset| *offset < block.end);
+            scheduled.extend(pending.filter(|offset| replaced.offsets().contains(*offset)));
+        }
+        if self.replacements.version == 0 {
+            // Restored counts may include replaced records, which are not lost if they are gone.
+            self.keys.queues.mark_purged_below(replaced.offsets().end());
+            self.resumed.held.is_purged |= self.resumed.held.first() < replaced.offsets().end();
+        }
+        if let Some(schedule) = &mut self.delays.schedule {
+            schedule.mark_purged_below(replaced.offsets().end());
+            scheduled.retain(|offset| schedule.cancel(*offset));
+        }
+        self.replacements.version = replaced.version();
+        let mut has_settled = !scheduled.is_empty();
+        scheduled.into_iter().for_each(|offset| self.record_replaced(offset));
+        for offset in tracked {
+            let status = self.status_of(offset).map(|(status, _)| status);
+            if let Some(Status::InFlight { .. }) = status {
+                self.replacements.leased.entry(offset).or_insert(LeasedJob::Unread);
+                continue;
+            }
+            self.replacements.leased.remove(&offset);
+            let awaits_replay = offset >= self.next && self.resumed.listed.contains_key(&offset);
+            if !awaits_replay && status.is_some_and(|status| !matches!(status, Status::Dead(_))) {
+                self.settle_as_replaced(offset);
+                has_settled = true;
+            }
+        }
+        has_settled
+    }
+
+    /// Settles an open or parked record that is replaced.
+    pub(crate) fn settle_as_replaced(&mut self, offset: u64) {
+        self.settle(offset);
+        self.record_replaced(offset);
+    }
+
+    /// Settles a replaced record if it is in the part of its key's queue that is in memory.
+    pub(crate) fn settle_held_as_replaced(&mut self, offset: u64, key: u64) {
+        if self.keys.queues.get(key).is_some_and(|queue| queue.position(offset).is_some()) {
+            self.remove_from_backlog(offset, key);
+            self.record_replaced(offset);
+        }
+    }
+
+    /// Records that a replaced record was settled without an acknowledgement.
+    pub(crate) fn record_replaced(&mut self, offset: u64) {
+        self.record_settlement(offset..offset + 1, Settlement::Replaced);
+    }
+}
