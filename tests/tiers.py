@@ -40,6 +40,7 @@ MEDIUM: Final = (
     "contract/test_compat_defects.py",
     "contract/test_compat_flags.py",
     "contract/test_cors_browser.py",
+    "contract/test_debounce.py",
     "contract/test_legacy_commands.py",
     "contract/test_pytest_plugin.py",
     "contract/test_sprawlctl.py",

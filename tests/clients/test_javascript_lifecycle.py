@@ -15,6 +15,7 @@ from sprawl.testing import Node
     "suite",
     [
         "lifecycle",
+        pytest.param("debounce", marks=pytest.mark.medium),
         pytest.param("failures", marks=pytest.mark.medium),
         pytest.param("final-failure", marks=pytest.mark.medium),
         pytest.param("stopping", marks=pytest.mark.medium),

@@ -34,6 +34,19 @@ def test_a_published_message_is_shown_exactly_and_as_text(page, node, api):
     assert page.texts("main img, main b") == []
 
 
+def test_a_published_job_replaces_the_waiting_one(page, node, api):
+    api.ok("PUT", "topics/debounced")
+    api.ok("PUT", "subscriptions/debounced", topics=["debounced"])
+    page.open(node, "topics/debounced/publish")
+    page.click("Replace the waiting job")
+    for offset in range(2):
+        page.fill(value=str(offset), id="doc", delay="1h", max_delay="2h" + ENTER)
+        page.expect(f"Published to partition 0 at offset {offset}")
+    (job,) = api.ok("GET", "subscriptions/debounced/messages")["messages"]
+    page.open(node, f"messages/{job['id'].removesuffix('1')}0")
+    page.expect("later publish with its id")
+
+
 def test_editing_a_topic_changes_only_the_edited_settings(page, node, api):
     hidden = {"kafka": {"min_insync_replicas": 2}, "retention": {"count": 7}}
     api.ok("PUT", "topics/edited", **hidden)
