@@ -34,6 +34,7 @@ from sprawl.edge.request.ignored_input import (
 )
 from sprawl.edge.request.paths import unescape_colons
 from sprawl.edge.request.problems import error_response, request_ids
+from sprawl.edge.streams.cancel_fast_path import CancelFastPath
 from sprawl.edge.streams.direct_pull_path import DirectPullPath, forward_moved_pull
 from sprawl.edge.streams.subscription_socket import SubscriptionSocket
 from sprawl.edge.streams.topic_socket import TopicSocket
@@ -91,6 +92,9 @@ class Dispatcher:
         self._direct_path = DirectPullPath(
             delivery, spawn=spawn, respond=self._consumers.respond, reject=reject
         )
+        self._cancel_fast_path = CancelFastPath(
+            broker, reject=reject, request_ids=self._request_ids
+        )
         self._transaction_fast_path = TransactionFastPath(
             broker.producers.atomic_publisher,
             reject=reject,
@@ -108,6 +112,7 @@ class Dispatcher:
         elif self._is_health_port or not (
             self._consumers.handle(protocol, request)
             or self._transaction_fast_path.handle(protocol, request)
+            or self._cancel_fast_path.handle(protocol, request)
         ):
             self._asgi.request(protocol, request)
 

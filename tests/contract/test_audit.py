@@ -106,3 +106,24 @@ def test_the_audit_file_can_be_rotated(audited, send):
     (line,) = (line for line in file.read_text().splitlines() if "rotated" in line)
     assert json.loads(line) | {"time": ""} == record | {"time": ""}
     assert file.stat().st_mode & 0o777 == 0o600
+
+
+def test_both_paths_of_a_cancellation_respond_and_record_alike(audited, send):
+    """A query string makes the request take the general path."""
+    send("PUT", "/v1/subscriptions/cancels", {"topics": ["cancels"]})
+    found = []
+    for query in ("", "?dry_run=false"):
+        url = f"{audited.url}/v1/topics/cancels/messages"
+        message_id = httpx.post(url, content="job", timeout=60).json()["id"]
+        response = httpx.post(
+            f"{audited.url}/v1/messages/{message_id}:cancel{query}",
+            json={"subscription": "cancels", "topic": "cancels"},
+            timeout=60,
+        )
+        (record,) = send("GET", "/v1/subscriptions/cancels")
+        for name in ("time", "request_id", "query.dry_run"):
+            record.pop(name, None)
+        headers = {name: value for name, value in response.headers.items() if name != "date"}
+        found.append(json.dumps([response.text, headers, record]).replace(message_id, "ID"))
+    assert json.loads(found[0]) == json.loads(found[1])
+    assert json.loads(json.loads(found[0])[0])["cancelled"]

@@ -58,6 +58,13 @@ def cancel_effects(results: Mapping[str, CancelResult]) -> Effects:
     return effects
 
 
+def has_retention_limits(broker: BrokerServices, name: str) -> bool:
+    """Return whether cancelling a message may let its topic remove other messages."""
+    topic = broker.engine.topics.get(name)
+    # Acknowledged retention removes only the message itself, and what was settled before.
+    return topic is not None and any(Retention.of(topic["config"])._replace(is_acknowledged=False))
+
+
 async def preview_released_holds(
     broker: BrokerServices, principal: Principal | None, message_id: str, names: Sequence[str]
 ) -> Effects:
@@ -65,9 +72,8 @@ async def preview_released_holds(
     effects, position = Effects(), parse_message_id(message_id)
     if position is None or (name := topic_name(broker.engine, position[0])) is None:
         return effects
-    topic, (topic_id, number, offset) = broker.engine.topics.get(name), position
-    # Acknowledged retention removes only the message itself, and what was settled before.
-    if topic is not None and any(Retention.of(topic["config"])._replace(is_acknowledged=False)):
+    topic_id, number, offset = position
+    if has_retention_limits(broker, name):
         async with effects.computing("topic", "the retention of its topic"):
             moves = tuple(Move("subscription", one, "cancel", offset) for one in names)
             target = TopicPartition(topic_id, number, slot_of(name, number))

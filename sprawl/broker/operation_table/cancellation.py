@@ -9,6 +9,7 @@ from typing import Any, Final
 from sprawl.broker.effects.messages import cancel_effects, predict_cancel, preview_released_holds
 from sprawl.broker.effects.model import Effects
 from sprawl.broker.explain.message_state import find_requested, ordering_key, state_of
+from sprawl.broker.messages.lookup import FoundMessage
 from sprawl.broker.operation_table.job_lookup import MessageTarget
 from sprawl.broker.operation_table.message_changes import (
     change_in_subscription,
@@ -26,6 +27,7 @@ from sprawl.delivery.subscriptions.consumer import not_leader_error
 from sprawl.delivery.subscriptions.live import LiveSubscription
 from sprawl.errors import Conflict
 
+_CANCELLED_STATES: Final = frozenset({"cancelled", "uncertain", "stopping"})
 _CANCEL_RESULT_BY_STATE: Final[dict[str, CancelResult]] = {
     "cancelled": "cancelled",
     "uncertain": "uncertain",
@@ -91,19 +93,27 @@ async def cancel_as_leader(
         return state
     if live.is_closed:
         raise not_leader_error()
-    place, due_ns = (request.topic_id, request.partition), found.stored["due_ns"]
-    name = live.native.cancel(place, request.offset, ordering_key(found), due_ns, live.now_ns())
+    name = apply_cancellation(broker, live, request.topic_id, found)
+    if name in _CANCELLED_STATES:
+        await live.wait_until_appended()
+        await broker.wait_durable()
+    return MessageState(name)
+
+
+def apply_cancellation(
+    broker: BrokerServices, live: LiveSubscription, topic_id: int, found: FoundMessage
+) -> str:
+    """Cancel an unsettled message of a local partition in memory, and return its new state."""
+    place, offset, now_ns = (topic_id, found.partition), found.offset, live.now_ns()
+    name = live.native.cancel(place, offset, ordering_key(found), found.stored["due_ns"], now_ns)
     if name == "leased" and broker.view.cluster.supports(Feature.JOB_LIFECYCLE):
-        name = live.native.cancel_lease(place, request.offset)
-    if name in {"cancelled", "uncertain", "stopping"}:
+        name = live.native.cancel_lease(place, offset)
+    if name in _CANCELLED_STATES:
         live.mark_busy()
         live.wake_unblocked_consumers()
         # The release goes first, so that no failure leaves a cancelled message with its key.
-        append_ns = found.stored["append_ns"]
-        broker.engine.dedup.release_key((*place, request.offset), append_ns, live.now_ns())
-        await live.wait_until_appended()
-        await broker.wait_durable()
-    return MessageState(name or "missing")
+        broker.engine.dedup.release_key((*place, offset), found.stored["append_ns"], now_ns)
+    return name or "missing"
 
 
 ROWS: Final[tuple[Row[Any], ...]] = (

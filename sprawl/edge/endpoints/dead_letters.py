@@ -82,7 +82,7 @@ def endpoints() -> Iterator[Endpoint]:
     )
     yield operation_endpoint(
         "cancel_message",
-        summary="Withdraw a delayed or waiting message from its subscriptions.",
+        summary="Cancel a waiting message, or tell the worker of a running one to stop.",
         handler=messages.cancel,
         has_preview=True,
         request=CancelRequest,

@@ -23,14 +23,14 @@ _log: Final = logging.getLogger("sprawl.edge")
 
 _PATH: Final = "/v1/transactions"
 # The application checks these headers, or warns that it ignores them.
-_UNUSUAL_HEADER_PREFIXES: Final = (
+UNUSUAL_HEADER_PREFIXES: Final = (
     b"origin",
     b"sec-fetch-site",
     b"sprawl",
     b"x-sprawl",
     b"if-match",
 )
-_RESPONSE: Final = (
+JSON_RESPONSE: Final = (
     b"HTTP/1.1 %b\r\nDate: %b\r\nContent-Length: %d\r\nContent-Type: application/json\r\n\r\n%b"
 )
 
@@ -65,7 +65,7 @@ class TransactionFastPath:
                 key = value.decode("latin-1")
             elif name == b"prefer":
                 prefer = value.decode("latin-1")
-            elif name.startswith(_UNUSUAL_HEADER_PREFIXES) or (
+            elif name.startswith(UNUSUAL_HEADER_PREFIXES) or (
                 name == b"content-type" and value != b"application/json"
             ):
                 return False
@@ -88,7 +88,7 @@ class TransactionFastPath:
             result = done.result()
             status = b"200 OK\r\nSprawl-Duplicate: true" if result.is_duplicate else b"201 Created"
             body, date = encode_receipts(result), self._date_header_cache.at(self._now_ns())
-            connection.write(_RESPONSE % (status, date, len(body), body))
+            connection.write(JSON_RESPONSE % (status, date, len(body), body))
             connection.finish(False)
         elif isinstance(error, SprawlError):
             self._reject(connection, _PATH, error)

@@ -2,6 +2,7 @@
 
 import asyncio
 from base64 import b64encode
+from collections.abc import Mapping
 from typing import Final
 
 import orjson
@@ -211,16 +212,21 @@ async def cancel(call: Call) -> Response:
     """Cancel a message in all of its subscriptions or in one, and report where it was too late."""
     target = _target(call, decode(call.body, CancelRequest))
     message_id, results, effects = await call.run(CancelMessage(target, is_dry_run(call)))
-    document: Cancellation = {
-        "id": message_id,
-        "cancelled": set(results.values()) == {"cancelled"},
-        "stopping": "stopping" in results.values(),
-        "subscriptions": [_describe_cancellation(*one) for one in results.items()],
-    }
+    document = describe_cancellation(message_id, results)
     return effects_response(call, effects, document, requested=cancel_effects(results))
 
 
-def _describe_cancellation(name: str, result: CancelResult) -> SubscriptionCancellation:
+def describe_cancellation(message_id: str, results: Mapping[str, CancelResult]) -> Cancellation:
+    """Return the response to a cancellation, without its effects."""
+    return {
+        "id": message_id,
+        "cancelled": set(results.values()) == {"cancelled"},
+        "stopping": "stopping" in results.values(),
+        "subscriptions": [_describe_result(*one) for one in results.items()],
+    }
+
+
+def _describe_result(name: str, result: CancelResult) -> SubscriptionCancellation:
     if result == "stopping":
         return {"name": name, "result": "leased", "stopping": True}
     if result == "uncertain":
