@@ -642,16 +642,17 @@ class Client:
         topic: str | None = None,
         dry_run: bool = False,
     ) -> Cancellation:
-        """Withdraw a delayed or waiting message from its subscriptions.
+        """Cancel a waiting message, or tell the worker of a running one to stop.
 
         Args:
             message_id: The id from its receipt, or its idempotency key, which can then be reused.
-            subscription: Withdraw it only from this subscription.
+            subscription: Cancel it only in this subscription.
             topic: Match the id only in this topic.
             dry_run: Change nothing, and only report the effects.
 
         Returns:
-            The result in each subscription. It is false if it was too late for any of them.
+            The result in each subscription. It is false if the job has finished in any of them, or
+            is ``stopping`` and may still finish.
 
         Raises:
             Conflict: The idempotency key matches several messages, so none was cancelled.

@@ -122,6 +122,14 @@ def test_the_id_cancels_and_promotes_the_newest_job(node, client):
     assert (payloads(queue.take(1)), queue.stat("backlog")) == (["3"], 1)
 
 
+def test_the_receipt_of_a_replaced_message_cancels_nothing(node, client):
+    queue = Queue(node, "old-receipt")
+    options = {"idempotency_key": queue.name, "on_duplicate": "replace", "delay_s": HOUR_S}
+    old, _ = (client.publish(queue.name, text, **options) for text in "12")
+    assert [one.result for one in client.cancel(old.id).subscriptions] == ["settled"]
+    assert client.explain(old.id).subscriptions[0].state == "replaced"
+
+
 def test_a_json_batch_replaces_in_order(node, http):
     queue = Queue(node, "json-batch")
     messages = [{"payload": str(n), "request_id": str(n), **REPLACE} for n in (1, 2, 1)]

@@ -181,7 +181,7 @@ export class Client {
   }
 
   /**
-   * Withdraws a delayed or waiting message from its subscriptions, or from the given one. If `id` is
+   * Cancels a waiting or running job in its subscriptions, or in the given one. If `id` is
    * an idempotency key that several topics have, name the `topic` or the `subscription`. With
    * `dryRun`, it only reports the effects.
    */

@@ -35,6 +35,7 @@ _CANCEL_RESULT_BY_STATE: Final[dict[str, CancelResult]] = {
     "leased": "leased",
     "settled": "settled",
     "filtered": "settled",
+    "replaced": "settled",
 }
 
 
@@ -89,7 +90,7 @@ async def cancel_as_leader(
     if state.name == "settled" and live.has_unwritten_acks:
         await live.wait_until_appended()
         await broker.wait_durable()
-    if state.name in {"missing", "filtered", "settled", "invalid_progress"}:
+    if state.name in {"missing", "filtered", "replaced", "settled", "invalid_progress"}:
         return state
     if live.is_closed:
         raise not_leader_error()

@@ -24,10 +24,10 @@ from sprawl.cli.ctl.messages.message_json import message_row
 from sprawl.cli.ctl.messages.sub import show
 from sprawl.client import Client, Message
 from sprawl.client import message as wire
-from sprawl.client.cancellation import SubscriptionCancellation
+from sprawl.client.cancellation import Cancellation, SubscriptionCancellation
 from sprawl.client.encryption import Encryption
 from sprawl.client.urls import path_segment
-from sprawl.errors import BadAnswer
+from sprawl.errors import BadAnswer, Expired
 from sprawl.util.decoding import prepared
 
 _STOP_POLL_S: Final = 0.2
@@ -123,10 +123,8 @@ async def cancel(
         return exits.OK
     await confirm_effects(f"Cancel {name}?", find_effects, yes=yes)
     response = await client.cancel(name, subscription=subscription, topic=topic)
-    while wait and response.stopping:
-        await asyncio.sleep(_STOP_POLL_S)
-        # A dry run reports the same results, and is not written to the audit log.
-        response = await client.cancel(response.id, subscription=subscription, dry_run=True)
+    if wait:
+        response = await _wait_until_stopped(client, response, subscription)
     results = response.subscriptions
     out.rows([_cancellation_row(one, output) for one in results], output)
     if response.cancelled:
@@ -140,6 +138,23 @@ async def cancel(
     reason = "it is too late in some subscriptions" if results else "it has no subscription"
     out.print_stderr(f"sprawlctl: message {response.id} is not fully cancelled: {reason}")
     return exits.FAILED
+
+
+async def _wait_until_stopped(
+    client: Client, response: Cancellation, subscription: str | None
+) -> Cancellation:
+    try:
+        while response.stopping:
+            await asyncio.sleep(_STOP_POLL_S)
+            # A dry run reports the same results, and is not written to the audit log.
+            response = await client.cancel(response.id, subscription=subscription, dry_run=True)
+    except Expired as error:
+        raise Expired(
+            f"job {response.id} has ended and was removed. Without the subscription's history, "
+            "it is unknown whether it stopped or finished",
+            code=error.code,
+        ) from error
+    return response
 
 
 def _cancellation_row(found: SubscriptionCancellation, output: str) -> dict[str, object]:
