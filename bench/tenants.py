@@ -6,6 +6,8 @@
   tenant in ten seconds while it has a backlog, and ``most`` the most.
 - ``throttled-keys``: the node's CPU time per delivery while 50,000 other keys are throttled, relative
   to that without them. ``idle_cpu_percent`` is its load while a pull waits for those keys.
+- ``overrides``: the node's CPU time per delivery with a limit per key and 10,000 overrides, relative to
+  that with only ``fair``. ``change_us`` is its CPU time to change one override.
 """
 
 import io
@@ -29,6 +31,7 @@ from tests.support.polling import until
 QUEUE = "celery.queue.celery"
 BACKLOG = 20_000
 THROTTLED_KEYS = 50_000
+OVERRIDES = 10_000
 ROUNDS = 10
 PAGE = 500
 
@@ -119,6 +122,35 @@ def throttled_keys(folder: Path) -> dict[str, float]:
     }
 
 
+def overrides(folder: Path) -> dict[str, float]:
+    """Compare two fair subscriptions of one node, of which one has a limit and many overrides."""
+    with closing(Nodes(folder)) as nodes:
+        node = nodes.start("n0")
+        process = psutil.Process(node.pid)
+
+        def cpu_s() -> float:
+            return sum(process.cpu_times()[:2])
+
+        with httpx.Client(base_url=node.url, timeout=60) as http:
+            used_s = dict.fromkeys(("plain", "limited"), 0.0)
+            for limit, name in enumerate(used_s):
+                config = {"order": "none", "fair": True, "max_in_flight_per_key": limit}
+                http.put(f"/v1/subscriptions/{name}", json={"topics": [name], **config})
+            began_s = cpu_s()
+            for number in range(OVERRIDES):
+                body = {"key": f"tenant-{number}", "max_in_flight": 2}
+                http.patch("/v1/subscriptions/limited/keys", json=body).raise_for_status()
+            change_s = (cpu_s() - began_s) / OVERRIDES
+            for number in range(ROUNDS):
+                keys = [f"tenant-{(number * PAGE + at) // 5}" for at in range(PAGE)]
+                for name in used_s:
+                    _publish(http, name, keys)
+                    began_s = cpu_s()
+                    _consume(http, name, PAGE, 5)
+                    used_s[name] += cpu_s() - began_s
+    return {"value": used_s["limited"] / used_s["plain"], "change_us": change_s * 1e6}
+
+
 FIGURES: dict[str, Benchmark | Comparison] = {
     "first-task": (
         "a tenant's first task behind 20,000 of another",
@@ -130,6 +162,7 @@ FIGURES: dict[str, Benchmark | Comparison] = {
     ),
     "rate": ("a tenant's calls in ten seconds at a rate of 2", "calls", rate),
     "throttled-keys": ("CPU time per delivery with 50,000 throttled keys", "ratio", throttled_keys),
+    "overrides": ("CPU time per delivery with 10,000 overrides", "ratio", overrides),
 }
 
 if __name__ == "__main__":

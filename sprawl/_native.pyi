@@ -3100,6 +3100,43 @@ class Subscription:
     ) -> None:
         """Set whether this node may deliver suspects, and the key reports of the other nodes."""
 
+    @property
+    def has_key_limits(self) -> bool:
+        """Whether any key has a limit or is paused."""
+
+    @property
+    def limits_key_leases(self) -> bool:
+        """Whether any key has a limit on its leases."""
+
+    def set_key_override(self, key: bytes, settings: tuple[int | None, int | None, bool]) -> None:
+        """Set a key's limit of leases, the time between its deliveries, and whether it is paused.
+
+        None stands for the subscription's limit, and 0 for none. It needs fair delivery.
+        """
+
+    def load_key_overrides(
+        self, overrides: Sequence[tuple[bytes, tuple[int | None, int | None, bool]]]
+    ) -> None:
+        """Replace all overrides, and forget the leases of other nodes."""
+
+    def key_update_for(self, peer: str, now_ns: int) -> bytes:
+        """Encode the overrides and leases that a node lacks. A shard calls the owner ``""``."""
+
+    def apply_key_update(self, peer: str, update: bytes) -> bool | None:
+        """Apply a node's update, and return whether all its leases are known; None if it is outdated."""
+
+    def forget_key_leases(self, peer: str) -> None:
+        """Forget the leases of a node that no longer leads a partition."""
+
+    def suspend_keys(self, is_suspended: bool) -> None:
+        """Stop or resume leasing, if any key has a limit on its leases."""
+
+    def withheld_count(self, first: int, end: int, now_ns: int) -> tuple[int, int]:
+        """Count the due messages that key order, a key's limits or its pause withhold.
+
+        Covers the partitions with indexes from ``first`` up to ``end``. Also returns the keys visited.
+        """
+
     def take_key_usage(self) -> bytes:
         """On a shard, take the tokens of ``max_rate_per_key`` that were used since the last call."""
 
@@ -3358,7 +3395,8 @@ class Subscription:
         Its name is ``unread``, ``full`` (unread, and the partition is at its limit), ``ready``,
         ``leased``, ``delayed``, ``retry``, ``held``, ``fenced``, ``suspect``, ``dead``, ``settled``,
         ``cancelled``, ``stopping`` (cancelled and still leased), ``retry_limit`` (unread, behind too
-        many retries), ``invalid_progress``, or with fair delivery ``turn``, ``key_limit`` or ``key_rate``.
+        many retries), ``invalid_progress``, or with fair delivery ``turn``, ``key_limit``, ``key_rate``
+        or ``key_paused``.
 
         The list has the earlier offsets that may block it, whose keys are unknown after a restore.
         """

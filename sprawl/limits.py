@@ -89,6 +89,12 @@ SUBSCRIPTION_RETRIES_MAX: Final = 16_000_000
 SUBSCRIPTION_FAIR_KEYS_MAX: Final = 65_536
 # Keys of a subscription that have a delivery within their `max_rate_per_key` interval. Further keys wait.
 SUBSCRIPTION_RATE_KEYS_MAX: Final = 500_000
+# Keys of a subscription that are paused or have their own limits.
+KEY_OVERRIDES_MAX: Final = 10_000
+# Bytes of such a key.
+OVERRIDDEN_KEY_BYTES_MAX: Final = 512
+# Longest time that delivery with a limit of leases per key waits for a partition leader to report its leases.
+KEY_LEASES_WAIT_S: Final = 30
 # Bytes of the progress record of one subscription and partition.
 PROGRESS_BYTES_MAX: Final = 1000 * KIB
 # Delayed messages that a subscription tracks per partition. Later messages wait at the limit.

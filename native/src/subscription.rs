@@ -5,6 +5,7 @@ pub mod consumer_requests;
 mod dead_letters;
 mod heartbeats;
 mod inspect;
+mod key_limits;
 pub mod outcomes;
 pub mod progress_records;
 mod settled;
@@ -687,7 +688,8 @@ impl Subscription {
     }
 
     fn needs_reload(&self, first: usize, end: usize, now_ns: i64) -> bool {
-        self.lock().subscription.needs_reload(first..end, now_ns)
+        let inner = self.engine.get().lock();
+        self.lock().subscription.needs_reload(&inner.edge.log, first..end, now_ns)
     }
 
     fn measure_lag(&self, first: usize, cost_max: usize) -> (u64, i64, usize, usize) {

@@ -7,7 +7,8 @@ of existing steps when they connect.
 
 Operators manage a queue through step 0. Consumers apply its pause and settings to the other steps.
 Subscriptions cannot share a limit, so consumers move the messages of a limited queue through step 0
-(``_forwarding``). A limit per key needs each key's whole backlog there, so publishers then use only it.
+(``_forwarding``). A limit per key needs each key's whole backlog there, so publishers then use only it,
+and the broker orders the messages by their priority header.
 
 Workers of version 0.4.0 consume only step 0. Publishers therefore use other steps only if the queue
 has a marker among its bindings, which a later consumer adds. Workers of version 0.5.0 do not move
@@ -35,7 +36,7 @@ _log: Final = get_logger("sprawl.celery")
 
 
 class QueueLimits(NamedTuple):
-    """A queue's ``max_rate``, and whether it has a limit per key."""
+    """A queue's ``max_rate``, and whether it has a limit per key or a key with an override."""
 
     rate: float = 0
     is_per_key: bool = False
@@ -133,7 +134,9 @@ class DurableQueues:
     async def _describe(self, queue: str) -> SubscriptionDetails:
         details = await self._source(queue, 0).ensure(self._client)
         config = details.config
-        is_per_key = bool(config.max_rate_per_key or config.max_in_flight_per_key)
+        is_per_key = bool(
+            config.max_rate_per_key or config.max_in_flight_per_key or details.key_overrides
+        )
         self._limits[queue] = QueueLimits(config.max_rate, is_per_key)
         return details
 

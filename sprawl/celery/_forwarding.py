@@ -2,6 +2,7 @@
 
 - Subscriptions cannot share a limit. While a queue has one, all its messages are therefore delivered
   through step 0. Under ``max_rate``, a message moves there only when no higher step has one waiting.
+  Under a limit per key, it moves at once, and the broker orders it by its priority.
 - A message that its publisher could not put in its step moves there when it is first delivered.
 
 A message is acknowledged after its copy is stored. If that is interrupted, the next copy has the same
@@ -18,7 +19,7 @@ from typing import Final
 
 from sprawl.celery import _envelope
 from sprawl.celery._durable import DurableQueues
-from sprawl.celery._priorities import STEP_HEADER, parse_step
+from sprawl.celery._priorities import PRIORITY_HEADER, STEP_HEADER, parse_step
 from sprawl.celery._source import Source
 from sprawl.celery._subscriptions import ACK, RELEASE, SharedSubscription
 from sprawl.client import Client, LeasedMessage
@@ -85,7 +86,9 @@ class Forwarder:
         """Move the messages that belong in another step, and return those to deliver."""
         steps = [await self._target_step(source, message) for message in messages]
         moving = [one for one in zip(messages, steps, strict=True) if one[1] != source.priority]
-        errors = await asyncio.gather(*(self._publish(message, step) for message, step in moving))
+        errors = await asyncio.gather(
+            *(self._publish(message, source.priority, step) for message, step in moving)
+        )
         gone_ids, must_pause = set(), False
         for (message, step), error in zip(moving, errors, strict=True):
             # A priority may be ignored if no copy was stored, but a limit may not.
@@ -123,8 +126,12 @@ class Forwarder:
         # In a limited queue, this delivery has already used the message's share of the limit.
         return 0 if self._queues.limits(self._queue).is_any else wanted
 
-    async def _publish(self, message: LeasedMessage, step: int) -> SprawlError | None:
+    async def _publish(
+        self, message: LeasedMessage, from_step: int, step: int
+    ) -> SprawlError | None:
         headers = {_PUBLISHED_HEADER: str(published_ms(message))}
+        if from_step:
+            headers[PRIORITY_HEADER] = str(from_step)
         if task_id := message.headers.get(JOB_ID_HEADER):
             headers[JOB_ID_HEADER] = task_id
         try:

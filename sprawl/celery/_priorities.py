@@ -7,6 +7,8 @@ from sprawl.errors import InvalidRequest
 PRIORITIES: Final = range(10)
 STEP_HEADER: Final = "priority-step"
 """Names the step of a message that had to be published to step 0."""
+PRIORITY_HEADER: Final = "sprawl-priority"
+"""Makes the broker order such a message within step 0, if the queue has a limit per key."""
 _DEFAULT_STEPS: Final = (0, 3, 6, 9)
 _STEPS_BY_TEXT: Final[dict[str | None, int]] = {str(step): step for step in PRIORITIES}
 

@@ -18,7 +18,7 @@ from kombu.exceptions import OperationalError
 
 from sprawl.celery import _envelope, _retries, _revocations, _worker
 from sprawl.celery._outbox import Outbox
-from sprawl.celery._priorities import STEP_HEADER, step_of
+from sprawl.celery._priorities import PRIORITY_HEADER, STEP_HEADER, step_of
 from sprawl.celery._session import Session
 from sprawl.celery._topology import Topology, routing_headers
 from sprawl.client._generated_keys import new_key_prefix
@@ -244,12 +244,12 @@ class Publisher:
             "use_reserve": message.uses_reserve,
         }
         if queue:
-            # All messages of a key share a partition, because its turns and leases are counted there.
+            # All messages of a key share a partition, because turns and priorities apply within one.
             is_delayed = message.due is not None and message.key is None
             topic = self._topology.durable.topic(queue, step, is_delayed=is_delayed)
             headers = {} if message.task_id is None else {JOB_ID_HEADER: message.task_id}
             if step != message.priority_step:
-                headers[STEP_HEADER] = str(message.priority_step)
+                headers[STEP_HEADER] = headers[PRIORITY_HEADER] = str(message.priority_step)
             arguments["headers"] = headers
             return arguments | {"topic": topic, "key": message.key, "at": message.due}
         topic = self._topology.exchange_topic(message.exchange)

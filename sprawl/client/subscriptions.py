@@ -9,12 +9,19 @@ import msgspec
 
 from sprawl.client._jobs import Diagnosis, MessagePage, MessageSummary, StateCounts, WorkerList
 from sprawl.client._record import JsonRecord
-from sprawl.client._values import plain_text
+from sprawl.client._values import TextLike, plain_text
 from sprawl.client.admin_requests import decode_result, delete_resource, list_pages, with_dry_run
 from sprawl.client.caller import Caller
 from sprawl.client.durations import Seconds, to_seconds
 from sprawl.client.effects import Effect, Result
 from sprawl.client.http import Request, Response
+from sprawl.client.key_overrides import (
+    KeyOptions,
+    KeyOverride,
+    WireOverride,
+    WireOverridePage,
+    key_fields,
+)
 from sprawl.client.retry import Retry
 from sprawl.client.urls import path_segment
 from sprawl.client.validation import encode_json
@@ -48,10 +55,10 @@ class SubscriptionOptions(TypedDict, total=False):
             this on if it creates the subscription.
         max_rate: Messages per second across all consumers. 0 is unlimited.
         fair: Let keys take turns, so that one key's backlog does not delay the others.
-        max_in_flight_per_key: Maximum number of leased messages per key. 0 is unlimited. Requires
-            ``fair`` and ``order="none"``.
+        max_in_flight_per_key: Maximum number of leased messages per key. 0 is unlimited. A limit
+            implies ``fair`` and ``order="none"``.
         max_rate_per_key: Messages per second and key across all consumers. 0 is unlimited.
-            Requires ``fair``.
+            Without ``fair``, a limit implies it, and makes ``order="none"`` the default.
     """
 
     from_: str
@@ -134,7 +141,8 @@ class SubscriptionDetails(Result, frozen=True):
         diagnosis: Why it makes no progress or loses messages, or None.
         filtered: Messages that the subscription's filter rejected.
         history_dropped: History records that the history topic did not accept in time.
-        due: The backlog without the messages that wait for a delay or a retry.
+        due: Messages that are leased, or that a worker could lease now.
+        key_overrides: Number of keys that are paused or have their own limits.
     """
 
     name: str
@@ -166,6 +174,7 @@ class SubscriptionDetails(Result, frozen=True):
     diagnosis: Diagnosis | None = None
     filtered: int = 0
     history_dropped: int = 0
+    key_overrides: int = 0
 
 
 class SubscriptionSummary(SubscriptionConfig, frozen=True, kw_only=True):
@@ -442,6 +451,61 @@ class Subscriptions:
             NotFound: The subscription does not exist.
         """
         return _decode_details(await self._call(Request("POST", f"{path_of(name)}:resume")))
+
+    async def set_key(
+        self, name: str, key: bytes | TextLike, **options: Unpack[KeyOptions]
+    ) -> KeyOverride:
+        """Pause or resume one key, or change its limits. Its other settings and its leases stay.
+
+        Args:
+            name: Subscription name.
+            key: The key of the messages, such as a tenant's id.
+            **options: See ``KeyOptions``.
+
+        Returns:
+            The key's settings.
+
+        Raises:
+            NotFound: The subscription does not exist.
+            Conflict: The subscription's ``order`` or ``on_full`` does not allow the settings.
+            InvalidRequest: A value is out of range, or 10,000 other keys have an override.
+        """
+        headers = (("Content-Type", "application/json"),)
+        body = encode_json({**key_fields(key), **options})
+        request = Request("PATCH", f"{path_of(name)}/keys", headers, body, is_idempotent=True)
+        return decode_result(await self._call(request), WireOverride, "key override").decode()
+
+    async def reset_key(self, name: str, key: bytes | TextLike) -> KeyOverride:
+        """Resume one key, and remove its own limits.
+
+        Args:
+            name: Subscription name.
+            key: The key of the messages.
+
+        Returns:
+            The key's settings, which are now the defaults.
+
+        Raises:
+            NotFound: The subscription does not exist.
+        """
+        return await self.set_key(name, key, max_in_flight=None, max_rate=None, paused=False)
+
+    async def list_keys(self, name: str) -> AsyncIterator[KeyOverride]:
+        """List the keys that are paused or have their own limits, fetching pages as needed.
+
+        Args:
+            name: Subscription name.
+
+        Yields:
+            Their settings, ordered by key.
+
+        Raises:
+            NotFound: The subscription does not exist.
+        """
+        path = f"{path_of(name)}/keys"
+        async for page in list_pages(self._call, path, {}, WireOverridePage, "key override"):
+            for override in page.keys:
+                yield override.decode()
 
     async def _call(self, request: Request) -> Response:
         return await self._caller.call_alone(request, retry=self._retry)

@@ -237,3 +237,6 @@ class Subscriptions:
     seek = blocking(AsyncSubscriptions.seek)
     pause = blocking(AsyncSubscriptions.pause)
     resume = blocking(AsyncSubscriptions.resume)
+    set_key = blocking(AsyncSubscriptions.set_key)
+    reset_key = blocking(AsyncSubscriptions.reset_key)
+    list_keys = blocking_iterator(AsyncSubscriptions.list_keys)

@@ -66,9 +66,10 @@ SUBSCRIPTION_SETTINGS: Final = (
             "Let keys take turns, so that one key's backlog does not delay the others",
             link="reference/subscriptions.md#fair-delivery"),
     Setting("max_in_flight_per_key", integer(0, limits.SUBSCRIPTION_IN_FLIGHT_MAX), 0,
-            "Leased messages per key, with fair and order none", is_zero_unlimited=True),
+            "Leased messages per key over all partitions", is_zero_unlimited=True,
+            link="reference/subscriptions.md#limits-per-key"),
     Setting("max_rate_per_key", number(0, limits.SUBSCRIPTION_RATE_MAX), 0,
-            "Deliveries per second and key over all consumers, with fair", is_zero_unlimited=True,
+            "Deliveries per second and key over all consumers", is_zero_unlimited=True,
             link="reference/subscriptions.md#rate-limit-per-key"),
 )
 # fmt: on

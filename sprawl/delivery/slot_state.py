@@ -58,6 +58,7 @@ class SlotState:
         self.subscriptions: Final = Subscriptions(
             engine, records, now_ns=now_ns, is_restart=is_restart
         )
+        self._register(self.subscriptions.table.key_overrides)
         self._register(self.subscriptions.loader)
 
     def _register[T: StateTable](self, table: T) -> T:

@@ -110,7 +110,7 @@ _SUBSCRIPTION_METRICS: Final = (
     Metric(
         "sprawl_subscription_due_messages",
         "gauge",
-        "unacknowledged messages that wait for no delay or retry, by subscription",
+        "messages that are leased or that a worker could lease now, by subscription",
     ),
 )
 _REPLICATION_LAG: Final = Metric(

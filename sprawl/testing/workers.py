@@ -72,7 +72,9 @@ async def _describe_remaining(worker: "Worker", *, wait_for_delayed: bool) -> st
     found = []
     for subscription in worker._subscriptions:
         details = await worker._admin.get(subscription.name)
-        count = details.backlog if wait_for_delayed else details.due
+        # `due` omits the messages that wait for their key's rate limit.
+        waiting = details.states.waiting if details.states.exact else 0
+        count = details.backlog if wait_for_delayed else max(details.due, waiting)
         if count:
             found.append(f"{details.name} has {count} unsettled message(s)")
     if worker._running:

@@ -120,6 +120,23 @@ def test_delayed_tasks_count_against_the_leases_of_their_tenant(tmp_path, url, c
 
 
 @LONG
+@ONE_NODE
+def test_priorities_apply_under_a_limit_per_tenant(tmp_path, url, client, namespace):
+    queue, subscriptions = f"{namespace}.queue.celery", client.subscriptions()
+    with Deployment(tmp_path, url, **SETTINGS) as deployment:
+        deployment.start_worker("w1", "-c2")
+        subscriptions.edit(queue, max_in_flight_per_key=1)
+        subscriptions.set_key(queue, "shop", paused=True)
+        for priority in (9, 3, 6, 0, 9, 0):
+            deployment.send("record", f"shop {priority}", MessageGroupId="shop", priority=priority)
+        deployment.send("record", "other", MessageGroupId="other", priority=9)
+        until(lambda: deployment.runs() == ["other"])
+        subscriptions.reset_key(queue, "shop")
+        until(lambda: len(deployment.runs()) == 7)
+        assert deployment.runs()[1:] == [f"shop {priority}" for priority in (0, 0, 3, 6, 9, 9)]
+
+
+@LONG
 @pytest.mark.timeout(300)
 def test_a_failover_loses_no_task_and_adds_one_burst(tmp_path, nodes):
     queue, tenants = "celery.queue.celery", ["a", "b", "c"]

@@ -33,6 +33,7 @@ from tests.simulation.slot_state_scenarios import slot_tables_survive_every_even
 from tests.simulation.space_scenarios import SPACE_SCENARIOS
 from tests.simulation.stall_scenarios import STALL_SCENARIOS
 from tests.simulation.stopping_scenarios import STOPPING_SCENARIOS
+from tests.simulation.tenant_scenarios import TENANT_SCENARIOS
 from tests.simulation.transaction_scenarios import TRANSACTION_SCENARIOS
 from tests.support.api.calls import ask, payloads
 from tests.support.kafka.nodes import connect
@@ -175,6 +176,7 @@ SCENARIOS: Final = {
     )
 }
 SCENARIOS.update(DEBOUNCE_SCENARIOS)
+SCENARIOS.update(TENANT_SCENARIOS)
 SCENARIOS.update(COLOCATION_SCENARIOS | DIRECT_PULL_SCENARIOS | JOB_COMMIT_SCENARIOS)
 SCENARIOS.update(CLOUD_SCENARIOS | DELIVERY_SCENARIOS | GUARANTEE_SCENARIOS | TRANSACTION_SCENARIOS)
 SCENARIOS.update(PREVIEW_SCENARIOS | REPLICATION_SCENARIOS | SPACE_SCENARIOS)

@@ -12,6 +12,7 @@ from sprawl.delivery.reply_records import ReplyRecords
 from sprawl.delivery.schedules.table import ScheduleTable
 from sprawl.delivery.state.mirrors import MirrorRecords
 from sprawl.delivery.state.users import UserTable
+from sprawl.delivery.subscriptions.key_overrides import KeyOverrides
 from sprawl.delivery.subscriptions.loader import SubscriptionLoader
 from sprawl.delivery.transactions.table import TransactionTable
 from tests.accounting.deployment import Deployment
@@ -85,6 +86,22 @@ def _write_progress(deployment: Deployment, name: str) -> IsKept:
     return lambda: deployment.call("GET", path)["backlog"] == 1
 
 
+def _write_key_override(deployment: Deployment, name: str) -> IsKept:
+    path, topic = f"/v1/subscriptions/{name}.keys", f"{name}.keyed"
+    deployment.call("PUT", path, {"topics": [topic], "from": "earliest"})
+    override = deployment.call("PATCH", f"{path}/keys", {"key": "a", "paused": True})
+
+    def is_kept() -> bool:
+        for key in "ab":
+            headers = {"Sprawl-Key": key}
+            deployment.call("POST", f"/v1/topics/{topic}/messages", content="m", headers=headers)
+        leased = deployment.call("POST", f"{path}:pull", {"max": 9, "wait_s": 5})["messages"]
+        listed = deployment.call("GET", f"{path}/keys")["keys"]
+        return [one["key"] for one in leased] == ["b"] and listed == [override]
+
+    return is_kept
+
+
 CASES: Final = {
     Groups: Case(_write_offset, lost_in=("topic-deletion",)),
     ScheduleTable: Case(_write_schedule),
@@ -92,6 +109,7 @@ CASES: Final = {
     UserTable: Case(_write_user),
     MirrorRecords: Case(_write_copied_acl),
     TransactionTable: Case(_write_transaction),
+    KeyOverrides: Case(_write_key_override),
     SubscriptionLoader: Case(_write_progress, lost_in=("topic-deletion",)),
 }
 

@@ -6,6 +6,8 @@ import type { Encryption } from "./encryption.js";
 import { checkRange, invalid, SprawlError } from "./errors.js";
 import { explainMessage, getStatus, waitForResult } from "./job-status.js";
 import type { Explanation, JobScope, JobStatus } from "./job-status.js";
+import { listKeys, NO_OVERRIDE, setKey } from "./key-overrides.js";
+import type { KeyOverride, KeySettings } from "./key-overrides.js";
 import { listJobs, listWorkers } from "./listings.js";
 import type { JobFilter, JobInfo, WorkerList } from "./listings.js";
 import { randomHex } from "./message.js";
@@ -251,6 +253,21 @@ export class Client {
   /** Publishes a schedule's message now, also if it is paused. */
   async runSchedule(name: string): Promise<ScheduleRun> {
     return runSchedule(this.#caller, name);
+  }
+
+  /** Pauses or resumes one key of a subscription, or changes its limits. Its other settings and its leases stay. */
+  setKey(subscription: string, key: string | Uint8Array, settings: KeySettings): Promise<KeyOverride> {
+    return setKey(this.#caller, subscription, key, settings);
+  }
+
+  /** Resumes one key of a subscription, and removes its own limits. */
+  resetKey(subscription: string, key: string | Uint8Array): Promise<KeyOverride> {
+    return setKey(this.#caller, subscription, key, NO_OVERRIDE);
+  }
+
+  /** Iterates over the keys of a subscription that are paused or have their own limits. */
+  listKeys(subscription: string): AsyncIterable<KeyOverride> {
+    return listKeys(this.#caller, subscription);
   }
 
   /**

@@ -16,9 +16,9 @@ export interface SubscriptionSettings {
   order?: "key" | "none";
   /** Lets keys take turns, so that one key's backlog does not delay the others. */
   fair?: boolean;
-  /** The most leased messages per key; 0 is unlimited. Requires `fair` and `order: "none"`. */
+  /** The most leased messages per key; 0 is unlimited. A limit implies `fair` and `order: "none"`. */
   max_in_flight_per_key?: number;
-  /** The most deliveries per second and key, over all workers; 0 is unlimited. Requires `fair`. */
+  /** The most deliveries per second and key, over all workers; 0 is unlimited. A limit implies `fair`. */
   max_rate_per_key?: number;
   filter?: { headers?: Record<string, string> };
   on_full?: "block" | "drop_oldest" | "disconnect";

@@ -395,7 +395,8 @@ def _open_transaction(seen: Observation) -> Diagnosis | None:
 
 def _throughput_limit(seen: Observation) -> Diagnosis | None:
     config, states = seen.config, seen.stats.states
-    waiting, key_rate = states.waiting, f"max_rate_per_key of {config.max_rate_per_key:g}/s"
+    waiting, rate = states.waiting, config.max_rate_per_key
+    key_rate = f"max_rate_per_key of {rate:g}/s" if rate else "max_rate_per_key of their overrides"
     if not waiting or seen.overdue_s < DIAGNOSIS_STALL_S:
         return None
     if seen.is_throttled:
@@ -411,6 +412,10 @@ def _throughput_limit(seen: Observation) -> Diagnosis | None:
         code, action = "rate_limited", "Raise max_rate_per_key if the keys may go faster."
         keys = "1 key is" if states.throttled_keys == 1 else f"{states.throttled_keys:,} keys are"
         cause = f"{keys} at the {key_rate}"
+    elif seen.stats.withheld > states.blocked and seen.has_idle_consumer:
+        code = "in_flight_limit"
+        action = f"To see the overrides, run: sprawlctl subscription key ls {seen.name}"
+        cause = "Keys are paused or at their limit of leases"
     elif not seen.has_idle_consumer:
         code, action = "workers_busy", "If the backlog keeps growing, add workers or concurrency."
         cause = "All workers are busy"

@@ -114,7 +114,7 @@ def _seek_effects(
 ) -> Iterator[Effect]:
     if count := Count.within(moved.skipped):
         text = f"the seek skips {count.of('unread message')} of {subject}"
-        if not_due := min(stats.backlog - stats.due, count.value):
+        if not_due := min(stats.scheduled, count.value):
             bound = "" if count.is_exact and count.value == stats.backlog else "up to "
             text += (
                 f" including {f'{bound}{not_due}' if stats.states.is_exact else 'some'} not due yet"

@@ -51,6 +51,7 @@ _STATE_EXPLANATIONS: Final[dict[str, tuple[DeliveryState, str]]] = {
     "retry_limit": ("waiting", "its partition is at the limit of leased and retrying messages"),
     "turn": ("waiting", "it waits for the turn of its key"),
     "key_limit": ("waiting", "its key is at max_in_flight_per_key"),
+    "key_paused": ("waiting", "its key is paused"),
     "key_rate": ("waiting", "its key is at max_rate_per_key"),
     "open_transaction": ("waiting", "its transaction is still open"),
     "earlier_transaction": ("waiting", "an earlier transaction in its partition is still open"),

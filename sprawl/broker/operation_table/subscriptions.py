@@ -216,6 +216,7 @@ async def _describe(
         diagnosis=await broker.monitoring.diagnoses.diagnose(live, stats, it.principal),
         config=access.visible_config(it.principal, live.name, live.config).document(),
         is_paused=live.is_paused,
+        key_overrides=broker.delivery.table.key_overrides.count(live.number),
         disconnected=live.disconnected,
         consumers=count_consumers(broker.delivery.workers, live, stats),
         # The status can quote the webhook's address.

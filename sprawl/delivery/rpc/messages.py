@@ -75,6 +75,7 @@ class Directive(Struct, frozen=True, array_like=True):
     ``wanted_topics`` requests its unacked keys, and ``reports`` has those of the other leaders.
     ``locks_epoch`` changes when the owner may have lost requests for key locks.
     ``key_rates`` has the changed token buckets of ``max_rate_per_key``; see ``key_rates.rs``.
+    ``suspends_keys`` forbids leasing, because the keys' leases on other nodes are not known.
     """
 
     allows_suspects: bool = True
@@ -82,6 +83,7 @@ class Directive(Struct, frozen=True, array_like=True):
     reports: list[KeyReport] = []
     locks_epoch: _U64 = 0
     key_rates: bytes = b""
+    suspends_keys: bool = False
 
 
 class Withheld(Struct, frozen=True, array_like=True):
@@ -101,7 +103,8 @@ class Withheld(Struct, frozen=True, array_like=True):
 class Address(Struct, frozen=True, array_like=True):
     """The target of a request: a subscription id, its configuration revision and a slot bitset.
 
-    ``wants_in_flight`` requests per-consumer in-flight counts in the response.
+    ``wants_in_flight`` requests per-consumer in-flight counts in the response. With limits per key,
+    ``key_update`` has the overrides and the other nodes' leases; see ``key_limits/exchange.rs``.
     """
 
     number: _U64
@@ -109,6 +112,7 @@ class Address(Struct, frozen=True, array_like=True):
     slots: Annotated[bytes, Meta(max_length=SLOTS_COUNT // 8)]
     wants_in_flight: bool = False
     directive: Directive | None = None
+    key_update: bytes = b""
 
 
 class _Request(Struct, array_like=True):
@@ -467,6 +471,7 @@ class Response(Struct, array_like=True):
     - ``leased_for_ns``: time until the last lease ends, in response to ``GetStats``.
     - ``is_storing_dead_letters``: whether messages may be unblocked as soon as that is done.
     - ``unconfirmed``: the acks are durable once the owner has confirmed the commit of these ends.
+    - ``key_update``, ``served_slots``: if the request had an update, the leases of keys in these slots.
     """
 
     due_in_ns: int | None = None
@@ -485,6 +490,8 @@ class Response(Struct, array_like=True):
     inspected: MessageState | None = None
     is_storing_dead_letters: bool = False
     unconfirmed: list[LeaderEnd] = []
+    key_update: bytes = b""
+    served_slots: bytes = b""
 
 
 class _AddressedRequest(Struct, array_like=True, gc=False):

@@ -82,6 +82,7 @@ class SubscriptionStats:
     or, if there are too many, some that have a backlog. ``is_whole`` is False if a partition leader
     did not respond, and ``health`` is None if one is too old to report it. ``not_due`` is a lower
     bound of the delayed and retrying messages, which can include unread ones that ``states`` omits.
+    ``withheld`` counts the other messages that wait for key order, a key's limits or its pause.
     """
 
     partitions_count: int
@@ -104,15 +105,21 @@ class SubscriptionStats:
     blocked: int = 0
     history_dropped: int = 0
     not_due: int = 0
+    withheld: int = 0
     partitions: list[PartitionSummary] = field(default_factory=list)
     states: StateSummary = field(default_factory=StateSummary)
     health: DeliveryHealth | None = None
 
     @property
-    def due(self) -> int:
-        """The backlog without the messages that wait for a delay or a retry."""
+    def scheduled(self) -> int:
+        """The number of messages that wait for a delay or a retry."""
         not_due = 0 if self.states.is_exact else self.not_due
-        return max(0, self.backlog - max(not_due, self.states.delayed))
+        return min(self.backlog, max(not_due, self.states.delayed))
+
+    @property
+    def due(self) -> int:
+        """The number of messages that are leased, or that a worker could lease now."""
+        return max(0, self.backlog - self.scheduled - max(self.withheld, self.states.blocked))
 
     @property
     def estimated(self) -> list[str]:
@@ -144,6 +151,7 @@ class SubscriptionStats:
         for name in _SUMMED_FIELDS:
             setattr(self, name, getattr(self, name) + getattr(other, name))
         self.not_due += max(other.not_due, other.states.delayed)
+        self.withheld += max(other.withheld, other.states.blocked)
         self._merge_times(other)
         self.states.join(other.states, leases_max)
         if self.health is None or other.health is None:
@@ -179,6 +187,7 @@ async def collect_stats(live: StatsSource, leases_max: int = 1) -> SubscriptionS
         due = native.due_count(first, PARTITION_STATS_AT_ONCE, live.now_ns())
         stats.not_due += sum(one.backlog for one in partitions) - due
         indexes = first, first + PARTITION_STATS_AT_ONCE
+        stats.withheld += native.withheld_count(*indexes, live.now_ns())[0]
         summary = native.summarize(indexes, STATS_CONSUMERS_MAX, leases_max, live.now_ns())
         stats.states.join(StateSummary.from_native(summary), leases_max)
         stats.delayed += summary.unread_delayed

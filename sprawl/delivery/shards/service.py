@@ -13,7 +13,7 @@ from contextlib import suppress
 from itertools import count
 from typing import Any, Final, Protocol, cast
 
-from sprawl.common.model import Slots
+from sprawl.common.model import Slots, slot_bits
 from sprawl.delivery.rpc.coordination import follow_directive, report_withheld
 from sprawl.delivery.rpc.messages import (
     Acknowledge,
@@ -72,6 +72,8 @@ from sprawl.limits import (
 from sprawl.rpc.request import decode_message
 from sprawl.system.clock import SECOND_NS
 
+# The name by which the engine of a shard refers to the owner.
+_OWNER: Final = ""
 _DEAD_LETTER_POLL_NS: Final = int(SHARD_DEAD_LETTER_POLL_S * SECOND_NS)
 
 
@@ -215,10 +217,18 @@ class LocalShards:
         live, response = await self._await_shard(address), Response()
         live.directive = address.directive or live.directive
         delivery, native = self._delivery, live.native
+        is_current = True
+        if address.key_update:
+            is_current = native.apply_key_update(_OWNER, address.key_update) is not False
+        elif live.config.is_fair and not is_own and isinstance(request, Pull | Poll):
+            # The owner has no overrides, so any that are here are outdated.
+            native.load_key_overrides(())
         match request:
             case Pull():
                 directive = address.directive or Directive()
                 follow_directive(native, directive, self._now_ns, is_owner=is_own)
+                if address.key_update:
+                    native.suspend_keys(directive.suspends_keys)
                 await self._handle_pull(live, request, response)
                 response.withheld = report_withheld(native, directive.wanted_topics, self._now_ns())
             case Acknowledge():
@@ -254,6 +264,11 @@ class LocalShards:
         self._fill_delivery_status(
             live, response, wants_in_flight=address.wants_in_flight and not is_own
         )
+        if address.key_update:
+            response.key_update = native.key_update_for(_OWNER, self._now_ns())
+            response.served_slots = slot_bits(live.scope).rstrip(b"\0")
+            # The owner's next request has what this one lacked.
+            response.has_more |= not is_current
         return response
 
     async def _query(self, slots: Slots, query: Query) -> object:

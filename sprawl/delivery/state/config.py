@@ -7,7 +7,7 @@ Equal configurations describe the same subscription. ``read_config`` accepts the
 import math
 import re
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Any, Final, Literal, cast
 
 from sprawl._native import valid_pattern
@@ -18,8 +18,8 @@ from sprawl.util.text import canonical_position
 
 DEAD_LETTER_SUFFIX: Final = ".dead"
 HISTORY_SUFFIX: Final = ".history"
-# Less than one message a day.
-_RATE_MIN: Final = 0.00001
+RATE_MIN: Final = 0.00001
+"""The lowest rate limit, which is less than one message a day."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -48,7 +48,8 @@ class SubscriptionConfig:
     """The settings of a subscription, which ``sprawl.configs.subscription`` describes.
 
     ``start`` is the field ``from``, and ``headers`` is ``filter.headers``. ``is_default_start``
-    is not a setting: it records that ``earliest`` was chosen for a request without ``from``.
+    is not a setting: it records that ``earliest`` was chosen for a request without ``from``. Nor is
+    ``is_implicitly_fair``: the overrides of keys turn on fair delivery while ``fair`` is off.
     """
 
     topics: tuple[str, ...]
@@ -71,6 +72,7 @@ class SubscriptionConfig:
     max_rate_per_key: float = 0
     history: bool = False
     is_default_start: bool = field(default=False, compare=False)
+    is_implicitly_fair: bool = False
 
     @property
     def consumers_settle(self) -> bool:
@@ -83,9 +85,22 @@ class SubscriptionConfig:
         return [int(step * SECOND_NS) for step in self.retry]
 
     @property
-    def key_interval_ns(self) -> int:
-        """The average time between the deliveries of one key, or 0 without a limit."""
-        return math.ceil(SECOND_NS / self.max_rate_per_key) if self.max_rate_per_key else 0
+    def is_fair(self) -> bool:
+        """Whether keys take turns."""
+        return self.fair or self.is_implicitly_fair
+
+    def with_key_overrides(self, count: int) -> SubscriptionConfig:
+        """Return the settings for ``count`` overrides. Raises InvalidRequest if they allow none."""
+        if count and self.on_full == "drop_oldest":
+            raise InvalidRequest(
+                "on_full cannot be drop_oldest while keys have overrides, because it drops messages "
+                "regardless of their key; reset the keys first",
+                code="invalid_member",
+                location="/on_full",
+            )
+        is_implied = count > 0 and not self.fair
+        is_same = is_implied == self.is_implicitly_fair
+        return self if is_same else replace(self, is_implicitly_fair=is_implied)
 
     def has_same_webhook(self, other: SubscriptionConfig) -> bool:
         """Return True if both configurations push to the same URL."""
@@ -121,6 +136,11 @@ class SubscriptionConfig:
 
 
 _NAME_REGEX: Final = re.compile(r"[A-Za-z0-9_~-]+(?:\.[A-Za-z0-9_~-]+)*", re.ASCII)
+
+
+def interval_ns(rate: float) -> int:
+    """Return the average time between deliveries at a rate per second, or 0 without a limit."""
+    return math.ceil(SECOND_NS / rate) if rate else 0
 
 
 def check_name(name: str, noun: str = "subscription") -> None:
@@ -167,12 +187,17 @@ def read_config(name: str, members: Mapping[str, object]) -> SubscriptionConfig:
     if "push" in given:
         given["push"] = _read_push(given)
     for setting in ("max_rate", "max_rate_per_key"):
-        if 0 < (rate := cast("float", given.get(setting, 0))) < _RATE_MIN:
+        if 0 < (rate := cast("float", given.get(setting, 0))) < RATE_MIN:
             raise InvalidRequest(
-                f"{setting} must be 0 (unlimited) or at least {_RATE_MIN:f}, got {rate:g}",
+                f"{setting} must be 0 (unlimited) or at least {RATE_MIN:f}, got {rate:g}",
                 code="invalid_member",
                 location=f"/{setting}",
             )
+    if given.get("max_in_flight_per_key") or given.get("max_rate_per_key"):
+        # With `fair` and only a rate, the default order stays, because programs rely on it.
+        if given.get("max_in_flight_per_key") or "fair" not in given:
+            given.setdefault("order", "none")
+        given.setdefault("fair", True)
     given.setdefault("dead_letter", name + DEAD_LETTER_SUFFIX)
     config = SubscriptionConfig(topics=topics, headers=tuple(sorted(headers.items())), **given)  # type: ignore[arg-type]
     _check_fair_delivery(config)
@@ -184,7 +209,7 @@ def _check_fair_delivery(config: SubscriptionConfig) -> None:
     if config.fair and config.on_full == "drop_oldest":
         raise InvalidRequest(
             "fair cannot be combined with on_full drop_oldest, which drops messages regardless of "
-            "their key; set on_full to block or disconnect, or turn fair off",
+            "their key; set on_full to block or disconnect, or turn fair and the limits per key off",
             code="invalid_member",
             location="/fair",
         )

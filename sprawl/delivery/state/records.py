@@ -180,6 +180,7 @@ class _ConfigRecord(Struct):
     push_concurrency: int | None = None
     volatile_leases: bool = False
     default_start: bool = False
+    implicitly_fair: bool = False
     push_backoff: PushBackoff = NO_BACKOFF
     removed_totals: Totals = NO_TOTALS
 
@@ -280,6 +281,8 @@ def config_record(
         members["former_dead_letters"] = former_dead_letters
     if config.is_default_start:
         members["default_start"] = True
+    if config.is_implicitly_fair:
+        members["implicitly_fair"] = True
     if has_volatile_leases:
         members["volatile_leases"] = True
     value = orjson.dumps(members)
@@ -312,7 +315,7 @@ def is_config(key: bytes) -> bool:
 
 
 def config_subscription_id(key: bytes) -> int:
-    """Return the subscription id in the key of a configuration or a progress page."""
+    """Return the subscription id in the key of a configuration, an override or a progress page."""
     number: int = _CONFIG_KEY_FORMAT.unpack_from(key)[1]
     return number
 
@@ -403,7 +406,11 @@ def decode_config_record(value: bytes) -> StoredSubscription:
     if record.push_concurrency is not None:
         record.config["push"]["concurrency"] = record.push_concurrency
     convert(record.config.get("topics"), list[str])
-    config = replace(read_config(record.name, record.config), is_default_start=record.default_start)
+    config = replace(
+        read_config(record.name, record.config),
+        is_default_start=record.default_start,
+        is_implicitly_fair=record.implicitly_fair,
+    )
     fields = to_builtins(config)
     convert(fields, prepared(SubscriptionConfig))
     convert(fields, prepared(_ConfigRanges))

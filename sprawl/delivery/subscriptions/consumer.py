@@ -20,6 +20,7 @@ class PullOptions:
     """A consumer's pull parameters. For a stream, the limits apply to all unacked messages.
 
     With ``is_prefetch``, a lease that expires before the consumer starts it uses no attempt.
+    With ``suspends_keys``, a shard leases nothing, and only reports the leases of its keys.
     """
 
     consumer: int
@@ -29,6 +30,7 @@ class PullOptions:
     lease_ns: int
     is_stream: bool = False
     is_prefetch: bool = False
+    suspends_keys: bool = False
 
 
 class QueueSettings(NamedTuple):

@@ -19,7 +19,7 @@ from sprawl.delivery.subscriptions.pull_shares import PullShares
 def allows_direct_pulls(config: SubscriptionConfig) -> bool:
     """Return whether a subscription's settings need no decision of the owner for each pull."""
     return config.consumers_settle and not (
-        config.max_rate or config.fair or config.on_full == "disconnect"
+        config.max_rate or config.is_fair or config.on_full == "disconnect"
     )
 
 

@@ -6,7 +6,7 @@ from typing import Final
 from sprawl._hot.consumers import QueueDriver
 from sprawl._native import AckSeal, Subscription
 from sprawl._native import Engine as NativeEngine
-from sprawl.delivery.state.config import SubscriptionConfig
+from sprawl.delivery.state.config import SubscriptionConfig, interval_ns
 from sprawl.delivery.state.records import (
     slot_of_subscription,
 )
@@ -43,9 +43,9 @@ def new_native_subscription(
         attempts_max=config.max_attempts,
         drops_oldest=config.on_full == "drop_oldest",
         headers=config.headers,
-        is_fair=config.fair,
+        is_fair=config.is_fair,
         in_flight_per_key_max=config.max_in_flight_per_key,
-        key_interval_ns=config.key_interval_ns,
+        key_interval_ns=interval_ns(config.max_rate_per_key),
         revision=revision,
         redrive_topic=redrive_topic,
         has_history=config.history,

@@ -94,7 +94,7 @@ class IdleExpiry:
             if stats is None or not stats.is_whole:
                 check.until_ns = now_ns
                 return False
-            not_due = stats.backlog - stats.due
+            not_due = stats.scheduled
             due_ns = NEVER_NS if stats.health is None else stats.health.due_ns
         if not_due and due_ns != NEVER_NS and not self._has_elapsed(live, due_ns, now_ns):
             check.until_ns = due_ns

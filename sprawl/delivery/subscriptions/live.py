@@ -156,7 +156,7 @@ class LiveSubscription:
             consumers_settle=config.consumers_settle,
             settles_on_lease=config.ack == "none",
             disconnects_stalled=config.on_full == "disconnect",
-            is_fair=config.fair,
+            is_fair=config.is_fair,
             # Retention holds and shards need the write even without a disk tier.
             stores_progress=has_disk or config.hold_retention or revision > 0,
             stores_leases=has_disk,
@@ -608,7 +608,7 @@ class LiveSubscription:
 
     def scan_ahead_soon(self) -> None:
         """Look for new keys between pulls, so that slow consumers do not delay finding them."""
-        if self.config.fair and not self._is_scan_scheduled and self.native.has_unscanned:
+        if self.config.is_fair and not self._is_scan_scheduled and self.native.has_unscanned:
             self._is_scan_scheduled = True
             asyncio.get_running_loop().call_soon(self._scan_ahead)
 

@@ -49,6 +49,7 @@ from sprawl.delivery.subscriptions.delegate import Delegates
 from sprawl.delivery.subscriptions.factory import SubscriptionFactory
 from sprawl.delivery.subscriptions.idle_expiry import IdleExpiry
 from sprawl.delivery.subscriptions.invalid import InvalidSubscriptions
+from sprawl.delivery.subscriptions.key_overrides import KeyOverrides
 from sprawl.delivery.subscriptions.live import LiveSubscription, write_progress
 from sprawl.delivery.subscriptions.loader import SubscriptionLoader
 from sprawl.delivery.subscriptions.loss_forecast import LossMonitor
@@ -154,6 +155,7 @@ class Subscriptions:
             InvalidSubscriptions(engine),
             self.queues,
             slots,
+            KeyOverrides(records),
         )
         self.acks: Final = AckHandler(self.table)
         self.losses: Final = LossMonitor(engine, has_disk=records.has_disk, now_ns=now_ns)
@@ -308,6 +310,8 @@ class Subscriptions:
         known = self.table.by_name.get(name)
         if known is None:
             self.table.invalid.require_valid(name)
+        else:
+            config = config.with_key_overrides(self.table.key_overrides.count(known.number))
         if known is not None and known.config == config:
             return "same"
         if known is not None and not replaces:
@@ -468,6 +472,7 @@ class Subscriptions:
         live.close_as_deleted()
         # Delete the configuration first, so that a crash cannot leave it without its progress.
         self.records.write(live.slot, config_key(live.number), None)
+        self.table.key_overrides.delete_all(live.number)
         if not live.revision:
             live.native.forget(self.now_ns())
         self._delete_redrive_topics(live.slot, live.number)
@@ -477,6 +482,7 @@ class Subscriptions:
         self.require_local_slot(name)
         slot = slot_of_subscription(name)
         self.records.write(slot, config_key(number), None)
+        self.table.key_overrides.delete_all(number)
         # In a replicated log, the retention hold stays until the deletion is committed.
         if not self.records.is_replicated:
             self.table.invalid.remove(number)

@@ -34,6 +34,8 @@ TICKS_PER_S: Final = 10
 _PARTITIONS_PER_TICK_MAX: Final = PULL_PARTITIONS_MAX // TICKS_PER_S
 # The share of that budget that one request to a shard uses.
 _REQUEST_COST: Final = 20
+# The keys with limits that take as long to count as one partition.
+_KEYS_PER_COST: Final = 64
 
 
 class DeliveryMetrics:
@@ -107,13 +109,16 @@ class DeliveryMetrics:
                     )
                     live.reload_delays(first, end)
                     due = live.native.due_count(first, end - first, self._now_ns())
+                    withheld, keys_count = (
+                        live.native.withheld_count(first, end, self._now_ns()) if due else (0, 0)
+                    )
                     if live.native.settle_removed(first, end):
                         live.mark_busy()
                         live.wake_unblocked_consumers()
                     first = end
-                    backlog.add(Backlog(messages, 0, due_ns, due_messages=due))
+                    backlog.add(Backlog(messages, 0, due_ns, due_messages=max(0, due - withheld)))
                     is_done = cost < _PARTITIONS_PER_TICK_MAX
-                    spent += 1 + cost
+                    spent += 1 + cost + keys_count // _KEYS_PER_COST
                     if spent >= _PARTITIONS_PER_TICK_MAX:
                         spent = 0
                         yield True

@@ -16,6 +16,8 @@ from functools import partial
 from itertools import starmap
 from typing import Final, cast
 
+from msgspec import structs
+
 from sprawl._hot.consumers import Request as QueuedRequest
 from sprawl.common.model import Slots, slot_bits, slots_of
 from sprawl.delivery.rpc.coordination import WITHHELD_PULL_ROUNDS, Coordination
@@ -25,7 +27,6 @@ from sprawl.delivery.rpc.messages import (
     AwaitDeadLetters,
     CommitLeases,
     Delegation,
-    Directive,
     FlushDeadLetters,
     GetLeasedBatch,
     GetStats,
@@ -63,6 +64,7 @@ from sprawl.delivery.subscriptions.ack_forwarding import AckForwarder
 from sprawl.delivery.subscriptions.consumer import PulledBatch, PullOptions, not_leader_error
 from sprawl.delivery.subscriptions.delegations import Delegations
 from sprawl.delivery.subscriptions.heartbeats import LeaseReport, apply_heartbeat
+from sprawl.delivery.subscriptions.key_leases import KeyLeases
 from sprawl.delivery.subscriptions.live import NEVER_NS, LiveSubscription
 from sprawl.errors import SprawlError, Timeout, Unavailable
 from sprawl.limits import (
@@ -114,6 +116,8 @@ class RemoteShards:
         self._slots_with_started_shards: Slots = 0
         self._coordination: Final = Coordination(live.native, router.node_id, now_ns)
         self._delegations: Final = Delegations(live, router.node_id, self._coordination)
+        self._key_leases: Final = KeyLeases(live, router.node_id, now_ns)
+        self._is_sending_overrides = False
         self.acks: Final = AckForwarder(live, router, self._request)
 
     @property
@@ -148,6 +152,26 @@ class RemoteShards:
     def coordinate(self) -> None:
         """Apply cross-partition constraints, such as key order, locally before a pull."""
         self._coordination.update_local()
+        self._refresh_key_leases()
+
+    def _refresh_key_leases(self) -> None:
+        if self._key_leases.is_active:
+            leaders = self._router.leaders(self._remote_slots)
+            self._slots_to_poll |= self._key_leases.refresh(leaders)
+
+    def send_key_overrides(self) -> None:
+        """Send the changed overrides to the shards soon. A pull also carries them."""
+        self._slots_to_poll |= self._remote_slots
+        if not self._is_sending_overrides:
+            self._is_sending_overrides = True
+            self._router.spawn(self._send_key_overrides())
+
+    async def _send_key_overrides(self) -> None:
+        # One request covers a series of changes.
+        await asyncio.sleep(SHARD_RETRY_S)
+        self._is_sending_overrides = False
+        for node_id in () if self._live.is_closed else self._router.leaders(self._remote_slots):
+            self._router.spawn(self._send_best_effort(node_id, Poll()))
 
     def in_flight(self, consumer: int) -> tuple[int, int]:
         """Return a consumer's unacked messages and bytes at the other partition leaders."""
@@ -304,6 +328,10 @@ class RemoteShards:
                 raise failure
             if failure is None and rounds < WITHHELD_PULL_ROUNDS and self._coordination.is_active:
                 continue
+            limits_leases = self._live.native.limits_key_leases
+            # A response may have completed the keys' counts, or freed a key at another node.
+            if limits_leases and rounds < WITHHELD_PULL_ROUNDS and self.may_have_messages:
+                continue
             if failure is None or not poll_all:
                 return None
             if waited_s >= OFFSET_WAIT_S:
@@ -319,6 +347,7 @@ class RemoteShards:
         Returns the messages, whether a leader is still reading, and the last failure.
         """
         live = self._live
+        self._refresh_key_leases()
         marked = self._slots_to_poll if self.may_have_messages else 0
         leaders = self._router.leaders(self._remote_slots).items()
         self._coordination.retain({node_id for node_id, _ in leaders})
@@ -343,14 +372,17 @@ class RemoteShards:
             if left is None or not live.is_open:
                 break
             if not slots:
+                if live.native.limits_key_leases:
+                    await self._key_leases.wait_for_local_turn()
                 taken += filter(None, [live.take(left)])
                 continue
             if live.is_throttled:
                 break
             try:
-                response = await self._pull_within_rate(
-                    node_id, slots, left, is_stream=options.is_stream
+                pull = (
+                    self._pull_in_turn if live.native.limits_key_leases else self._pull_within_rate
                 )
+                response = await pull(node_id, slots, left, is_stream=options.is_stream)
             except SprawlError as error:
                 failure = error
                 continue
@@ -364,6 +396,26 @@ class RemoteShards:
         if taken:
             self._delegations.record_pull(taken[0].shards[0][0] if taken[0].shards else None)
         return _merge_batches(taken, options), is_reading, failure
+
+    async def _pull_in_turn(
+        self, node_id: str | None, slots: Slots, options: PullOptions, *, is_stream: bool
+    ) -> Response:
+        """Pull from a leader while no other node leases, or else only get its leases of keys."""
+        live = self._live
+        try:
+            async with self._key_leases.turn(node_id, slots) as may_lease:
+                if not live.is_open or live.is_throttled:
+                    return Response()
+                options = options if may_lease else replace(options, suspends_keys=True)
+                return await self._pull_within_rate(node_id, slots, options, is_stream=is_stream)
+        finally:
+            self._wake_for_freed_keys()
+
+    def _wake_for_freed_keys(self) -> None:
+        marked = self._slots_to_poll
+        self._refresh_key_leases()
+        if self._live.native.take_freed() or self._slots_to_poll != marked:
+            asyncio.get_running_loop().call_soon(self._live.wake)
 
     async def _pull_within_rate(
         self, node_id: str | None, slots: Slots, options: PullOptions, *, is_stream: bool
@@ -400,7 +452,11 @@ class RemoteShards:
         self._slots_to_poll &= ~slots
         try:
             response = await self._request(
-                node_id, slots, request, wants_in_flight=is_stream or is_auto
+                node_id,
+                slots,
+                request,
+                wants_in_flight=is_stream or is_auto,
+                suspends_keys=options.suspends_keys,
             )
             if response.rest:
                 await read_chunks(self._router, node_id, response)
@@ -610,17 +666,31 @@ class RemoteShards:
                 self._live.wake_unblocked_consumers()
 
     async def _request(
-        self, node_id: str | None, slots: Slots, request: Request, *, wants_in_flight: bool = False
+        self,
+        node_id: str | None,
+        slots: Slots,
+        request: Request,
+        *,
+        wants_in_flight: bool = False,
+        suspends_keys: bool = False,
     ) -> Response:
         """Send a request to the leader of ``slots``, and cache the status in its response.
 
         ``wants_in_flight`` also requests each consumer's unacked message and byte counts.
+        ``suspends_keys`` keeps a pull from leasing.
         """
         coordination = self._coordination
         directive = coordination.build_directive(node_id) if isinstance(request, Pull) else None
         generation = coordination.generation
-        address = self._shard_address(
-            slots, directive, wants_in_flight=wants_in_flight or node_id in self._in_flight
+        if directive is not None and suspends_keys:
+            directive = structs.replace(directive, suspends_keys=True)
+        address = Address(
+            self._live.number,
+            self._live.revision,
+            slot_bits(slots).rstrip(b"\0"),
+            wants_in_flight or node_id in self._in_flight,
+            directive,
+            self._key_leases.update_for(node_id),
         )
         # The response describes all slots that the node serves.
         led = slots | self._router.leaders(self._remote_slots).get(node_id, 0)
@@ -631,6 +701,9 @@ class RemoteShards:
             raise
         if directive is not None:
             coordination.observe(node_id, response.withheld, generation)
+        if address.key_update and node_id is not None and not self._live.is_closed:
+            self._key_leases.observe(node_id, led, response)
+            self._wake_for_freed_keys()
         unsent = self._pending_auto_acks.get(node_id, {})
         stalled = [unsent.get(number, number) for number in response.stalled]
         if address.wants_in_flight:
@@ -682,12 +755,6 @@ class RemoteShards:
         before_ns, before = self._next_poll_by_node.get(node_id, (at_ns, 0))
         self._next_poll_by_node[node_id] = min(at_ns, before_ns), slots | before
         self._live.mark_busy()
-
-    def _shard_address(
-        self, slots: Slots, directive: Directive | None = None, *, wants_in_flight: bool = False
-    ) -> Address:
-        bits = slot_bits(slots).rstrip(b"\0")
-        return Address(self._live.number, self._live.revision, bits, wants_in_flight, directive)
 
 
 def remote_shards_of(live: LiveSubscription) -> RemoteShards | None:

@@ -16,6 +16,7 @@ from sprawl.delivery.state.records import (
 from sprawl.delivery.subscriptions.consumer import not_leader_error
 from sprawl.delivery.subscriptions.idle_expiry import IdleExpiry
 from sprawl.delivery.subscriptions.invalid import InvalidSubscriptions
+from sprawl.delivery.subscriptions.key_overrides import KeyOverrides
 from sprawl.delivery.subscriptions.live import LiveSubscription
 from sprawl.delivery.subscriptions.metrics import DeliveryMetrics
 from sprawl.delivery.subscriptions.remote_shards import RemoteShards
@@ -39,9 +40,11 @@ class SubscriptionTable:
         invalid: InvalidSubscriptions,
         queues: QueueDriver,
         slots: set[int],
+        key_overrides: KeyOverrides,
     ) -> None:
         self._queues: Final = queues
         self.invalid: Final = invalid
+        self.key_overrides: Final = key_overrides
         self._scheduler: Final = scheduler
         self._metrics: Final = metrics
         self._idle_expiry: Final = idle
@@ -148,6 +151,7 @@ class SubscriptionTable:
 
     def connect_shards(self, live: LiveSubscription) -> None:
         """Connect an owned subscription to its partitions' leaders, or list it as unsharded."""
+        self.key_overrides.activate(live)
         if live.revision:
             assert self.new_shard_client is not None, "sharding requires cluster links"
             live.shards = self.new_shard_client(live)

@@ -201,6 +201,7 @@ class Subscription(WithEffects):
     name: str
     paused: bool
     config: SubscriptionConfig
+    key_overrides: Count
     backlog: Count
     due: Count
     backlog_bytes: Count

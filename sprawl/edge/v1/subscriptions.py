@@ -82,6 +82,8 @@ async def patch(call: Call) -> Response:
         except ConcurrentEdit:
             del call.warnings[warnings_count:]
         else:
+            if base.order == "key" and "order" not in operation.fields and "order" not in changes:
+                call.warnings.append("order was set to none because of max_in_flight_per_key")
             warnings = {"warnings": effects.texts} if is_dry_run(call) else {}
             return effects_response(call, effects, await _describe_change(call) | warnings)
 
@@ -247,6 +249,7 @@ async def _describe(call: Call) -> dict[str, object]:
         "name": call.path["name"],
         "paused": found.is_paused,
         "config": found.config,
+        "key_overrides": found.key_overrides,
         "backlog": stats.backlog,
         "due": stats.due,
         "backlog_bytes": stats.backlog_bytes,

@@ -67,8 +67,8 @@ spec:
                 history: {"type": "boolean", "description": "Record each attempt and its result in the topic NAME.history."}
                 maxRate: {"type": "number", "minimum": 0, "maximum": 1000000, "description": "Deliveries per second over all consumers; 0 is unlimited."}
                 fair: {"type": "boolean", "description": "Let keys take turns, so that one key's backlog does not delay the others."}
-                maxInFlightPerKey: {"type": "integer", "minimum": 0, "maximum": 2000, "description": "Leased messages per key, with fair and order none; 0 is unlimited."}
-                maxRatePerKey: {"type": "number", "minimum": 0, "maximum": 1000000, "description": "Deliveries per second and key over all consumers, with fair; 0 is unlimited."}
+                maxInFlightPerKey: {"type": "integer", "minimum": 0, "maximum": 2000, "description": "Leased messages per key over all partitions; 0 is unlimited."}
+                maxRatePerKey: {"type": "number", "minimum": 0, "maximum": 1000000, "description": "Deliveries per second and key over all consumers; 0 is unlimited."}
             status:
               type: object
               properties:

@@ -19,7 +19,7 @@
 
 use crate::limits::SUBSCRIPTION_RATE_KEYS_MAX;
 use hashbrown::HashMap;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// A bucket has the tokens of this period, or one token if that is more.
 const BURST_NS: i64 = 100_000_000;
@@ -47,9 +47,12 @@ struct Bucket {
 pub struct KeyRates {
     /// The time between two tokens; 0 if there is no limit.
     interval_ns: i64,
+    /// The keys that have their own interval.
+    intervals: HashMap<u64, i64>,
     buckets: HashMap<u64, Bucket>,
-    /// The keys in the order of their last change, which is also about the order in which they expire.
+    /// The keys in the order of their last change, and of the time at which their buckets are full.
     by_version: BTreeMap<u64, u64>,
+    by_expiry: BTreeSet<(i64, u64)>,
     version: u64,
     /// On a shard, the usage that the owner has not received.
     usage: Option<Vec<u8>>,
@@ -66,7 +69,32 @@ impl KeyRates {
     #[inline]
     #[must_use]
     pub fn is_enabled(&self) -> bool {
-        self.interval_ns != 0
+        self.interval_ns != 0 || !self.intervals.is_empty()
+    }
+
+    fn interval_ns(&self, key: u64) -> i64 {
+        self.intervals.get(&key).copied().unwrap_or(self.interval_ns)
+    }
+
+    /// Gives a key its own interval, or else the default. It also applies to the key's last token.
+    pub fn set_interval(&mut self, key: u64, interval_ns: Option<i64>) {
+        let known_ns = self.interval_ns(key);
+        match interval_ns {
+            Some(ns) => self.intervals.insert(key, ns),
+            None => self.intervals.remove(&key),
+        };
+        let change_ns = self.interval_ns(key) - known_ns;
+        if let Some(bucket) = self.buckets.get(&key).filter(|_| change_ns != 0) {
+            self.set(key, bucket.full_ns.saturating_add(change_ns), NOT_WAITING);
+        }
+    }
+
+    /// Returns the number of tokens that a key has now; [`u64::MAX`] if it has no limit.
+    #[must_use]
+    pub fn tokens(&self, key: u64, now_ns: i64) -> u64 {
+        let interval_ns @ 1.. = self.interval_ns(key) else { return u64::MAX };
+        let used_ns = self.buckets.get(&key).map_or(0, |bucket| bucket.full_ns.saturating_sub(now_ns).max(0));
+        ((BURST_NS.max(interval_ns) - used_ns).max(0) / interval_ns) as u64
     }
 
     /// Returns `true` if new keys must wait for a bucket to expire.
@@ -78,17 +106,21 @@ impl KeyRates {
     /// Returns when a key gets its next token, unless it has one now.
     #[must_use]
     pub fn next_token_ns(&self, key: u64, now_ns: i64) -> Option<i64> {
-        self.buckets.get(&key).map(|bucket| self.token_ns(bucket)).filter(|ns| *ns > now_ns)
+        let bucket = self.buckets.get(&key).filter(|_| self.interval_ns(key) != 0)?;
+        Some(self.token_ns(key, bucket)).filter(|ns| *ns > now_ns)
     }
 
     /// Returns `None` if a partition may deliver a record with this key now, or else when to check again.
     /// `since_ns` is when the partition started to wait for the token.
     pub fn check(&mut self, key: u64, since_ns: i64, now_ns: i64) -> Option<i64> {
+        if self.interval_ns(key) == 0 {
+            return None;
+        }
         self.discard_expired(now_ns);
         let Some(bucket) = self.buckets.get(&key) else {
             return self.is_full(now_ns).then(|| self.first_expiry_ns().max(now_ns + FULL_WAIT_NS));
         };
-        let (token_ns, reserved_since_ns) = (self.token_ns(bucket), bucket.waiting_since_ns);
+        let (token_ns, reserved_since_ns) = (self.token_ns(key, bucket), bucket.waiting_since_ns);
         if since_ns > reserved_since_ns {
             return Some(token_ns.saturating_add(RESERVATION_NS)).filter(|ns| *ns > now_ns);
         }
@@ -103,9 +135,10 @@ impl KeyRates {
 
     /// Takes a token of a key for a delivery.
     pub fn charge(&mut self, key: u64, now_ns: i64) {
+        let interval_ns @ 1.. = self.interval_ns(key) else { return };
         // A key that waited is served slightly late. That must not lower its rate.
         let has_waited = self.buckets.get(&key).is_some_and(|it| it.waiting_since_ns != NOT_WAITING);
-        let at_ns = now_ns - if has_waited { RESERVATION_NS.min(self.interval_ns / 2) } else { 0 };
+        let at_ns = now_ns - if has_waited { RESERVATION_NS.min(interval_ns / 2) } else { 0 };
         self.take_token(key, at_ns);
         if let Some(usage) = &mut self.usage {
             write_entry(usage, key, at_ns, NOT_WAITING);
@@ -163,13 +196,13 @@ impl KeyRates {
         }
     }
 
-    fn token_ns(&self, bucket: &Bucket) -> i64 {
-        bucket.full_ns.saturating_sub((BURST_NS - self.interval_ns).max(0))
+    fn token_ns(&self, key: u64, bucket: &Bucket) -> i64 {
+        bucket.full_ns.saturating_sub((BURST_NS - self.interval_ns(key)).max(0))
     }
 
     fn take_token(&mut self, key: u64, at_ns: i64) {
         let from_ns = self.buckets.get(&key).map_or(at_ns, |bucket| bucket.full_ns.max(at_ns));
-        self.set(key, from_ns.saturating_add(self.interval_ns), NOT_WAITING);
+        self.set(key, from_ns.saturating_add(self.interval_ns(key)), NOT_WAITING);
     }
 
     fn set(&mut self, key: u64, full_ns: i64, waiting_since_ns: i64) {
@@ -178,13 +211,14 @@ impl KeyRates {
             self.buckets.insert(key, Bucket { full_ns, waiting_since_ns, version: self.version })
         {
             self.by_version.remove(&old.version);
+            self.by_expiry.remove(&(old.full_ns, key));
         }
+        self.by_expiry.insert((full_ns, key));
         self.by_version.insert(self.version, key);
     }
 
     fn first_expiry_ns(&self) -> i64 {
-        let first = self.by_version.first_key_value().map(|(_, key)| &self.buckets[key]);
-        first.map_or(i64::MAX, |bucket| bucket.full_ns.saturating_add(RESERVATION_NS))
+        self.by_expiry.first().map_or(i64::MAX, |(full_ns, _)| full_ns.saturating_add(RESERVATION_NS))
     }
 
     fn discard_expired(&mut self, now_ns: i64) {
@@ -192,8 +226,9 @@ impl KeyRates {
             if self.first_expiry_ns() > now_ns {
                 return;
             }
-            let Some((_, key)) = self.by_version.pop_first() else { return };
-            self.buckets.remove(&key);
+            let Some((_, key)) = self.by_expiry.pop_first() else { return };
+            let bucket = self.buckets.remove(&key).expect("an indexed key has a bucket");
+            self.by_version.remove(&bucket.version);
             if self.buckets.capacity() > 8 * self.buckets.len().max(128) {
                 self.buckets.shrink_to(2 * self.buckets.len());
             }
@@ -281,6 +316,15 @@ mod tests {
                 prop_assert!(partition.deliveries.len() >= expected / 10, "a partition was starved");
             }
         }
+    }
+
+    #[test]
+    fn a_slow_key_does_not_keep_the_buckets_of_others() {
+        let mut rates = KeyRates::new(MS);
+        rates.set_interval(1, Some(86_400_000 * MS));
+        (1..=5).for_each(|key| rates.charge(key, START));
+        assert!(rates.check(1, START, START + 1_000 * MS).is_some());
+        assert_eq!(rates.buckets.len(), 1);
     }
 
     #[test]

@@ -54,6 +54,7 @@ mod paged_records;
 mod pages;
 mod parking;
 mod policy;
+mod priorities;
 mod promotion;
 mod removal;
 mod replaced;

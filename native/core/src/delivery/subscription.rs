@@ -19,6 +19,7 @@ mod in_flight;
 mod inspect;
 mod key_locks;
 mod lag;
+mod limited_keys;
 mod listing;
 mod local_partition;
 mod outcomes;
@@ -54,6 +55,7 @@ pub use summary::{Blocker, ConsumerLeases, Summary};
 pub use unlocated::LocateStep;
 
 use super::filter_history::filter_id;
+use super::key_limits::KeyLimits;
 use super::key_rates::KeyRates;
 use super::progress::{Policy, Progress, Totals};
 use super::ready_queue::ReadyQueue;
@@ -127,6 +129,7 @@ pub struct Subscription {
     was_idle: bool,
     fences: partition_growth::Fences,
     locks: key_locks::KeyLocks,
+    key_limits: KeyLimits,
     key_rates: KeyRates,
     isolation: crash_isolation::Isolation,
     outcomes: outcomes::Outcomes,
@@ -142,6 +145,7 @@ impl Subscription {
             patterns,
             dead_letter,
             redrive_topic: None,
+            key_limits: KeyLimits::new(&policy),
             key_rates: KeyRates::new(policy.key_interval_ns),
             policy,
             filter_id: filter_id(&filter),
@@ -217,8 +221,9 @@ impl Subscription {
 
     /// Queues a partition whose progress changed for delivery and for all other pending work.
     fn changed(&mut self, at: u32, unwritten: Unwritten) {
-        self.ready.push(at);
+        // Other partitions that wait for a released key go first.
         self.schedule(at, unwritten);
+        self.ready.push(at);
     }
 
     /// Adds to the partition's and the subscription's totals.
@@ -229,6 +234,9 @@ impl Subscription {
 
     /// Updates in-flight counts and queues a partition for expiry, dead-lettering and persistence.
     fn schedule(&mut self, at: u32, mut unwritten: Unwritten) {
+        if self.key_limits.is_enabled() {
+            self.count_key_leases(at);
+        }
         let lost = self.sources[at as usize].progress.keys.take_missing();
         if lost > 0 {
             self.tally(at, Totals { lost, ..Totals::default() });
@@ -270,6 +278,7 @@ impl Subscription {
     fn rebuild_queues(&mut self) {
         self.fences.invalidate();
         self.locks.invalidate();
+        self.key_limits.is_outdated |= self.key_limits.is_enabled();
         self.forget_ended_trial();
         self.reads.clear_queue();
         self.due.clear();

@@ -6,6 +6,7 @@
 mod delays;
 mod job_model;
 mod job_state;
+mod key_limits;
 mod key_rates;
 mod large_queues;
 mod paged_model;

@@ -102,6 +102,7 @@ class SubscriptionDescription(Struct, frozen=True):
     consumers: int
     diagnosis: Diagnosis | None
     endpoint: dict[str, Any] | None
+    key_overrides: int = 0
 
 
 class PutSubscription(Operation[None], tag=120, frozen=True):

@@ -27,6 +27,7 @@ from sprawl.cli.ctl.queues.subscription_config import (
     require_push_url,
 )
 from sprawl.cli.ctl.queues.subscription_jobs import messages, retry, workers
+from sprawl.cli.ctl.queues.subscription_keys import key_group
 from sprawl.cli.ctl.queues.subscription_progress import progress_rows
 from sprawl.cli.ctl.queues.subscription_table import print_subscription
 from sprawl.client import Client
@@ -42,7 +43,7 @@ from sprawl.client.subscriptions import (
 from sprawl.errors import NotFound
 
 
-@click.group(commands=[messages, retry, workers])
+@click.group(commands=[key_group, messages, retry, workers])
 def subscription() -> None:
     """Manage subscriptions."""
 
@@ -80,7 +81,7 @@ def _change(
 async def ls(client: Client, wide: bool, output: str) -> None:
     """List subscriptions with their backlog, due messages and dead letters.
 
-    DUE is the backlog without the messages that wait for a delay or a retry.
+    DUE counts the messages that are leased, or that a worker could lease now.
     The JSON formats list only the settings; `show` has the counters.
     """
     found = [msgspec.to_builtins(one) async for one in client.subscriptions().list()]

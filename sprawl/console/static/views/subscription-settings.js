@@ -50,8 +50,8 @@ const DELIVERY_SETTINGS = [
     fallback: false,
     isAdvanced: true,
   },
-  { path: "/max_in_flight_per_key", label: "In-flight limit per key", codec: COUNT, zero: "Unlimited", hint: "Needs fair delivery and any order", isAdvanced: true },
-  { path: "/max_rate_per_key", label: "Rate limit per key", codec: RATE, zero: "Unlimited", hint: "Needs fair delivery", isAdvanced: true },
+  { path: "/max_in_flight_per_key", label: "In-flight limit per key", codec: COUNT, zero: "Unlimited", hint: "Implies fair delivery and any order", isAdvanced: true },
+  { path: "/max_rate_per_key", label: "Rate limit per key", codec: RATE, zero: "Unlimited", hint: "Implies fair delivery", isAdvanced: true },
   { path: "/max_rate", label: "Rate limit", codec: RATE, zero: "Unlimited", hint: "Such as 10/s or 600/min", isAdvanced: true },
   { path: "/max_in_flight", label: "Maximum in flight", codec: COUNT, placeholder: "Default", hint: "Unacknowledged messages", isAdvanced: true },
   {

@@ -14,6 +14,7 @@ import { useRights } from "../lib/rights.js";
 import { link, navigate, queryString } from "../lib/router.js";
 import { loadSubscription } from "../lib/subscriptions.js";
 import { DeadLetters } from "./subscription-dead-letters.js";
+import { SubscriptionKeys } from "./subscription-keys.js";
 import { SubscriptionMessages } from "./subscription-messages.js";
 import { Seek } from "./subscription-seek.js";
 import { EditSubscription, SubscriptionSettings } from "./subscription-settings.js";
@@ -89,6 +90,7 @@ export function Subscription({ name, tab, query }) {
     ["backlog", "Backlog", Backlog],
     rights.consume && ["messages", "Messages", SubscriptionMessages],
     rights.consume && !subscription.config.push && ["workers", "Workers", SubscriptionWorkers],
+    rights.consume && ["keys", "Keys", SubscriptionKeys],
     rights.deadLetters && ["dead-letters", "Dead letters", DeadLetters],
     ["settings", "Settings", SubscriptionSettings],
   ];

@@ -6,7 +6,7 @@ impl Progress {
     /// Restores an expired lease for the action that follows, unless the record was delivered again or is
     /// dead. The dead letter of a dead record may already be stored.
     ///
-    /// If the action `keeps_lease`, the in-flight limits must also allow one more lease.
+    /// If the action `keeps_lease`, the in-flight limit must also allow one more lease.
     pub fn restore_lease(
         &mut self,
         policy: &Policy,
@@ -17,9 +17,7 @@ impl Progress {
     ) {
         let Some((Status::Ready | Status::Suspect, attempts)) = self.status_of(offset) else { return };
         let is_latest = attempts.delivered == attempt && attempts.has_expired();
-        if !is_latest
-            || keeps_lease && (!self.leases().may_grant(policy) || self.is_at_key_limit(policy, offset))
-        {
+        if !is_latest || keeps_lease && !self.leases().may_grant(policy) {
             return;
         }
         if let Some((due, parked)) = self.parked.get(offset) {
@@ -54,10 +52,9 @@ impl Progress {
         is_latest
     }
 
-    fn is_at_key_limit(&self, policy: &Policy, offset: u64) -> bool {
+    /// Returns the key of an open or parked record, unless the record already counts as active for it.
+    pub(crate) fn key_without_turn(&self, offset: u64) -> Option<u64> {
         let parked = self.parked.get(offset).map(|(_, parked)| parked.key);
-        let key = self.open.get(offset).filter(|open| !open.has_turn).map(|open| open.key).or(parked);
-        let queue = key.filter(|key| *key != 0).and_then(|key| self.keys.queues.get(key));
-        queue.is_some_and(|queue| (1..=queue.active_count).contains(&policy.in_flight_per_key_max))
+        self.open.get(offset).filter(|open| !open.has_turn).map(|open| open.key).or(parked)
     }
 }

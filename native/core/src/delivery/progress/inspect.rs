@@ -184,11 +184,7 @@ impl Progress {
         let name = match blocker {
             _ if !is_unsettled => "settled",
             Some(at) => return RecordState { blocker: Some(*at), ..RecordState::named("held") },
-            None if is_held && policy.is_fair => {
-                let active_count =
-                    self.keys.queues.get(key).filter(|_| key != 0).map_or(0, |queue| queue.active_count);
-                if (1..=active_count).contains(&policy.in_flight_per_key_max) { "key_limit" } else { "turn" }
-            }
+            None if is_held && policy.is_fair => "turn",
             None if self.has_room(policy) => "unread",
             None if self.parked.len() >= SUBSCRIPTION_RETRIES_MAX
                 || !self.open.waiting().is_empty() && self.unsettled_count() >= SUBSCRIPTION_OPEN_MAX =>

@@ -42,6 +42,7 @@ impl KeyOrder {
                     .due
                     .iter()
                     .chain(queue.delayed.iter().map(|(_, at)| at))
+                    .chain(queue.demoted.iter().map(|(_, at)| at))
                     .all(|offset| parked.get(*offset).is_some()),
                 "key {key:#x} lost a retry"
             );

@@ -4,6 +4,7 @@
 //! record. With fair delivery, every undelivered record is in the queue of its key.
 
 use super::backlog_offsets::BacklogOffsets;
+use super::priorities::PRIORITY_MAX;
 use hashbrown::HashMap;
 use std::collections::{BTreeSet, VecDeque};
 use std::ops::Range;
@@ -51,13 +52,15 @@ pub(super) struct KeyQueue {
     pub early: BTreeSet<u64>,
     /// Parked records that are due, and wait for the key's turn.
     pub due: BTreeSet<u64>,
+    /// The priority and offset of further such records, which follow the backlog.
+    pub demoted: BTreeSet<(u8, u64)>,
     /// The due time and offset of the delayed records that are due, and are parked behind the blocker.
     pub delayed: BTreeSet<(i64, u64)>,
     /// Number of open records that have had their turn and whose attempt has not ended.
     pub active_count: usize,
     /// Position of the key's last turn among all turns; 0 if it has had none.
     pub last_turn: u64,
-    /// When the key's rate limit must be checked again; 0 if the key is not throttled.
+    /// When the key's limits must be checked again; 0 if the key is not throttled.
     pub throttled_until_ns: i64,
     /// When the key was first throttled after its last turn; 0 if it was not.
     pub throttled_since_ns: i64,
@@ -67,8 +70,8 @@ pub(super) struct KeyQueue {
     pub is_stored: bool,
 }
 
-/// Keys take turns in this order: the fewest active records first, then the one served longest ago.
-type TurnOrder = (usize, u64, u64);
+/// Keys take turns in this order: the highest priority, the fewest active records, served longest ago.
+type TurnOrder = (u8, usize, u64, u64);
 
 /// The index entries of one queue.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
@@ -76,6 +79,7 @@ struct Indexed {
     backlog: Option<Backlog>,
     is_stored: bool,
     turn: Option<TurnOrder>,
+    active_count: usize,
     throttled_until_ns: i64,
     /// Whether only the throttle keeps the key from taking turns.
     has_throttled_turn: bool,
@@ -100,10 +104,18 @@ impl KeyQueue {
         Some(Backlog { first, last, count })
     }
 
-    /// Returns the offset that the key delivers in its next turn.
-    pub fn next_offset(&self) -> Option<u64> {
+    /// Returns the priority, as far as it is known, and the offset of the record for the key's next turn.
+    pub fn next_record(&self) -> Option<(u8, u64)> {
         let held = self.held.front().filter(|_| self.is_stored && !self.is_blocked);
-        self.due.first().copied().or(held.map(|held| held.offset))
+        let demoted = || self.demoted.first().copied().filter(|_| self.overflow.is_none());
+        self.due.first().copied().or(held.map(|held| held.offset)).map(|offset| (0, offset)).or_else(demoted)
+    }
+
+    /// Removes a parked record that waits for a turn.
+    pub fn remove_due(&mut self, offset: u64) {
+        if !self.due.remove(&offset) && !self.demoted.is_empty() {
+            (1..=PRIORITY_MAX).any(|priority| self.demoted.remove(&(priority, offset)));
+        }
     }
 
     /// Returns the index of a record in `held`.
@@ -124,6 +136,7 @@ impl KeyQueue {
         self.backlog().is_some()
             || !self.early.is_empty()
             || !self.due.is_empty()
+            || !self.demoted.is_empty()
             || !self.delayed.is_empty()
             || self.active_count > 0
     }
@@ -132,14 +145,16 @@ impl KeyQueue {
         // Keys that have had no turn come first, in offset order.
         let age = |offset: u64| if self.last_turn == 0 { offset } else { 1 << 63 | self.last_turn };
         let is_starved = self.held.is_empty() && !self.is_blocked;
-        let (backlog, next_offset) = (self.backlog(), self.next_offset());
+        let (backlog, next) = (self.backlog(), self.next_record());
+        let turn = next.map(|(priority, offset)| (priority, self.active_count, age(offset), key));
         let is_throttled = self.throttled_until_ns != 0 && self.is_needed();
         Indexed {
             backlog,
             is_stored: self.is_stored,
-            turn: next_offset.filter(|_| !is_throttled).map(|offset| (self.active_count, age(offset), key)),
+            turn: turn.filter(|_| !is_throttled),
+            active_count: self.active_count,
             throttled_until_ns: if is_throttled { self.throttled_until_ns } else { 0 },
-            has_throttled_turn: is_throttled && next_offset.is_some(),
+            has_throttled_turn: is_throttled && next.is_some(),
             loading: self.overflow.filter(|rest| rest.is_loading).map(|rest| rest.from),
             starved: self.overflow.filter(|rest| is_starved && !rest.is_loading).map(|rest| rest.from),
             trimmable: self.held.len().saturating_sub(1),
@@ -179,6 +194,8 @@ pub(super) struct KeyQueues {
     pub offsets: BacklogOffsets,
     /// The keys whose stored backlog has changed; `None` while the progress has no pages.
     pub changed: Option<BTreeSet<u64>>,
+    /// The changes in the keys' numbers of active records; `None` unless the subscription counts them.
+    pub active_changes: Option<Vec<(u64, i64)>>,
 }
 
 impl KeyQueues {
@@ -243,6 +260,14 @@ impl KeyQueues {
         let stored = |state: &Indexed| state.backlog.filter(|_| state.is_stored);
         replace(&mut self.by_first, first(before), first(after));
         replace(&mut self.turns, before.turn, after.turn);
+        if let Some(changes) =
+            self.active_changes.as_mut().filter(|_| before.active_count != after.active_count)
+        {
+            changes.push((
+                key,
+                after.active_count.cast_signed() as i64 - before.active_count.cast_signed() as i64,
+            ));
+        }
         replace(&mut self.loading, with_key(before.loading), with_key(after.loading));
         replace(&mut self.starved, with_key(before.starved), with_key(after.starved));
         replace(&mut self.stored, stored(before).map(|_| key), stored(after).map(|_| key));

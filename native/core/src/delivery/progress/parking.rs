@@ -75,7 +75,7 @@ impl KeyOrder {
     pub(super) fn dequeue_parked(&mut self, due: Due, parked: Parked) {
         if due.ns == OVERDUE_NS {
             self.queues.update(parked.key, |queue| {
-                queue.due.remove(&due.offset);
+                queue.remove_due(due.offset);
                 queue.delayed.remove(&(parked.since_ns, due.offset));
             });
         }

@@ -21,7 +21,7 @@ pub struct Policy {
     pub parks_dead: bool,
     /// Whether keys take turns.
     pub is_fair: bool,
-    /// With fair delivery, the maximum number of leases per key and partition; 0 means unlimited.
+    /// With fair delivery, the maximum number of leases per key; 0 means unlimited.
     pub in_flight_per_key_max: usize,
     /// With fair delivery, the average time between the deliveries of one key; 0 means unlimited.
     pub key_interval_ns: i64,

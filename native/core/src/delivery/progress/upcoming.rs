@@ -28,8 +28,9 @@ impl Progress {
             (capacity / queues.len().max(self.keys.queues.pending_count()).max(1)).clamp(1, DEPTH_MAX);
         let queued = queues.iter().flat_map(|queue| {
             let offsets = queue.due.iter().copied().chain(queue.held.iter().map(|held| held.offset));
+            let offsets = offsets.chain(queue.demoted.iter().map(|(_, offset)| *offset));
             let mut probes = offsets.clone().step_by(depth.div_ceil(2)).take(2);
-            let is_short = queue.due.len() + queue.held.len() <= depth.div_ceil(2);
+            let is_short = queue.due.len() + queue.held.len() + queue.demoted.len() <= depth.div_ceil(2);
             offsets.take(if is_short || probes.any(&is_missing) { depth } else { 0 })
         });
         let offsets = self.open.ready().iter().copied().chain(queued);

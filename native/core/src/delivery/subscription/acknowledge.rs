@@ -73,8 +73,10 @@ impl Subscription {
         if action != AckAction::Ack && progress.leases().has_other(offset, id.until_ms) {
             return Err(AckError::Stale);
         }
-        if accepts_late {
-            let keeps_lease = matches!(action, AckAction::Extend(_) | AckAction::Start(_));
+        let keeps_lease = matches!(action, AckAction::Extend(_) | AckAction::Start(_));
+        let restores = accepts_late && (!keeps_lease || self.has_room_to_restore(at, offset));
+        let progress = &mut self.sources[at as usize].progress;
+        if restores {
             progress.restore_lease(&self.policy, offset, attempt, keeps_lease, now_ns);
         }
         let kind = match action {
@@ -290,7 +292,7 @@ impl Subscription {
                     .into_iter()
                     .map(|timeout| (at, timeout)),
             );
-            is_ready |= source.burst.expire(now_ns);
+            is_ready |= source.burst.expire(now_ns) || over > 0 && self.key_limits.is_enabled();
             is_ready |= source.progress.release_due(&self.policy, now_ns);
             is_ready |=
                 has_unblocked(&source.progress) || source.progress.delays.needs_reload(&self.policy, now_ns);

@@ -27,8 +27,14 @@ impl Subscription {
         let hash = key.map_or(0, |key| xxh3_64(key).max(1));
         let mut state = progress.state_of(&self.policy, offset, hash, due_ns, now_ns);
         let token_ns = self.key_rates.next_token_ns(hash, now_ns);
-        if let Some(until_ns) = token_ns.filter(|_| matches!(state.name, "unread" | "turn" | "ready")) {
-            (state.name, state.until_ns) = ("key_rate", until_ns);
+        if matches!(state.name, "unread" | "turn" | "ready") {
+            if self.key_limits.override_of(hash).is_paused {
+                state.name = "key_paused";
+            } else if let Some(until_ns) = token_ns {
+                (state.name, state.until_ns) = ("key_rate", until_ns);
+            } else if self.key_limits.room(hash) <= 0 && progress.key_with_turn(offset).is_none() {
+                state.name = "key_limit";
+            }
         }
         let may_follow = key.is_some() && due_ns.is_none() && state.is_inferred;
         Some((state, progress.unreplayed(&self.policy, offset, hash).take_while(|_| may_follow).collect()))

@@ -115,7 +115,10 @@ impl Subscription {
     /// constraints of other leaders.
     #[must_use]
     pub fn is_self_contained(&self) -> bool {
-        self.fences.is_local && self.allows_suspects() && self.remote_slots().next().is_none()
+        self.fences.is_local
+            && self.allows_suspects()
+            && self.key_limits.is_local()
+            && self.remote_slots().next().is_none()
     }
 
     /// Fences the keyed records of grown topics again, because a delayed record may be leased without a lock.

@@ -164,6 +164,9 @@ impl Subscription {
         self.follow_features(log);
         self.refresh_locks();
         self.settle_replaced(log, at);
+        if self.key_limits.is_enabled() {
+            self.refresh_key_limits();
+        }
         let partitions_count = self.sources.len();
         let source = &mut self.sources[at as usize];
         if source.progress.is_invalid() {
@@ -195,6 +198,7 @@ impl Subscription {
             fence_from_ns,
             lock_before_ns,
             locks: &self.locks,
+            key_limits: &mut self.key_limits,
             key_rates: &mut self.key_rates,
             sequence: self.counts.delivered,
             is_dry_run: kind == ScanKind::DryRun,

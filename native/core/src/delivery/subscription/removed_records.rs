@@ -103,7 +103,7 @@ impl Subscription {
     }
 
     /// Like [`Subscription::settle_removed`], but also scans each partition up to its first
-    /// deliverable record. If that needs a page, [`Subscription::want`] requests it.
+    /// deliverable record, and further with limits per key. If that needs a page, [`Subscription::want`] requests it.
     pub fn reconcile(
         &mut self,
         log: &Log,
@@ -116,13 +116,20 @@ impl Subscription {
         let mut out = Vec::new();
         let mut pass = Pass::new(encoder, &DRY_RUN, now_ns, &mut out);
         for at in self.indexes(partitions) {
-            let source = &mut self.sources[at as usize];
+            let source = &self.sources[at as usize];
             let is_known =
                 source.is_counted(log) && !source.progress.delays.needs_reload(&self.policy, now_ns);
-            if is_known || log.topics().is_deleted(source.topic, source.topic_id) {
+            let needs_keys = self.has_unattributed(log, source, now_ns);
+            if is_known && !needs_keys || log.topics().is_deleted(source.topic, source.topic_id) {
                 continue;
             }
-            let (is_done, is_changed) = self.scan(log, at, &mut pass, ScanKind::DryRun);
+            let (mut is_done, mut is_changed) =
+                if is_known { (true, false) } else { self.scan(log, at, &mut pass, ScanKind::DryRun) };
+            if is_done && needs_keys {
+                let (is_scanned, has_found) = self.scan(log, at, &mut pass, ScanKind::LookAhead);
+                self.ready.push(at);
+                (is_done, is_changed) = (is_scanned, is_changed || has_found);
+            }
             result.more = !is_done;
             if is_changed {
                 self.ready.push(at);
@@ -138,11 +145,14 @@ impl Subscription {
 
     /// Returns `true` if restored delayed records in these partitions are about to be due. They count as
     /// delayed until a pull or [`Subscription::reconcile`] has read them again. Also returns `true` if retention
-    /// waits for such a scan.
+    /// or the count of due records waits for such a scan.
     #[must_use]
-    pub fn needs_reload(&self, partitions: Range<usize>, now_ns: i64) -> bool {
-        let mut all = self.indexes(partitions).map(|at| &self.sources[at as usize].progress);
-        all.any(|it| it.delays.needs_reload(&self.policy, now_ns) || it.delays_retention())
+    pub fn needs_reload(&self, log: &Log, partitions: Range<usize>, now_ns: i64) -> bool {
+        self.indexes(partitions).map(|at| &self.sources[at as usize]).any(|source| {
+            source.progress.delays.needs_reload(&self.policy, now_ns)
+                || source.progress.delays_retention()
+                || self.has_unattributed(log, source, now_ns)
+        })
     }
 
     fn indexes(&self, partitions: Range<usize>) -> Range<u32> {

@@ -18,6 +18,7 @@ use crate::batch::{self, RecordRef, original_idempotency_key};
 use crate::delay;
 use crate::delivery::ack_id::{AckId, AckKeys};
 use crate::delivery::due_index::Due;
+use crate::delivery::key_limits::KeyLimits;
 use crate::delivery::key_rates::KeyRates;
 use crate::delivery::outcomes::Job;
 use crate::delivery::progress::{LogUpdate, Offer, Policy, Progress};
@@ -84,6 +85,7 @@ pub(super) struct Scan<'a> {
     /// Delayed records that were appended before this time must lock their keys.
     pub lock_before_ns: i64,
     pub locks: &'a KeyLocks,
+    pub key_limits: &'a mut KeyLimits,
     pub key_rates: &'a mut KeyRates,
     /// Deliveries that the subscription has made so far.
     pub sequence: u64,

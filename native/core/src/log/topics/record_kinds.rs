@@ -78,6 +78,8 @@ record_kinds! {
     PROGRESS_PAGE = b'P', 27, Slot, WithTopic;
     /// A subscription's configuration.
     CONFIG = b's', 9, Broadcast, Explicit;
+    /// The limits of one key of a subscription.
+    KEY_OVERRIDE = b'O', 17, Slot, Explicit;
 
     /// A consumer group.
     GROUP = b'g', 9, Broadcast, Explicit;

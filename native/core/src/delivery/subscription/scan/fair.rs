@@ -56,19 +56,51 @@ impl Scan<'_> {
         true
     }
 
-    /// Returns the offset of the record whose turn is next, among the keys that are within their rate limit.
-    fn next_turn(&mut self) -> Option<u64> {
-        if self.key_rates.is_enabled() {
-            self.source.progress.throttle_turns(self.policy, self.key_rates, self.now_ns);
+    /// Brings the keys' lease counts up to date. Returns `false` if they are not known, so that the
+    /// partition must wait.
+    fn count_leases(&mut self) -> bool {
+        self.source.progress.keys.take_lease_changes(|key, change| self.key_limits.add_leases(key, change));
+        let is_current = self.key_limits.is_current();
+        if !is_current {
+            self.key_limits.skip(self.source.id());
         }
-        self.source.progress.next_turn(self.policy)
+        is_current
     }
 
-    /// Returns `true` if a ready record must wait for the turn or the rate limit of its key.
+    /// Returns the offset of the record whose turn is next, among the keys that are within their limits.
+    fn next_turn(&mut self) -> Option<u64> {
+        loop {
+            let (key, offset) = self.source.progress.turn(self.policy)?;
+            if !self.key_limits.applies() {
+                return Some(offset);
+            }
+            if !self.count_leases() {
+                return None;
+            }
+            if self.key_limits.room(key) <= 0 {
+                self.source.progress.keys.withhold(key);
+                self.key_limits.wait(key, self.source.id());
+            } else if !self.source.progress.throttle(self.key_rates, key, self.now_ns) {
+                return Some(offset);
+            }
+        }
+    }
+
+    /// Returns `true` if a ready record must wait for the turn or the limits of its key.
     pub(super) fn waits_for_key(&mut self, offset: u64) -> bool {
-        let progress = &mut self.source.progress;
-        !progress.has_turn(offset)
-            || self.key_rates.is_enabled() && progress.throttle_ready(self.key_rates, offset, self.now_ns)
+        let Some(key) = self.source.progress.key_with_turn(offset) else { return true };
+        if !self.key_limits.applies() {
+            return false;
+        }
+        if !self.count_leases() {
+            return true;
+        }
+        // The record already counts as a lease, but its key may have been paused or limited since.
+        if self.key_limits.room(key) < 0 {
+            self.source.progress.revoke_turn(offset);
+            return true;
+        }
+        self.source.progress.throttle(self.key_rates, key, self.now_ns)
     }
 
     /// Like [`Scan::deliver_available`], with fair delivery.
@@ -87,6 +119,9 @@ impl Scan<'_> {
                 break;
             }
             if !self.read_record(offset, |scan, found| {
+                if found.is_some_and(|(_, record)| scan.source.progress.demote(scan.policy, record)) {
+                    return true;
+                }
                 scan.source.progress.take_turn(scan.policy);
                 !scan.source.progress.is_dead(offset) && scan.deliver_found(offset, found)
             }) {
