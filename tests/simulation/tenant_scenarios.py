@@ -139,10 +139,26 @@ def override_makes_delivery_fair(nodes: SimulatedNodes, _: Path) -> None:
     queue.expect({"a": count}, "without an override")
 
 
+def deleted_topic_delays_no_key(nodes: SimulatedNodes, _: Path) -> None:
+    """Restored leases in a deleted topic, whose keys cannot be read, do not stop the other topic."""
+    queue = _Tenants(nodes, 3, order="none")
+    count = queue.publish("a")
+    queue.expect({"a": count}, "at first")
+    queue.call("DELETE", "/v1/topics/refunds")
+    queue.call("PATCH", _SUBSCRIPTION, {"max_in_flight_per_key": 1})
+    for key in "ab":
+        queue.call("POST", "/v1/topics/orders/messages", content="job", headers={"Sprawl-Key": key})
+    queue.expect({"a": count, "b": 1}, "after the edit")
+
+
 TENANT_SCENARIOS: Final = {
     "one_node_gives_a_key_one_allowance": partial(key_has_one_allowance, node_count=1),
     "four_nodes_give_a_key_one_allowance": partial(key_has_one_allowance, node_count=4),
 } | {
     scenario.__name__: scenario
-    for scenario in (concurrent_pulls_keep_key_limits, override_makes_delivery_fair)
+    for scenario in (
+        concurrent_pulls_keep_key_limits,
+        override_makes_delivery_fair,
+        deleted_topic_delays_no_key,
+    )
 }

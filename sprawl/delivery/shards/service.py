@@ -217,6 +217,7 @@ class LocalShards:
         live, response = await self._await_shard(address), Response()
         live.directive = address.directive or live.directive
         delivery, native = self._delivery, live.native
+        # False if an update was missed, or the owner has yet to count its restored leases.
         is_current = True
         if address.key_update:
             is_current = native.apply_key_update(_OWNER, address.key_update) is not False
@@ -228,7 +229,7 @@ class LocalShards:
                 directive = address.directive or Directive()
                 follow_directive(native, directive, self._now_ns, is_owner=is_own)
                 if address.key_update:
-                    native.suspend_keys(directive.suspends_keys)
+                    native.suspend_keys(directive.suspends_keys or not is_current)
                 await self._handle_pull(live, request, response)
                 response.withheld = report_withheld(native, directive.wanted_topics, self._now_ns())
             case Acknowledge():

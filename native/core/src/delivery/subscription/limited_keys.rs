@@ -91,8 +91,9 @@ impl Subscription {
             let (id, progress) = (source.id(), &mut source.progress);
             let is_resumed = if at as usize >= first {
                 progress.keys.count_leases(is_enabled, |key, count| limits.add_leases(key, count));
-                limits.unreplayed.extend(progress.leases().has_unreplayed().then_some(id));
-                progress.keys.resume_all()
+                let needs_replay = is_enabled && progress.leases().has_unreplayed();
+                limits.unreplayed.extend(needs_replay.then_some(id));
+                progress.keys.resume_all() || needs_replay
             } else {
                 changed.iter().fold(false, |is_resumed, key| is_resumed | progress.keys.resume(*key))
             };
@@ -122,6 +123,16 @@ impl Subscription {
             limits.unreplayed.retain(|other| *other != id);
         }
         self.resume_keys(Some(at));
+    }
+
+    /// Stops waiting for the restored leases of a partition that cannot be replayed, because it is deleted.
+    pub(super) fn skip_key_leases(&mut self, at: u32) {
+        if self.key_limits.is_enabled() {
+            self.refresh_key_limits();
+            let id = self.sources[at as usize].id();
+            self.key_limits.unreplayed.retain(|other| *other != id);
+            self.resume_keys(None);
+        }
     }
 
     /// Queues the partitions that can deliver again. The one that has `released` a lease goes last, so

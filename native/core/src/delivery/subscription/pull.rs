@@ -98,6 +98,7 @@ impl Subscription {
             if log.topics().is_deleted(source.topic, source.topic_id) {
                 // Undeleting the topic queues the partition again.
                 self.cancel_trial_in(at);
+                self.skip_key_leases(at);
                 continue;
             }
             self.settle_below_start(log, at);
