@@ -11,7 +11,7 @@ class SubscriptionCancellation(JsonRecord, frozen=True):
     """The result in one subscription: ``cancelled``, or too late as ``leased`` or ``settled``.
 
     Attributes:
-        stopping: The job is ``leased``. Its worker is told to stop, and it is not retried.
+        stopping: The job is ``leased``. Its worker is asked to stop, and it is not retried.
     """
 
     name: str
@@ -24,7 +24,7 @@ class Cancellation(Result, frozen=True):
 
     Attributes:
         cancelled: At least one subscription reads the message, and it was not too late for any.
-        stopping: A worker has the job, and is told to stop. Its handler may still finish.
+        stopping: A worker has the job, and is asked to stop. Its handler may still finish.
     """
 
     id: str

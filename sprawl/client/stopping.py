@@ -1,4 +1,4 @@
-"""The reasons for which a running job is told to stop."""
+"""The reasons for which a running job is asked to stop."""
 
 from typing import Literal
 
@@ -7,7 +7,7 @@ StopReason = Literal["cancelled", "shutdown", "timeout"]
 
 
 class JobStopped(BaseException):
-    """Ends a handler that was told to stop, without marking its job as done or as failed.
+    """Ends a handler that was asked to stop, without marking its job as done or as failed.
 
     Like ``asyncio.CancelledError``, it is not an ``Exception``, so ``except Exception`` lets it pass.
     """

@@ -277,7 +277,7 @@ class Worker:
                 self._overdue.popitem()[1]()
 
     def _release_stopped(self, source: Source, message: LeasedMessage) -> None:
-        """Return the job of a handler that was told to stop, without using an attempt."""
+        """Return the job of a handler that was asked to stop, without using an attempt."""
         lease, name = message.lease, source.subscription.name
         is_cancelled, was_settled = lease.stop_reason == "cancelled", lease.is_settled
         thread = None if self._threads is None else self._threads.thread_of(lease)

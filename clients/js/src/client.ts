@@ -58,7 +58,7 @@ export interface Effect {
 export interface Cancellation {
   id: string;
   cancelled: boolean;
-  /** Whether a worker has the job, and is told to stop. The job is not retried, but its handler may still finish. */
+  /** Whether a worker has the job, and is asked to stop. The job is not retried, but its handler may still finish. */
   stopping?: boolean;
   subscriptions: { name: string; result: "cancelled" | "leased" | "settled"; stopping?: boolean }[];
   dry_run?: boolean;

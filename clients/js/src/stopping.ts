@@ -1,9 +1,9 @@
-/** How a running job is told to stop. */
+/** How a running job is asked to stop. */
 
 /** The job was cancelled, its worker is shutting down, or the worker's `timeoutMs` has passed. */
 export type StopReason = "cancelled" | "shutdown" | "timeout";
 
-/** Ends a handler that was told to stop, without marking its job as done or as failed. */
+/** Ends a handler that was asked to stop, without marking its job as done or as failed. */
 export class JobStopped extends Error {
   override name = "JobStopped";
 }

@@ -94,7 +94,7 @@ class CancelRequest(Struct, forbid_unknown_fields=True):
 class SubscriptionCancellation(TypedDict):
     """The result in one subscription. `leased` and `settled` mean that it was too late to prevent a run.
 
-    With `stopping`, the consumer is told to stop, and the message is not delivered again.
+    With `stopping`, the consumer is asked to stop, and the message is not delivered again.
     With `uncertain`, the message is cancelled, but a consumer may have leased it before a failure.
     """
 
@@ -107,7 +107,7 @@ class SubscriptionCancellation(TypedDict):
 class Cancellation(WithEffects):
     """`cancelled` is true if the message has subscriptions and was cancelled in all of them.
 
-    `stopping` is true if a consumer has it in one of them, and is told to stop.
+    `stopping` is true if a consumer has it in one of them, and is asked to stop.
     """
 
     id: str

@@ -317,7 +317,6 @@ def cases(topic_id, message_id):
             [
                 subscriptions.PullMessages(QUEUE, WORKER, 1, 1_000),
                 subscriptions.SettleMessages(QUEUE, WORKER, subscriptions.AckCommand("ack", ["x"])),
-                SendHeartbeat(QUEUE, [("x", None)]),
                 subscriptions.ExplainDelivery(QUEUE, message_id),
             ],
             {
@@ -497,6 +496,7 @@ def test_every_operation_has_a_case_or_needs_an_admin():
     covered = {type(one) for case in CASES.values() for one in case.operations}
     # Only HTTP can send these, and the cases that change messages use their routes.
     covered |= {CancelMessage, PromoteMessage}
+    covered.add(SendHeartbeat)  # Only HTTP can send it, as "consume" does.
     covered.add(schedules.RunSchedule)  # Only HTTP can send it, as "run schedule" does.
     covered.add(ListLeaderMoves)  # `test_access_routes` checks the right of its endpoint.
     everything = dict.fromkeys(("publish", "read", "manage"), (">",))

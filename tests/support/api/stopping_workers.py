@@ -1,4 +1,4 @@
-"""A scenario in which the Python worker is told of a cancellation, for one node and for a cluster."""
+"""A scenario in which the Python worker learns of a cancellation, for one node and for a cluster."""
 
 import asyncio
 import time

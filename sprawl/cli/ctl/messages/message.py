@@ -131,7 +131,7 @@ async def cancel(
         return exits.OK
     if response.stopping:
         out.print_stderr(
-            f"sprawlctl: job {response.id} is running. Its worker is told to stop, and it will "
+            f"sprawlctl: job {response.id} is running. Its worker is asked to stop, and it will "
             "not be retried. Use --wait to see whether it finishes first."
         )
         return exits.FAILED
