@@ -125,6 +125,9 @@ PUBLIC_LIMITS = {
         lease_s_max retry_steps_max attempts_max reason_length_max redrive_ids_max
         push_subscriptions_max push_concurrency_max push_shared_connections_max
         push_in_flight_bytes_max push_response_s_max""",
+    "Job batches": """
+        job_batch_members_max job_batch_depth_max job_batch_final_bytes_max job_batch_topics_max
+        job_batch_id_bytes_max job_batch_kept_s job_batches_bytes_max job_batches_ended_bytes_max""",
     "Schedules and replies": """
         schedules_max schedules_per_credential_max schedule_payload_bytes_max reply_bytes_max
         reply_wait_s_max reply_store_bytes_max""",

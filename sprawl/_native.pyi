@@ -21,6 +21,9 @@ from sprawl.common.native_types import (
     DeliverySummary,
     Extent,
     IndexedPartition,
+    JobBatchDestination,
+    JobBatchSource,
+    JobBatchTopic,
     KafkaPartition,
     KafkaPendingSearch,
     LastBatch,
@@ -2898,6 +2901,9 @@ class PendingOutcomes:
     ) -> list[tuple[int, bytes]]:
         """Return the history records of the subscription ``name``, by partition of ``topic``."""
 
+    def member_reports(self, subscription_id: int) -> list[tuple[int, bytes]]:
+        """Return the encoded outcomes of the members of job batches, by their job batch's slot."""
+
     def replies(self) -> list[tuple[str, str, bytes]]:
         """Return the topic, the reply id and the reply of each request."""
 
@@ -3274,6 +3280,28 @@ class Subscription:
         """Return the settled offset ranges at or above ``first``, and where to continue, if needed.
 
         It visits about ``count_max`` unsettled messages per state. A remote partition has none.
+        """
+
+    def cancel_ranges(
+        self,
+        partition_id: tuple[int, int],
+        ranges: Sequence[tuple[int, int]],
+        first: int,
+        page: Page | None,
+        now_ns: int,
+    ) -> tuple[list[tuple[int, int]], int | None, ReadRequest | None, bool] | None:
+        """Take a step in cancelling the messages in ``ranges``, from the offset ``first`` on.
+
+        Returns those that it has settled, where to continue, the page that the next step needs, and
+        whether the limit of cancellations is reached. Returns None unless the partition is local.
+        """
+
+    def unreported_ranges(
+        self, partition_id: tuple[int, int], first: int
+    ) -> tuple[list[tuple[int, int]], int | None] | None:
+        """Like ``settled_ranges``, without the offsets whose outcomes a job batch will still get.
+
+        Returns None unless the partition is local.
         """
 
     def locate_unsettled(
@@ -3772,6 +3800,162 @@ class SegmentMerge:
         self, output: int, data: Sequence[bytes], yield_point: Callable[[], None] | None = None
     ) -> tuple[bytes, Slice]:
         """Return an output's manifest and file, given the bytes of its ``downloads``."""
+
+@final
+class JobBatchSubmission:
+    """A parsed job batch that is not stored yet. ``run`` is a random 64-bit number.
+
+    The constructor raises InvalidRequest or TooLarge.
+    """
+
+    def __new__(
+        cls, batch_id: str, run: int, author: str, body: bytes, now_ns: int
+    ) -> JobBatchSubmission: ...
+    @property
+    def run(self) -> int: ...
+    @property
+    def topics(self) -> list[str]:
+        """The topics of all members and final jobs."""
+
+    @property
+    def size_bytes(self) -> int:
+        """An estimate of its memory in the table."""
+
+    def sources(self) -> list[tuple[str, list[str]]]:
+        """Return the name of each subscription, and the topics that it must read."""
+
+    def set_subscription_ids(self, ids: Sequence[int]) -> None:
+        """Set the ids of the subscriptions, in the order of ``sources``."""
+
+    def assign_members(self, layouts: dict[str, JobBatchTopic]) -> list[JobBatchDestination]:
+        """Group the members by partition. Call it once. Raises InvalidRequest."""
+
+    def assign_final_jobs(self, layouts: dict[str, JobBatchTopic]) -> list[JobBatchDestination]:
+        """Like ``assign_members``, for the final jobs with the longest possible headers."""
+
+    def locate(self, location: str, is_final_job: bool) -> str:
+        """Convert an error's pointer into a transaction's messages to one into the submission."""
+
+@final
+class FinalJobs:
+    """The due final jobs of one submission."""
+
+    @property
+    def run(self) -> int: ...
+    @property
+    def topics(self) -> list[str]: ...
+    def assign(self, layouts: dict[str, JobBatchTopic]) -> list[JobBatchDestination]:
+        """Group the jobs by partition. Call it once. Raises InvalidRequest."""
+
+@final
+class JobBatchTable:
+    """The job batches of the slots that a node serves; see ``native/core/src/job_batches/table.rs``.
+
+    After a change, append the ``unwritten`` records and handle ``take_events``.
+    """
+
+    def __new__(cls) -> JobBatchTable: ...
+    @staticmethod
+    def slot_of(batch_id: str) -> int:
+        """Return the slot that stores a job batch, which may be a nested one."""
+
+    @staticmethod
+    def transaction_id_in_slot(prefix: str, slot: int) -> str:
+        """Return a transactional id with this prefix that the leader of ``slot`` coordinates."""
+
+    @staticmethod
+    def encode_purged(
+        header_values: Sequence[bytes], subscription_id: int
+    ) -> list[tuple[int, bytes]]:
+        """Encode the reports that purge the members with these headers, by their job batch's slot."""
+
+    def load(
+        self,
+        slot: int,
+        records: Sequence[tuple[bytes, bytes]],
+        is_committed: Callable[[str], bool],
+        now_ns: int,
+    ) -> list[bytes]:
+        """Load a slot's records, and return one key of each job batch that is invalid."""
+
+    def unload(self, slots: set[int]) -> None: ...
+    def unwritten(self) -> list[tuple[int, list[tuple[bytes, bytes | None]]]]:
+        """Return each slot that has changes, and the records to append to it in order."""
+
+    def mark_written(self, slot: int) -> None: ...
+    def take_events(self) -> list[tuple[str, bool, bool]]:
+        """Return the id of each changed submission, whether it has work, and whether it became held."""
+
+    def compare(
+        self, submission: JobBatchSubmission
+    ) -> Literal["none", "duplicate", "different", "cancelling"]:
+        """Compare a submission with the stored one that has its id."""
+
+    def submit(
+        self,
+        submission: JobBatchSubmission,
+        transaction: str | None,
+        base_offsets: Sequence[int],
+        now_ns: int,
+    ) -> None:
+        """Add a submission whose members a transaction has appended. It is hidden until that commits."""
+
+    def final_jobs(self, batch_id: str) -> FinalJobs | None: ...
+    def begin_final_jobs(
+        self, jobs: FinalJobs, transaction: str, base_offsets: Sequence[int], now_ns: int
+    ) -> bool:
+        """Record where a transaction has appended final jobs. Return False unless all are still due."""
+
+    def end_transaction(self, run: int, transaction: str, is_committed: bool, now_ns: int) -> None:
+        """Apply the outcome of a transaction, if the submission ``run`` waits for it."""
+
+    def apply_reports(self, reports: bytes, now_ns: int) -> bool:
+        """Apply encoded outcomes. Return False if one of them matches no member."""
+
+    @property
+    def is_watching(self) -> bool:
+        """Whether ``watched`` would return any source."""
+
+    def watched(self) -> list[tuple[JobBatchSource, str, str, int]]:
+        """Return each source that may have pending members, its two names, and their first offset."""
+
+    def pending_in(
+        self, source: JobBatchSource, ranges: Sequence[tuple[int, int]]
+    ) -> list[tuple[int, int]]:
+        """Return the parts of these offset ranges that have pending members."""
+
+    def set_states(
+        self, source: JobBatchSource, ranges: Sequence[tuple[int, int]], state: str, now_ns: int
+    ) -> None:
+        """Raise the state of the members at these offsets."""
+
+    def cancellations(
+        self, batch_id: str
+    ) -> list[tuple[JobBatchSource, str, list[tuple[int, int]]]]:
+        """Return the source, the topic and the offset ranges of a submission's members to cancel."""
+
+    def cancel(self, batch_id: str, now_ns: int) -> None: ...
+    def resume(self, batch_id: str, now_ns: int) -> None: ...
+    def delete(self, batch_id: str) -> bool:
+        """Delete a submission that has ended. Return False for any other job batch."""
+
+    def delete_expired(self, now_ns: int) -> int | None:
+        """Delete some expired submissions, and return when the next one expires."""
+
+    def set_error(self, batch_id: str, error: str | None) -> None: ...
+    def status(self, batch_id: str) -> bytes | None:
+        """Return the JSON of a ``JobBatchStatus``."""
+
+    def page(
+        self, prefix: str, after: str, state: str | None, limit: int
+    ) -> tuple[bytes, str | None]:
+        """Return a JSON array of submissions in id order, and the last id examined if more follow."""
+
+    def counts(self) -> tuple[int, int]:
+        """Count the open submissions, and the held ones among them."""
+
+    def open_bytes(self, author: str) -> tuple[int, int]:
+        """Return the memory of all open submissions, and of those of one author."""
 
 @final
 class JobIdIndex:

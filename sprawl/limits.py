@@ -438,6 +438,28 @@ SCHEDULE_PAYLOAD_BYTES_MAX: Final = 32 * KIB
 SCHEDULE_LATE_S_MAX: Final = 60
 # Shortest `dedup_window_s` of a schedule's topic.
 SCHEDULE_DEDUP_WINDOW_S_MIN: Final = 60
+# Members of a job batch, including those of its nested job batches.
+JOB_BATCH_MEMBERS_MAX: Final = 10_000
+# Levels of nested job batches, including the outermost.
+JOB_BATCH_DEPTH_MAX: Final = 32
+# Bytes of JSON in all final jobs of one submission.
+JOB_BATCH_FINAL_BYTES_MAX: Final = MIB
+# Topics of one submission, and separately its subscriptions.
+JOB_BATCH_TOPICS_MAX: Final = 100
+# Bytes of a job batch's id.
+JOB_BATCH_ID_BYTES_MAX: Final = 128
+# Failed members, and separately nested job batches, that a status lists.
+JOB_BATCH_LISTED_MAX: Final = 100
+# Time for which a job batch that has ended keeps its status and its id.
+JOB_BATCH_KEPT_S: Final = 86_400
+# Memory of a node's ended job batches, above which they are kept for only two minutes.
+JOB_BATCHES_ENDED_BYTES_MAX: Final = 64 * MIB
+# Memory of a node's open job batches, at about 1.4 KiB for a small one; more is 429.
+JOB_BATCHES_BYTES_MAX: Final = 256 * MIB
+# Interval at which a node looks for members that were removed or skipped without an outcome.
+JOB_BATCH_CHECK_INTERVAL_S: Final = 5
+# Time for which one request waits for a job batch to end.
+JOB_BATCH_WAIT_S_MAX: Final = 60
 # Subscriptions listed in one explanation of a message.
 EXPLAIN_SUBSCRIPTIONS_MAX: Final = 100
 # Time that an explanation may spend searching a dead-letter topic.

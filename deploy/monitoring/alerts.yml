@@ -186,6 +186,15 @@ groups:
           summary: "{{ $labels.subscription }} has had unhandled dead letters for an hour."
           description: Fix the cause and run sprawlctl dlq redrive, or discard them with sprawlctl dlq purge.
 
+      - alert: SprawlJobBatchHeld
+        expr: sum by (job) (sprawl_job_batches_held) > 0
+        for: 1h
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $value }} job batches wait for a dead or lost member."
+          description: Run sprawlctl batch ls --state held, and then redrive, resume or cancel.
+
       - alert: SprawlScheduleFailing
         expr: sum by (job) (sprawl_failing_schedules) > 0
         for: 5m

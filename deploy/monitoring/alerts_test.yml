@@ -219,6 +219,18 @@ tests:
           - {labels: '{alertname="SprawlDeadLettersUnhandled", subscription="work"}', value: 1}
       - {expr: ALERTS, eval_time: 80m, exp_samples: []}
 
+  - name: a job batch is held until it is resumed
+    interval: 1m
+    input_series:
+      - series: 'sprawl_job_batches_held{job="sprawl", instance="a"}'
+        values: 1x70 0x5
+    promql_expr_test:
+      - expr: sum without (alertstate, job, severity) (ALERTS{alertstate="firing"})
+        eval_time: 65m
+        exp_samples:
+          - {labels: '{alertname="SprawlJobBatchHeld"}', value: 1}
+      - {expr: ALERTS, eval_time: 74m, exp_samples: []}
+
   - name: a schedule cannot publish until it is written again
     interval: 1m
     input_series:

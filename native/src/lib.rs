@@ -18,6 +18,7 @@ mod dispatcher;
 mod engine;
 mod errors;
 mod index_summary;
+mod job_batches;
 mod job_id_index;
 mod journal;
 mod kafka;
@@ -65,6 +66,8 @@ mod _native {
     use super::connection::{Connection, Request, Split};
     #[pymodule_export]
     use super::engine::{JobIdReload, KeySearch};
+    #[pymodule_export]
+    use super::job_batches::{FinalJobs, JobBatchSubmission, JobBatchTable};
     #[pymodule_export]
     use super::journal::{CommitWriter, JournalFile};
     #[pymodule_export]

@@ -5,6 +5,7 @@ pub mod consumer_requests;
 mod dead_letters;
 mod heartbeats;
 mod inspect;
+mod job_batches;
 mod key_limits;
 pub mod outcomes;
 pub mod progress_records;

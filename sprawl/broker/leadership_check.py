@@ -17,6 +17,8 @@ _STATE_DEPENDENT_CODES: Final = frozenset(
         "group_not_empty",
         "group_not_found",
         "invalid_cursor",
+        "job_batch_conflict",
+        "job_batch_not_found",
         "message_not_found",
         "offset_not_found",
         "offset_out_of_range",

@@ -26,6 +26,8 @@ class LocalBroker(BrokerServices):
         self.dead_letters.start(self)
         self.consumers.start(self)
         self.producers.start(self)
+        self.job_batches.runner.start()
+        self.start_task("broker.job-batches", self.job_batches.maintain())
         self.admin.start(self)
         self.storage.start(self)
         self.monitoring.start(self)
@@ -35,6 +37,7 @@ class LocalBroker(BrokerServices):
         self.delivery.table.drain()
         self.dead_letters.redrives.stop()
         self.admin.schedule_publisher.stop()
+        self.job_batches.runner.wake_waiters()
 
     async def wait_drained(self) -> None:
         """Forward held replies, and wait until pushes have ended and their acks are durable."""
@@ -44,6 +47,7 @@ class LocalBroker(BrokerServices):
 
     def stop(self) -> None:
         """Cancel the background tasks and save the open leases."""
+        self.job_batches.runner.stop()
         self.producers.transactions.stop()
         self.storage.compactions.stop()
         self.outcomes.writer.stop()

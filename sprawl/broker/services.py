@@ -29,6 +29,7 @@ from sprawl.broker.interests.acknowledged import AcknowledgedRetention
 from sprawl.broker.interests.backfill import HoldBackfill
 from sprawl.broker.interests.delays import DelayHolds
 from sprawl.broker.interests.service import Interests
+from sprawl.broker.job_batches.service import JobBatches
 from sprawl.broker.late_acks import LateAcks
 from sprawl.broker.mirrors.history import MirrorHistory
 from sprawl.broker.mirrors.status import MirrorMonitor
@@ -132,6 +133,14 @@ class BrokerServices(ABC):
         self.storage: Final = StorageServices(self)
         self.admin: Final = AdminServices(self)
         self.producers: Final = ProducerServices(self, self.admin.topics, self.storage.interests)
+        self.job_batches: Final = JobBatches(
+            delivery.state,
+            self.operations,
+            transactions=self.producers.transactions,
+            topics=self.producers.atomic_publisher,
+            interests=self.storage.interests,
+            spawn=spawn,
+        )
         self.dead_letters: Final = DeadLetterServices(self, self.admin.topics)
         self.consumers: Final = ConsumerServices(
             self, delivery.push, self.storage.search, self.dead_letters.redrives
@@ -315,7 +324,9 @@ class DeadLetterServices:
             broker.operations,
             broker.spawn,
         )
-        self.redrives: Final = RedriveManager(delivery, engine, broker.disk_waits, router, spawn)
+        self.redrives: Final = RedriveManager(
+            delivery, engine, broker.disk_waits, router, broker.job_batches.reports, spawn
+        )
         self.depth: Final = DeadLetterDepth(engine, router, broker.partitions, self.redrives, spawn)
         self.writer: Final = DeadLetterWriter(engine, broker.disk_waits, router, broker.view, spawn)
         self.protection: DeadLetterProtection | None = None
@@ -382,6 +393,7 @@ class OutcomeServices:
         self.writer.add(self.history)
         if (protection := broker.dead_letters.protection) is not None:
             self.history.prepare_topic = protection.store_history_sources
+        self.writer.add(broker.job_batches.reports)
 
 
 class MonitoringServices:

@@ -16,6 +16,7 @@ A ``worker`` leases messages as ``_scheduler`` decides, and handles each in ``jo
 | Credentials | ``credentials``, ``token_source``, ``tls_errors``, ``tickets`` |
 | Single publishes | ``publisher``, ``publish``, ``publish_encoder`` |
 | Transactions and replies | ``transaction``, ``replies`` |
+| Job batches | ``job_batches`` |
 | Batched publishes | ``producer``, ``batch``, ``dispatcher``, ``partition_sender`` |
 | Routing | ``routing``, ``partitions``, ``leaders``, ``routing_hints`` |
 | Message fields | ``validation``, ``_values``, ``delay``, ``timestamps``, ``reserved_headers`` |
@@ -42,6 +43,7 @@ from typing import TYPE_CHECKING, Final
 if TYPE_CHECKING:
     from sprawl.client.backend import Delivery
     from sprawl.client.client import Client
+    from sprawl.client.job_batches import Job, JobBatch
     from sprawl.client.lease import LeasedMessage
     from sprawl.client.message import Message, Outgoing, Receipt
     from sprawl.client.producer import Producer
@@ -53,6 +55,8 @@ if TYPE_CHECKING:
 __all__ = [
     "Client",
     "Delivery",
+    "Job",
+    "JobBatch",
     "JobStopped",
     "LeasedMessage",
     "Message",
@@ -68,6 +72,8 @@ _MODULES: Final = {
     "Client": "sprawl.client.client",
     "Delivery": "sprawl.client.backend",
     "JobStopped": "sprawl.client.stopping",
+    "Job": "sprawl.client.job_batches",
+    "JobBatch": "sprawl.client.job_batches",
     "LeasedMessage": "sprawl.client.lease",
     "Message": "sprawl.client.message",
     "Outgoing": "sprawl.client.message",

@@ -29,6 +29,14 @@ from sprawl.client.durations import Seconds, WholeSeconds, to_seconds
 from sprawl.client.encryption import Encryption, is_publish_path
 from sprawl.client.explain import Explanation, explain_message
 from sprawl.client.final_failure import FailureHook, FinalFailures
+from sprawl.client.job_batches import (
+    Job,
+    JobBatch,
+    JobBatches,
+    JobBatchStatus,
+    OnFailure,
+    submit_batch,
+)
 from sprawl.client.job_runner import JobRunner
 from sprawl.client.job_status import JobQuery, JobStatus
 from sprawl.client.message import Outgoing, Receipt
@@ -360,6 +368,37 @@ class Client:
             A context manager. After the block, its ``receipts`` has one receipt per message.
         """
         return Transaction(self._publisher, self._tracing, idempotency_key)
+
+    async def submit_batch(
+        self,
+        batch_id: str,
+        *,
+        subscription: str,
+        jobs: Sequence[Job | JobBatch],
+        then: Job | None = None,
+        on_failure: OnFailure = "hold",
+    ) -> JobBatchStatus:
+        """Publish a job batch: all of ``jobs`` or none, and ``then`` once they have finished.
+
+        Args:
+            batch_id: Its name. Submitting the same job batch again has no effect.
+            subscription: The existing subscription that runs ``jobs``.
+            jobs: Its members. A ``JobBatch`` among them finishes when its own final job has.
+            then: The final job, which is published exactly once, with the counts as headers.
+            on_failure: Whether a dead or lost member will ``hold`` the final job, let the job batch
+                ``continue``, or ``cancel`` the other members.
+
+        Returns:
+            Its progress.
+
+        Raises:
+            Conflict: Another job batch has this id.
+            NotFound: The subscription does not exist.
+            InvalidRequest: A job is invalid, or the subscription does not read its topic.
+            TooLarge: It exceeds a limit, such as 10,000 members. Nothing was stored.
+        """
+        batch = JobBatch(jobs, then, subscription, on_failure)
+        return await submit_batch(self._publisher, self._tracing, batch_id, batch)
 
     def producer(
         self,
@@ -700,6 +739,10 @@ class Client:
         """
         return await issue_ticket(self._caller, topics, subscription, ttl_s)
 
+    def job_batches(self) -> JobBatches:
+        """Return the API that follows and cancels job batches."""
+        return JobBatches(self._caller)
+
     def schedules(self) -> Schedules:
         """Return the schedule administration API."""
         return Schedules(self._caller, self._encryption)
@@ -764,6 +807,10 @@ class Client:
         Raises:
             SprawlError: The request failed or the response is not JSON.
         """
+        if self._encryption is not None and path.startswith("/v1/job-batches/"):
+            raise InvalidRequest(
+                "put() does not encrypt jobs; use submit_batch()", code="invalid_parameter"
+            )
         return await self._caller.call_json("PUT", path, body, object)
 
     async def delete(self, path: str) -> None:

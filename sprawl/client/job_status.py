@@ -13,6 +13,7 @@ from sprawl.client.admin_requests import decode_result
 from sprawl.client.caller import Caller
 from sprawl.client.explain import Attempt
 from sprawl.client.http import Request
+from sprawl.client.job_batches import JobBatchStatus
 from sprawl.client.message import Receipt
 from sprawl.client.urls import path_segment
 from sprawl.errors import Conflict, HandlerFailed, InvalidRequest, NotAllowed, Timeout
@@ -40,11 +41,13 @@ class JobStatus(JsonRecord, frozen=True, kw_only=True):
         progress: The last value that the running handler has reported.
         history: The attempts that have ended, oldest first.
         result: The result as it is stored. ``Client.result`` decodes and decrypts it.
+        batch: For the id of a job batch, its progress. The other fields then describe its final job,
+            whose ``topic`` is None until it is published.
     """
 
     id: str
     publisher_id: str | None = None
-    topic: str
+    topic: str | None
     key: str | None = None
     published: str
     subscription: str | None = None
@@ -64,6 +67,7 @@ class JobStatus(JsonRecord, frozen=True, kw_only=True):
     progress_at: str | None = None
     history: list[Attempt] = []  # noqa: RUF012 - msgspec copies it
     result: dict[str, Any] | None = None
+    batch: JobBatchStatus | None = None
 
 
 class JobQuery:
@@ -110,10 +114,13 @@ class JobQuery:
 
 def _has_result(found: JobStatus) -> bool:
     """Return whether the job's result is known. Raise if it will never be."""
-    if found.final and found.state != "acknowledged":
+    is_held = found.batch is not None and found.batch.state == "held"
+    if is_held or (found.final and found.state != "acknowledged"):
         detail = f"job {found.id} is {found.state}: {found.error or found.reason}"
         members = {"id": found.id, "state": found.state, "error_message": found.error}
         raise HandlerFailed(detail, members=members)
+    if found.batch is not None and found.topic is None:
+        return found.final
     is_delivered = found.subscription is not None or found.state != "waiting"
     if is_delivered and not found.has_history:
         raise Conflict(

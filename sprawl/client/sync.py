@@ -19,6 +19,7 @@ from sprawl.client.credentials import DEFAULT_URL, FilePath, options_from_env
 from sprawl.client.durations import Seconds, WholeSeconds
 from sprawl.client.encryption import Encryption
 from sprawl.client.final_failure import FailureHook
+from sprawl.client.job_batches import Job, JobBatch
 from sprawl.client.message import Message, Outgoing, Receipt
 from sprawl.client.producer import OnFull
 from sprawl.client.producer import Producer as AsyncProducer
@@ -30,6 +31,7 @@ from sprawl.client.stopping import JobStopped
 from sprawl.client.subscription import Subscription as AsyncSubscription
 from sprawl.client.subscriptions import SubscriptionOptions
 from sprawl.client.sync_dead_letters import DeadLetters
+from sprawl.client.sync_job_batches import JobBatches
 from sprawl.client.sync_methods import blocking, blocking_iterator
 from sprawl.client.sync_producer import Delivery, Producer
 from sprawl.client.sync_publisher import BlockingPublisher
@@ -46,6 +48,9 @@ __all__ = [
     "Client",
     "Delivery",
     "Encryption",
+    "Job",
+    "JobBatch",
+    "JobBatches",
     "JobStopped",
     "LeasedMessage",
     "Message",
@@ -404,6 +409,10 @@ class Client:
         """Return the API that lists, redrives and purges a subscription's dead letters."""
         return DeadLetters(self._loop, self._client.dead_letters(subscription))
 
+    def job_batches(self) -> JobBatches:
+        """Return the API that follows and cancels job batches."""
+        return JobBatches(self._loop, self._client.job_batches())
+
     def schedules(self) -> Schedules:
         """Return the schedule administration API."""
         return Schedules(self._loop, self._client.schedules())
@@ -434,6 +443,7 @@ class Client:
     publish_batch = blocking(AsyncClient.publish_batch)
     status = blocking(AsyncClient.status)
     result = blocking(AsyncClient.result)
+    submit_batch = blocking(AsyncClient.submit_batch)
     explain = blocking(AsyncClient.explain)
     cancel = blocking(AsyncClient.cancel)
     promote = blocking(AsyncClient.promote)

@@ -81,7 +81,7 @@ class _TransactionBuffer:
         message = self._publisher.prepare(
             data, json, key, headers, content_type, ttl_s, delay_s, at, None, tombstone
         )
-        encoded = _encode_message(topic, partition, message)
+        encoded = encode_message(topic, partition, message)
         size = self._size + len(encoded) + 1
         if size > limits.BODY_BYTES_MAX or len(self._messages) >= limits.BATCH_RECORDS_MAX:
             raise TooLarge(
@@ -170,7 +170,7 @@ def _check_idempotency_key(key: str) -> None:
         )
 
 
-def _encode_message(topic: str, partition: int | None, message: Outgoing) -> bytes:
+def encode_message(topic: str, partition: int | None, message: Outgoing) -> bytes:
     """Validate a prepared message and encode it as an element of ``messages``."""
     headers_of(message.headers, message.content_type, message.ttl_s, None)
     fields: dict[str, object] = {

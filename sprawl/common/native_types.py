@@ -390,3 +390,13 @@ class UploadContext(NamedTuple):
     """Each is (topic id, partition, start, end). These offsets get no rows."""
     uses_xxh3: bool = False
     """Hash the files with XXH3-128 instead of SHA-256."""
+
+
+type JobBatchSource = tuple[int, tuple[int, int]]
+"""A subscription's id, and the topic id and number of a partition in which it has members."""
+
+type JobBatchTopic = tuple[int, int, str, int]
+"""A topic's id, partition count and partitioner, and the partition for its jobs without a key."""
+
+type JobBatchDestination = tuple[str, int, int, list[tuple[int, bytes]]]
+"""A topic's name and id, a partition, and the number and the JSON of each job for it."""

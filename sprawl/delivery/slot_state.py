@@ -10,6 +10,7 @@ from typing import Final, Protocol
 
 from sprawl._native import Engine
 from sprawl.delivery.groups.table import Groups
+from sprawl.delivery.job_batches import JobBatchStore
 from sprawl.delivery.reply_records import ReplyRecords
 from sprawl.delivery.schedules.table import ScheduleTable
 from sprawl.delivery.state.mirrors import MirrorRecords
@@ -55,6 +56,7 @@ class SlotState:
         self.users: Final = self._register(UserTable(records))
         self.mirrors: Final = self._register(MirrorRecords(records))
         self.transactions: Final = self._register(TransactionTable(records))
+        self.job_batches: Final = self._register(JobBatchStore(records, self.transactions, now_ns))
         self.subscriptions: Final = Subscriptions(
             engine, records, now_ns=now_ns, is_restart=is_restart
         )

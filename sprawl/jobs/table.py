@@ -53,6 +53,7 @@ JOBS: Final[Mapping[str, Job]] = {
     "broker.group-expiry": Job(RETRY, "deletes unused consumer groups and offsets"),
     "broker.group-lag": Job(RETRY, "measures the lag of consumer groups"),
     "broker.hold-backfill": Job(RETRY, "keeps limits from removing jobs of earlier releases"),
+    "broker.job-batches": Job(RETRY, "finds the lost members of job batches"),
     "broker.job-ids": Job(RETRY, "forgets the ids of settled jobs"),
     "broker.mirrors": Job(RETRY, "samples the state of mirror topics"),
     "broker.partitioner-warnings": Job(RETRY, "reports keys that Kafka producers misplace"),

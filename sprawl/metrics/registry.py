@@ -179,6 +179,8 @@ GAUGES: Final[Mapping[str, tuple[str, str]]] = {
     "subscription_backlog": ("unacknowledged messages across all subscriptions", ""),
     "subscription_in_flight": ("messages leased to consumers and awaiting an ack", ""),
     "subscriptions_near_loss": ("lagging subscriptions at risk of losing messages", ""),
+    "job_batches_open": ("job batches of this node that have not ended", ""),
+    "job_batches_held": ("job batches of this node that a dead or lost member holds", ""),
     "transactions_open": ("transactions in progress that this node coordinates", ""),
     "transaction_oldest_age_seconds": (
         "age of the oldest transaction in progress that this node coordinates",

@@ -24,6 +24,7 @@ HARMLESS_ROUTES = {
     "run_schedule",
     *("report_mirrors", "put_mirror_offsets", "fork_cloud_tier", "flush_cloud_tier"),
     *("forget_promotion", "update_copied_acls"),
+    *("submit_job_batch", "resume_job_batch"),
     # A consumer handles its own messages.
     *("pull", "ack", "nack", "extend", "term", "receive_reply"),
     # They change only when or where messages are delivered.
@@ -38,6 +39,7 @@ HARMLESS_COMMANDS = {
     "": "capacity completion diagnose doctor health help publish pull request slots sub subscribe test top whoami",
     "ai": "advice anomalies train",
     "backup": "create restore verify",
+    "batch": "ls resume show submit wait",
     "bench": "latency pub pubsub queue sub",
     "cluster": "decommission drain moves",
     "context": "ls save select show unselect",
@@ -109,6 +111,11 @@ class World(httpx.Client):
             self.put(path, json=body, headers=bearer(token)).raise_for_status()
         return token
 
+    def add_job_batch(self, count=5):
+        self.ok("PUT", "subscriptions/NAME", topics=[self.name])
+        jobs = [{"topic": self.name, "payload": "job"}] * count
+        self.ok("PUT", "job-batches/NAME", subscription=self.name, jobs=jobs)
+
     def add_dead_letters(self):
         self.add_queue()
         ids = [one["ack_id"] for one in self.ok("POST", "subscriptions/NAME:pull")["messages"]]
@@ -145,6 +152,7 @@ class World(httpx.Client):
             "subscriptions/NAME-new": ("config",),
             "consumer-groups/NAME": ("lag",),
             "schedules/NAME": ("topic",),
+            "job-batches/NAME": ("state",),
             "users/NAME": ("publish", "token_id"),
             "transactions/NAME": ("state",),
         }
@@ -196,6 +204,8 @@ CHANGES = {
         [("delete", "consumer_group", None), ("skip", "consumer_group", 5)],
     ),
     "delete_schedule": (World.add_schedule, None, STOPPED[:1]),
+    "cancel_job_batch": (World.add_job_batch, None, [("skip", "job_batch", 5)]),
+    "delete_job_batch": (lambda it: it.add_job_batch(0), None, [("delete", "job_batch", None)]),
     "revoke_user": (World.add_schedule, None, STOPPED),
     "edit_user": (World.add_schedule, {"publish": []}, STOPPED[:1]),
     "rotate_user": (World.add_schedule, {"overlap_s": 0}, [("stop", "user", None)]),
@@ -267,7 +277,11 @@ def test_a_dry_run_needs_the_rights_changes_nothing_and_predicts_the_effects(wor
         real = send(Prefer="return=representation") if 204 in endpoint.responses else send()
         assert (real.json()["effects"], real.json()["dry_run"]) == (dry.json()["effects"], False)
         warnings = real.headers.get_list("sprawl-warning", split_commas=True)
-        is_quiet = 204 in endpoint.responses or route in {"cancel_message", "purge_dead_letters"}
+        is_quiet = 204 in endpoint.responses or route in {
+            "cancel_message",
+            "cancel_job_batch",
+            "purge_dead_letters",
+        }
         assert warnings == ([] if is_quiet else texts(dry))
         assert world.state() != state
 

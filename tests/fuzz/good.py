@@ -16,7 +16,7 @@ from kio.index import load_request_schema
 from msgspec import structs
 
 from sprawl.broker.operation_table.job_history import ListHistoryOfKey
-from sprawl.broker.operations.requests import subscriptions
+from sprawl.broker.operations.requests import job_batches, subscriptions
 from sprawl.broker.operations.requests.groups import FindOffsetLookups
 from sprawl.broker.operations.requests.idempotency_keys import CheckCancelled
 from sprawl.broker.operations.requests.messages import FindAppendTimes, FindOffsets, PutReply
@@ -244,6 +244,12 @@ def _parts() -> dict[str, Mapping[str, bytes]]:
 def _operations() -> dict[str, Mapping[str, bytes]]:
     worker = subscriptions.WorkerIdentity(b"mailer", "10.0.0.9")
     requests = (
+        job_batches.SubmitJobBatch("doc", b'{"subscription":"work","jobs":[]}'),
+        job_batches.DescribeJobBatch("doc~part", 1.5),
+        job_batches.ListJobBatches([7], "doc", "", "held", 100),
+        job_batches.ReportMembers([(7, bytes([1, 0, 9, 5, 0]))]),
+        job_batches.FindUnreported(9, [job_batches.MemberPartition(1, 0, 7, 5)]),
+        job_batches.CancelMembers(9, job_batches.MemberPartition(1, 0, 7), [(5, 8)]),
         GetUsersVersion(),
         WatchUsers("node-b", UsersVersion(7, 3), [b""] * RANGES_COUNT, 10.0),
         WriteUsers([UserWrite(user_key("shop"), digest_of(b"old"), b"new")]),

@@ -8,6 +8,7 @@ from typing import Final, NamedTuple
 
 from sprawl.client.replies import ReplyAddress
 from sprawl.delivery.groups.table import Groups
+from sprawl.delivery.job_batches import JobBatchStore
 from sprawl.delivery.reply_records import ReplyRecords
 from sprawl.delivery.schedules.table import ScheduleTable
 from sprawl.delivery.state.mirrors import MirrorRecords
@@ -78,6 +79,15 @@ def _write_transaction(deployment: Deployment, name: str) -> IsKept:
     return lambda: commit() == receipts
 
 
+def _write_job_batch(deployment: Deployment, name: str) -> IsKept:
+    path, topic = f"/v1/job-batches/{name}", f"{name}.members"
+    deployment.call("PUT", f"/v1/subscriptions/{topic}", {"topics": [topic]})
+    deployment.call(
+        "PUT", path, {"subscription": topic, "jobs": [{"topic": topic, "payload": "m"}]}
+    )
+    return lambda: deployment.request("GET", path).is_success
+
+
 def _write_progress(deployment: Deployment, name: str) -> IsKept:
     path = f"/v1/subscriptions/{name}"
     deployment.call("PUT", path, {"topics": [name], "from": "earliest"})
@@ -110,6 +120,7 @@ CASES: Final = {
     MirrorRecords: Case(_write_copied_acl),
     TransactionTable: Case(_write_transaction),
     KeyOverrides: Case(_write_key_override),
+    JobBatchStore: Case(_write_job_batch),
     SubscriptionLoader: Case(_write_progress, lost_in=("topic-deletion",)),
 }
 

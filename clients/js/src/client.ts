@@ -4,6 +4,8 @@ import { checkEncryption, encryptAll } from "./encrypted-messages.js";
 import { EncryptingDispatcher } from "./encrypting-dispatcher.js";
 import type { Encryption } from "./encryption.js";
 import { checkRange, invalid, SprawlError } from "./errors.js";
+import { JobBatches, submitBatch } from "./job-batches.js";
+import type { JobBatch, JobBatchStatus } from "./job-batches.js";
 import { explainMessage, getStatus, waitForResult } from "./job-status.js";
 import type { Explanation, JobScope, JobStatus } from "./job-status.js";
 import { listKeys, NO_OVERRIDE, setKey } from "./key-overrides.js";
@@ -129,6 +131,19 @@ export class Client {
    */
   transaction(build: (transaction: Transaction) => unknown, options: TransactionOptions = {}): Promise<Receipt[]> {
     return runTransaction(this.#caller, build, options);
+  }
+
+  /**
+   * Publishes a job batch: all of its `jobs` or none, and `then` exactly once when they have finished.
+   * Submitting the same job batch again has no effect.
+   */
+  submitBatch(id: string, batch: JobBatch): Promise<JobBatchStatus> {
+    return submitBatch(this.#caller, id, batch);
+  }
+
+  /** Returns the API that follows and cancels job batches. */
+  jobBatches(): JobBatches {
+    return new JobBatches(this.#caller);
   }
 
   /** Creates a producer, which collects single messages into batches. */

@@ -5,6 +5,16 @@ export type { Cancellation, ClientOptions, Effect, Promotion } from "./client.js
 export { SprawlError } from "./errors.js";
 export type { Problem } from "./errors.js";
 export type { Job } from "./job.js";
+export type {
+  BatchJob,
+  JobBatch,
+  JobBatches,
+  JobBatchState,
+  JobBatchStatus,
+  JobBatchSummary,
+  MemberCounts,
+  NestedJobBatch,
+} from "./job-batches.js";
 export type { FailureHook } from "./final-failure.js";
 export type { Attempt, Delivery, Explanation, JobScope, JobStatus } from "./job-status.js";
 export type { JobFilter, JobInfo, JobState, WorkerInfo, WorkerList } from "./listings.js";

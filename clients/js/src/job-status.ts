@@ -2,6 +2,7 @@
 import { OUTAGE_MS_MAX, segment } from "./caller.js";
 import type { Caller } from "./caller.js";
 import { SprawlError } from "./errors.js";
+import type { JobBatchStatus } from "./job-batches.js";
 import type { Reply } from "./message.js";
 import type { Receipt } from "./publisher.js";
 import { decodeResult } from "./replies.js";
@@ -44,7 +45,8 @@ export interface JobStatus extends Delivery {
   id: string;
   /** The id that its publisher chose. */
   publisher_id: string | null;
-  topic: string;
+  /** Null for a job batch that has not published a final job. */
+  topic: string | null;
   key: string | null;
   published: string;
   /** Null if no subscription reads the topic, or the caller may not see it. */
@@ -58,6 +60,8 @@ export interface JobStatus extends Delivery {
   error: string | null;
   /** The result as it is stored. `Client.result` decodes and decrypts it. */
   result: unknown;
+  /** For the id of a job batch, its progress. The other fields then describe its final job. */
+  batch: JobBatchStatus | null;
 }
 
 /** A message's state in each subscription of its topic, and where it is stored. */
@@ -118,10 +122,11 @@ export async function waitForResult(
 /** Returns whether the job's result is known, and throws if it never will be. */
 function hasResult(found: JobStatus): boolean {
   const { id, state } = found;
-  if (found.final && state !== "acknowledged") {
+  if (found.batch?.state === "held" || (found.final && state !== "acknowledged")) {
     const detail = `job ${id} is ${state}: ${found.error ?? found.reason}`;
     throw new SprawlError({ code: "handler_failed", detail, id, state, error_message: found.error ?? undefined });
   }
+  if (found.batch && found.topic === null) return found.final;
   if (!found.has_history && (found.subscription !== null || state !== "waiting")) {
     const detail = `the subscription of job ${id} keeps no results; turn on its setting history`;
     throw new SprawlError({ code: "subscription_conflict", status: 409, detail });

@@ -8,6 +8,7 @@ import { randomHex } from "./message.js";
 const PUBLISH = /^POST \/v1\/(transactions|topics\/.+\/messages)$/;
 const LEGACY_PUBLISH = /^POST \/publish$/;
 const REPLY = /^PUT \/v1\/topics\/.+\/replies\//;
+const JOB_BATCH = /^PUT \/v1\/job-batches\//;
 const SCHEDULE = /^PUT \/v1\/schedules\//;
 const SCHEDULE_RUN = /^POST \/v1\/schedules\/[^/]+:run$/;
 const IDEMPOTENT = [
@@ -15,6 +16,7 @@ const IDEMPOTENT = [
   /^(GET|HEAD|OPTIONS|PUT|PATCH|DELETE) /,
   /^POST \/v1\/subscriptions\/[^/]+:(ack|nack|extend|term|pause|resume)$/,
   /^POST \/v1\/messages\/.+:(cancel|promote)$/,
+  /^POST \/v1\/job-batches\/.+:(cancel|resume)$/,
   /^POST \/v1\/(tickets|topics\/[^/]+\/replies:receive)$/,
 ];
 
@@ -30,8 +32,8 @@ export async function prepareCall(
   const text = JSON.stringify(body);
   body = text === undefined ? undefined : JSON.parse(text);
   if (encryption) {
-    if ([PUBLISH, LEGACY_PUBLISH, REPLY].some((pattern) => pattern.test(route))) {
-      throw invalid("call() does not encrypt messages; use publish(), transaction() or a worker");
+    if ([PUBLISH, LEGACY_PUBLISH, REPLY, JOB_BATCH].some((pattern) => pattern.test(route))) {
+      throw invalid("call() does not encrypt messages; use publish(), transaction(), submitBatch() or a worker");
     }
     if (SCHEDULE.test(route)) return { body: await encryptSchedule(encryption, body) };
   }

@@ -42,12 +42,7 @@ export async function runTransaction(
     encodeMessage(caller, fields, { topic: topics[index] }),
   );
   const body = `{"messages":[${encoded.join(",")}]}`;
-  // A node may close the connection on a larger body, which would leave the outcome unknown.
-  const { length } = new TextEncoder().encode(body);
-  if (length > BODY_BYTES_MAX) {
-    const detail = `transaction of ${length} bytes exceeds the limit of ${BODY_BYTES_MAX}`;
-    throw new SprawlError({ code: "too_large", detail });
-  }
+  checkBodySize(body, "transaction");
   const options = { headers: { "Idempotency-Key": idempotencyKey }, signal, isPublish: true };
   return caller.retry(async (url, leftMs, ageMs) => {
     const response = await caller.send<{ results?: Receipt[] }>(
@@ -58,6 +53,16 @@ export async function runTransaction(
     }
     return response.results.map((receipt) => ({ ...receipt, duplicate: !!receipt.duplicate }));
   }, options);
+}
+
+/** Throws if the body of a request is too large. */
+export function checkBodySize(body: string, what: string): void {
+  // A node may close the connection on a larger body, which would leave the outcome unknown.
+  const { length } = new TextEncoder().encode(body);
+  if (length > BODY_BYTES_MAX) {
+    const detail = `${what} of ${length} bytes exceeds the limit of ${BODY_BYTES_MAX}`;
+    throw new SprawlError({ code: "too_large", detail });
+  }
 }
 
 async function collect(build: (transaction: Transaction) => unknown) {

@@ -9,7 +9,7 @@
 //! 3. `disk`, `segment`, `backup`: the disk, cloud and backup formats.
 //! 4. `slot_table`, `route_cache`, `hashring`, `trie`: placement and routing.
 //! 5. `http`, `json`, `credit`, `edge`: client connections.
-//! 6. `delivery`: subscriptions.
+//! 6. `delivery`, `job_batches`: subscriptions, and sets of jobs that a final job follows.
 //! 7. `link`: peer connections.
 //!
 //! Terms used throughout:
@@ -39,6 +39,7 @@ pub mod hashring;
 pub mod http;
 pub mod ids;
 pub mod import;
+pub mod job_batches;
 pub mod json;
 mod leb128;
 pub mod limits;

@@ -217,6 +217,22 @@ pub const LEADER_PAUSE_NS: i64 = 30_000_000_000;
 pub const FORWARDED_BYTES_MAX: usize = 128 * 1024 * 1024;
 /// Forwarded requests in flight per connection. Further requests wait.
 pub const FORWARDED_REQUESTS_MAX: usize = 1_024;
+/// Members of a job batch, including those of its nested job batches.
+pub const JOB_BATCH_MEMBERS_MAX: usize = 10_000;
+/// Levels of nested job batches, including the outermost.
+pub const JOB_BATCH_DEPTH_MAX: usize = 32;
+/// Bytes of JSON in all final jobs of one submission.
+pub const JOB_BATCH_FINAL_BYTES_MAX: usize = 1024 * 1024;
+/// Topics of one submission, and separately its subscriptions.
+pub const JOB_BATCH_TOPICS_MAX: usize = 100;
+/// Bytes of a job batch's id.
+pub const JOB_BATCH_ID_BYTES_MAX: usize = 128;
+/// Failed members, and separately nested job batches, that a status lists.
+pub const JOB_BATCH_LISTED_MAX: usize = 100;
+/// Time for which a job batch that has ended keeps its status and its id.
+pub const JOB_BATCH_KEPT_S: i64 = 86_400;
+/// Memory of a node's ended job batches, above which they are kept for only two minutes.
+pub const JOB_BATCHES_ENDED_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// Bytes of one Kafka request.
 pub const KAFKA_REQUEST_BYTES_MAX: usize = 100 * 1024 * 1024;
 /// Topics plus partitions in one Kafka Produce or Fetch request.

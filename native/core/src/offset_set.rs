@@ -118,6 +118,14 @@ impl FromIterator<Range<u64>> for OffsetSet {
     }
 }
 
+/// Adds an offset to the last range if it continues that, and otherwise as a new one.
+pub(crate) fn push_offset(ranges: &mut Vec<Range<u64>>, offset: u64) {
+    match ranges.last_mut() {
+        Some(last) if last.end == offset => last.end += 1,
+        _ => ranges.push(offset..offset + 1),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -7,6 +7,7 @@ use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 use pyo3::types::PyBytes;
 use sprawl_core::delivery::outcomes::{self, Destination, history_batches};
+use sprawl_core::job_batches::report::Reports;
 use sprawl_core::log::name_hash;
 
 /// The outcomes of one step of a destination, and their size.
@@ -45,6 +46,10 @@ impl PendingOutcomes {
             (partition, PyBytes::new(py, &bytes))
         };
         batches.into_iter().map(encode).collect()
+    }
+
+    fn member_reports(&self, subscription_id: u64) -> Vec<(u16, Vec<u8>)> {
+        Reports::of_outcomes(&self.inner, subscription_id).finish()
     }
 
     fn replies<'py>(&self, py: Python<'py>) -> Vec<(String, String, Bound<'py, PyBytes>)> {

@@ -70,7 +70,7 @@ def group_by_partition(requests: Sequence[TransactionRequest], unkeyed: dict[str
             elif topic.topic_id in unkeyed:
                 partition = unkeyed[topic.topic_id]
             else:
-                partition = unkeyed[topic.topic_id] = _random_partition(topic)
+                partition = unkeyed[topic.topic_id] = random_partition(topic)
             number = numbers.setdefault((topic.topic_id, partition), len(numbers))
             if number == len(layout.batches):
                 topic_id = topic_id_parse(topic.topic_id)
@@ -102,7 +102,8 @@ def located(error: SprawlError, index: int, field: str = "") -> SprawlError:
     return error_for(error.code, error.detail, location, retry_after_s=error.retry_after_s)
 
 
-def _random_partition(topic: TopicDescription) -> int:
+def random_partition(topic: TopicDescription) -> int:
+    """Choose a partition for messages without a key, preferably one that has a leader."""
     available = [one for one in topic.partitions if one.leader is not None]
     return secrets.choice(available or topic.partitions).partition
 

@@ -5,8 +5,8 @@ does not abort a transaction that it would share with others.
 """
 
 import asyncio
-from collections.abc import Mapping, Sequence
-from contextlib import suppress
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
 from dataclasses import replace
 from typing import Final
 
@@ -88,6 +88,16 @@ class AtomicPublisher:
             self._group_commit.add(request)
         return request.result
 
+    @contextmanager
+    def reserving_memory(self, size_bytes: int) -> Iterator[None]:
+        """Count another request's body with the transactions in progress. Raises RateLimited."""
+        self._require_memory(size_bytes)
+        self._bytes_in_flight += size_bytes
+        try:
+            yield
+        finally:
+            self._release(size_bytes)
+
     def _require_memory(self, size_bytes: int) -> None:
         if self._bytes_in_flight + size_bytes > HTTP_TRANSACTION_BYTES_IN_FLIGHT_MAX:
             detail = (
@@ -141,10 +151,11 @@ class AtomicPublisher:
         if missing := [name for name in by_topic if name not in topics]:
             if (receipts := await self._find_receipts(request)) is not None:
                 return receipts
+            caller = Caller(request.principal, request.address)
             for name in missing:
                 with not_committed(), locate_errors(by_topic[name][0][0], "topic"):
                     rights.require_auto_create(request.principal, name)
-                    topics[name] = await self._create_topic(request, name, table_epoch)
+                    topics[name] = await self.create_topic(caller, name, table_epoch)
         request.set_topics(topics)
         check_partitions_count(request)
         return None
@@ -175,17 +186,18 @@ class AtomicPublisher:
         topic = self._topic_cache[name] = describe_topic(known, self._node_view.cluster)
         return topic
 
-    async def _create_topic(
-        self, request: TransactionRequest, name: str, table_epoch: int
+    async def create_topic(
+        self, publisher: Caller, name: str, table_epoch: int
     ) -> TopicDescription:
+        """Create a topic as a publish would. It was missing when the slot table had this epoch."""
         if not self._node_view.auto_create_topics:
             # A deposed leader may have reported the topic as missing.
             await confirm_slot_table(self._node_view, self._peers, table_epoch)
             detail = f"topic {name} does not exist and -autoCreateTopics is off; create it first"
             raise NotFound(detail, code="topic_not_found")
         # The publisher needs no manage right, but the audit record names it.
-        user = request.principal
-        caller = None if user is None else Caller(replace(user, admin=True), request.address)
+        user = publisher.principal
+        caller = None if user is None else Caller(replace(user, admin=True), publisher.address)
         with suppress(PreconditionFailed):
             return await self._router.run(PutTopic(name, {}, "create"), caller)
         return await self._router.run(DescribeTopic(name))

@@ -10,6 +10,7 @@ from sprawl.broker.dead_letters.redrive_ledger import Ledger
 from sprawl.broker.dead_letters.redrive_runner import JobRunner
 from sprawl.broker.dead_letters.redrive_store import RedriveStore
 from sprawl.broker.disk_waits import DiskWaits
+from sprawl.broker.job_batches.reports import MemberReports
 from sprawl.broker.operations.router import OperationRouter
 from sprawl.delivery.push.endpoint import Spawn
 from sprawl.delivery.state.redrive_topics import redrive_topics
@@ -27,8 +28,10 @@ class RedriveManager:
         engine: Engine,
         disk: DiskWaits,
         router: OperationRouter,
+        members: MemberReports,
         spawn: Spawn,
     ) -> None:
+        self._members: Final = members
         self._delivery: Final = delivery
         self._engine: Final = engine
         self._disk_waits: Final = disk
@@ -60,7 +63,7 @@ class RedriveManager:
                 self._router,
                 charged_topics=self.charged_topics,
             )
-            runner = JobRunner(live, store, self._router, self._delivery.now_ns)
+            runner = JobRunner(live, store, self._router, self._delivery.now_ns, self._members)
             self._runners[live] = runner, self._spawn("delivery.redrive", self._run(live, runner))
         return self._runners[live][0]
 

@@ -22,6 +22,7 @@ from sprawl.broker.dead_letters.redrive_ledger import (
     TopicScan,
 )
 from sprawl.broker.dead_letters.redrive_store import RedriveStore
+from sprawl.broker.job_batches.reports import MEMBER_HEADER, MemberReports
 from sprawl.broker.messages.read import PartitionPage, read_partition
 from sprawl.broker.operations.requests.topics import PurgeTopic
 from sprawl.broker.operations.router import OperationRouter
@@ -53,7 +54,9 @@ class JobRunner:
         store: RedriveStore,
         router: OperationRouter,
         now_ns: Callable[[], int],
+        members: MemberReports,
     ) -> None:
+        self._members: Final = members
         self._live: Final = live
         self._store: Final = store
         self._router: Final = router
@@ -201,12 +204,15 @@ class JobRunner:
         page = await read_partition(self._router, scan.topic, span.partition, span.next)
         if page.topic_id != scan.topic_id:
             raise Conflict(f"dead-letter topic {scan.topic} was deleted and recreated")
+        purged_members: list[bytes] = []
         try:
-            self._handle_page(job, span, marks, page)
+            self._handle_page(job, span, marks, page, purged_members)
         finally:
-            # If the sync fails, only the log knows which copies exist.
+            # If the sync fails, only the log knows which copies exist. If the report fails, the
+            # job purges those dead letters again.
             self._ledger = None
             await self._store.sync()
+            await self._members.report_purged(self._live.number, purged_members)
             self._ledger = ledger
         if ledger.ranges_count > _UNPACKED_RANGES_MAX:
             marks.pack(position, span.next)
@@ -218,8 +224,14 @@ class JobRunner:
         return max(0, (job.messages - messages) / (job.spec.rate or math.inf) - spent_s)
 
     def _handle_page(
-        self, job: Job, span: ScanRange, marks: HandledOffsets, page: PartitionPage
+        self,
+        job: Job,
+        span: ScanRange,
+        marks: HandledOffsets,
+        page: PartitionPage,
+        purged_members: list[bytes],
     ) -> None:
+        """Redrive or purge a page's dead letters. ``purged_members`` gets their job batch headers."""
         action, stop_at = job.spec.action, job.messages + self._step_message_limit(job)
         for message in page.messages:
             if message.offset >= span.end:
@@ -237,6 +249,11 @@ class JobRunner:
                 else:
                     if needs_copy:
                         self._store.copy(message, page.encoded_headers.get(message.offset))
+                    elif is_own:
+                        headers = message.raw_headers
+                        purged_members += (
+                            value for name, value in headers if name == MEMBER_HEADER
+                        )
                     job.messages += is_own
                     marks.add(action, span.next, message.offset + 1)
             span.next = message.offset + 1

@@ -19,6 +19,7 @@ Resource = Literal[
     "webhook",
     "consumer_group",
     "schedule",
+    "job_batch",
     "transaction",
     "user",
     "node",

@@ -51,6 +51,8 @@ class OutcomeWriter:
         self._spawn: Final = spawn
         self._destinations: Final[dict[str, Destination]] = {}
         self._tasks: Final[dict[tuple[LiveSubscription, str], asyncio.Task[None]]] = {}
+        # The tasks that were woken since they last took outcomes.
+        self._woken: Final[set[tuple[LiveSubscription, str]]] = set()
         self._is_stopped = False
 
     def add(self, destination: Destination) -> None:
@@ -64,7 +66,9 @@ class OutcomeWriter:
         if live.native.dead(1):
             self._dead_letters.wake(live)
         for name in live.native.waiting_destinations():
-            if (live, name) not in self._tasks:
+            if (live, name) in self._tasks:
+                self._woken.add((live, name))
+            else:
                 self._tasks[live, name] = self._spawn("broker.outcomes", self._run(live, name))
 
     def dead_letter_attempt(self, live: LiveSubscription) -> asyncio.Future[None] | None:
@@ -101,10 +105,12 @@ class OutcomeWriter:
                     pauses = backoff(*_RETRY_S)
         finally:
             del self._tasks[live, name]
+            self._woken.discard((live, name))
 
     async def _store(self, live: LiveSubscription, name: str) -> bool:
         """Store one batch of outcomes. Return whether the next one should follow at once."""
         native = live.native
+        self._woken.discard((live, name))
         if not (pending := native.pending_outcomes(name)):
             return False
         # Any publisher can set the header that selects a destination.
@@ -115,7 +121,8 @@ class OutcomeWriter:
             await destination.store(live, pending)
         native.remove_outcomes(pending)
         live.mark_busy()
-        return pending.is_full or (destination is not None and not destination.awaits_commit)
+        is_prompt = destination is not None and not destination.awaits_commit
+        return pending.is_full or is_prompt or (live, name) in self._woken
 
     async def _resolve(self, live: LiveSubscription) -> bool:
         """Read the messages of some outcomes. Return whether there were any."""

@@ -10,6 +10,7 @@ import { Capacity } from "./views/capacity.js";
 import { Explain } from "./views/explain.js";
 import { Group } from "./views/group.js";
 import { Groups } from "./views/groups.js";
+import { JobBatchPage, JobBatches } from "./views/job-batches.js";
 import { Login } from "./views/login.js";
 import { Overview } from "./views/overview.js";
 import { SchedulePage, Schedules } from "./views/schedules.js";
@@ -28,6 +29,7 @@ function viewFor({ section, name, query }) {
   if (!section) return Overview;
   if (section === "topics") return name ? Topic : query.deleted ? DeletedTopics : Topics;
   if (section === "subscriptions") return name ? Subscription : Subscriptions;
+  if (section === "batches") return name ? JobBatchPage : JobBatches;
   if (section === "schedules") return name ? SchedulePage : Schedules;
   if (section === "groups") return name ? Group : Groups;
   if (section === "users") return name ? UserPage : Users;

@@ -67,6 +67,7 @@ class Context:
         }
         gauges["transactions_open"] = transactions.open_count
         gauges["transaction_oldest_age_seconds"] = transactions.oldest_age_ms // 1000
+        gauges |= broker.job_batches.gauges()
         gauges |= broker.producers.transactions.keys.gauges()
         stages = {**ports.stages, "publish": broker.engine.activity.publish_latency()}
         if broker.tiers.disk is not None:

@@ -4,6 +4,7 @@ from typing import Any
 
 from sprawl.edge.schemas.explain import DeliveryFields
 from sprawl.edge.schemas.fields import Time
+from sprawl.edge.schemas.job_batches import JobBatchDetails
 
 
 class JobStatus(DeliveryFields):
@@ -12,11 +13,13 @@ class JobStatus(DeliveryFields):
     `final` means that the job will not run again without a redrive or a seek. `result` has one of
     `json`, `base64`, `encrypted` and `error`. A `redacted` status lacks the result, errors, workers and
     progress, because the caller neither consumes the subscription nor has shown that it is the publisher.
+
+    For the id of a job batch, `batch` has its progress, and the other fields describe its final job.
     """
 
     id: str
     publisher_id: str | None
-    topic: str
+    topic: str | None
     key: str | None
     published: Time
     subscription: str | None
@@ -25,3 +28,4 @@ class JobStatus(DeliveryFields):
     redacted: bool
     error: str | None
     result: Any
+    batch: JobBatchDetails | None

@@ -20,6 +20,7 @@ from sprawl.broker.operation_table.job_lookup import (
     search_scope,
     subscription_not_found,
 )
+from sprawl.broker.operations.requests.job_batches import DescribeJobBatch, JobBatchStatus
 from sprawl.broker.operations.requests.subscriptions import DeliveryStatus
 from sprawl.broker.subscriptions.access import may_read_history, visible_status
 from sprawl.broker.topics.subscribers import subscribers_of
@@ -29,8 +30,9 @@ from sprawl.edge.request.formats import json_response, progress_fields, rfc3339,
 from sprawl.edge.request.query import integer
 from sprawl.edge.schemas.job_status import JobStatus
 from sprawl.edge.transport.history_watch import HistoryWatch
+from sprawl.edge.v1 import job_batch_ids, job_batches
 from sprawl.edge.v1.job_attempts import describe_attempts
-from sprawl.errors import Conflict, Expired, NotFound
+from sprawl.errors import Conflict, Expired, NotAllowed, NotFound
 from sprawl.limits import EXPLAIN_SUBSCRIPTIONS_MAX, JOB_WAIT_S_MAX
 from sprawl.security import rights
 
@@ -53,12 +55,35 @@ async def status(call: Call) -> Response:
     it = call.execution()
     target = MessageTarget(call.path["id"], call.query.get("topic"), call.query.get("subscription"))
     wait_s = integer(call.query, "wait_s", 0, 0, JOB_WAIT_S_MAX)
+    if (batch := await job_batch_ids.find_job_batch(call, target)) is not None:
+        return json_response(await _status_of_job_batch(call, batch, wait_s))
     job = await resolve_job(it, target.id, search_scope(it, target, is_status=True))
     is_owner = await _is_own_job(call, job)
     delivery = await _select_delivery(call, job, target.subscription)
     if wait_s:
         job, delivery = await _wait_for_end(call, job, delivery, wait_s)
     return json_response(await _describe(call, job, delivery, is_owner=is_owner))
+
+
+async def _status_of_job_batch(call: Call, batch: JobBatchStatus, wait_s: int) -> JobStatus:
+    """Describe a job batch as its final job, or until there is one as a job that waits."""
+    it, was_running = call.execution(), batch.ended_ns is None
+    if wait_s and was_running:
+        batch = await call.broker.job_batches.run(DescribeJobBatch(batch.id, wait_s), call.caller)
+    if batch.final_job_id is None:
+        return job_batch_ids.as_job_status(batch)
+    target = MessageTarget(batch.final_job_id, None, None)
+    try:
+        job = await resolve_job(it, target.id, search_scope(it, target, is_status=True))
+    except Expired, NotAllowed, NotFound:
+        return job_batch_ids.as_job_status(batch)
+    delivery = await _select_delivery(call, job, None)
+    if wait_s and not was_running:
+        job, delivery = await _wait_for_end(call, job, delivery, wait_s)
+    is_owner = call.principal is None or call.principal.admin or call.principal.name == batch.author
+    document = await _describe(call, job, delivery, is_owner=is_owner)
+    document["batch"] = job_batches.describe(batch)
+    return document
 
 
 async def _is_own_job(call: Call, job: Job) -> bool:
@@ -185,4 +210,5 @@ async def _describe(call: Call, job: Job, delivery: _Delivery, *, is_owner: bool
         **progress_fields(found.progress if has_details else None),
         "history": describe_attempts((entry for _, entry in history), has_details=has_details),
         "result": orjson.Fragment(result) if result else None,
+        "batch": None,
     }

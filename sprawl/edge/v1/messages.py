@@ -54,6 +54,7 @@ from sprawl.edge.schemas.explain import (
     Promotion,
     SubscriptionCancellation,
 )
+from sprawl.edge.v1 import job_batch_ids, job_batches
 from sprawl.edge.v1.job_attempts import describe_attempts
 from sprawl.errors import Expired, NotFound, SprawlError
 from sprawl.limits import EXPLAIN_SUBSCRIPTIONS_MAX
@@ -211,6 +212,12 @@ async def explain_delivery(call: Call) -> Response:
 async def cancel(call: Call) -> Response:
     """Cancel a message in all of its subscriptions or in one, and report where it was too late."""
     target = _target(call, decode(call.body, CancelRequest))
+    if (batch := await job_batch_ids.find_job_batch(call, target)) is not None:
+        batch, effects = await job_batches.cancel_job_batch(call, batch.id)
+        if batch.final_job_id is None:
+            cancellation = job_batch_ids.as_cancellation(batch)
+            return effects_response(call, effects, cancellation, requested=effects)
+        target = MessageTarget(batch.final_job_id, None, None)
     message_id, results, effects = await call.run(CancelMessage(target, is_dry_run(call)))
     document = describe_cancellation(message_id, results)
     return effects_response(call, effects, document, requested=cancel_effects(results))

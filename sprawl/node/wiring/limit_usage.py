@@ -102,6 +102,11 @@ def register_limits(
         lambda: (broker.consumers.push.gauges()["push_endpoints"], ""),
         "Delete unused webhooks, or add nodes.",
     )
+    register(
+        "job_batches_bytes_max",
+        lambda: (broker.slot_state.job_batches.table.open_bytes("")[0], ""),
+        "Resume or cancel the held job batches, or add nodes.",
+    )
     schedules = broker.slot_state.schedules
     register("schedules_max", schedules.usage, "Delete unused schedules, or add nodes.")
     register(

@@ -3,6 +3,7 @@
 Each request goes to every node of a cluster, so that some forward it.
 """
 
+import json
 import time
 from base64 import b64encode
 from contextlib import ExitStack, closing
@@ -29,6 +30,7 @@ from sprawl.broker.operation_table.row import Execution
 from sprawl.broker.operation_table.rows import BY_AUDIT_NAME, OPERATIONS
 from sprawl.broker.operations.requests import (
     groups,
+    job_batches,
     messages,
     monitoring,
     schedules,
@@ -188,6 +190,10 @@ def cases(topic_id, message_id):
     spare, put_spare = "t.spare", ("admin", "PUT", "/v1/topics/t.spare", {})
     put_queue = ("creator", "PUT", f"{queue}?replace=true", QUEUE_FIELDS)
     put_schedule = ("creator", "PUT", schedule, SCHEDULE)
+    # It stays completed, whatever the other cases do to its subscription.
+    job_batch, no_jobs = "/v1/job-batches/doc", {"subscription": QUEUE, "jobs": []}
+    put_job_batch = ("creator", "PUT", job_batch, no_jobs)
+    with_final_job = no_jobs | {"then": {"topic": TOPIC, "payload": "x", "delay_s": 3_600}}
     put_group = ("admin", "PUT", f"/consumer-groups/{GROUP}", {"topic": TOPIC})
     stored = read_config(QUEUE, QUEUE_FIELDS).document()
     ttl, timeout = {"ttl_s": 86_400}, {"name": "consumer.session.timeout.ms", "value": "50000"}
@@ -372,11 +378,13 @@ def cases(topic_id, message_id):
             [
                 groups.ListGroups(0, "", "", 1),
                 schedules.ListSchedules([0], "", "", 1),
+                job_batches.ListJobBatches([0], "", "", None, 1),
+                job_batches.FindJobBatch("doc"),
                 monitoring.ListDiagnoses(0, ""),
             ],
             {
                 name: http("GET", f"/v1/{name}")
-                for name in ("consumer-groups", "schedules", "diagnoses")
+                for name in ("consumer-groups", "schedules", "job-batches", "diagnoses")
             },
             " ".join(PRINCIPALS),
         ),
@@ -408,7 +416,34 @@ def cases(topic_id, message_id):
             "creator",
             [put_schedule],
         ),
-    }, [put_spare, put_queue, put_schedule, put_group]
+        "submit job batch": Case(
+            [job_batches.SubmitJobBatch("new", json.dumps(with_final_job).encode())],
+            {"http": http("PUT", "/v1/job-batches/new", with_final_job)},
+            "producer acl-topic-write",
+            [
+                ("admin", "GET", "/v1/job-batches/new?wait_s=30"),
+                ("admin", "DELETE", "/v1/job-batches/new"),
+            ],
+        ),
+        "show job batch": Case(
+            [job_batches.DescribeJobBatch("doc")], {"http": http("GET", job_batch)}, "creator owner"
+        ),
+        **{
+            f"{verb} job batch": Case(
+                [request], {"http": http("POST", f"{job_batch}:{verb}")}, "creator owner"
+            )
+            for verb, request in {
+                "cancel": job_batches.CancelJobBatch("doc"),
+                "resume": job_batches.ResumeJobBatch("doc"),
+            }.items()
+        },
+        "delete job batch": Case(
+            [job_batches.DeleteJobBatch("doc")],
+            {"http": http("DELETE", job_batch)},
+            "creator owner",
+            [put_job_batch],
+        ),
+    }, [put_spare, put_queue, put_schedule, put_group, put_job_batch]
 
 
 CASES, _ = cases("", "")

@@ -17,6 +17,7 @@ mod crash_isolation;
 mod heartbeats;
 mod in_flight;
 mod inspect;
+mod job_batch_members;
 mod key_locks;
 mod lag;
 mod limited_keys;
@@ -42,6 +43,7 @@ mod unlocated;
 
 pub use super::shard_scope::PartitionId;
 pub use heartbeats::JobStatus;
+pub use job_batch_members::CancelStep;
 pub use lag::Lag;
 pub use listing::{ListRequest, ListStep, ListedRecord};
 pub use page_reader::Read;

@@ -1,5 +1,6 @@
 //! Parses the body of `POST /v1/transactions`: a JSON batch whose messages name their own topics.
 
+use std::borrow::Cow;
 use std::fmt;
 
 use serde::de::{Deserializer as _, MapAccess, Visitor};
@@ -49,15 +50,11 @@ impl Message {
     pub fn parse(index: usize, text: &str) -> Result<Self, Problem> {
         let at = |problem: Problem, field: &str| problem.at(format!("/messages/{index}/{field}"));
         let invalid = |field: &str, detail: String| at(Problem::new(Code::InvalidMember, detail), field);
-        let malformed = |error: serde_json::Error| {
-            Problem::new(Code::BadJson, format!("malformed JSON: {error}")).at(format!("/messages/{index}"))
-        };
+        let malformed = |error| malformed(index, &error);
         let mut own = [None, None, None];
         let mut item_text = Vec::with_capacity(text.len());
         item_text.push(b'{');
-        for (Name(name), value) in
-            serde_json::Deserializer::from_str(text).deserialize_map(Fields).map_err(malformed)?
-        {
+        for (name, value) in object_fields(text).map_err(malformed)? {
             if let Some(number) = OWN_FIELDS.iter().position(|field| *field == name) {
                 let value: Scalar<'_> = serde_json::from_str(value.get()).map_err(malformed)?;
                 if own[number].replace(value).is_some() {
@@ -121,6 +118,47 @@ impl Message {
             ignores_tracing,
         )
     }
+}
+
+/// Returns the name and the raw value of an object's fields, up to a count that no valid object reaches.
+pub(crate) fn object_fields(text: &str) -> serde_json::Result<Vec<(Cow<'_, str>, &RawValue)>> {
+    let mut deserializer = serde_json::Deserializer::from_str(text);
+    let fields = deserializer.deserialize_map(Fields)?;
+    deserializer.end()?;
+    Ok(fields.into_iter().map(|(Name(name), value)| (name, value)).collect())
+}
+
+/// Returns the JSON of message `index` with more headers. It leaves invalid fields for [`Message`] to reject.
+pub(crate) fn with_headers(index: usize, text: &str, added: &[(String, String)]) -> Result<String, Problem> {
+    let (mut out, mut own_headers) = (Vec::with_capacity(text.len() + 96), None);
+    out.push(b'{');
+    for (name, value) in object_fields(text).map_err(|error| malformed(index, &error))? {
+        let value = value.get();
+        if name == "headers" && own_headers.is_none() && (value == "null" || value.starts_with('{')) {
+            own_headers = Some(value.strip_prefix('{').unwrap_or("}").trim_start());
+        } else {
+            write_string(&mut out, &name);
+            out.push(b':');
+            out.extend_from_slice(value.as_bytes());
+            out.push(b',');
+        }
+    }
+    out.extend_from_slice(b"\"headers\":{");
+    for (name, value) in added {
+        write_string(&mut out, name);
+        out.push(b':');
+        write_string(&mut out, value);
+        out.push(b',');
+    }
+    let rest = own_headers.unwrap_or("}");
+    out.pop_if(|last| *last == b',' && rest == "}");
+    out.extend_from_slice(rest.as_bytes());
+    out.push(b'}');
+    Ok(String::from_utf8(out).expect("the pieces are UTF-8"))
+}
+
+fn malformed(index: usize, error: &serde_json::Error) -> Problem {
+    Problem::new(Code::BadJson, format!("malformed JSON: {error}")).at(format!("/messages/{index}"))
 }
 
 fn parse_topic(value: Scalar<'_>) -> Result<String, Problem> {

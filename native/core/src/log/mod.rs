@@ -126,7 +126,7 @@ pub use topics::mirror::Mirror;
 pub use topics::new_record::{Expect, NewRecord, Options};
 pub use topics::quota_table::Footprint;
 pub use topics::record::TopicRecord;
-pub use topics::record_kinds::{LEASES, PROGRESS, PROGRESS_PAGE, RECORD_KINDS, SHARD_PROGRESS};
+pub use topics::record_kinds::{JOB_BATCH, LEASES, PROGRESS, PROGRESS_PAGE, RECORD_KINDS, SHARD_PROGRESS};
 pub use topics::tagged::{TaggedSettings, TaggedValue};
 pub use topics::ttl_history::{expiry_ns, given_ttl_s};
 pub use topics::{Creation, PartitionHandles, Topic, Topics, name_hash};

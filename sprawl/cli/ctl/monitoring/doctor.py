@@ -21,6 +21,7 @@ from sprawl.cli.ctl.monitoring.consumer_warnings import (
     ConsumerWarnings,
     fetch_warnings,
 )
+from sprawl.cli.ctl.monitoring.job_batch_warnings import describe_held_job_batches
 from sprawl.cli.ctl.monitoring.mirror_warnings import fetch_mirror_warnings
 from sprawl.cli.ctl.monitoring.schedule_warnings import describe_failing_schedules
 from sprawl.client import Client
@@ -250,6 +251,14 @@ class _Report:
                 problem = _Problem("schedule_failing", "warning", None, detail, action)
                 self._problems[problem.identity] = problem
 
+    async def check_job_batches(self, url: str, client: Client) -> None:
+        with suppress(SprawlError):
+            if detail := await describe_held_job_batches(client):
+                self._add_check_result(url, "job batches", "warning", "job_batch_held")
+                action = "Run sprawlctl batch show, and correct the cause or cancel the job batch."
+                problem = _Problem("job_batch_held", "warning", None, detail, action)
+                self._problems[problem.identity] = problem
+
     async def check_access(self, url: str, client: Client) -> None:
         with suppress(SprawlError):
             caller = read(await client.get("/v1/whoami"), _Caller)
@@ -306,9 +315,9 @@ def doctor(ignored: tuple[str, ...], nodes: tuple[str, ...], output: str) -> Non
     One node's URL is enough. It finds dead nodes, under-replicated or leaderless slots, nearly full
     disks, an unreachable bucket, nearly reached limits, and members with different access rules.
     It also warns about stuck subscriptions and consumer groups, topics that keep finished jobs
-    without a bound, failing schedules, mirrors that are not being copied, an upgrade that is not
-    finalized, and certificates that expire within 14 days. These warnings do not change the exit
-    status.
+    without a bound, failing schedules, held job batches, mirrors that are not being copied, an
+    upgrade that is not finalized, and certificates that expire within 14 days. These warnings do
+    not change the exit status.
     """
     run(_run_checks(nodes, output, is_thorough=True, ignored=ignored))
 
@@ -329,6 +338,7 @@ async def _run_checks(
                     await report.check_consumers(url, client, kind)
                 await report.check_mirrors(url, client)
                 await report.check_schedules(url, client)
+                await report.check_job_batches(url, client)
                 await report.check_access(url, client)
     report.print(output)
     return report.status

@@ -49,7 +49,8 @@ impl<S: SharedSubscription> ConsumerQueues<S> {
         let apply =
             |id| subscription.apply_action(context.keys, id, action, accepts_late, reason, context.now_ns);
         let results: Vec<_> = ack_ids.map(apply).collect();
-        let (has_freed, is_urgent) = (subscription.take_freed(), subscription.take_urgent_outcomes());
+        let (has_freed, is_urgent) =
+            (subscription.take_freed(), subscription.take_urgent_outcomes(&context.edge.log));
         drop(subscription);
         self.events.push(Event::Used(queue_id));
         let is_extension = matches!(action, AckAction::Extend(_) | AckAction::Start(_));

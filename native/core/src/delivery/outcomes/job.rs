@@ -4,13 +4,14 @@
 use super::OUTCOME_HEADER;
 use crate::batch::{RecordRef, is_generated_key, original_idempotency_key};
 use crate::delivery::progress::{read_sized, write_sized};
+use crate::job_batches::report::MEMBER_HEADER;
 use crate::leb128;
 use crate::limits::{IDEMPOTENCY_KEY_BYTES_MAX, KEY_BYTES_MAX};
 
 /// The publisher's id of a job, if that cannot be its idempotency key.
 pub(super) const JOB_ID_HEADER: &[u8] = b"sprawl-job-id";
 const REPLY_HEADER: &[u8] = b"sprawl-reply-to";
-const BATCH_MEMBER_HEADER: &[u8] = b"job-batch-member";
+const BATCH_MEMBER_HEADER: &[u8] = MEMBER_HEADER.as_bytes();
 /// Any publisher can set these headers. A longer value is ignored.
 const HEADER_BYTES_MAX: usize = 512;
 const REPLY_ID_LEN: usize = 64;

@@ -32,6 +32,8 @@ pub(super) struct Outcomes {
     /// The names of the subscription and its history topic, while the progress writes store the history.
     local_history: Option<Arc<(String, String)>>,
     is_urgent: bool,
+    /// The partition of the latest outcome for a job batch.
+    last_member_at: Option<u32>,
     /// History records that were dropped since the subscription was loaded.
     dropped_count: u64,
     pub scratch: Vec<u8>,
@@ -161,13 +163,22 @@ impl Subscription {
         state.is_urgent |= match destination {
             Destination::History => progress.outcomes.bytes_for(destination) > URGENT_HISTORY_BYTES,
             Destination::Unresolved | Destination::Reply => !outcome.output.is_empty(),
-            Destination::Batch => false,
+            Destination::Batch => {
+                state.last_member_at = Some(at);
+                false
+            }
         };
     }
 
     /// Returns `true` if an outcome since the last call should not wait for the next maintenance tick.
-    pub fn take_urgent_outcomes(&mut self) -> bool {
-        std::mem::take(&mut self.outcomes.is_urgent)
+    pub fn take_urgent_outcomes(&mut self, log: &Log) -> bool {
+        // Workers that have run out of jobs may be waiting for a final job. The last offset can be a marker.
+        let is_drained = |source: &Source| {
+            source.progress.unsettled_count() == 0
+                && source.progress.next() + 1 >= log.partition(source.handle).last_stable_offset()
+        };
+        let source = self.outcomes.last_member_at.take().and_then(|at| self.sources.get(at as usize));
+        std::mem::take(&mut self.outcomes.is_urgent) || source.is_some_and(is_drained)
     }
 
     /// Returns the destinations that have outcomes to store, except a history that the progress writes store.

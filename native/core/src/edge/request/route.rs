@@ -29,9 +29,11 @@ pub(crate) fn route<'a>(head: &Head<'a>) -> Option<FastRoute<'a>> {
         .then_some(FastRoute::LegacyPublish)
 }
 
-/// Returns true for `POST /v1/transactions`, a publish that the slow path serves.
+/// Returns true for a request that publishes in a transaction, on the slow path: `POST /v1/transactions`, or the
+/// submission of a job batch.
 pub(crate) fn is_transaction(head: &Head<'_>) -> bool {
     head.method == Method::Post && head.path == "/v1/transactions"
+        || head.method == Method::Put && head.path.starts_with("/v1/job-batches/")
 }
 
 /// Returns true for the requests of a consumer that may carry the results of handlers.

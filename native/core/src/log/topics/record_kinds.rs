@@ -111,6 +111,9 @@ record_kinds! {
     /// A schedule's progress.
     SCHEDULE_PROGRESS = b'h', 17, Slot, Explicit;
 
+    /// A part of a job batch: its definition, its state or the outcomes of its members.
+    JOB_BATCH = b'B', 17, Slot, Explicit;
+
     /// A part of a reply to a request.
     REPLY = b'Y', 17, Bulk, Explicit;
 

@@ -1,0 +1,1 @@
+"""Benchmarks of job batches: ``python -m bench.job_batches``."""

@@ -1,0 +1,89 @@
+//! Encodes the outcomes of members for the slots that store their job batches.
+
+use super::{MemberState, slot_of_id};
+use crate::delivery::outcomes::{OutcomeKind, PendingOutcomes};
+use crate::delivery::subscription::PartitionId;
+use crate::leb128;
+use std::collections::BTreeMap;
+
+/// The header that marks a job as a member. Its value is the tree's id, its run and the member's number.
+pub const MEMBER_HEADER: &str = "job-batch-member";
+
+pub(super) fn member_header_value(id: &str, run: u64, member: u32) -> String {
+    format!("{id}/{run:x}/{member}")
+}
+
+/// The outcome of one member.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Report {
+    pub run: u64,
+    pub member: u32,
+    pub subscription_id: u64,
+    /// `None` for a dead letter or a redriven copy.
+    pub position: Option<(PartitionId, u64)>,
+    pub state: MemberState,
+}
+
+/// Encoded reports, by slot.
+#[derive(Default)]
+pub struct Reports {
+    by_slot: BTreeMap<u16, Vec<u8>>,
+}
+
+impl Reports {
+    /// Encodes the final outcomes that a subscription has kept for job batches.
+    pub fn of_outcomes(pending: &PendingOutcomes, subscription_id: u64) -> Self {
+        let mut reports = Self::default();
+        for (partition_id, outcome) in pending.iter() {
+            let state = match outcome.kind {
+                OutcomeKind::Acknowledged => MemberState::Succeeded,
+                OutcomeKind::Dead => MemberState::Dead,
+                OutcomeKind::Cancelled => MemberState::Cancelled,
+                OutcomeKind::Failed | OutcomeKind::Expired => continue,
+            };
+            let position = (!outcome.job.is_redriven()).then_some((partition_id, outcome.offset));
+            reports.push(outcome.job.batch_member, subscription_id, position, state);
+        }
+        reports
+    }
+
+    /// Adds the outcome of a record whose [`MEMBER_HEADER`] has this value. Any publisher can set that header,
+    /// so an invalid one is ignored, and the table checks the subscription and the position.
+    pub fn push(
+        &mut self,
+        header_value: &[u8],
+        subscription_id: u64,
+        position: Option<(PartitionId, u64)>,
+        state: MemberState,
+    ) {
+        let Some((id, run, member)) = parse_header(header_value) else { return };
+        let out = self.by_slot.entry(slot_of_id(id)).or_default();
+        let position = position.map(|((topic_id, partition), offset)| [topic_id, partition.into(), offset]);
+        let fields = [run, member.into(), subscription_id, state as u64, position.is_some().into()];
+        for field in fields.into_iter().chain(position.into_iter().flatten()) {
+            leb128::write(out, field);
+        }
+    }
+
+    /// Returns each slot and its reports.
+    pub fn finish(self) -> Vec<(u16, Vec<u8>)> {
+        self.by_slot.into_iter().collect()
+    }
+}
+
+fn parse_header(value: &[u8]) -> Option<(&str, u64, u32)> {
+    let (id, rest) = str::from_utf8(value).ok()?.split_once('/')?;
+    let (run, member) = rest.split_once('/')?;
+    Some((id, u64::from_str_radix(run, 16).ok()?, member.parse().ok()?))
+}
+
+impl Report {
+    /// Consumes one report. Returns `None` if it is truncated or invalid.
+    pub fn decode(rest: &mut &[u8]) -> Option<Self> {
+        let mut next = || leb128::read(rest);
+        let (run, member, subscription_id) = (next()?, next()?.try_into().ok()?, next()?);
+        let state = *MemberState::ALL.get(usize::try_from(next()?).ok()?)?;
+        let position = if next()? == 0 { None } else { Some(((next()?, next()?.try_into().ok()?), next()?)) };
+        Some(Self { run, member, subscription_id, position, state })
+    }
+}

@@ -1,0 +1,41 @@
+//! Bindings that cancel and look for the members of job batches.
+use super::Subscription;
+use crate::job_batches::{Ranges, to_pairs};
+use crate::named_tuples::ReadRequest;
+use crate::reader::{Page, read_request};
+use pyo3::prelude::*;
+use sprawl_core::delivery::subscription::PartitionId;
+use sprawl_core::offset_set::OffsetSet;
+
+#[pymethods]
+impl Subscription {
+    fn cancel_ranges(
+        &self,
+        partition_id: PartitionId,
+        ranges: Ranges,
+        first: u64,
+        page: Option<&Page>,
+        now_ns: i64,
+    ) -> Option<(Ranges, Option<u64>, Option<ReadRequest>, bool)> {
+        let mut offsets = OffsetSet::new();
+        for (start, end) in ranges {
+            offsets.insert(start..end);
+        }
+        let (inner, page) = (self.engine.get().lock(), page.map(|page| &page.inner));
+        let step = self.lock().subscription.cancel_ranges(
+            &inner.edge.log,
+            (partition_id, &offsets),
+            first,
+            page,
+            now_ns,
+        )?;
+        Some((to_pairs(step.cancelled), step.next, step.want.as_ref().map(read_request), step.is_at_limit))
+    }
+
+    fn unreported_ranges(&self, partition_id: PartitionId, first: u64) -> Option<(Ranges, Option<u64>)> {
+        let inner = self.engine.get().lock();
+        let (ranges, next) =
+            self.lock().subscription.unreported_ranges(&inner.edge.log, partition_id, first)?;
+        Some((to_pairs(ranges), next))
+    }
+}

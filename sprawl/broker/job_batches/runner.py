@@ -1,0 +1,222 @@
+"""Write the changes of job batches, and then publish their final jobs and cancel their members.
+
+A job batch has a task only while it has such work. Work that fails is retried until it succeeds,
+and its error is part of the job batch's status.
+"""
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable, Collection, Coroutine
+from typing import Any, Final
+from weakref import WeakValueDictionary
+
+from sprawl import jobs
+from sprawl._native import JobBatchTable, slot_of
+from sprawl.broker.atomic_publish.writer import gather_outcomes
+from sprawl.broker.job_batches.publisher import JobPublisher, topic_layout
+from sprawl.broker.operations.requests.job_batches import CancelMembers, MemberPartition, Ranges
+from sprawl.broker.operations.requests.topics import DescribeTopic
+from sprawl.broker.operations.router import OperationRouter
+from sprawl.broker.transactions.service import Transactions
+from sprawl.common.native_types import JobBatchSource
+from sprawl.delivery.job_batches import JobBatchStore
+from sprawl.delivery.push.endpoint import Spawn
+from sprawl.delivery.subscriptions.consumer import leader_lost
+from sprawl.errors import SprawlError, Unavailable
+from sprawl.system.clock import backoff
+
+_NESTED_SEPARATOR: Final = "~"
+_PUBLISHES_AT_ONCE: Final = 256
+_RETRY_S_MIN: Final = 0.1
+_RETRY_S_MAX: Final = 5.0
+
+_log: Final = logging.getLogger("sprawl.delivery")
+
+
+def root_of(batch_id: str) -> str:
+    """Return the id of the submission that has a job batch."""
+    return batch_id.partition(_NESTED_SEPARATOR)[0]
+
+
+class JobBatchRunner:
+    """Acts on the changes of the job batches that this node serves."""
+
+    def __init__(
+        self,
+        store: JobBatchStore,
+        transactions: Transactions,
+        router: OperationRouter,
+        spawn: Spawn,
+    ) -> None:
+        self._store: Final = store
+        self._table: Final = store.table
+        self._slots: Final = transactions.slots
+        self._router: Final = router
+        self._spawn: Final = spawn
+        self.publisher: Final = JobPublisher(store, transactions, router, self.apply_changes)
+        self.changed: Final = asyncio.Event()
+        """Set by each change of the table."""
+        self._locks: Final = WeakValueDictionary[str, asyncio.Lock]()
+        self._state_changes: Final = WeakValueDictionary[str, asyncio.Event]()
+        self._slots_by_task: Final[dict[asyncio.Task[None], int]] = {}
+        self._workers: Final[dict[str, asyncio.Task[None]]] = {}
+        self._requested: Final[set[str]] = set()
+        self._limiter: Final = asyncio.Semaphore(_PUBLISHES_AT_ONCE)
+        self._is_running = False
+
+    def start(self) -> None:
+        """Continue the work of the loaded job batches, and of those that are loaded later."""
+        self._is_running = True
+        self._store.on_load = self.apply_changes
+        self._store.on_unload = self._cancel_tasks
+        self.apply_changes()
+
+    def stop(self) -> None:
+        """Cancel all work. The next leader of each slot continues it."""
+        self._is_running = False
+        self._cancel_tasks(set(self._slots_by_task.values()))
+
+    def apply_changes(self, *required_slots: int) -> None:
+        """Append the table's changes and start their work. Raises if a required slot rejects them."""
+        if not self._is_running:
+            if required_slots:
+                raise Unavailable("the node is shutting down", code="draining", retry_after_s=1)
+            return
+        errors = self._store.write()
+        self.changed.set()
+        for batch_id, has_work, became_held in self._table.take_events():
+            if (event := self._state_changes.pop(batch_id, None)) is not None:
+                event.set()
+            if became_held:
+                _log.warning(
+                    "job batch %s is held by a failed member; see sprawlctl batch show", batch_id
+                )
+            if has_work:
+                self._request_work(batch_id)
+        for slot in errors.keys() & required_slots:
+            raise errors[slot]
+
+    async def wait_durable(self) -> None:
+        """Wait until all writes so far are durable. Raises Timeout if the outcome is unknown."""
+        await self._slots.disk_waits.synced(self._slots.engine.mark())
+
+    async def wait_for_state_change(self, batch_id: str, timeout_s: float) -> None:
+        """Wait until a job batch of the same submission changes its state."""
+        event = self._state_changes.setdefault(root_of(batch_id), asyncio.Event())
+        await jobs.wait_for_event(event, timeout_s)
+
+    def wake_waiters(self) -> None:
+        """End all calls to ``wait_for_state_change``."""
+        for event in list(self._state_changes.values()):
+            event.set()
+        self._state_changes.clear()
+
+    async def wait_for_work(self, batch_id: str, timeout_s: float) -> None:
+        """Wait until a job batch's submission has nothing to publish or cancel."""
+        if (worker := self._workers.get(root_of(batch_id))) is not None:
+            await asyncio.wait([worker], timeout=timeout_s)
+
+    async def run_exclusively[T](self, batch_id: str, work: Callable[[], Awaitable[T]]) -> T:
+        """Run ``work`` while the submission has no other transaction.
+
+        It continues if the caller is cancelled, because an open transaction blocks readers. Raises
+        Timeout if the slot is unloaded first.
+        """
+        result: asyncio.Future[T] = asyncio.get_running_loop().create_future()
+
+        async def run() -> None:
+            try:
+                async with self._lock(batch_id):
+                    value = await work()
+            except Exception as error:  # noqa: BLE001 - it fails the request, not the node
+                if not result.done():
+                    result.set_exception(error)
+            else:
+                if not result.done():
+                    result.set_result(value)
+
+        def fail_if_cancelled(_: object) -> None:
+            if not result.done():
+                result.set_exception(leader_lost())
+
+        self._start_task(batch_id, run()).add_done_callback(fail_if_cancelled)
+        return await result
+
+    def _lock(self, batch_id: str) -> asyncio.Lock:
+        return self._locks.setdefault(root_of(batch_id), asyncio.Lock())
+
+    def _start_task(self, batch_id: str, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
+        task = self._spawn("broker.job-batch", work)
+        self._slots_by_task[task] = JobBatchTable.slot_of(batch_id)
+        task.add_done_callback(self._slots_by_task.pop)
+        return task
+
+    def _cancel_tasks(self, slots: Collection[int]) -> None:
+        for task, slot in self._slots_by_task.items():
+            if slot in slots:
+                task.cancel()
+        for batch_id in [one for one, task in self._workers.items() if task.cancelling()]:
+            del self._workers[batch_id]
+            self._requested.discard(batch_id)
+        self.wake_waiters()
+
+    def _request_work(self, batch_id: str) -> None:
+        self._requested.add(batch_id)
+        if batch_id not in self._workers:
+            self._workers[batch_id] = self._start_task(batch_id, self._work(batch_id))
+
+    async def _work(self, batch_id: str) -> None:
+        pauses_s, is_logged = backoff(_RETRY_S_MIN, _RETRY_S_MAX), False
+        while batch_id in self._requested:
+            self._requested.discard(batch_id)
+            try:
+                with jobs.DeferredErrors() as errors:
+                    with errors.defer():
+                        await self._cancel_members(batch_id)
+                    with errors.defer():
+                        await self._publish_final_jobs(batch_id)
+            except SprawlError as error:
+                self._table.set_error(batch_id, error.detail)
+                self._requested.add(batch_id)
+                if not (error.retryable or is_logged):
+                    _log.warning("job batch %s cannot continue: %s", batch_id, error.detail)
+                    is_logged = True
+                await asyncio.sleep(next(pauses_s))
+            else:
+                self._table.set_error(batch_id, None)
+        del self._workers[batch_id]
+
+    async def _publish_final_jobs(self, batch_id: str) -> None:
+        slot, now_ns = JobBatchTable.slot_of(batch_id), self._slots.view.now_ns
+        async with self._limiter, self._lock(batch_id):
+            if (due := self._table.final_jobs(batch_id)) is None:
+                return
+
+            def record(transactional_id: str, offsets: list[int]) -> None:
+                if not self._table.begin_final_jobs(due, transactional_id, offsets, now_ns()):
+                    raise Unavailable("the job batch has changed", retry_after_s=1)
+                self.apply_changes(slot)
+
+            layouts = {
+                name: topic_layout(await self._router.run(DescribeTopic(name)))
+                for name in due.topics
+            }
+            await self.publisher.publish(slot, due.run, due.assign(layouts), record)
+
+    async def _cancel_members(self, batch_id: str) -> None:
+        if not (wanted := self._table.cancellations(batch_id)):
+            return
+        # Otherwise a failover could publish the final job of a job batch that was being cancelled.
+        self.apply_changes(JobBatchTable.slot_of(batch_id))
+        await self.wait_durable()
+        outcomes = await gather_outcomes(self._cancel_in_partition, wanted)
+        for error in filter(None, outcomes):
+            raise error
+
+    async def _cancel_in_partition(self, wanted: tuple[JobBatchSource, str, Ranges]) -> None:
+        source, topic, offsets = wanted
+        subscription_id, (topic_id, number) = source
+        partition = MemberPartition(topic_id, number, slot_of(topic, number))
+        cancelled = await self._router.run(CancelMembers(subscription_id, partition, offsets))
+        self._table.set_states(source, cancelled, "cancelled", self._slots.view.now_ns())
+        self.apply_changes()

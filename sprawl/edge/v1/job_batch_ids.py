@@ -1,0 +1,75 @@
+"""Let the requests for one job take the id of a job batch, which stands for its final job."""
+
+from typing import Final
+
+from sprawl.broker.operation_table.job_lookup import MessageTarget
+from sprawl.broker.operations.requests.job_batches import JobBatchStatus, State
+from sprawl.broker.operations.requests.subscriptions import DeliveryState
+from sprawl.edge.request.call import Call
+from sprawl.edge.schemas.explain import Cancellation, SubscriptionCancellation
+from sprawl.edge.schemas.job_status import JobStatus
+from sprawl.edge.v1.job_batches import describe
+
+_JOB_STATES: Final[dict[State, DeliveryState]] = {
+    "running": "waiting",
+    "publishing": "waiting",
+    "held": "blocked",
+    "completed": "acknowledged",
+    "cancelling": "cancelled",
+    "cancelled": "cancelled",
+}
+
+
+async def find_job_batch(call: Call, target: MessageTarget) -> JobBatchStatus | None:
+    """Return the job batch that a request names. A topic or a subscription selects a job instead."""
+    if target.topic is not None or target.subscription is not None:
+        return None
+    return await call.broker.job_batches.find(target.id, call.caller)
+
+
+def as_job_status(batch: JobBatchStatus) -> JobStatus:
+    """Describe a job batch whose final job is not published, or cannot be shown."""
+    progress, state = describe(batch), _JOB_STATES[batch.state]
+    reason = progress["reason"]
+    if batch.final_job_id is not None:
+        state, reason = "unknown", "its final job is removed, or the caller may not see it"
+    return {
+        "id": batch.id,
+        "publisher_id": batch.id,
+        "topic": None,
+        "key": None,
+        "published": progress["created_at"],
+        "subscription": batch.subscription,
+        "state": state,
+        "reason": reason,
+        "final": state not in {"waiting", "blocked"},
+        "has_history": False,
+        "redacted": False,
+        "attempts": None,
+        "error": batch.error,
+        "until": None,
+        "blocked_by": None,
+        "dead_letter": None,
+        "redriven": False,
+        "stopping": batch.state == "cancelling",
+        "progress": None,
+        "progress_at": None,
+        "history": [],
+        "result": None,
+        "batch": progress,
+    }
+
+
+def as_cancellation(batch: JobBatchStatus) -> Cancellation:
+    """Describe the cancellation of a job batch that has not published a final job."""
+    entry: SubscriptionCancellation = {"name": batch.subscription, "result": "cancelled"}
+    if is_stopping := batch.state == "cancelling":
+        entry |= {"result": "leased", "stopping": True}
+    elif batch.state == "completed":
+        entry["result"] = "settled"
+    return {
+        "id": batch.id,
+        "cancelled": entry["result"] == "cancelled",
+        "stopping": is_stopping,
+        "subscriptions": [entry],
+    }

@@ -1,0 +1,29 @@
+"""Job batches on four nodes, where a job batch, its members and its subscription have other leaders."""
+
+import pytest
+
+from sprawl.client import Job
+from sprawl.client.sync import Client
+from tests.support.api.job_batches import SCENARIOS, Queue, members_without_an_outcome_are_lost
+from tests.support.nodes.sharded import start_sharded
+
+pytestmark = pytest.mark.long
+
+
+def test_scenarios_and_a_failover(nodes):
+    first, *others = start_sharded(nodes, 4)
+    with Client([node.url for node in others], timeout_s=120, tries_max=100) as client:
+        for scenario in (*SCENARIOS, members_without_an_outcome_are_lost):
+            scenario(client)
+
+        queue = Queue(client, partitions=8)
+        ids = [f"{queue.name}.{number:02}" for number in range(24)]
+        for one in ids:
+            jobs = queue.jobs(f"{one}-a", f"{one}-b")
+            client.submit_batch(one, subscription=queue.name, jobs=jobs, then=Job(queue.done, one))
+        queue.settle(24)
+        first.kill()
+        queue.settle(24)
+        assert {queue.batches.wait(one).counts.succeeded for one in ids} == {2}
+        assert [one.id for one in queue.batches.list(queue.name, state="completed")] == ids
+        assert sorted(job.data.decode() for job in client.read(queue.done, follow=False)) == ids

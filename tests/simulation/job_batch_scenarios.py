@@ -1,0 +1,214 @@
+"""Random runs of job batches, which check that each final job follows its members exactly once.
+
+``SPRAWL_JOB_BATCH_SEED`` selects other runs.
+"""
+
+import os
+import time
+from collections import Counter
+from dataclasses import dataclass, field
+from functools import partial
+from pathlib import Path
+from random import Random
+from typing import Any, Final
+
+from tests.accounting.deployment import Deployment
+from tests.simulation.nodes import SimulatedNodes
+
+_SUBSCRIPTION: Final = "/v1/subscriptions/work"
+_STATES: Final = ("succeeded", "dead", "lost", "purged", "cancelled")
+_ROUNDS: Final = 3
+_STEPS: Final = 30
+_ENDED: Final = ("completed", "cancelled")
+
+
+@dataclass
+class _Batch:
+    """A job batch. Each job's payload is its name, and a final job's is the id of its job batch."""
+
+    on_failure: str
+    members: list[str] = field(default_factory=list)
+    is_cancelled: bool = False
+
+
+class _Run:
+    """The job batches of one run, and what its requests may have done to their members."""
+
+    def __init__(self, nodes: SimulatedNodes, folder: Path, count: int, seed: int) -> None:
+        self.deployment: Final = Deployment(nodes, count, None, seed)
+        self.call: Final = self.deployment.call
+        self.folder, self.count, self.random = folder, count, Random(seed)
+        self.batches: dict[str, _Batch] = {}
+        self.acknowledged: set[str] = set()
+        self.may_have_ended: set[str] = set()
+        self.may_be_lost: set[str] = set()
+        self.submitted_count = 0
+        self.call("PUT", "/v1/topics/jobs", {"partitions": 4})
+        settings = {"retry": [0], "lease_s": 5, "max_attempts": 0}
+        self.call("PUT", _SUBSCRIPTION, {"topics": ["jobs"], "from": "earliest", **settings})
+
+    def _draw(self, batch_id: str, depth: int, drawn: dict[str, _Batch]) -> dict[str, Any]:
+        batch = drawn[batch_id] = _Batch(self.random.choice(["hold", "hold", "continue", "cancel"]))
+        jobs: list[dict[str, Any]] = []
+        for number in range(self.random.randint(1, 3)):
+            name = f"n{len(drawn)}"
+            if depth and self.random.random() < 0.4:
+                member = f"{batch_id.partition('~')[0]}~{name}"
+                jobs.append({"id": name, **self._draw(member, depth - 1, drawn)})
+            else:
+                jobs.append(_job(member := f"{batch_id}/{number}"))
+            batch.members.append(member)
+        return {"jobs": jobs, "then": _job(batch_id), "on_failure": batch.on_failure}
+
+    def submit(self) -> None:
+        self.submitted_count += 1
+        batch_id, drawn = f"b{self.submitted_count}", dict[str, _Batch]()
+        body = {"subscription": "work", **self._draw(batch_id, 2, drawn)}
+        self.call("PUT", f"/v1/job-batches/{batch_id}", body)
+        self.batches |= drawn
+
+    def work(self, verbs: tuple[str, ...] = ("ack", "ack", "ack", "ack", "nack", "term")) -> int:
+        pulled = self.call("POST", f"{_SUBSCRIPTION}:pull", {"max": 6, "wait_s": 1})["messages"]
+        for job in pulled:
+            verb = self.random.choice(verbs)
+            if verb != "nack":
+                self.may_have_ended.add(job["payload"])
+            if verb == "ack":
+                self.acknowledged.add(job["payload"])
+            self.call("POST", f"{_SUBSCRIPTION}:{verb}", {"ack_ids": [job["ack_id"]]})
+        return len(pulled)
+
+    def redrive(self) -> None:
+        self.deployment.request("POST", f"{_SUBSCRIPTION}:redrive", json={})
+
+    def cancel_member(self) -> None:
+        if stored := self._read()[-8:]:
+            job = self.random.choice(stored)
+            self.may_have_ended.add(job["payload"])
+            self.call("POST", f"/v1/messages/{job['id']}:cancel", {})
+
+    def cancel_batch(self) -> None:
+        if self.batches:
+            batch_id = self.random.choice(list(self.batches)[-6:])
+            state = self.call("POST", f"/v1/job-batches/{batch_id}:cancel", {})["state"]
+            self.batches[batch_id].is_cancelled |= state != "completed"
+
+    def seek(self) -> None:
+        start = self.random.choice(["earliest", "latest"])
+        self.call("POST", f"{_SUBSCRIPTION}:seek", {"from": start})
+        if start == "latest":
+            self.may_be_lost.update(job["payload"] for job in self._read())
+
+    def crash(self) -> None:
+        """Kill a node during the requests that follow, or during the work that they cause."""
+        self.deployment.kill_later(
+            self.random.choice(self.deployment.nodes), self.random.randrange(80)
+        )
+        for step in self.random.sample([self.submit, self.work, self.work], 3):
+            step()
+        self.deployment.await_kills()
+        time.sleep(self.random.choice([0, 6]))
+        self.work()
+        self.deployment.start_stopped()
+
+    def restore(self, name: str) -> None:
+        """Take a backup while final jobs are being published, continue, and return to that backup."""
+        deployment, backup = self.deployment, self.folder / f"{name}-backup"
+        self.work(("ack",))
+        deployment.sprawlctl("backup", "create", backup, "-n", deployment.nodes[0].url)
+        kept = dict(self.batches)
+        # The leaders are captured at different times, so an outcome in transit can be missing.
+        self.may_be_lost |= self.may_have_ended if self.count > 1 else set()
+        for step in (self.work, self.submit, self.work):
+            step()
+        for node in deployment.nodes:
+            node.kill()
+        node = deployment.make_separate_node(name)
+        target = "--path", node.directory, "--bindPort", node.bind_port
+        deployment.sprawlctl("backup", "restore", backup, "--take-over", *target)
+        node.start()
+        deployment.nodes[:], self.batches = [node], kept
+        for _ in range(self.count - 1):
+            deployment.add_node()
+        if self.count > 1:
+            deployment.wait_until_settled()
+
+    def _read(self) -> list[dict[str, Any]]:
+        return self.deployment.read_all("/v1/topics/jobs/messages")
+
+    def _may_have_ended(self, member: str) -> bool:
+        is_cancelled = member in self.batches and self.batches[member].is_cancelled
+        return is_cancelled or member in self.may_have_ended | self.may_be_lost
+
+    def check(self) -> dict[str, dict[str, int]]:
+        """Check the jobs so far, and return the counts in each final job."""
+        stored, finals = self._read(), {}
+        repeated = [name for name, n in Counter(job["payload"] for job in stored).items() if n > 1]
+        assert not repeated, f"published twice: {repeated}"
+        for job in stored:
+            if "/" in (batch_id := job["payload"]):
+                assert batch_id.partition("/")[0] in self.batches, f"{batch_id} has no job batch"
+                continue
+            batch = self.batches[batch_id]
+            counts = finals[batch_id] = {n: int(job["headers"][f"job-batch-{n}"]) for n in _STATES}
+            ended = [self._may_have_ended(one) for one in batch.members]
+            what = f"{batch_id} has a final job with {counts}"
+            assert not batch.is_cancelled, f"{what}, although it was cancelled"
+            # With ``cancel``, one failure ends the others.
+            assert (any if batch.on_failure == "cancel" else all)(ended), what
+            assert sum(counts.values()) == len(batch.members), what
+            assert counts["succeeded"] <= len(self.acknowledged.intersection(batch.members)), what
+            assert counts["lost"] <= len(self.may_be_lost.intersection(batch.members)), what
+        return finals
+
+    def finish(self) -> None:
+        """Run every job and resume what is held. Each job batch must then end."""
+        for _ in range(40):
+            while self.work(("ack",)):
+                pass
+            listed = self.call("GET", "/v1/job-batches")["job_batches"]
+            if not (unfinished := [one for one in listed if one["state"] not in _ENDED]):
+                break
+            for one in unfinished:
+                if one["state"] == "held":
+                    self.call("POST", f"/v1/job-batches/{one['id']}:resume", {})
+            time.sleep(1)
+        assert not unfinished, f"these job batches never end: {unfinished}"
+        finals = self.check()
+        for batch_id in self.batches:
+            status = self.call("GET", f"/v1/job-batches/{batch_id}")
+            counts = {name: status["counts"][name] for name in _STATES}
+            expected = counts if status["state"] == "completed" else None
+            assert finals.get(batch_id) == expected, (finals.get(batch_id), status)
+        assert len(finals) > len(self.batches) // 4, f"only {len(finals)} final jobs were published"
+
+
+def _job(name: str) -> dict[str, str]:
+    return {"topic": "jobs", "key": name, "payload": name}
+
+
+def final_jobs_follow_their_members(nodes: SimulatedNodes, folder: Path, count: int) -> None:
+    """Jobs are retried, redriven, cancelled and skipped, while nodes crash and are restored."""
+    run = _Run(nodes, folder, count, int(os.environ.get("SPRAWL_JOB_BATCH_SEED", "0")))
+    weights = {
+        run.submit: 5,
+        run.work: 10,
+        run.redrive: 2,
+        run.cancel_member: 2,
+        run.cancel_batch: 1,
+        run.seek: 1,
+        run.crash: 3,
+    }
+    for number in range(_ROUNDS):
+        if number:
+            run.restore(f"restored-{number}")
+        for step in run.random.choices(list(weights), list(weights.values()), k=_STEPS):
+            step()
+            run.check()
+    run.finish()
+
+
+JOB_BATCH_SCENARIOS: Final = {
+    "job_batches_on_one_node": partial(final_jobs_follow_their_members, count=1),
+    "job_batches_on_four_nodes": partial(final_jobs_follow_their_members, count=4),
+}
