@@ -108,7 +108,8 @@ PUBLIC_LIMITS = {
         lines_count_max head_bytes_max
         request_line_bytes_max headers_count_max json_depth_max publish_timeout_s read_limit_max
         read_bytes_max read_wait_s_max read_topics_max read_partitions_max
-        kafka_request_bytes_max kafka_request_items_max""",
+        kafka_request_bytes_max kafka_request_items_max sqs_message_bytes_max
+        sqs_body_bytes_max""",
     "Connections": """
         connections_max connections_per_address_max first_request_timeout_s head_timeout_s
         body_idle_timeout_s body_progress_bytes_min write_stall_timeout_s write_progress_bytes_min

@@ -23,6 +23,10 @@ run_shard() { # NAME
     # If it cannot be installed, pytest lists the skipped tests, or fails them under SPRAWL_REQUIRE.
     scripts/jars.sh install debezium >/dev/null || true
   fi
+  if [ "$1" = sqs ]; then
+    local -x SPRAWL_TESTS_PART=1/1
+    scripts/sqs-clients.sh || true
+  fi
   # shellcheck disable=SC2046,SC2086 # several files and options
   $pytest -o tmp_path_retention_policy=failed \
     $("$VENV/bin/python" -m tests.shards "$1") ${T:-} || return

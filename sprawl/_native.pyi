@@ -2654,6 +2654,56 @@ class Request:
     has_remote_owner: bool
     """Whether it is a pull or ack that the caller must serve or pass to ``forward_request``."""
 
+    is_sqs: bool
+    """Whether it is a request of the SQS API."""
+
+@final
+class SqsQueue:
+    """The attributes of an SQS queue that the actions on messages depend on."""
+
+    def __new__(
+        cls,
+        *,
+        is_fifo: bool,
+        delay_s: int,
+        wait_s: int,
+        message_bytes_max: int,
+        deduplicates_content: bool,
+        deduplicates_by_group: bool,
+    ) -> Self: ...
+
+@final
+class SqsGateway:
+    """Makes ``connection`` serve the SQS API, and translates its requests and responses.
+
+    The requests that it writes have the secret ``host``. Request ids start at ``random``.
+    """
+
+    def __new__(cls, connection: Connection, host: str, random: int) -> Self: ...
+    def translate(
+        self, request: Request, find_queue: Callable[[str], SqsQueue | None], now_ns: int
+    ) -> bool | tuple[str, bytes]:
+        """Replace an action on messages with requests of the HTTP API, and return True.
+
+        The caller then resumes the connection. Returns False for any other action. For an invalid
+        request, returns the queue that it has looked up, if any, and the response.
+        """
+    def encode_result(self, request: Request, body: bytes, now_ns: int) -> bytes:
+        """Return the HTTP response with this JSON body."""
+    def encode_error(self, request: Request, name: str, message: str, now_ns: int) -> bytes:
+        """Return the HTTP response for the error with this name in the service model."""
+    def rewrite(self, data: bytes, now_ns: int) -> bytes | None:
+        """Return the SQS responses that the server's output completes, or None if it is malformed."""
+
+def sqs_region(request: Request) -> str:
+    """Return the region for which an SQS request was signed, or ``us-east-1``."""
+
+def plan_sqs_moves(pull: bytes, destination: str | None) -> list[tuple[str, bytes, list[str]]]:
+    """Group pulled messages by ``destination``, or else by the queue whose dead letters they are.
+
+    Returns each queue, the body of the publish to it, and the ack ids of its messages.
+    """
+
 @final
 class Split:
     """A publish split into one request per leader, whose responses are merged."""
@@ -3013,6 +3063,7 @@ class Subscription:
         revision: int = 0,
         redrive_topic: str | None = None,
         has_history: bool = False,
+        is_sqs_queue: bool = False,
     ) -> Subscription:
         """Create a subscription positioned at the first record of every matching topic.
 

@@ -221,6 +221,12 @@ KAFKA_REQUEST_ITEMS_MAX: Final = 131_072
 KAFKA_FETCH_STATE_BYTES_MAX: Final = 32 * MIB
 # Record bytes in a Kafka Fetch response, or appended for one connection before others are served.
 KAFKA_TURN_BYTES_MAX: Final = 4 * MIB
+# Bytes of an SQS message with its attributes, and of all messages of a batch.
+SQS_MESSAGE_BYTES_MAX: Final = 1 * MIB
+# Bytes of the body of an SQS send. JSON can escape each byte of a message as six.
+SQS_BODY_BYTES_MAX: Final = 7 * MIB
+# Tags of an SQS queue.
+SQS_TAGS_MAX: Final = 50
 
 
 # --- Connections and requests. ---

@@ -45,6 +45,7 @@ SHARDS: Final = {
     "node-faults": ["faults/*"],
     "simulation": ["sim/*"],
     "recipes": ["recipes/*", "outbox/*"],
+    "sqs": ["sqs/*"],
     "components": ["*"],
 }
 # These run in `make test-k8s` and `make image`.

@@ -25,6 +25,7 @@ jobs:
           - test-long SHARD=node-faults
           - test-long SHARD=simulation
           - test-long SHARD=recipes
+          - test-long SHARD=sqs
           - test-long SHARD=components
           - sim SEEDS=2000
           - test-kafka

@@ -65,6 +65,14 @@ impl Connection {
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    pub fn serve_sqs(&self, gateway_host: &str) {
+        self.lock().serve_sqs(gateway_host);
+    }
+
+    pub fn replace_request(&self, requests: Vec<u8>) {
+        self.engine.lock().edge.replace_request(&mut self.lock(), requests);
+    }
+
     fn run<'py>(
         &self,
         py: Python<'py>,
@@ -340,6 +348,11 @@ impl Request {
     #[getter]
     fn has_remote_owner(&self) -> bool {
         self.inner.has_remote_owner
+    }
+
+    #[getter]
+    fn is_sqs(&self) -> bool {
+        self.inner.is_sqs
     }
 
     #[getter]

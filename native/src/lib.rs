@@ -42,6 +42,7 @@ mod segment_merge;
 mod slice;
 mod snapshots;
 mod socket_io;
+mod sqs;
 mod state;
 mod subscription;
 mod transaction_checkpoint;
@@ -90,6 +91,8 @@ mod _native {
     use super::segment_merge::SegmentMerge;
     #[pymodule_export]
     use super::slice::Slice;
+    #[pymodule_export]
+    use super::sqs::{SqsGateway, SqsQueue, plan_sqs_moves, sqs_region};
     #[pymodule_export]
     use super::subscription::consumer_queues::ConsumerQueues;
     #[pymodule_export]

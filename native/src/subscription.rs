@@ -169,7 +169,7 @@ fn decode(state: &[u8], leases: Option<&[u8]>) -> Progress {
 #[pymethods]
 impl Subscription {
     #[new]
-    #[pyo3(signature = (engine, id, topics, *, slot, consumers_settle, dead_letter, ack_seal, in_flight_max, by_key, retry_ns, attempts_max, drops_oldest, headers, is_fair = false, in_flight_per_key_max = 0, key_interval_ns = 0, revision = 0, redrive_topic = None, has_history = false))]
+    #[pyo3(signature = (engine, id, topics, *, slot, consumers_settle, dead_letter, ack_seal, in_flight_max, by_key, retry_ns, attempts_max, drops_oldest, headers, is_fair = false, in_flight_per_key_max = 0, key_interval_ns = 0, revision = 0, redrive_topic = None, has_history = false, is_sqs_queue = false))]
     #[allow(clippy::too_many_arguments, clippy::fn_params_excessive_bools)] // keyword-only settings
     fn new(
         engine: Py<Engine>,
@@ -191,6 +191,7 @@ impl Subscription {
         revision: u32,
         redrive_topic: Option<String>,
         has_history: bool,
+        is_sqs_queue: bool,
     ) -> Self {
         let policy = Policy {
             in_flight_max,
@@ -203,6 +204,7 @@ impl Subscription {
             key_interval_ns,
             has_outcomes: true,
             has_history,
+            is_sqs_queue,
             ..Policy::default()
         };
         let headers = headers.into_iter().map(|(name, value)| (name.into_bytes(), value.into_bytes()));

@@ -50,6 +50,10 @@ class ParsedRequest(Protocol):
     def has_remote_owner(self) -> bool:
         """Whether it is a pull or ack for another node. Serve it, or call ``forward_request``."""
 
+    @property
+    def is_sqs(self) -> bool:
+        """Whether it is a request of the SQS API."""
+
 
 class UpgradeHandler(Protocol):
     """Receives a connection's events after ``Connection.take_over``."""

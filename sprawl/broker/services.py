@@ -12,6 +12,7 @@ from sprawl.broker.activity.recorder import ActivityRecorder
 from sprawl.broker.atomic_publish.appender import TransactionAppender
 from sprawl.broker.atomic_publish.publisher import AtomicPublisher
 from sprawl.broker.dead_letters.depth import DeadLetterDepth
+from sprawl.broker.dead_letters.move_tasks import MoveTasks
 from sprawl.broker.dead_letters.protection import DeadLetterProtection
 from sprawl.broker.dead_letters.redrive_manager import RedriveManager
 from sprawl.broker.dead_letters.writer import DeadLetterWriter
@@ -329,6 +330,7 @@ class DeadLetterServices:
         )
         self.depth: Final = DeadLetterDepth(engine, router, broker.partitions, self.redrives, spawn)
         self.writer: Final = DeadLetterWriter(engine, broker.disk_waits, router, broker.view, spawn)
+        self.move_tasks: Final = MoveTasks(delivery.table.by_name, broker.view.now_ns)
         self.protection: DeadLetterProtection | None = None
         if (authenticator := broker.authenticator) is not None:
             charges = partial(charged_topics, authenticator, topics.quotas.by_user)

@@ -12,6 +12,7 @@ StartPosition = Annotated[str, Meta(max_length=limits.SUBSCRIPTION_FROM_LENGTH_M
 LeaseSeconds = Annotated[float, Meta(ge=0.1, le=limits.LEASE_S_MAX)]
 _RetrySeconds = Annotated[float, Meta(ge=0, le=limits.LEASE_S_MAX)]
 _FilterValue = Annotated[str, Meta(max_length=1024)]
+_SqsValue = Annotated[str, Meta(max_length=256)]
 _PushHeaderValue = Annotated[str, Meta(max_length=limits.PUSH_HEADER_LENGTH_MAX)]
 
 # fmt: off
@@ -55,6 +56,11 @@ SUBSCRIPTION_SETTINGS: Final = (
             "Extra headers of webhook requests", omitted_from=("cli",)),
     Setting("push.concurrency", integer(1, limits.PUSH_CONCURRENCY_MAX),
             limits.PUSH_CONCURRENCY_DEFAULT, "Maximum concurrent webhook requests"),
+    Setting("sqs", Object("Sqs"), None, "Makes the subscription an SQS queue; the SQS API sets it",
+            omitted_from=("client", "cli", "console", "resource"), link="reference/sqs.md#mapping"),
+    Setting("sqs.attributes", bounded(dict[str, _SqsValue], limits.SQS_TAGS_MAX), None,
+            "The queue's attributes that no other setting has"),
+    Setting("sqs.tags", bounded(dict[str, _SqsValue], limits.SQS_TAGS_MAX), None, "The queue's tags"),
     Setting("on_full", Literal["block", "drop_oldest", "disconnect"], "block",
             "Policy for slow consumers, which applies at max_in_flight", link="reference/subscriptions.md#options"),
     Setting("hold_retention", bool, False, "Keep unacknowledged messages beyond retention"),

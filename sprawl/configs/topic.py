@@ -75,6 +75,8 @@ TOPIC_SETTINGS: Final = (
             "Unix time of the promotion, which starts a grace period for expired records",
             unit="seconds", tagged=True, omitted_from=_HTTP_ONLY,
             link="reference/mirror.md#expired-records"),
+    Setting("sqs_queue", bool, False, "Whether the SQS API may use and delete it as a queue's topic",
+            tagged=True, omitted_from=_HTTP_ONLY, link="reference/sqs.md#mapping"),
 
     Setting("kafka", Object("KafkaConfig"), None,
             "Topic settings that follow Kafka's configuration. Null removes a limit or a hint",

@@ -8,7 +8,7 @@ import asyncio
 import re
 from collections.abc import Callable, Iterator
 from functools import partial
-from typing import Final
+from typing import Any, Final
 from urllib.parse import parse_qs, unquote
 
 from starlette.responses import Response
@@ -48,6 +48,9 @@ from sprawl.security.rights import require_fetch
 SUBPROTOCOLS: Final = ("sprawl.json", "sprawl.binary")
 """Message formats for clients that cannot set ``Accept``. The default is JSON."""
 
+ServeSqs = Callable[[Connection, Any], None]
+"""Handles a request of the SQS API, which it gets as a ``sprawl._native.Request``."""
+
 _TOPIC_MESSAGES_PATH: Final = re.compile(r"/v1/topics/([^/]+)/messages")
 _PULL_PATH: Final = re.compile(r"/v1/subscriptions/([^/:]+):pull")
 _BINARY_TYPE: Final = "application/x-sprawl-batch"
@@ -80,6 +83,7 @@ class Dispatcher:
         self._websockets: dict[WebSocket, WebSocketApplication] = {}
         self._input_budget = InputBudget()
         self._is_draining = False
+        self.serve_sqs: ServeSqs | None = None
         delivery, reject = broker.delivery, partial(self._reject, closes=False)
         self._consumers = HttpConsumers(
             delivery.queues,
@@ -107,7 +111,10 @@ class Dispatcher:
 
     def request(self, protocol: Connection, request: ParsedRequest) -> None:
         """Handle a request on a fast path if possible, else in the ASGI application."""
-        if request.has_remote_owner:
+        if request.is_sqs:
+            assert self.serve_sqs is not None, "only the SQS port has such requests"
+            self.serve_sqs(protocol, request)
+        elif request.has_remote_owner:
             self._direct_path.handle(protocol, request)
         elif self._is_health_port or not (
             self._consumers.handle(protocol, request)

@@ -10,7 +10,7 @@ import time
 from collections.abc import Callable, Sequence
 from functools import partial
 from socket import socket
-from typing import Final, Protocol
+from typing import Final, Protocol, cast
 
 from sprawl import jobs
 from sprawl._hot.interfaces import RequestHandler
@@ -25,12 +25,13 @@ from sprawl.edge.access.client_addresses import ClientAddresses
 from sprawl.edge.access.cors import CorsConnection, with_preflights
 from sprawl.edge.access.health_port import HealthPortGuards
 from sprawl.edge.app import build_app, openapi_bytes
-from sprawl.edge.dispatcher import Dispatcher
+from sprawl.edge.dispatcher import Dispatcher, ServeSqs
 from sprawl.edge.legacy.metrics import report_metrics
 from sprawl.edge.legacy.node import status_of
 from sprawl.edge.request.call import Context, ListenerStats
 from sprawl.edge.services import Services
 from sprawl.edge.transport.asgi import AsgiServer
+from sprawl.edge.transport.layer import Layer
 from sprawl.edge.transport.loopback import loopback_connector
 from sprawl.edge.transport.probe_reserve import ProbeReserve
 from sprawl.edge.transport.tls_certificate import ServerCertificate
@@ -51,6 +52,8 @@ TICK_S: Final = 0.1
 """Interval of the periodic tick, which is the resolution of timeouts and heartbeats."""
 # The interval without connections and subscriptions. It shares the wake-ups of link heartbeats.
 _IDLE_TICK_S: Final = LINK_HEARTBEAT_S
+
+_Factory = Callable[[], asyncio.Protocol]
 
 _log: Final = logging.getLogger("sprawl.edge")
 
@@ -104,7 +107,7 @@ class EdgeServer:
         self._on_listener_ready = connected
         self._certificate = certificate
         self._cors_origins = cors_origins
-        self._tls_acceptor: TlsAcceptor | None = None
+        self._tls_acceptors: list[TlsAcceptor] = []
         self._client_addresses = client_addresses or ClientAddresses()
         self._host_only_reason = host_only_reason
         self._allowed_hosts = allowed_hosts
@@ -168,6 +171,15 @@ class EdgeServer:
         if self._certificate is not None:
             self._periodic_tasks.append(self._spawn("edge.certificate", self._certificate.watch()))
 
+    async def listen_for_sqs(
+        self, sockets: Sequence[socket], new_layer: Callable[[_Factory], Layer], serve: ServeSqs
+    ) -> None:
+        """Accept the connections of the SQS port as those of the HTTP port, under another layer."""
+        main = self._ports[0]
+        main.dispatcher.serve_sqs = serve
+        factory = self._with_tls(partial(new_layer, main.listener.factory))
+        await main.listen(self._loop, sockets, factory)
+
     def services(self) -> Services:
         """Return the parts that the Kafka listener shares. Call this after ``start``."""
         main = self._ports[0]
@@ -190,20 +202,21 @@ class EdgeServer:
             listener.use_trusted_proxies(addresses.is_trusted_proxy)
             self._connection_limits.is_trusted_proxy = addresses.is_trusted_proxy
 
-    def _client_factory(self, listener: Listener) -> Callable[[], asyncio.Protocol]:
+    def _client_factory(self, listener: Listener) -> _Factory:
         """Stack the configured layers under the HTTP protocol: socket, TLS, CORS, HTTP."""
         factory = listener.factory
         if self._cors_origins:
             self._broker.engine.set_cors_origins(self._cors_origins)
             factory = partial(CorsConnection, factory, self._cors_origins)
-        if self._certificate is not None:
-            factory = self._tls_acceptor = TlsAcceptor(
-                self._certificate,
-                factory,
-                self._connection_limits,
-                self._client_addresses.client_address,
-            )
-        return factory
+        return self._with_tls(factory)
+
+    def _with_tls(self, factory: _Factory) -> _Factory:
+        if self._certificate is None:
+            return factory
+        client_address = self._client_addresses.client_address
+        acceptor = TlsAcceptor(self._certificate, factory, self._connection_limits, client_address)
+        self._tls_acceptors.append(acceptor)
+        return acceptor
 
     async def stop(self, timeout_s: float) -> None:
         """Stop accepting, wait up to ``timeout_s`` for active requests, then close the rest."""
@@ -213,8 +226,8 @@ class EdgeServer:
         self._broker.drain()
         main.stop_accepting()
         self._probe_reserve.clear()
-        if self._tls_acceptor is not None:
-            self._tls_acceptor.abort()
+        for acceptor in self._tls_acceptors:
+            acceptor.abort()
         try:
             async with asyncio.timeout(timeout_s):
                 await self._broker.wait_drained()
@@ -281,6 +294,8 @@ class EdgeServer:
             protocol: HttpProtocol, native: NativeConnection, transport: asyncio.BaseTransport
         ) -> ConnectionGuard | None:
             self._idle_timer.interrupt()
+            if isinstance(layer := cast("object", transport), Layer):
+                layer.on_admitted(native)
             reason = self._host_only_reason
             # A forwarded request was checked by the client's node.
             if (reason or checks_hosts) and not protocol.is_forwarded:
@@ -334,7 +349,7 @@ class _Port:
         self,
         loop: asyncio.AbstractEventLoop,
         sockets: Sequence[socket],
-        factory: Callable[[], asyncio.Protocol],
+        factory: _Factory,
     ) -> None:
         """Start accepting connections on each socket."""
         create = partial(loop.create_server, factory, backlog=LISTEN_BACKLOG_MAX)

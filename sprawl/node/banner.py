@@ -96,6 +96,7 @@ def _cluster_hint(view: LiveView, ctl: str) -> str:
         return f"one of {count} nodes: {ctl} cluster shows them"
     used = {view.bind_port, view.http_port, view.health_port}
     used.update(listener.port for listener in view.kafka_listeners)
+    used.add(view.settings.sqs_port)
     bind_port = _first_unused_port(view.bind_port + 1, used)
     # The port after this node's HTTP port is its default health port.
     http_port = _first_unused_port(view.http_port + 2, used | {bind_port})

@@ -139,6 +139,10 @@ class Node:
 
             self._kafka = KafkaServer(components.edge.services(), self.tasks.start)
             await self._kafka.start(self._ports.kafka)
+        if self._ports.sqs:
+            from sprawl.sqs.server import SqsServer
+
+            await SqsServer(components.edge).start(self._ports.sqs)
         self._announce_ports()
         sample_load = partial(_sample_load, view.load, components.predictor)
         self.tasks.every("node.sample-load", SAMPLE_INTERVAL_S, sample_load)
@@ -311,6 +315,8 @@ class Node:
         _log.info("%s server listening on %s:%d", protocol, host, view.http_port)
         if view.health_port:
             _log.info("health server listening on %s:%d", host, view.health_port)
+        if view.settings.sqs_port:
+            _log.info("SQS server listening on %s:%d", host, view.settings.sqs_port)
         for listener in view.kafka_listeners:
             _log.info(
                 "Kafka server listening on %s, advertised as %s (%s)",

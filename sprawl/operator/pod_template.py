@@ -42,7 +42,10 @@ _AWAIT_ZONE: Final = (
 def client_ports(cluster: Cluster) -> dict[str, int]:
     """Return the ports of the client service by name."""
     names = ["http", "kafka"] if cluster.spec["kafka"]["enabled"] else ["http"]
-    return {name: cluster.spec["ports"][name] for name in names}
+    ports = {name: cluster.spec["ports"][name] for name in names}
+    # Helm does not upgrade CRDs, so the field may be missing.
+    sqs = cluster.spec.get("sqs", {})
+    return ports | ({"sqs": sqs["port"]} if sqs.get("enabled") else {})
 
 
 def pod_template(cluster: Cluster, cloud_digest: str) -> Json:
@@ -222,6 +225,8 @@ def _environment_variables(cluster: Cluster) -> list[Json]:
     if spec["kafka"]["enabled"]:
         values["SPRAWL_KAFKA_PORT"] = ports["kafka"]
         values["SPRAWL_KAFKA_ADVERTISE_ADDR"] = f"$(POD).{cluster.peer_domain}"
+    if sqs_port := client_ports(cluster).get("sqs"):
+        values["SPRAWL_SQS_PORT"] = sqs_port
     if "caSecretName" in spec:
         values["SSL_CERT_FILE"] = f"{_SECRETS_PATH}/{CA_BUNDLE}"
     values |= listener_variables(cluster) | cloud_variables(cluster)

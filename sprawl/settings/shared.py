@@ -16,7 +16,13 @@ _COMPARED_BY_VALUE: Final = (
     "transaction_max_timeout_s",
 )
 _COMPARED_BY_CHECKSUM: Final = ("cors_origins", "push_allow")
-_COMPARED_BY_PRESENCE: Final = ("kafka_port", "tls_cert", "tls_client_ca", "push_secrets_dir")
+_COMPARED_BY_PRESENCE: Final = (
+    "kafka_port",
+    "sqs_port",
+    "tls_cert",
+    "tls_client_ca",
+    "push_secrets_dir",
+)
 
 
 def shared_settings(settings: Settings) -> dict[str, str]:

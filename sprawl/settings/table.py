@@ -101,6 +101,13 @@ class Settings:
         low=0,
         rehearsal="used",
     )
+    sqs_port: int = _port(
+        0,
+        "SQS API port on the HTTP bind address; 0 disables it",
+        "SPRAWL_SQS_PORT",
+        low=0,
+        rehearsal="used",
+    )
     kafka_port: int = _port(
         0,
         "Kafka protocol port on the HTTP bind address; 0 disables it",

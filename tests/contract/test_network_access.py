@@ -75,7 +75,7 @@ def running(directory, *flags):
 
 @pytest.fixture(scope="module")
 def default(tmp_path_factory):
-    flags = ["-kafkaListeners=INHERITED://:9093,OWN://0.0.0.0:9094"]
+    flags = ["-kafkaListeners=INHERITED://:9093,OWN://0.0.0.0:9094", "-sqsPort=9324"]
     flags += ["-httpHosts=listed.example.com,*.example.org", "-corsOrigins=https://app.example.com"]
     with running(tmp_path_factory.mktemp("default"), *flags) as node:
         assert node.local("POST", MESSAGES, content="first").is_success
@@ -259,3 +259,11 @@ async def test_the_operator_lowers_a_limit_through_its_sidecar(opened, tmp_path)
         finally:
             sidecar.terminate()
     assert opened.remote("GET", path).json()["config"]["retention"]["count"] == 1
+
+
+def test_the_sqs_port_serves_only_its_own_host_by_default(default):
+    request = {"port": 9324, "json": {}, "headers": {"X-Amz-Target": "AmazonSQS.ListQueues"}}
+    assert default.local("POST", "/", **request).is_success
+    response = default.remote("POST", "/", **request)
+    assert response.headers["x-amzn-query-error"] == "AccessDenied;Sender"
+    assert "-httpAddr=0.0.0.0" in response.json()["message"]

@@ -27,7 +27,8 @@ _DEADLOCK_S: Final = 900
 _TRACE_DESCRIPTOR: Final = 1000
 _PRELOADED: Final = """
     sprawl._hot sprawl.backup sprawl.broker sprawl.cli.ctl sprawl.cloud sprawl.cluster
-    sprawl.delivery sprawl.edge sprawl.kafka sprawl.log sprawl.node sprawl.security sprawl.upgrade
+    sprawl.delivery sprawl.edge sprawl.kafka sprawl.log sprawl.node sprawl.security sprawl.sqs
+    sprawl.upgrade
 """.split()
 
 

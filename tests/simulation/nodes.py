@@ -108,6 +108,9 @@ class SimulatedNode:
             "SPRAWL_ASSUME_DURABLE_DISK": "true",
             **settings,
         }
+        if "SPRAWL_SQS_PORT" in settings:
+            # All nodes have one address, so they cannot share the port.
+            self.settings["SPRAWL_SQS_PORT"] = str(port + 4)
         self.program = "sprawl"
         """Ignored: variants patch a whole process, and all nodes share one."""
         self.status: int | None = None

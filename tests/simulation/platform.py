@@ -52,6 +52,7 @@ class SimulatedPlatform(Platform):
                 replace(one, advertised=f"{HOST}:{one.port}"): bind(one.port)
                 for one in kafka_listeners(settings)
             },
+            sqs=bind(settings.sqs_port) if settings.sqs_port else [],
             address=HOST,
         )
 

@@ -32,6 +32,7 @@ from tests.simulation.replication_scenarios import REPLICATION_SCENARIOS
 from tests.simulation.restore_scenarios import RESTORE_SCENARIOS
 from tests.simulation.slot_state_scenarios import slot_tables_survive_every_event
 from tests.simulation.space_scenarios import SPACE_SCENARIOS
+from tests.simulation.sqs_scenarios import SQS_SCENARIOS
 from tests.simulation.stall_scenarios import STALL_SCENARIOS
 from tests.simulation.stopping_scenarios import STOPPING_SCENARIOS
 from tests.simulation.tenant_scenarios import TENANT_SCENARIOS
@@ -180,7 +181,7 @@ SCENARIOS.update(DEBOUNCE_SCENARIOS)
 SCENARIOS.update(TENANT_SCENARIOS)
 SCENARIOS.update(COLOCATION_SCENARIOS | DIRECT_PULL_SCENARIOS | JOB_COMMIT_SCENARIOS)
 SCENARIOS.update(CLOUD_SCENARIOS | DELIVERY_SCENARIOS | GUARANTEE_SCENARIOS | TRANSACTION_SCENARIOS)
-SCENARIOS.update(PREVIEW_SCENARIOS | REPLICATION_SCENARIOS | SPACE_SCENARIOS)
+SCENARIOS.update(PREVIEW_SCENARIOS | REPLICATION_SCENARIOS | SPACE_SCENARIOS | SQS_SCENARIOS)
 SCENARIOS.update(CLOCK_SCENARIOS | CRASH_SCENARIOS | NETWORK_SCENARIOS | STALL_SCENARIOS)
 SCENARIOS.update(STOPPING_SCENARIOS)
 SCENARIOS.update(JOB_BATCH_SCENARIOS)

@@ -145,6 +145,31 @@ def kafka_python() -> str | None:
     return _kafka_driver("kafka-python")
 
 
+def _sqs_client(name: str) -> str | None:
+    path = _ROOT / "build/sqs-clients" / name
+    return str(path) if path.exists() else None
+
+
+def sqs_javascript() -> str | None:
+    """Path of the sqs-consumer worker."""
+    return _sqs_client("worker.mjs")
+
+
+def sqs_go() -> str | None:
+    """Path of the worker that uses the AWS SDK for Go."""
+    return _sqs_client("go-worker")
+
+
+def sqs_dramatiq() -> str | None:
+    """Directory of Dramatiq and its SQS broker."""
+    return _sqs_client("dramatiq")
+
+
+def sqs_java() -> str | None:
+    """Directory of the jars of the SQS client of the AWS SDK for Java."""
+    return _jars("aws-sqs") if java() else None
+
+
 def kcat() -> str | None:
     """Path of kcat."""
     return shutil.which("kcat")
@@ -568,6 +593,10 @@ FINDERS: dict[str, tuple[Callable[[], str | None], str]] = {
     "franz-go": (franz_go, "no franz-go driver (scripts/kafka-clients.sh)"),
     "kafkajs": (kafkajs, "no KafkaJS driver (scripts/kafka-clients.sh)"),
     "kafka-python": (kafka_python, "no kafka-python 2.0.2 (scripts/kafka-clients.sh)"),
+    "sqs-javascript": (sqs_javascript, "no sqs-consumer (scripts/sqs-clients.sh)"),
+    "sqs-go": (sqs_go, "no worker with the AWS SDK for Go (scripts/sqs-clients.sh)"),
+    "sqs-dramatiq": (sqs_dramatiq, "no dramatiq-sqs (scripts/sqs-clients.sh)"),
+    "sqs-java": (sqs_java, "no AWS SDK for Java (scripts/sqs-clients.sh)"),
     "kerberos": (
         lambda: shutil.which("krb5kdc") and shutil.which("kadmin.local"),
         "no Kerberos KDC on PATH (Debian: apt install krb5-kdc krb5-admin-server)",

@@ -241,3 +241,7 @@ pub const KAFKA_REQUEST_ITEMS_MAX: usize = 131_072;
 pub const KAFKA_FETCH_STATE_BYTES_MAX: usize = 32 * 1024 * 1024;
 /// Record bytes, decompressed ones included, that a Kafka connection processes before it yields.
 pub const KAFKA_TURN_BYTES_MAX: usize = 4 * 1024 * 1024;
+/// Bytes of an SQS message with its attributes, and of all messages of a batch.
+pub const SQS_MESSAGE_BYTES_MAX: usize = 1024 * 1024;
+/// Bytes of the body of an SQS send. JSON can escape each byte of a message as six.
+pub const SQS_BODY_BYTES_MAX: usize = 7 * 1024 * 1024;

@@ -44,6 +44,18 @@ class PushConfig:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class SqsConfig:
+    """The attributes of an SQS queue that no other setting has, and its tags, sorted by name."""
+
+    attributes: tuple[tuple[str, str], ...] = ()
+    tags: tuple[tuple[str, str], ...] = ()
+
+    def document(self) -> dict[str, object]:
+        """Return the JSON representation used by the API."""
+        return {"attributes": dict(self.attributes), "tags": dict(self.tags)}
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class SubscriptionConfig:
     """The settings of a subscription, which ``sprawl.configs.subscription`` describes.
 
@@ -64,6 +76,7 @@ class SubscriptionConfig:
     idle_expiry_s: float = 0
     headers: tuple[tuple[str, str], ...] = ()
     push: PushConfig | None = None
+    sqs: SqsConfig | None = None
     on_full: Literal["block", "drop_oldest", "disconnect"] = "block"
     hold_retention: bool = False
     max_rate: float = 0
@@ -129,6 +142,7 @@ class SubscriptionConfig:
             "idle_expiry_s": self.idle_expiry_s,
             "filter": {"headers": dict(self.headers)},
             **({} if self.push is None else {"push": self.push.document()}),
+            **({} if self.sqs is None else {"sqs": self.sqs.document()}),
             "on_full": self.on_full,
             "hold_retention": self.hold_retention,
             **{name: value for name, value in optional_fields.items() if value},
@@ -186,6 +200,9 @@ def read_config(name: str, members: Mapping[str, object]) -> SubscriptionConfig:
         given["retry"] = tuple(cast("list[float]", given["retry"]))
     if "push" in given:
         given["push"] = _read_push(given)
+    if "sqs" in given:
+        sqs = cast("dict[str, dict[str, str]]", given["sqs"])
+        given["sqs"] = SqsConfig(**{one: tuple(sorted(sqs[one].items())) for one in sqs})
     for setting in ("max_rate", "max_rate_per_key"):
         if 0 < (rate := cast("float", given.get(setting, 0))) < RATE_MIN:
             raise InvalidRequest(

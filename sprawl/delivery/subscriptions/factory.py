@@ -49,6 +49,7 @@ def new_native_subscription(
         revision=revision,
         redrive_topic=redrive_topic,
         has_history=config.history,
+        is_sqs_queue=config.sqs is not None,
     )
 
 

@@ -4,8 +4,8 @@ Cookies and other ambient credentials are never allowed. A page sends a bearer t
 """
 
 import asyncio
-from collections.abc import Callable, Iterable, Sequence
-from typing import Any, Final, cast
+from collections.abc import Callable, Sequence
+from typing import Final
 
 from starlette.datastructures import Headers
 from starlette.responses import Response
@@ -14,6 +14,7 @@ from starlette.types import ASGIApp, Receive, Scope, Send
 from sprawl._native import CorsFilter
 from sprawl.edge.access.origin import is_allowed_origin
 from sprawl.edge.request.problems import error_response
+from sprawl.edge.transport.layer import Layer
 from sprawl.errors import error_for
 
 _PREFLIGHT_HEADERS: Final = {
@@ -45,25 +46,13 @@ def _preflight_response(origin: str, origins: Sequence[str], path: str) -> Respo
     return error_response(error, "problem", instance=path[:1024], request_id="")
 
 
-class CorsConnection(asyncio.Protocol):
-    """Adds CORS headers to responses. It is the socket's protocol and the server's transport."""
+class CorsConnection(Layer):
+    """Adds CORS headers to responses."""
 
     def __init__(self, factory: Callable[[], asyncio.Protocol], origins: Sequence[str]) -> None:
-        # A placeholder, because the loop looks up optional methods before it connects.
-        self._transport = asyncio.Transport()
-        self._protocol = factory()
+        super().__init__(factory)
         self._filter: Final = CorsFilter(origins)
         self._has_sent_eof = False
-
-    def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Start the HTTP protocol."""
-        self._transport = cast("asyncio.Transport", transport)
-        self._protocol.connection_made(cast("asyncio.Transport", self))
-
-    def connection_lost(self, exc: Exception | None) -> None:
-        """Notify the HTTP protocol and break the reference cycle with it."""
-        protocol, self._protocol = self._protocol, asyncio.Protocol()
-        protocol.connection_lost(exc)
 
     def data_received(self, data: bytes) -> None:
         """Record each request's origin, then serve the requests."""
@@ -71,34 +60,11 @@ class CorsConnection(asyncio.Protocol):
             self._filter.observe(data)
         self._protocol.data_received(data)
 
-    def eof_received(self) -> bool | None:
-        """Forward a half-close."""
-        return self._protocol.eof_received()
-
-    def pause_writing(self) -> None:
-        """Forward backpressure."""
-        self._protocol.pause_writing()
-
-    def resume_writing(self) -> None:
-        """Forward the end of backpressure."""
-        self._protocol.resume_writing()
-
-    def set_protocol(self, protocol: asyncio.Protocol) -> None:
-        """Replace the HTTP protocol."""
-        self._protocol = protocol
-
     def write(self, data: bytes) -> None:
         """Send response bytes."""
         self._transport.write(self._filter.rewrite(bytes(data)))
-
-    def writelines(self, parts: Iterable[bytes]) -> None:
-        """Send several buffers."""
-        self.write(b"".join(parts))
 
     def write_eof(self) -> None:
         """End the output. Further requests get no response, so their origins are not recorded."""
         self._has_sent_eof = True
         self._transport.write_eof()
-
-    def __getattr__(self, name: str) -> Any:
-        return getattr(self._transport, name)

@@ -36,6 +36,7 @@ class Ports:
     health: list[socket.socket] = field(default_factory=list)
     cluster: list[socket.socket] = field(default_factory=list)
     kafka: dict[KafkaListener, list[socket.socket]] = field(default_factory=dict)
+    sqs: list[socket.socket] = field(default_factory=list)
     address: str = ""
     warnings: list[str] = field(default_factory=list)
     bound_s: float = field(default_factory=time.monotonic)
@@ -57,11 +58,12 @@ class Ports:
 
     def close(self) -> None:
         """Close all sockets that are still open."""
-        for sockets in (self.http, self.health, self.cluster, *self.kafka.values()):
+        for sockets in (self.http, self.health, self.cluster, self.sqs, *self.kafka.values()):
             _close(sockets)
 
 
 _FLAGS: Final = {
+    "SQS": "-sqsPort",
     "HTTP": "-httpPort",
     "health": "SPRAWL_HEALTH_PORT",
     "cluster": "-bindPort",
@@ -69,6 +71,7 @@ _FLAGS: Final = {
     "named Kafka": "-kafkaListeners",
 }
 _ADDRESS_FLAGS: Final = {
+    "SQS": "-httpAddr",
     "HTTP": "-httpAddr",
     "health": "-httpAddr",
     "cluster": "-bindAddr",
@@ -78,7 +81,7 @@ _ADDRESS_FLAGS: Final = {
 
 
 def bind_ports(settings: Settings) -> Ports:
-    """Bind the HTTP, cluster, Kafka and health ports in that order. On failure, close them all."""
+    """Bind the HTTP, cluster, Kafka, SQS and health ports in that order. On failure, close them all."""
     ports, listeners = Ports(), kafka_listeners(settings)
     try:
         is_shared = bool(settings.process_group)
@@ -91,6 +94,10 @@ def bind_ports(settings: Settings) -> Ports:
         ports.address = advertised_host(settings, ports.cluster[0])
         for listener in listeners:
             _bind_kafka(ports, settings, listener)
+        if port := settings.sqs_port:
+            if own := _roles_by_port(ports, settings).get(port):
+                raise _own_port(port, own)
+            ports.sqs = _listen("SQS", settings.http_addr, port, is_shared=is_shared)
         _bind_health(ports, settings)
     except BaseException:
         ports.close()
@@ -119,6 +126,7 @@ def _bind_kafka(ports: Ports, settings: Settings, listener: KafkaListener) -> No
 
 def _roles_by_port(ports: Ports, settings: Settings) -> dict[int, str]:
     roles = {settings.http_port or ports.http_port: "HTTP", settings.bind_port: "cluster"}
+    roles |= {settings.sqs_port: "SQS"} if ports.sqs else {}
     return roles | {listener.port: "Kafka" for listener in ports.kafka}
 
 

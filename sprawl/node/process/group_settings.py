@@ -88,7 +88,7 @@ def check_group(settings: Settings) -> None:
     if settings.memory_max_size < count * MEMORY_BYTES_MIN:
         why = f"{count} processes need a -memoryMaxSize of at least {count * MEMORY_BYTES_MIN}"
         raise invalid_setting("-processes", why)
-    used = {settings.http_port: "-httpPort"}
+    used = {settings.sqs_port: "-sqsPort", settings.http_port: "-httpPort"}
     for flag, first in (
         ("-bindPort", settings.bind_port),
         ("-kafkaPort", settings.kafka_port),

@@ -93,6 +93,7 @@ class PlainRequest:
     http_version: str = "1.1"
     consumer_call: tuple[str, str] | None = None
     has_remote_owner: bool = False
+    is_sqs: bool = False
 
 
 class PlainConnection:

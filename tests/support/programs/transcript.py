@@ -25,7 +25,7 @@ import httpx
 from tests.support.polling import until
 from tests.support.programs.shell import DEADLINE_S, Running, Workspace
 
-PORTS = (*range(8080, 8088), 8090, *range(7946, 7951), 8000, 9092)
+PORTS = (*range(8080, 8088), 8090, *range(7946, 7951), 8000, 9092, 9324)
 
 _BLOCK = re.compile(r"^```(\w+)\n(.*?)^```$", re.MULTILINE | re.DOTALL)
 _FILE_NAME = re.compile(r"(?:#|//) ([\w-]+\.\w+)\n")

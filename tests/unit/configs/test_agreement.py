@@ -40,7 +40,7 @@ def _other_value(setting):
 
 def _flatten(document, prefix=""):
     for name, value in document.items():
-        if isinstance(value, dict) and name != "headers":
+        if isinstance(value, dict) and name not in ("headers", "attributes", "tags"):
             yield from _flatten(value, f"{prefix}{name}.")
         else:
             yield prefix + name, value
@@ -87,6 +87,7 @@ def test_a_subscription_has_every_setting_and_its_default():
     given |= {"max_rate": 1, "fair": True, "order": "none", "max_in_flight_per_key": 1}
     given["max_rate_per_key"] = 1
     given["push"]["concurrency"] = 1
+    given["sqs"] = {"attributes": {}, "tags": {}}
     names = {one.name for one in SUBSCRIPTION_SETTINGS if not isinstance(one.type, Object)}
     assert dict(_flatten(read_config("NAME", given).document())).keys() == names
 
@@ -121,7 +122,8 @@ async def test_topics_put_sends_every_setting_and_sprawlctl_has_its_arguments():
 
 
 def test_the_python_client_has_every_subscription_setting():
-    top_level = {one.name for one in SUBSCRIPTION_SETTINGS if not one.parent}
+    offered = [one for one in SUBSCRIPTION_SETTINGS if "client" not in one.omitted_from]
+    top_level = {one.name for one in offered if not one.parent}
     options = subscriptions.SubscriptionOptions.__annotations__
     assert {"topics", *subscriptions.encode_options(dict.fromkeys(options))} == top_level
     fields = {
@@ -150,7 +152,7 @@ def test_the_javascript_client_has_the_subscription_settings_of_a_worker():
     interface = source.split("export interface SubscriptionSettings {")[1].split("\n}")[0]
     types = dict(re.findall(r"^  (\w+)\?: (.+);$", interface, re.MULTILINE))
     settings = {one.name: one for one in SUBSCRIPTION_SETTINGS if not one.parent}
-    assert types.keys() == settings.keys() - {"topics", "ack", "push"}
+    assert types.keys() == settings.keys() - {"topics", "ack", "push", "sqs"}
     for name, text in types.items():
         assert tuple(re.findall(r'"(\w+)"', text)) == settings[name].choices
 

@@ -8,7 +8,7 @@ from lightkube.resources.policy_v1 import PodDisruptionBudget
 
 from sprawl.operator.clusters import _health, reconcile
 from sprawl.operator.kube import Kube
-from sprawl.operator.manifests import disruption_budget
+from sprawl.operator.manifests import disruption_budget, services
 from sprawl.operator.model import RESTART_ANNOTATION, ZONE_LABEL, Cluster, ReconcileError
 from sprawl.operator.pod_template import pod_template
 from sprawl.operator.state import Pod, State, View
@@ -85,3 +85,15 @@ def test_only_a_problem_of_the_cluster_degrades_it(code, is_degraded):
     pod = Pod(ordinal=0, is_running=True, is_ready=True, ready_s=60, is_outdated=False, view=view)
     available, degraded = _health(State(size=1, pods={0: pod}, claims={}, since_scaling_s=100))
     assert (available.holds, degraded.holds) == (True, is_degraded)
+
+
+def test_the_sqs_port_is_on_the_pods_and_the_client_service():
+    spec = _SPEC | {"sqs": {"enabled": True, "port": 9324}, "service": {"type": "ClusterIP"}}
+    cluster = Cluster(**_METADATA, spec=spec)
+    (node,) = pod_template(cluster, "")["spec"]["containers"]
+    assert {"name": "SPRAWL_SQS_PORT", "value": "9324"} in node["env"]
+    assert {"name": "sqs", "containerPort": 9324} in node["ports"]
+    assert {"name": "sqs", "port": 9324, "targetPort": "sqs"} in services(cluster)[0]["spec"][
+        "ports"
+    ]
+    assert "SQS" not in str(pod_template(_CLUSTER, ""))

@@ -61,6 +61,12 @@ spec:
                     !(l.port in [self.ports.http, self.ports.health, self.ports.admin, self.ports.peer, self.ports.kafka]))
                   fieldPath: .kafka.listeners
                   message: each port must differ from the others and from those in ports
+                - rule: >-
+                    !self.sqs.enabled ||
+                    !(self.sqs.port in [self.ports.http, self.ports.health, self.ports.admin, self.ports.peer, self.ports.kafka]) &&
+                    (!has(self.kafka.listeners) || self.kafka.listeners.all(l, l.port != self.sqs.port))
+                  fieldPath: .sqs.port
+                  message: must differ from the other ports
               properties:
                 image: { type: string, pattern: '^\S+$' }
                 imagePullPolicy: { type: string, enum: [Always, IfNotPresent, Never], default: IfNotPresent }
@@ -222,6 +228,12 @@ spec:
                   properties:
                     type: { type: string, enum: [ClusterIP, NodePort, LoadBalancer], default: ClusterIP }
                     annotations: &strings { type: object, additionalProperties: { type: string } }
+                sqs:
+                  type: object
+                  default: { enabled: false, port: 9324 }
+                  properties:
+                    enabled: { type: boolean, default: false }
+                    port: { type: integer, minimum: 1024, maximum: 65535, default: 9324 }
                 ports:
                   type: object
                   default: { http: 8080, health: 8081, admin: 8082, peer: 7946, kafka: 9092 }
@@ -253,7 +265,7 @@ spec:
                         x-kubernetes-validations:
                           - rule: >-
                               !self.matches('^SPRAWL_(NODE_ID|PROCESSES|HTTP_PORT|DATA_DIR|AUTH_FILE|TLS_(CERT|KEY)|CLUSTER_.*)$') &&
-                              !self.matches('^SPRAWL_(BIND|ADVERTISE|HEALTH|KAFKA)_(ADDR|PORT)$') &&
+                              !self.matches('^SPRAWL_(BIND|ADVERTISE|HEALTH|KAFKA|SQS)_(ADDR|PORT)$') &&
                               !self.matches('^SPRAWL_(STORAGE_(DISK_)?PATH|KAFKA_.*LISTENER.*)$')
                             message: is managed by the operator
                       value: { type: string }

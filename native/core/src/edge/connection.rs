@@ -183,6 +183,8 @@ pub struct Connection {
     pub(super) proxy_peer: Option<Box<ProxyPeer>>,
     /// `None` if requests may have any `Host`.
     pub host_check: Option<HostCheck>,
+    /// On the SQS port, the `Host` of the requests that the gateway has written.
+    pub(super) sqs_gateway_host: Option<Box<[u8]>>,
     pub(super) requests: u64,
     /// The number of times that requests were forwarded before reaching this node.
     pub(super) hops: u8,
@@ -244,6 +246,7 @@ impl Connection {
             address: Address::default(),
             proxy_peer: None,
             host_check: None,
+            sqs_gateway_host: None,
             requests: 0,
             hops: 0,
             upstream: None,

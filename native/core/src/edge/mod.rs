@@ -18,6 +18,7 @@
 //! | `request` | Routes, options and warnings of one request |
 //! | `read` | Reading and encoding messages |
 //! | `kafka` | The Kafka listener, on the same state |
+//! | `sqs` | The SQS API, as a translation to publishes, pulls and acks |
 //!
 //! See `docs/design/http.md`.
 //!
@@ -40,6 +41,7 @@ mod request;
 mod reservation;
 mod routing;
 mod server;
+pub mod sqs;
 mod state;
 pub mod stats;
 pub mod throttle;

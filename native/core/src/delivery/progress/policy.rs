@@ -34,6 +34,8 @@ pub struct Policy {
     pub has_outcomes: bool,
     /// Whether every outcome goes to a history topic.
     pub has_history: bool,
+    /// Whether it is an SQS queue, in which a timeout makes no suspect and a repeated ack succeeds.
+    pub is_sqs_queue: bool,
 }
 
 impl Default for Policy {
@@ -53,6 +55,7 @@ impl Default for Policy {
             clock_lag_ns: 0,
             has_outcomes: false,
             has_history: false,
+            is_sqs_queue: false,
         }
     }
 }

@@ -100,6 +100,15 @@ impl Subscription {
             AckAction::Start(lease_ns) => progress.start(offset, attempt, now_ns.saturating_add(lease_ns)),
             AckAction::Term => progress.terminate(offset, attempt),
         };
+        if done.is_err()
+            && action == AckAction::Ack
+            && self.policy.is_sqs_queue
+            && progress.state_of(&self.policy, offset, 0, None, now_ns).name == "settled"
+        {
+            // The ack is a repeat, and the first one may not be committed yet.
+            self.changed(at, Unwritten::Settled);
+            return Ok(());
+        }
         if !reason.is_empty() && done.is_ok() && action != AckAction::Ack {
             progress.set_last_error(offset, reason);
         }

@@ -52,6 +52,10 @@ impl Subscription {
 
     /// Finds the suspects among leases that timed out together. Each timeout comes with the index of its partition.
     pub(super) fn collect_suspects(&mut self, mut timeouts: Vec<(u32, Timeout)>) {
+        if self.policy.is_sqs_queue {
+            // SQS consumers fail by timing out, so every failing message would wait for its turn.
+            return;
+        }
         timeouts.sort_by_key(|(_, timeout)| timeout.sequence);
         let Some(oldest) = timeouts.first().map(|(_, timeout)| timeout.sequence) else { return };
         let Isolation { suspects, current, .. } = &mut self.isolation;

@@ -12,6 +12,7 @@ use crate::delivery::outcomes::is_valid_output;
 use crate::delivery::subscription::{AckAction, AckError, PullRequest};
 use crate::edge::read::encode::Form;
 use crate::edge::request::slow_path::Request;
+use crate::edge::sqs;
 use crate::http::response;
 use crate::limits::{
     DELAY_S_MAX, FETCH_BYTES_MAX, FETCH_WAIT_S_MAX, LEASE_S_MAX, PULL_BYTES_DEFAULT, PULL_MESSAGES_DEFAULT,
@@ -156,7 +157,7 @@ impl ConsumerRequest {
                 parsed.forwarded_results = header(ACK_RESULTS_HEADER).map(decode_result_letters);
             }
             // A late ack may have to remove a dead letter.
-            "ack" if !parsed.accepts_late => {}
+            "ack" if !parsed.accepts_late || header(sqs::MARKER_HEADER).is_some() => {}
             "nack" => {
                 let delay_ns = body.delay_s.take().map(nanoseconds);
                 let is_untried = body.untried.take().unwrap_or_default();

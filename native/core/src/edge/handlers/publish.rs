@@ -291,7 +291,13 @@ impl Edge {
                 });
                 match &receipt {
                     Ok(receipt) => edge.write_receipt(receipt, durability, &mut results),
-                    Err(problem) => Self::write_problem_item(problem, &mut results),
+                    Err(problem) => {
+                        if problem.code == Code::IdempotencyConflict && !requested.is_async {
+                            // The SQS API reports this as success, so the original must be durable.
+                            edge.await_durability(index, requested.level);
+                        }
+                        Self::write_problem_item(problem, &mut results);
+                    }
                 }
                 ControlFlow::Continue(())
             })

@@ -22,6 +22,8 @@ pub struct Request {
     /// Whether it is a pull or ack of a subscription that another node owns. The driver serves it, or
     /// passes it to `Edge::forward_request`.
     pub has_remote_owner: bool,
+    /// Whether it is a request of the SQS API.
+    pub is_sqs: bool,
 }
 
 impl Request {
@@ -38,6 +40,7 @@ impl Request {
                 .collect(),
             body: body.to_vec(),
             has_remote_owner: false,
+            is_sqs: false,
         }
     }
 
@@ -89,6 +92,7 @@ mod tests {
             ],
             body: Vec::new(),
             has_remote_owner: false,
+            is_sqs: false,
         };
         assert_eq!(plain.consumer_call(), Some(("a.b-c_1", "ack")));
         let with = |change: &dyn Fn(&mut Request)| {

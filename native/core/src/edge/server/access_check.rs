@@ -11,6 +11,7 @@ use crate::edge::request::route::{
     FastRoute, IMPORT, is_media_type, is_pull, is_transaction, reads_messages,
 };
 use crate::edge::request::slow_path::Request;
+use crate::edge::sqs::admission as sqs;
 use crate::http::chunked::Decoder;
 use crate::http::{Framing, Head, Known, Method};
 use crate::json::publish::legacy::parse_legacy;
@@ -39,8 +40,11 @@ pub(crate) fn check(
     }
     let number = connection.requests;
     let is_pipelined = connection.is_forwarding();
+    let is_sqs = connection.is_sqs_request(head);
     let session = connection.session.as_deref_mut()?;
-    let (is_ticket, value) = credential(head, fast_route);
+    let session_token = is_sqs.then(|| sqs::credential(head));
+    let (is_ticket, value) =
+        session_token.as_deref().map_or_else(|| credential(head, fast_route), |it| (false, it));
     if !session.is_current(is_ticket, value, number) {
         return await_earlier_responses(connection).or_else(|| {
             let credential = Credential { is_ticket, value: value.to_vec() };
@@ -51,6 +55,7 @@ pub(crate) fn check(
     let is_bodiless = matches!(head.framing, Framing::None | Framing::Length(0));
     if matches!(session.verdict, Verdict::Anonymous)
         && is_bodiless
+        && !is_sqs
         && fast_route.is_none()
         && !head.upgrade_websocket
     {
@@ -58,7 +63,12 @@ pub(crate) fn check(
         connection.requests += 1;
         return Some(Served::Step(head.consumed, Step::Cold(Box::new(Request::new(head, &[])))));
     }
-    let Err(denial) = admit(session, log, head, fast_route, received, number, now_ns) else {
+    let admitted = if is_sqs {
+        charge(session, head, sqs::is_send(head), sqs::is_receive(head), false, number, now_ns)
+    } else {
+        admit(session, log, head, fast_route, received, number, now_ns)
+    };
+    let Err(denial) = admitted else {
         // The request waits if too many different ones precede it.
         let is_listed = session.open_requests.add(head, fast_route, is_pipelined);
         return if is_listed { None } else { await_earlier_responses(connection) };
@@ -171,19 +181,39 @@ fn admit(
         Some(FastRoute::Fetch(_)) => false,
         None => is_transaction(head),
     };
-    if !publishes && matches!(session.verdict, Verdict::Granted(_)) && reads_messages(head) {
+    let reads = !publishes && reads_messages(head);
+    charge(session, head, publishes, reads, head.upgrade_websocket && fast_route.is_some(), number, now_ns)
+}
+
+/// Applies the quotas to request `number`, unless they were charged for it already.
+#[inline]
+fn charge(
+    session: &mut Session,
+    head: &Head<'_>,
+    publishes: bool,
+    reads: bool,
+    is_topic_socket: bool,
+    number: u64,
+    now_ns: i64,
+) -> Result<(), Denial> {
+    let grant = match &session.verdict {
+        Verdict::Granted(grant) => grant,
+        Verdict::Forwarded(_) => return Ok(()),
+        _ => return Err(Denial::Credential),
+    };
+    if reads {
         if session.charged != Some(number) {
             grant.admit_read(now_ns)?;
         }
         session.read_grant = Some(Arc::clone(grant));
     }
-    if session.charged != Some(number) && matches!(session.verdict, Verdict::Granted(_)) {
+    if session.charged != Some(number) {
+        let length = if let Framing::Length(length) = head.framing { length } else { 0 };
         // A longer body is either rejected or streamed, so it is charged as it arrives.
         let is_unbounded = head.framing == Framing::Chunked || length > BODY_BYTES_MAX as u64;
         grant.charge_request(publishes.then_some(if is_unbounded { 0 } else { length }), now_ns)?;
         session.charged = Some(number);
-        session.is_uploading =
-            (publishes && is_unbounded) || (head.upgrade_websocket && fast_route.is_some());
+        session.is_uploading = (publishes && is_unbounded) || is_topic_socket;
     }
     Ok(())
 }

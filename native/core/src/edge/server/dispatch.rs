@@ -13,6 +13,7 @@ use crate::edge::request::route::{
 };
 use crate::edge::request::slow_path::Request;
 use crate::edge::reservation::SMALL_BODY_BYTES;
+use crate::edge::sqs::admission as sqs;
 use crate::edge::state::Edge;
 use crate::http::chunked::Decoder;
 use crate::http::head;
@@ -35,19 +36,31 @@ impl Edge {
         let Some(head) = head::parse(input).map_err(HttpError::problem)? else {
             return Ok(Served::Incomplete);
         };
-        let fast_route = route(&head).filter(|_| connection.is_hot);
+        let is_sqs = connection.is_sqs_request(&head);
+        let fast_route = route(&head).filter(|_| connection.is_hot && !is_sqs);
         let is_publish = matches!(fast_route, Some(FastRoute::Publish(_) | FastRoute::LegacyPublish));
         if connection.pipeline.is_some() && !is_publish {
             return Ok(Served::Incomplete);
         }
-        if connection.holds() && !is_publish {
+        if (connection.holds() && !is_publish) || (is_sqs && connection.is_forwarding()) {
             connection.is_blocked = true;
             return Ok(Served::Incomplete);
         }
+        let bound = if is_sqs {
+            sqs::body_bytes_max(&head)?
+        } else if fast_route.is_some() || is_transaction(&head) {
+            BODY_BYTES_MAX
+        } else if may_have_outputs(&head) {
+            ACK_BODY_BYTES_MAX
+        } else {
+            COLD_BODY_BYTES_MAX
+        };
         if let Some(check) = connection.host_check {
             self.allowed_hosts.check(&head, check, &self.cors_origins)?;
         }
+        // The requests of an SQS gateway belong to the client of the request that they replace.
         if connection.proxy_peer.is_some()
+            && (is_sqs || connection.sqs_gateway_host.is_none())
             && let Some(served) = self.identify_client(connection, &head)
         {
             return Ok(served);
@@ -64,13 +77,6 @@ impl Edge {
         {
             return Ok(served);
         }
-        let bound = if fast_route.is_some() || is_transaction(&head) {
-            BODY_BYTES_MAX
-        } else if may_have_outputs(&head) {
-            ACK_BODY_BYTES_MAX
-        } else {
-            COLD_BODY_BYTES_MAX
-        };
         let is_lines = matches!(fast_route, Some(FastRoute::Publish(_)))
             && is_media_type(head.get(Known::ContentType), NDJSON);
         // Two kinds of NDJSON body are buffered in full: HTTP/1.0, which cannot stream results in
@@ -166,6 +172,9 @@ impl Edge {
         now_ns: i64,
         out: &mut Vec<u8>,
     ) -> Served {
+        if connection.is_sqs_request(head) {
+            return self.accept_sqs(connection, head, body, consumed, now_ns, out);
+        }
         // Requests forwarded before a leader change must get their responses first.
         let is_routed =
             !self.log.leadership().serves_all() || connection.is_forwarding() || self.no_quorum.is_some();
@@ -281,9 +290,18 @@ impl Edge {
         if body.len() <= SMALL_BODY_BYTES || is_transaction(head) || is_long_poll(head) {
             return Ok(());
         }
+        self.reserve_active_request(connection, body.len())
+    }
+
+    /// Counts a large body against its client's share of the memory for requests in progress.
+    pub(crate) fn reserve_active_request(
+        &mut self,
+        connection: &mut Connection,
+        bytes: usize,
+    ) -> Result<(), Problem> {
         let client =
             Client::new(connection.session.as_ref().and_then(|it| it.local_grant()), connection.address);
-        if self.active_http_requests.try_acquire(&mut connection.active_request, client, body.len()) {
+        if self.active_http_requests.try_acquire(&mut connection.active_request, client, bytes) {
             return Ok(());
         }
         let detail = format!(
@@ -336,7 +354,7 @@ impl Edge {
             return Ok(Served::Incomplete);
         };
         let head = head::parse(&head_bytes).map_err(HttpError::problem)?.expect("it was parsed before");
-        let fast_route = route(&head).filter(|_| connection.is_hot);
+        let fast_route = route(&head).filter(|_| connection.is_hot && !connection.is_sqs_request(&head));
         if matches!(fast_route, Some(FastRoute::LegacyPublish))
             && let Some(denied) =
                 access_check::check_chunked(connection, &self.log, &head, &body, progress.consumed)

@@ -1,0 +1,188 @@
+//! SendMessage and its batch, as one JSON publish.
+
+use super::attributes::{self, Attribute, AttributeValue, DEDUPLICATION_HEADER, TRACE_HEADER};
+use super::error::{Error, ErrorKind, invalid, missing, unexpected};
+use super::fields::{
+    Entry, Map, Text, begin_element, check_characters, excerpt, in_range, md5, sequence_number, token,
+    write_digest, write_field, write_hex, write_message_id, write_name,
+};
+use super::gateway::{EntryResult, Queue};
+use crate::http::response::write_number;
+use crate::limits::SQS_MESSAGE_BYTES_MAX;
+use serde::Deserialize;
+use sha2::{Digest, Sha256};
+
+const DELAY_S_MAX: u32 = 900;
+
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase", bound(deserialize = "'de: 'a"))]
+pub(super) struct Message<'a> {
+    id: Option<Text<'a>>,
+    queue_url: Option<Text<'a>>,
+    #[serde(rename = "MessageBody")]
+    body: Option<Text<'a>>,
+    delay_seconds: Option<i64>,
+    #[serde(rename = "MessageAttributes")]
+    attributes: Option<Map<'a, AttributeValue<'a>>>,
+    #[serde(rename = "MessageSystemAttributes")]
+    system_attributes: Option<Map<'a, AttributeValue<'a>>>,
+    #[serde(rename = "MessageDeduplicationId")]
+    deduplication_id: Option<Text<'a>>,
+    #[serde(rename = "MessageGroupId")]
+    group_id: Option<Text<'a>>,
+}
+
+impl<'a> Entry<'a> for Message<'a> {
+    fn id(&self) -> Option<&str> {
+        self.id.as_deref()
+    }
+
+    fn queue_url(&self) -> Option<&str> {
+        self.queue_url.as_deref()
+    }
+}
+
+/// Appends the field `idempotency_key`, as a hash of `parts`.
+///
+/// It has the form of a key that a client generates. Any other key would be a job id, which stays
+/// taken after the deduplication window for as long as its message waits.
+pub(super) fn write_idempotency_key(out: &mut Vec<u8>, parts: [&str; 2]) {
+    write_name(out, "idempotency_key");
+    out.extend_from_slice(b"\"ffe5c1");
+    write_hex(out, &Sha256::digest(parts.join(" "))[..12]);
+    out.push(b'"');
+}
+
+impl Message<'_> {
+    /// Returns the deduplication id, which only the messages of a FIFO queue have.
+    fn deduplication_id(&self, queue: &Queue, body: &str) -> Result<Option<String>, Error> {
+        match token("MessageDeduplicationId", self.deduplication_id.as_deref())? {
+            Some(id) if queue.is_fifo => Ok(Some(id.to_owned())),
+            Some(_) => Err(invalid("MessageDeduplicationId applies only to FIFO queues")),
+            None if !queue.is_fifo => Ok(None),
+            None if queue.deduplicates_content => {
+                let mut hex = Vec::new();
+                write_hex(&mut hex, &Sha256::digest(body));
+                Ok(String::from_utf8(hex).ok())
+            }
+            None => Err(invalid("set MessageDeduplicationId, or the queue's ContentBasedDeduplication")),
+        }
+    }
+
+    fn trace_header(&self) -> Result<Vec<Attribute<'_>>, Error> {
+        let attributes = attributes::parse_all(self.system_attributes.as_ref())?;
+        match attributes.iter().find(|it| (it.name, it.data_type) != ("AWSTraceHeader", "String")) {
+            Some(other) => Err(invalid(format!(
+                "system attribute {:?} is invalid; the only one is AWSTraceHeader, of type String",
+                excerpt(other.name)
+            ))),
+            None => Ok(attributes),
+        }
+    }
+
+    /// Appends the message to a publish, and adds its size to `total`. Returns the digests as fields.
+    fn write(&self, queue: &Queue, total: &mut usize, out: &mut Vec<u8>) -> EntryResult {
+        let body = self.body.as_deref().filter(|it| !it.is_empty()).ok_or_else(|| missing("MessageBody"))?;
+        let attributes = attributes::parse_all(self.attributes.as_ref())?;
+        let size = body.len() + attributes.iter().map(Attribute::size).sum::<usize>();
+        *total += size;
+        if size > queue.message_bytes_max {
+            let max = queue.message_bytes_max;
+            return Err(invalid(format!("the message has {size} bytes, but the queue's limit is {max}")));
+        }
+        check_characters("the message body", body)?;
+        let group_id = token("MessageGroupId", self.group_id.as_deref())?;
+        let delay_s = in_range("DelaySeconds", self.delay_seconds, 0, DELAY_S_MAX)?.unwrap_or(queue.delay_s);
+        if queue.is_fifo && group_id.is_none() {
+            return Err(missing("MessageGroupId"));
+        }
+        if queue.is_fifo && delay_s > 0 {
+            return Err(invalid("DelaySeconds does not apply to FIFO queues"));
+        }
+        let (deduplication_id, trace) = (self.deduplication_id(queue, body)?, self.trace_header()?);
+
+        begin_element(out);
+        write_field(out, "payload", body);
+        if let Some(group_id) = group_id {
+            write_field(out, "key", group_id);
+        }
+        if delay_s > 0 {
+            write_name(out, "delay_s");
+            write_number(out, delay_s.into());
+        }
+        if let Some(id) = &deduplication_id {
+            write_idempotency_key(
+                out,
+                [group_id.filter(|_| queue.deduplicates_by_group).unwrap_or_default(), id],
+            );
+        }
+        if !attributes.is_empty() || !trace.is_empty() || deduplication_id.is_some() {
+            out.extend_from_slice(b",\"headers\":{");
+            attributes::write_headers(out, &attributes);
+            trace.iter().for_each(|it| write_field(out, TRACE_HEADER, it.text));
+            deduplication_id.iter().for_each(|id| write_field(out, DEDUPLICATION_HEADER, id));
+            out.push(b'}');
+        }
+        out.push(b'}');
+
+        let mut digests = Vec::with_capacity(160);
+        digests.extend_from_slice(b"\"MD5OfMessageBody\":\"");
+        write_hex(&mut digests, &md5(body.as_bytes()));
+        digests.push(b'"');
+        for (name, list) in
+            [("MD5OfMessageAttributes", &attributes), ("MD5OfMessageSystemAttributes", &trace)]
+        {
+            attributes::digest(list).iter().for_each(|digest| write_digest(&mut digests, name, digest));
+        }
+        Ok(digests)
+    }
+}
+
+/// Returns the body of a publish with the valid messages, and each message's result so far.
+pub(super) fn encode(
+    messages: &[Message<'_>],
+    queue: &Queue,
+    is_batch: bool,
+) -> Result<(Vec<u8>, Vec<EntryResult>), Error> {
+    let bodies: usize = messages.iter().filter_map(|message| Some(message.body.as_ref()?.len())).sum();
+    let mut body = Vec::with_capacity(bodies.min(SQS_MESSAGE_BYTES_MAX) + 256);
+    body.extend_from_slice(b"{\"messages\":[");
+    let mut total = 0;
+    let results = messages.iter().map(|message| message.write(queue, &mut total, &mut body)).collect();
+    if is_batch && total > SQS_MESSAGE_BYTES_MAX {
+        let message = format!("the batch has {total} bytes, but the limit is {SQS_MESSAGE_BYTES_MAX}");
+        return Err(ErrorKind::BatchRequestTooLong.with(message));
+    }
+    body.extend_from_slice(b"]}");
+    Ok((body, results))
+}
+
+/// The receipt or the error of one published message.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+pub(super) struct Receipt<'a> {
+    id: Option<&'a str>,
+    offset: u64,
+    status: u16,
+    code: &'a str,
+    #[serde(borrow)]
+    detail: Text<'a>,
+}
+
+impl Receipt<'_> {
+    /// Adds the id to the `fields` of a message's result. `request_id` identifies a dropped message.
+    pub fn complete(&self, is_fifo: bool, request_id: u128, fields: &mut Vec<u8>) -> Result<(), Error> {
+        fields.push(b',');
+        match (self.id, self.code) {
+            (Some(id), _) => write_message_id(fields, id),
+            // SQS drops a duplicate without comparing it with the original.
+            (None, "idempotency_conflict") => write_message_id(fields, &request_id.to_string()),
+            (None, "") => return Err(unexpected()),
+            (None, _) => return Err(Error::from_problem(self.status, &self.detail)),
+        }
+        if is_fifo {
+            write_field(fields, "SequenceNumber", &sequence_number(self.offset));
+        }
+        Ok(())
+    }
+}

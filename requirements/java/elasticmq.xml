@@ -1,0 +1,15 @@
+<!-- ElasticMQ, the peer of bench.sqs. Installed by scripts/jars.sh. -->
+<project xmlns="http://maven.apache.org/POM/4.0.0">
+  <modelVersion>4.0.0</modelVersion>
+  <groupId>sprawl</groupId>
+  <artifactId>elasticmq</artifactId>
+  <version>1</version>
+  <packaging>pom</packaging>
+  <dependencies>
+    <dependency>
+      <groupId>org.elasticmq</groupId>
+      <artifactId>elasticmq-server_3</artifactId>
+      <version>1.7.1</version>
+    </dependency>
+  </dependencies>
+</project>

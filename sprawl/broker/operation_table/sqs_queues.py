@@ -1,0 +1,122 @@
+"""The operations on SQS queues. A queue's topic and subscription are in the same slot."""
+
+from functools import partial
+from typing import Any, Final, cast
+
+from sprawl.broker.effects.model import Effects
+from sprawl.broker.operation_table.row import Audit, Execution, Row
+from sprawl.broker.operation_table.topics import put_topic
+from sprawl.broker.operations.requests import sqs_queues as requests
+from sprawl.broker.operations.requests.topics import PutTopic
+from sprawl.broker.operations.routing import BY_SUBSCRIPTION
+from sprawl.common.features import Feature, require_feature
+from sprawl.delivery.subscriptions.live import LiveSubscription
+from sprawl.errors import Conflict, NotFound
+from sprawl.security import rights
+from sprawl.security.acls import AclOperation
+
+_FIFO_DEDUP_WINDOW_S: Final = 300
+
+
+def _check_describe(it: Execution, op: Any) -> None:
+    if not rights.may_describe(it.principal, op.subscription):
+        raise rights.forbidden(it.principal, f"use queue {op.subscription!r}")
+
+
+def _check_create(it: Execution, op: requests.CreateQueueTopic) -> None:
+    """Allow whoever could create the topic with a publish, because drivers create their queues."""
+    principal, name = it.principal, op.subscription
+    may_publish = rights.may_publish(principal, name) and rights.may_auto_create(principal, name)
+    if not (may_publish and it.broker.view.settings.auto_create_topics):
+        rights.require_topic_change(principal, name, AclOperation.CREATE)
+    if not rights.may_consume(principal, name, (name,)):
+        raise rights.forbidden(principal, f"create queue {name!r} without the right to consume it")
+
+
+def _subscription(it: Execution, name: str) -> LiveSubscription | None:
+    it.broker.delivery.require_local_slot(name)
+    return it.broker.delivery.table.by_name.get(name)
+
+
+async def _count(it: Execution, live: LiveSubscription) -> requests.QueueCounts:
+    stats = await it.broker.delivery.stats(live)
+    visible = max(stats.due - stats.in_flight - stats.dead, 0)
+    return requests.QueueCounts(visible, stats.in_flight, stats.backlog - stats.due)
+
+
+async def _describe(it: Execution, op: requests.DescribeQueue) -> requests.QueueDescription:
+    live, topic = _subscription(it, op.subscription), it.broker.engine.topics.get(op.subscription)
+    config = cast("dict[str, Any]", {} if topic is None else topic["config"])
+    topic_id = topic["topic_id"] if topic is not None and config.get("sqs_queue") else None
+    queue = None if live is None or live.config.sqs is None else live
+    if queue is None and topic_id is None:
+        raise NotFound(f"queue {op.subscription} does not exist", code="subscription_not_found")
+    return requests.QueueDescription(
+        config=None if queue is None else queue.config.document(),
+        topic_id=topic_id,
+        created_ns=0 if topic is None else topic["created_ns"],
+        retention_s=config.get("retention", {}).get("age_s") or 0,
+        counts=await _count(it, queue) if queue is not None and op.with_counts else None,
+    )
+
+
+async def _create_topic(it: Execution, op: requests.CreateQueueTopic) -> bool:
+    name = op.subscription
+    require_feature(it.broker.view.cluster, Feature.JOB_LIFECYCLE, "an SQS queue")
+    live, topic = _subscription(it, name), it.broker.engine.topics.get(name)
+    if live is not None and live.config.sqs is not None:
+        return False
+    if live is not None or (topic is not None and not topic["config"].get("sqs_queue")):
+        kind = "topic" if live is None else "subscription"
+        detail = (
+            f"a {kind} named {name} exists, but is not an SQS queue; delete it or use another name"
+        )
+        raise Conflict(detail, code="topic_conflict")
+    config: dict[str, object] = {
+        "sqs_queue": True,
+        "retention": {"age_s": op.retention_s, "acknowledged": True},
+        **({"dedup_window_s": _FIFO_DEDUP_WINDOW_S} if name.endswith(".fifo") else {}),
+    }
+    await put_topic(it, PutTopic(name, config, "create" if topic is None else "update"), Effects())
+    return topic is None
+
+
+_row: Final = partial(Row[Any], route=BY_SUBSCRIPTION)
+
+ROWS: Final[tuple[Row[Any], ...]] = (
+    _row(
+        requests.DescribeQueue,
+        handler=_describe,
+        permission="authenticated",
+        check=_check_describe,
+        audit=Audit("get_queue", "POST", "/sqs/{name}"),
+    ),
+    _row(
+        requests.CreateQueueTopic,
+        handler=_create_topic,
+        is_write=True,
+        permission="authenticated",
+        check=_check_create,
+        audit=Audit("create_queue", "POST", "/sqs/{name}"),
+        audit_fields=lambda _: {},
+    ),
+    _row(
+        requests.ReportMoveTask,
+        handler=lambda it, op: it.broker.dead_letters.move_tasks.report(op.subscription, op.task),
+        permission="consume",
+    ),
+    _row(
+        requests.ListMoveTasks,
+        handler=lambda it, op: it.broker.dead_letters.move_tasks.latest(op.subscription),
+        permission="describe",
+    ),
+    _row(
+        requests.CancelMoveTask,
+        handler=lambda it, op: it.broker.dead_letters.move_tasks.cancel(
+            op.subscription, op.task_id
+        ),
+        permission="consume",
+        audit=Audit("cancel_move_task", "POST", "/sqs/{name}"),
+        audit_fields=lambda _: {},
+    ),
+)

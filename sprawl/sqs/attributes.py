@@ -1,0 +1,219 @@
+"""Validate the attributes of a queue, and map them to and from the settings of its subscription.
+
+The visibility timeout, the redrive policy and the retention period are ordinary settings. The other
+attributes are stored as text in ``sqs.attributes``, if they were set.
+"""
+
+import re
+from collections.abc import Mapping
+from functools import lru_cache
+from typing import Any, Final, NamedTuple
+
+import orjson
+
+from sprawl._native import SqsQueue
+from sprawl.delivery.state.config import DEAD_LETTER_SUFFIX
+from sprawl.limits import ATTEMPTS_MAX, LEASE_S_MAX, SQS_MESSAGE_BYTES_MAX
+from sprawl.sqs.call import Call, Queue, SqsError, invalid, is_fifo, name_in_arn
+from sprawl.system.clock import SECOND_NS
+
+_LEASE_S_MIN: Final = 0.1
+_RECEIVE_COUNT_DEFAULT: Final = 10
+_DIGITS: Final = re.compile(r"[0-9]{1,18}")
+
+
+class _Range(NamedTuple):
+    default: int
+    minimum: int
+    maximum: int
+
+    def parse(self, text: str) -> int | None:
+        is_valid = _DIGITS.fullmatch(text) and self.minimum <= int(text) <= self.maximum
+        return int(text) if is_valid else None
+
+
+_STORED_NUMBERS: Final = {
+    "DelaySeconds": _Range(0, 0, 900),
+    "MaximumMessageSize": _Range(SQS_MESSAGE_BYTES_MAX, 1024, SQS_MESSAGE_BYTES_MAX),
+    "ReceiveMessageWaitTimeSeconds": _Range(0, 0, 20),
+}
+_NUMBERS: Final = _STORED_NUMBERS | {
+    "MessageRetentionPeriod": _Range(345_600, 60, 1_209_600),
+    "VisibilityTimeout": _Range(30, 0, LEASE_S_MAX),
+}
+# The first value is the default.
+_FIFO_CHOICES: Final = {
+    "ContentBasedDeduplication": ("false", "true"),
+    "DeduplicationScope": ("queue", "messageGroup"),
+    "FifoThroughputLimit": ("perQueue", "perMessageGroupId"),
+}
+_NO_POLICIES: Final = "Sprawl has no policies; give each client a token with its rights"
+_NO_ENCRYPTION: Final = "Sprawl does not encrypt queues; encrypt the disks and the bucket"
+_UNSUPPORTED: Final = {
+    "Policy": _NO_POLICIES,
+    "RedriveAllowPolicy": _NO_POLICIES,
+    "KmsMasterKeyId": _NO_ENCRYPTION,
+    "KmsDataKeyReusePeriodSeconds": _NO_ENCRYPTION,
+    "SqsManagedSseEnabled": _NO_ENCRYPTION,
+}
+COUNTS: Final = (
+    "ApproximateNumberOfMessages",
+    "ApproximateNumberOfMessagesNotVisible",
+    "ApproximateNumberOfMessagesDelayed",
+)
+_READ_ONLY: Final = (*COUNTS, "CreatedTimestamp", "LastModifiedTimestamp", "QueueArn")
+_NAMES: Final = frozenset(
+    ("All", "FifoQueue", "RedrivePolicy", *_NUMBERS, *_FIFO_CHOICES, *_UNSUPPORTED, *_READ_ONLY)
+)
+
+
+class RedrivePolicy(NamedTuple):
+    """The dead-letter queue, and the receives after which a message moves there."""
+
+    target: str
+    receive_count_max: int
+
+    def text(self, call: Call) -> str:
+        """Return the value of the attribute."""
+        arn, count = call.arn(self.target), self.receive_count_max
+        return orjson.dumps({"deadLetterTargetArn": arn, "maxReceiveCount": count}).decode()
+
+
+def _unknown(name: str) -> SqsError:
+    return SqsError("InvalidAttributeName", f"unknown attribute {name[:100]!r}")
+
+
+def _invalid_value(name: str, value: str, expected: str) -> SqsError:
+    return SqsError("InvalidAttributeValue", f"{name} must be {expected}, got {value[:100]!r}")
+
+
+def check_names(names: list[str]) -> None:
+    """Raise SqsError unless a client may ask for all of these attributes."""
+    for name in names:
+        if name not in _NAMES:
+            raise _unknown(name)
+
+
+def _json_object(text: str) -> dict[str, Any]:
+    try:
+        value = orjson.loads(text)
+    except orjson.JSONDecodeError:
+        return {}
+    return value if isinstance(value, dict) else {}
+
+
+def parse_redrive_policy(text: str) -> RedrivePolicy | None:
+    """Parse the attribute ``RedrivePolicy``, which is empty without a dead-letter queue."""
+    if not text:
+        return None
+    fields = _json_object(text)
+    if not isinstance(arn := fields.get("deadLetterTargetArn"), str):
+        raise invalid("RedrivePolicy must be a JSON object with a deadLetterTargetArn")
+    given = str(fields.get("maxReceiveCount", _RECEIVE_COUNT_DEFAULT))
+    if (count := _Range(0, 1, ATTEMPTS_MAX).parse(given)) is None:
+        raise invalid(f"maxReceiveCount must be from 1 to {ATTEMPTS_MAX}, got {given[:100]!r}")
+    return RedrivePolicy(name_in_arn(arn), count)
+
+
+def _asks_for_nothing(name: str, value: str) -> bool:
+    if name == "RedriveAllowPolicy" and _json_object(value) == {"redrivePermission": "allowAll"}:
+        return True
+    return value.lower() in ("", "false")
+
+
+def _normalize(call: Call, queue: str, name: str, value: str) -> str:
+    if name in _NUMBERS:
+        _, minimum, maximum = allowed = _NUMBERS[name]
+        if (number := allowed.parse(value)) is None:
+            raise _invalid_value(name, value, f"from {minimum} to {maximum}")
+        if name == "DelaySeconds" and number and is_fifo(queue):
+            raise _invalid_value(name, value, "0 for a FIFO queue in Sprawl")
+        return str(number)
+    if name in _FIFO_CHOICES and is_fifo(queue):
+        choices = _FIFO_CHOICES[name]
+        if (choice := next((one for one in choices if one.lower() == value.lower()), None)) is None:
+            raise _invalid_value(name, value, " or ".join(choices))
+        return choice
+    if name == "RedrivePolicy":
+        return "" if (policy := parse_redrive_policy(value)) is None else policy.text(call)
+    raise _unknown(name)
+
+
+def validate(call: Call, queue: str, given: Mapping[str, str]) -> dict[str, str]:
+    """Return the attributes that a request sets, in the form that ``describe`` returns."""
+    valid = {}
+    for name, value in given.items():
+        if name in _UNSUPPORTED:
+            if not _asks_for_nothing(name, value):
+                message = f"{name} is not supported: {_UNSUPPORTED[name]}"
+                raise SqsError("UnsupportedOperation", message)
+        elif name != "FifoQueue":
+            valid[name] = _normalize(call, queue, name, value)
+        elif value.lower() != str(is_fifo(queue)).lower():
+            raise invalid("FifoQueue must be true exactly if the queue's name ends with .fifo")
+    return valid
+
+
+def retention_s(attributes: Mapping[str, str]) -> int:
+    """Return the retention period in validated attributes, or the default."""
+    return int(attributes.get("MessageRetentionPeriod", _NUMBERS["MessageRetentionPeriod"].default))
+
+
+def apply(fields: dict[str, Any], queue: str, attributes: Mapping[str, str]) -> None:
+    """Change the JSON settings of a subscription according to validated attributes."""
+    for name, value in attributes.items():
+        if name == "VisibilityTimeout":
+            fields["lease_s"] = int(value) or _LEASE_S_MIN
+        elif name == "RedrivePolicy":
+            policy = parse_redrive_policy(value) or (queue + DEAD_LETTER_SUFFIX, 0)
+            fields["dead_letter"], fields["max_attempts"] = policy
+        elif name != "MessageRetentionPeriod":
+            fields["sqs"]["attributes"][name] = value
+
+
+def _stored_values(stored: Mapping[str, str], *, is_fifo_queue: bool) -> dict[str, str]:
+    """Add the defaults, also in place of the invalid values that the HTTP API can store."""
+    values = {
+        name: stored[name] if allowed.parse(stored.get(name, "")) is not None else allowed.default
+        for name, allowed in _STORED_NUMBERS.items()
+    }
+    if is_fifo_queue:
+        values["FifoQueue"] = "true"
+        for name, choices in _FIFO_CHOICES.items():
+            values[name] = stored[name] if stored.get(name) in choices else choices[0]
+    return {name: str(value) for name, value in values.items()}
+
+
+def describe(call: Call, queue: Queue) -> dict[str, str]:
+    """Return the attributes of a queue. The counts are there only if its description has them."""
+    name, config, description = queue
+    assert config.sqs is not None
+    stored, created = dict(config.sqs.attributes), str(description.created_ns // SECOND_NS)
+    values = _stored_values(stored, is_fifo_queue=is_fifo(name)) | {
+        "QueueArn": call.arn(name),
+        "CreatedTimestamp": created,
+        "LastModifiedTimestamp": stored.get("LastModifiedTimestamp", created),
+        "VisibilityTimeout": str(int(config.lease_s)),
+        "MessageRetentionPeriod": str(description.retention_s),
+        "SqsManagedSseEnabled": "false",
+    }
+    if config.max_attempts:
+        values["RedrivePolicy"] = RedrivePolicy(config.dead_letter, config.max_attempts).text(call)
+    if (counts := description.counts) is not None:
+        numbers = counts.visible, counts.in_flight, counts.delayed
+        values |= zip(COUNTS, map(str, numbers), strict=True)
+    return values
+
+
+@lru_cache(maxsize=4096)
+def native_queue(name: str, stored: tuple[tuple[str, str], ...]) -> SqsQueue:
+    """Return what the gateway needs to know about a queue with these ``sqs.attributes``."""
+    values = _stored_values(dict(stored), is_fifo_queue=is_fifo(name))
+    return SqsQueue(
+        is_fifo=is_fifo(name),
+        delay_s=int(values["DelaySeconds"]),
+        wait_s=int(values["ReceiveMessageWaitTimeSeconds"]),
+        message_bytes_max=int(values["MaximumMessageSize"]),
+        deduplicates_content=values.get("ContentBasedDeduplication") == "true",
+        deduplicates_by_group=values.get("DeduplicationScope") == "messageGroup",
+    )

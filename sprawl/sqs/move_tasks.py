@@ -1,0 +1,216 @@
+"""The actions on move tasks, and the consumer that moves a dead-letter queue's messages.
+
+A task pulls, publishes and acknowledges through the HTTP API with its caller's current rights. A
+message leaves the dead-letter queue only once its copy is durable, so a failed task loses nothing.
+"""
+
+import asyncio
+import logging
+import uuid
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from functools import partial
+from itertools import islice
+from typing import Annotated, Final
+
+import orjson
+from msgspec import Meta
+from msgspec.structs import replace
+
+from sprawl._native import plan_sqs_moves
+from sprawl.broker.operations.requests.sqs_queues import (
+    CancelMoveTask,
+    ListMoveTasks,
+    MoveTask,
+    ReportMoveTask,
+)
+from sprawl.client.http import Request
+from sprawl.edge.transport.loopback import request_once
+from sprawl.errors import SprawlError, error_for
+from sprawl.security import rights
+from sprawl.sqs.call import (
+    Call,
+    Fields,
+    Queue,
+    Result,
+    SqsError,
+    invalid,
+    is_fifo,
+    is_queue_name,
+    name_in_arn,
+)
+from sprawl.sqs.queues import has_dead_letter_queue, visible_queues
+from sprawl.system.clock import backoff
+
+_BATCH_MESSAGES_MAX: Final = 100
+_LEASE_S: Final = 60
+# Their pauses add up to 21 s, which outlasts a failover.
+_RETRIES_MAX: Final = 14
+_JSON: Final = ("Content-Type", "application/json")
+_MESSAGES_JSON: Final = ("Content-Type", "application/vnd.sprawl.messages+json")
+
+_log: Final = logging.getLogger("sprawl.sqs")
+
+
+class StartMessageMoveTask(Fields):
+    """The request of StartMessageMoveTask."""
+
+    source_arn: str
+    destination_arn: str | None = None
+    max_number_of_messages_per_second: Annotated[int, Meta(ge=1, le=500)] | None = None
+
+
+class ListMessageMoveTasks(Fields):
+    """The request of ListMessageMoveTasks."""
+
+    source_arn: str
+    max_results: Annotated[int, Meta(ge=1, le=10)] | None = None
+
+
+class CancelMessageMoveTask(Fields):
+    """The request of CancelMessageMoveTask."""
+
+    task_handle: str
+
+
+async def _queue_of(call: Call, arn: str, *, with_counts: bool = False) -> Queue:
+    if (queue := await call.find_queue(name_in_arn(arn), with_counts=with_counts)) is None:
+        raise SqsError("ResourceNotFoundException", f"queue {arn[:200]!r} does not exist")
+    return queue
+
+
+async def start_message_move_task(call: Call, request: StartMessageMoveTask) -> Result:
+    """Start moving the messages that a dead-letter queue has now."""
+    source, destination = await _queue_of(call, request.source_arn, with_counts=True), None
+    if not any([has_dead_letter_queue(one, source.name) async for one in visible_queues(call)]):
+        raise invalid(f"queue {source.name} is not the dead-letter queue of any queue")
+    if request.destination_arn:
+        destination = (await _queue_of(call, request.destination_arn)).name
+        rights.require_publish(call.caller.principal, destination)
+        if destination == source.name or is_fifo(destination) != is_fifo(source.name):
+            raise invalid("the destination must be another queue of the same type")
+    assert source.description.counts is not None
+    task = MoveTask(
+        id=str(uuid.uuid4()),
+        destination=destination,
+        rate=request.max_number_of_messages_per_second,
+        started_ns=call.broker.view.now_ns(),
+        total=source.description.counts.visible,
+    )
+    await call.run(ReportMoveTask(source.name, task))
+    call.broker.spawn("sqs.move", _Mover(call, source.name, task).run())
+    return {"TaskHandle": f"{source.name}/{task.id}"}
+
+
+async def list_message_move_tasks(call: Call, request: ListMessageMoveTasks) -> Result:
+    """Return the latest tasks of a queue."""
+    name = (await _queue_of(call, request.source_arn)).name
+    described = (
+        {
+            "TaskHandle": f"{name}/{task.id}" if task.status == "RUNNING" else None,
+            "Status": task.status,
+            "SourceArn": call.arn(name),
+            "DestinationArn": task.destination and call.arn(task.destination),
+            "MaxNumberOfMessagesPerSecond": task.rate,
+            "ApproximateNumberOfMessagesMoved": task.moved,
+            "ApproximateNumberOfMessagesToMove": task.total,
+            "FailureReason": task.failure,
+            "StartedTimestamp": task.started_ns // 1_000_000,
+        }
+        for task in (await call.run(ListMoveTasks(name)))[: request.max_results or 1]
+    )
+    return {"Results": [{k: v for k, v in one.items() if v is not None} for one in described]}
+
+
+async def cancel_message_move_task(call: Call, request: CancelMessageMoveTask) -> Result:
+    """Stop a task after its current batch."""
+    name, _, task_id = request.task_handle.partition("/")
+    is_known = is_queue_name(name) and await call.find_queue(name) is not None
+    if not is_known or (task := await call.run(CancelMoveTask(name, task_id))) is None:
+        raise SqsError("ResourceNotFoundException", "no running move task has this handle")
+    return {"ApproximateNumberOfMessagesMoved": task.moved}
+
+
+async def _retry[T](attempt: Callable[[], Awaitable[T]]) -> T:
+    for pause_s in islice(backoff(0.1, 2.0), _RETRIES_MAX):
+        try:
+            return await attempt()
+        except SprawlError as error:
+            if not error.retryable:
+                raise
+        await asyncio.sleep(pause_s)
+    return await attempt()
+
+
+class _Mover:
+    """Runs one task. It stops at the task's total, so that messages which fail again cannot loop."""
+
+    def __init__(self, call: Call, source: str, task: MoveTask) -> None:
+        self._call: Final = call
+        self._source: Final = source
+        self._task = task
+
+    async def run(self) -> None:
+        loop = asyncio.get_running_loop()
+        try:
+            while self._task.status == "RUNNING" and self._task.moved < self._task.total:
+                began_s = loop.time()
+                if not (count := await self._move_batch()):
+                    break
+                if self._task.rate and self._task.moved < self._task.total:
+                    await asyncio.sleep(began_s + count / self._task.rate - loop.time())
+                await self._report()
+            is_cancelled = self._task.status == "CANCELLING"
+            self._task = replace(self._task, status="CANCELLED" if is_cancelled else "COMPLETED")
+        except (SprawlError, SqsError) as error:
+            _log.warning("the move task of queue %s failed: %s", self._source, error)
+            self._task = replace(self._task, status="FAILED", failure=str(error))
+        with suppress(SprawlError):
+            await self._report()
+
+    async def _report(self) -> None:
+        report = ReportMoveTask(self._source, self._task)
+        self._task = await _retry(partial(self._call.broker.operations.run, report))
+
+    async def _post(self, path: str, body: bytes, *headers: tuple[str, str]) -> bytes:
+        principal, address = self._call.caller.principal, self._call.caller.address
+        if principal is not None and (rules := self._call.broker.authenticator) is not None:
+            claims = principal.jwt_conditions, principal.jwt_claims
+            principal = rules.current_rights(principal.name, *claims)
+        connection = self._call.connect((address, 0), principal)
+        return (await request_once(connection, Request("POST", path, headers, body))).body
+
+    async def _consume(self, verb: str, fields: Result, *headers: tuple[str, str]) -> bytes:
+        path, worker = f"/v1/subscriptions/{self._source}:{verb}", ("Worker-Name", "sqs-move-task")
+        body = orjson.dumps(fields)
+        return await _retry(partial(self._post, path, body, _JSON, worker, *headers))
+
+    async def _publish(self, queue: str, body: bytes) -> None:
+        # A publish to a deleted queue would create a topic.
+        if await self._call.find_queue(queue) is None:
+            raise invalid(f"the source queue {queue!r} of a message is gone; name a destination")
+        response = await self._post(f"/v1/topics/{queue}/messages", body, _MESSAGES_JSON)
+        for result in orjson.loads(response)["results"] if b'"code":' in response else ():
+            if "code" in result:
+                raise error_for(result["code"], result["detail"])
+
+    async def _move_batch(self) -> int:
+        """Move the next messages, and return their number."""
+        task = self._task
+        count = min(task.total - task.moved, task.rate or _BATCH_MESSAGES_MAX, _BATCH_MESSAGES_MAX)
+        pull = {"max": count, "wait_s": 1, "lease_s": _LEASE_S}
+        pulled = await self._consume("pull", pull, ("Pull-Id", uuid.uuid4().hex))
+        moves = plan_sqs_moves(pulled, task.destination)
+        try:
+            while moves:
+                queue, body, ack_ids = moves[0]
+                await _retry(partial(self._publish, queue, body))
+                await self._consume("ack", {"ack_ids": ack_ids, "late": True})
+                self._task = replace(self._task, moved=self._task.moved + len(ack_ids))
+                del moves[0]
+        except SprawlError, SqsError:
+            with suppress(SprawlError):
+                for _, _, ack_ids in moves:
+                    await self._consume("nack", {"ack_ids": ack_ids, "untried": True})
+            raise
+        return self._task.moved - task.moved

@@ -1,0 +1,215 @@
+"""Serve the SQS port.
+
+Its connections belong to the HTTP server, which authenticates them and applies its limits. Each has a
+gateway, which replaces the actions on messages with requests of the HTTP API and translates their
+responses. The other actions run as tasks.
+"""
+
+import asyncio
+import logging
+import secrets
+from collections.abc import Awaitable, Callable, Sequence
+from functools import partial
+from socket import socket
+from typing import Any, Final, cast
+
+import msgspec
+import orjson
+
+from sprawl._hot.interfaces import Connection
+from sprawl._native import Connection as NativeConnection
+from sprawl._native import Request, SqsGateway, SqsQueue, sqs_region
+from sprawl.broker.operations.requests.base import Caller
+from sprawl.edge.request.problems import error_response
+from sprawl.edge.server import EdgeServer
+from sprawl.edge.transport.layer import Layer
+from sprawl.edge.transport.response_headers import DateCache, head
+from sprawl.errors import InternalError, NotAllowed, SprawlError
+from sprawl.sqs import move_tasks, queues
+from sprawl.sqs.attributes import native_queue
+from sprawl.sqs.call import Call, Result, SqsError, invalid
+from sprawl.util.decoding import prepared
+
+_ACTIONS: Final[dict[str, tuple[type, Callable[[Call, Any], Awaitable[Result]]]]] = {
+    "CreateQueue": (queues.CreateQueue, queues.create_queue),
+    "GetQueueUrl": (queues.CreateQueue, queues.get_queue_url),
+    "DeleteQueue": (queues.OfQueue, queues.delete_queue),
+    "PurgeQueue": (queues.OfQueue, queues.purge_queue),
+    "ListQueues": (queues.ListQueues, queues.list_queues),
+    "ListDeadLetterSourceQueues": (queues.ListQueues, queues.list_dead_letter_source_queues),
+    "GetQueueAttributes": (queues.GetQueueAttributes, queues.get_queue_attributes),
+    "SetQueueAttributes": (queues.SetQueueAttributes, queues.set_queue_attributes),
+    "TagQueue": (queues.TagQueue, queues.tag_queue),
+    "UntagQueue": (queues.UntagQueue, queues.untag_queue),
+    "ListQueueTags": (queues.OfQueue, queues.list_queue_tags),
+    "StartMessageMoveTask": (move_tasks.StartMessageMoveTask, move_tasks.start_message_move_task),
+    "ListMessageMoveTasks": (move_tasks.ListMessageMoveTasks, move_tasks.list_message_move_tasks),
+    "CancelMessageMoveTask": (
+        move_tasks.CancelMessageMoveTask,
+        move_tasks.cancel_message_move_task,
+    ),
+}
+_XML_ERROR: Final = (
+    b'<?xml version="1.0"?><ErrorResponse><Error><Type>Sender</Type>'
+    b"<Code>AWS.SimpleQueueService.UnsupportedOperation</Code>"
+    b"<Message>This port serves only the JSON protocol of SQS, not the XML protocol or SNS. "
+    b"Use an AWS SDK from November 2023 or later.</Message></Error></ErrorResponse>"
+)
+
+_log: Final = logging.getLogger("sprawl.sqs")
+
+
+class _GatewayLayer(Layer):
+    """Passes the output of one connection through its gateway."""
+
+    def __init__(self, server: SqsServer, factory: Callable[[], asyncio.Protocol]) -> None:
+        super().__init__(factory)
+        self._server: Final = server
+        self._now_ns: Final = server.now_ns
+        self._gateway: SqsGateway | None = None
+
+    def on_admitted(self, native: NativeConnection) -> None:
+        self._gateway = SqsGateway(native, self._server.secret_host, secrets.randbits(128))
+        self._server.gateways[self._protocol] = self._gateway
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        self._server.gateways.pop(self._protocol, None)
+        super().connection_lost(exc)
+
+    def write(self, data: bytes) -> None:
+        if self._gateway is None:
+            # The connection is over the limit. SDKs retry its 503 whatever the body is.
+            self._transport.write(data)
+        elif (translated := self._gateway.rewrite(bytes(data), self._now_ns())) is None:
+            self._transport.abort()
+        elif translated:
+            self._transport.write(translated)
+
+
+class SqsServer:
+    """Serves the SQS API on further sockets of a running HTTP server, which also stops them."""
+
+    def __init__(self, edge: EdgeServer) -> None:
+        services = edge.services()
+        self._edge: Final = edge
+        self._broker: Final = services.broker
+        self._owned: Final = self._broker.delivery.table.by_name
+        self._registry: Final = self._broker.delivery.registry
+        self._scheme: Final = "http" if services.certificate is None else "https"
+        self._dates: Final = DateCache()
+        self._is_resuming = False
+        self.now_ns: Final = self._broker.view.now_ns
+        # A name without dots passes the check of the Host header.
+        self.secret_host: Final = f"sqs-{secrets.token_hex(16)}"
+        self.gateways: Final[dict[object, SqsGateway]] = {}
+
+    async def start(self, sockets: Sequence[socket]) -> None:
+        """Start accepting connections."""
+        await self._edge.listen_for_sqs(sockets, partial(_GatewayLayer, self), self._handle)
+
+    def _find_queue(self, name: str) -> SqsQueue | None:
+        """Return a queue as this node knows it."""
+        found = self._owned.get(name) or self._registry.find(name)
+        if found is None or (stored := found.config.sqs) is None:
+            return None
+        return native_queue(name, stored.attributes)
+
+    def _handle(self, connection: Connection, request: Request) -> None:
+        if (gateway := self.gateways.get(connection)) is None:
+            return
+        if self._is_resuming:
+            # Resuming parses the next pipelined request, which would lead back here without limit.
+            asyncio.get_running_loop().call_soon(self._handle, connection, request)
+            return
+        outcome = gateway.translate(request, self._find_queue, self.now_ns())
+        if outcome is not True:
+            self._broker.spawn("sqs.request", self._serve(connection, gateway, request, outcome))
+            return
+        self._is_resuming = True
+        try:
+            connection.finish(False)
+        finally:
+            self._is_resuming = False
+
+    async def _serve(
+        self,
+        connection: Connection,
+        gateway: SqsGateway,
+        request: Request,
+        rejection: tuple[str, bytes] | bool,
+    ) -> None:
+        """Respond to a request that the gateway has not replaced."""
+        headers = dict(request.headers)
+        host = headers.get(b"host", b"localhost").decode("latin-1")
+        principal = None if connection.guard is None else connection.guard.principal
+        call = Call(
+            broker=self._broker,
+            connect=self._edge.connect,
+            caller=Caller(principal, connection.peer[0]),
+            endpoint=f"{self._scheme}://{host}",
+            region=sqs_region(request),
+        )
+        try:
+            if isinstance(rejection, tuple):
+                response = await self._confirm_rejection(call, gateway, request, *rejection)
+            elif (target := headers.get(b"x-amz-target")) is None:
+                response = self._encode(400, b"text/xml", _XML_ERROR)
+            else:
+                result = await _run_action(call, target.decode("latin-1"), request.body)
+                response = gateway.encode_result(request, orjson.dumps(result), self.now_ns())
+        except SqsError as error:
+            response = gateway.encode_error(request, error.name, str(error), self.now_ns())
+        except SprawlError as error:
+            if isinstance(error, NotAllowed) and connection.guard is not None:
+                connection.guard.record_denial(request.method, request.path, error)
+            response = self._encode_problem(error)
+        except Exception:  # noqa: BLE001 # a task that fails would stop the node
+            _log.exception("an SQS request failed")
+            response = self._encode_problem(InternalError("the request failed; see the node's log"))
+        if response is not None:
+            connection.write(response)
+        is_last = not request.keep_alive or request.http_version == "1.0"
+        connection.finish(is_last and response is not None)
+
+    async def _confirm_rejection(
+        self, call: Call, gateway: SqsGateway, request: Request, name: str, response: bytes
+    ) -> bytes | None:
+        """Return the response to a rejected request, or None if it was replaced after all.
+
+        This node may not know a new queue yet, and must not reveal one to a caller without rights.
+        """
+        if not name:
+            return response
+        stored = (await call.queue(name)).config.sqs
+        assert stored is not None
+        queue = native_queue(name, stored.attributes)
+        outcome = gateway.translate(request, lambda _: queue, self.now_ns())
+        return outcome[1] if isinstance(outcome, tuple) else None
+
+    def _encode_problem(self, error: SprawlError) -> bytes:
+        """Encode an error as the HTTP API does. The gateway then translates it."""
+        problem = error_response(error, "problem", instance="", request_id="")
+        return self._encode(problem.status_code, b"application/problem+json", bytes(problem.body))
+
+    def _encode(self, status: int, content_type: bytes, body: bytes) -> bytes:
+        headers = [(b"Content-Type", content_type), (b"Content-Length", b"%d" % len(body))]
+        return head(status, headers, self._dates.at(self.now_ns())) + body
+
+
+async def _run_action(call: Call, target: str, body: bytes) -> Result:
+    action = target.removeprefix("AmazonSQS.")
+    if action in ("AddPermission", "RemovePermission"):
+        message = "Sprawl has no policies; give each client a token with its rights"
+        raise SqsError("UnsupportedOperation", message)
+    if action == target or action not in _ACTIONS:
+        raise SqsError("InvalidAction", f"{target[:100]!r} is not an action of SQS")
+    fields, handler = _ACTIONS[action]
+    try:
+        request = msgspec.json.decode(body, type=cast("Any", prepared(fields)))
+    except msgspec.ValidationError as error:
+        if "missing required field" in str(error):
+            raise SqsError("MissingRequiredParameterException", str(error)) from None
+        raise invalid(str(error)[:200]) from None
+    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
+        raise SqsError("SerializationException", f"malformed request: {error}") from None
+    return await handler(call, request)

@@ -1,0 +1,14 @@
+module sqs-worker
+
+go 1.27.0
+
+require (
+	github.com/aws/aws-sdk-go-v2 v1.52.2
+	github.com/aws/aws-sdk-go-v2/service/sqs v1.55.10
+	github.com/aws/smithy-go v1.35.1
+)
+
+require (
+	github.com/aws/aws-sdk-go-v2/internal/configsources v1.5.27 // indirect
+	github.com/aws/aws-sdk-go-v2/internal/endpoints/v2 v2.8.27 // indirect
+)

@@ -1,0 +1,121 @@
+"""Kill the leader of a standard and of a FIFO queue under load.
+
+``SPRAWL_SQS_JOBS`` sets the number of jobs.
+"""
+
+import itertools
+import os
+import threading
+from collections import defaultdict
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, closing
+
+import pytest
+from botocore.exceptions import BotoCoreError, ClientError
+
+from sprawl._native import slot_of
+from tests.sqs.support import Queue, connect, start_cluster
+from tests.support.nodes.cluster import until_all_vote
+from tests.support.nodes.sharded import slot_rows
+from tests.support.polling import until
+
+pytestmark = [pytest.mark.long, pytest.mark.timeout(1_200)]
+
+JOBS = int(os.environ.get("SPRAWL_SQS_JOBS", "100000"))
+PRODUCERS, CONSUMERS = 4, 4
+# Each batch of a producer has the next job of each of its ten groups.
+ROUNDS = JOBS // (2 * PRODUCERS * 10)
+_TRANSIENT = {"ServiceUnavailable", "InternalFailure"}
+
+
+class Workload:
+    """The producers and consumers of one queue. Each request goes to the next node."""
+
+    def __init__(self, queue, clients):
+        self.queue, self._clients = queue, itertools.cycle(clients)
+        self.is_fifo = queue.name.endswith(".fifo")
+        self.stop = threading.Event()
+        self.confirmed_count = 0
+        # The numbers of each group's jobs, in the order of their first receipt.
+        self.received = defaultdict(dict)
+        self.ids = defaultdict(set)
+
+    def _call(self, action, **fields):
+        while not self.stop.is_set():
+            try:
+                return getattr(next(self._clients), action)(QueueUrl=self.queue.url, **fields)
+            except ClientError as error:
+                if error.response["Error"]["Code"] not in _TRANSIENT:
+                    raise
+            except BotoCoreError:
+                pass
+            self.stop.wait(0.02)
+        return {}
+
+    def produce(self, producer):
+        for number in range(ROUNDS):
+            entries = []
+            for group in (f"{producer}-{at}" for at in range(10)):
+                body = f"{group} {number}"
+                entries.append({"Id": group, "MessageBody": body, "MessageGroupId": group})
+            while entries:
+                failed = self._call("send_message_batch", Entries=entries).get("Failed", [])
+                assert not any(one["SenderFault"] for one in failed), failed
+                entries = [one for one in entries if one["Id"] in {it["Id"] for it in failed}]
+            self.confirmed_count += 10
+
+    def consume(self):
+        while not self.stop.is_set():
+            response = self._call("receive_message", MaxNumberOfMessages=10, WaitTimeSeconds=1)
+            entries = []
+            for at, message in enumerate(response.get("Messages", [])):
+                group, number = message["Body"].split()
+                self.received[group][int(number)] = None
+                self.ids[message["Body"]].add(message["MessageId"])
+                entries.append({"Id": str(at), "ReceiptHandle": message["ReceiptHandle"]})
+            if entries:
+                self._call("delete_message_batch", Entries=entries)
+
+
+def test_no_confirmed_send_is_lost_and_groups_keep_their_order(nodes):
+    cluster = start_cluster(nodes, 3)
+    until_all_vote(cluster)
+    leader, *survivors = cluster
+    rows = slot_rows(leader)
+
+    def led_name(suffix):
+        names = (f"jobs{number}{suffix}" for number in itertools.count())
+        return next(name for name in names if rows[slot_of(name, 0)]["leader"] == leader.name)
+
+    with ExitStack() as stack:
+        clients = [stack.enter_context(closing(connect(node, attempts=1))) for node in cluster]
+        admin = stack.enter_context(closing(connect(survivors[0], attempts=10)))
+        fifo = {"fifo": True, "ContentBasedDeduplication": "true"}
+        loads = [
+            Workload(Queue(admin, led_name(suffix), VisibilityTimeout=5, **more), clients)
+            for suffix, more in (("", {}), (".fifo", fifo))
+        ]
+        pool = stack.enter_context(ThreadPoolExecutor(2 * (PRODUCERS + CONSUMERS)))
+        tasks = []
+        for load in loads:
+            stack.callback(load.stop.set)
+            tasks += [pool.submit(load.produce, producer) for producer in range(PRODUCERS)]
+            tasks += [pool.submit(load.consume) for _ in range(CONSUMERS)]
+
+        def have_received(count):
+            for task in tasks:
+                assert not task.done() or task.result() is None
+            return all(len(load.ids) >= count for load in loads)
+
+        count = ROUNDS * PRODUCERS * 10
+        until(lambda: have_received(count // 10), timeout_s=300)
+        leader.kill()
+        assert all(load.confirmed_count < count for load in loads), "the kill came too late"
+        until(lambda: have_received(count), lambda: [len(one.ids) for one in loads], timeout_s=800)
+        for load in loads:
+            load.queue.until_counts(0, 0, 0)
+
+    ordered = loads[1]
+    assert all(list(numbers) == list(range(ROUNDS)) for numbers in ordered.received.values())
+    # A resend within the deduplication window stores nothing.
+    assert all(len(ids) == 1 for ids in ordered.ids.values())

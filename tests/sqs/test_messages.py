@@ -1,0 +1,236 @@
+"""Sending, receiving and deleting, through boto3, on one node and on four."""
+
+import base64
+import hashlib
+import time
+import uuid
+from concurrent.futures import ThreadPoolExecutor
+
+from tests.sqs.support import Queue, bodies, fails_with
+from tests.support.api.calls import call, store
+
+ATTRIBUTES = {
+    "text": {"DataType": "String", "StringValue": 'é "quoted"'},
+    "price.net": {"DataType": "Number.float", "StringValue": "1.50"},
+    "image": {"DataType": "Binary.png", "BinaryValue": b"\x00\xff"},
+}
+
+
+def test_a_message_keeps_its_id_body_and_attributes(sqs):
+    queue, body = Queue(sqs), 'line\n"two" \\ 🐍'
+    trace = {"AWSTraceHeader": {"DataType": "String", "StringValue": "Root=1-2-3"}}
+    sent = queue.send(body, MessageAttributes=ATTRIBUTES, MessageSystemAttributes=trace)
+    (message,) = queue.take()
+    assert str(uuid.UUID(sent["MessageId"])) == message["MessageId"]
+    assert (message["Body"], message["MessageAttributes"]) == (body, ATTRIBUTES)
+    assert (
+        message["MD5OfBody"] == sent["MD5OfMessageBody"] == hashlib.md5(body.encode()).hexdigest()
+    )
+    assert message["MD5OfMessageAttributes"] == sent["MD5OfMessageAttributes"]
+    system = message["Attributes"]
+    assert (system["ApproximateReceiveCount"], system["AWSTraceHeader"]) == ("1", "Root=1-2-3")
+    assert abs(int(system["SentTimestamp"]) / 1000 - time.time()) < 120
+    queue.until_counts(0, 1, 0)
+    queue.delete(message)
+    queue.delete(message)
+    queue.until_counts(0, 0, 0)
+
+
+def test_a_receive_returns_only_the_requested_attributes(sqs):
+    queue = Queue(sqs)
+    queue.send_all(["a", "b"], MessageAttributes=ATTRIBUTES)
+    (plain,) = queue.take(MessageAttributeNames=[], MessageSystemAttributeNames=[])
+    assert set(plain) == {"MessageId", "ReceiptHandle", "MD5OfBody", "Body"}
+    (some,) = queue.take(
+        MessageAttributeNames=["price.*", "image"], MessageSystemAttributeNames=["SentTimestamp"]
+    )
+    assert set(some["MessageAttributes"]) == {"price.net", "image"}
+    assert set(some["Attributes"]) == {"SentTimestamp"}
+
+
+def test_the_largest_message_fits_although_json_escapes_it(sqs):
+    queue, body = Queue(sqs), "é" * 2**19
+    queue.send(body)
+    assert bodies(queue.take()) == [body]
+    with fails_with("InvalidParameterValue", "1048577 bytes"):
+        queue.send(body + "x")
+
+
+def test_a_batch_has_a_result_for_each_entry(sqs):
+    queue = Queue(sqs)
+    entries = [{"Id": "good", "MessageBody": "a"}, {"Id": "bad", "MessageBody": "\x00"}]
+    entries.append({"Id": "also", "MessageBody": "b"})
+    sent = sqs.send_message_batch(QueueUrl=queue.url, Entries=entries)
+    assert [(one["Id"], one["Code"], one["SenderFault"]) for one in sent["Failed"]] == [
+        ("bad", "InvalidMessageContents", True)
+    ]
+    messages = queue.take(2)
+    assert [one["MessageId"] for one in sent["Successful"]] == [m["MessageId"] for m in messages]
+    handles = [m["ReceiptHandle"] for m in messages] + ["short", "A" * 64]
+    entries = [{"Id": str(at), "ReceiptHandle": handle} for at, handle in enumerate(handles)]
+    deleted = sqs.delete_message_batch(QueueUrl=queue.url, Entries=entries)
+    assert [one["Id"] for one in deleted["Successful"]] == ["0", "1"]
+    assert [one["Code"] for one in deleted["Failed"]] == ["ReceiptHandleIsInvalid"] * 2
+    queue.until_counts(0, 0, 0)
+
+
+def test_each_entry_of_a_batch_has_its_own_visibility_timeout(sqs):
+    queue = Queue(sqs, VisibilityTimeout=600)
+    queue.send_all(["now", "soon", "late"])
+    entries = [
+        {"Id": m["Body"], "ReceiptHandle": m["ReceiptHandle"], "VisibilityTimeout": seconds}
+        for m, seconds in zip(queue.take(3), (0, 1, 900), strict=True)
+    ]
+    changed = sqs.change_message_visibility_batch(QueueUrl=queue.url, Entries=entries)
+    assert [one["Id"] for one in changed["Successful"]] == ["now", "soon", "late"]
+    again = queue.take(2)
+    assert sorted(bodies(again)) == ["now", "soon"]
+    assert {m["Attributes"]["ApproximateReceiveCount"] for m in again} == {"2"}
+    assert queue.receive() == []
+
+
+def test_an_expired_handle_works_until_the_next_receive(sqs):
+    queue = Queue(sqs)
+    queue.send("late")
+    (message,) = queue.take(VisibilityTimeout=0)
+    queue.until_counts(1, 0, 0)
+    queue.delete(message)
+    queue.until_counts(0, 0, 0)
+    queue.send("stale")
+    (first,), _ = queue.take(VisibilityTimeout=0), queue.take()
+    with fails_with("MessageNotInflight"):
+        queue.set_visibility(first, 60)
+    queue.delete(first)
+    assert queue.counts() == (0, 1, 0)
+
+
+def test_the_delay_of_a_message_overrides_that_of_its_queue(sqs):
+    queue = Queue(sqs, DelaySeconds=900)
+    queue.send("default")
+    queue.send("second", DelaySeconds=1)
+    queue.send("now", DelaySeconds=0)
+    assert sorted(bodies(queue.take(2))) == ["now", "second"]
+    queue.until_counts(0, 2, 1)
+
+
+def test_a_long_poll_waits_for_a_message_or_the_queue_s_wait_time(sqs):
+    queue, began = Queue(sqs, ReceiveMessageWaitTimeSeconds=1), time.monotonic()
+    assert queue.receive() == []
+    assert time.monotonic() - began >= 1
+    with ThreadPoolExecutor() as pool:
+        waiting = pool.submit(queue.receive, WaitTimeSeconds=20)
+        queue.send("wake")
+        assert bodies(waiting.result()) == ["wake"]
+
+
+def test_a_fifo_queue_delivers_one_message_of_a_group_at_a_time(sqs):
+    queue = Queue(sqs, fifo=True, ContentBasedDeduplication="true")
+    numbers = [
+        queue.send(body, MessageGroupId=body[0])["SequenceNumber"] for body in ("a1", "a2", "b1")
+    ]
+    assert numbers == sorted(set(numbers))
+    first, other = queue.take(2)
+    assert (bodies([first, other]), queue.receive()) == (["a1", "b1"], [])
+    system = first["Attributes"]
+    assert (system["MessageGroupId"], system["SequenceNumber"]) == ("a", numbers[0])
+    assert system["MessageDeduplicationId"] == hashlib.sha256(b"a1").hexdigest()
+    queue.set_visibility(first, 0)
+    (again,) = queue.take()
+    with fails_with("InvalidParameterValue", "expired"):
+        queue.delete(first)
+    queue.delete(again)
+    queue.delete(again)
+    assert bodies([again, *queue.take()]) == ["a1", "a2"]
+
+
+def test_a_fifo_queue_drops_a_repeated_id_whatever_its_body(sqs):
+    queue = Queue(sqs, fifo=True)
+    ids = [
+        queue.send(body, MessageGroupId=group, MessageDeduplicationId="one")["MessageId"]
+        for body, group in (("first", "a"), ("first", "a"), ("other", "b"))
+    ]
+    assert ids[0] == ids[1]
+    queue.until_counts(1, 0, 0)
+    by_group = Queue(sqs, fifo=True, DeduplicationScope="messageGroup")
+    for group in "aab":
+        by_group.send("x", MessageGroupId=group, MessageDeduplicationId="one")
+    by_group.until_counts(2, 0, 0)
+
+
+def test_a_repeated_receive_attempt_returns_the_same_messages(sqs):
+    queue = Queue(sqs, fifo=True, ContentBasedDeduplication="true")
+    queue.send("x", MessageGroupId="a")
+    first, second = (queue.receive(ReceiveRequestAttemptId="try", WaitTimeSeconds=20) for _ in "12")
+    assert [m["ReceiptHandle"] for m in second] == [first[0]["ReceiptHandle"]]
+
+
+def test_a_tenant_s_backlog_does_not_delay_another_tenant(sqs):
+    queue = Queue(sqs)
+    queue.send_all(["noisy"] * 50, MessageGroupId="noisy")
+    queue.send("quiet", MessageGroupId="quiet")
+    assert "quiet" in bodies(queue.take(10))
+
+
+def test_http_producers_can_feed_a_queue(sqs, servers):
+    queue = Queue(sqs)
+    store(servers[0], queue.name, "text", headers={"Sprawl-Header-Tenant": "a"})
+    store(servers[0], queue.name, b"\xff\x00")
+    text, binary = queue.take(2)
+    assert text["MessageAttributes"] == {"Tenant": {"DataType": "String", "StringValue": "a"}}
+    assert base64.b64decode(binary["Body"]) == b"\xff\x00"
+    assert binary["MessageAttributes"]["Sprawl.Encoding"]["StringValue"] == "base64"
+
+
+def test_a_standard_queue_can_gain_partitions(sqs, servers):
+    queue = Queue(sqs)
+    call(servers[0], "PUT", f"topics/{queue.name}", partitions=8)
+    entries = [{"Id": str(n), "MessageBody": str(n), "MessageGroupId": str(n)} for n in range(10)]
+    sent = sqs.send_message_batch(QueueUrl=queue.url, Entries=entries)["Successful"]
+    messages = queue.take(10)
+    assert {m["Body"]: m["MessageId"] for m in messages} == {m["Id"]: m["MessageId"] for m in sent}
+    for message in messages:
+        queue.delete(message)
+    queue.until_counts(0, 0, 0)
+
+
+def test_invalid_parameters_get_the_errors_of_sqs_and_store_nothing(sqs):
+    queue, fifo = Queue(sqs, MaximumMessageSize=1024), Queue(sqs, fifo=True)
+    text = {"DataType": "String", "StringValue": "x"}
+    for target, code, more in (
+        (queue, "MissingParameter", {"body": ""}),
+        (queue, "InvalidParameterValue", {"body": "x" * 1025}),
+        (queue, "InvalidMessageContents", {"body": "\uffff"}),
+        (queue, "InvalidParameterValue", {"DelaySeconds": 901}),
+        (queue, "InvalidParameterValue", {"MessageDeduplicationId": "a"}),
+        (queue, "InvalidParameterValue", {"MessageAttributes": {"AWS.x": text}}),
+        (queue, "InvalidParameterValue", {"MessageAttributes": dict.fromkeys("abcdefghijk", text)}),
+        (
+            queue,
+            "InvalidParameterValue",
+            {"MessageAttributes": {"n": text | {"DataType": "Number"}}},
+        ),
+        (fifo, "MissingParameter", {"MessageDeduplicationId": "a"}),
+        (fifo, "InvalidParameterValue", {"MessageGroupId": "a"}),
+        (fifo, "InvalidParameterValue", {"MessageGroupId": "a b", "MessageDeduplicationId": "a"}),
+    ):
+        with fails_with(code):
+            target.send(**{"body": "x"} | more)
+    ids = {"MessageGroupId": "a", "MessageDeduplicationId": "a"}
+    with fails_with("InvalidParameterValue", "DelaySeconds"):
+        fifo.send("x", DelaySeconds=1, **ids)
+    with fails_with("InvalidParameterValue", "16384"):
+        fifo.send("x", MessageAttributes={"a": text | {"StringValue": "x" * 2**14}}, **ids)
+    entry = {"Id": "a", "MessageBody": "x"}
+    for code, entries in (
+        ("EmptyBatchRequest", []),
+        ("TooManyEntriesInBatchRequest", [entry] * 11),
+        ("BatchEntryIdsNotDistinct", [entry] * 2),
+        ("InvalidBatchEntryId", [entry | {"Id": "a.b"}]),
+        ("BatchRequestTooLong", [entry, {"Id": "b", "MessageBody": "x" * 2**20}]),
+    ):
+        with fails_with(code):
+            sqs.send_message_batch(QueueUrl=queue.url, Entries=entries)
+    for more in ({"MaxNumberOfMessages": 11}, {"WaitTimeSeconds": 21}, {"VisibilityTimeout": -1}):
+        with fails_with("InvalidParameterValue", *more):
+            queue.receive(**more)
+    assert queue.counts() == fifo.counts() == (0, 0, 0)
