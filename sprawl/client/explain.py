@@ -42,6 +42,7 @@ class DeliveryExplanation(JsonRecord, frozen=True):
         progress: The last value that its handler has passed to ``progress``.
         progress_at: The time of that report.
         history: The attempts that have ended, if the subscription keeps a history.
+        leased_at: Start of the running attempt, if known.
     """
 
     subscription: str
@@ -56,6 +57,7 @@ class DeliveryExplanation(JsonRecord, frozen=True):
     progress: Any = None
     progress_at: str | None = None
     history: list[Attempt] = []  # noqa: RUF012 - msgspec copies it
+    leased_at: str | None = None
 
 
 class Explanation(JsonRecord, frozen=True):

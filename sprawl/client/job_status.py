@@ -37,6 +37,7 @@ class JobStatus(JsonRecord, frozen=True, kw_only=True):
         attempts: Delivery attempts so far, if known.
         error: The error of the last failed attempt, unless the job was acknowledged.
         until: End of the lease or delay.
+        leased_at: Start of the running attempt, if known.
         stopping: Whether the job was cancelled, and its handler is still running.
         progress: The last value that the running handler has reported.
         history: The attempts that have ended, oldest first.
@@ -59,6 +60,7 @@ class JobStatus(JsonRecord, frozen=True, kw_only=True):
     attempts: int | None = None
     error: str | None = None
     until: str | None = None
+    leased_at: str | None = None
     blocked_by: str | None = None
     dead_letter: str | None = None
     redriven: bool = False

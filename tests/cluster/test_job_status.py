@@ -1,6 +1,7 @@
 """Follow a job by any of its ids, also after its message is removed, on one node and on four."""
 
 import json
+from base64 import b64encode
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from uuid import uuid4
@@ -10,7 +11,7 @@ import pytest
 
 from sprawl.client.job_ids import JOB_ID_HEADER
 from sprawl.client.sync import Client
-from sprawl.errors import Conflict, Expired, HandlerFailed, NotFound, Timeout
+from sprawl.errors import Conflict, Expired, HandlerFailed, NotFound, SprawlError, Timeout
 from tests.support.api.job_history import HistoryQueue
 from tests.support.api.tiers import to_disk
 from tests.support.cloud.queries import settings_of
@@ -19,6 +20,7 @@ from tests.support.nodes.cluster import Nodes
 from tests.support.nodes.sharded import start_sharded
 from tests.support.nodes.sprawlctl import ctl
 from tests.support.polling import until
+from tests.support.security.encryption import key_pair
 
 
 @pytest.fixture(
@@ -76,6 +78,7 @@ def test_a_status_has_the_attempts_and_the_result(cluster, http, client, name):
     queue.records(1)
     found = client.status(message_id)
     assert (found.state, found.attempts, found.error) == ("leased", 2, "ValueError: blurred")
+    assert found.history[0].ended <= found.leased_at < found.until
     queue.settle("ack", leased, outputs=[{"json": {"words": 3}}])
     assert client.result(name) == {"words": 3}
 
@@ -120,7 +123,9 @@ def test_acknowledged_retention_keeps_the_outcomes_apart(http, client, name):
 
 
 @pytest.mark.parametrize("form", ["key", "header"])
-def test_a_dead_letter_and_its_copy_keep_the_ids_of_a_removed_job(http, client, name, form):
+def test_a_dead_letter_and_its_copy_keep_the_ids_of_a_removed_job(
+    cluster, http, client, name, form
+):
     queue = HistoryQueue(http, name, history=False)
     message_id = queue.publish(name) if form == "key" else publish_task(client, name, name)
     queue.settle("term", queue.pull(), reason="unreadable")
@@ -130,6 +135,8 @@ def test_a_dead_letter_and_its_copy_keep_the_ids_of_a_removed_job(http, client, 
         found = client.status(job_id)
         assert (found.id, found.state, found.error) == (message_id, "dead_lettered", "unreadable")
         assert client.cancel(job_id).subscriptions[0].result == "settled"
+    assert message_id in ctl(cluster[0], "dlq", "replay", name, name, "--dry-run").stdout
+    assert ctl(cluster[0], "dlq", "redrive", name, f"{name}-unknown").returncode == 3
 
     assert client.dead_letters(name).redrive(ids=[name]).messages == 1
     client.topics().purge(f"{name}.dead")
@@ -177,6 +184,33 @@ def test_a_waiting_request_returns_at_the_end_of_its_job(http, client, name):
         assert not waiting.done()
         queue.settle("ack", queue.pull(), outputs=[{"json": large}])
         assert waiting.result(30).json()["result"] == {"json": large}
+
+
+def test_a_publishers_id_follows_a_replacement(http, client, name):
+    queue = HistoryQueue(http, name)
+    queue.publish(f"{name}-first")
+    queue.settle("ack", queue.pull())
+    queue.records(1)
+    first = client.publish(name, "old", idempotency_key=name, delay_s=600, on_duplicate="replace")
+    with ThreadPoolExecutor() as pool:
+        waiting = pool.submit(http.get, f"/v1/messages/{name}:status?wait_s=60")
+        assert queue.pull(wait_s=0.3) == []
+        client.publish(name, "new", idempotency_key=name, delay_s=1, on_duplicate="replace")
+        queue.settle("ack", queue.pull(), outputs=[{"json": "new"}])
+        assert waiting.result(30).json()["result"] == {"json": "new"}
+    with pytest.raises(HandlerFailed, match="replaced"):
+        client.result(first)
+
+
+def test_an_encrypted_result_needs_the_key(cluster, http, client, name):
+    queue, keys = HistoryQueue(http, name), key_pair().encryption()
+    queue.publish(name)
+    sealed = b64encode(keys.encrypt(b'{"json":"secret"}')).decode()
+    queue.settle("ack", queue.pull(), outputs=[{"encrypted": sealed}])
+    with Client(cluster[0].url, encryption=keys) as reader:
+        assert reader.result(name) == "secret"
+    with pytest.raises(SprawlError, match="encrypted"):
+        client.result(name)
 
 
 def test_a_result_waits_for_the_first_subscription(http, client, name):

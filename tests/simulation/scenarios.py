@@ -24,6 +24,7 @@ from tests.simulation.direct_pull_scenarios import DIRECT_PULL_SCENARIOS
 from tests.simulation.guarantee_scenarios import GUARANTEE_SCENARIOS
 from tests.simulation.job_batch_scenarios import JOB_BATCH_SCENARIOS
 from tests.simulation.job_commit_scenarios import JOB_COMMIT_SCENARIOS
+from tests.simulation.job_status_scenarios import JOB_STATUS_SCENARIOS
 from tests.simulation.membership_scenarios import MEMBERSHIP_SCENARIOS
 from tests.simulation.network_scenarios import NETWORK_SCENARIOS
 from tests.simulation.nodes import SimulatedNodes
@@ -185,3 +186,4 @@ SCENARIOS.update(PREVIEW_SCENARIOS | REPLICATION_SCENARIOS | SPACE_SCENARIOS | S
 SCENARIOS.update(CLOCK_SCENARIOS | CRASH_SCENARIOS | NETWORK_SCENARIOS | STALL_SCENARIOS)
 SCENARIOS.update(STOPPING_SCENARIOS)
 SCENARIOS.update(JOB_BATCH_SCENARIOS)
+SCENARIOS.update(JOB_STATUS_SCENARIOS)

@@ -11,7 +11,7 @@ import type { Explanation, JobScope, JobStatus } from "./job-status.js";
 import { listKeys, NO_OVERRIDE, setKey } from "./key-overrides.js";
 import type { KeyOverride, KeySettings } from "./key-overrides.js";
 import { listJobs, listWorkers } from "./listings.js";
-import type { JobFilter, JobInfo, WorkerList } from "./listings.js";
+import type { JobInfo, JobState, WorkerList } from "./listings.js";
 import { randomHex } from "./message.js";
 import { checkOptions, CLIENT_OPTIONS, headersToObject } from "./options.js";
 import { Producer } from "./producer.js";
@@ -245,7 +245,7 @@ export class Client {
    * Iterates over a subscription's unsettled jobs, and then over the finished ones in its history. The
    * default `state` is `all` with a `key`, and otherwise any unsettled one.
    */
-  listJobs(subscription: string, options: JobFilter = {}): AsyncIterable<JobInfo> {
+  listJobs(subscription: string, options: { state?: JobState | "all"; key?: string } = {}): AsyncIterable<JobInfo> {
     checkOptions("listJobs", options, ["state", "key"]);
     return listJobs(this.#caller, subscription, options);
   }

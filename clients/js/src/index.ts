@@ -17,8 +17,8 @@ export type {
 } from "./job-batches.js";
 export type { FailureHook } from "./final-failure.js";
 export type { Attempt, Delivery, Explanation, JobScope, JobStatus } from "./job-status.js";
-export type { JobFilter, JobInfo, JobState, WorkerInfo, WorkerList } from "./listings.js";
 export type { KeyOverride, KeySettings } from "./key-overrides.js";
+export type { JobInfo, JobState, WorkerInfo, WorkerList } from "./listings.js";
 export type { Message } from "./message.js";
 export type { Producer, ProducerOptions } from "./producer.js";
 export type { MessageOptions, Outgoing, Publishable, PublishOptions, Receipt } from "./publisher.js";

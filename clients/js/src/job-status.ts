@@ -30,6 +30,8 @@ export interface Delivery {
   attempts: number | null;
   /** When the job is due, or its lease ends. */
   until: string | null;
+  /** When the running attempt began. */
+  leased_at: string | null;
   blocked_by: string | null;
   dead_letter: string | null;
   redriven: boolean;

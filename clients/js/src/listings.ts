@@ -6,12 +6,6 @@ import { queryString } from "./urls.js";
 /** A job that waits for a retry is `delayed`, with `attempts` above 0. */
 export type JobState = "waiting" | "delayed" | "blocked" | "leased" | "dead_lettered" | "acknowledged" | "cancelled";
 
-export interface JobFilter {
-  state?: JobState | "all";
-  /** The message key. */
-  key?: string;
-}
-
 /** A job of a subscription, without its payload. Times are in RFC 3339 format. */
 export interface JobInfo {
   id: string;
@@ -67,7 +61,11 @@ interface Page {
 
 const PAGE_JOBS_MAX = 1_000;
 
-export async function* listJobs(caller: Caller, name: string, filter: JobFilter): AsyncIterable<JobInfo> {
+export async function* listJobs(
+  caller: Caller,
+  name: string,
+  filter: { state?: string; key?: string },
+): AsyncIterable<JobInfo> {
   let token: string | undefined;
   do {
     const query = queryString({ ...filter, limit: PAGE_JOBS_MAX, page_token: token });

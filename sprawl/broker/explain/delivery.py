@@ -298,6 +298,7 @@ def describe_state(live: LiveSubscription, state: MessageState) -> DeliveryStatu
         state.blocker,
         is_stopping=state.name == "stopping",
         progress=state.progress,
+        leased_ns=state.leased_ns or None,
     )
 
 

@@ -107,6 +107,7 @@ async def state_of(
         has_dead_letters=live.native.dead_count > 0,
         cause=native.cause,
         progress=live.job_progress(native.position),
+        leased_ns=native.leased_ns,
     )
 
 

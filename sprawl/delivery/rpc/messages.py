@@ -428,6 +428,7 @@ class MessageState(Struct, frozen=True, array_like=True):
     has_dead_letters: bool = False
     cause: str = "unknown"
     progress: JobProgress | None = None
+    leased_ns: int = 0
 
 
 class MessagePage(Struct, frozen=True, array_like=True):

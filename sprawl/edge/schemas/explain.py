@@ -42,6 +42,7 @@ class DeliveryFields(TypedDict):
     reason: str
     attempts: Count | None
     until: Time | None
+    leased_at: Time | None
     blocked_by: str | None
     dead_letter: str | None
     redriven: bool

@@ -8,19 +8,18 @@ from urllib.parse import urlencode
 import orjson
 
 from sprawl.client.http import Request
-from sprawl.client.job_ids import HISTORY_ORIGIN_HEADER
 from sprawl.delivery.state.config import history_topic
 from sprawl.edge.transport.loopback import NO_CLIENT, Connect, request_once
 from sprawl.errors import Expired, NotFound
 
 
 class HistoryWatch:
-    """Follows a history topic with long polls of the native read, which filters in the engine."""
+    """Follows the records whose ``header`` is ``job_id``, with long polls that the engine filters."""
 
-    def __init__(self, connect: Connect, subscription: str, origin: str) -> None:
+    def __init__(self, connect: Connect, subscription: str, header: str, job_id: str) -> None:
         self._connect: Final = connect
         self._path: Final = f"/v1/topics/{history_topic(subscription)}/messages"
-        self._filter: Final = {f"header.{HISTORY_ORIGIN_HEADER}": origin}
+        self._filter: Final = {f"header.{header}": job_id}
         self._cursor: str | None = None
 
     async def wait(self, deadline_s: float) -> bool:

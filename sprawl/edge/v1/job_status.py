@@ -1,6 +1,7 @@
 """The handler that reports one job in one subscription, and waits for its end."""
 
 import asyncio
+from contextlib import suppress
 from hmac import compare_digest
 from typing import Final, NamedTuple
 
@@ -24,6 +25,7 @@ from sprawl.broker.operations.requests.job_batches import DescribeJobBatch, JobB
 from sprawl.broker.operations.requests.subscriptions import DeliveryStatus
 from sprawl.broker.subscriptions.access import may_read_history, visible_status
 from sprawl.broker.topics.subscribers import subscribers_of
+from sprawl.client.job_ids import HISTORY_ORIGIN_HEADER, JOB_ID_HEADER
 from sprawl.delivery.registry import SubscriptionInfo
 from sprawl.edge.request.call import Call
 from sprawl.edge.request.formats import json_response, progress_fields, rfc3339, rfc3339_or_none
@@ -61,7 +63,7 @@ async def status(call: Call) -> Response:
     is_owner = await _is_own_job(call, job)
     delivery = await _select_delivery(call, job, target.subscription)
     if wait_s:
-        job, delivery = await _wait_for_end(call, job, delivery, wait_s)
+        job, delivery = await _wait_for_end(call, target, job, delivery, wait_s)
     return json_response(await _describe(call, job, delivery, is_owner=is_owner))
 
 
@@ -147,7 +149,7 @@ async def _explain(call: Call, job: Job, subscription: SubscriptionInfo) -> _Del
 
 
 async def _wait_for_end(
-    call: Call, job: Job, delivery: _Delivery, wait_s: int
+    call: Call, target: MessageTarget, job: Job, delivery: _Delivery, wait_s: int
 ) -> tuple[Job, _Delivery]:
     """Wait until the job is final and, if it was acknowledged, its history has the result."""
     loop, subscription = asyncio.get_running_loop(), delivery.subscription
@@ -155,13 +157,21 @@ async def _wait_for_end(
         await asyncio.sleep(_UNWATCHED_WAIT_S)
     if subscription is None or not subscription.config.history:
         return job, delivery
-    deadline_s = loop.time() + wait_s
-    watch, is_watched = HistoryWatch(call.context.connect, subscription.name, job.origin), True
+    it, deadline_s = call.execution(), loop.time() + wait_s
+    # A publisher's id passes on to the job that replaces this one.
+    follows_id = target.id == job.chosen_id
+    selector = (JOB_ID_HEADER, target.id) if follows_id else (HISTORY_ORIGIN_HEADER, job.origin)
+    watch, is_watched = HistoryWatch(call.context.connect, subscription.name, *selector), True
     while is_watched and loop.time() < deadline_s and not _has_ended(job, delivery):
         if not (is_watched := await watch.wait(deadline_s)):
             await asyncio.sleep(_UNWATCHED_WAIT_S)
-        job = await load_records(call.execution(), job)
+        job = await load_records(it, job)
         delivery = await _explain(call, job, subscription)
+        if follows_id and delivery.status.state in {"replaced", "unknown"}:
+            with suppress(Expired, NotFound):
+                scope = search_scope(it, target._replace(topic=job.topic), is_status=True)
+                job = await resolve_job(it, target.id, scope)
+                delivery = await _explain(call, job, subscription)
     return job, delivery
 
 
@@ -203,6 +213,7 @@ async def _describe(call: Call, job: Job, delivery: _Delivery, *, is_owner: bool
         "attempts": found.attempts or (history[-1][1].attempt if history else None),
         "error": (error or recorded_error) if has_details and not is_acknowledged else None,
         "until": rfc3339_or_none(found.until_ns),
+        "leased_at": rfc3339_or_none(found.leased_ns),
         "blocked_by": found.blocked_by,
         "dead_letter": visible.dead_letter,
         "redriven": found.redriven,

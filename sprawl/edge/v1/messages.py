@@ -289,6 +289,7 @@ def _describe_delivery(
         "reason": found.reason,
         "attempts": found.attempts,
         "until": rfc3339_or_none(found.until_ns),
+        "leased_at": rfc3339_or_none(found.leased_ns),
         "blocked_by": found.blocked_by,
         "dead_letter": found.dead_letter,
         "redriven": found.redriven,

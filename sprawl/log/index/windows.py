@@ -178,8 +178,9 @@ def find_key_in_window(values: View, prefix: bytes, query: KeyQuery) -> list[tup
     while found is not None:
         some, is_more = query.find_in(found[1])
         matches += some
-        is_more &= len(matches) < query.count_max
-        found = values.seek_ge(found[0] + b"\0", prefix) if is_more else None
+        if not is_more or len(matches) >= query.count_max:
+            break
+        found = values.seek_ge(found[0] + b"\0", prefix)
     return matches
 
 
@@ -322,9 +323,13 @@ class Windows(WindowList):
         with self._index.view() as index:
             for window in reversed(windows):
                 section = section_key(window.first_lsn, Section.KEYS)
-                with reporting_index_corruption(window):
-                    if matches := find_key_in_window(index, section, query):
-                        return matches[::-1], window.first_lsn
+                # A context manager for each window would take as long as its probe.
+                try:
+                    matches = find_key_in_window(index, section, query)
+                except LogDamaged as error:
+                    raise IndexCorrupted(window, error.detail) from error
+                if matches:
+                    return matches[::-1], window.first_lsn
         return (), windows[0].first_lsn
 
     def verify_window_index(self, window: Window) -> None:

@@ -46,6 +46,7 @@ class DeliveryStatus(Struct, array_like=True, frozen=True):
     redriven: bool = False
     is_stopping: bool = False
     progress: JobProgress | None = None
+    leased_ns: int | None = None
 
 
 class JobEvidence(NamedTuple):

@@ -25,6 +25,7 @@ _FIELDS: Final = (
     "attempts",
     "error",
     "progress",
+    "leased_at",
     "until",
     "blocked_by",
     "dead_letter",

@@ -4,7 +4,8 @@ Replay is idempotent within the topic's deduplication window. Replayed messages 
 dead-letter topic.
 """
 
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Sequence
+from contextlib import suppress
 
 import click
 import msgspec
@@ -17,7 +18,7 @@ from sprawl.cli.ctl.queues import dlq_jobs
 from sprawl.client import Client, Message
 from sprawl.client.codec import RepeatedHeaders
 from sprawl.client.timestamps import format_timestamp
-from sprawl.errors import InvalidRequest
+from sprawl.errors import Expired, InvalidRequest, NotFound
 from sprawl.util.decoding import prepared
 from sprawl.util.text import without_traceback
 
@@ -95,7 +96,7 @@ async def replay(
     window stores no duplicates.
     """
     if ids:
-        found = [await fetch_message(client, name) for name in ids]
+        found = await _find_letters(client, subscription, ids)
     else:
         found = [letter async for letter in letters(client, subscription, from_, limit)]
     for letter in found:
@@ -112,6 +113,20 @@ async def replay(
     # Publish sequentially to preserve per-key order.
     rows = [{"letter": letter.id, **await _republish(client, letter)} for letter in found]
     out.rows(rows, output)
+
+
+async def _find_letters(client: Client, subscription: str, ids: Sequence[str]) -> list[Message]:
+    """Fetch dead letters by their own ids, or by any ids of their jobs."""
+    found = []
+    for name in ids:
+        with suppress(Expired, NotFound):
+            letter = await fetch_message(client, name)
+            if f"{_DEAD_LETTER_HEADER_PREFIX}subscription" in letter.headers:
+                found.append(letter)
+                continue
+        (delivery,) = (await client.explain(name, subscription=subscription)).subscriptions
+        found.append(await fetch_message(client, delivery.dead_letter or name))
+    return found
 
 
 async def letters(
