@@ -192,7 +192,7 @@ async def _describe(call: Call, job: Job, delivery: _Delivery, *, is_owner: bool
         if "subscription" in call.query or is_visible(call.execution(), subscription):
             name = subscription.name
     visible = visible_status(principal, call.engine, found)
-    reason, _, error = found.reason.partition(_LAST_ERROR)
+    reason, _, error = (found if is_owner else visible).reason.partition(_LAST_ERROR)
     recorded_error = next((entry.error for _, entry in reversed(history) if entry.error), None)
     is_acknowledged = found.state == "acknowledged"
     result = b""
