@@ -93,6 +93,10 @@ impl Edge {
             return Ok(Lookup::Unknown);
         }
         let gone = |why: &str| Problem::new(Code::OffsetExpired, format!("offset {offset} {why}"));
+        // After a restart, the start offset follows a purge only at the next retention pass.
+        if log.purged_until(handle, offset).is_some() {
+            return Err(gone("is no longer retained"));
+        }
         let found = if offset < partition.start_offset()
             || !log.storage.disk.has_disk()
             || offset >= partition.memory_start()
