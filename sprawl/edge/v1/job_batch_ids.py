@@ -48,6 +48,7 @@ def as_job_status(batch: JobBatchStatus) -> JobStatus:
         "attempts": None,
         "error": batch.error,
         "until": None,
+        "leased_at": None,
         "blocked_by": None,
         "dead_letter": None,
         "redriven": False,

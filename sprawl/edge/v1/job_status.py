@@ -81,7 +81,7 @@ async def _status_of_job_batch(call: Call, batch: JobBatchStatus, wait_s: int) -
         return job_batch_ids.as_job_status(batch)
     delivery = await _select_delivery(call, job, None)
     if wait_s and not was_running:
-        job, delivery = await _wait_for_end(call, job, delivery, wait_s)
+        job, delivery = await _wait_for_end(call, target, job, delivery, wait_s)
     is_owner = call.principal is None or call.principal.admin or call.principal.name == batch.author
     document = await _describe(call, job, delivery, is_owner=is_owner)
     document["batch"] = job_batches.describe(batch)
