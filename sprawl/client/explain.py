@@ -31,7 +31,7 @@ class DeliveryExplanation(JsonRecord, frozen=True):
 
     Attributes:
         state: ``waiting``, ``delayed``, ``blocked``, ``leased``, ``acknowledged``, ``skipped``,
-            ``filtered``, ``cancelled``, ``dead_lettered`` or ``unknown``.
+            ``filtered``, ``cancelled``, ``replaced``, ``dead_lettered`` or ``unknown``.
         reason: A description for people. Its wording may change.
         attempts: Delivery attempts so far, if known.
         until: End of the lease or delay.

@@ -196,3 +196,13 @@ def test_repeating_the_command_completes_an_interrupted_finalization(nodes, vict
     until_level(cluster, NEW)
     store(killed, "t", "after")
     until(lambda: payloads(first, "t") == ["before", "after"])
+
+
+def test_a_job_can_be_replaced_only_after_the_upgrade_is_finalized(nodes):
+    node = _start(nodes, "alone")
+    url = f"{node.url}/v1/topics/jobs/messages"
+    headers = {"Idempotency-Key": "doc", "Sprawl-On-Duplicate": "replace"}
+    rejected = httpx.post(url, content="1", headers=headers, timeout=60)
+    assert (rejected.status_code, "finalized" in rejected.json()["detail"]) == (501, True)
+    _request(node).raise_for_status()
+    until(lambda: httpx.post(url, content="2", headers=headers, timeout=60).status_code == 201)

@@ -8,9 +8,10 @@ import pytest
 
 from sprawl.client import Client as AsyncClient
 from sprawl.client.sync import Client
-from sprawl.errors import Conflict, InvalidRequest
+from sprawl.errors import Conflict, HandlerFailed, InvalidRequest
 from tests.support.api.delays import HOUR_S
 from tests.support.api.queues import Queue, payloads
+from tests.support.api.settled import MIB, limits, log_bytes
 from tests.support.api.tiers import WAIT_S, ask, put
 from tests.support.nodes.sprawlctl import ctl_at
 from tests.support.polling import until
@@ -130,6 +131,21 @@ def test_the_receipt_of_a_replaced_message_cancels_nothing(node, client):
     assert client.explain(old.id).subscriptions[0].state == "replaced"
 
 
+def test_a_result_follows_the_id_but_not_the_receipt(node, client):
+    queue = Queue(node, "followed", history=True)
+    options = {"idempotency_key": "followed-doc", "on_duplicate": "replace"}
+    first = client.publish(queue.name, "1", delay_s=HOUR_S, **options)
+    with ThreadPoolExecutor(1) as pool:
+        result = pool.submit(client.result, "followed-doc", timeout_s=8)
+        assert queue.pull(wait_s=0.5) == []
+        second = client.publish(queue.name, "2", **options)
+        with pytest.raises(HandlerFailed, match="replaced"):
+            client.result(first)
+        assert client.status("followed-doc").id == second.id
+        queue.respond("ack", queue.take(1), outputs=[{"json": 2}])
+        assert result.result() == 2
+
+
 def test_a_json_batch_replaces_in_order(node, http):
     queue = Queue(node, "json-batch")
     messages = [{"payload": str(n), "request_id": str(n), **REPLACE} for n in (1, 2, 1)]
@@ -193,33 +209,26 @@ def test_unsuitable_topics_and_requests_are_rejected(node, client, http):
     assert "atomic publish cannot replace" in problem["detail"]
 
 
-def stored_bytes(node):
-    return sum(path.stat().st_blocks * 512 for path in node.directory.rglob("*") if path.is_file())
-
-
 @pytest.mark.long
 def test_ten_thousand_replacements_run_once_and_free_their_space(start):
-    node = start()
+    node = start(**limits(40))
     queue = Queue(node, "many")
     late = Queue(node, "late", topics=[queue.name])
-    padding = "." * 20_000
+    padding = "." * 2_500
 
     def publish(publisher):
-        with Client(node.url) as client:
-            texts = (f"{publisher}/{number}" for number in range(2_500))
-            return max(
-                (client.publish(queue.name, text + padding, delay_s=1, **REPLACE).offset, text)
-                for text in texts
-            )
+        with httpx.Client(base_url=node.url, timeout=WAIT_S) as http:
+            for first in range(0, 2_500, 25):
+                texts = [f"{publisher}/{number}" for number in range(first, first + 25)]
+                fields = {"delay_s": 1, **REPLACE}
+                messages = [{"payload": it + padding, "request_id": it, **fields} for it in texts]
+                receipts = publish_json(http, queue.name, *messages)["results"]
+        return receipts[-1]["offset"], texts[-1]
 
     with ThreadPoolExecutor(4) as pool:
         offset, text = max(pool.map(publish, range(4)))
     assert (offset, queue.stat("backlog")) == (9_999, 1)
-    until(
-        lambda: ask(node, f"/v1/topics/{queue.name}")["bytes"] < 20_000_000,
-        "nine tenths of the payloads are removed",
-        timeout_s=120,
-    )
+    until(lambda: log_bytes(node) < 8 * MIB, "the 25 MB of replaced payloads are freed")
     node.kill()
     node.start()
     for one in (queue, late):
@@ -228,4 +237,4 @@ def test_ten_thousand_replacements_run_once_and_free_their_space(start):
         one.respond("ack", jobs)
         assert (one.pull(wait_s=1), one.stat("backlog"), one.stat("lost")) == ([], 0, 0)
     removed = httpx.get(f"{node.url}/v1/messages/{jobs[0]['id'][:-4]}7:explain", timeout=WAIT_S)
-    assert "replaced" in removed.text
+    assert (removed.status_code, "was replaced" in removed.json()["detail"]) == (410, True)

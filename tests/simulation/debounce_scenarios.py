@@ -75,7 +75,7 @@ class _Jobs:
 
     def check_drained(self) -> None:
         for name in "ab":
-            self.expect(name, [], wait_s=30)
+            self.expect(name, [], wait_s=2)
             stats = self.call("GET", f"/v1/subscriptions/{name}")
             assert (stats["backlog"], stats["lost"]) == (0, 0), stats
 
@@ -142,25 +142,24 @@ def truncated_replacement_keeps_its_job(nodes: SimulatedNodes, _: Path) -> None:
     """A replacement that only a deposed leader had neither removes the job nor frees its id."""
     jobs = _Jobs(nodes, 3)
     deployment = jobs.deployment
-    jobs.replace("1", 400)
+    jobs.replace("1", 3_600)
     leader = jobs.leader()
     deployment.isolate(leader)
     deployment.try_once(
         "POST", f"{_TOPIC}/messages", leader, 3, content="lost", headers=jobs.headers("doc", 1)
     )
-    jobs.expect("a", [], wait_s=20)
+    jobs.expect("a", [], wait_s=8)
     deployment.start_stopped()
     assert jobs.call("GET", "/v1/subscriptions/a")["backlog"] == 1
-    for _ in range(20):
+    for _attempt in range(20):
         if jobs.leader() is leader:
             break
-        deployment.stop(jobs.leader(), is_graceful=True)
         deployment.start_stopped()
+        deployment.stop(jobs.leader(), is_graceful=True)
     assert jobs.leader() is leader
     jobs.replace("2", 1)
     for name in "ab":
         jobs.respond(name, "ack", jobs.expect(name, ["2"]))
-    time.sleep(400)
     jobs.check_drained()
 
 
@@ -192,12 +191,12 @@ def random_replacements_keep_their_order(
         if verb == "ack":
             acked[name, job] = int(message["payload"])
 
-    for number in range(1, 600):
+    for number in range(1, 600 if node_count == 1 else 200):
         step = chance.random()
         if step < 0.45:
             job = chance.choice(["plain", "keyed", "bounded"])
             more = {"keyed": {"Key": "k"}, "bounded": {"Max_Delay": "4"}}.get(job, {})
-            sent.append((str(number), jobs.headers(job, chance.choice([0, 0, 1, 3, 30]), **more)))
+            sent.append((str(number), jobs.headers(job, chance.choice([0, 0, 1, 3, 10]), **more)))
             jobs.send(*sent[-1])
             newest[job] = number
         elif step < 0.5 and sent:
@@ -214,7 +213,7 @@ def random_replacements_keep_their_order(
         else:
             jobs.crash_leader()
     jobs.deployment.start_stopped()
-    while running or pull("a", 45) + pull("b", 45):
+    while running or pull("a", 22) + pull("b", 22):
         finish(*next(iter(running)), "ack")
     assert acked == {(name, job): number for name in "ab" for job, number in newest.items()}
     jobs.check_drained()

@@ -30,6 +30,8 @@ pub(super) struct Schedule {
     located: OffsetBitmap,
     /// Whether that number may include purged records.
     is_purged: bool,
+    /// Whether it may include replaced records, which only a reload can subtract.
+    has_replaced: bool,
     /// No record in `unloaded` is due before this time.
     unloaded_due_ns: i64,
     /// Pending records that a previous leader delivered and that were acknowledged since.
@@ -118,8 +120,8 @@ impl Schedule {
     pub fn reload_ns(&self) -> i64 {
         if self.unloaded.is_empty() {
             i64::MAX
-        } else if self.unloaded_count == 0 {
-            // All were promoted or cancelled, but the ranges delay retention until they are read.
+        } else if self.unloaded_count == 0 || self.has_replaced {
+            // Even if all were promoted or cancelled, the ranges delay retention until they are read.
             0
         } else {
             self.unloaded_due_ns - RELOAD_LEAD_NS
@@ -202,6 +204,12 @@ impl Schedule {
     /// Notes that the records below `end` were purged, so that the reload does not count them as lost.
     pub fn mark_purged_below(&mut self, end: u64) {
         self.is_purged |= self.unloaded.first().is_some_and(|range| range.start < end);
+    }
+
+    /// Notes that records below `end` were replaced. If that may include unloaded ones, the reload starts now.
+    pub fn mark_replaced_below(&mut self, end: u64) {
+        self.mark_purged_below(end);
+        self.has_replaced |= self.unloaded.first().is_some_and(|range| range.start < end);
     }
 
     pub fn may_count_purged(&self) -> bool {

@@ -59,7 +59,7 @@ impl Progress {
             self.resumed.held.is_purged |= self.resumed.held.first() < replaced.offsets().end();
         }
         if let Some(schedule) = &mut self.delays.schedule {
-            schedule.mark_purged_below(replaced.offsets().end());
+            schedule.mark_replaced_below(replaced.offsets().end());
             scheduled.retain(|offset| schedule.cancel(*offset));
         }
         self.replacements.version = replaced.version();

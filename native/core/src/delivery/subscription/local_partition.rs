@@ -196,7 +196,7 @@ impl Source {
             partition.hidden_count(self.progress.unread_from().max(partition.retained_start).min(end)..end);
         self.progress
             .left_count(end)
-            .saturating_sub(gone + hidden + self.unread_replaced_count(log, end))
+            .saturating_sub(gone + hidden + self.unread_replaced_count(log, partition.retained_start..end))
             .min(log.partitions().message_count(self.handle))
     }
 

@@ -59,9 +59,12 @@ impl Subscription {
             self.schedule(at, Unwritten::Delivered);
         }
         if floor < start_offset {
+            self.settle_replaced(log, at);
             let source = &mut self.sources[at as usize];
             let jumped = log.unhidden_jumped_offsets(source.handle, source.progress.next(), start_offset);
-            let hidden = source.unread_hidden_count(log, start_offset);
+            // Cleaning moves the log start offset past replaced records, which are not lost.
+            let hidden = source.unread_hidden_count(log, start_offset)
+                + source.unread_replaced_count(log, 0..start_offset);
             let has_evicted = source.progress.has_evicted_below(start_offset);
             let passed = source.progress.settle_below(start_offset).saturating_sub(hidden);
             if passed > 0 || has_evicted {
@@ -92,7 +95,8 @@ impl Subscription {
             let next = source.progress.next();
             let to = source.expired_until(log, next);
             if next < to && source.progress.since_ns == 0 && source.progress.is_new_from(next) {
-                let hidden = source.unread_hidden_count(log, to);
+                let hidden =
+                    source.unread_hidden_count(log, to) + source.unread_replaced_count(log, next..to);
                 let lost = source.progress.skip_lost(to).saturating_sub(hidden);
                 self.tally(at, Totals { lost, ..Totals::default() });
                 self.changed(at, Unwritten::Delivered);

@@ -4,6 +4,7 @@ use super::local_partition::{Source, UnreadScan, Unwritten};
 use super::{PartitionId, Subscription};
 use crate::delivery::progress::{DeliveryState, LogUpdate, RecordState, Settlement};
 use crate::log::{Log, Replaced};
+use std::ops::Range;
 
 impl Source {
     /// Returns whether a later record has replaced the one at `offset`.
@@ -12,10 +13,10 @@ impl Source {
         log.storage.replaced.contains(self.id(), offset)
     }
 
-    /// Counts the replaced records below `end` that no scan has reached.
-    pub(super) fn unread_replaced_count(&self, log: &Log, end: u64) -> u64 {
-        let from = self.progress.unread_from().max(log.partition(self.handle).retained_start);
-        log.storage.replaced.of(self.id()).map_or(0, |replaced| replaced.offsets().count(from..end))
+    /// Counts the replaced records among `offsets` that no scan has reached.
+    pub(super) fn unread_replaced_count(&self, log: &Log, offsets: Range<u64>) -> u64 {
+        let unread = || self.progress.unread_from().max(offsets.start)..offsets.end;
+        log.storage.replaced.of(self.id()).map_or(0, |replaced| replaced.offsets().count(unread()))
     }
 
     /// Tells the log what the last scans have found.

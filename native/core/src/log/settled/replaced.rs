@@ -14,6 +14,9 @@ use std::ops::Range;
 
 /// Offsets in a page.
 const BLOCK_OFFSETS: u64 = 1_024;
+/// Offsets below the log start offset that stay listed, so that a subscription which has not reached them
+/// does not count them as lost.
+const REMOVED_OFFSETS_KEPT: u64 = 1 << 20;
 /// Ranges of started offsets that a leader remembers for a partition.
 const STARTED_RANGES_MAX: usize = 65_536;
 
@@ -110,7 +113,7 @@ impl ReplacedRanges {
         !self.unwritten.is_empty()
     }
 
-    /// Applies a committed page, and forgets the ranges below `retained_start`.
+    /// Applies a committed page, and forgets the ranges far below `retained_start`.
     pub(super) fn apply(&mut self, page: SettledPage, retained_start: u64) {
         let SettledPage { partition_id, key, ranges, .. } = page;
         let stored = self.by_partition.entry(partition_id).or_default();
@@ -126,7 +129,7 @@ impl ReplacedRanges {
             stored.pages.insert(self.version, key);
             stored.offsets.extend(ranges);
         }
-        stored.offsets.remove_ranges_below(retained_start);
+        stored.offsets.remove_ranges_below(retained_start.saturating_sub(REMOVED_OFFSETS_KEPT));
         if stored.versions.is_empty() {
             self.by_partition.remove(&partition_id);
         }
@@ -140,7 +143,7 @@ impl ReplacedRanges {
         keys.map(|key| page(partition_id, key, None)).collect()
     }
 
-    /// Returns the pages that start at `keys`, and the deletions of those below `start_offset`.
+    /// Returns the pages that start at `keys`, and the deletions of those far below `start_offset`.
     fn changes(
         &self,
         partition_id: PartitionId,
@@ -149,7 +152,8 @@ impl ReplacedRanges {
     ) -> Vec<SettledPage> {
         let stored = self.by_partition.get(&partition_id);
         let sets = [stored.map(|it| &it.offsets), self.led.get(&partition_id).map(|it| &it.uncommitted)];
-        let is_obsolete = |key: &u64| key.saturating_add(BLOCK_OFFSETS) <= start_offset;
+        let is_obsolete =
+            |key: &u64| key.saturating_add(BLOCK_OFFSETS + REMOVED_OFFSETS_KEPT) <= start_offset;
         let written = keys.iter().copied().filter(|key| !is_obsolete(key)).map(|key| {
             let block = key..key.saturating_add(BLOCK_OFFSETS);
             let all: OffsetSet = sets.iter().flatten().flat_map(|set| set.within(block.clone())).collect();
