@@ -1,6 +1,6 @@
-"""Random runs of job batches, which check that each final job follows its members exactly once.
+"""Runs of job batches, which check that each final job follows its members exactly once.
 
-``SPRAWL_JOB_BATCH_SEED`` selects other runs.
+``SPRAWL_JOB_BATCH_SEED`` selects other random runs.
 """
 
 import os
@@ -208,7 +208,25 @@ def final_jobs_follow_their_members(nodes: SimulatedNodes, folder: Path, count: 
     run.finish()
 
 
+def chain_of_job_batches_waits_for_no_timer(nodes: SimulatedNodes, _: Path) -> None:
+    """Each final job follows its last member at once, and not at the next maintenance tick."""
+    call, levels = Deployment(nodes, 1, None, 0).call, 20
+    call("PUT", _SUBSCRIPTION, {"topics": ["jobs"]})
+    chain: dict[str, Any] = _job("0")
+    for level in range(levels):
+        chain = {"jobs": [chain], "then": _job(str(level + 1))}
+    call("PUT", "/v1/job-batches/chain", {"subscription": "work", **chain})
+    started_s = time.monotonic()
+    for level in range(levels + 1):
+        (job,) = call("POST", f"{_SUBSCRIPTION}:pull", {"max": 1, "wait_s": 5})["messages"]
+        assert job["payload"] == str(level)
+        call("POST", f"{_SUBSCRIPTION}:ack", {"ack_ids": [job["ack_id"]]})
+    level_s = (time.monotonic() - started_s) / levels
+    assert level_s < 0.05, f"each level took {level_s:.3f} s"
+
+
 JOB_BATCH_SCENARIOS: Final = {
+    "chain_of_job_batches_waits_for_no_timer": chain_of_job_batches_waits_for_no_timer,
     "job_batches_on_one_node": partial(final_jobs_follow_their_members, count=1),
     "job_batches_on_four_nodes": partial(final_jobs_follow_their_members, count=4),
 }
