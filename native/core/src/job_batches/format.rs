@@ -231,7 +231,7 @@ impl Tree {
             let (name, subscription, first) =
                 (reader.text()?, reader.below(subscriptions as usize)?, tree.members.len());
             let members = first as u32..first as u32 + reader.below(JOB_BATCH_MEMBERS_MAX + 1 - first)?;
-            let as_member = Some(reader.below(first + usize::from(at == 0))?).filter(|_| at > 0);
+            let as_member = reader.below(first + usize::from(at == 0)).map(|it| (at > 0).then_some(it))?;
             let subtree_end = reader.below(batches as usize + 1).filter(|end| *end > at)?;
             let state = BatchState { on_failure: reader.one_of(&POLICIES)?, ..BatchState::default() };
             tree.members.resize(members.end as usize, MemberState::Pending);

@@ -303,7 +303,7 @@ impl<'a> Fields<'a> {
             match &*name {
                 "id" => fields.id = convert(value).ok_or_else(|| invalid("must be a string"))?,
                 "subscription" => {
-                    fields.subscription = convert(value).ok_or_else(|| invalid("must be a string"))?
+                    fields.subscription = convert(value).ok_or_else(|| invalid("must be a string"))?;
                 }
                 "on_failure" => {
                     let policy: Option<_> =

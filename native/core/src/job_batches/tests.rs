@@ -185,7 +185,10 @@ fn a_failure_can_cancel_the_rest_and_still_publish_the_final_job() {
     );
     node.report("a", Dead);
     let wanted = node.table.cancellations("doc");
-    assert_eq!(wanted, [Cancellation { source: SOURCE, topic: "jobs".into(), offsets: Vec::from([1..3]) }]);
+    assert_eq!(
+        wanted,
+        [Cancellation { source: SOURCE, topic: "jobs".into(), offsets: std::iter::once(1..3).collect() }]
+    );
     assert_eq!(node.status("doc~inner")["state"], "cancelling");
     node.table.set_states(SOURCE, &wanted[0].offsets, Cancelled, 1);
     node.publish_due();
@@ -197,7 +200,7 @@ fn a_failure_can_cancel_the_rest_and_still_publish_the_final_job() {
 fn settled_offsets_without_a_report_are_lost() {
     let mut node = Node::with(&batch(&["a", "b", "c", "d"], "continue"));
     node.report("b", Succeeded);
-    let pending = node.table.pending_in(SOURCE, &Vec::from([0..3]));
+    let pending = node.table.pending_in(SOURCE, &[0..3, 8..9]);
     assert_eq!(pending, [0..1, 2..3]);
     node.table.set_states(SOURCE, &pending, Lost, 1);
     node.report("d", Succeeded);
@@ -291,13 +294,12 @@ proptest! {
         let submitted = node.log.iter().position(|entry| matches!(entry, Entry::Commit(..))).unwrap() + 1;
         let mut acknowledged = Vec::new();
         for (action, index) in steps {
-            match action {
-                0 => node.crash(submitted + index.index(node.log.len() + 1 - submitted)),
-                _ => {
-                    let name = index.get(&node.published()).1["payload"].as_str().unwrap().to_owned();
-                    node.report(&name, Succeeded);
-                    acknowledged.push(name);
-                }
+            if action == 0 {
+                node.crash(submitted + index.index(node.log.len() + 1 - submitted));
+            } else {
+                let name = index.get(&node.published()).1["payload"].as_str().unwrap().to_owned();
+                node.report(&name, Succeeded);
+                acknowledged.push(name);
             }
             for (name, members) in [("left", &["a", "b"][..]), ("right", &["c", "empty"]), ("root", &["left", "d", "right"])] {
                 let is_due = members.iter().all(|member| acknowledged.iter().any(|it| it == member));

@@ -83,7 +83,7 @@ impl Subscription {
             }
             match outcome {
                 CancelOutcome::Cancelled | CancelOutcome::Uncertain => {
-                    push_offset(&mut step.cancelled, offset)
+                    push_offset(&mut step.cancelled, offset);
                 }
                 CancelOutcome::LimitReached => step.is_at_limit = true,
                 _ => {}
