@@ -54,18 +54,28 @@ pub(super) fn write_idempotency_key(out: &mut Vec<u8>, parts: [&str; 2]) {
 }
 
 impl Message<'_> {
+    /// Checks the ids that a FIFO queue requires. A missing one fails the whole batch.
+    fn require_fifo_ids(&self, queue: &Queue) -> Result<(), Error> {
+        if self.group_id.is_none() {
+            return Err(missing("MessageGroupId"));
+        }
+        if self.deduplication_id.is_none() && !queue.deduplicates_content {
+            return Err(invalid("set MessageDeduplicationId, or the queue's ContentBasedDeduplication"));
+        }
+        Ok(())
+    }
+
     /// Returns the deduplication id, which only the messages of a FIFO queue have.
     fn deduplication_id(&self, queue: &Queue, body: &str) -> Result<Option<String>, Error> {
         match token("MessageDeduplicationId", self.deduplication_id.as_deref())? {
             Some(id) if queue.is_fifo => Ok(Some(id.to_owned())),
             Some(_) => Err(invalid("MessageDeduplicationId applies only to FIFO queues")),
             None if !queue.is_fifo => Ok(None),
-            None if queue.deduplicates_content => {
+            None => {
                 let mut hex = Vec::new();
                 write_hex(&mut hex, &Sha256::digest(body));
                 Ok(String::from_utf8(hex).ok())
             }
-            None => Err(invalid("set MessageDeduplicationId, or the queue's ContentBasedDeduplication")),
         }
     }
 
@@ -93,9 +103,6 @@ impl Message<'_> {
         check_characters("the message body", body)?;
         let group_id = token("MessageGroupId", self.group_id.as_deref())?;
         let delay_s = in_range("DelaySeconds", self.delay_seconds, 0, DELAY_S_MAX)?.unwrap_or(queue.delay_s);
-        if queue.is_fifo && group_id.is_none() {
-            return Err(missing("MessageGroupId"));
-        }
         if queue.is_fifo && delay_s > 0 {
             return Err(invalid("DelaySeconds does not apply to FIFO queues"));
         }
@@ -144,6 +151,9 @@ pub(super) fn encode(
     queue: &Queue,
     is_batch: bool,
 ) -> Result<(Vec<u8>, Vec<EntryResult>), Error> {
+    if queue.is_fifo {
+        messages.iter().try_for_each(|message| message.require_fifo_ids(queue))?;
+    }
     let bodies: usize = messages.iter().filter_map(|message| Some(message.body.as_ref()?.len())).sum();
     let mut body = Vec::with_capacity(bodies.min(SQS_MESSAGE_BYTES_MAX) + 256);
     body.extend_from_slice(b"{\"messages\":[");

@@ -70,6 +70,21 @@ fn a_deduplication_id_does_not_become_a_job_id() {
 }
 
 #[test]
+fn a_fifo_entry_without_an_id_fails_its_whole_batch() {
+    let valid = json!({"Id": "a", "MessageBody": "x", "MessageGroupId": "g", "MessageDeduplicationId": "7"});
+    for field in ["MessageGroupId", "MessageDeduplicationId"] {
+        let mut entry = valid.clone();
+        (entry["Id"], entry[field]) = ("b".into(), Value::Null);
+        let batch = json!({"QueueUrl": "q.fifo", "Entries": [valid, entry]}).to_string();
+        let (request, queue) =
+            (request("SendMessageBatch", batch.as_bytes()), Queue { is_fifo: true, ..STANDARD });
+        let rejection =
+            Gateway::new("secret".to_owned(), 1).translate(&request, |_| Some(queue), 0).unwrap_err();
+        assert!(body_of(&rejection.response)["message"].as_str().unwrap().contains(field));
+    }
+}
+
+#[test]
 fn a_send_with_an_unknown_outcome_gets_an_error_that_sdks_retry() {
     let lost = json!({"status": 504, "code": "leader_lost", "detail": "the outcome is unknown"});
     for (status, body) in
