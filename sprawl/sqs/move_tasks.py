@@ -43,7 +43,7 @@ from sprawl.sqs.queues import has_dead_letter_queue, visible_queues
 from sprawl.system.clock import backoff
 
 _BATCH_MESSAGES_MAX: Final = 100
-_LEASE_S: Final = 60
+_LEASE_S: Final = 30
 # Their pauses add up to 21 s, which outlasts a failover.
 _RETRIES_MAX: Final = 14
 _JSON: Final = ("Content-Type", "application/json")
@@ -152,10 +152,14 @@ class _Mover:
 
     async def run(self) -> None:
         loop = asyncio.get_running_loop()
+        moved_s = loop.time()
         try:
             while self._task.status == "RUNNING" and self._task.moved < self._task.total:
                 began_s = loop.time()
-                if not (count := await self._move_batch()):
+                if count := await self._move_batch():
+                    moved_s = loop.time()
+                # A failover can lose the response to a pull, whose messages return after the lease.
+                elif began_s > moved_s + 2 * _LEASE_S or await self._is_source_empty():
                     break
                 if self._task.rate and self._task.moved < self._task.total:
                     await asyncio.sleep(began_s + count / self._task.rate - loop.time())
@@ -167,6 +171,11 @@ class _Mover:
             self._task = replace(self._task, status="FAILED", failure=str(error))
         with suppress(SprawlError):
             await self._report()
+
+    async def _is_source_empty(self) -> bool:
+        source = await _retry(partial(self._call.queue, self._source, with_counts=True))
+        counts = source.description.counts
+        return counts is None or not (counts.visible or counts.in_flight)
 
     async def _report(self) -> None:
         report = ReportMoveTask(self._source, self._task)

@@ -192,7 +192,8 @@ def sqs_move_task_survives_a_failover(nodes: SimulatedNodes, _: Path) -> None:
         return [one["Status"] for one in sqs.require("ListMessageMoveTasks", **task)["Results"]]
 
     until(lambda: statuses() == ["COMPLETED"], statuses, interval_s=1)
-    assert (sqs.counts("dead"), sqs.counts("q")) == ([0, 0], [10, 0])
+    counts = sqs.counts("dead"), sqs.counts("q")
+    assert counts == ([0, 0], [10, 0]), counts
 
 
 SQS_SCENARIOS: Final = {
