@@ -115,7 +115,7 @@ impl Error {
             408 => ErrorKind::RequestTimeout,
             429 => ErrorKind::RequestThrottled,
             503 | 507 => ErrorKind::ServiceUnavailable,
-            400..500 => ErrorKind::InvalidParameterValueException,
+            400..=499 => ErrorKind::InvalidParameterValueException,
             _ => ErrorKind::InternalFailure,
         };
         kind.with(detail)

@@ -158,7 +158,9 @@ impl Replacement<'_> {
         let out = &mut self.bytes;
         out.reserve(body.len() + 384);
         out.extend_from_slice(b"POST ");
-        path.iter().for_each(|part| out.extend_from_slice(part.as_bytes()));
+        for part in path {
+            out.extend_from_slice(part.as_bytes());
+        }
         out.extend_from_slice(b" HTTP/1.1\r\nWorker-Name: sqs\r\n");
         response::header(out, "Host", self.host.as_bytes());
         response::header(out, MARKER_HEADER, b"1");
@@ -293,7 +295,9 @@ impl Gateway {
                 let applied = result.and_then(|body| entries.apply(body, self.request_id));
                 let indexes = entries.awaited.pop_front()?;
                 if let Err(error) = &applied {
-                    indexes.iter().for_each(|at| entries.results[*at] = Err(error.clone()));
+                    for at in indexes {
+                        entries.results[at] = Err(error.clone());
+                    }
                 }
                 if entries.awaited.is_empty() {
                     // SDKs retry a request that fails as a whole, but not the entries of a batch.

@@ -36,7 +36,9 @@ pub fn plan_moves(pull: &[u8], destination: Option<&str>) -> Option<Vec<Move>> {
         write_message(message, &mut moves[at].body);
         moves[at].ack_ids.push(message.ack_id.to_owned());
     }
-    moves.iter_mut().for_each(|it| it.body.extend_from_slice(b"]}"));
+    for planned in &mut moves {
+        planned.body.extend_from_slice(b"]}");
+    }
     Some(moves)
 }
 
@@ -49,7 +51,9 @@ fn write_message(message: &Pulled<'_>, out: &mut Vec<u8>) {
         ("content_type", &message.content_type),
     ];
     for (name, value) in fields {
-        value.iter().for_each(|value| write_field(out, name, value));
+        if let Some(value) = value {
+            write_field(out, name, value);
+        }
     }
     // A task that repeats the publish after a failure stores nothing.
     write_idempotency_key(out, [" moved", message.id]);

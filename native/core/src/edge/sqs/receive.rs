@@ -230,7 +230,9 @@ impl Selection {
         write_digest(out, "MD5OfMessageAttributes", &digest);
         write_name(out, "MessageAttributes");
         out.push(b'{');
-        attributes.iter().for_each(|attribute| attribute.write(out));
+        for attribute in &attributes {
+            attribute.write(out);
+        }
         out.push(b'}');
     }
 }

@@ -126,8 +126,12 @@ impl Message<'_> {
         if !attributes.is_empty() || !trace.is_empty() || deduplication_id.is_some() {
             out.extend_from_slice(b",\"headers\":{");
             attributes::write_headers(out, &attributes);
-            trace.iter().for_each(|it| write_field(out, TRACE_HEADER, it.text));
-            deduplication_id.iter().for_each(|id| write_field(out, DEDUPLICATION_HEADER, id));
+            if let Some(header) = trace.first() {
+                write_field(out, TRACE_HEADER, header.text);
+            }
+            if let Some(id) = &deduplication_id {
+                write_field(out, DEDUPLICATION_HEADER, id);
+            }
             out.push(b'}');
         }
         out.push(b'}');
@@ -139,7 +143,9 @@ impl Message<'_> {
         for (name, list) in
             [("MD5OfMessageAttributes", &attributes), ("MD5OfMessageSystemAttributes", &trace)]
         {
-            attributes::digest(list).iter().for_each(|digest| write_digest(&mut digests, name, digest));
+            if let Some(digest) = attributes::digest(list) {
+                write_digest(&mut digests, name, &digest);
+            }
         }
         Ok(digests)
     }
