@@ -123,6 +123,7 @@ PUBLIC_LIMITS = {
         subscription_fair_keys_max subscription_rate_keys_max
         subscription_delayed_max subscription_cancelled_max subscription_rate_max pull_messages_max
         job_progress_bytes_max job_progress_partition_bytes_max job_progress_node_bytes_max
+        result_bytes_max ack_body_bytes_max history_pending_bytes_max
         lease_s_max retry_steps_max attempts_max reason_length_max redrive_ids_max
         push_subscriptions_max push_concurrency_max push_shared_connections_max
         push_in_flight_bytes_max push_response_s_max""",

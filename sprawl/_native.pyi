@@ -4596,6 +4596,7 @@ class ConsumerRequest:
     pull_id: bytes | None
     worker_name: bytes
     has_acks: bool
+    has_outputs: bool
     has_forwarded_results: bool
     """Whether a forwarding node has applied its acks."""
 

@@ -19,12 +19,14 @@ async function sprawl(path, { urls, rate, workers, kind, subscription, token, ca
       topics: [NAME],
       ...(isFiltered && { filter: { headers: { tenant: String(index) } } }),
       ...(kind === "retry" && { retry: [0] }),
+      ...(kind === "history" && { history: true }),
     });
   }
   await setup.close();
 
   function handle(job) {
     if (kind === "retry" && job.attempt === 1) job.nack();
+    else if (kind === "request") return job.json();
     else onHandled(job.json());
   }
 
@@ -46,6 +48,7 @@ async function sprawl(path, { urls, rate, workers, kind, subscription, token, ca
       const client = connect(addresses);
       function publish(json) {
         if (kind === "cancel") return publishAndCancel(client, json);
+        if (kind === "request") return client.request(NAME, { json }).then(onHandled);
         return client.publish(NAME, { json, ...(isFiltered && { headers: { tenant: String(json.number % workers) } }) });
       }
       return { publish, close: () => client.close() };

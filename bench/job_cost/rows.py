@@ -2,7 +2,7 @@
 
 from collections.abc import Callable, Mapping
 from contextlib import AbstractContextManager
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
 
@@ -71,6 +71,12 @@ def _against_plain(systems: dict[str, System]) -> dict[str, System]:
     return systems | {"plain": _sprawl(_PLAIN)["sprawl"]}
 
 
+def _variant(workload: Workload, start: StartSprawl = servers.sprawl_node) -> dict[str, System]:
+    """Return a workload and a plain one at the same rate, both on this build."""
+    plain = replace(workload, kind="plain")
+    return {"sprawl": _sprawl(workload, start)["sprawl"], "plain": _sprawl(plain, start)["sprawl"]}
+
+
 def _celery() -> dict[str, System]:
     workload = Workload(workers=4)
     on_redis = [VENV / "bin/python", _PYTHON_LOAD, "celery"]
@@ -97,6 +103,19 @@ MAIN_ROWS = {
     ),
 }
 ROWS = MAIN_ROWS | {
+    "job-history": Row("a job with a history", _variant(Workload(kind="history"))),
+    "job-history-20": Row(
+        "a job with a history, 20 a second", _variant(Workload(rate=20, kind="history"))
+    ),
+    "job-history-cluster": Row(
+        "a job with a history, on three nodes",
+        _variant(Workload(kind="history"), servers.sprawl_cluster),
+    ),
+    "job-request": Row("a request and its reply", _variant(Workload(kind="request"))),
+    "job-request-cluster": Row(
+        "a request and its reply, on three nodes",
+        _variant(Workload(kind="request"), servers.sprawl_cluster),
+    ),
     "job-cost-20": Row("20 jobs a second on one node", _one_node(Workload(rate=20))),
     "job-cost-2000": Row("2,000 jobs a second on one node", _one_node(Workload(rate=2000))),
     "job-cost-cluster-named": Row(

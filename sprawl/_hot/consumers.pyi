@@ -219,6 +219,7 @@ class HttpConsumers:
         by_name: dict[str, Any],
         *,
         may_consume: Callable[[Any, str], bool],
+        may_reply: Callable[[Any, Any], bool],
         note_volatile_leases: Callable[[Any], None],
         forward: Callable[[Any, Any, float], None],
         reject: Callable[[Any, str, SprawlError], None],

@@ -435,6 +435,7 @@ cdef class HttpConsumers:
     cdef QueueDriver driver
     cdef dict by_name
     cdef object may_consume
+    cdef object may_reply
     cdef object note_volatile_leases
     cdef object forward
     cdef object reject
@@ -443,11 +444,20 @@ cdef class HttpConsumers:
     cdef bint is_finishing_response
 
     def __init__(
-        self, QueueDriver driver not None, dict by_name not None, *, may_consume, note_volatile_leases, forward, reject
+        self,
+        QueueDriver driver not None,
+        dict by_name not None,
+        *,
+        may_consume,
+        may_reply,
+        note_volatile_leases,
+        forward,
+        reject,
     ):
         self.driver = driver
         self.by_name = by_name
         self.may_consume = may_consume
+        self.may_reply = may_reply
         self.note_volatile_leases = note_volatile_leases
         self.forward = forward
         self.reject = reject
@@ -470,7 +480,9 @@ cdef class HttpConsumers:
         if call[1] == "heartbeat":
             return self.serve_heartbeat(connection, http_request, owner)
         parsed = ConsumerRequest.parse(http_request, owner.lease_ns)
-        if parsed is None or (request := (<Queue?>owner.queue).open_request(parsed, connection)) is None:
+        if parsed is None or (guard is not None and parsed.has_outputs and not self.may_reply(guard.principal, owner)):
+            return False
+        if (request := (<Queue?>owner.queue).open_request(parsed, connection)) is None:
             return False
         request.server, request.connection, request.path = self, connection, http_request.path
         request.is_pull = parsed.is_pull

@@ -148,6 +148,10 @@ class ReplyStore:
             self._unreceived.add(key, entry)
         self._insert(key, entry)
 
+    def is_unreceived(self, topic: str, reply_id: str) -> bool:
+        """Return whether a reply is held, and no requester has received it."""
+        return (topic, reply_id) in self._replies and (topic, reply_id) not in self._received
+
     def persist(self, topic: str, reply_id: str) -> None:
         """Append the record of a held reply, unless it has one. Raises if its slot takes no writes."""
         if self._records is not None and (topic, reply_id) in self._replies:

@@ -38,6 +38,7 @@ from sprawl.broker.node_view import NodeView
 from sprawl.broker.operations.requests.base import Caller, Operation
 from sprawl.broker.operations.router import OperationRouter, Table
 from sprawl.broker.outcomes.history import HistoryDestination
+from sprawl.broker.outcomes.replies import ReplyDestination
 from sprawl.broker.outcomes.writer import OutcomeWriter
 from sprawl.broker.peers import Peers
 from sprawl.broker.replies import ReplyStore
@@ -392,10 +393,18 @@ class OutcomeServices:
         engine = broker.engine
         self.writer: Final = OutcomeWriter(engine, broker.disk_waits, dead_letters, broker.spawn)
         self.history: Final = HistoryDestination(engine, broker.operations)
+        self.replies: Final = ReplyDestination(
+            broker.consumers.replies,
+            broker.delivery,
+            broker.operations,
+            broker.tiers,
+            broker.wait_durable,
+        )
         self.writer.add(self.history)
         if (protection := broker.dead_letters.protection) is not None:
             self.history.prepare_topic = protection.store_history_sources
         self.writer.add(broker.job_batches.reports)
+        self.writer.add(self.replies)
 
 
 class MonitoringServices:

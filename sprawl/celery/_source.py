@@ -61,6 +61,8 @@ class Source:
             pass
         for topic, retention in self.retention.items():
             await ensure_topic(client, topic, retention, self.templates.get(topic))
+        if not self.is_temporary:
+            subscriptions = subscriptions.preferring_history()
         try:
             return await subscriptions.put(self.name, topics=self.topics, **self.options)
         except Conflict:  # Another process has just created it.

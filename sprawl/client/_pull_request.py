@@ -15,7 +15,9 @@ import msgspec
 
 from sprawl.client.caller import Caller
 from sprawl.client.http import Request, Response
+from sprawl.client.lease import Lease
 from sprawl.client.message import Wire
+from sprawl.client.outputs import outputs_field
 from sprawl.client.retry import Retry
 from sprawl.errors import BadAnswer, SprawlError
 
@@ -29,6 +31,7 @@ class PulledMessage(Wire, frozen=True, kw_only=True):
     attempt: int
     ack_id: str
     confirm_start: bool = False
+    reply_in_ack: bool = False
 
 
 class Page(msgspec.Struct, frozen=True):
@@ -62,19 +65,19 @@ class PullRequest:
         self._has_ended = False
 
     async def send(
-        self, count: int, wait_s: float, ack_ids: Sequence[str], stop: asyncio.Future[None] | None
+        self, count: int, wait_s: float, acked: Sequence[Lease], stop: asyncio.Future[None] | None
     ) -> Page:
-        """Acknowledge ``ack_ids`` and lease up to ``count`` messages. ``stop`` ends the wait."""
+        """Acknowledge the ``acked`` leases and lease up to ``count`` messages. ``stop`` ends the wait."""
         if stop is not None and stop.done():
             wait_s = 0
         elif stop is not None and wait_s:
             stop.add_done_callback(self._on_stop)
         began_s = time.monotonic()
         try:
-            request = self._encode(count, wait_s, ack_ids)
+            request = self._encode(count, wait_s, acked)
             if wait_s:
                 response = await self._caller.long_poll(
-                    request, wait_s, lambda: self._encode(count, 0, ack_ids), self._retry
+                    request, wait_s, lambda: self._encode(count, 0, acked), self._retry
                 )
             else:
                 response = await self._caller.call_alone(request, retry=self._retry)
@@ -107,11 +110,12 @@ class PullRequest:
             await asyncio.wait([response], timeout=pause_s)
         return pages
 
-    def _encode(self, count: int, wait_s: float, ack_ids: Sequence[str]) -> Request:
+    def _encode(self, count: int, wait_s: float, acked: Sequence[Lease]) -> Request:
         # Pin the lease duration, in case the subscription's setting changes.
         fields: dict[str, object] = {"max": count, "wait_s": wait_s, "lease_s": self._lease_s}
-        if ack_ids:
-            fields["ack_ids"] = ack_ids
+        if acked:
+            fields["ack_ids"] = [lease.ack_id for lease in acked]
+            fields |= outputs_field([lease.output for lease in acked])
         return replace(self._template, body=msgspec.json.encode(fields))
 
     def _decode(self, response: Response) -> Page:

@@ -10,6 +10,7 @@ from typing import Any, Final, NamedTuple
 
 from sprawl.client._scheduler import Ack, Pull, Release, Scheduler, SourceState, Start, StopPoll
 from sprawl.client.lease import LeasedMessage
+from sprawl.client.outputs import PULL_OUTPUT_BYTES_MAX, PULL_OUTPUTS_MAX
 
 # uvloop rounds a shorter delay down, and would spin until the deadline.
 _TIMER_S_MIN: Final = 0.001
@@ -96,6 +97,10 @@ class Puller:
         state, lease = source.state, message.lease
         # A stale ack must be repeated at once, but a long poll reports it only when it ends.
         if state.is_closed or lease.until_s - asyncio.get_running_loop().time() < state.wait_s:
+            return False
+        if lease.output is not None and (
+            len(lease.output) > PULL_OUTPUT_BYTES_MAX or len(state.acks) >= PULL_OUTPUTS_MAX
+        ):
             return False
         state.acks.append(message)
         return True

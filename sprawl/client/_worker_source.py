@@ -28,6 +28,7 @@ class _Finished(NamedTuple):
     attempt: int
     term_reason: str | None
     is_refundable: bool
+    output: bytes | None
 
     def is_repeated_by(self, message: LeasedMessage) -> bool:
         """Return whether a delivery results from this attempt's expiry, not from a seek."""
@@ -72,6 +73,10 @@ class Source(PullSource):
         self._prefetched = asyncio.Event()
         # The messages whose ack or term is pending or came too late, by id.
         self._unconfirmed: dict[str, _Finished] = {}
+
+    @property
+    def has_history(self) -> bool:
+        return self._config.history
 
     @property
     def is_buffer_revoked(self) -> bool:
@@ -172,7 +177,7 @@ class Source(PullSource):
             del self._unconfirmed[next(iter(self._unconfirmed))]
         lease = message.lease
         self._unconfirmed[message.id] = _Finished(
-            message.attempt, lease.term_reason, lease.is_prefetched
+            message.attempt, lease.term_reason, lease.is_prefetched, lease.output
         )
 
     def _settle_repeats(self, messages: list[LeasedMessage]) -> list[LeasedMessage]:
@@ -182,7 +187,7 @@ class Source(PullSource):
         for message in messages:
             earlier = self._unconfirmed.pop(message.id, None)
             if earlier is not None and earlier.is_repeated_by(message):
-                reason = earlier.term_reason
+                reason, message.lease.output = earlier.term_reason, earlier.output
                 self.track(message, message.ack() if reason is None else message.term(reason))
         return [message for message in messages if not message.lease.is_settled]
 

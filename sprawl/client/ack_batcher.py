@@ -7,21 +7,29 @@ settled the message or its lease expired.
 
 import asyncio
 from contextlib import suppress
-from typing import Final
+from typing import Final, NamedTuple
 
 import msgspec
 
 from sprawl.client import bounds
 from sprawl.client.caller import Caller
 from sprawl.client.http import Request
+from sprawl.client.outputs import outputs_field
 from sprawl.client.retry import Retry
 from sprawl.errors import BadAnswer, Closed, SprawlError
+from sprawl.limits import RESULT_BYTES_MAX
 
 Effect = bool | None
 """Whether an operation took effect, or None if a lost response leaves this unknown."""
 
 _Operation = tuple[str, tuple[tuple[str, object], ...]]
 """A verb and its fields. Equal operations share a request."""
+
+
+class _Queued(NamedTuple):
+    ack_id: str
+    output: bytes | None
+    future: asyncio.Future[Effect]
 
 
 class _Outcome(msgspec.Struct, frozen=True):
@@ -39,7 +47,7 @@ class AckBatcher:
         self._path = path
         self._retry = retry
         self.headers: tuple[tuple[str, str], ...] = (("Content-Type", "application/json"),)
-        self._queued: dict[_Operation, list[tuple[str, asyncio.Future[Effect]]]] = {}
+        self._queued: dict[_Operation, list[_Queued]] = {}
         self._send_task: asyncio.Task[None] | None = None
         # Requests that found a lease expired or revoked.
         self.stale_count = 0
@@ -61,15 +69,18 @@ class AckBatcher:
                 "open a new one here with client.subscription()"
             )
 
-    def say(self, verb: str, ack_id: str, **members: object) -> asyncio.Future[Effect]:
+    def say(
+        self, verb: str, ack_id: str, output: bytes | None = None, /, **members: object
+    ) -> asyncio.Future[Effect]:
         """Queue an ack, nack, term or extend (``verb``), with ``members`` as extra JSON fields.
 
-        The future's result is whether the operation took effect, or None if that is unknown.
+        ``output`` is the handler's encoded result. The future's result is whether the operation
+        took effect, or None if that is unknown.
         """
         loop = asyncio.get_running_loop()
         future: asyncio.Future[Effect] = loop.create_future()
         operation = (verb, tuple(members.items()))
-        self._queued.setdefault(operation, []).append((ack_id, future))
+        self._queued.setdefault(operation, []).append(_Queued(ack_id, output, future))
         if self._send_task is None:
             self._send_task = loop.create_task(self._send(), name=f"acks for {self._path}")
         return future
@@ -88,8 +99,8 @@ class AckBatcher:
         try:
             while self._queued:
                 operation, waiting = next(iter(self._queued.items()))
-                sent = waiting[: bounds.ACK_IDS_MAX]
-                results = await self._request(operation, [ack_id for ack_id, _ in sent])
+                sent = _first_request(waiting)
+                results = await self._request(operation, sent)
                 # Move any remainder to the back, so that other operations are not starved.
                 del self._queued[operation]
                 if len(waiting) > len(sent):
@@ -103,20 +114,18 @@ class AckBatcher:
                 _set_results(waiting, [closed] * len(waiting))
 
     async def _request(
-        self, operation: _Operation, ack_ids: list[str]
+        self, operation: _Operation, sent: list[_Queued]
     ) -> list[Effect | SprawlError]:
         """Send one operation and return the result for each ack id."""
         verb, members = operation
         try:
-            results, is_repeat = await self._post(verb, ack_ids, dict(members))
+            results, is_repeat = await self._post(verb, sent, dict(members))
         except SprawlError as error:
-            return [error] * len(ack_ids)
+            return [error] * len(sent)
         if self.is_for_worker and "stale" in results:
             stale = [index for index, result in enumerate(results) if result == "stale"]
             with suppress(SprawlError):  # If this fails too, the results remain "stale".
-                late, _ = await self._post(
-                    verb, [ack_ids[i] for i in stale], dict(members, late=True)
-                )
+                late, _ = await self._post(verb, [sent[i] for i in stale], dict(members, late=True))
                 for index, result in zip(stale, late, strict=True):
                     results[index] = result
         # Extending never settles a message, so "stale" always means that the lease expired.
@@ -128,10 +137,11 @@ class AckBatcher:
         return [known.get(result, rejected) for result in results]
 
     async def _post(
-        self, verb: str, ack_ids: list[str], members: dict[str, object]
+        self, verb: str, sent: list[_Queued], members: dict[str, object]
     ) -> tuple[list[str], bool]:
         """Return the node's results, and whether an earlier attempt may have taken effect."""
-        body = msgspec.json.encode({"ack_ids": ack_ids, **members})
+        ack_ids, outputs = [one.ack_id for one in sent], [one.output for one in sent]
+        body = msgspec.json.encode({"ack_ids": ack_ids, **outputs_field(outputs), **members})
         request = Request("POST", f"{self._path}:{verb}", self.headers, body, is_idempotent=True)
         response = await self._caller.call_alone(request, retry=self._retry)
         try:
@@ -143,10 +153,18 @@ class AckBatcher:
         return results, response.is_repeat
 
 
-def _set_results(
-    waiting: list[tuple[str, asyncio.Future[Effect]]], results: list[Effect | SprawlError]
-) -> None:
-    for (_, future), result in zip(waiting, results, strict=True):
+def _first_request(waiting: list[_Queued]) -> list[_Queued]:
+    """Return the first operations, as many as fit in the body of one request."""
+    sent, size = waiting[: bounds.ACK_IDS_MAX], 0
+    for count, one in enumerate(sent):
+        size += len(one.output or b"")
+        if count and size > RESULT_BYTES_MAX:
+            return sent[:count]
+    return sent
+
+
+def _set_results(waiting: list[_Queued], results: list[Effect | SprawlError]) -> None:
+    for (_, _, future), result in zip(waiting, results, strict=True):
         if future.done():
             continue  # The caller cancelled its wait.
         if isinstance(result, SprawlError):

@@ -545,6 +545,7 @@ class Client:
         outage_timeout_s: Seconds | None = None,
         on_final_failure: FailureHook | None = None,
         keep_traceback: bool = False,
+        store_results: bool = False,
         **options: Unpack[SubscriptionOptions],
     ) -> Worker:
         """Create a worker that calls ``handler`` for each message of a subscription.
@@ -570,7 +571,9 @@ class Client:
             on_final_failure: Called with the message and the exception when an attempt makes the
                 message a dead letter. A coroutine function, or a plain one, which runs in a thread.
             keep_traceback: Append the innermost frames of that exception to the dead letter's reason.
-            **options: See ``SubscriptionOptions``. ``from_`` defaults to ``earliest``.
+            store_results: Keep what the handler returns, up to 1 MiB, in the subscription's history.
+            **options: See ``SubscriptionOptions``. ``from_`` defaults to ``earliest``, and
+                ``history`` to true.
 
         Returns:
             A worker. Call its ``run`` method.
@@ -592,7 +595,9 @@ class Client:
             drain_timeout_s=to_seconds(drain_timeout_s),
             options=options,
             update=update,
-            runner=JobRunner(self._replies, self._tracing, to_seconds(timeout_s)),
+            runner=JobRunner(
+                self._replies, self._tracing, to_seconds(timeout_s), stores_results=store_results
+            ),
             final_failures=FinalFailures(
                 self.subscriptions(), on_final_failure, keeps_traceback=keep_traceback
             )

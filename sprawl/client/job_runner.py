@@ -8,6 +8,7 @@ from typing import Final
 from sprawl.client._logging import get_logger
 from sprawl.client.ack_batcher import Effect
 from sprawl.client.lease import LeasedMessage, reason_of, rejection_of
+from sprawl.client.outputs import find_output_problem
 from sprawl.client.replies import Replies
 from sprawl.client.tracing import Tracing
 from sprawl.errors import InvalidRequest, SprawlError
@@ -20,17 +21,31 @@ _log: Final = get_logger("sprawl.client.worker")
 class JobRunner:
     """Calls a handler. The worker settles the message afterwards."""
 
-    def __init__(self, replies: Replies, tracing: Tracing, timeout_s: float | None) -> None:
+    def __init__(
+        self,
+        replies: Replies,
+        tracing: Tracing,
+        timeout_s: float | None,
+        *,
+        stores_results: bool = False,
+    ) -> None:
         if timeout_s is not None and not timeout_s > 0:
             raise InvalidRequest(
                 f"timeout_s must be greater than 0, not {timeout_s}", code="invalid_parameter"
             )
+        self.stores_results: Final = stores_results
         self._replies = replies
         self._tracing = tracing
         self._timeout_s = timeout_s
 
     async def run(
-        self, handler: AsyncHandler, subscription: str, message: LeasedMessage, *, is_request: bool
+        self,
+        handler: AsyncHandler,
+        subscription: str,
+        message: LeasedMessage,
+        *,
+        is_request: bool,
+        has_history: bool,
     ) -> bytes | None:
         """Call the handler, and return the encoded reply if one is due. Raise what it raises."""
         if (spans := self._tracing.spans) is None:
@@ -45,11 +60,24 @@ class JobRunner:
             message.lease.is_nacked or not message.lease.is_settled
         ):
             await _raise_if_rejected(message.lease.result)
+        if self.stores_results and has_history and not (is_request or message.lease.is_settled):
+            message.lease.output = self._encode_stored_result(message, result)
         if not is_request or message.lease.is_nacked:  # After a nack, a later attempt replies.
             return None
         if (reason := message.lease.term_reason) is not None:
             return self._replies.encode_error("Terminated", reason)
         return self._replies.encode_result(result)
+
+    def _encode_stored_result(self, message: LeasedMessage, result: object) -> bytes | None:
+        """Encode a result, or else its error. The job has run, so it must still be acknowledged."""
+        try:
+            output = self._replies.encode_result(result, "result")
+            if (problem := find_output_problem(output)) is not None:
+                raise ValueError(f"the result cannot be stored: {problem}")
+        except (TypeError, ValueError, RecursionError, SprawlError) as error:
+            _log.error("Cannot store the result of message %s: %s", message.id, error)
+            return self.encode_failure(message, error)
+        return output
 
     def encode_failure(self, message: LeasedMessage, error: BaseException) -> bytes | None:
         """Return the reply that reports ``error``, or None if it cannot be encrypted."""
@@ -61,7 +89,15 @@ class JobRunner:
             return None
 
     async def reply(self, message: LeasedMessage, reply_id: str, reply: bytes) -> None:
-        """Send a reply. A failure is only logged, because the handler must not run again for it."""
+        """Leave a reply for the message's ack or term, or send it now if that cannot carry it.
+
+        A failure is only logged, because the handler must not run again for it.
+        """
+        lease = message.lease
+        is_settled_next = not (lease.is_settled or lease.is_in_thread or lease.is_lost)
+        if lease.replies_in_ack and is_settled_next and find_output_problem(reply) is None:
+            lease.output = reply
+            return
         try:
             await self._replies.send(message.topic, reply_id, reply)
         except SprawlError as error:

@@ -45,6 +45,8 @@ class Lease:
         progress: The progress value that no heartbeat has carried yet, as JSON.
         report_progress: Queues such a value.
         has_invalid_progress: An invalid value was logged.
+        output: The encoded result or reply that the ack or term carries.
+        replies_in_ack: The message is a request, and the node takes its reply from ``output``.
     """
 
     __slots__ = (
@@ -64,7 +66,9 @@ class Lease:
         "is_prefetched",
         "is_settled",
         "is_started",
+        "output",
         "progress",
+        "replies_in_ack",
         "report_progress",
         "requires_start_confirmation",
         "result",
@@ -109,6 +113,8 @@ class Lease:
         self.progress: bytes | None = None
         self.report_progress: Final = report_progress
         self.has_invalid_progress = False
+        self.output: bytes | None = None
+        self.replies_in_ack = False
 
     @property
     def is_foreign(self) -> bool:
@@ -162,7 +168,8 @@ class Lease:
         if self.is_settled:
             return _no_effect()
         self._acks.check_owner()
-        result = self._acks.say(verb, self.ack_id, **members)
+        output = None if verb == "nack" else self.output
+        result = self._acks.say(verb, self.ack_id, output, **members)
         if self._acks.is_for_worker:
             self.result = result
         self.is_settled, self.is_nacked = True, verb == "nack"

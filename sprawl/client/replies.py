@@ -65,11 +65,11 @@ class Replies:
         self._caller = caller
         self._encryption = encryption
 
-    def encode_result(self, result: object) -> bytes:
+    def encode_result(self, result: object, noun: str = "reply") -> bytes:
         """Encode what a handler returned. Raise ``TypeError`` or ``TooLarge`` if impossible."""
         if isinstance(result, bytes | bytearray | memoryview):
-            return self._seal({"base64": base64.b64encode(result).decode()})
-        return self._seal({"json": result})
+            return self._seal({"base64": base64.b64encode(result).decode()}, noun)
+        return self._seal({"json": result}, noun)
 
     def encode_error(self, error_type: str, text: str) -> bytes:
         """Encode a handler's failure."""
@@ -97,12 +97,12 @@ class Replies:
             except (ValueError, KeyError, TypeError) as error:
                 raise BadAnswer(f"invalid reply from {address.topic}: {error!r}") from error
 
-    def _seal(self, reply: dict[str, object]) -> bytes:
+    def _seal(self, reply: dict[str, object], noun: str = "reply") -> bytes:
         body = encode_json(reply)
         if self._encryption is not None:
             body = msgspec.json.encode({"encrypted": self._encryption.encrypt(body)})
         if len(body) > REPLY_BYTES_MAX:
-            raise TooLarge(f"reply of {len(body)} bytes exceeds the limit of {REPLY_BYTES_MAX}")
+            raise TooLarge(f"{noun} of {len(body)} bytes exceeds the limit of {REPLY_BYTES_MAX}")
         return body
 
     def decode(self, reply: dict[str, Any]) -> Any:

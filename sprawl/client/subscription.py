@@ -313,8 +313,8 @@ class Subscription:
         for message in finished:
             message.lease.is_settled = True
         try:
-            ack_ids = [message.lease.ack_id for message in finished]
-            page = await self._request_page(count, wait_s, ack_ids, prefetch=prefetch, stop=stop)
+            acked = [message.lease for message in finished]
+            page = await self._request_page(count, wait_s, acked, prefetch=prefetch, stop=stop)
         except BaseException:
             for message in finished:
                 message.lease.is_settled = False
@@ -371,7 +371,7 @@ class Subscription:
         self,
         count: int,
         wait_s: float,
-        ack_ids: Sequence[str],
+        acked: Sequence[Lease],
         *,
         prefetch: bool,
         stop: asyncio.Future[None] | None = None,
@@ -385,7 +385,7 @@ class Subscription:
         # Without explicit acks, the messages in an abandoned response are never redelivered.
         template = Request("POST", f"{self._path}:pull", headers, is_idempotent=self._is_explicit)
         request = PullRequest(self._caller, template, self.outage_retry, self._lease_s)
-        return await request.send(count, wait_s, ack_ids, stop)
+        return await request.send(count, wait_s, acked, stop)
 
     def _lease_messages(self, page: Page, *, is_started: bool) -> list[LeasedMessage]:
         try:
@@ -432,7 +432,7 @@ class Subscription:
                 is_settled=not self._is_explicit,
             )
             lease.seeks = self._seek_counter.value
-        lease.is_prefetched = page.prefetched
+        lease.is_prefetched, lease.replies_in_ack = page.prefetched, pulled.reply_in_ack
         lease.requires_start_confirmation = pulled.confirm_start or (
             page.prefetched and page.is_late
         )

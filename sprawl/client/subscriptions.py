@@ -191,13 +191,20 @@ class _Page(msgspec.Struct, frozen=True):
 class Subscriptions:
     """Subscription administration, returned by ``Client.subscriptions``."""
 
-    def __init__(self, caller: Caller, retry: Retry | None = None) -> None:
+    def __init__(
+        self, caller: Caller, retry: Retry | None = None, *, prefers_history: bool = False
+    ) -> None:
         self._caller = caller
         self._retry = retry
+        self._prefers_history = prefers_history
 
     def with_retry(self, retry: Retry) -> Subscriptions:
         """Return the same API with other retry limits than the client's."""
         return Subscriptions(self._caller, retry)
+
+    def preferring_history(self) -> Subscriptions:
+        """Return the same API, whose ``put`` gives a new subscription a history if that is possible."""
+        return Subscriptions(self._caller, self._retry, prefers_history=True)
 
     async def put(
         self,
@@ -224,7 +231,8 @@ class Subscriptions:
         Raises:
             Conflict: It exists with different settings and ``replace`` is false.
         """
-        headers = (("Content-Type", "application/json"),)
+        preference = (("Prefer", "history"),) if self._prefers_history else ()
+        headers = (("Content-Type", "application/json"), *preference)
         body = encode_json({"topics": topics, **encode_options(options)})
         target = f"{path_of(name)}?replace=true" if replace else path_of(name)
         response = await self._call(Request("PUT", with_dry_run(target, dry_run), headers, body))

@@ -382,6 +382,7 @@ class Client:
         outage_timeout_s: Seconds | None = None,
         on_final_failure: FailureHook | None = None,
         keep_traceback: bool = False,
+        store_results: bool = False,
         **options: Unpack[SubscriptionOptions],
     ) -> BlockingWorker:
         """Create a worker that calls ``handler`` for each message of a subscription.
@@ -401,6 +402,7 @@ class Client:
             outage_timeout_s=outage_timeout_s,
             on_final_failure=on_final_failure,
             keep_traceback=keep_traceback,
+            store_results=store_results,
             **options,
         )
         return BlockingWorker(worker)

@@ -151,6 +151,12 @@ class Worker:
                     return
                 for subscription, config in zip(self._subscriptions, configs, strict=True):
                     _check_ack_mode(config.ack)
+                    if self._runner and self._runner.stores_results and not config.history:
+                        _log.warning(
+                            "Worker %s: results are not stored, because the subscription has no "
+                            "history. Set history to true, and restart the worker",
+                            subscription.name,
+                        )
                     if self._final_failures is not None:
                         self._final_failures.set_max_attempts(
                             subscription.name, config.max_attempts
@@ -395,7 +401,11 @@ class Worker:
                     await handler(message)
                 else:
                     reply = await runner.run(
-                        handler, name, message, is_request=reply_id is not None
+                        handler,
+                        name,
+                        message,
+                        is_request=reply_id is not None,
+                        has_history=source.has_history,
                     )
             finally:
                 lease.handler_task = None

@@ -42,7 +42,7 @@ async def ensure_subscription(
             raise
         options = {"from_": "earliest", **options}
         try:
-            return (await admin.put(name, topics=topics, **options)).config
+            return (await admin.preferring_history().put(name, topics=topics, **options)).config
         except Conflict as error:
             if error.code != "subscription_conflict":
                 raise

@@ -1,6 +1,6 @@
 """Dispatch the requests that the native edge passes to Python.
 
-They go to a consumer queue, the fast path of transactions, the ASGI application or a WebSocket. A
+They go to a consumer queue, the fast path of transactions or replies, the ASGI application or a WebSocket. A
 cross-origin or invalid WebSocket handshake gets an ordinary HTTP error response.
 """
 
@@ -21,7 +21,7 @@ from sprawl.broker.operation_table.permissions import authorize
 from sprawl.broker.operation_table.rows import OPERATIONS
 from sprawl.broker.operations.requests.subscriptions import PullMessages
 from sprawl.broker.pacing import paced
-from sprawl.broker.subscriptions.access import may_consume
+from sprawl.broker.subscriptions.access import may_consume, may_reply
 from sprawl.delivery.push.endpoint import Spawn
 from sprawl.edge.access.origin import check_origin
 from sprawl.edge.request.call import Context
@@ -36,6 +36,7 @@ from sprawl.edge.request.paths import unescape_colons
 from sprawl.edge.request.problems import error_response, request_ids
 from sprawl.edge.streams.cancel_fast_path import CancelFastPath
 from sprawl.edge.streams.direct_pull_path import DirectPullPath, forward_moved_pull
+from sprawl.edge.streams.reply_fast_path import ReplyFastPath
 from sprawl.edge.streams.subscription_socket import SubscriptionSocket
 from sprawl.edge.streams.topic_socket import TopicSocket
 from sprawl.edge.streams.transaction_fast_path import TransactionFastPath
@@ -89,6 +90,7 @@ class Dispatcher:
             delivery.queues,
             delivery.table.by_name,
             may_consume=lambda principal, name: may_consume(principal, delivery, name),
+            may_reply=lambda principal, live: may_reply(principal, delivery, live),
             note_volatile_leases=delivery.note_volatile_leases,
             forward=forward_moved_pull,
             reject=reject,
@@ -99,6 +101,7 @@ class Dispatcher:
         self._cancel_fast_path = CancelFastPath(
             broker, reject=reject, request_ids=self._request_ids
         )
+        self._reply_fast_path = ReplyFastPath(broker)
         self._transaction_fast_path = TransactionFastPath(
             broker.producers.atomic_publisher,
             reject=reject,
@@ -120,19 +123,25 @@ class Dispatcher:
             self._consumers.handle(protocol, request)
             or self._transaction_fast_path.handle(protocol, request)
             or self._cancel_fast_path.handle(protocol, request)
+            or self._reply_fast_path.handle(protocol, request)
         ):
             self._asgi.request(protocol, request)
 
     def disconnected(self, protocol: Connection) -> None:
         """Cancel the request of a client that has disconnected."""
         self._direct_path.disconnected(protocol)
-        if not self._consumers.disconnected(protocol):
+        if not self._cancel_fast_request(protocol):
             self._asgi.disconnected(protocol)
 
     def ended(self, protocol: Connection) -> None:
         """Cancel the pending pull, if any, of a client that has half-closed its connection."""
-        if not self._consumers.disconnected(protocol):
+        if not self._cancel_fast_request(protocol):
             self._asgi.ended(protocol)
+
+    def _cancel_fast_request(self, protocol: Connection) -> bool:
+        return self._consumers.disconnected(protocol) or self._reply_fast_path.disconnected(
+            protocol
+        )
 
     def upgrade(self, protocol: Connection, request: ParsedRequest) -> None:
         """Open a WebSocket on a topic or subscription, or send an error response."""
@@ -258,7 +267,12 @@ class Dispatcher:
         headers: dict[str, str],  # noqa: ARG002 # limits arrive as credit commands
     ) -> WebSocketApplication:
         worker = identify_worker(request.headers, protocol.peer[0])
-        return SubscriptionSocket(self._pulls, self._acks, subscription, worker, spawn=self._spawn)
+        socket = SubscriptionSocket(
+            self._pulls, self._acks, subscription, worker, spawn=self._spawn
+        )
+        if (guard := protocol.guard) is not None:
+            socket.may_reply = lambda live: may_reply(guard.principal, self._subscriptions, live)
+        return socket
 
     async def _confirm_and_reject(
         self, protocol: Connection, path: str, error: SprawlError, table_epoch: int

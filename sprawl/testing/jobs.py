@@ -62,7 +62,9 @@ class _Recorder:
     def check_owner(self) -> None:
         """Accept any event loop."""
 
-    def say(self, verb: Any, _ack_id: str, **members: Any) -> asyncio.Future[Effect]:
+    def say(
+        self, verb: Any, _ack_id: str, _output: bytes | None = None, /, **members: Any
+    ) -> asyncio.Future[Effect]:
         if verb != "extend":
             calls = self.calls
             calls.settlement, calls.reason = verb, members.get("reason")

@@ -8,6 +8,7 @@ import sys
 from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 
+import httpx
 import pytest
 from kombu import Connection, Exchange
 from kombu.exceptions import ChannelError, ContentDisallowed, OperationalError
@@ -19,6 +20,7 @@ from tests.celery_transport.deployment import broker_url
 from tests.celery_transport.queues import consume, declare, publish, receive
 from tests.clients.proxy import open_proxy
 from tests.support.api.calls import ask
+from tests.support.api.job_history import read_history
 from tests.support.nodes.sprawlctl import ctl
 from tests.support.polling import TIMEOUT_S, until
 from tests.support.ports import free_port
@@ -191,6 +193,10 @@ def test_dlq_ls_names_rejected_tasks(cluster, connection, client, namespace):
     assert explained.stdout.startswith(f"{name}: dead_lettered")
     assert client.dead_letters(name).redrive(ids=["id-1"]).messages == 1
     assert client.cancel("id-1", subscription=name)
+    with httpx.Client(base_url=cluster[0].url) as http:
+        records = read_history(http, name, 7)
+    outcomes = [one["outcome"] for one in records if one.get("id") == "id-1"]
+    assert outcomes == ["failed", "dead", "cancelled"]
 
 
 def test_a_delayed_task_waits_in_the_broker_and_keeps_no_finished_ones(

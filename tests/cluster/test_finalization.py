@@ -3,6 +3,7 @@
 The nodes support one more level than this version, so that there is always one to finalize.
 """
 
+import asyncio
 import json
 import shutil
 from contextlib import suppress
@@ -10,8 +11,10 @@ from contextlib import suppress
 import httpx
 import pytest
 
+from sprawl.client import Client
 from sprawl.common.features import BASE_FEATURE_LEVEL as OLD
 from sprawl.common.features import SUPPORTED_FEATURE_LEVEL as NEW
+from sprawl.errors import NotAvailable
 from tests.support.api.backups import create_backup, restore_and_start
 from tests.support.api.calls import ask, payloads, store
 from tests.support.api.upgrades import finalize, until_level
@@ -74,6 +77,23 @@ def test_a_standalone_node_keeps_its_level_until_an_admin_finalizes(nodes, setti
     node.kill()
     node.start()
     assert ask(node, "/v1/cluster")["feature_level"] == NEW
+
+
+async def test_a_worker_needs_no_history_before_finalization(nodes):
+    node = _start(nodes, "alone")
+    async with Client(node.url) as client:
+        worker = client.worker("jobs", lambda job: job.text, topics=["jobs"], store_results=True)
+        running = asyncio.create_task(worker.run(handle_signals=False))
+        await client.publish("jobs", "plain")
+        assert await client.request("jobs", "before") == "before"
+        assert not (await client.subscriptions().get("jobs")).config.history
+        with pytest.raises(NotAvailable, match="history requires feature level"):
+            await client.subscriptions().edit("jobs", history=True)
+        await asyncio.to_thread(finalize, node)
+        assert await client.request("jobs", "after") == "after"
+        assert (await client.subscriptions().edit("jobs", history=True)).config.history
+        worker.stop()
+        await running
 
 
 def test_a_restore_keeps_the_level_of_its_backup(nodes, tmp_path):

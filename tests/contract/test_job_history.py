@@ -123,6 +123,15 @@ def test_rejected_records_are_counted_and_block_nothing(http, name):
     until(lambda: http.get(f"/v1/subscriptions/{name}").json()["history_dropped"] == 1)
 
 
+def test_a_deleted_history_topic_is_created_again(http, name):
+    queue = HistoryQueue(http, name)
+    for job_id in ("before", "after"):
+        queue.publish(job_id)
+        queue.settle("ack", queue.pull())
+        assert [one["id"] for one in queue.records(1)] == [job_id]
+        http.delete(f"/v1/topics/{name}.history").raise_for_status()
+
+
 def test_wildcards_skip_a_history_unless_they_name_it(http, name):
     for reader, pattern in (("all", f"{name}.>"), ("audit", f"{name}.*.history")):
         body = {"topics": [pattern], "from": "earliest", "history": True}

@@ -19,7 +19,12 @@ from sprawl.broker.operation_table.job_history import ListHistoryOfKey
 from sprawl.broker.operations.requests import job_batches, subscriptions
 from sprawl.broker.operations.requests.groups import FindOffsetLookups
 from sprawl.broker.operations.requests.idempotency_keys import CheckCancelled
-from sprawl.broker.operations.requests.messages import FindAppendTimes, FindOffsets, PutReply
+from sprawl.broker.operations.requests.messages import (
+    FindAppendTimes,
+    FindOffsets,
+    PutReplies,
+    PutReply,
+)
 from sprawl.broker.operations.requests.mirrors import RememberPromotion
 from sprawl.broker.operations.requests.previews import Move, PartitionChange, PreviewChanges
 from sprawl.broker.operations.requests.topics import ExchangeStoredBytes, ReservePartitions
@@ -172,6 +177,7 @@ def _parts() -> dict[str, Mapping[str, bytes]]:
         shard_rpc.GetStatsWithLeases(10),
         shard_rpc.AcknowledgeAsFollower("ack", ["one"], None, "", accepts_late=False),
         shard_rpc.Prefetch(7, "json", 10, 1_000, 1_000),
+        shard_rpc.NamedPull(7, "json", 10, 1_000, 1_000, True, "worker-1"),
         shard_rpc.CommitLeases(is_follower=False),
         shard_rpc.Heartbeat([("one", b"0.5"), ("other", None)]),
         shard_rpc.AcknowledgeLate("ack", ["one"], None, ""),
@@ -277,6 +283,7 @@ def _operations() -> dict[str, Mapping[str, bytes]]:
         subscriptions.PullMessages("billing", worker, 10, 1_000, 1.5, 30, ["a"], b"id"),
         subscriptions.SettleMessages("billing", worker, subscriptions.AckCommand("nack", ["a"], 5)),
         subscriptions.RetryMessages("billing"),
+        PutReplies("orders", [("0" * 64, b'{"json":1}')], "shop"),
         PutReply("orders", "0" * 64, b'{"json":1}', "shop"),
         ListHistoryOfKey("ocr.history", 0, b"doc-7", 5, 100),
         CheckCancelled(9, (77, 1), 5, 2),

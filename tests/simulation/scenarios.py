@@ -22,6 +22,7 @@ from tests.simulation.debounce_scenarios import DEBOUNCE_SCENARIOS
 from tests.simulation.delivery_scenarios import DELIVERY_SCENARIOS
 from tests.simulation.direct_pull_scenarios import DIRECT_PULL_SCENARIOS
 from tests.simulation.guarantee_scenarios import GUARANTEE_SCENARIOS
+from tests.simulation.history_scenarios import HISTORY_SCENARIOS
 from tests.simulation.job_batch_scenarios import JOB_BATCH_SCENARIOS
 from tests.simulation.job_commit_scenarios import JOB_COMMIT_SCENARIOS
 from tests.simulation.job_status_scenarios import JOB_STATUS_SCENARIOS
@@ -185,5 +186,6 @@ SCENARIOS.update(CLOUD_SCENARIOS | DELIVERY_SCENARIOS | GUARANTEE_SCENARIOS | TR
 SCENARIOS.update(PREVIEW_SCENARIOS | REPLICATION_SCENARIOS | SPACE_SCENARIOS | SQS_SCENARIOS)
 SCENARIOS.update(CLOCK_SCENARIOS | CRASH_SCENARIOS | NETWORK_SCENARIOS | STALL_SCENARIOS)
 SCENARIOS.update(STOPPING_SCENARIOS)
+SCENARIOS.update(HISTORY_SCENARIOS)
 SCENARIOS.update(JOB_BATCH_SCENARIOS)
 SCENARIOS.update(JOB_STATUS_SCENARIOS)

@@ -7,6 +7,8 @@ import { Heartbeats } from "./heartbeats.js";
 import { ACK, Lease, RELEASE } from "./job.js";
 import type { ProgressSink, Settlement, WireJob } from "./job.js";
 import { randomHex } from "./message.js";
+import { PULL_OUTPUT_BYTES_MAX, PULL_OUTPUTS_MAX, REQUEST_OUTPUT_BYTES_MAX } from "./outputs.js";
+import type { Output } from "./outputs.js";
 import { PrefetchWindow } from "./prefetch.js";
 import { warnOnce } from "./reporting.js";
 import { pollWaitMs, REQUEST_MESSAGES_MAX, SourceState } from "./scheduler.js";
@@ -60,6 +62,7 @@ interface Finished {
   attempt: number;
   settlement: Settlement;
   isRefundable: boolean;
+  output: Output | undefined;
 }
 
 const UNCONFIRMED_MAX = 2 * REQUEST_MESSAGES_MAX;
@@ -227,7 +230,8 @@ export class Consumer {
   finish(lease: Lease, settlement: Settlement): void {
     const { id, attempt } = lease.wire;
     this.#leases.delete(id);
-    if (settlement.verb !== "nack") this.#unconfirmed.set(id, { attempt, settlement, isRefundable: lease.isPrefetched });
+    const { isPrefetched: isRefundable, output } = lease;
+    if (settlement.verb !== "nack") this.#unconfirmed.set(id, { attempt, settlement, isRefundable, output });
     if (this.#unconfirmed.size > UNCONFIRMED_MAX) {
       this.#unconfirmed.delete(this.#unconfirmed.keys().next().value!);
     }
@@ -236,6 +240,7 @@ export class Consumer {
     const isExpiring = lease.untilMs - performance.now() < this.state.waitMs;
     // If the next handler crashed the worker first, a message with a confirmed start could become a dead letter.
     if (lease.requiresStartConfirmation || isExpiring || this.state.isClosed) this.#ackBeforeNextStart(lease);
+    else if (output && (output.size > PULL_OUTPUT_BYTES_MAX || this.state.acks.length >= PULL_OUTPUTS_MAX)) this.ack([lease]);
     else this.state.acks.push(lease);
   }
 
@@ -371,7 +376,10 @@ export class Consumer {
     if (held) return undefined;
     const earlier = this.#unconfirmed.get(wire.id);
     // The handler has already run, but its result came too late.
-    if (earlier && isRedelivery(wire, earlier)) return void this.finish(lease, earlier.settlement);
+    if (earlier && isRedelivery(wire, earlier)) {
+      lease.output = earlier.output;
+      return void this.finish(lease, earlier.settlement);
+    }
     if (earlier) this.#unconfirmed.delete(wire.id);
     this.#leases.set(wire.id, lease);
     return lease;
@@ -389,7 +397,7 @@ export class Consumer {
   #settle({ verb, fields }: Settlement, leases: Lease[]): Promise<unknown>[] {
     const requests = [];
     while (leases.length) {
-      const batch = leases.splice(0, REQUEST_MESSAGES_MAX);
+      const batch = leases.splice(0, countFitting(leases));
       const request = this.#post(verb, fields, batch).catch((error: unknown) => this.#context.report(error));
       this.#context.track(request);
       requests.push(request);
@@ -422,9 +430,11 @@ export class Consumer {
   }
 
   async #send<T extends Results>(verb: string, fields: object | undefined, leases: Lease[], headers = this.#headers) {
-    const body: { wait_s?: number; ack_ids?: string[] } = {
+    const hasOutputs = ["pull", "ack", "term"].includes(verb) && leases.some((lease) => lease.output);
+    const body: { wait_s?: number; ack_ids?: string[]; outputs?: unknown[] } = {
       ...fields,
       ack_ids: leases.length ? leases.map((lease) => lease.ackId) : undefined,
+      outputs: hasOutputs ? leases.map((lease) => lease.output?.value ?? null) : undefined,
     };
     const waitMs = (body.wait_s ?? 0) * 1000;
     // A poll carries no expiring ack, but a node forwards it again if the subscription fails over.
@@ -447,6 +457,15 @@ export class Consumer {
     });
     return { response, stale, isRepeat };
   }
+}
+
+/** Returns how many of the first leases one request can settle. */
+function countFitting(leases: Lease[]): number {
+  let [count, size] = [0, 0];
+  while (count < Math.min(leases.length, REQUEST_MESSAGES_MAX) && size < REQUEST_OUTPUT_BYTES_MAX) {
+    size += leases[count++]?.output?.size ?? 0;
+  }
+  return count;
 }
 
 /** Returns whether a delivery results from the expiry of an earlier attempt, not from a seek. */

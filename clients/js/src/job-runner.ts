@@ -1,15 +1,24 @@
 import type { Caller } from "./caller.js";
+import { encryptReply } from "./encrypted-messages.js";
 import { describeError, SprawlError } from "./errors.js";
 import { callFailureHook, rejectionError, withTraceback } from "./final-failure.js";
 import type { FailureHook } from "./final-failure.js";
 import { ACK, Job, RELEASE } from "./job.js";
 import type { Lease, ProgressSink, Settlement } from "./job.js";
 import type { Reply } from "./message.js";
-import { replyIdOf, resultReply, sendReply } from "./replies.js";
+import { findOutputProblem, toOutput } from "./outputs.js";
+import { REPLY_BYTES_MAX, replyIdOf, resultReply, sendReply } from "./replies.js";
 import { isStop } from "./stopping.js";
 
-/** Processes one message. Its result is the reply if the message is a request. */
+/** Processes one message. Its result is the reply to a request, and is otherwise kept with `storeResults`. */
 export type Handler = (job: Job) => unknown;
+
+/** The subscription that a job belongs to. */
+interface JobSource {
+  progress: ProgressSink;
+  config: { history?: boolean };
+  isLastAttempt(job: Job): Promise<boolean>;
+}
 
 /** Calls a worker's handler, and turns its result into a settlement and a reply. */
 export class JobRunner {
@@ -19,11 +28,11 @@ export class JobRunner {
     readonly timeoutMs: number | undefined,
     readonly strictReplies: boolean,
     readonly report: (error: unknown, job: Job) => void,
-    readonly failureOptions: { onFinalFailure?: FailureHook; keepTraceback?: boolean },
+    readonly options: { onFinalFailure?: FailureHook; keepTraceback?: boolean; storeResults?: boolean },
   ) {}
 
   /** Never rejects. The result does not apply if the lease has been released meanwhile. */
-  async run(lease: Lease, consumer: { progress: ProgressSink; isLastAttempt(job: Job): Promise<boolean> }): Promise<Settlement> {
+  async run(lease: Lease, consumer: JobSource): Promise<Settlement> {
     const job = new Job(lease.wire, lease.topic, lease, consumer.progress);
     const replyId = replyIdOf(lease.wire, job.topic);
     let settlement: Settlement;
@@ -33,7 +42,10 @@ export class JobRunner {
       const result = await this.#callHandler(job, lease);
       lease.hasEnded = true;
       settlement = lease.choice ?? ACK;
-      if (replyId && !lease.choice && !lease.isReleased) await this.#sendResult(job, replyId, result);
+      if (!lease.choice && !lease.isReleased) {
+        if (replyId) await this.#sendResult(job, lease, replyId, result);
+        else if (this.options.storeResults && consumer.config.history) await this.#storeResult(job, lease, result);
+      }
     } catch (error) {
       const isStopped = isStop(error) && lease.stopReason !== undefined && !lease.handlerEnd;
       if (!lease.isReleased && !isStopped) this.report(error, job);
@@ -48,11 +60,11 @@ export class JobRunner {
     }
     if (replyId && settlement.verb === "term" && !lease.isReleased) {
       failure ??= { type: "Terminated", message: settlement.fields?.reason ?? "" };
-      await sendReply(this.caller, job.topic, replyId, { error: failure }).catch((error: unknown) =>
+      await this.#reply(lease, replyId, { error: failure }).catch((error: unknown) =>
         this.report(error, job),
       );
     }
-    const { onFinalFailure, keepTraceback } = this.failureOptions;
+    const { onFinalFailure, keepTraceback } = this.options;
     if (settlement === ACK || lease.stopReason === "cancelled" || !(onFinalFailure || keepTraceback)) return settlement;
     const isFinal = settlement.verb === "term" || (await consumer.isLastAttempt(job));
     if (!isFinal || lease.isReleased) return settlement;
@@ -63,13 +75,37 @@ export class JobRunner {
   }
 
   /** Throws if the result is invalid. A failure to deliver a valid one does not fail the job. */
-  async #sendResult(job: Job, replyId: string, result: unknown): Promise<void> {
+  async #sendResult(job: Job, lease: Lease, replyId: string, result: unknown): Promise<void> {
     const reply = await resultReply(this.caller, result, this.strictReplies);
     try {
-      await sendReply(this.caller, job.topic, replyId, reply);
+      await this.#reply(lease, replyId, reply);
     } catch (error) {
       if (error instanceof SprawlError && [400, 413].includes(error.status)) throw error;
       this.report(error, job);
+    }
+  }
+
+  /** Leaves a reply for the message's ack or term, or sends it now if that cannot carry it. */
+  async #reply(lease: Lease, replyId: string, reply: Reply): Promise<void> {
+    const sealed = await encryptReply(this.caller.encryption, reply);
+    const output = toOutput(sealed);
+    // After a timeout, the term waits for the handler to end.
+    const isSettledNext = lease.wire.reply_in_ack && !lease.handlerEnd;
+    if (isSettledNext && output.size <= REPLY_BYTES_MAX && !findOutputProblem(sealed)) lease.output = output;
+    else await sendReply(this.caller, lease.topic, replyId, sealed);
+  }
+
+  /** Encodes a result, or else its error. The job has run, so it must still be acknowledged. */
+  async #storeResult(job: Job, lease: Lease, result: unknown): Promise<void> {
+    try {
+      const value = await resultReply(this.caller, result, this.strictReplies, "result");
+      const problem = findOutputProblem(value);
+      if (problem) throw new TypeError(`the result cannot be stored: ${problem}`);
+      lease.output = toOutput(value);
+    } catch (error) {
+      this.report(error, job);
+      const failure = await encryptReply(this.caller.encryption, { error: describeError(error) }).catch(() => {});
+      if (failure && !findOutputProblem(failure)) lease.output = toOutput(failure);
     }
   }
 

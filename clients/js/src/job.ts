@@ -2,6 +2,7 @@ import { checkRange, describeError, invalid } from "./errors.js";
 import { Message } from "./message.js";
 import type { WireMessage } from "./message.js";
 import { checkOptions } from "./options.js";
+import type { Output } from "./outputs.js";
 import { warnOnce } from "./reporting.js";
 import { createController, JobStopped } from "./stopping.js";
 import type { StopReason } from "./stopping.js";
@@ -13,6 +14,8 @@ export interface WireJob extends WireMessage {
   attempt: number;
   ack_id: string;
   confirm_start?: boolean;
+  /** Set for a request whose reply the node takes from its ack or term. */
+  reply_in_ack?: boolean;
 }
 
 /** The operation that settles a message, with the extra fields of its request. */
@@ -35,6 +38,8 @@ export class Lease {
   /** What the handler chose by calling `nack` or `term`. */
   choice?: Settlement;
   ackId: string;
+  /** The result or reply that the ack or term carries. */
+  output?: Output;
   isStarted = false;
   /** Whether the node knows of no start, so that it refunds the attempt if the lease expires. */
   isPrefetched = false;

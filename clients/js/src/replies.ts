@@ -15,7 +15,7 @@ import { sha256 } from "./sha256.js";
 export const REPLY_HEADER = "sprawl-reply-to";
 
 const POLL_S = 2;
-const REPLY_BYTES_MAX = 1024 * 1024;
+export const REPLY_BYTES_MAX = 1024 * 1024;
 
 /** Returns a new secret, and the value of `REPLY_HEADER` that belongs to it. */
 export function newReplyAddress(topic: string): { secret: string; header: string } {
@@ -32,12 +32,12 @@ export function replyIdOf(wire: WireMessage, topic: string): string | undefined 
 }
 
 /** Encodes what a handler returned. Throws if that is not JSON or is too large. */
-export async function resultReply(caller: Caller, result: unknown, isStrict: boolean): Promise<Reply> {
+export async function resultReply(caller: Caller, result: unknown, isStrict: boolean, noun = "reply"): Promise<Reply> {
   const plain = result instanceof Uint8Array ? { base64: result.toBase64() } : { json: toJson(result, isStrict) };
   const reply = await encryptReply(caller.encryption, plain);
   const { length } = new TextEncoder().encode(JSON.stringify(reply));
   if (length > REPLY_BYTES_MAX) {
-    throw new RangeError(`reply of ${length} bytes exceeds the limit of ${REPLY_BYTES_MAX}`);
+    throw new RangeError(`${noun} of ${length} bytes exceeds the limit of ${REPLY_BYTES_MAX}`);
   }
   return reply;
 }

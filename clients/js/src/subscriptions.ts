@@ -57,15 +57,16 @@ export async function ensureSubscription(
   { topics, settings, update }: SubscriptionSetup,
   options: CallOptions,
 ): Promise<SubscriptionConfig> {
-  const call = async (method: string, body?: object) => {
-    const all = { ...options, body };
+  const call = async (method: string, body?: object, headers?: Record<string, string>) => {
+    const all = { ...options, body, headers: { ...options.headers, ...headers } };
     return (await caller.call<{ config: SubscriptionConfig }>(method, subscriptionPath(name), all)).config;
   };
   const given = Object.entries({ ...settings, topics }).filter(([, value]) => value !== undefined);
   const wanted = Object.fromEntries(given);
   const config = await call("GET").catch(async (error: unknown) => {
     if (!topics || !hasCode(error, "subscription_not_found")) throw error;
-    return call("PUT", { from: "earliest", ...wanted }).catch((conflict: unknown) => {
+    // Unlike the setting, this also succeeds if the cluster or the credential allows no history.
+    return call("PUT", { from: "earliest", ...wanted }, { Prefer: "history" }).catch((conflict: unknown) => {
       if (!hasCode(conflict, "subscription_conflict")) throw conflict;
       return call("GET"); // Another worker has just created it.
     });

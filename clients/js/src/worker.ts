@@ -10,7 +10,7 @@ import { JobRunner } from "./job-runner.js";
 import type { Handler } from "./job-runner.js";
 import { checkCallback, checkOptions, typeName } from "./options.js";
 import { Puller } from "./puller.js";
-import { callOnError, logError, outageReporter } from "./reporting.js";
+import { callOnError, logError, outageReporter, warnOnce } from "./reporting.js";
 import { ensureSubscription, subscriptionPath } from "./subscriptions.js";
 import type { SubscriptionConfig, SubscriptionSetup } from "./subscriptions.js";
 
@@ -33,6 +33,8 @@ export interface WorkerOptions extends Omit<SubscriptionSetup, "topics"> {
   workerName?: string;
   /** Fail a request if JSON would lose part of the handler's result. The default is true. */
   strictReplies?: boolean;
+  /** Keep what the handler returns, up to 1 MiB, in the subscription's history. */
+  storeResults?: boolean;
   /** Receives the errors that do not stop the worker. The default is `console.error`. */
   onError?: (error: unknown, job?: Job) => void;
   /** Called and awaited when an attempt makes its job a dead letter. */
@@ -42,7 +44,7 @@ export interface WorkerOptions extends Omit<SubscriptionSetup, "topics"> {
 }
 
 const OPTIONS =
-  "topics settings update concurrency maxPrefetch timeoutMs drainTimeoutMs outageTimeoutMs workerName strictReplies onError onFinalFailure keepTraceback".split(" ");
+  "topics settings update concurrency maxPrefetch timeoutMs drainTimeoutMs outageTimeoutMs workerName strictReplies storeResults onError onFinalFailure keepTraceback".split(" ");
 // The time that a stopping worker waits for responses. The remaining leases expire.
 const SHUTDOWN_MS = 5_000;
 // The time that handlers get to end after the drain timeout has aborted their signals.
@@ -207,6 +209,9 @@ export class Worker {
       const config = await ensureSubscription(caller, name, { ...this.#options, topics }, options);
       if (config.ack !== "explicit") {
         throw invalid(`a worker needs ack "explicit" to retry messages, not "${config.ack}"`);
+      }
+      if (this.#options.storeResults && !config.history) {
+        warnOnce(`subscription ${name} has no history, so results are not stored. Set history to true, and restart the worker`);
       }
       configs.set(name, config);
     }

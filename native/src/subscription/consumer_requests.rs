@@ -58,6 +58,11 @@ impl ConsumerRequest {
     }
 
     #[getter]
+    fn has_outputs(&self) -> bool {
+        self.inner.has_outputs()
+    }
+
+    #[getter]
     fn has_forwarded_results(&self) -> bool {
         self.inner.forwarded_results.is_some()
     }

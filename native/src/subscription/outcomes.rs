@@ -40,7 +40,7 @@ impl PendingOutcomes {
         let engine = subscription.engine.get().lock();
         let batches = history_batches(&engine.edge.log, (subscription.id, name), topic, &self.inner);
         drop(engine);
-        let encode = |(partition, mut builder): (u16, sprawl_core::batch::Builder)| {
+        let encode = |(partition, builder): (u16, sprawl_core::batch::Builder)| {
             let mut bytes = Vec::new();
             builder.finish_into(&mut bytes, 0, 0, None);
             (partition, PyBytes::new(py, &bytes))
@@ -90,7 +90,7 @@ impl Subscription {
         (count, want.as_ref().map(read_request))
     }
 
-    fn store_history_with_progress(&self, name: String, topic: String) {
+    fn store_history_with_progress(&self, name: String, topic: &str) {
         let engine = self.engine.get().lock();
         self.lock().subscription.store_history_with_progress(&engine.edge.log, name, topic);
     }
@@ -110,7 +110,9 @@ impl Engine {
     fn is_history_topic(&self, name: &str) -> bool {
         let log = &self.lock().edge.log;
         let index = log.topics().find(name.as_bytes(), name_hash(name.as_bytes()));
-        index.is_some_and(|index| outcomes::is_history_topic(log, index))
+        index.is_some_and(|index| {
+            log.topics().get(index).deleted_ns == 0 && outcomes::is_history_topic(log, index)
+        })
     }
 }
 

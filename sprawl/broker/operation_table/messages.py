@@ -129,6 +129,12 @@ ROWS: Final[tuple[Row[Any], ...]] = (
         lambda it, op: it.broker.consumers.replies.put(op.topic, op.reply_id, op.reply, op.author),
         is_write=True,
     ),
+    Row(
+        messages.PutReplies,
+        BY_TOPIC,
+        lambda it, op: it.broker.outcomes.replies.put(op.topic, op.replies, op.author),
+        is_write=True,
+    ),
     _find(messages.FindAppendTimes),
     _find(messages.FindOffsets),
     Row(

@@ -12,11 +12,11 @@ from sprawl.broker.effects.subscriptions import (
     preview_subscription_put,
     preview_subscription_seek,
 )
+from sprawl.broker.operation_table.history_setting import require_history
 from sprawl.broker.operation_table.row import Audit, Execution, Row
 from sprawl.broker.operation_table.seek_check import prepare_seek
 from sprawl.broker.operations.requests import subscriptions as requests
 from sprawl.broker.operations.routing import BY_SUBSCRIPTION
-from sprawl.broker.outcomes.history_setting import require_history
 from sprawl.broker.services import BrokerServices
 from sprawl.broker.subscriptions import access
 from sprawl.broker.subscriptions.admin import flush_dead_letters, seek_subscription

@@ -4,6 +4,7 @@ The checks run on the node that owns the subscription. Their errors never name i
 subscription passes if its name is allowed, so that the operation can report that it is missing.
 """
 
+from collections.abc import Iterator
 from dataclasses import replace
 
 from msgspec import structs
@@ -11,6 +12,8 @@ from msgspec import structs
 from sprawl._native import Engine, pattern_covers
 from sprawl.broker.messages.lookup import parse_message_id
 from sprawl.broker.operations.requests.subscriptions import DeliveryStatus
+from sprawl.broker.topics.names import is_pattern
+from sprawl.broker.topics.subscribers import subscribers_by_id
 from sprawl.delivery.groups.names import is_group_subscription
 from sprawl.delivery.state.config import (
     DEAD_LETTER_SUFFIX,
@@ -31,6 +34,19 @@ from sprawl.security.principal import Principal
 def may_consume(principal: Principal | None, delivery: Subscriptions, name: str) -> bool:
     """Return True if the caller may pull from the subscription and settle its messages."""
     return rights.may_consume(principal, name, _subscription_topics(delivery, name))
+
+
+def may_reply(principal: Principal | None, delivery: Subscriptions, live: LiveSubscription) -> bool:
+    """Return True if the caller's acks may carry replies. A mere reader could forge them."""
+
+    def subscriptions_of(topic: str) -> Iterator[str]:
+        yield live.name
+        if not is_pattern(topic):
+            yield from (one.name for one in subscribers_by_id(delivery, topic).values())
+
+    return principal is None or all(
+        rights.is_worker(principal, topic, subscriptions_of(topic)) for topic in live.config.topics
+    )
 
 
 def may_describe(principal: Principal | None, delivery: Subscriptions, name: str) -> bool:

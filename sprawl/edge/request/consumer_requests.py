@@ -11,7 +11,6 @@ from msgspec import UNSET, json, to_builtins
 from sprawl._native import Credit, is_valid_output
 from sprawl.broker.operations.requests.subscriptions import AckCommand, WorkerIdentity
 from sprawl.broker.subscriptions.pull import Consumer, Pulls, pull_bytes_max
-from sprawl.common.features import Feature, FeatureSupport, require_feature
 from sprawl.delivery.rpc.messages import Form, Verb
 from sprawl.edge.request.json_body import convert, parse
 from sprawl.edge.schemas.requests import Ack, AckWithOutputs, CreditGrant, Extend, Nack, Pull, Term
@@ -21,6 +20,10 @@ from sprawl.security.principal import Principal
 
 ACK_RESULTS_HEADER: Final = b"forwarded-ack-results"
 """Replaces the ack ids of a pull that a node forwards after applying them. It has a letter per id."""
+
+_ACK_ID_BYTES: Final = 64
+# See `native/core/src/delivery/outcomes/outcome.rs`.
+_NOT_A_REPLY: Final = "!"
 
 
 def identify_worker(headers: Iterable[tuple[bytes, bytes]], address: str) -> WorkerIdentity:
@@ -50,10 +53,16 @@ def open_consumer(
     )
 
 
-def attach_outputs(request: Pull | AckWithOutputs, pointer: str = "") -> list[str]:
+def has_outputs(request: Pull | Ack) -> bool:
+    """Return whether a request has the results of handlers."""
+    return isinstance(request, Pull | AckWithOutputs) and request.outputs is not UNSET
+
+
+def attach_outputs(request: Pull | Ack, pointer: str = "", *, may_reply: bool) -> list[str]:
     """Return a request's ack ids, each followed by the JSON text of its result, if it has one."""
-    ack_ids = request.ack_ids or []
-    if request.outputs is UNSET:
+    # The engine would take the rest of a longer id for a result. It reports an empty id as forged.
+    ack_ids = [one if len(one.encode()) == _ACK_ID_BYTES else "" for one in request.ack_ids or ()]
+    if not isinstance(request, Pull | AckWithOutputs) or request.outputs is UNSET:
         return ack_ids
     if len(request.outputs) != len(ack_ids):
         raise InvalidRequest(
@@ -81,31 +90,25 @@ def attach_outputs(request: Pull | AckWithOutputs, pointer: str = "") -> list[st
                 code="invalid_member",
                 location=location,
             )
-        joined.append(ack_id + text.decode())
+        prefix = "" if may_reply else _NOT_A_REPLY
+        joined.append(ack_id + prefix + text.decode() if ack_id and text else ack_id)
     return joined
 
 
-def require_outputs(cluster: FeatureSupport, request: Pull | Ack) -> None:
-    """Raise NotAvailable for results that an older partition leader could not read."""
-    if isinstance(request, Pull | AckWithOutputs) and request.outputs is not UNSET:
-        require_feature(cluster, Feature.JOB_LIFECYCLE, "outputs")
-
-
-def ack_command(request: Ack, default_lease_s: float, pointer: str = "") -> AckCommand:
+def ack_command(
+    request: Ack, default_lease_s: float, pointer: str = "", *, may_reply: bool = False
+) -> AckCommand:
     """Convert an ack, nack, extend or term request to a broker command.
 
     Raises InvalidRequest if it names no message. ``pointer`` is the JSON pointer of the request
     within the body, for error messages.
     """
-    ack_ids = request.ack_ids
-    if ack_ids is UNSET or not ack_ids:
+    if not (ack_ids := attach_outputs(request, pointer, may_reply=may_reply)):
         raise InvalidRequest(
             "ack_ids must contain at least one id",
             code="missing_member",
             location=f"{pointer}/ack_ids",
         )
-    if isinstance(request, AckWithOutputs):
-        ack_ids = attach_outputs(request, pointer)
     if isinstance(request, Nack):
         delay_s = None if request.delay_s is UNSET else request.delay_s
         if request.untried:

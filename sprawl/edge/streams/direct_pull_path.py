@@ -14,6 +14,7 @@ import orjson
 from sprawl._hot.consumers import Request
 from sprawl._hot.interfaces import Connection, ParsedRequest
 from sprawl._native import Completion, ConsumerRequest
+from sprawl.broker.subscriptions.access import may_reply
 from sprawl.delivery.push.endpoint import Spawn
 from sprawl.delivery.subscriptions.delegate import Delegate
 from sprawl.delivery.subscriptions.manager import Subscriptions
@@ -65,6 +66,7 @@ class DirectPullPath:
             or not rights.may_consume(principal, name, delegate.live.config.topics)
             or (parsed := ConsumerRequest.parse(request, delegate.live.lease_ns)) is None
             or parsed.has_forwarded_results
+            or (parsed.has_outputs and not may_reply(principal, self._subscriptions, delegate.live))
         ):
             _forward(connection, request)
             return

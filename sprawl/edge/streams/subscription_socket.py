@@ -20,7 +20,13 @@ from sprawl.broker.subscriptions.acks import Acks, Applied
 from sprawl.broker.subscriptions.pull import Pulls
 from sprawl.delivery.push.endpoint import Spawn
 from sprawl.delivery.subscriptions.consumer import STALLED_CONSUMER_MESSAGE
-from sprawl.edge.request.consumer_requests import ack_command, grant_credit, parse_command
+from sprawl.delivery.subscriptions.live import LiveSubscription
+from sprawl.edge.request.consumer_requests import (
+    ack_command,
+    grant_credit,
+    has_outputs,
+    parse_command,
+)
 from sprawl.edge.request.json_body import convert, unknown_field
 from sprawl.edge.schemas.requests import ACK_REQUESTS
 from sprawl.edge.transport.websocket import WebSocket
@@ -54,6 +60,7 @@ class SubscriptionSocket:
             name, "ws-json", worker, messages_max=_BATCH_MESSAGES_MAX, bytes_max=_BATCH_BYTES_MAX
         )
         self._spawn = spawn
+        self.may_reply: Callable[[LiveSubscription], bool] = lambda _: True
         self._credit = Credit()
         # Set while there is credit and the write buffer is not full.
         self._can_deliver = asyncio.Event()
@@ -180,7 +187,9 @@ class SubscriptionSocket:
             raise unknown_field(name[:64], ["credit", *ACK_REQUESTS])
         request = convert(value, ACK_REQUESTS[name], f"/{name}")
         lease_s = self._live.config.lease_s
-        return self._acks.apply(self._subscription_name, ack_command(request, lease_s, f"/{name}"))
+        may_reply = has_outputs(request) and self.may_reply(self._live)
+        command = ack_command(request, lease_s, f"/{name}", may_reply=may_reply)
+        return self._acks.apply(self._subscription_name, command)
 
     def _update_flow(self) -> None:
         if min(self._credit.left()) > 0 and not self.socket.is_paused:

@@ -33,7 +33,7 @@ async def put(call: Call) -> Response:
         )
     _require_worker(call, topic)
     author = None if call.principal is None else call.principal.name
-    broker, is_durable = call.broker, _may_write_replies(call)
+    broker, is_durable = call.broker, call.broker.outcomes.replies.is_durable
     if is_durable:
         # A slot that is still loading may have an earlier reply with this id.
         broker.delivery.require_local_slot(topic)
@@ -45,12 +45,6 @@ async def put(call: Call) -> Response:
         broker.consumers.replies.persist(topic, reply_id)
         await broker.wait_durable()
     return Response(status_code=204)
-
-
-def _may_write_replies(call: Call) -> bool:
-    """Return False while the disk tier rejects publishes."""
-    disk = call.broker.tiers.disk
-    return disk is None or disk.state not in {"refusing", "full"}
 
 
 def _require_worker(call: Call, topic: str) -> None:

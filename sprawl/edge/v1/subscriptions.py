@@ -10,12 +10,13 @@ from starlette.responses import Response
 
 from sprawl._native import decode_ack_results, encode_pull_body, topic_id_text
 from sprawl.broker.operation_table.execution import authorize, execute
+from sprawl.broker.operation_table.history_setting import gets_preferred_history
 from sprawl.broker.operation_table.subscriptions import ConcurrentEdit
 from sprawl.broker.operations.requests import subscriptions as operations
 from sprawl.broker.operations.requests.base import Operation
-from sprawl.broker.outcomes.history_setting import gets_preferred_history
-from sprawl.broker.subscriptions.access import visible_config
+from sprawl.broker.subscriptions.access import may_reply, visible_config
 from sprawl.broker.subscriptions.listing import subscriptions_page
+from sprawl.common.features import Feature, require_feature
 from sprawl.delivery.rpc.states import COUNT_FIELDS
 from sprawl.delivery.state.config import check_name
 from sprawl.edge.access.origin import check_origin
@@ -24,8 +25,8 @@ from sprawl.edge.request.consumer_requests import (
     ACK_RESULTS_HEADER,
     ack_command,
     attach_outputs,
+    has_outputs,
     identify_worker,
-    require_outputs,
 )
 from sprawl.edge.request.formats import json_response, rfc3339_or_none
 from sprawl.edge.request.ignored_input import ignored
@@ -137,7 +138,6 @@ async def pull(call: Call) -> Response:
         if "pull-id" in call.headers:
             call.warnings.append(ignored("header", "Pull-Id", "a stream cannot be repeated"))
         return stream_response(call, form, request)
-    require_outputs(call.view.cluster, request)
     execution, headers = call.execution(), dict(call.headers.raw)
     forwarded_results = headers.get(ACK_RESULTS_HEADER)
     operation = operations.PullMessages(
@@ -147,7 +147,7 @@ async def pull(call: Call) -> Response:
         request.max_bytes,
         request.wait_s,
         request.lease_s or None,
-        attach_outputs(request),
+        attach_outputs(request, may_reply=_check_outputs(call, request)),
         headers.get(b"pull-id"),
         has_acked=forwarded_results is not None,
     )
@@ -164,6 +164,15 @@ async def pull(call: Call) -> Response:
         confirm_sent()
 
     return Response(body, media_type="application/json", background=BackgroundTask(confirm))
+
+
+def _check_outputs(call: Call, request: requests.Pull | requests.Ack) -> bool:
+    """Return whether a request's results may be replies. Raise NotAvailable before finalization."""
+    if not has_outputs(request):
+        return False
+    require_feature(call.view.cluster, Feature.JOB_LIFECYCLE, "outputs")
+    delivery = call.broker.delivery
+    return may_reply(call.principal, delivery, delivery.table.get(call.path["name"]))
 
 
 def stream(call: Call) -> Response:
@@ -234,8 +243,8 @@ async def settle(model: type[requests.Ack], call: Call) -> Response:
     """Acknowledge, redeliver or dead-letter messages, or extend their leases."""
     name, worker = call.path["name"], identify_worker(call.headers.raw, call.peer)
     request = decode(call.take_body(), model)
-    require_outputs(call.view.cluster, request)
-    command = ack_command(request, call.broker.delivery.table.get(name).config.lease_s)
+    lease_s = call.broker.delivery.table.get(name).config.lease_s
+    command = ack_command(request, lease_s, may_reply=_check_outputs(call, request))
     return json_response(
         {"results": await call.run(operations.SettleMessages(name, worker, command))}
     )

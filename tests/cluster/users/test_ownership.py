@@ -6,6 +6,7 @@ from contextlib import closing
 import httpx
 import pytest
 
+from sprawl.client.replies import REPLY_HEADER, ReplyAddress
 from sprawl.kafka.errors import ErrorCode
 from sprawl.security.auth_file import create_token, rotate_token
 from sprawl.security.principal import Principal
@@ -234,6 +235,36 @@ def test_only_a_worker_may_reply(nodes, tmp_path):
     path = f"/v1/topics/jobs/replies/{'a' * 64}"
     statuses = [send(node, one, "PUT", path, {"json": 1}).status_code for one in tokens.values()]
     assert statuses == [204, 204, 403, 403]
+
+    address = ReplyAddress("jobs")
+    headers = {
+        "Authorization": f"Bearer {admin.token}",
+        f"Sprawl-Header-{REPLY_HEADER}": address.header,
+    }
+    httpx.post(f"{node.url}/v1/topics/jobs/messages", content="request", headers=headers)
+    # The first reply would win.
+    for name in ("reader", "worker"):
+        path = f"/v1/subscriptions/{name}"
+        (job,) = send(node, tokens[name], "POST", f"{path}:pull", {"wait_s": 5}).json()["messages"]
+        appended = {"ack_ids": [job["ack_id"] + '{"json":"appended"}']}
+        found = send(node, tokens[name], "POST", f"{path}:nack", appended)
+        assert found.json()["results"] == ["forged"]
+        body = {"ack_ids": [job["ack_id"]], "outputs": [{"json": name}]}
+        assert send(node, tokens[name], "POST", f"{path}:ack", body).json()["results"] == ["ok"]
+    body = {"secret": address.secret, "wait_s": 5}
+    found = send(node, admin.token, "POST", "/v1/topics/jobs/replies:receive", body)
+    assert found.json() == {"reply": {"json": "worker"}}
+
+    # A worker's preference never fails. Only the one with the grant gets a history.
+    for name, has_history in (("worker", True), ("reader", False)):
+        headers = {"Authorization": f"Bearer {tokens[name]}", "Prefer": "history"}
+        url = f"{node.url}/v1/subscriptions/{name}-2"
+        created = httpx.put(url, json={"topics": ["jobs"]}, headers=headers).raise_for_status()
+        assert created.json()["config"].get("history", False) == has_history
+    body = {"topics": ["jobs"], "history": True}
+    assert (
+        send(node, tokens["reader"], "PUT", "/v1/subscriptions/reader-3", body).status_code == 403
+    )
 
 
 def test_a_rotated_token_of_the_auth_file_keeps_its_subscriptions(nodes, tmp_path):

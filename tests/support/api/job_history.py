@@ -32,11 +32,18 @@ class HistoryQueue:
         assert response.raise_for_status().json()["results"] == ["ok"] * len(messages)
 
     def messages(self):
-        query = {"from": "earliest", "limit": 1_000, "max_bytes": 8 << 20, "value": "json"}
-        response = self.http.get(f"/v1/topics/{self.name}.history/messages", params=query)
-        return response.json().get("messages", [])
+        return _read_messages(self.http, self.name)
 
     def records(self, count):
-        """Wait until the history has at least ``count`` records, and return all."""
-        until(lambda: len(self.messages()) >= count)
-        return [one["json"] for one in self.messages()]
+        return read_history(self.http, self.name, count)
+
+
+def read_history(http, name, count):
+    """Wait until a subscription's history has at least ``count`` records, and return all."""
+    until(lambda: len(_read_messages(http, name)) >= count)
+    return [one["json"] for one in _read_messages(http, name)]
+
+
+def _read_messages(http, name):
+    query = {"from": "earliest", "limit": 1_000, "max_bytes": 8 << 20, "value": "json"}
+    return http.get(f"/v1/topics/{name}.history/messages", params=query).json().get("messages", [])

@@ -27,6 +27,7 @@ async def test_plain_ack_body_is_split_among_the_leaders(log: ShardedLog) -> Non
         delivery.queues,
         delivery.table.by_name,
         may_consume=None,
+        may_reply=lambda *_: True,
         note_volatile_leases=None,
         forward=None,
         reject=None,

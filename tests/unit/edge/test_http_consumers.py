@@ -30,6 +30,7 @@ class Harness:
             self.desk.all.queues,
             self.desk.all.table.by_name,
             may_consume=pytest.fail,
+            may_reply=lambda *_: True,
             note_volatile_leases=self.desk.all.note_volatile_leases,
             forward=forward_moved_pull,
             reject=lambda _connection, _path, error: self.rejected.append(error),

@@ -281,7 +281,7 @@ impl Progress {
             .map_or(u64::MAX, |(offset, _)| *offset)
             .min(after)
             .min(self.floor())
-            .min(self.first_unresolved())
+            .min(self.outcomes.first_unresolved())
     }
 
     /// Counts the unsettled records below `end`. This is an estimate until [`Progress::is_counted`].

@@ -57,6 +57,14 @@ class PutReply(Operation[None], tag=45, frozen=True):
     author: str | None
 
 
+class PutReplies(Operation[None], tag=164, frozen=True):
+    """Pass the replies that acks have carried, each with its id, to their requesters."""
+
+    topic: str
+    replies: list[tuple[str, bytes]]
+    author: str | None
+
+
 class PublishRecords(Operation[list[RecordFailure]], tag=40, frozen=True):
     """Durably append the records of a batch, each deduplicated by its own idempotency key.
 

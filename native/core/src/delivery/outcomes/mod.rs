@@ -18,6 +18,7 @@ pub(super) use history::HistoryEncoder;
 pub use history::{OUTCOME_HEADER, history_batches, is_history_topic};
 pub use job::Job;
 pub(super) use job::JobSource;
+pub(super) use outcome::NOT_A_REPLY;
 pub use outcome::{Outcome, OutcomeKind, is_valid_output};
 pub use pending::PendingOutcomes;
 
@@ -26,7 +27,7 @@ pub use pending::PendingOutcomes;
 pub enum Destination {
     /// The message must be read first, because this node has not delivered it.
     Unresolved = 0,
-    /// The subscription's history topic. Only this queue overflows.
+    /// The subscription's history topic.
     History = 1,
     /// The client that waits for a reply.
     Reply = 2,

@@ -9,6 +9,9 @@ use serde::Deserialize;
 use serde::de::IgnoredAny;
 use std::borrow::Cow;
 
+/// Precedes the result of a consumer that may not reply to requests. Only the node can add it.
+pub(crate) const NOT_A_REPLY: &[u8] = b"!";
+
 /// How an attempt or a job has ended. Its number is stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum OutcomeKind {
@@ -75,9 +78,11 @@ impl<'a> Outcome<'a> {
     /// Returns each destination with the fields that it needs.
     pub(crate) fn route(self) -> impl Iterator<Item = (Destination, Self)> {
         let Self { job, kind, output, .. } = self;
-        let is_reply = !job.reply_to.is_empty() && !output.is_empty();
+        let (is_request, result) =
+            (!job.reply_to.is_empty(), output.strip_prefix(NOT_A_REPLY).unwrap_or(output));
+        let is_reply = is_request && !result.is_empty() && result.len() == output.len();
         // Only the requester may read a reply.
-        let unreplied = if is_reply { Self { output: &[], ..self } } else { self };
+        let unreplied = Self { output: if is_request { &[] } else { result }, ..self };
         let is_reported = !job.batch_member.is_empty() && kind.is_final();
         [
             job.has_history.then_some((Destination::History, unreplied)),

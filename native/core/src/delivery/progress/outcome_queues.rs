@@ -53,6 +53,8 @@ pub(crate) struct OutcomeQueues {
     pub(super) entries: BTreeMap<u64, Arc<[u8]>>,
     /// The size of each destination's entries.
     bytes: [usize; Destination::ALL.len()],
+    /// A lower bound for the offsets of the unresolved outcomes, if there are any.
+    first_unresolved: u64,
     /// The encoded `Job` of each delivered record that has a destination, by offset. It is not stored.
     pub(crate) jobs: BTreeMap<u64, Arc<[u8]>>,
 }
@@ -102,9 +104,19 @@ impl OutcomeQueues {
         self.entries.range(ids_of(destination)).filter(|(id, _)| id.trailing_zeros() >= PART_BITS)
     }
 
+    /// Returns a lower bound for the offsets that unresolved outcomes need.
+    #[inline]
+    pub(super) fn first_unresolved(&self) -> u64 {
+        if self.bytes_for(Destination::Unresolved) == 0 { u64::MAX } else { self.first_unresolved }
+    }
+
     /// Sets or removes an entry.
     pub(super) fn set(&mut self, id: u64, value: Option<&[u8]>) {
         let size = |value: Option<&[u8]>| value.map_or(0, |bytes| ENTRY_BYTES + bytes.len());
+        let is_unresolved = ids_of(Destination::Unresolved).contains(&id) && id.trailing_zeros() >= PART_BITS;
+        if let Some(outcome) = value.filter(|_| is_unresolved).and_then(Outcome::decode) {
+            self.first_unresolved = self.first_unresolved().min(outcome.offset);
+        }
         let before = match value {
             Some(bytes) => self.entries.insert(id, bytes.into()),
             None => self.entries.remove(&id),
@@ -143,11 +155,12 @@ impl Progress {
             queues.set(id, Some(part));
             self.pages.note_outcome(id, part.len());
         }
-        let mut dropped_count = 0;
-        while queues.bytes_for(Destination::History) > HISTORY_PENDING_BYTES_MAX {
-            let Some((&oldest, _)) = queues.first_parts(Destination::History).next() else { break };
+        let (mut dropped_count, may_overflow) =
+            (0, matches!(destination, Destination::History | Destination::Reply));
+        while may_overflow && queues.bytes_for(destination) > HISTORY_PENDING_BYTES_MAX {
+            let Some((&oldest, _)) = queues.first_parts(destination).next() else { break };
             queues.remove(&mut self.pages, oldest);
-            dropped_count += 1;
+            dropped_count += u64::from(destination == Destination::History);
         }
         self.count_dropped_history(dropped_count);
         dropped_count
@@ -175,15 +188,6 @@ impl Progress {
     /// Returns the offsets of the messages whose outcomes a destination has yet to store, in any order.
     pub fn offsets_awaiting(&self, destination: Destination) -> impl Iterator<Item = u64> {
         self.outcomes.offsets(destination).chain(self.outcomes.offsets(Destination::Unresolved))
-    }
-
-    /// Returns the lowest offset that an unresolved outcome needs.
-    #[inline]
-    pub(super) fn first_unresolved(&self) -> u64 {
-        if self.outcomes.bytes_for(Destination::Unresolved) == 0 {
-            return u64::MAX;
-        }
-        self.outcomes.offsets(Destination::Unresolved).min().unwrap_or(u64::MAX)
     }
 
     pub(crate) fn latest_attempt(&self, offset: u64) -> LatestAttempt {

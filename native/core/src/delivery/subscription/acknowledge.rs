@@ -5,7 +5,7 @@ use super::outcomes::{Ending, Report};
 use super::requests_and_stats::{AckAction, AckError, Dead, MS_NS};
 use super::{PartitionId, Subscription};
 use crate::delivery::ack_id::{ACK_ID_LEN, AckId, AckKeys, InvalidAckId};
-use crate::delivery::outcomes::{OutcomeKind, is_valid_output};
+use crate::delivery::outcomes::{NOT_A_REPLY, OutcomeKind, is_valid_output};
 use crate::delivery::progress::{CancelOutcome, Progress, SEEKS_MAX, Settlement, Stale, Totals};
 use crate::log::Log;
 use xxhash_rust::xxh3::xxh3_64;
@@ -52,7 +52,7 @@ impl Subscription {
         now_ns: i64,
     ) -> Result<(), AckError> {
         let (ack_id, output) = ack_id.split_at(ack_id.len().min(ACK_ID_LEN));
-        if !output.is_empty() && !is_valid_output(output) {
+        if !output.is_empty() && !is_valid_output(output.strip_prefix(NOT_A_REPLY).unwrap_or(output)) {
             return Err(AckError::Forged);
         }
         let (id, at) = self.open_ack_id(keys, ack_id)?;

@@ -29,8 +29,8 @@ pub(super) struct Outcomes {
     pub partitions: ReadyQueue,
     /// The name of the worker that pulls next.
     pub worker: String,
-    /// The names of the subscription and its history topic, while the progress writes store the history.
-    local_history: Option<Arc<(String, String)>>,
+    /// The subscription's name and its history topic's id, while the progress writes store the history.
+    local_history: Option<(String, u64)>,
     is_urgent: bool,
     /// The partition of the latest outcome for a job batch.
     last_member_at: Option<u32>,
@@ -311,9 +311,10 @@ impl Subscription {
     /// Lets the progress writes store the history, until the topic rejects a record.
     ///
     /// This needs a log without replicas, in which the record and the ack are in one commit.
-    pub fn store_history_with_progress(&mut self, log: &Log, subscription: String, topic: String) {
+    pub fn store_history_with_progress(&mut self, log: &Log, subscription: String, topic: &str) {
         if log.storage.disk.has_disk() && !log.replication.has_replicas() {
-            self.outcomes.local_history = Some(Arc::new((subscription, topic)));
+            let index = log.topics().find(topic.as_bytes(), name_hash(topic.as_bytes()));
+            self.outcomes.local_history = index.map(|index| (subscription, log.topics().get(index).id));
         }
     }
 
@@ -328,17 +329,18 @@ impl Subscription {
         if (1..16 * 1024).contains(&self.outcomes.partitions.iter().map(bytes_of).sum::<usize>()) {
             self.resolve_outcomes(log, None);
         }
-        if let Some(names) = self.outcomes.local_history.take()
+        if let Some(history) = self.outcomes.local_history.take()
             && !log.replication.has_replicas()
-            && self.append_history(log, &names, now_ns)
+            && self.append_history(log, &history, now_ns)
         {
-            self.outcomes.local_history = Some(names);
+            self.outcomes.local_history = Some(history);
         }
     }
 
     /// Appends the history records to the local log. Returns `false` if some are left.
-    fn append_history(&mut self, log: &mut Log, (name, topic): &(String, String), now_ns: i64) -> bool {
-        let Some(topic) = log.topics().find(topic.as_bytes(), name_hash(topic.as_bytes())) else {
+    fn append_history(&mut self, log: &mut Log, (name, topic_id): &(String, u64), now_ns: i64) -> bool {
+        let is_live = |index: &u32| !log.topics().is_deleted(*index, *topic_id);
+        let Some(topic) = log.topics().find_id(*topic_id).filter(is_live) else {
             return false;
         };
         let mut pending = self.pending_outcomes(Destination::History, usize::MAX, usize::MAX);
