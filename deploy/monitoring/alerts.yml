@@ -131,14 +131,14 @@ groups:
         expr: |
           max by (job, subscription) (
             sprawl_subscription_oldest_unacked_age_seconds
-            unless sprawl_subscription_due_messages == 0
+            unless (sprawl_subscription_due_messages == 0 unless sprawl_subscription_withheld_messages > 0)
           ) > 900
         for: 5m
         labels:
           severity: warning
         annotations:
           summary: "A message of {{ $labels.subscription }} has waited for more than 15 minutes."
-          description: Check that the subscription has working consumers and is not paused.
+          description: Check that the subscription has working consumers, and that neither it nor a key is paused.
 
       - alert: SprawlGroupStuck
         # Only a group's coordinator reports it. The range bridges a change of coordinator.

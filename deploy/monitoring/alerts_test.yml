@@ -137,6 +137,12 @@ tests:
         values: 5x9 1000x20
       - series: 'sprawl_subscription_due_messages{job="sprawl", instance="a", subscription="retrying"}'
         values: 0x9 0x20
+      - series: 'sprawl_subscription_oldest_unacked_age_seconds{job="sprawl", instance="a", subscription="blocked"}'
+        values: 5x9 1000x20
+      - series: 'sprawl_subscription_due_messages{job="sprawl", instance="a", subscription="blocked"}'
+        values: 0x9 0x20
+      - series: 'sprawl_subscription_withheld_messages{job="sprawl", instance="a", subscription="blocked"}'
+        values: 0x9 3x20
       - series: 'sprawl_subscription_dead_lettered_messages_total{job="sprawl", instance="a", subscription="work"}'
         values: 7x9 8+1x20
       - series: 'sprawl_subscription_time_to_loss_seconds{job="sprawl", instance="a", subscription="work"}'
@@ -146,6 +152,7 @@ tests:
       - expr: sum without (alertstate, job, severity) (ALERTS{alertstate="firing"})
         eval_time: 25m
         exp_samples:
+          - {labels: '{alertname="SprawlBacklogOld", subscription="blocked"}', value: 1}
           - {labels: '{alertname="SprawlBacklogOld", subscription="work"}', value: 1}
           - {labels: '{alertname="SprawlDeadLetters", subscription="work"}', value: 1}
           - {labels: '{alertname="SprawlMessageLossImminent", subscription="work"}', value: 1}

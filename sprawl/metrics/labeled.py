@@ -22,6 +22,7 @@ class SubscriptionValues(NamedTuple):
     dead_lettered: int
     dead_letter_depth: int
     due: int
+    withheld: int = 0
 
 
 class GroupValues(NamedTuple):
@@ -111,6 +112,11 @@ _SUBSCRIPTION_METRICS: Final = (
         "sprawl_subscription_due_messages",
         "gauge",
         "messages that are leased or that a worker could lease now, by subscription",
+    ),
+    Metric(
+        "sprawl_subscription_withheld_messages",
+        "gauge",
+        "messages that wait for key order, a limit per key or a paused key, by subscription",
     ),
 )
 _REPLICATION_LAG: Final = Metric(

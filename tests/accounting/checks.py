@@ -184,6 +184,9 @@ def check_counters(model: Model, snapshot: Snapshot) -> Iterator[Violation]:
             )
         if is_exact and stats["states"]["exact"]:
             least, most = _due_bounds(model, subscription, stats["backlog"])
+            # `due` omits what waits for its key. The model does not track the allowance of a key.
+            limits = map(subscription.config.get, ("max_in_flight_per_key", "max_rate_per_key"))
+            least -= parts["blocked"] + parts["waiting"] * any(limits)
             if not least <= stats["due"] <= most:
                 yield Violation(
                     f"{subscription.name} has due={stats['due']}, expected {least} to {most}",

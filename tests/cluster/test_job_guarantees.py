@@ -55,7 +55,8 @@ def test_delayed_and_redriven_jobs_wait_for_their_key(cluster):
     running = queue.take(len(KEYS))
     queue.publish("delayed", KEYS, delay_s=0.1)
     queue.call("redrive")
-    until(lambda: queue.stat("due") == 3 * len(KEYS), "all jobs are due")
+    until(lambda: queue.stat("backlog") == 3 * len(KEYS), "all copies are stored")
+    until(lambda: not queue.stat("delayed"), "all jobs are due")
     seen = []
     for _ in range(2):
         assert queue.pull(wait_s=0.3) == []

@@ -139,14 +139,14 @@ def test_a_key_of_a_default_subscription_can_be_paused(node, subscriptions):
 
 
 def test_due_omits_the_jobs_that_a_limit_withholds(node, subscriptions, http):
-    def gauge():
-        prefix = 'sprawl_subscription_due_messages{subscription="keys-due"} '
+    def gauge(name):
+        prefix = f'sprawl_subscription_{name}_messages{{subscription="keys-due"}} '
         lines = http.get("/metrics", headers={"Accept": "text/plain"}).text.splitlines()
         return [line.removeprefix(prefix) for line in lines if line.startswith(prefix)]
 
     queue = Queue(node, "keys-due", max_in_flight_per_key=1)
     queue.publish("job", keys="a" * 200 + "bb")
-    until(lambda: gauge() == ["2"], "the gauge needs no pull")
+    until(lambda: gauge("due") + gauge("withheld") == ["2", "200"], "the gauges need no pull")
     assert (queue.stat("backlog"), queue.stat("due")) == (202, 2)
     subscriptions.set_key(queue.name, "a", max_in_flight=10)
     subscriptions.set_key(queue.name, "b", paused=True)

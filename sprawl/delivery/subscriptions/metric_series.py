@@ -23,11 +23,13 @@ class Backlog:
     due_ns: int = NEVER_NS
     dead_letters: int = 0
     due_messages: int = 0
+    withheld: int = 0
 
     def add(self, other: Backlog) -> None:
         """Merge in the backlog of other partitions."""
         self.messages += other.messages
         self.due_messages += other.due_messages
+        self.withheld += other.withheld
         self.in_flight += other.in_flight
         self.dead_letters += other.dead_letters
         self.due_ns = min(self.due_ns, other.due_ns)
@@ -56,6 +58,7 @@ class Series:
             dead_lettered=self.dead_lettered,
             dead_letter_depth=self.backlog.dead_letters,
             due=self.backlog.due_messages,
+            withheld=self.backlog.withheld,
         )
 
 

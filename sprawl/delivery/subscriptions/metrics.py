@@ -116,7 +116,8 @@ class DeliveryMetrics:
                         live.mark_busy()
                         live.wake_unblocked_consumers()
                     first = end
-                    backlog.add(Backlog(messages, 0, due_ns, due_messages=max(0, due - withheld)))
+                    due = max(0, due - withheld)
+                    backlog.add(Backlog(messages, 0, due_ns, due_messages=due, withheld=withheld))
                     is_done = cost < _PARTITIONS_PER_TICK_MAX
                     spent += 1 + cost + keys_count // _KEYS_PER_COST
                     if spent >= _PARTITIONS_PER_TICK_MAX:

@@ -66,7 +66,7 @@ def list_and_count_as_explain_does(node, name):
     queue.publish("unread", "o", delay_s=3600)
     counts = {"waiting": 3, "delayed": 4, "blocked": 4, "leased": 10, "dead_lettered": 0}
     assert queue.stat("states") == counts | {"retrying": 1, "exact": True}
-    assert (queue.stat("backlog"), queue.stat("due")) == (21, 17)
+    assert (queue.stat("backlog"), queue.stat("due")) == (21, 13)
     messages = listed(queue)
     positions = [(one["partition"], one["offset"]) for one in messages]
     assert positions == sorted(set(positions))
