@@ -46,6 +46,8 @@ from sprawl.common.native_types import (
 )
 
 __version__: str
+JOB_BOUNDS_MS: tuple[int, ...]
+"""The inclusive upper bounds of the histograms of ``Subscription.take_job_stats``."""
 
 # codec
 
@@ -3553,6 +3555,12 @@ class Subscription:
 
     def filter_results(self, first: int, count: int) -> tuple[bool, int]:
         """Return whether the current filter has matched in some partitions, and its rejections."""
+
+    def take_job_stats(self) -> tuple[int, tuple[list[int], int], tuple[list[int], int]] | None:
+        """Return the failed attempts, waiting times and durations since the last call, if any.
+
+        A histogram is a count for each of ``JOB_BOUNDS_MS``, one for the rest, and the sum in ns.
+        """
 
     def take_counts(self) -> list[int]:
         """Return the counter increments since the last call.

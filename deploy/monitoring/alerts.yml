@@ -140,6 +140,59 @@ groups:
           summary: "A message of {{ $labels.subscription }} has waited for more than 15 minutes."
           description: Check that the subscription has working consumers, and that neither it nor a key is paused.
 
+      - alert: SprawlQueueStuck
+        # An ack on any node that has due messages is progress. Raise the threshold for longer jobs.
+        expr: |
+          min by (job, subscription) (
+            sprawl_subscription_stalled_seconds and sprawl_subscription_due_messages > 0
+          ) > 600
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.subscription }} has had due jobs but no acknowledgement for {{ $value | humanizeDuration }}."
+          description: Run sprawlctl doctor to see the cause.
+
+      - alert: SprawlJobsFailing
+        expr: |
+          sum by (job, subscription) (rate(sprawl_subscription_failed_attempts_total[10m]))
+          / (
+            sum by (job, subscription) (rate(sprawl_subscription_failed_attempts_total[10m]))
+            + sum by (job, subscription) (rate(sprawl_subscription_acked_messages_total[10m]))
+          ) > 0.25
+          and sum by (job, subscription) (increase(sprawl_subscription_failed_attempts_total[10m])) >= 10
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $value | humanizePercentage }} of the attempts of {{ $labels.subscription }} fail."
+          description: See the errors with sprawlctl subscription messages.
+
+      - alert: SprawlJobWaitLong
+        expr: |
+          histogram_quantile(0.95, sum by (job, subscription, le) (rate(sprawl_subscription_job_wait_seconds_bucket[10m]))) > 600
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "More than 5% of the jobs of {{ $labels.subscription }} wait for over 10 minutes."
+          description: Add workers, or raise the subscription's limits.
+
+      - alert: SprawlJobsSlow
+        # Compares the mean duration with that of the day before. The floor of 1 s ignores noise.
+        expr: |
+          sum by (job, subscription) (rate(sprawl_subscription_job_duration_seconds_sum[15m]))
+          / sum by (job, subscription) (rate(sprawl_subscription_job_duration_seconds_count[15m]))
+          > 1
+          > 3 * sum by (job, subscription) (increase(sprawl_subscription_job_duration_seconds_sum[1d] offset 1h))
+          / sum by (job, subscription) (increase(sprawl_subscription_job_duration_seconds_count[1d] offset 1h))
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The jobs of {{ $labels.subscription }} take {{ $value | humanizeDuration }}, over three times as long as usual."
+          description: Check the workers and the services that they call.
+
       - alert: SprawlGroupStuck
         # Only a group's coordinator reports it. The range bridges a change of coordinator.
         expr: max by (job, group) (max_over_time(sprawl_group_stuck[2m])) > 0

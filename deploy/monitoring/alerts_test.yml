@@ -157,6 +157,96 @@ tests:
           - {labels: '{alertname="SprawlDeadLetters", subscription="work"}', value: 1}
           - {labels: '{alertname="SprawlMessageLossImminent", subscription="work"}', value: 1}
 
+  - name: one queue stops while a node has nothing due; another has acks on one of its nodes
+    interval: 1m
+    input_series:
+      - series: 'sprawl_subscription_stalled_seconds{job="sprawl", instance="a", subscription="stuck"}'
+        values: 0x9 60+60x20
+      - series: 'sprawl_subscription_due_messages{job="sprawl", instance="a", subscription="stuck"}'
+        values: 5x30
+      - series: 'sprawl_subscription_stalled_seconds{job="sprawl", instance="b", subscription="stuck"}'
+        values: 0x30
+      - series: 'sprawl_subscription_due_messages{job="sprawl", instance="b", subscription="stuck"}'
+        values: 0x30
+      - series: 'sprawl_subscription_stalled_seconds{job="sprawl", instance="a", subscription="moving"}'
+        values: 0x9 60+60x20
+      - series: 'sprawl_subscription_due_messages{job="sprawl", instance="a", subscription="moving"}'
+        values: 5x30
+      - series: 'sprawl_subscription_stalled_seconds{job="sprawl", instance="b", subscription="moving"}'
+        values: 2x30
+      - series: 'sprawl_subscription_due_messages{job="sprawl", instance="b", subscription="moving"}'
+        values: 5x30
+    promql_expr_test:
+      - {expr: ALERTS, eval_time: 9m, exp_samples: []}
+      - expr: sum without (alertstate, job, severity) (ALERTS{alertstate="firing"})
+        eval_time: 25m
+        exp_samples:
+          - {labels: '{alertname="SprawlQueueStuck", subscription="stuck"}', value: 1}
+
+  - name: half of the attempts fail; a small share and a few failures raise no alert
+    interval: 1m
+    input_series:
+      - series: 'sprawl_subscription_failed_attempts_total{job="sprawl", instance="a", subscription="broken"}'
+        values: 0x9 10+10x20
+      - series: 'sprawl_subscription_acked_messages_total{job="sprawl", instance="a", subscription="broken"}'
+        values: 0+10x30
+      - series: 'sprawl_subscription_failed_attempts_total{job="sprawl", instance="a", subscription="busy"}'
+        values: 0+10x30
+      - series: 'sprawl_subscription_acked_messages_total{job="sprawl", instance="a", subscription="busy"}'
+        values: 0+1000x30
+      - series: 'sprawl_subscription_failed_attempts_total{job="sprawl", instance="a", subscription="quiet"}'
+        values: 0+0.5x30
+      - series: 'sprawl_subscription_acked_messages_total{job="sprawl", instance="a", subscription="quiet"}'
+        values: 0x30
+    promql_expr_test:
+      - {expr: ALERTS, eval_time: 9m, exp_samples: []}
+      - expr: sum without (alertstate, job, severity) (ALERTS{alertstate="firing"})
+        eval_time: 25m
+        exp_samples:
+          - {labels: '{alertname="SprawlJobsFailing", subscription="broken"}', value: 1}
+
+  - name: jobs start late
+    interval: 1m
+    input_series:
+      - series: 'sprawl_subscription_job_wait_seconds_bucket{job="sprawl", instance="a", subscription="late", le="600.0"}'
+        values: 0+10x9 90x20
+      - series: 'sprawl_subscription_job_wait_seconds_bucket{job="sprawl", instance="a", subscription="late", le="1800.0"}'
+        values: 0+10x30
+      - series: 'sprawl_subscription_job_wait_seconds_bucket{job="sprawl", instance="a", subscription="late", le="+Inf"}'
+        values: 0+10x30
+      - series: 'sprawl_subscription_job_wait_seconds_bucket{job="sprawl", instance="a", subscription="prompt", le="600.0"}'
+        values: 0+10x30
+      - series: 'sprawl_subscription_job_wait_seconds_bucket{job="sprawl", instance="a", subscription="prompt", le="+Inf"}'
+        values: 0+10x30
+    promql_expr_test:
+      - {expr: ALERTS, eval_time: 9m, exp_samples: []}
+      - expr: sum without (alertstate, job, severity) (ALERTS{alertstate="firing"})
+        eval_time: 25m
+        exp_samples:
+          - {labels: '{alertname="SprawlJobWaitLong", subscription="late"}', value: 1}
+
+  - name: jobs get ten times slower; those that were always slow or are still fast raise no alert
+    interval: 1m
+    input_series:
+      - series: 'sprawl_subscription_job_duration_seconds_sum{job="sprawl", instance="a", subscription="slower"}'
+        values: 0+20x90 2000+200x40
+      - series: 'sprawl_subscription_job_duration_seconds_count{job="sprawl", instance="a", subscription="slower"}'
+        values: 0+10x131
+      - series: 'sprawl_subscription_job_duration_seconds_sum{job="sprawl", instance="a", subscription="long"}'
+        values: 0+3000x131
+      - series: 'sprawl_subscription_job_duration_seconds_count{job="sprawl", instance="a", subscription="long"}'
+        values: 0+10x131
+      - series: 'sprawl_subscription_job_duration_seconds_sum{job="sprawl", instance="a", subscription="fast"}'
+        values: 0+0.1x90 10+1x40
+      - series: 'sprawl_subscription_job_duration_seconds_count{job="sprawl", instance="a", subscription="fast"}'
+        values: 0+10x131
+    promql_expr_test:
+      - {expr: ALERTS, eval_time: 90m, exp_samples: []}
+      - expr: sum without (alertstate, job, severity) (ALERTS{alertstate="firing"})
+        eval_time: 125m
+        exp_samples:
+          - {labels: '{alertname="SprawlJobsSlow", subscription="slower"}', value: 1}
+
   - name: one group stops and changes its coordinator, one falls behind, and one was abandoned
     interval: 1m
     input_series:

@@ -135,6 +135,10 @@ mod _native {
         super::routing::register(module)?;
         super::scheduling::register(module)?;
         super::segment::register(module)?;
+        module.add(
+            "JOB_BOUNDS_MS",
+            pyo3::types::PyTuple::new(module.py(), sprawl_core::delivery::job_stats::BOUNDS_MS)?,
+        )?;
         module.add("__version__", env!("CARGO_PKG_VERSION"))
     }
 }

@@ -6,6 +6,7 @@ mod dead_letters;
 mod heartbeats;
 mod inspect;
 mod job_batches;
+mod job_stats;
 mod key_limits;
 pub mod outcomes;
 pub mod progress_records;

@@ -1,13 +1,30 @@
 """The metrics with a label, such as ``topic``, ``subscription``, ``limit`` or ``name``."""
 
 from collections.abc import Iterator, Mapping, Sequence
+from itertools import accumulate
 from typing import Final, NamedTuple
 
+from sprawl._native import JOB_BOUNDS_MS
 from sprawl.jobs.supervisor import Supervisor
 from sprawl.metrics.registry import Family, Metric, Sample
 
 OTHER: Final = "(other)"
 """The label of all topics or subscriptions beyond the limit. It is not a valid name."""
+
+_JOB_BOUND_LABELS: Final = (*(repr(bound_ms / 1000) for bound_ms in JOB_BOUNDS_MS), "+Inf")
+
+
+class Durations(NamedTuple):
+    """A histogram with a count for each of ``JOB_BOUNDS_MS``, and one for longer durations."""
+
+    counts: Sequence[int] = (0,) * len(_JOB_BOUND_LABELS)
+    sum_ns: int = 0
+
+    def plus(self, counts: Sequence[int], sum_ns: int) -> Durations:
+        """Return the sum of this histogram and another."""
+        return Durations(
+            tuple(map(sum, zip(self.counts, counts, strict=True))), self.sum_ns + sum_ns
+        )
 
 
 class SubscriptionValues(NamedTuple):
@@ -22,7 +39,11 @@ class SubscriptionValues(NamedTuple):
     dead_lettered: int
     dead_letter_depth: int
     due: int
-    withheld: int = 0
+    withheld: int
+    failed: int
+    stalled_s: float
+    waits: Durations
+    durations: Durations
 
 
 class GroupValues(NamedTuple):
@@ -118,6 +139,29 @@ _SUBSCRIPTION_METRICS: Final = (
         "gauge",
         "messages that wait for key order, a limit per key or a paused key, by subscription",
     ),
+    Metric(
+        "sprawl_subscription_failed_attempts",
+        "counter",
+        "attempts that ended with a nack, a term or a lease timeout, by subscription",
+    ),
+    Metric(
+        "sprawl_subscription_stalled_seconds",
+        "gauge",
+        "time for which messages have been due and none was acknowledged, by subscription",
+        "seconds",
+    ),
+)
+_JOB_WAIT: Final = Metric(
+    "sprawl_subscription_job_wait_seconds",
+    "histogram",
+    "time from a publish, or the end of its delay, to the first delivery, by subscription",
+    "seconds",
+)
+_JOB_DURATION: Final = Metric(
+    "sprawl_subscription_job_duration_seconds",
+    "histogram",
+    "time from a delivery to its ack, nack or term, by subscription",
+    "seconds",
 )
 _REPLICATION_LAG: Final = Metric(
     "sprawl_replication_lag_entries",
@@ -195,7 +239,11 @@ def labeled_families(
 ) -> Iterator[Family]:
     """Yield the labeled families. ``topics`` maps a name to its message and byte counts."""
     yield from _families(_TOPIC_METRICS, "topic", topics)
-    yield from _families(_SUBSCRIPTION_METRICS, "subscription", subscriptions)
+    numbers = {name: row[:-2] for name, row in subscriptions.items()}
+    yield from _families(_SUBSCRIPTION_METRICS, "subscription", numbers)
+    yield _histogram_family(_JOB_WAIT, {name: row.waits for name, row in subscriptions.items()})
+    durations = {name: row.durations for name, row in subscriptions.items()}
+    yield _histogram_family(_JOB_DURATION, durations)
     yield from _families(_GROUP_METRICS, "group", groups)
     lags = {node_id: (entries,) for node_id, entries in follower_lags.items()}
     yield from _families((_REPLICATION_LAG,), "follower", lags)
@@ -203,6 +251,18 @@ def labeled_families(
     yield from _families((_LIMIT_USAGE,), "limit", ratios)
     expiries = {use: (time_s,) for use, time_s in certificate_expiries_s.items()}
     yield from _families((_CERTIFICATE_EXPIRY,), "certificate", expiries)
+
+
+def _histogram_family(metric: Metric, rows: Mapping[str, Durations]) -> Family:
+    """Return a histogram by subscription. Empty ones are left out, because each has many series."""
+    samples: list[Sample] = []
+    for name, (counts, sum_ns) in rows.items():
+        if total := sum(counts):
+            label = ("subscription", name)
+            buckets = zip(_JOB_BOUND_LABELS, accumulate(counts), strict=True)
+            samples += (Sample("_bucket", (label, ("le", bound)), seen) for bound, seen in buckets)
+            samples += Sample("_count", (label,), total), Sample("_sum", (label,), sum_ns / 1e9)
+    return Family(metric, tuple(samples))
 
 
 def _families(

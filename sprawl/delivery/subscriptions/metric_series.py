@@ -10,7 +10,7 @@ from typing import Final
 
 from sprawl.delivery.subscriptions.live import NEVER_NS
 from sprawl.limits import SUBSCRIPTION_SERIES_AGE_S, SUBSCRIPTION_SERIES_MAX
-from sprawl.metrics.labeled import OTHER, SubscriptionValues
+from sprawl.metrics.labeled import OTHER, Durations, SubscriptionValues
 from sprawl.system.clock import SECOND_NS
 
 
@@ -44,7 +44,21 @@ class Series:
     acked: int = 0
     redelivered: int = 0
     dead_lettered: int = 0
+    failed: int = 0
+    waits: Durations = field(default_factory=Durations)
+    durations: Durations = field(default_factory=Durations)
     backlog: Backlog = field(default_factory=Backlog)
+    stalled_ns: int = 0
+    # The time of the last pass, and the acknowledgements until then.
+    _measured_ns: int = 0
+    _measured_acked: int = 0
+
+    def set_backlog(self, backlog: Backlog, now_ns: int) -> None:
+        """Store the result of a pass, and track for how long due messages have had no ack."""
+        was_due = self.backlog.due_messages > 0 and backlog.due_messages > 0
+        is_stalled = was_due and self.acked == self._measured_acked
+        self.stalled_ns = self.stalled_ns + now_ns - self._measured_ns if is_stalled else 0
+        self.backlog, self._measured_ns, self._measured_acked = backlog, now_ns, self.acked
 
     def values(self, now_ns: int) -> SubscriptionValues:
         """Return the values to export."""
@@ -59,6 +73,10 @@ class Series:
             dead_letter_depth=self.backlog.dead_letters,
             due=self.backlog.due_messages,
             withheld=self.backlog.withheld,
+            failed=self.failed,
+            stalled_s=round(self.stalled_ns / SECOND_NS, 3),
+            waits=self.waits,
+            durations=self.durations,
         )
 
 
@@ -95,10 +113,10 @@ class SubscriptionSeries:
     def finish_pass(self, now_ns: int) -> None:
         """Publish the measured backlogs, and drop the series of subscriptions that were not seen."""
         measured, self._backlogs_in_pass = self._backlogs_in_pass, {}
-        self._shared_series.backlog = measured.pop(OTHER, Backlog())
+        self._shared_series.set_backlog(measured.pop(OTHER, Backlog()), now_ns)
         self._series_by_name = {name: self._series_by_name[name] for name in measured}
         for name, backlog in measured.items():
-            self._series_by_name[name].backlog = backlog
+            self._series_by_name[name].set_backlog(backlog, now_ns)
         self._promote_oldest(now_ns - SUBSCRIPTION_SERIES_AGE_S * SECOND_NS)
 
     def _promote_oldest(self, overdue_ns: int) -> None:

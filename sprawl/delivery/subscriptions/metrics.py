@@ -78,6 +78,12 @@ class DeliveryMetrics:
             series.acked += acked
             series.redelivered += redelivered
             series.dead_lettered += dead_lettered
+        if (job_stats := live.native.take_job_stats()) is not None:
+            failed, waits, durations = job_stats
+            series = self._series.of(live.name, live.config.topics)
+            series.failed += failed
+            series.waits = series.waits.plus(*waits)
+            series.durations = series.durations.plus(*durations)
 
     def retire(self, live: LiveSubscription) -> None:
         """Collect a subscription's final counts and remove it from the in-flight gauge."""

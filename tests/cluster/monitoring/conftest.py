@@ -54,3 +54,18 @@ def values(nodes, name, /, **labels):
 
 def total(nodes, name, /, **labels):
     return sum(values(nodes, name, **labels))
+
+
+def subscribe(node, name, partitions=1):
+    call(node, "PUT", f"/v1/topics/{name}", json={"partitions": partitions})
+    config = {"topics": [name], "from": "earliest", "retry": [0], "max_attempts": 2, "lease_s": 300}
+    call(node, "PUT", f"/v1/subscriptions/{name}", json=config)
+
+
+def pull(node, name, wait_s=30):
+    page = call(node, "POST", f"/v1/subscriptions/{name}:pull", json={"max": 1, "wait_s": wait_s})
+    return [message["ack_id"] for message in page.json()["messages"]]
+
+
+def settle(node, name, verb):
+    call(node, "POST", f"/v1/subscriptions/{name}:{verb}", json={"ack_ids": pull(node, name)})

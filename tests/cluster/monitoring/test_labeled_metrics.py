@@ -8,28 +8,21 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 from websockets.sync.client import connect
 
-from tests.cluster.monitoring.conftest import call, start_cluster, total, values
+from tests.cluster.monitoring.conftest import (
+    call,
+    pull,
+    settle,
+    start_cluster,
+    subscribe,
+    total,
+    values,
+)
 from tests.support.api.calls import store
 from tests.support.nodes.three_nodes import start_spread
 from tests.support.polling import until
 
 AGE = "subscription_oldest_unacked_age_seconds"
 BACKLOG = "subscription_backlog_messages"
-
-
-def subscribe(node, name, partitions=1):
-    call(node, "PUT", f"/v1/topics/{name}", json={"partitions": partitions})
-    config = {"topics": [name], "from": "earliest", "retry": [0], "max_attempts": 2, "lease_s": 300}
-    call(node, "PUT", f"/v1/subscriptions/{name}", json=config)
-
-
-def pull(node, name, wait_s=30):
-    page = call(node, "POST", f"/v1/subscriptions/{name}:pull", json={"max": 1, "wait_s": wait_s})
-    return [message["ack_id"] for message in page.json()["messages"]]
-
-
-def settle(node, name, verb):
-    call(node, "POST", f"/v1/subscriptions/{name}:{verb}", json={"ack_ids": pull(node, name)})
 
 
 def test_each_message_counts_once_whichever_node_receives_it(cluster):

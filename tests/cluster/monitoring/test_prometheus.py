@@ -9,7 +9,7 @@ from pathlib import Path
 import httpx
 import pytest
 
-from tests.cluster.monitoring.conftest import call, start_cluster
+from tests.cluster.monitoring.conftest import call, settle, start_cluster
 from tests.support import needs
 from tests.support.api.calls import store
 from tests.support.cloud.tier import settings_of
@@ -72,7 +72,10 @@ def test_dashboard_queries_return_data_and_a_dead_node_raises_alerts(nodes, tmp_
     with prometheus(tmp_path, cluster) as api:
 
         def has_data(target):
+            # One job is finished, and one more stays due.
             store(cluster[0], "jobs", "x")
+            store(cluster[0], "jobs", "x")
+            settle(cluster[0], "work", "ack")
             query = target["expr"].replace("$job", "sprawl").replace("$__rate_interval", "1m")
             wanted = {
                 label: {"topic": "jobs", "subscription": "work", "group": "readers"}.get(
@@ -91,7 +94,7 @@ def test_dashboard_queries_return_data_and_a_dead_node_raises_alerts(nodes, tmp_
 
         for panel in panels:
             until(lambda panel=panel: all(map(has_data, panel["targets"])))
-        used = re.findall(r"(sprawl_\w+?)(?:_total|_bucket)?\b", RULES.read_text())
+        used = re.findall(r"(sprawl_\w+?)(?:_total|_bucket|_sum|_count)?\b", RULES.read_text())
         # This one exists only while a disk fills. test_capacity.py covers it.
         assert set(used) - {"sprawl_disk_time_to_full_seconds"} <= api("metadata").keys()
         of_outage = {"SprawlNodeDown", "SprawlMemberUnavailable", "SprawlUnderReplicatedSlots"}

@@ -12,6 +12,7 @@ pub mod dead_letters;
 mod delay_schedule;
 mod due_index;
 mod filter_history;
+pub mod job_stats;
 pub mod key_limits;
 pub mod key_rates;
 mod lease_record;

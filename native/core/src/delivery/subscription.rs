@@ -57,6 +57,7 @@ pub use summary::{Blocker, ConsumerLeases, Summary};
 pub use unlocated::LocateStep;
 
 use super::filter_history::filter_id;
+use super::job_stats::JobStats;
 use super::key_limits::KeyLimits;
 use super::key_rates::KeyRates;
 use super::progress::{Policy, Progress, Totals};
@@ -116,6 +117,8 @@ pub struct Subscription {
     /// Whether replicas derive a retention hold from this shard's persisted progress.
     is_followed: bool,
     counts: Counts,
+    /// Allocated by the first measurement, so that an idle subscription has none.
+    job_stats: Option<Box<JobStats>>,
     /// Totals restored from persisted progress.
     before: Totals,
     /// Gaps not yet reported to a consumer.
@@ -171,6 +174,7 @@ impl Subscription {
             scope: None,
             is_followed: false,
             counts: Counts::default(),
+            job_stats: None,
             before: Totals::default(),
             gaps: Gaps::new(),
             in_flight: InFlight::default(),
@@ -369,6 +373,11 @@ impl Subscription {
     #[must_use]
     pub fn counts(&self) -> Counts {
         self.counts
+    }
+
+    /// Returns the measurements of jobs since the last call, if there are any.
+    pub fn take_job_stats(&mut self) -> Option<Box<JobStats>> {
+        self.job_stats.take()
     }
 
     /// Returns the totals of each partition served here, unless they are all zero.

@@ -29,6 +29,12 @@ impl<'a> Leases<'a> {
         open.or_else(|| self.resumed.lease_infos.get(&offset).copied()).unwrap_or_default()
     }
 
+    /// Returns when the latest lease of a listed record began; 0 if that is unknown.
+    #[inline]
+    pub(crate) fn start_ns(&self, offset: u64) -> i64 {
+        self.info(offset).leased_ns
+    }
+
     /// Returns `true` if an ack id with this expiry is not that of the record's latest lease, even though it
     /// may have the same delivery number. A previous leader then granted it, and crashed before storing it.
     pub(crate) fn has_other(&self, offset: u64, until_ms: u64) -> bool {

@@ -182,11 +182,18 @@ impl OpenRecords {
     }
 
     /// Stores the encoded size and the time of a delivery, and its position among all
-    /// deliveries of the subscription.
-    pub(crate) fn record_delivery(&mut self, offset: u64, size: usize, sequence: u64, now_ns: i64) {
+    /// deliveries of the subscription. Returns the due time of a record that was published with a delay.
+    pub(crate) fn record_delivery(
+        &mut self,
+        offset: u64,
+        size: usize,
+        sequence: u64,
+        now_ns: i64,
+    ) -> Option<i64> {
         let open = self.by_offset.get_mut(&offset).expect("a delivered record is open");
         open.size = u32::try_from(size).unwrap_or(u32::MAX);
         (open.sequence, open.lease.leased_ns, open.is_in_order) = (sequence, now_ns, true);
+        open.was_delayed.then_some(open.since_ns)
     }
 
     /// Returns the consumer id of each released lease, without draining them.

@@ -86,6 +86,7 @@ impl Subscription {
             AckAction::Nack(_) | AckAction::Term => Some(OutcomeKind::Failed),
             AckAction::Defer(_) => None,
         };
+        let leased_ns = kind.map_or(0, |_| progress.leases().start_ns(offset));
         let ending = kind.and_then(|_| self.ending_of(at, offset, true));
         let progress = &mut self.sources[at as usize].progress;
         let done = match action {
@@ -118,6 +119,11 @@ impl Subscription {
             && !progress.is_dead(offset)
         {
             progress.outcomes.forget_job(offset);
+        }
+        if let Some(kind) = kind.filter(|_| done.is_ok()) {
+            let stats = self.job_stats.get_or_insert_default();
+            stats.failed += u64::from(kind == OutcomeKind::Failed);
+            stats.durations.add(leased_ns, now_ns);
         }
         let is_withdrawn = action == AckAction::Ack && reason == LETTER_WITHDRAWN;
         if let Some(kind) = kind.filter(|_| done.is_ok() || is_withdrawn) {

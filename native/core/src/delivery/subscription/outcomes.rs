@@ -107,6 +107,7 @@ impl Subscription {
         let is_cancelled = self.sources[at as usize].progress.is_cancelled(timeout.offset);
         // A lease that was never started is not an attempt.
         if is_cancelled || !timeout.is_unstarted {
+            self.job_stats.get_or_insert_default().failed += u64::from(!is_cancelled);
             let ending = self.ending_of(at, timeout.offset, true);
             let ending = ending.map(|ending| Ending { attempt: timeout.attempt, ..ending });
             let kind = if is_cancelled { OutcomeKind::Cancelled } else { OutcomeKind::Expired };

@@ -188,6 +188,7 @@ impl Subscription {
         let before = pass.out.len();
         let mut scan = Scan {
             outcomes: &mut self.outcomes,
+            job_stats: &mut self.job_stats,
             subscription: self.id,
             policy: &self.policy,
             filter: source.filter(log, &self.patterns, &self.filter),

@@ -18,6 +18,7 @@ use crate::batch::{self, RecordRef, original_idempotency_key};
 use crate::delay;
 use crate::delivery::ack_id::{AckId, AckKeys};
 use crate::delivery::due_index::Due;
+use crate::delivery::job_stats::JobStats;
 use crate::delivery::key_limits::KeyLimits;
 use crate::delivery::key_rates::KeyRates;
 use crate::delivery::outcomes::Job;
@@ -73,6 +74,7 @@ pub(super) struct Scan<'a> {
     pub subscription: u64,
     pub policy: &'a Policy,
     pub outcomes: &'a mut Outcomes,
+    pub job_stats: &'a mut Option<Box<JobStats>>,
     pub filter: &'a Filter,
     pub page: Option<&'a Arc<Page>>,
     pub index: &'a mut BatchIndex,
@@ -709,7 +711,12 @@ impl Scan<'_> {
             Form::Binary | Form::WsBinary => unreachable!("a subscription has no binary form"),
         }
         self.sequence += 1;
-        source.progress.open.record_delivery(offset, self.out.len() - before, self.sequence, self.now_ns);
+        let size = self.out.len() - before;
+        let due_ns = source.progress.open.record_delivery(offset, size, self.sequence, self.now_ns);
+        if attempts.delivered == 1 {
+            let since_ns = batch.append_ns.max(due_ns.unwrap_or(0));
+            self.job_stats.get_or_insert_default().waits.add(since_ns, self.now_ns);
+        }
         self.delivered.messages += 1;
         self.delivered.needs_commit |= self.policy.by_key && record.key.is_some();
         self.redelivered += u64::from(attempts.delivered > 1);
