@@ -222,15 +222,17 @@ def test_cancel_a_job(page, node, api):
     page.wait(lambda: page.texts("td .badge") == ["Cancelled", "Waiting", "Waiting"])
     assert api.ok("POST", "subscriptions/resize:pull")["messages"] == []
 
-    # Hold back the page's view, so that a consumer takes the message first.
+    # Hold back the page's view, so that a consumer finishes the job first.
     page.script("""
         const original = fetch;
         window.fetch = (url, init) => url.includes(":explain") ? new Promise(() => {}) : original(url, init);
     """)
     page.click("Cancel job")
-    assert api.ok("POST", "subscriptions/scan:pull")["messages"]
+    (job,) = api.ok("POST", "subscriptions/scan:pull")["messages"]
+    api.ok("POST", "subscriptions/scan:ack", ack_ids=[job["ack_id"]])
+    page.wait(lambda: "Checking the effects" not in page.text())
     page.click("Cancel job")
-    page.expect("Too late for scan: a consumer is processing it", "dialog")
+    page.expect("Too late for scan: it is already finished", "dialog")
     assert api.ok("POST", "subscriptions/tag:pull")["messages"] == []
 
 

@@ -13,6 +13,8 @@ def test_a_held_job_batch_is_resumed_and_then_cancelled(page, node):
         queue = Queue(client)
         queue.submit([JobBatch(queue.jobs("bad"), id="part"), *queue.jobs("late", delay_s=3600)])
         failed = queue.settle(1, bad="term")["bad"]
+        page.open(node, f"messages/{queue.name}")
+        page.expect(f"This is the ID of job batch {queue.name}")
         page.open(node, "batches")
         page.click("Held", "button")
         page.click(queue.name)

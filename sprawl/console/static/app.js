@@ -7,11 +7,11 @@ import { useResource } from "./lib/resource.js";
 import { Caller } from "./lib/rights.js";
 import { useRoute } from "./lib/router.js";
 import { Capacity } from "./views/capacity.js";
-import { Explain } from "./views/explain.js";
 import { Group } from "./views/group.js";
 import { Groups } from "./views/groups.js";
 import { JobBatchPage, JobBatches } from "./views/job-batches.js";
 import { Login } from "./views/login.js";
+import { JobPage } from "./views/job.js";
 import { Overview } from "./views/overview.js";
 import { SchedulePage, Schedules } from "./views/schedules.js";
 import { Subscription } from "./views/subscription.js";
@@ -34,7 +34,7 @@ function viewFor({ section, name, query }) {
   if (section === "groups") return name ? Group : Groups;
   if (section === "users") return name ? UserPage : Users;
   if (section === "capacity") return Capacity;
-  return section === "messages" ? Explain : NotFound;
+  return section === "messages" ? JobPage : NotFound;
 }
 
 function Page({ route }) {

@@ -33,7 +33,7 @@ export function useRights() {
     const consume = config.topics.every(read);
     const manage = admin || (consume && !config.push && !config.hold_retention);
     const own = admin || (manage && (checkAcls(caller, "group", name, "delete") ?? caller.subscriptions.some((one) => matchesName(one, name))));
-    return { consume, manage, own, deadLetters: consume && (read(config.dead_letter) || (own && config.dead_letter === `${name}.dead`)) };
+    return { consume, changeMessages: admin || (consume && !config.push), manage, own, deadLetters: consume && (read(config.dead_letter) || (own && config.dead_letter === `${name}.dead`)) };
   }
   const monitor = admin || (checkAcls(caller, "cluster", "kafka-cluster", "describe") ?? caller.monitor);
   const fetch = allows([...caller.read, ...caller.fetch], "read");

@@ -2,7 +2,7 @@
 // The shapes of API responses and of shared values, as far as the type-checked files use them.
 
 /**
- * @typedef {Error & {status?: number, problem?: {code?: string, location?: string}}} RequestError
+ * @typedef {Error & {status?: number, isTransient?: boolean, problem?: {code?: string, location?: string}}} RequestError
  * @typedef {Record<string, string | undefined>} Query The parameters of the current route.
  * @typedef {number | bigint} Offset
  *
@@ -25,6 +25,42 @@
  * @typedef {{partition: number, from: Offset, to: Offset, reason: string}} Gap
  * @typedef {{name: string, config: Record<string, unknown>}} Subscription
  * @typedef {{node_id: string, url: string, liveness: string}} Member
+ */
+
+/**
+ * @typedef {object} Attempt
+ * @property {number | null} attempt
+ * @property {string} outcome
+ * @property {string | null} worker
+ * @property {string | null} started
+ * @property {string} ended
+ * @property {string | null} error
+ * @property {boolean} redriven
+ *
+ * @typedef {{json?: unknown, base64?: string, encrypted?: string, error?: {type: string, message: string}}} JobResult
+ *
+ * @typedef {object} JobStatus
+ * @property {string} id
+ * @property {string | null} publisher_id
+ * @property {string | null} topic Null for a job batch that has no final job.
+ * @property {{id: string}} [batch] Present if the ID is that of a job batch.
+ * @property {string | null} key
+ * @property {string} published
+ * @property {string | null} subscription
+ * @property {string} state
+ * @property {string} reason
+ * @property {boolean} has_history
+ * @property {boolean} redacted
+ * @property {number | null} attempts
+ * @property {string | null} error
+ * @property {string | null} until
+ * @property {string | null} leased_at
+ * @property {string | null} blocked_by
+ * @property {boolean} stopping
+ * @property {unknown} progress
+ * @property {string | null} progress_at
+ * @property {Attempt[]} history
+ * @property {JobResult | null} result
  */
 
 /**

@@ -1,30 +1,35 @@
 // @ts-check
-// Cancels a job, which is a message that a subscription has yet to deliver.
+// Cancels a job that waits or runs.
 import { DialogButton } from "../components/dialog.js";
 import { Field, options } from "../components/form.js";
 import { post } from "../lib/api.js";
 import { html } from "../lib/preact.js";
 
-/** @typedef {{subscription: string, state: string}} Delivery */
+/** @typedef {{subscription: string, state: string, stopping?: boolean}} Delivery */
 
-const CANCELLABLE_STATES = ["waiting", "delayed", "blocked"];
+const CANCELLABLE_STATES = ["waiting", "delayed", "blocked", "leased"];
 
 /** @type {Record<string, string>} */
 const TOO_LATE = { leased: "a consumer is processing it", settled: "it is already finished" };
 
+/** @type {(delivery: Delivery) => boolean} */
+export const isCancellable = ({ state, stopping }) => CANCELLABLE_STATES.includes(state) && !stopping;
+
 /**
- * A button that cancels a message in one or all of the subscriptions in which it waits.
- * @param {{id: string, deliveries: Delivery[], reload: () => void}} props
+ * A button that cancels a message in one or all of the subscriptions in which it is unfinished.
+ * @param {{id: string, name?: string | null, deliveries: Delivery[], reload: () => void}} props
+ *   `name` is the publisher's ID, if it is known.
  */
-export function CancelJob({ id, deliveries, reload }) {
-  const names = deliveries.filter(({ state }) => CANCELLABLE_STATES.includes(state)).map((one) => one.subscription);
+export function CancelJob({ id, name: publisherId, deliveries, reload }) {
+  const names = deliveries.filter(isCancellable).map((one) => one.subscription);
   /** @param {{subscription: string}} values */
   async function cancel({ subscription }) {
+    if (!subscription && !names.length) throw new Error("Too late: the job is already finished or cancelled.");
     // The caller may lack the rights for other subscriptions, so name each one.
-    /** @type {{subscriptions: {name: string, result: string}[]}[]} */
+    /** @type {{subscriptions: {name: string, result: string, stopping?: boolean}[]}[]} */
     const responses = await Promise.all((subscription ? [subscription] : names).map((name) =>
       post(`v1/messages/${id}:cancel`, { subscription: name })));
-    const late = responses.flatMap((one) => one.subscriptions).filter(({ result }) => result !== "cancelled");
+    const late = responses.flatMap((one) => one.subscriptions).filter(({ result, stopping }) => result !== "cancelled" && !stopping);
     if (late.length) throw new Error(late.map(({ name, result }) => `Too late for ${name}: ${TOO_LATE[result]}.`).join(" "));
     reload();
   }
@@ -32,13 +37,14 @@ export function CancelJob({ id, deliveries, reload }) {
   const preview = ({ subscription }) => (subscription ? [subscription] : names).map((name) =>
     ({ method: "POST", path: `v1/messages/${id}:cancel`, body: { subscription: name } }));
   const choices = Object.fromEntries(names.map((name) => [name, name]));
-  // The button is only hidden, so that an open dialog survives when a consumer takes the message.
+  // The button is only hidden, so that an open dialog survives when the job finishes.
   return html`
     <span class=${names.length ? "" : "unavailable"}>
-      <${DialogButton} danger label="Cancel job" dismissLabel="Keep job" action=${cancel} preview=${preview}>
-        <p>The subscription will not deliver this message. The topic keeps it.</p>
+      <${DialogButton} danger label="Cancel job" title="Cancel job ${publisherId ?? id}" dismissLabel="Keep job"
+        action=${cancel} preview=${preview}>
+        <p>Message <code>${id}</code> will not start again. If it is running, its worker is told to stop. The topic keeps it.</p>
         <${Field} as="select" label="Subscription" name="subscription">
-          ${names.length > 1 && html`<option value="">All ${names.length} in which it waits</option>`}
+          ${names.length > 1 && html`<option value="">All ${names.length} in which it is unfinished</option>`}
           ${options(choices)}
         <//>
       <//>

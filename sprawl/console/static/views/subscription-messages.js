@@ -1,13 +1,15 @@
 // @ts-check
-// A subscription's unsettled messages by state, and the actions that promote or cancel them.
+// A subscription's messages by key and state, and the actions that promote or cancel them.
 import { DialogButton } from "../components/dialog.js";
-import { Badge, Empty, Failure, Loaded, Notice } from "../components/feedback.js";
+import { Empty, Failure, Loaded, Notice } from "../components/feedback.js";
+import { submit } from "../components/form.js";
+import { progressBar, stateBadge, stateLabel } from "../components/job-state.js";
 import { Card } from "../components/page.js";
 import { Preview } from "../components/payload.js";
 import { Pager, Table } from "../components/table.js";
 import { get, post, subscriptionPath } from "../lib/api.js";
-import { NONE, bytes, count, duration, plural, sentence, time } from "../lib/format.js";
-import { html } from "../lib/preact.js";
+import { NONE, ago, bytes, count, duration, plural, sentence, time } from "../lib/format.js";
+import { html, useLayoutEffect, useRef } from "../lib/preact.js";
 import { useAction, useResource } from "../lib/resource.js";
 import { link, navigate, queryString, withQuery } from "../lib/router.js";
 import { CancelJob } from "./message-cancel.js";
@@ -24,6 +26,10 @@ import { CancelJob } from "./message-cancel.js";
  * @property {number} attempts
  * @property {string | null} last_error
  * @property {string | null} until
+ * @property {boolean} stopping
+ * @property {unknown} progress
+ * @property {string} [ended] Only a finished job has this and `publisher_id`.
+ * @property {string | null} [publisher_id]
  * @property {string} [preview]
  * @property {string} [preview_base64]
  * @property {number} [payload_bytes]
@@ -34,10 +40,8 @@ import { CancelJob } from "./message-cancel.js";
 const PAGE_SIZE = 50;
 const POLL_MS = 5000;
 const REQUESTS_PER_PAGE_MAX = 10;
-const FILTERS = ["", "waiting", "delayed", "blocked", "leased"];
-
-/** @type {Record<string, string>} */
-const TONES = { delayed: "warn", blocked: "warn", dead_lettered: "bad" };
+const UNSETTLED_STATES = ["waiting", "delayed", "blocked", "leased"];
+const FINISHED_STATES = ["acknowledged", "cancelled", "dead_lettered"];
 
 /** @type {(subscription: string, id: string) => unknown} */
 export const messageLink = (subscription, id) =>
@@ -52,14 +56,49 @@ export function timeUntil(text) {
 
 /**
  * Tie a row to its message, so that an open dialog never moves to another one after a refresh.
+ * A redriven job has a row for each time that it finished.
  * @param {Job} job
  */
-const keyOf = ({ id }) => ({ key: id });
+const keyOf = ({ id, ended }) => ({ key: `${id}/${ended ?? ""}` });
 
 /** @param {Job} job */
 function payloadOf({ preview, preview_base64: base64, payload_bytes: size }) {
   if (size === undefined) return NONE;
   return html`<div class="excerpt mono" title=${bytes(size)}><${Preview} message=${{ payload: preview, base64 }} /></div>`;
+}
+
+/** @param {Job} job */
+function reasonOf({ reason, last_error: error, ended }) {
+  const text = error ? `Last error: ${error}` : sentence(reason);
+  return html`<div class="excerpt">${text}</div>${ended && html`<span class="muted" title=${time(ended)}>${ago(ended)}</span>`}`;
+}
+
+/**
+ * Without a state, the node lists the unsettled jobs, or all jobs of a key.
+ * @param {{query: Query, hasHistory: boolean}} props
+ */
+function Filters({ query: { key, state: selected = "" }, hasHistory }) {
+  const isAllImplied = Boolean(key) || !hasHistory;
+  const states = ["", ...UNSETTLED_STATES, ...(hasHistory ? FINISHED_STATES : []), ...(isAllImplied ? [] : ["all"])];
+  const current = isAllImplied && selected === "all" ? "" : selected;
+  const input = useRef();
+  useLayoutEffect(() => {
+    input.current.value = key ?? "";
+  }, [key]);
+  const search = (/** @type {{key: string}} */ values) => navigate(withQuery({ state: selected, key: values.key }));
+  return html`
+    <div class="toolbar job-filters">
+      <div class="segments" role="group" aria-label="State">
+        ${states.map((state) => html`
+          <button aria-pressed=${state === current} onClick=${() => navigate(withQuery({ state, key }))}>
+            ${stateLabel(state || (isAllImplied ? "all" : "unsettled"))}
+          </button>`)}
+      </div>
+      <form class="row" onSubmit=${submit(search)}>
+        <input ref=${input} name="key" type="search" aria-label="Key" placeholder="Exact key" autocomplete="off" />
+        <button>Filter</button>
+      </form>
+    </div>`;
 }
 
 /**
@@ -68,11 +107,11 @@ function payloadOf({ preview, preview_base64: base64, payload_bytes: size }) {
  * @param {Query} query
  * @param {AbortSignal} signal
  */
-async function loadJobs(name, { state, page }, signal) {
+async function loadJobs(name, { state, key, page }, signal) {
   /** @type {JobPage} */
   const found = { messages: [], next_page_token: page ?? null, complete: true };
   for (let index = 0; index < REQUESTS_PER_PAGE_MAX && found.messages.length < PAGE_SIZE; index++) {
-    const query = { state, limit: PAGE_SIZE - found.messages.length, page_token: found.next_page_token };
+    const query = { state, key, limit: PAGE_SIZE - found.messages.length, page_token: found.next_page_token };
     /** @type {JobPage} */
     const response = await get(`${subscriptionPath(name)}/messages`, query, signal);
     found.messages.push(...response.messages);
@@ -83,8 +122,8 @@ async function loadJobs(name, { state, page }, signal) {
   return found;
 }
 
-/** @param {{subscription: Subscription & {states?: {retrying: number}}, query: Query}} props */
-export function SubscriptionMessages({ subscription: { name, states }, query }) {
+/** @param {{subscription: Subscription & {states?: {retrying: number}}, rights: {changeMessages: boolean}, query: Query}} props */
+export function SubscriptionMessages({ subscription: { name, config, states }, rights, query }) {
   const resource = useResource((/** @type {AbortSignal} */ signal) => loadJobs(name, query, signal), [name, query], POLL_MS);
   /** @type {{run: (id: string) => void, busy?: boolean, result?: string, error?: RequestError}} */
   const promote = useAction(async (/** @type {string} */ id) => {
@@ -94,42 +133,42 @@ export function SubscriptionMessages({ subscription: { name, states }, query }) 
   });
   /** @type {Column<Job>[]} */
   const columns = [
-    ["Message", ({ id }) => messageLink(name, id)],
+    ["Message", ({ id, publisher_id: publisherId }) =>
+      html`${messageLink(name, id)}${publisherId && html`<div class="publisher-id" title=${publisherId}>${publisherId}</div>`}`],
     ["Key", ({ key }) => key ?? NONE, "clip"],
-    ["State", ({ state }) => html`<${Badge} tone=${TONES[state]}>${sentence(state.replace("_", "-"))}<//>`],
+    ["State", (job) => html`
+      ${stateBadge(job)}${progressBar(job.progress)}
+      ${job.state === "delayed" && html`<div class="muted">${timeUntil(job.until)}</div>`}`],
     ["Attempts", (job) => count(job.attempts), "number"],
-    ["Due", (job) => timeUntil(job.state === "delayed" ? job.until : null), "number"],
     ["Payload", payloadOf, "wrap"],
-    ["Reason", (job) => (job.last_error ? `Last error: ${job.last_error}` : sentence(job.reason)), "wrap"],
-    ["", ({ id, state }) => html`
+    ["Reason", reasonOf, "wrap"],
+    ["", ({ id, state, stopping }) => rights.changeMessages && html`
       <div class="row-actions">
         ${state === "delayed" && html`<button disabled=${promote.busy} onClick=${() => promote.run(id)}>Promote</button>`}
-        <${CancelJob} id=${id} deliveries=${[{ subscription: name, state }]} reload=${resource.reload} />
+        <${CancelJob} id=${id} deliveries=${[{ subscription: name, state, stopping }]} reload=${resource.reload} />
       </div>`],
   ];
   const retryAll = () => post(`${subscriptionPath(name)}:retry`).then(resource.reload);
   const retrying = states?.retrying ?? 0;
   const actions = html`
-    ${retrying > 0 && html`
+    ${retrying > 0 && rights.changeMessages && html`
       <${DialogButton} label="Retry all" title="Retry failed messages" action=${retryAll}>
         <p>This ends the backoff of ${plural(retrying, "failed message")}. Each retry counts as an attempt.</p>
-      <//>`}
-    <div class="segments" role="group" aria-label="State">
-      ${FILTERS.map((state) => html`
-        <button aria-pressed=${state === (query.state ?? "")} onClick=${() => navigate(withQuery({ state }))}>
-          ${sentence(state || "all")}
-        </button>`)}
-    </div>`;
+      <//>`}`;
+  const listed = query.key || query.state === "all" ? "matching" : stateLabel(query.state ?? "unsettled").toLowerCase();
   return html`
-    <${Card} title="Unsettled messages" actions=${actions}>
+    <${Card} title="Messages" note=${!config.history && "Finished jobs are listed only with a history"} actions=${actions}>
+      <${Filters} query=${query} hasHistory=${Boolean(config.history)} />
       <${Failure} error=${promote.error} />
       ${promote.result && html`<${Notice}>${promote.result}<//>`}
       <${Loaded} resource=${resource}>
         ${(/** @type {JobPage} */ { messages, next_page_token: next, complete }) => html`
           ${!complete && html`<${Notice}>Blocked messages may be missing just after a crash.<//>`}
-          <${Table} columns=${columns} rows=${messages} rowProps=${keyOf}>
-            <${Empty} title="No ${query.state ?? "unsettled"} messages${next || query.page ? " on this page" : ""}" />
-          <//>
+          <div class="job-list">
+            <${Table} columns=${columns} rows=${messages} rowProps=${keyOf}>
+              <${Empty} title="No ${listed} messages${next || query.page ? " on this page" : ""}" />
+            <//>
+          </div>
           <${Pager} query=${query} next=${next} />`}
       <//>
     <//>`;

@@ -39,6 +39,7 @@ const DELIVERY_SETTINGS = [
     codec: BOOLEAN,
     choices: { false: "Off", true: "Record each attempt" },
     fallback: false,
+    hint: "Keeps attempts and results in NAME.history",
     isAdvanced: true,
   },
   { path: "/order", label: "Order", choices: { key: "In order for each key", none: "Any order" }, fallback: "key", isAdvanced: true },
@@ -132,7 +133,7 @@ async function create(fields) {
 async function checkCreation(fields) {
   const [name, changes] = takeName(fields);
   const response = await put(name, { from: START.fallback }, changes, { dry_run: true })
-    .catch((/** @type {RequestError & {isTransient?: boolean}} */ error) => {
+    .catch((/** @type {RequestError} */ error) => {
       if (error.isTransient) throw error;
       return { effects: [] };
     });

@@ -1,0 +1,47 @@
+// @ts-check
+// Shows the state of a job, and the progress that its handler reports.
+import { count, percent, sentence } from "../lib/format.js";
+import { stringify } from "../lib/json.js";
+import { html } from "../lib/preact.js";
+import { Badge } from "./feedback.js";
+
+/** @type {Record<string, string>} */
+const TONES = { acknowledged: "good", dead_lettered: "bad", blocked: "warn", delayed: "warn", skipped: "warn" };
+
+/** @type {(state: string) => string} */
+export const stateLabel = (state) => sentence(state.replace("_", "-"));
+
+/** @param {{state: string, stopping?: boolean}} job */
+export function stateBadge({ state, stopping }) {
+  return html`<${Badge} tone=${stopping ? "warn" : TONES[state]}>${stopping ? "Stopping" : stateLabel(state)}<//>`;
+}
+
+/**
+ * Interpret a number from 0 to 1, or an object with `done` and `total`. Return null for any other value.
+ * @param {unknown} progress
+ */
+function measure(progress) {
+  if (typeof progress === "number") {
+    return progress >= 0 && progress <= 1 ? { ratio: progress, text: percent(100 * progress), isComplete: true } : null;
+  }
+  const { done, total, ...others } = /** @type {Record<string, unknown>} */ (progress ?? {});
+  if (typeof done !== "number" || typeof total !== "number" || total <= 0) return null;
+  return { ratio: done / total, text: `${count(done)} of ${count(total)}`, isComplete: !Object.keys(others).length };
+}
+
+/** @param {unknown} progress */
+export function progressBar(progress) {
+  const found = measure(progress);
+  return found && html`
+    <span class="usage"><progress aria-label="Progress" max="1" value=${found.ratio}></progress>${found.text}</span>`;
+}
+
+/**
+ * Return a report as text, unless its bar already shows all of it.
+ * @param {unknown} progress
+ * @returns {string | null}
+ */
+export function progressText(progress) {
+  if (measure(progress)?.isComplete) return null;
+  return typeof progress === "string" ? progress : stringify(progress);
+}
