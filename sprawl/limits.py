@@ -366,6 +366,9 @@ SESSION_SCAN_S: Final = 30
 JOB_BACKOFF_S_MAX: Final = 60
 # Time for which a job may fail with retryable errors before `sprawlctl doctor` reports it.
 JOB_FAILURE_GRACE_S: Final = 30
+# Time without work after which a node is idle, and the interval of its routine jobs from then on.
+IDLE_AFTER_S: Final = 5
+IDLE_JOB_INTERVAL_S: Final = 10
 
 # --- Topics, subscriptions, duplicates. ---
 

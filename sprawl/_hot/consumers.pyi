@@ -45,6 +45,8 @@ class QueueDriver:
     now_ns: Callable[[], int]
     watcher: Any
     """The ``Watcher`` that reports new records and commits, or None until the node serves."""
+    on_activity: Callable[[], object] | None
+    """Called for each lease and ack, which end the node's idle state."""
 
     @property
     def is_write_due(self) -> bool:

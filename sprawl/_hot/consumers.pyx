@@ -41,6 +41,7 @@ cdef class QueueDriver:
     cdef public object native
     cdef public object now_ns
     cdef public object watcher
+    cdef public object on_activity
     cdef readonly object busy
     cdef dict queues
     cdef dict by_watch_target
@@ -200,6 +201,8 @@ cdef class Queue:
         if kind == USED:
             self.touched_ns = self.driver.now_ns()
             self.driver.busy.add(self.owner)
+            if payload and self.driver.on_activity is not None:
+                self.driver.on_activity()
         elif kind == WATCH:
             if self.watch_target is not None:
                 (self.driver.watcher.resume if payload else self.driver.watcher.suspend)(self.watch_target)

@@ -64,6 +64,15 @@ class Listener:
     def synced(self, end_lsn: int, mark: int) -> None:
         """Record an fsync up to commit sequence ``mark``; release responses and wake readers."""
 
+    def note_activity(self) -> None:
+        """Record work that needs frequent ticks."""
+
+    def take_activity(self) -> bool:
+        """Return whether there has been such work since the last call, or a timeout is pending."""
+
+    def call_on_activity(self, callback: Callable[[], object]) -> None:
+        """Call ``callback`` once, at the next work that needs frequent ticks."""
+
     def tick(self) -> None:
         """Run the timers: long polls, timeouts, heartbeats and expiry.
 

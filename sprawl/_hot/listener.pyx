@@ -11,6 +11,8 @@ from sprawl.limits import BUFFERED_BYTES_MAX, FIRST_REQUEST_TIMEOUT_S, HEARTBEAT
 
 cdef long long NEVER_NS = 0x7FFFFFFFFFFFFFFF
 cdef long long FIRST_REQUEST_TIMEOUT_NS = <long long>FIRST_REQUEST_TIMEOUT_S * SECOND_NS
+# Just below a second, so that a tick that comes every second never misses a sweep.
+cdef long long SWEEP_INTERVAL_NS = 950_000_000
 
 
 cdef class Listener:
@@ -18,6 +20,7 @@ cdef class Listener:
 
     cdef Port port
     cdef double heartbeats_due
+    cdef long long ticked_ns
     cdef long long swept_ns
     cdef bint is_sweeping
     # (commit sequence, callback, deadline) for each pending ``when_synced`` call.
@@ -32,6 +35,7 @@ cdef class Listener:
     def __init__(self, engine, host, loop, *, caps, is_hot, NodeTime time not None):
         self.port = Port(engine, host, loop, caps=caps, is_hot=is_hot, time=time)
         self.heartbeats_due = 0.0
+        self.ticked_ns = read_clock(CLOCK_MONOTONIC)
         self.swept_ns = 0
         self.is_sweeping = False
         self.commit_callbacks = []
@@ -249,6 +253,23 @@ cdef class Listener:
 
     # Timers and shutdown
 
+    def note_activity(self):
+        """Record work that needs frequent ticks."""
+        self.port.note_activity()
+
+    def take_activity(self):
+        """Return whether there has been such work since the last call, or a timeout is pending."""
+        cdef Port port = self.port
+        has_activity, port.has_activity = port.has_activity, False
+        return has_activity or bool(
+            port.waiting or port.receiving or port.stalled or port.held or port.closing
+            or port.leaderless or self.commit_callbacks
+        )
+
+    def call_on_activity(self, callback):
+        """Call ``callback`` once, at the next work that needs frequent ticks."""
+        self.port.on_activity = callback
+
     def tick(self):
         """Run the timers: long polls, timeouts, heartbeats and expiry.
 
@@ -284,14 +305,16 @@ cdef class Listener:
             proxy.check_timeout(now)
         if self.port.streams:
             count = len(self.port.streams)
-            self.heartbeats_due = min(self.heartbeats_due + count * 0.1 / HEARTBEAT_S, count)
+            elapsed_s = (now - self.ticked_ns) / <double>SECOND_NS
+            self.heartbeats_due = min(self.heartbeats_due + count * elapsed_s / HEARTBEAT_S, count)
             while self.heartbeats_due >= 1.0 and self.port.streams:
                 self.heartbeats_due -= 1.0
                 read = self.port.streams.popleft()
                 if read.renew_heartbeat():
                     self.port.streams.append(read)
                     read.heartbeat()
-        if now - self.swept_ns >= SECOND_NS and not self.is_sweeping:
+        self.ticked_ns = now
+        if now - self.swept_ns >= SWEEP_INTERVAL_NS and not self.is_sweeping:
             self.swept_ns = now
             self.close_silent(now)
             self._sweep()

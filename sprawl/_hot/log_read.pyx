@@ -31,6 +31,7 @@ cdef class LogRead(ReadCallbacks):
         self.is_waiting = True
         self.due_ns = read_clock(CLOCK_MONOTONIC) + until_ns - port.now()
         port.waiting.add(self)
+        port.note_activity()
         port.watches.add(reader, None, self)
         if self.fetch():
             return

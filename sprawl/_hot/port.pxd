@@ -55,6 +55,9 @@ cdef class Port:
     cdef list deferring
     # Connections whose next request waits for a slot leader or for a key lookup.
     cdef list leaderless
+    # Whether there has been work that needs frequent ticks, and the callback for the next such work.
+    cdef bint has_activity
+    cdef object on_activity
     # Proxies with a timer, in the order in which they were queued.
     cdef object forwarding
     # Streaming reads, in heartbeat order.
@@ -64,6 +67,7 @@ cdef class Port:
     cdef bint is_scan_scheduled
 
     cdef long long now(self) noexcept
+    cdef void note_activity(self)
     cdef void schedule(self)
     cdef void commit_tick(self, long long now_ns)
     cdef void add_progress(self)

@@ -69,6 +69,12 @@ cdef class Port:
     cdef long long now(self) noexcept:
         return self.time.now()
 
+    cdef void note_activity(self):
+        self.has_activity = True
+        if self.on_activity is not None:
+            callback, self.on_activity = self.on_activity, None
+            callback()
+
     cdef void schedule(self):
         # The health port must not end ticks: it would consume the main port's wake-ups.
         if self.is_hot and not self.tick_scheduled:

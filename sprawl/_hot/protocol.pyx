@@ -347,6 +347,7 @@ cdef class Protocol(ClientSocket):
             if not self.is_leaderless:
                 self.is_leaderless = True
                 port.leaderless.append(self)
+                port.note_activity()
             # The end of the tick starts a key lookup.
             port.schedule()
             self.check_input()

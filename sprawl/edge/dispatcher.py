@@ -125,6 +125,8 @@ class Dispatcher:
             or self._cancel_fast_path.handle(protocol, request)
             or self._reply_fast_path.handle(protocol, request)
         ):
+            if self._watcher is not None:
+                self._watcher.note_activity()
             self._asgi.request(protocol, request)
 
     def disconnected(self, protocol: Connection) -> None:

@@ -50,8 +50,7 @@ from sprawl.system.idle_timer import IdleTimer
 
 TICK_S: Final = 0.1
 """Interval of the periodic tick, which is the resolution of timeouts and heartbeats."""
-# The interval without connections and subscriptions. It shares the wake-ups of link heartbeats.
-_IDLE_TICK_S: Final = LINK_HEARTBEAT_S
+_IDLE_TICK_S: Final = 1
 
 _Factory = Callable[[], asyncio.Protocol]
 
@@ -122,6 +121,7 @@ class EdgeServer:
         )
         self._probe_reserve = ProbeReserve(lambda: bytes(status_of(view).body), view.now_ns)
         self._idle_timer = IdleTimer()
+        self._head_lsn = 0
         self._ports: list[_Port] = []
         self._periodic_tasks: list[asyncio.Task[None]] = []
 
@@ -149,6 +149,7 @@ class EdgeServer:
         main.listener.use_client_address(self._client_addresses.client_address)
         self._trust_proxies(main.listener)
         self._broker.start(main.listener)
+        self._broker.delivery.queues.on_activity = main.listener.note_activity
         self._on_listener_ready(main.listener)
         await main.listen(self._loop, http_sockets, self._client_factory(main.listener))
         if health_sockets:
@@ -293,7 +294,6 @@ class EdgeServer:
         def on_connection(
             protocol: HttpProtocol, native: NativeConnection, transport: asyncio.BaseTransport
         ) -> ConnectionGuard | None:
-            self._idle_timer.interrupt()
             if isinstance(layer := cast("object", transport), Layer):
                 layer.on_admitted(native)
             reason = self._host_only_reason
@@ -321,13 +321,26 @@ class EdgeServer:
             return
         for port in self._ports:
             port.listener.tick()
-        if not (self._is_idle() and await self._idle_timer.sleep(_IDLE_TICK_S)):
-            await asyncio.sleep(until_next_tick(TICK_S))
+        idle = jobs.current_supervisor().idle
+        if self._has_work():
+            idle.record_work()
+        else:
+            idle.record_quiet()
+        if idle.is_idle:
+            self._ports[0].listener.call_on_activity(self._idle_timer.interrupt)
+            if await self._idle_timer.sleep(_IDLE_TICK_S):
+                return
+            idle.record_work()
+        await asyncio.sleep(until_next_tick(TICK_S))
 
-    def _is_idle(self) -> bool:
-        if self.connections_count or any(port.listener.connections_count for port in self._ports):
-            return False
-        return self._broker.delivery.is_empty
+    def _has_work(self) -> bool:
+        """Return whether anything but probes and empty pulls has happened, or is about to."""
+        before, self._head_lsn = self._head_lsn, self._broker.engine.head_lsn()
+        return (
+            self._ports[0].listener.take_activity()
+            or self._head_lsn != before
+            or self._broker.delivery.has_work(_IDLE_TICK_S + TICK_S)
+        )
 
     async def _keep_alive(self) -> None:
         async def send() -> None:

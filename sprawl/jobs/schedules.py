@@ -1,9 +1,11 @@
 """The schedules of background jobs. Each runs until it is cancelled or its step returns ``DONE``."""
 
 import asyncio
+from collections.abc import Awaitable
 from contextlib import suppress
 
 from sprawl.jobs.supervisor import Step, Wait, current_supervisor
+from sprawl.jobs.table import JOBS
 from sprawl.system.clock import until_next_tick
 
 
@@ -12,12 +14,20 @@ async def every(
 ) -> None:
     """Run ``step`` at each multiple of ``interval_s``, and also at once with ``run_first``.
 
-    The pause after a step lasts at least ``pause_factor`` times as long as the step.
+    The pause after a step lasts at least ``pause_factor`` times as long as the step. A routine job
+    runs less often on an idle node.
     """
-    await current_supervisor().run(
+    supervisor = current_supervisor()
+
+    def wait() -> Awaitable[None]:
+        if supervisor.idle.is_idle and JOBS[name].is_routine:
+            return supervisor.idle.wait_for_round()
+        return asyncio.sleep(until_next_tick(interval_s))
+
+    await supervisor.run(
         name,
         step,
-        wait=lambda: asyncio.sleep(until_next_tick(interval_s)),
+        wait=wait,
         run_first=run_first,
         retry_s=interval_s,
         pause_factor=pause_factor,

@@ -18,6 +18,7 @@ from weakref import WeakKeyDictionary
 from msgspec import Struct
 
 from sprawl.errors import InternalError, LinkBroken, SprawlError, Timeout, Unavailable
+from sprawl.jobs.idle import IdleState
 from sprawl.jobs.table import JOBS
 from sprawl.limits import JOB_BACKOFF_S_MAX, JOB_FAILURE_GRACE_S
 
@@ -81,6 +82,7 @@ class Supervisor:
 
     def __init__(self) -> None:
         self.stats: Final[dict[str, JobStats]] = {}
+        self.idle: Final = IdleState()
         self.retries_internal_errors = False
         """Set by the node. Elsewhere, such as in a simulation, a bug must fail the run."""
         self._failing: Final[dict[_Instance, FailingJob]] = {}

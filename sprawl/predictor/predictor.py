@@ -20,6 +20,7 @@ import msgspec
 from sprawl import jobs
 from sprawl.errors import ModelDamaged, SprawlError, Unavailable, WorkerLost
 from sprawl.limits import (
+    IDLE_JOB_INTERVAL_S,
     PREDICTOR_ANOMALIES_MAX,
     PREDICTOR_FORECAST_TIMEOUT_S,
     PREDICTOR_KEEP_S,
@@ -93,6 +94,7 @@ class Predictor:
         self._has_points = asyncio.Event()
         self._training_lock = asyncio.Lock()
         self._points_count = 0
+        self._observed_s = 0
         self._failed: set[str] = set()
         self._last_save_ok = True
         self._is_restored = False
@@ -104,7 +106,7 @@ class Predictor:
         return {name: name in self._model_info or name in self._saved_models for name in RESOURCES}
 
     def observe(self, sample: SystemSample) -> None:
-        """Record the current second's load."""
+        """Record the load since the previous sample."""
         self.saturation_percent = self.capacity.saturation_percent(sample)
         values = {
             "cpu": sample.cpu_percent,
@@ -117,11 +119,15 @@ class Predictor:
         }
         now_s = self._now_ns() // SECOND_NS
         self._topics.poll()
-        self.growth.add(sample.message_rate)
-        if self.samples.add(now_s, values):
-            self._detect_anomalies(now_s)
-        self._points_count += 1
-        if self._points_count == PREDICTOR_POINTS_MIN:
+        # The sample of an idle node is the mean of several seconds.
+        is_continuous = 0 < now_s - self._observed_s <= 2 * IDLE_JOB_INTERVAL_S
+        for second in range(self._observed_s + 1 if is_continuous else now_s, now_s + 1):
+            self.growth.add(sample.message_rate)
+            if self.samples.add(second, values):
+                self._detect_anomalies(second)
+            self._points_count += 1
+        self._observed_s = now_s
+        if self._points_count >= PREDICTOR_POINTS_MIN:
             self._has_points.set()
 
     async def advise(self) -> Mapping[str, Advice]:

@@ -132,7 +132,7 @@ fn event_to_py(py: Python<'_>, event: Event) -> PyResult<(u8, u64, Py<PyAny>)> {
         Event::Failed(id, Failure::Unconfirmed) => (FAILED, id, "unconfirmed".into_py_any(py)?),
         Event::Failed(id, Failure::Remote) => (FAILED, id, py.None()),
         Event::Turn(id) => (TURN, id, py.None()),
-        Event::Used(queue) => (USED, queue, py.None()),
+        Event::Used(queue, has_messages) => (USED, queue, has_messages.into_py_any(py)?),
         Event::Watch(queue, is_watching) => (WATCH, queue, is_watching.into_py_any(py)?),
         Event::Resume(queue) => (RESUME, queue, py.None()),
         Event::Read(queue) => (READ, queue, py.None()),

@@ -541,13 +541,10 @@ class Subscriptions:
             "subscriptions_near_loss": self.losses.at_risk_count,
         }
 
-    @property
-    def is_empty(self) -> bool:
-        """Whether this node has no subscription or shard, so that it needs fewer ticks."""
-        scheduler, table = self.scheduler, self.table
-        return not (
-            table.by_name or table.loaded_subscriptions or scheduler.busy or scheduler.active
-        )
+    def has_work(self, within_s: float) -> bool:
+        """Return whether the next ticks are needed, so that the node must not sleep that long."""
+        is_large = len(self.table.loaded_subscriptions) >= IDLE_CHECKS_MAX // TICKS_PER_S
+        return is_large or self.scheduler.has_work_by(self.now_ns() + int(within_s * SECOND_NS))
 
     def tick(self) -> bool:
         """Run a bounded amount of maintenance. Call ten times a second.

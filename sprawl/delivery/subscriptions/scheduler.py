@@ -99,6 +99,10 @@ class Scheduler:
         """Recompute all deadlines in the next ticks, because the wall clock has stepped."""
         self._outdated.update(number for _, number in self._deadline_heap)
 
+    def has_work_by(self, until_ns: int) -> bool:
+        """Return whether a subscription needs a visit before ``until_ns``."""
+        return bool(self.busy or (self._deadline_heap and self._deadline_heap[0][0] <= until_ns))
+
     def tick(self, find: Callable[[int], LiveSubscription | None]) -> bool:
         """Expire leases and advance retention holds.
 

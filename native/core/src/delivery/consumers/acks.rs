@@ -52,7 +52,7 @@ impl<S: SharedSubscription> ConsumerQueues<S> {
         let (has_freed, is_urgent) =
             (subscription.take_freed(), subscription.take_urgent_outcomes(&context.edge.log));
         drop(subscription);
-        self.events.push(Event::Used(queue_id));
+        self.events.push(Event::Used(queue_id, true));
         let is_extension = matches!(action, AckAction::Extend(_) | AckAction::Start(_));
         if results.iter().any(Result::is_ok) {
             if queue.settings.stores_progress {

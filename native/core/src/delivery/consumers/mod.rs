@@ -65,7 +65,9 @@ pub enum Event {
     /// Call [`ConsumerQueues::attempt`] for a pull.
     Turn(RequestId),
     /// The subscription has been used, and needs maintenance.
-    Used(QueueId),
+    ///
+    /// The flag is false for a pull that found no message.
+    Used(QueueId, bool),
     /// Start (`true`) or stop calling [`ConsumerQueues::wake`] for new records.
     Watch(QueueId, bool),
     /// Call [`ConsumerQueues::wake`] after other work has had a turn.

@@ -586,7 +586,6 @@ impl<S: SharedSubscription> ConsumerQueues<S> {
         if allowance == 0 {
             return None;
         }
-        self.events.push(Event::Used(id));
         let request = PullRequest { messages_max: messages_max.min(allowance), bytes_max, ..limits };
         let Edge { log, clock, stats, encoded, .. } = &mut *context.edge;
         let mut subscription = queue.subscription.lock();
@@ -602,6 +601,7 @@ impl<S: SharedSubscription> ConsumerQueues<S> {
             queue.has_more = pulled.more;
             pulled
         };
+        self.events.push(Event::Used(id, pulled.messages > 0));
         if pulled.messages == 0 {
             return None;
         }

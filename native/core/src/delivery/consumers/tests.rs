@@ -185,7 +185,7 @@ impl Node {
                 Event::Watch(_, is_watching) => self.is_watching = is_watching,
                 Event::Resume(_) => self.wake(true),
                 Event::Write => self.is_write_due = true,
-                Event::Used(_) | Event::Nacked(_) | Event::Timer(_) => {}
+                Event::Used(..) | Event::Nacked(_) | Event::Timer(_) => {}
                 other => panic!("{other:?} is unexpected"),
             }
         }
