@@ -541,6 +541,12 @@ class Subscriptions:
             "subscriptions_near_loss": self.losses.at_risk_count,
         }
 
+    def follow_clock(self) -> None:
+        """Recompute the deadlines after a step of the wall clock, also on an idle node."""
+        self.scheduler.follow_clock()
+        if self.queues.on_activity is not None:
+            self.queues.on_activity()
+
     def has_work(self, within_s: float) -> bool:
         """Return whether the next ticks are needed, so that the node must not sleep that long."""
         is_large = len(self.table.loaded_subscriptions) >= IDLE_CHECKS_MAX // TICKS_PER_S

@@ -217,7 +217,7 @@ def _wire_components(
     reporter.capacity = None if predictor is None else predictor.capacity
     clock.peers = ClusterClocks(view, cluster)
     clock.on_step += (
-        broker.delivery.scheduler.follow_clock,
+        broker.delivery.follow_clock,
         broker.admin.schedule_publisher.follow_clock,
     )
     edge = EdgeServer(
