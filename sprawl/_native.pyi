@@ -4703,8 +4703,11 @@ class ConsumerQueues:
     def abort(self, id: int, times: _Times) -> None: ...
     def cancel(self, id: int, times: _Times) -> bool: ...
     def stop_for_repeat(self, key: _PullKey, times: _Times) -> int | None: ...
-    def leased_batch(self, key: _PullKey) -> tuple[_Batch, list[str], str | None, int] | None:
-        """Return a pull's batch, its topics, the node that has it instead, and the entry's number."""
+    def leased_batch(self, key: _PullKey) -> tuple[_Batch, list[str], str | None, int, bool] | None:
+        """Return a pull's batch, its topics, the node that has it instead, and the entry's number.
+
+        The flag tells whether the messages are committed. A truncated batch is not returned.
+        """
 
     def reserve_pull_id(
         self, queue: int, key: _PullKey, server: tuple[str, int], monotonic_ns: int

@@ -40,7 +40,6 @@ from sprawl.limits import (
     CURSOR_HEARTBEAT_S,
     HEALTH_CONNECTIONS_MAX,
     HEARTBEAT_S,
-    LINK_HEARTBEAT_S,
     LISTEN_BACKLOG_MAX,
 )
 from sprawl.security.connection_limits import ConnectionCaps

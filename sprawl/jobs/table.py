@@ -47,25 +47,37 @@ JOBS: Final[Mapping[str, Job]] = {
     "broker.acknowledged-retention": Job(RETRY, "deletes acknowledged messages", is_routine=True),
     "broker.activity": Job(RETRY, "samples the console's charts"),
     "broker.schedule-owners": Job(RETRY, "finds the schedules whose owner has lost its right"),
-    "broker.colocation": Job(RETRY, "moves busy subscriptions to the leader of their partitions", is_routine=True),
+    "broker.colocation": Job(
+        RETRY, "moves busy subscriptions to the leader of their partitions", is_routine=True
+    ),
     "broker.creation-audit": Job(RETRY, "audits the topics that publishes create"),
     "broker.dead-letter-sources": Job(RETRY, "protects old and mirrored dead letters"),
     "broker.dead-letter-depth": Job(RETRY, "counts dead letters for metrics"),
-    "broker.delay-holds": Job(RETRY, "resumes retention behind settled delayed messages", is_routine=True),
+    "broker.delay-holds": Job(
+        RETRY, "resumes retention behind settled delayed messages", is_routine=True
+    ),
     "broker.group-expiry": Job(RETRY, "deletes unused consumer groups and offsets"),
     "broker.group-lag": Job(RETRY, "measures the lag of consumer groups"),
-    "broker.hold-backfill": Job(RETRY, "keeps limits from removing jobs of earlier releases", is_routine=True),
+    "broker.hold-backfill": Job(
+        RETRY, "keeps limits from removing jobs of earlier releases", is_routine=True
+    ),
     "broker.job-batches": Job(RETRY, "finds the lost members of job batches"),
     "broker.job-ids": Job(RETRY, "forgets the ids of settled jobs", is_routine=True),
     "broker.mirrors": Job(RETRY, "samples the state of mirror topics"),
-    "broker.partitioner-warnings": Job(RETRY, "reports keys that Kafka producers misplace", is_routine=True),
+    "broker.partitioner-warnings": Job(
+        RETRY, "reports keys that Kafka producers misplace", is_routine=True
+    ),
     "broker.record-time-retention": Job(RETRY, "applies age limits by record timestamp"),
     "broker.replies": Job(RETRY, "forwards held replies to new leaders"),
     "broker.revocations": Job(RETRY_EXPECTED, "aborts the transactions of revoked credentials"),
     "broker.time-index": Job(RETRY, "indexes record timestamps", is_routine=True),
     "broker.topic-quotas": Job(RETRY, "measures the usage of storage quotas"),
-    "broker.unsettled-offsets": Job(RETRY, "finds the waiting jobs in the log, for retention", is_routine=True),
-    "broker.transaction-space": Job(RETRY, "aborts transactions that keep the log full", is_routine=True),
+    "broker.unsettled-offsets": Job(
+        RETRY, "finds the waiting jobs in the log, for retention", is_routine=True
+    ),
+    "broker.transaction-space": Job(
+        RETRY, "aborts transactions that keep the log full", is_routine=True
+    ),
     "broker.transactions": Job(RETRY, "ends orphaned transactions and deletes expired ids"),
     "cloud.audit": Job(RETRY, "looks for missing and archived segments"),
     "cloud.handover": Job(RETRY, "has the peers upload instead of a log that had corruption"),
@@ -93,7 +105,9 @@ JOBS: Final[Mapping[str, Job]] = {
     "cluster.address": Job(RETRY, "resolves the advertised host name again"),
     "cluster.balance": Job(RETRY, "balances leaders", is_routine=True),
     "cluster.certificates": _reload("the peer certificates", "keeping the previous certificates"),
-    "cluster.drop-surplus": Job(RETRY_UNAVAILABLE, "drops slots that have moved to other nodes", is_routine=True),
+    "cluster.drop-surplus": Job(
+        RETRY_UNAVAILABLE, "drops slots that have moved to other nodes", is_routine=True
+    ),
     "cluster.meter": Job(RETRY, "measures the load of slots"),
     "cluster.monitor": Job(FATAL, "exchanges load reports with peers"),
     "cluster.reads": Job(FATAL, "renews the watches of remote partitions"),

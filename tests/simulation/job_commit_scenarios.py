@@ -1,4 +1,4 @@
-"""Scripted runs of a job that is leased in the commit of its publish, on one node."""
+"""Scripted runs of a job that is leased in the commit of its publish."""
 
 import json
 import re
@@ -8,33 +8,48 @@ from http.client import HTTPConnection
 from pathlib import Path
 from typing import Any, Final
 
+import httpx
+
 from tests.accounting.deployment import Deployment
 from tests.simulation.nodes import SimulatedNodes
+from tests.support.nodes.process import NodeProcess
+from tests.support.polling import until
 
 _MESSAGES: Final = "/v1/topics/orders/messages"
-_SUBSCRIPTION: Final = "/v1/subscriptions/work"
+_SUBSCRIPTION: Final = "/v1/subscriptions/orders"
+"""Its name puts its owner in the slot of the topic's partition."""
 _STALL_S: Final = 2
 
 
 class _Queue:
     """An empty queue, with requests whose responses are read later."""
 
-    def __init__(self, nodes: SimulatedNodes, **options: object) -> None:
-        self.deployment: Final = Deployment(nodes, 1, None, 0)
+    def __init__(self, nodes: SimulatedNodes, count: int = 1, **options: object) -> None:
+        self.deployment: Final = Deployment(nodes, count, None, 0)
         self.call: Final = self.deployment.call
-        self.node: Final = self.deployment.nodes[0]
         self.call("PUT", "/v1/topics/orders", {})
         self.call("PUT", _SUBSCRIPTION, {"topics": ["orders"], "retry": [0], **options})
         time.sleep(2)
+        self.node = self.leader()
 
-    def _send(self, path: str, body: str, headers: dict[str, str]) -> HTTPConnection:
+    def leader(self) -> NodeProcess:
+        name = self.call("GET", "/v1/topics/orders")["partitions"][0]["leader"]
+        return next(one for one in self.deployment.running if one.name == name)
+
+    def _send(
+        self, path: str, body: str, headers: dict[str, str], method: str = "POST"
+    ) -> HTTPConnection:
         connection = HTTPConnection(self.node.address, self.node.port, timeout=30)
-        connection.request("POST", path, body, headers)
+        connection.request(method, path, body, headers)
         time.sleep(0.002)
         return connection
 
-    def publish(self) -> HTTPConnection:
-        return self._send(_MESSAGES, "job", {})
+    def publish(self, payload: str = "job") -> HTTPConnection:
+        return self._send(_MESSAGES, payload, {})
+
+    def edit(self, **options: object) -> HTTPConnection:
+        headers = {"Content-Type": "application/json"}
+        return self._send(_SUBSCRIPTION, json.dumps(options), headers, "PATCH")
 
     def pull(self, pull_id: str, **fields: object) -> HTTPConnection:
         body = json.dumps({"max": 1, "wait_s": 10, **fields})
@@ -43,7 +58,8 @@ class _Queue:
 
     def stall(self) -> float:
         """Stall the syncs, and return the time at which they resume."""
-        self.node.stall_syncs(_STALL_S)
+        for node in self.deployment.nodes:
+            node.stall_syncs(_STALL_S)
         return time.monotonic() + _STALL_S
 
     def crash(self) -> None:
@@ -51,7 +67,7 @@ class _Queue:
         self.deployment.start_stopped()
 
     def commits_count(self) -> int:
-        text = self.deployment.request("GET", "/metrics", headers={"Accept": "text/plain"}).text
+        text = httpx.get(f"{self.node.url}/metrics", headers={"Accept": "text/plain"}).text
         return int(re.findall(r"^sprawl_disk_commits_total (\d+)", text, re.MULTILINE)[0])
 
 
@@ -61,9 +77,9 @@ def _response(connection: HTTPConnection) -> dict[str, Any]:
     return body
 
 
-def job_takes_one_commit(nodes: SimulatedNodes, _: Path) -> None:
+def job_takes_one_commit(nodes: SimulatedNodes, _: Path, *, count: int) -> None:
     """A publish, its lease and the previous job's ack share a commit."""
-    queue, jobs_count, acks = _Queue(nodes), 50, {}
+    queue, jobs_count, acks = _Queue(nodes, count), 50, {}
     before = queue.commits_count()
     for number in range(jobs_count):
         pull, publish = queue.pull(str(number), **acks), queue.publish()
@@ -71,13 +87,15 @@ def job_takes_one_commit(nodes: SimulatedNodes, _: Path) -> None:
         assert response.get("results") == (["ok"] if acks else None), response
         acks = {"ack_ids": [response["messages"][0]["ack_id"]]}
         _response(publish)
-    count = queue.commits_count() - before
-    assert count <= 1.2 * jobs_count, f"{jobs_count} jobs took {count} commits"
+    commits = queue.commits_count() - before
+    assert commits <= 1.2 * jobs_count, f"{jobs_count} jobs took {commits} commits"
 
 
-def job_waits_for_its_sync(nodes: SimulatedNodes, _: Path, *, is_repeated: bool = False) -> None:
+def job_waits_for_its_sync(
+    nodes: SimulatedNodes, _: Path, *, count: int, is_repeated: bool = False
+) -> None:
     """No pull returns a job before its sync, and a short lease does not lose it meanwhile."""
-    queue = _Queue(nodes, lease_s=0.2, max_attempts=1)
+    queue = _Queue(nodes, count, lease_s=0.2, max_attempts=1)
     pull, other = queue.pull("first"), queue.pull("other", wait_s=1)
     resumes_s = queue.stall()
     queue.publish()
@@ -110,13 +128,54 @@ def crash_keeps_the_lease_of_a_new_job(nodes: SimulatedNodes, _: Path) -> None:
     assert [one["id"] for one in response["messages"]] == [receipt["id"]]
 
 
+def edit_keeps_an_unsynced_job(nodes: SimulatedNodes, _: Path, *, count: int) -> None:
+    """The instance of a subscription that an edit creates does not count a leased job as lost."""
+    queue = _Queue(nodes, count, lease_s=0.2)
+    first = queue.pull("first")
+    queue.stall()
+    publish, edit = queue.publish(), queue.edit(max_attempts=7)
+    time.sleep(0.5)
+    second = queue.pull("second")
+    receipt = _response(publish)
+    assert edit.getresponse().status == 200
+    assert [one["id"] for one in _response(second)["messages"]] == [receipt["id"]]
+    first.close()
+    assert queue.call("GET", _SUBSCRIPTION)["lost"] == 0
+
+
+def truncated_job_is_never_delivered(nodes: SimulatedNodes, _: Path) -> None:
+    """An isolated leader leases a job. Neither that pull nor its repeats return it after a failover."""
+    queue = _Queue(nodes, 3, lease_s=600)
+    old, first = queue.node, queue.pull("first")
+    queue.deployment.isolate(old)
+    publish = queue.publish("truncated")
+    repeat = queue.pull("first", wait_s=0)
+    time.sleep(10)
+    queue.node = queue.leader()
+    receipt = _response(queue.publish("kept"))
+    (job,) = _response(queue.pull("second"))["messages"]
+    assert (job["id"], receipt["offset"]) == (receipt["id"], 0), "the offset is reused"
+    queue.deployment.heal()
+    assert publish.getresponse().status >= 500
+    assert [_response(one).get("messages", []) for one in (first, repeat)] == [[], []]
+    # The slot returns to its first leader, which still remembers the batch.
+    until(lambda: queue.leader() is old, timeout_s=300, interval_s=5)
+    queue.node = old
+    assert _response(queue.pull("first", wait_s=1))["messages"] == []
+    assert _response(queue.pull("third", wait_s=0, ack_ids=[job["ack_id"]]))["results"] == ["ok"]
+    assert queue.call("GET", _SUBSCRIPTION)["lost"] == 0
+
+
 JOB_COMMIT_SCENARIOS: Final = {
-    "repeated_pull_waits_for_the_sync": partial(job_waits_for_its_sync, is_repeated=True),
+    f"{name}_on_{count}": partial(scenario, count=count)
+    for name, scenario in {
+        "job_takes_one_commit": job_takes_one_commit,
+        "job_waits_for_its_sync": job_waits_for_its_sync,
+        "repeated_pull_waits_for_the_sync": partial(job_waits_for_its_sync, is_repeated=True),
+        "edit_keeps_an_unsynced_job": edit_keeps_an_unsynced_job,
+    }.items()
+    for count in (1, 3)
 } | {
     scenario.__name__: scenario
-    for scenario in (
-        job_takes_one_commit,
-        job_waits_for_its_sync,
-        crash_keeps_the_lease_of_a_new_job,
-    )
+    for scenario in (crash_keeps_the_lease_of_a_new_job, truncated_job_is_never_delivered)
 }

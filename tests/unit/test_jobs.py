@@ -209,3 +209,17 @@ def test_no_endless_loop_bypasses_the_supervisor():
         if not any(isinstance(one, ast.Return | ast.Break | ast.Yield) for one in ast.walk(loop))
     ]
     assert endless == []
+
+
+def test_routine_jobs_slow_down_on_an_idle_node_and_resume_with_work(node):
+    other_times_s = []
+    node.start(jobs.every("log.maintenance", 1, node.step))
+    node.start(jobs.every("auth.reload", 1, lambda: other_times_s.append(node.loop.time())))
+    node.advance(0.5)
+    for _ in range(35):
+        node.loop.call_soon(node.supervisor.idle.record_quiet)
+        node.advance(1)
+    node.loop.call_soon(node.supervisor.idle.record_work)
+    node.advance(2)
+    assert node.times_s == [1, 2, 3, 4, 5, 6, 20, 30, 35.5, 37]
+    assert other_times_s == list(range(1, 38))

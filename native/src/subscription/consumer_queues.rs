@@ -58,6 +58,9 @@ impl SharedSubscription for Shared {
     }
 }
 
+/// The batch, its topics, the node that has it instead, its sequence, and whether it is committed.
+type PyLeasedBatch<'py> = (PyBatch<'py>, Vec<String>, Option<String>, u64, bool);
+
 type Queues = consumers::ConsumerQueues<Shared>;
 
 /// Node time and monotonic time, in nanoseconds.
@@ -429,13 +432,14 @@ impl ConsumerQueues {
     }
 
     #[allow(clippy::type_complexity)] // the fields of a leased batch
-    fn leased_batch<'py>(
-        &self,
-        py: Python<'py>,
-        key: PyPullKey,
-    ) -> Option<(PyBatch<'py>, Vec<String>, Option<String>, u64)> {
+    fn leased_batch<'py>(&self, py: Python<'py>, key: PyPullKey) -> Option<PyLeasedBatch<'py>> {
         let found = self.lock().leased_batch(&pull_key(key))?.clone();
-        Some((batch_to_py(py, &found.batch), found.topics.to_vec(), found.node_id, found.sequence))
+        let is_committed = match &found.batch.appended {
+            Some(append) => self.engine.get().lock().edge.log.is_committed(append)?,
+            None => true,
+        };
+        let batch = batch_to_py(py, &found.batch);
+        Some((batch, found.topics.to_vec(), found.node_id, found.sequence, is_committed))
     }
 
     fn reserve_pull_id(

@@ -18,7 +18,7 @@ pub(super) fn batch_to_py<'py>(py: Python<'py>, batch: &Batch) -> PyBatch<'py> {
 }
 
 pub(super) fn batch_from_py((data, messages, gaps): PyBatch<'_>) -> Batch {
-    Batch { data: data.as_bytes().to_vec(), messages, gaps: gaps.as_bytes().to_vec() }
+    Batch { data: data.as_bytes().to_vec(), messages, gaps: gaps.as_bytes().to_vec(), appended: None }
 }
 
 fn seconds(ns: i64) -> f64 {

@@ -69,7 +69,7 @@ class IdempotentPulls:
         renewed = None
         # Each wait lets another repeat start or finish.
         while (leased := await self._stop_and_find(key)) is not None:
-            stored, topics, node_id, sequence = leased
+            stored, topics, node_id, sequence, is_committed = leased
             if sequence == renewed or tuple(topics) != live.config.topics:
                 break
             batch: PulledBatch | None = PulledBatch.from_native(stored)
@@ -77,7 +77,9 @@ class IdempotentPulls:
                 batch = await cast("RemoteShards", live.shards).leased_batch(
                     node_id, key.credential, key.pull_id
                 )
-            if batch is not None and (batch := await self._renew(live, options, batch)) is not None:
+            if batch is not None:
+                batch = await self._renew(live, options, batch)
+            if batch is not None and (is_committed or self._is_committed(key, sequence)):
                 return batch
             renewed = sequence
         ended: asyncio.Future[Completion | SprawlError] = asyncio.get_running_loop().create_future()
@@ -108,11 +110,18 @@ class IdempotentPulls:
 
     async def _stop_and_find(
         self, key: PullKey
-    ) -> tuple[tuple[bytes, int, bytes], list[str], str | None, int] | None:
+    ) -> tuple[tuple[bytes, int, bytes], list[str], str | None, int, bool] | None:
         """End the running pull with this key, and return what any pull with it has leased."""
         while (at_shards := self._queues.stop_for_repeat(key)) is not None:
             await asyncio.wait([at_shards])
         return self._queues.native.leased_batch(key)
+
+    def _is_committed(self, key: PullKey, sequence: int) -> bool:
+        """Check a batch that was leased before its commit. A new leader may have reused its offsets."""
+        if (leased := self._queues.native.leased_batch(key)) is None:
+            return False
+        *_, current, is_committed = leased
+        return current == sequence and is_committed
 
     async def _renew(
         self, live: LiveSubscription, options: PullOptions, batch: PulledBatch

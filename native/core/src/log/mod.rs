@@ -92,6 +92,7 @@ pub use partitions::visibility::VisibilityFeed;
 pub use read::Start;
 pub use remote_reads::{Extent, Offsets, Refresh, RemotePartitions};
 pub use replication::Replication;
+pub use replication::append_outcome::Append;
 pub use replication::cluster_features::{Feature, Features};
 pub use replication::dispatcher::{
     Dispatcher, Outgoing, PeerCredit, ReceiveEvents, RejectedAppend, ReplicaStatus,

@@ -377,7 +377,7 @@ impl<S: SharedSubscription> ConsumerQueues<S> {
     /// Returns the watched partitions with appends in the open tick, if a pull could lease those.
     #[must_use]
     pub fn uncommitted_partitions(&self, log: &Log) -> Vec<u32> {
-        if self.pull_ids.running.is_empty() || log.replication.has_replicas() {
+        if self.pull_ids.running.is_empty() {
             return Vec::new();
         }
         log.unsealed().filter(|handle| log.partition(*handle).watchers > 0).collect()
@@ -392,7 +392,7 @@ impl<S: SharedSubscription> ConsumerQueues<S> {
                 return;
             };
             let request = &self.requests[&first];
-            if request.key.is_none() {
+            if request.key.is_none() || request.options.is_local {
                 return;
             }
             let limits = request.options.limits;
@@ -620,7 +620,8 @@ impl<S: SharedSubscription> ConsumerQueues<S> {
             self.write_soon(id, true);
         }
         self.spend_rate(id, pulled.messages, context.monotonic_ns);
-        Some(Batch { data, messages: pulled.messages, gaps })
+        let appended = uncommitted.and_then(|handle| log.last_append(handle));
+        Some(Batch { data, messages: pulled.messages, gaps, appended })
     }
 }
 

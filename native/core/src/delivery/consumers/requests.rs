@@ -11,6 +11,7 @@ use super::{
 };
 use crate::delivery::subscription::PullRequest;
 use crate::edge::read::encode::Form;
+use crate::log::Append;
 use crate::problem::Problem;
 use std::sync::Arc;
 
@@ -23,6 +24,8 @@ pub struct Batch {
     pub messages: u64,
     /// A JSON array of the unreadable offset ranges that were skipped before them, or empty.
     pub gaps: Vec<u8>,
+    /// Set if they were leased before their commit, in a log that a new leader can truncate.
+    pub appended: Option<Append>,
 }
 
 /// The parameters of a pull.

@@ -48,6 +48,7 @@ impl Subscription {
         let source = &mut self.sources[at as usize];
         source.has_leases = progress.inherited_counts().1 > 0;
         (source.progress, source.is_written) = (progress, true);
+        source.note_restored_ahead(log);
         self.changed(at, Unwritten::Nothing);
     }
 

@@ -28,6 +28,13 @@ pub(super) struct Uncommitted {
 }
 
 impl Source {
+    /// Marks restored progress that the subscription's previous instance has left ahead of the commit.
+    pub(super) fn note_restored_ahead(&mut self, log: &Log) {
+        let (partition, end) = (log.partition(self.handle), self.progress.unread_from());
+        let is_ahead = partition.visible < end && end <= partition.end;
+        self.uncommitted = is_ahead.then_some(Uncommitted { end, since_ns: 0 });
+    }
+
     /// Returns whether the progress includes records that are still not visible.
     pub(super) fn is_ahead_of_commit(&mut self, log: &Log) -> bool {
         self.uncommitted.take_if(|it| it.end <= log.partition(self.handle).visible);
@@ -49,7 +56,8 @@ impl Subscription {
     /// Like [`Subscription::pull`], for the records that the open tick has appended to one partition.
     ///
     /// It leases nothing unless the subscription is a plain queue that has scanned all visible
-    /// records, and the log is not replicated. Only a replicated log can be truncated.
+    /// records, and this node owns it and leads all its partitions. A node unloads a partition's
+    /// progress before it can truncate that partition, so no lease outlives a truncated record.
     pub fn pull_uncommitted(
         &mut self,
         (log, handle): (&mut Log, u32),
@@ -75,14 +83,15 @@ impl Subscription {
     }
 
     fn may_scan_uncommitted(&mut self, log: &Log, at: u32, now_ns: i64) -> bool {
-        let is_plain = !(self.policy.is_fair || self.policy.drops_oldest || self.has_suspects())
-            && self.scope.is_none()
+        // The progress must be in the slot of its partition, so that one quorum commits both.
+        let is_plain = self.scope.is_some() == log.replication.has_replicas()
+            && !(self.policy.is_fair || self.policy.drops_oldest || self.has_suspects())
+            && (self.scope.is_none() || self.is_self_contained())
             && self.fences.is_empty();
         let source = &mut self.sources[at as usize];
         let partition = log.partition(source.handle);
         source.is_ahead_of_commit(log);
         is_plain
-            && !log.replication.has_replicas()
             && partition.transactions.is_none()
             && !source.is_redrive
             && !log.topics().is_deleted(source.topic, source.topic_id)

@@ -13,6 +13,7 @@
 //! `leader` sends entries, `follower` receives them, and `replicas` advances the high watermark.
 
 mod aborted;
+pub(super) mod append_outcome;
 pub(super) mod apply;
 pub(super) mod cluster_features;
 pub(super) mod dispatcher;
