@@ -104,7 +104,7 @@ class Listener:
     def retry_leaderless(self) -> None:
         """Retry the requests that wait for a leader, its offsets, a key lookup or the throttle."""
 
-    def use_consumers(self, consumers: object) -> None:
+    def use_consumers(self, consumers: object, serve: Callable[..., bool]) -> None:
         """Let a ``QueueDriver`` lease the messages of each tick before the tick is committed."""
 
     def use_key_lookups(self, start: Callable[[], None]) -> None:

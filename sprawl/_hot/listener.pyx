@@ -107,9 +107,13 @@ cdef class Listener:
         self.port.wake_committer = wake_committer
         self.port.read_disk = read_disk
 
-    def use_consumers(self, consumers):
-        """Let a ``QueueDriver`` lease the messages of each tick before the tick is committed."""
+    def use_consumers(self, consumers, serve):
+        """Let a ``QueueDriver`` lease the messages of each tick before the tick is committed.
+
+        ``serve(protocol, request)`` gets each request before the host, and returns whether it took it.
+        """
         self.port.consumers = consumers
+        self.port.serve_consumer = serve if self.port.is_hot else None
         # This is the same clock, without a Python call.
         consumers.now_ns = self.port.time.now_ns
 

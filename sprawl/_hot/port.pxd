@@ -25,6 +25,7 @@ cdef class Port:
     cdef NodeTime time
     cdef unsigned long long next_id
     cdef object consumers
+    cdef object serve_consumer
     cdef object wake_committer
     cdef object read_disk
     cdef object start_key_lookups

@@ -357,10 +357,15 @@ cdef class Protocol(ClientSocket):
         if kind == COLD or kind == UPGRADE:
             self.in_slow_path = True
             try:
-                if kind == COLD:
-                    port.host.request(self, payload)
-                else:
+                if kind == UPGRADE:
                     port.host.upgrade(self, payload)
+                elif (
+                    port.serve_consumer is None
+                    or payload.is_sqs
+                    or payload.has_remote_owner
+                    or not port.serve_consumer(self, payload)
+                ):
+                    port.host.request(self, payload)
             except Exception as error:
                 # This can run in a callback shared by all connections, so fail only this one.
                 port.loop.call_exception_handler({"message": "request handler failed", "exception": error})

@@ -86,7 +86,7 @@ class Dispatcher:
         self._is_draining = False
         self.serve_sqs: ServeSqs | None = None
         delivery, reject = broker.delivery, partial(self._reject, closes=False)
-        self._consumers = HttpConsumers(
+        self.consumers = HttpConsumers(
             delivery.queues,
             delivery.table.by_name,
             may_consume=lambda principal, name: may_consume(principal, delivery, name),
@@ -96,7 +96,7 @@ class Dispatcher:
             reject=reject,
         )
         self._direct_path = DirectPullPath(
-            delivery, spawn=spawn, respond=self._consumers.respond, reject=reject
+            delivery, spawn=spawn, respond=self.consumers.respond, reject=reject
         )
         self._cancel_fast_path = CancelFastPath(
             broker, reject=reject, request_ids=self._request_ids
@@ -113,15 +113,14 @@ class Dispatcher:
         self._watcher = watcher
 
     def request(self, protocol: Connection, request: ParsedRequest) -> None:
-        """Handle a request on a fast path if possible, else in the ASGI application."""
+        """Handle a request that the consumer queues have not taken."""
         if request.is_sqs:
             assert self.serve_sqs is not None, "only the SQS port has such requests"
             self.serve_sqs(protocol, request)
         elif request.has_remote_owner:
             self._direct_path.handle(protocol, request)
         elif self._is_health_port or not (
-            self._consumers.handle(protocol, request)
-            or self._transaction_fast_path.handle(protocol, request)
+            self._transaction_fast_path.handle(protocol, request)
             or self._cancel_fast_path.handle(protocol, request)
             or self._reply_fast_path.handle(protocol, request)
         ):
@@ -141,7 +140,7 @@ class Dispatcher:
             self._asgi.ended(protocol)
 
     def _cancel_fast_request(self, protocol: Connection) -> bool:
-        return self._consumers.disconnected(protocol) or self._reply_fast_path.disconnected(
+        return self.consumers.disconnected(protocol) or self._reply_fast_path.disconnected(
             protocol
         )
 

@@ -307,7 +307,7 @@ class EdgeServer:
             return guards.new_guard(protocol, native, transport)
 
         listener.use_guards(on_connection)
-        listener.use_consumers(self._broker.delivery.queues)
+        listener.use_consumers(self._broker.delivery.queues, dispatcher.consumers.handle)
         dispatcher.attach(listener)
         port = _Port(listener, dispatcher)
         self._ports.append(port)

@@ -17,7 +17,7 @@ def sustained_load(samples: Samples, series: str, now_s: int) -> Sustained:
     """Return the lowest minute of the last five. Its confidence is the share that was measured."""
     values = samples.series(series, SECOND, now_s, CAPACITY_SUSTAINED_S)
     minutes = [one for one in _means(values, MINUTE) if one is not None]
-    measured = sum(value >= 0 for value in values) / CAPACITY_SUSTAINED_S
+    measured = len(_measured(values)) / CAPACITY_SUSTAINED_S
     return Sustained(min(minutes, default=0.0), round(measured, 2))
 
 
@@ -59,7 +59,7 @@ def node_report(
     history = samples.series("saturation", SECOND, now_s + 1)
     return NodeReport(
         node_id=node_id,
-        observed_s=sum(value >= 0 for value in history),
+        observed_s=len(_measured(history)),
         message_rate=last_minute("message_rate"),
         usage=usage,
         disk=monitor.disk(),
@@ -72,6 +72,11 @@ def _means(values: Sequence[float], count: int) -> list[float | None]:
     return [_mean(values[at : at + count]) for at in range(0, len(values), count)]
 
 
+def _measured(values: Sequence[float]) -> list[float]:
+    """Drop the gaps, which are NaN."""
+    return [value for value in values if value >= 0]
+
+
 def _mean(values: Sequence[float]) -> float | None:
-    known = [value for value in values if value >= 0]
+    known = _measured(values)
     return sum(known) / len(known) if known else None
