@@ -140,9 +140,7 @@ class Dispatcher:
             self._asgi.ended(protocol)
 
     def _cancel_fast_request(self, protocol: Connection) -> bool:
-        return self.consumers.disconnected(protocol) or self._reply_fast_path.disconnected(
-            protocol
-        )
+        return self.consumers.disconnected(protocol) or self._reply_fast_path.disconnected(protocol)
 
     def upgrade(self, protocol: Connection, request: ParsedRequest) -> None:
         """Open a WebSocket on a topic or subscription, or send an error response."""
