@@ -20,11 +20,13 @@ from sprawl._hot.interfaces import Connection
 from sprawl._native import Connection as NativeConnection
 from sprawl._native import Request, SqsGateway, SqsQueue, sqs_region
 from sprawl.broker.operations.requests.base import Caller
+from sprawl.edge.access.origin import check_local
 from sprawl.edge.request.problems import error_response
 from sprawl.edge.server import EdgeServer
 from sprawl.edge.transport.layer import Layer
 from sprawl.edge.transport.response_headers import DateCache, head
 from sprawl.errors import InternalError, NotAllowed, SprawlError
+from sprawl.security.rights import require_local_host
 from sprawl.sqs import move_tasks, queues
 from sprawl.sqs.attributes import native_queue
 from sprawl.sqs.call import Call, Result, SqsError, invalid
@@ -55,6 +57,7 @@ _XML_ERROR: Final = (
     b"<Message>This port serves only the JSON protocol of SQS, not the XML protocol or SNS. "
     b"Use an AWS SDK from November 2023 or later.</Message></Error></ErrorResponse>"
 )
+_UNKNOWN_ADDRESS: Final = "0.0.0.0"
 
 _log: Final = logging.getLogger("sprawl.sqs")
 
@@ -142,10 +145,13 @@ class SqsServer:
         headers = dict(request.headers)
         host = headers.get(b"host", b"localhost").decode("latin-1")
         principal = None if connection.guard is None else connection.guard.principal
+        address = connection.peer[0]
+        if principal is None and _is_falsely_local(address, headers):
+            address = _UNKNOWN_ADDRESS
         call = Call(
             broker=self._broker,
             connect=self._edge.connect,
-            caller=Caller(principal, connection.peer[0]),
+            caller=Caller(principal, address),
             endpoint=f"{self._scheme}://{host}",
             region=sqs_region(request),
         )
@@ -194,6 +200,22 @@ class SqsServer:
     def _encode(self, status: int, content_type: bytes, body: bytes) -> bytes:
         headers = [(b"Content-Type", content_type), (b"Content-Length", b"%d" % len(body))]
         return head(status, headers, self._dates.at(self.now_ns())) + body
+
+
+def _is_falsely_local(address: str, headers: dict[bytes, bytes]) -> bool:
+    """Return whether a request from this node's host came through a proxy or from a web page.
+
+    A host-only operation checks only its caller's address, which must then not be a loopback one.
+    """
+    try:
+        require_local_host(address)
+    except NotAllowed:
+        return False
+    try:
+        check_local(address, {k.decode("latin-1"): v.decode("latin-1") for k, v in headers.items()})
+    except NotAllowed:
+        return True
+    return False
 
 
 async def _run_action(call: Call, target: str, body: bytes) -> Result:

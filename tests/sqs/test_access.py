@@ -57,6 +57,19 @@ def test_every_request_needs_a_valid_token(secured, admin):
     assert admin.token not in secured.log.read_text()
 
 
+@pytest.mark.parametrize("header", ["X-Forwarded-For", "Via"])
+def test_without_authentication_a_queue_cannot_be_deleted_through_a_proxy(node, header):
+    def add_header(request, **_):
+        request.headers[header] = "192.0.2.1"
+
+    with closing(connect(node)) as direct, closing(connect(node)) as proxied:
+        proxied.meta.events.register("before-send.sqs", add_header)
+        queue = Queue(proxied)
+        with fails_with("AccessDenied", "this host only"):
+            proxied.delete_queue(QueueUrl=queue.url)
+        direct.delete_queue(QueueUrl=queue.url)
+
+
 def test_publish_and_read_rights_suffice_for_a_driver(login):
     name = f"driver-{uuid.uuid4().hex}"
     queue = Queue(login(publish=[name], read=[name]), name, VisibilityTimeout=60)
