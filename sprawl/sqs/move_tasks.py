@@ -196,8 +196,14 @@ class _Mover:
 
     async def _publish(self, queue: str, body: bytes) -> None:
         # A publish to a deleted queue would create a topic.
-        if await self._call.find_queue(queue) is None:
+        if (found := await self._call.find_queue(queue)) is None:
             raise invalid(f"the source queue {queue!r} of a message is gone; name a destination")
+        # Any producer of the dead-letter queue can write the header that names the source.
+        if self._task.destination is None and found.config.dead_letter != self._source:
+            raise invalid(
+                f"a message names {queue!r} as its source, but {self._source} is not that "
+                "queue's dead-letter queue; name a destination"
+            )
         response = await self._post(f"/v1/topics/{queue}/messages", body, _MESSAGES_JSON)
         for result in orjson.loads(response)["results"] if b'"code":' in response else ():
             if "code" in result:

@@ -128,3 +128,14 @@ def test_a_task_fails_without_loss_if_a_source_is_gone(sqs):
     sqs.start_message_move_task(SourceArn=dead.arn)
     assert gone.name in until_task_is(dead, "FAILED")["FailureReason"]
     assert bodies(dead.take()) == ["x"]
+
+
+def test_a_task_moves_no_message_to_a_forged_source(sqs):
+    dead, other = Queue(sqs), Queue(sqs)
+    Queue(sqs, RedrivePolicy=dead.policy(1))
+    source = {"DataType": "String", "StringValue": other.name}
+    dead.send("x", MessageAttributes={"dead-letter-subscription": source})
+    dead.until_counts(1, 0, 0)
+    sqs.start_message_move_task(SourceArn=dead.arn)
+    assert other.name in until_task_is(dead, "FAILED")["FailureReason"]
+    assert (other.counts(), bodies(dead.take())) == ((0, 0, 0), ["x"])
