@@ -131,6 +131,7 @@ def test_a_fifo_queue_delivers_one_message_of_a_group_at_a_time(sqs):
     assert numbers == sorted(set(numbers))
     first, other = queue.take(2)
     assert (bodies([first, other]), queue.receive()) == (["a1", "b1"], [])
+    queue.until_counts(1, 2, 0)
     system = first["Attributes"]
     assert (system["MessageGroupId"], system["SequenceNumber"]) == ("a", numbers[0])
     assert system["MessageDeduplicationId"] == hashlib.sha256(b"a1").hexdigest()

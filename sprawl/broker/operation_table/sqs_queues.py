@@ -40,8 +40,9 @@ def _subscription(it: Execution, name: str) -> LiveSubscription | None:
 
 async def _count(it: Execution, live: LiveSubscription) -> requests.QueueCounts:
     stats = await it.broker.delivery.stats(live)
-    visible = max(stats.due - stats.in_flight - stats.dead, 0)
-    return requests.QueueCounts(visible, stats.in_flight, stats.backlog - stats.due)
+    # Unlike `due`, this includes the messages that wait for an earlier one of their FIFO group.
+    visible = max(stats.backlog - stats.scheduled - stats.in_flight - stats.dead, 0)
+    return requests.QueueCounts(visible, stats.in_flight, stats.scheduled)
 
 
 async def _describe(it: Execution, op: requests.DescribeQueue) -> requests.QueueDescription:
