@@ -11,7 +11,7 @@ from sprawl.broker.operation_table.row import Execution, Row
 from sprawl.broker.operation_table.topics import BY_PARTITION
 from sprawl.broker.operations.requests.base import Operation
 from sprawl.broker.operations.router import OperationRouter
-from sprawl.broker.outcomes.history_record import OUTCOME_HEADER, HistoryRecord, OutcomeName
+from sprawl.broker.search.history_record import OUTCOME_HEADER, HistoryRecord, OutcomeName
 from sprawl.broker.search.job_records import JobRecord, decode_history, list_history_of_key
 from sprawl.broker.services import BrokerServices
 from sprawl.delivery.state.config import history_topic

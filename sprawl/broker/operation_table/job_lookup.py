@@ -30,7 +30,7 @@ from sprawl.broker.operations.requests.subscriptions import (
     ExplainDelivery,
     JobEvidence,
 )
-from sprawl.broker.outcomes.history_record import HistoryRecord
+from sprawl.broker.search.history_record import HistoryRecord
 from sprawl.broker.search.job_records import (
     JobRecord,
     decode_history,

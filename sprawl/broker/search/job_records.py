@@ -24,7 +24,7 @@ from sprawl.broker.messages.lookup import (
     read_match,
     search_index,
 )
-from sprawl.broker.outcomes.history_record import HistoryRecord
+from sprawl.broker.search.history_record import HistoryRecord
 from sprawl.client.job_ids import (
     HISTORY_ORIGIN_HEADER,
     IDEMPOTENCY_KEY_HEADER,

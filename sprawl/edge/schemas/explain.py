@@ -9,7 +9,7 @@ from sprawl.broker.operations.requests.subscriptions import (
     DeliveryState,
     PromoteResult,
 )
-from sprawl.broker.outcomes.history_record import OutcomeName
+from sprawl.broker.search.history_record import OutcomeName
 from sprawl.common.engine_types import HiddenBy
 from sprawl.delivery.rpc.states import UnsettledState
 from sprawl.edge.schemas.effects import WithEffects

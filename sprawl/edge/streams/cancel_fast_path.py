@@ -20,10 +20,10 @@ from sprawl.broker.operation_table.local_cancellation import cancel_locally
 from sprawl.broker.operations.requests.subscriptions import CancelResult
 from sprawl.broker.services import BrokerServices
 from sprawl.delivery.subscriptions.consumer import leader_lost
+from sprawl.edge.schemas.cancellation import describe_cancellation
 from sprawl.edge.schemas.explain import CancelRequest
 from sprawl.edge.streams.transaction_fast_path import JSON_RESPONSE, UNUSUAL_HEADER_PREFIXES
 from sprawl.edge.transport.response_headers import DateCache
-from sprawl.edge.v1.messages import describe_cancellation
 from sprawl.errors import SprawlError
 from sprawl.security import audit
 

@@ -4,7 +4,7 @@ from collections.abc import Iterable
 from typing import Final
 
 from sprawl.broker.messages.lookup import parse_message_id
-from sprawl.broker.outcomes.history_record import HistoryRecord, OutcomeName
+from sprawl.broker.search.history_record import HistoryRecord, OutcomeName
 from sprawl.edge.schemas.explain import Attempt, FinishedState, UnsettledMessage
 
 FINISHED_STATES: Final[dict[OutcomeName, FinishedState]] = {

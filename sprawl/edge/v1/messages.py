@@ -2,7 +2,6 @@
 
 import asyncio
 from base64 import b64encode
-from collections.abc import Mapping
 from typing import Final
 
 import orjson
@@ -26,7 +25,6 @@ from sprawl.broker.operation_table.job_lookup import (
 from sprawl.broker.operation_table.message_ids import find_subscribers
 from sprawl.broker.operation_table.promotion import PromoteMessage
 from sprawl.broker.operations.requests.subscriptions import (
-    CancelResult,
     DeliveryStatus,
 )
 from sprawl.broker.schedules.message import NAME_HEADER
@@ -45,14 +43,13 @@ from sprawl.edge.request.formats import (
 from sprawl.edge.request.json_body import decode
 from sprawl.edge.request.previews import effects_response, is_dry_run
 from sprawl.edge.request.query import choice
+from sprawl.edge.schemas.cancellation import describe_cancellation
 from sprawl.edge.schemas.explain import (
-    Cancellation,
     CancelRequest,
     DeliveryExplanation,
     Explanation,
     PromoteRequest,
     Promotion,
-    SubscriptionCancellation,
 )
 from sprawl.edge.v1 import job_batch_ids, job_batches
 from sprawl.edge.v1.job_attempts import describe_attempts
@@ -221,24 +218,6 @@ async def cancel(call: Call) -> Response:
     message_id, results, effects = await call.run(CancelMessage(target, is_dry_run(call)))
     document = describe_cancellation(message_id, results)
     return effects_response(call, effects, document, requested=cancel_effects(results))
-
-
-def describe_cancellation(message_id: str, results: Mapping[str, CancelResult]) -> Cancellation:
-    """Return the response to a cancellation, without its effects."""
-    return {
-        "id": message_id,
-        "cancelled": set(results.values()) == {"cancelled"},
-        "stopping": "stopping" in results.values(),
-        "subscriptions": [_describe_result(*one) for one in results.items()],
-    }
-
-
-def _describe_result(name: str, result: CancelResult) -> SubscriptionCancellation:
-    if result == "stopping":
-        return {"name": name, "result": "leased", "stopping": True}
-    if result == "uncertain":
-        return {"name": name, "result": "leased", "uncertain": True}
-    return {"name": name, "result": result}
 
 
 async def promote(call: Call) -> Response:

@@ -1,0 +1,24 @@
+"""Build the response to a cancellation, for the application and the fast path."""
+
+from collections.abc import Mapping
+
+from sprawl.broker.operations.requests.subscriptions import CancelResult
+from sprawl.edge.schemas.explain import Cancellation, SubscriptionCancellation
+
+
+def describe_cancellation(message_id: str, results: Mapping[str, CancelResult]) -> Cancellation:
+    """Return the response to a cancellation, without its effects."""
+    return {
+        "id": message_id,
+        "cancelled": set(results.values()) == {"cancelled"},
+        "stopping": "stopping" in results.values(),
+        "subscriptions": [_describe_result(*one) for one in results.items()],
+    }
+
+
+def _describe_result(name: str, result: CancelResult) -> SubscriptionCancellation:
+    if result == "stopping":
+        return {"name": name, "result": "leased", "stopping": True}
+    if result == "uncertain":
+        return {"name": name, "result": "leased", "uncertain": True}
+    return {"name": name, "result": result}
