@@ -829,6 +829,7 @@ FOREIGN: Final = frozenset(
         "SPRAWL_CERT_FILE",
         "SPRAWL_KEY_FILE",
         "SPRAWL_PROXY",
+        "SPRAWL_OUTBOX_DATABASE",
         "SPRAWL_REQUIRE",
         "SPRAWL_ANNOTATE",
         "SPRAWL_BUILD_PROFILE",

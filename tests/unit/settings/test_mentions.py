@@ -21,7 +21,10 @@ SHARED_NAMES = {
 }
 FIELD_NAMES = {name for name, row in TABLE.items() if name != row.key} - SHARED_NAMES
 # The client's worker has its own ``drain_timeout_s``.
-CLIENT_FILES = {"sprawl/client/worker.py", "docs/reference/python-client.md"}
+CLIENT_MENTIONS = {
+    (name, "drain_timeout_s")
+    for name in ("sprawl/client/worker.py", "docs/long-jobs.md", "docs/reference/python-client.md")
+}
 # The changelog names removed settings, and contributor pages name Python fields.
 UNCHECKED_PAGES = ("docs/changelog/", "docs/design/", "docs/contributing/")
 
@@ -63,7 +66,7 @@ def _find(texts, pattern):
 
 def test_no_setting_is_named_by_its_python_field(texts):
     found = _find(texts, rf"\b(?:{'|'.join(FIELD_NAMES)})\b")
-    assert [(name, word) for name, word in found if name not in CLIENT_FILES] == []
+    assert set(found) - CLIENT_MENTIONS == set()
 
 
 def test_every_mentioned_flag_exists(texts):
