@@ -5,6 +5,7 @@ With ``--check``, only name the outdated files.
 
 import inspect
 import json
+import posixpath
 import re
 import sys
 from collections import Counter
@@ -314,28 +315,39 @@ def replace_between(path: str, before: str, after: str, text: str) -> str:
     return source[: found.start(1)] + text + source[found.end(1) :]
 
 
+# The schema has this durability level, but no node offers it.
+UNAVAILABLE_LEVEL = "cloud"
+
+
 def valid_values(setting: Setting) -> str:
     if setting.base_type not in (int, float):
-        return ", ".join(map(code, setting.choices)) or setting.unit
+        choices = (choice for choice in setting.choices if choice != UNAVAILABLE_LEVEL)
+        return ", ".join(map(code, choices)) or setting.unit
     low, high = setting.bounds
     span = f"{low:,} to {high:,}" if high < limits.TTL_S_MAX else ""
     return f"{span} {setting.unit}".strip()
 
 
-def guide_table(page: str, heading: str, settings: tuple[Setting, ...]) -> str:
+def settings_table(page: str, heading: str, settings: tuple[Setting, ...]) -> str:
     """Replace the table under a heading. An object with a link is described on that page."""
     linked = {one.name for one in settings if isinstance(one.type, Object) and one.link}
     rows = []
     for one in settings:
         if one.parent in linked or (isinstance(one.type, Object) and not one.link):
             continue
+        if "manual" in one.omitted_from:
+            continue
         default = "" if one.default is None else msgspec.json.encode(one.default).decode()
-        link = f" ([details]({one.link.removeprefix(page)}))" if one.link else ""
+        target = posixpath.relpath(one.link, "reference").removeprefix(page) if one.link else ""
+        link = f" ([details]({target}))" if target else ""
         kafka = f"; Kafka's {code(one.kafka)}" if one.kafka else ""
-        meaning = one.help + kafka + link
+        meaning = (
+            one.help.removesuffix(f"; {UNAVAILABLE_LEVEL} is not available yet") + kafka + link
+        )
         rows.append((code(one.name), code(default.strip('"')), valid_values(one), meaning))
     text = table(("Field", "Default", "Values", "Meaning"), rows)
-    return replace_between(f"docs/{page}", rf"## {heading}\n.*?(?=\| Field)", r"\n(?!\|)", text)
+    before = rf"## {heading}\n.*?(?=\| Field)"
+    return replace_between(f"docs/reference/{page}", before, r"\n(?!\|)", text)
 
 
 CRDS = "deploy/helm/sprawl/crds"
@@ -384,9 +396,9 @@ PAGES: dict[str, Callable[[], str]] = {
     "docs/reference/endpoints.md": endpoints,
     "docs/reference/cli.md": cli,
     "docs/reference/metrics.md": metrics,
-    "docs/topics.md": lambda: guide_table("topics.md", "All settings", TOPIC_SETTINGS),
-    "docs/work-queues.md": lambda: guide_table(
-        "work-queues.md", "All options", SUBSCRIPTION_SETTINGS
+    "docs/reference/topics.md": lambda: settings_table("topics.md", "Settings", TOPIC_SETTINGS),
+    "docs/reference/subscriptions.md": lambda: settings_table(
+        "subscriptions.md", "Options", SUBSCRIPTION_SETTINGS
     ),
     f"{CRDS}/sprawltopics.yaml": lambda: custom_resource("sprawltopics", TOPIC_SETTINGS),
     f"{CRDS}/sprawlsubscriptions.yaml": lambda: custom_resource(

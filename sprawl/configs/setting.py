@@ -6,8 +6,8 @@ from typing import Annotated, Any, Literal, NamedTuple, get_args, get_origin
 
 from msgspec import Meta
 
-Interface = Literal["client", "cli", "console", "resource"]
-"""A way to change settings besides the HTTP API. ``resource`` is the Kubernetes custom resource."""
+Interface = Literal["client", "cli", "console", "resource", "manual"]
+"""A place that lists settings besides the HTTP API. ``resource`` is the Kubernetes custom resource."""
 
 
 class Object(NamedTuple):

@@ -62,7 +62,7 @@ SUBSCRIPTION_SETTINGS: Final = (
             "The queue's attributes that no other setting has"),
     Setting("sqs.tags", bounded(dict[str, _SqsValue], limits.SQS_TAGS_MAX), None, "The queue's tags"),
     Setting("on_full", Literal["block", "drop_oldest", "disconnect"], "block",
-            "Policy for slow consumers, which applies at max_in_flight", link="reference/subscriptions.md#options"),
+            "Policy for slow consumers, which applies at max_in_flight"),
     Setting("hold_retention", bool, False, "Keep unacknowledged messages beyond retention"),
     Setting("history", bool, False, "Record each attempt and its result in the topic NAME.history",
             link="reference/job-history.md"),

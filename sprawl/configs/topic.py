@@ -22,7 +22,7 @@ TOPIC_SETTINGS: Final = (
             "Number of partitions; it can only increase"),
     Setting("replicas", integer(1, limits.REPLICAS_WANTED_COUNT), None,
             "No effect; a topic has three, or one per storage node in a smaller cluster",
-            omitted_from=("console", "resource")),
+            omitted_from=("console", "resource", "manual")),
     Setting("retention", Object("Retention"), None,
             "Retention limits of a topic. Null or 0 means unlimited"),
     Setting("retention.age_s", _SECONDS, 0, "Maximum age of a message",

@@ -6,6 +6,7 @@ import uuid
 
 import msgspec
 
+from sprawl.cluster.diagnosis import PROBLEMS
 from sprawl.configs.topic import TOPIC_SETTINGS
 from sprawl.edge.schemas.requests import SubscriptionConfig, TopicConfig
 from tests.support.programs.shell import ROOT
@@ -86,9 +87,10 @@ def test_changelog_lists_every_release():
 
 
 def test_topic_settings_table_has_every_field_and_its_default(http):
-    documented = _first_columns("docs/topics.md", "All settings")
+    documented = _first_columns("docs/reference/topics.md", "Settings")
     nested = {one.name for one in TOPIC_SETTINGS if one.parent == "retention"}
-    assert documented.keys() == _field_names(TopicConfig) - {"retention"} | nested
+    # The API accepts `replicas`, but it has no effect.
+    assert documented.keys() == _field_names(TopicConfig) - {"retention", "replicas"} | nested
 
     config = http.put(f"/v1/topics/defaults-{uuid.uuid4().hex}", json={}).json()["config"]
     # The response omits some settings while they have their defaults.
@@ -98,8 +100,13 @@ def test_topic_settings_table_has_every_field_and_its_default(http):
 
 
 def test_subscription_options_table_has_every_field():
-    documented = _first_columns("docs/work-queues.md", "All options")
+    documented = _first_columns("docs/reference/subscriptions.md", "Options")
     assert {name.partition(".")[0] for name in documented} == _field_names(SubscriptionConfig)
+
+
+def test_problem_codes_table_has_every_code_and_its_severity():
+    documented = _first_columns("docs/reference/problem-codes.md", "Cluster")
+    assert documented == {code: severity for code, (severity, _) in PROBLEMS.items()}
 
 
 def test_producer_headers_have_the_documented_results(http):
