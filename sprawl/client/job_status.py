@@ -16,7 +16,7 @@ from sprawl.client.http import Request
 from sprawl.client.job_batches import JobBatchStatus
 from sprawl.client.message import Receipt
 from sprawl.client.urls import path_segment
-from sprawl.errors import Conflict, HandlerFailed, InvalidRequest, NotAllowed, Timeout
+from sprawl.errors import Conflict, HandlerFailed, InvalidRequest, NotAllowed, NotFound, Timeout
 
 # A node also finds out only this often that a job was skipped or has expired.
 _POLL_S: Final = 10
@@ -116,6 +116,9 @@ class JobQuery:
 
 def _has_result(found: JobStatus) -> bool:
     """Return whether the job's result is known. Raise if it will never be."""
+    if found.batch is not None and found.topic is None and found.state == "unknown":
+        detail = f"job batch {found.id} has no result: {found.reason}"
+        raise NotFound(detail, code="message_not_found")
     is_held = found.batch is not None and found.batch.state == "held"
     if is_held or (found.final and found.state != "acknowledged"):
         detail = f"job {found.id} is {found.state}: {found.error or found.reason}"

@@ -40,6 +40,14 @@ test("a tree runs from its leaves, once a held job batch is resumed", async (con
   await assert.rejects(batches.get("doc"), { code: "job_batch_not_found" });
 });
 
+test("a removed final job is not reported as failed", async (context) => {
+  const client = await connect(context, "purged");
+  await client.submitBatch("gone", { subscription: "purged", jobs: [], then: { topic: "purged", data: "a" } });
+  await client.jobBatches().wait("gone");
+  await client.call("POST", "/v1/topics/purged:purge", {});
+  await assert.rejects(client.result("gone"), { code: "message_not_found" });
+});
+
 test("a job batch is cancelled or rejected whole", async (context) => {
   const client = await connect(context, "idle");
   const jobs = (length) => Array.from({ length }, () => ({ topic: "idle", data: "a" }));

@@ -185,6 +185,51 @@ def test_rights_follow_the_author_and_the_subscription(start, tmp_path):
 
 
 @pytest.mark.medium
+def test_the_id_of_a_job_batch_reveals_no_result_and_hides_no_job(start, tmp_path):
+    admin = Admin(tmp_path)
+    node = start(SPRAWL_AUTH_FILE=str(admin.file))
+    with Client(node.url, token=admin.token) as client:
+        queue = Queue(client, history=True)
+        name = queue.name
+
+        def connect(user, **rights):
+            token = client.post("/v1/users", {"name": user, **rights})["token"]
+            return Client(node.url, token=token)
+
+        with (
+            connect("author", publish=[name], read=[name], describe=[name]) as author,
+            connect("stranger", publish=["other"]) as stranger,
+            connect("worker", read=[name], subscriptions=[name]) as worker,
+        ):
+            job = author.publish(name, "job", idempotency_key="taken")
+            stranger.submit_batch("taken", subscription=name, jobs=[])
+            assert [one.status("taken").id for one in (author, worker, client)] == [job.id] * 3
+            assert stranger.status("taken").batch.state == "completed"
+            assert worker.cancel("taken")
+            assert client.status(job).state == "cancelled"
+
+            author.submit_batch("doc", subscription=name, jobs=[], then=Job(name, "final"))
+            (final,) = client.post(f"/v1/subscriptions/{name}:pull", {"wait_s": 20})["messages"]
+            ack = {"ack_ids": [final["ack_id"]], "outputs": [{"json": 7}]}
+            client.post(f"/v1/subscriptions/{name}:ack", ack)
+            assert (author.result("doc"), worker.result("doc")) == (7, 7)
+        # The same name, without the right to publish the final job.
+        assert admin.request(node, "DELETE", "/v1/users/author").is_success
+        with connect("author", publish=["other"], read=[name]) as namesake:
+            status = namesake.status("doc")
+            assert (status.id, status.redacted, status.result) == (final["id"], True, None)
+
+
+def test_a_removed_final_job_is_not_reported_as_failed(client):
+    queue = Queue(client)
+    queue.submit([])
+    queue.expect_completed()
+    client.topics().purge(queue.done)
+    with pytest.raises(NotFound, match="has no result"):
+        client.result(queue.name)
+
+
+@pytest.mark.medium
 def test_sprawlctl_submits_follows_and_cancels(node, client, tmp_path):
     queue = Queue(client)
     jobs = [{"topic": queue.name, "json": {"page": 2**70}}, {"topic": queue.name, "payload": "bad"}]

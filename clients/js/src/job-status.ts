@@ -124,6 +124,10 @@ export async function waitForResult(
 /** Returns whether the job's result is known, and throws if it never will be. */
 function hasResult(found: JobStatus): boolean {
   const { id, state } = found;
+  if (found.batch && found.topic === null && state === "unknown") {
+    const detail = `job batch ${id} has no result: ${found.reason}`;
+    throw new SprawlError({ code: "message_not_found", status: 404, detail });
+  }
   if (found.batch?.state === "held" || (found.final && state !== "acknowledged")) {
     const detail = `job ${id} is ${state}: ${found.error ?? found.reason}`;
     throw new SprawlError({ code: "handler_failed", detail, id, state, error_message: found.error ?? undefined });

@@ -16,6 +16,14 @@ from sprawl.security.principal import Principal
 _Rule = Callable[[Principal, str, SubscriptionConfig], bool]
 
 
+def is_author(principal: Principal | None, batch: JobBatchStatus) -> bool:
+    """Return True if the caller submitted a job batch. Without authentication, every caller did."""
+    if principal is None:
+        return True
+    # A ticket has its issuer's name, but no right to publish.
+    return principal.name == batch.author and (principal.admin or rights.may_publish_any(principal))
+
+
 def may_see(principal: Principal | None, delivery: Subscriptions, batch: JobBatchStatus) -> bool:
     """Return True if the caller may see a job batch's status."""
     return _allows(principal, delivery, batch, _may_describe)
@@ -33,10 +41,7 @@ def _may_describe(principal: Principal, name: str, config: SubscriptionConfig) -
 def _allows(
     principal: Principal | None, delivery: Subscriptions, batch: JobBatchStatus, rule: _Rule
 ) -> bool:
-    if principal is None or principal.admin:
-        return True
-    # A ticket has its issuer's name, but no right to publish.
-    if principal.name == batch.author and rights.may_publish_any(principal):
+    if principal is None or principal.admin or is_author(principal, batch):
         return True
     found = (
         delivery.table.by_name.get(name) or delivery.registry.find(name)

@@ -9,6 +9,7 @@ import orjson
 from starlette.responses import Response
 
 from sprawl.broker.dead_letters.headers import origin_of
+from sprawl.broker.job_batches.access import is_author
 from sprawl.broker.messages.lookup import incomplete_search_error, is_valid_key
 from sprawl.broker.operation_table.job_history import read_result
 from sprawl.broker.operation_table.job_lookup import (
@@ -82,7 +83,9 @@ async def _status_of_job_batch(call: Call, batch: JobBatchStatus, wait_s: int) -
     delivery = await _select_delivery(call, job, None)
     if wait_s and not was_running:
         job, delivery = await _wait_for_end(call, target, job, delivery, wait_s)
-    is_owner = call.principal is None or call.principal.admin or call.principal.name == batch.author
+    is_owner = rights.is_admin(call.principal) or (
+        is_author(call.principal, batch) and rights.may_publish(call.principal, job.topic)
+    )
     document = await _describe(call, job, delivery, is_owner=is_owner)
     document["batch"] = job_batches.describe(batch)
     return document
