@@ -17,6 +17,7 @@ from sprawl.broker.operations.requests.topics import (
     TopicDescription,
 )
 from sprawl.broker.topics.admin import await_metadata
+from sprawl.broker.topics.lookup import reject_deleted_queue
 from sprawl.broker.topics.names import check_topic_name
 from sprawl.broker.topics.quota_charges import charge_growth
 from sprawl.broker.topics.stats import leader_offsets
@@ -118,6 +119,7 @@ class TopicClient:
 
     async def auto_create(self) -> None:
         """Create the topic with default settings, unless another client has just done so."""
+        reject_deleted_queue(self._call.node.engine, self._name)
         partitions = self._call.node.view.settings.kafka_num_partitions
         config = {"partitions": partitions, "partitioner": "murmur2"}
         with suppress(PreconditionFailed):

@@ -24,6 +24,17 @@ def until_task_is(dead, status):
     return latest_task(dead)
 
 
+def test_dead_letters_wait_until_their_deleted_queue_is_created_again(sqs, servers):
+    dead = Queue(sqs)
+    queue = Queue(sqs, RedrivePolicy=dead.policy(1))
+    sqs.delete_queue(QueueUrl=dead.url)
+    queue.send("x")
+    fail_all(queue, 1)
+    rejection = f"dead-letter queue {dead.name} does not exist"
+    until(lambda: any(rejection in node.log.read_text() for node in servers))
+    assert bodies(Queue(sqs, dead.name).take()) == ["x"]
+
+
 def test_a_dead_letter_keeps_its_id_and_attributes(sqs):
     dead = Queue(sqs)
     queue = Queue(sqs, RedrivePolicy=dead.policy(2))

@@ -121,6 +121,16 @@ def test_a_deleted_queue_is_gone_and_its_name_is_free(sqs, servers):
     assert Queue(sqs, queue.name).counts() == (0, 0, 0)
 
 
+def test_a_publish_does_not_take_the_name_of_a_deleted_queue(sqs, servers):
+    queue = Queue(sqs)
+    sqs.delete_queue(QueueUrl=queue.url)
+    for node in servers:
+        body = {"messages": [{"topic": queue.name, "payload": "x"}]}
+        response = httpx.post(f"{node.url}/v1/transactions", json=body)
+        assert "was an SQS queue" in response.text
+    assert Queue(sqs, queue.name).counts() == (0, 0, 0)
+
+
 def test_a_retry_completes_an_interrupted_creation_or_deletion(sqs, servers):
     queue = Queue(sqs)
     queue.send("old")

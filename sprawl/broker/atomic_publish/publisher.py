@@ -28,7 +28,7 @@ from sprawl.broker.operations.requests.topics import DescribeTopic, PutTopic, To
 from sprawl.broker.operations.requests.transactions import FindReceipts
 from sprawl.broker.operations.router import OperationRouter
 from sprawl.broker.peers import Peers
-from sprawl.broker.topics.lookup import describe_topic
+from sprawl.broker.topics.lookup import describe_topic, reject_deleted_queue
 from sprawl.broker.transactions.receipts import TransactionResult
 from sprawl.broker.transactions.service import Transactions
 from sprawl.delivery.push.endpoint import Spawn
@@ -195,6 +195,7 @@ class AtomicPublisher:
             await confirm_slot_table(self._node_view, self._peers, table_epoch)
             detail = f"topic {name} does not exist and -autoCreateTopics is off; create it first"
             raise NotFound(detail, code="topic_not_found")
+        reject_deleted_queue(self._engine, name)
         # The publisher needs no manage right, but the audit record names it.
         user = publisher.principal
         caller = None if user is None else Caller(replace(user, admin=True), publisher.address)

@@ -27,6 +27,7 @@ from sprawl.broker.topics.admin import ensure_topic
 from sprawl.common.native_types import ReadRequest
 from sprawl.delivery.push.endpoint import Spawn
 from sprawl.delivery.rpc.messages import RejectedLetter
+from sprawl.delivery.state.config import DEAD_LETTER_SUFFIX
 from sprawl.delivery.subscriptions.live import LiveSubscription
 from sprawl.errors import NotFound, SprawlError, Timeout, Unavailable
 from sprawl.jobs import wait_for_event
@@ -226,6 +227,7 @@ class DeadLetterWriter:
             return
         request = PublishRecords(live.config.dead_letter, batch.partition, batch.data)
         try:
+            self._require_dead_letter_queue(live)
             if self.prepare_topic is not None:
                 await self.prepare_topic(live)
             failures = await self._publish_creating_topic(request)
@@ -250,6 +252,14 @@ class DeadLetterWriter:
                 self._record_rejection(live, origins, failure.code, failure.detail, outcome)
         settled_count = batch.settle(live.native, conflicts, failed)
         self._record_settled(live, settled_count, outcome)
+
+    def _require_dead_letter_queue(self, live: LiveSubscription) -> None:
+        """Raise NotFound if a redrive policy names a missing SQS queue, which no topic may replace."""
+        name = live.config.dead_letter
+        has_policy = live.config.sqs is not None and name != live.name + DEAD_LETTER_SUFFIX
+        if has_policy and self._engine.topics.get(name) is None:
+            detail = f"dead-letter queue {name} does not exist; create it, or change RedrivePolicy"
+            raise NotFound(detail, code="topic_not_found")
 
     async def _publish_creating_topic(self, request: PublishRecords) -> list[RecordFailure]:
         try:

@@ -1,5 +1,6 @@
 """The operations on SQS queues. A queue's topic and subscription are in the same slot."""
 
+from collections.abc import Mapping
 from functools import partial
 from typing import Any, Final, cast
 
@@ -78,8 +79,19 @@ async def _create_topic(it: Execution, op: requests.CreateQueueTopic) -> bool:
         "retention": {"age_s": op.retention_s, "acknowledged": True},
         **({"dedup_window_s": _FIFO_DEDUP_WINDOW_S} if name.endswith(".fifo") else {}),
     }
-    await put_topic(it, PutTopic(name, config, "create" if topic is None else "update"), Effects())
+    if topic is None:
+        await put_topic(it, PutTopic(name, config, "create"), Effects())
+    elif not _has_settings(topic["config"], config):
+        # The right to create a topic does not cover the messages that this one still has.
+        await it.broker.operations.run(PutTopic(name, config, "update"), it.caller)
     return topic is None
+
+
+def _has_settings(current: Mapping[str, Any], wanted: Mapping[str, Any]) -> bool:
+    return all(
+        _has_settings(current[name], value) if isinstance(value, dict) else current[name] == value
+        for name, value in wanted.items()
+    )
 
 
 _row: Final = partial(Row[Any], route=BY_SUBSCRIPTION)

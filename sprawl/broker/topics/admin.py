@@ -20,7 +20,7 @@ from sprawl.broker.topics.config import (
     put_topic,
     requests_compaction,
 )
-from sprawl.broker.topics.lookup import find_topic
+from sprawl.broker.topics.lookup import find_topic, reject_deleted_queue
 from sprawl.broker.topics.names import check_topic_name
 from sprawl.broker.topics.quotas import TopicQuotas
 from sprawl.broker.topics.stats import leader_offsets
@@ -274,8 +274,9 @@ async def ensure_topic(
 ) -> None:
     """Create a missing topic on any leader, and wait until it is known here.
 
-    Raises Unavailable on failure or timeout.
+    Raises NotFound for a deleted SQS queue, and Unavailable on failure or timeout.
     """
+    reject_deleted_queue(engine, name)
     try:
         # The topic may exist elsewhere, with settings that were edited.
         await router.run(PutTopic(name, dict(config or {}), "create" if config else "any"))

@@ -32,6 +32,13 @@ _PAGE_TOKEN_FORMAT: Final = Struct("<qQ")
 _PAGES_SCANNED_MAX: Final = 20
 
 
+def reject_deleted_queue(engine: Engine, name: str) -> None:
+    """Raise NotFound if creating a topic automatically would take the name of a deleted SQS queue."""
+    if engine.topics.get(name) is None and engine.topics.deleted_with(name, "sqs_queue"):
+        detail = f"topic {name} was an SQS queue that is deleted; create the queue or a topic first"
+        raise NotFound(detail, code="topic_not_found")
+
+
 def find_topic(engine: Engine, name: str) -> TopicInfo:
     """Return a topic. Raises NotFound, or InvalidRequest if the name is malformed."""
     found = engine.topics.get(check_topic_name(name))
