@@ -82,13 +82,13 @@ def test_publish_and_read_rights_suffice_for_a_driver(login):
 
 
 def test_only_a_manager_changes_the_topic_of_an_interrupted_deletion(login, secured, admin):
-    name = f"remains-{uuid.uuid4().hex}"
+    name = f"remains-{uuid.uuid4().hex}.fifo"
     driver = login(publish=[name], read=[name])
-    Queue(driver, name)
+    Queue(driver, name, fifo=True)
     assert admin.request(secured, "DELETE", f"/v1/subscriptions/{name}").is_success
     with fails_with("AccessDenied"):
-        Queue(driver, name, MessageRetentionPeriod=60)
-    assert Queue(driver, name).attributes()["MessageRetentionPeriod"] == "345600"
+        Queue(driver, name, fifo=True, MessageRetentionPeriod=60)
+    assert Queue(driver, name, fifo=True).attributes()["MessageRetentionPeriod"] == "345600"
 
 
 def test_producers_and_consumers_have_only_their_own_actions(login):

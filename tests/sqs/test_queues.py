@@ -27,6 +27,12 @@ def test_a_queue_is_a_topic_and_a_subscription(sqs, servers):
     assert expected.items() <= queue.attributes().items()
 
 
+def test_a_limit_per_key_does_not_end_the_order_of_a_fifo_queue(sqs, servers):
+    url = f"{servers[0].url}/v1/subscriptions/{Queue(sqs, fifo=True).name}"
+    assert httpx.patch(url, json={"max_in_flight_per_key": 2}).json()["code"] == "invalid_member"
+    assert httpx.get(url).json()["config"]["order"] == "key"
+
+
 def test_a_queue_can_keep_a_history_and_limit_each_tenant(sqs, servers):
     queue = Queue(sqs)
     call(servers[0], "PATCH", f"subscriptions/{queue.name}", history=True, max_in_flight_per_key=1)
