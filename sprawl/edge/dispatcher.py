@@ -22,7 +22,9 @@ from sprawl.broker.operation_table.rows import OPERATIONS
 from sprawl.broker.operations.requests.subscriptions import PullMessages
 from sprawl.broker.pacing import paced
 from sprawl.broker.subscriptions.access import may_consume, may_reply
+from sprawl.common.features import Feature, require_feature
 from sprawl.delivery.push.endpoint import Spawn
+from sprawl.delivery.subscriptions.live import LiveSubscription
 from sprawl.edge.access.origin import check_origin
 from sprawl.edge.request.call import Context
 from sprawl.edge.request.consumer_requests import identify_worker
@@ -269,9 +271,13 @@ class Dispatcher:
         socket = SubscriptionSocket(
             self._pulls, self._acks, subscription, worker, spawn=self._spawn
         )
-        if (guard := protocol.guard) is not None:
-            socket.may_reply = lambda live: may_reply(guard.principal, self._subscriptions, live)
+        socket.check_outputs = partial(self._check_outputs, protocol)
         return socket
+
+    def _check_outputs(self, protocol: Connection, live: LiveSubscription) -> bool:
+        principal = None if protocol.guard is None else protocol.guard.principal
+        require_feature(self._view.cluster, Feature.JOB_LIFECYCLE, "outputs")
+        return may_reply(principal, self._subscriptions, live)
 
     async def _confirm_and_reject(
         self, protocol: Connection, path: str, error: SprawlError, table_epoch: int

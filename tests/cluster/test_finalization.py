@@ -10,6 +10,7 @@ from contextlib import suppress
 
 import httpx
 import pytest
+from websockets.sync.client import connect
 
 from sprawl.client import Client
 from sprawl.common.features import BASE_FEATURE_LEVEL as OLD
@@ -17,6 +18,7 @@ from sprawl.common.features import SUPPORTED_FEATURE_LEVEL as NEW
 from sprawl.errors import NotAvailable
 from tests.support.api.backups import create_backup, restore_and_start
 from tests.support.api.calls import ask, payloads, store
+from tests.support.api.queues import Queue
 from tests.support.api.upgrades import finalize, until_level
 from tests.support.nodes.cluster import DISKLESS, until_both_replicate
 from tests.support.nodes.sharded import start_sharded, until_settled
@@ -94,6 +96,21 @@ async def test_a_worker_needs_no_history_before_finalization(nodes):
         assert (await client.subscriptions().edit("jobs", history=True)).config.history
         worker.stop()
         await running
+
+
+def test_a_websocket_accepts_results_only_after_finalization(nodes):
+    node = _start(nodes, "alone")
+    queue = Queue(node, "jobs")
+    queue.publish("job")
+    (message,) = queue.take(1)
+    ack = json.dumps({"ack": {"ack_ids": [message["ack_id"]], "outputs": [{"json": 1}]}})
+    with connect(f"ws{node.url.removeprefix('http')}{queue.path}:pull") as socket:
+        socket.send(ack)
+        assert "outputs requires feature level" in socket.recv(30)
+        assert queue.stat("backlog") == 1
+        finalize(node)
+        socket.send(ack)
+        until(lambda: queue.stat("backlog") == 0)
 
 
 def test_a_restore_keeps_the_level_of_its_backup(nodes, tmp_path):

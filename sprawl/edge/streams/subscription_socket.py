@@ -60,7 +60,8 @@ class SubscriptionSocket:
             name, "ws-json", worker, messages_max=_BATCH_MESSAGES_MAX, bytes_max=_BATCH_BYTES_MAX
         )
         self._spawn = spawn
-        self.may_reply: Callable[[LiveSubscription], bool] = lambda _: True
+        self.check_outputs: Callable[[LiveSubscription], bool] = lambda _: True
+        """Returns whether results may be replies. Raises NotAvailable before finalization."""
         self._credit = Credit()
         # Set while there is credit and the write buffer is not full.
         self._can_deliver = asyncio.Event()
@@ -187,7 +188,7 @@ class SubscriptionSocket:
             raise unknown_field(name[:64], ["credit", *ACK_REQUESTS])
         request = convert(value, ACK_REQUESTS[name], f"/{name}")
         lease_s = self._live.config.lease_s
-        may_reply = has_outputs(request) and self.may_reply(self._live)
+        may_reply = has_outputs(request) and self.check_outputs(self._live)
         command = ack_command(request, lease_s, f"/{name}", may_reply=may_reply)
         return self._acks.apply(self._subscription_name, command)
 
