@@ -157,3 +157,19 @@ def test_preference_applies_only_to_a_new_subscription_with_a_free_topic_name(ht
     assert not put(f"{name}-old", prefer="history")
     http.put(f"/v1/topics/{name}-taken.history", json={}).raise_for_status()
     assert not put(f"{name}-taken", prefer="history")
+
+
+def test_a_heartbeat_rejects_invalid_progress_and_ack_ids(http, name):
+    queue = HistoryQueue(http, name)
+    queue.publish("running")
+    ack_id = queue.pull()[0]["ack_id"]
+
+    def send(ack_id, progress):
+        body = f'{{"ack_ids":[{json.dumps(ack_id)}],"progress":[{progress}],"lease_s":30}}'
+        headers = {"content-type": "application/json"}
+        return http.post(f"/v1/subscriptions/{name}:heartbeat", content=body, headers=headers)
+
+    for progress in ("[" * 300 + "]" * 300, '"\\ud800"', "1e999", "9" * 400, f'"{"x" * 1_024}"'):
+        assert send(ack_id, progress).status_code == 400, progress
+    assert send(ack_id + '{"json":1}', "1").json()["results"] == ["forged"]
+    assert send(ack_id, "9" * 30).json()["results"] == ["ok"]

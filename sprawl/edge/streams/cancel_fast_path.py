@@ -73,8 +73,8 @@ class CancelFastPath:
         return True
 
     def _await_commit(self, pending: _Pending, written: asyncio.Future[None]) -> None:
-        if isinstance(error := written.exception(), SprawlError):
-            self._fail(pending, error)
+        if (error := written.exception()) is not None:
+            self._fail(pending, error if isinstance(error, SprawlError) else leader_lost())
         else:
             broker = self._broker
             broker.disk_waits.when_synced(broker.engine.mark(), partial(self._respond, pending))

@@ -7,12 +7,13 @@ from msgspec import UNSET
 from starlette.responses import Response
 
 from sprawl.broker.operation_table.heartbeats import SendHeartbeat
-from sprawl.broker.operations.requests.subscriptions import AckCommand, SettleMessages
+from sprawl.broker.operations.requests.subscriptions import SettleMessages
 from sprawl.edge.request.call import Call
-from sprawl.edge.request.consumer_requests import identify_worker
+from sprawl.edge.request.consumer_requests import ack_command, identify_worker
 from sprawl.edge.request.formats import json_response
 from sprawl.edge.request.json_body import decode
 from sprawl.edge.schemas.heartbeats import Heartbeat
+from sprawl.edge.schemas.requests import Extend
 from sprawl.errors import InvalidRequest
 from sprawl.limits import JOB_PROGRESS_BYTES_MAX
 
@@ -32,7 +33,7 @@ async def heartbeat(call: Call) -> Response:
     results, is_paused = await call.run(SendHeartbeat(name, list(zip_longest(ack_ids, values))))
     if request.lease_s is not UNSET:
         worker = identify_worker(call.headers.raw, call.peer)
-        command = AckCommand("extend", ack_ids, request.lease_s)
+        command = ack_command(Extend(ack_ids=ack_ids), request.lease_s)
         extended = await call.run(SettleMessages(name, worker, command))
         pairs = zip(results, extended, strict=True)
         results = [first if first == "cancelled" else second for first, second in pairs]
