@@ -489,6 +489,8 @@ KEY_MATCHES_MAX: Final = 16
 KEY_SCAN_S_MAX: Final = 10
 # Scanned ranges that a node keeps, one per key and partition, so that a repeated request continues.
 KEY_SCAN_RANGES_MAX: Final = 50_000
+# Time that deleting a subscription, or removing a topic from it, waits for its outcomes to be stored.
+OUTCOME_FLUSH_S: Final = 5
 # Characters of a nack or term reason; longer ones are truncated.
 REASON_LENGTH_MAX: Final = 1_024
 # Bytes of a running job's progress value, as JSON.

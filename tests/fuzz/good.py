@@ -182,6 +182,7 @@ def _parts() -> dict[str, Mapping[str, bytes]]:
         shard_rpc.Heartbeat([("one", b"0.5"), ("other", None)]),
         shard_rpc.AcknowledgeLate("ack", ["one"], None, ""),
         shard_rpc.FlushDeadLetters(),
+        shard_rpc.FlushOutcomes(),
         shard_rpc.AwaitDeadLetters(),
         shard_rpc.ListTotals(),
         shard_rpc.Promote(last, 3, 9),

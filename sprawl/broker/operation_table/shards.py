@@ -42,6 +42,9 @@ _ROWS: Final[dict[type[messages.Request], _Row]] = {
         lambda broker, live, _: broker.dead_letters.writer.flush(live),
         lambda rejected: Response(rejected=rejected),
     ),
+    messages.FlushOutcomes: _Row(
+        lambda broker, live, _: broker.outcomes.writer.flush(live), lambda _: Response()
+    ),
 }
 
 

@@ -1,5 +1,6 @@
 """The operations that create, change and delete subscriptions. A change is durable on return."""
 
+import asyncio
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
@@ -33,7 +34,9 @@ from sprawl.delivery.state.redrive_topics import reject_redrive_topic
 from sprawl.delivery.subscriptions.delegations import wait_until_in_effect
 from sprawl.delivery.subscriptions.live import LiveSubscription
 from sprawl.delivery.subscriptions.positions import Positions
+from sprawl.delivery.subscriptions.remote_shards import remote_shards_of
 from sprawl.errors import Conflict, SprawlError, Timeout, Unavailable
+from sprawl.limits import OUTCOME_FLUSH_S
 from sprawl.security import rights
 from sprawl.security.audit import body_fields
 
@@ -167,6 +170,8 @@ async def _put(it: Execution, op: _Put) -> None:
         # A dead letter that is being stored during the change could reach both topics.
         with suppress(SprawlError):
             await flush_dead_letters(delivery, name)
+    if replaces and known is not None and not set(config.topics).issuperset(known.config.topics):
+        await _flush_outcomes(it.broker, known)
     positions = mixed = await _mixed_start(it, op, validated)
     if mixed is None and delivery.adds_topics_at_start(name, config, replaces=replaces):
         positions = await delivery.positions.resolve(name, config, config.start)
@@ -190,6 +195,21 @@ async def _put(it: Execution, op: _Put) -> None:
     it.status = 201 if outcome == "created" else 200
     it.broker.consumers.push.sync_subscription(name)
     await _wait_until_in_effect(it, None if outcome == "same" else delivery.table.get(name))
+
+
+async def _flush_outcomes(broker: BrokerServices, live: LiveSubscription) -> None:
+    """Store the outcomes of the confirmed acks, before the progress that has them is deleted.
+
+    An unavailable destination or partition leader must not prevent that deletion.
+    """
+    if not broker.view.cluster.supports(Feature.JOB_LIFECYCLE):
+        return
+    flushes = [broker.outcomes.writer.flush(live)]
+    if (shards := remote_shards_of(live)) is not None:
+        flushes.append(shards.flush_outcomes())
+    with suppress(TimeoutError):
+        async with asyncio.timeout(OUTCOME_FLUSH_S):
+            await asyncio.gather(*flushes)
 
 
 async def _remote_totals(it: Execution, name: str, config: SubscriptionConfig) -> PartitionTotals:
@@ -236,8 +256,13 @@ async def _preview_delete(it: Execution, op: requests.DeleteSubscription) -> Eff
 
 
 async def _delete(it: Execution, op: requests.DeleteSubscription) -> None:
-    live = it.broker.delivery.table.by_name.get(op.subscription)
-    it.broker.delivery.delete(op.subscription)
+    delivery = it.broker.delivery
+    if (live := delivery.table.by_name.get(op.subscription)) is not None:
+        await _flush_outcomes(it.broker, live)
+        # The subscription may have been replaced during the wait.
+        access.require_own(it.principal, delivery, op.subscription)
+        live = delivery.table.by_name.get(op.subscription)
+    delivery.delete(op.subscription)
     it.status = 204
     it.broker.consumers.push.sync_subscription(op.subscription)
     await _wait_until_in_effect(it, live)

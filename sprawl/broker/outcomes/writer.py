@@ -9,6 +9,7 @@ Invariants:
 
 import asyncio
 import logging
+from contextlib import suppress
 from typing import Final, Protocol
 
 from sprawl._native import Engine, PendingOutcomes
@@ -17,6 +18,7 @@ from sprawl.broker.disk_waits import DiskWaits
 from sprawl.delivery.push.endpoint import Spawn
 from sprawl.delivery.subscriptions.live import LiveSubscription
 from sprawl.errors import SprawlError, Unavailable
+from sprawl.limits import OUTCOME_FLUSH_S
 from sprawl.system.clock import backoff
 
 _log: Final = logging.getLogger("sprawl.delivery")
@@ -74,6 +76,18 @@ class OutcomeWriter:
     def dead_letter_attempt(self, live: LiveSubscription) -> asyncio.Future[None] | None:
         """Return a shared future for the end of the attempt at new dead letters, if one runs."""
         return self._dead_letters.current_attempt(live)
+
+    async def flush(self, live: LiveSubscription) -> None:
+        """Wait until the outcomes of the local partitions are stored, for up to ``OUTCOME_FLUSH_S``."""
+        keys = [(live, name) for name in (_UNRESOLVED, *self._destinations)]
+        with suppress(SprawlError, TimeoutError):
+            async with asyncio.timeout(OUTCOME_FLUSH_S):
+                if live.config.history:
+                    # Without replicas, this write appends the history.
+                    await asyncio.shield(live.write_soon(with_leases=True))
+                self.wake(live)
+                while tasks := [self._tasks[key] for key in keys if key in self._tasks]:
+                    await asyncio.wait(tasks)
 
     def stop(self) -> None:
         """Cancel the background work. What is pending is stored after the restart."""

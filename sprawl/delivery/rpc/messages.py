@@ -290,6 +290,10 @@ class Heartbeat(_Request, tag=26):
     ]
 
 
+class FlushOutcomes(_Request, tag=27):
+    """Store the pending history records, replies and outcomes of job batch members."""
+
+
 class FindInterests(_Request, tag=40):
     """Return the interests in a topic's partitions, and count their messages below an offset, if any."""
 
@@ -372,6 +376,7 @@ Request = (
     | GetStats
     | GetStatsWithLeases
     | FlushDeadLetters
+    | FlushOutcomes
     | Seek
     | NextChunk
     | Inspect

@@ -28,6 +28,7 @@ from sprawl.delivery.rpc.messages import (
     CommitLeases,
     Delegation,
     FlushDeadLetters,
+    FlushOutcomes,
     GetLeasedBatch,
     GetStats,
     GetStatsWithLeases,
@@ -524,6 +525,15 @@ class RemoteShards:
         """
         responses = await self._request_all_leaders(self._remote_slots, FlushDeadLetters())
         return [letter for response in responses for letter in response.rejected]
+
+    async def flush_outcomes(self) -> None:
+        """Make the other partition leaders store their pending outcomes, if they can be reached."""
+
+        async def flush_at(node_id: str | None, slots: Slots) -> None:
+            with suppress(SprawlError):
+                await self._request(node_id, slots, FlushOutcomes())
+
+        await asyncio.gather(*starmap(flush_at, self._router.leaders(self._remote_slots).items()))
 
     async def inspect(self, slot: int, request: Inspect) -> MessageState:
         """Inspect, cancel or promote a message on its slot's leader. Raises Unavailable or Timeout."""
