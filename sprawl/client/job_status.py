@@ -99,11 +99,16 @@ class JobQuery:
         try:
             async with asyncio.timeout(timeout_s):
                 while found is None or not _has_result(found):
-                    response = await caller.call_alone(
-                        self._request(wait_s),
-                        retry=retry,
-                        answer_timeout_s=wait_s + caller.answer_timeout_s,
-                    )
+                    try:
+                        response = await caller.call_alone(
+                            self._request(wait_s),
+                            retry=retry,
+                            answer_timeout_s=wait_s + caller.answer_timeout_s,
+                        )
+                    except Conflict as error:
+                        if error.code != "search_limit_exceeded":
+                            raise
+                        continue  # The next request continues the search.
                     found = decode_result(response, JobStatus, "status")
         except TimeoutError:
             raise _timeout_error(self._id, timeout_s, found) from None

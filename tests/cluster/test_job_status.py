@@ -4,6 +4,7 @@ import json
 from base64 import b64encode
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
+from functools import partial
 from uuid import uuid4
 
 import httpx
@@ -14,8 +15,9 @@ from sprawl.client.sync import Client
 from sprawl.errors import Conflict, Expired, HandlerFailed, NotFound, SprawlError, Timeout
 from tests.support.api.job_history import HistoryQueue
 from tests.support.api.tiers import to_disk
+from tests.support.cloud import tier
 from tests.support.cloud.queries import settings_of
-from tests.support.cloud.tier import to_cloud
+from tests.support.cloud.tier import node_in_directory, restored, to_cloud
 from tests.support.nodes.cluster import Nodes
 from tests.support.nodes.sharded import start_sharded
 from tests.support.nodes.sprawlctl import ctl
@@ -252,7 +254,9 @@ def test_a_record_in_another_topic_is_not_believed(http, client, name):
     }
     headers = {"history-origin": message_id, JOB_ID_HEADER: name}
     client.publish(f"{name}-forged", json=record, headers=headers)
-    client.publish(f"{name}.history", json=record | {"ended_at": "never"}, headers=headers)
+    for invalid in ("never", "9999-01-01T00:00:00.000Z", "0001-01-01T00:00:00.000Z"):
+        client.publish(f"{name}.history", json=record | {"ended_at": invalid}, headers=headers)
+    client.publish(f"{name}.history", json=record | {"attempt": 1 << 70}, headers=headers)
     headers = {"dead-letter-origin": message_id, "dead-letter-subscription": name}
     client.publish(f"{name}-forged", "letter", headers=headers)
     assert client.status(name).history == []
@@ -310,3 +314,90 @@ def test_the_history_is_found_on_disk_and_in_the_bucket(tmp_path, name):
                 assert client.result(name) == client.result(message_id) == 3
                 (found,) = client.subscriptions().messages(name, key="doc-7")
                 assert found.publisher_id == name
+
+
+@pytest.mark.long
+def test_records_without_an_index_are_found_after_a_restore(tmp_path, name):
+    cloud = tier.settings_of(f"file://{tmp_path}/objects", "jobs")
+    with closing(Nodes(tmp_path)) as nodes:
+        old = nodes.start("n0", **cloud)
+        with httpx.Client(base_url=old.url, timeout=60) as http, Client(old.url) as client:
+            queue, ids = HistoryQueue(http, name, order="none"), []
+            for at in range(12):
+                ids.append(queue.publish(f"job-{at}", key=f"doc-{at % 2}"))
+                queue.settle("ack", queue.pull(), outputs=[{"json": [at, "x" * 900_000]}])
+            letters = HistoryQueue(http, "letters", history=False, dead_letter="failures")
+            letter_id = letters.publish("dead")
+            letters.settle("term", letters.pull(), reason="unreadable")
+            wait_for_letters(client, "letters", 1)
+            remove_messages(client, http, "letters", letter_id)
+            queue.records(1)
+            remove_messages(client, http, name, ids[-1])
+            publish_task(client, name, "task")
+            queue.settle("ack", queue.pull())
+            retry_id = publish_task(client, name, "task")
+            for topic in (name, f"{name}.history", "failures"):
+                to_cloud(old, topic)
+        assert old.stop() == 0
+        with node_in_directory(old, tmp_path / "restored") as node:
+            restored(cloud, node.directory, node.bind_port)
+            node.program = "short-key-scan"
+            node.start()
+            with httpx.Client(base_url=node.url, timeout=60) as http, Client(node.url) as client:
+
+                def get(path):
+                    return until(lambda: (found := http.get(path)).status_code != 409 and found)
+
+                assert http.get("/v1/messages/job-11:status").status_code == 409
+                assert client.result("job-11")[0] == 11
+                assert client.result(ids[0])[0] == 0
+                found = get(f"/v1/subscriptions/{name}/messages/{ids[5]}").json()
+                assert (found["state"], len(found["history"])) == ("acknowledged", 1)
+                assert client.cancel("job-3").subscriptions[0].result == "settled"
+                for job_id in ("dead", letter_id):
+                    assert get(f"/v1/messages/{job_id}:status").json()["error"] == "unreadable"
+                assert get("/v1/messages/task:status").json()["id"] == retry_id
+                assert client.cancel("task").id == retry_id
+                assert get("/v1/messages/absent:status").status_code == 404
+
+                queue = HistoryQueue(http, name, order="none")
+                ids.append(queue.publish("new", key="doc-0"))
+                queue.settle("ack", queue.pull(), outputs=[{"json": "new"}])
+                assert client.result("new") == "new"
+                listed = client.subscriptions().messages(name, key="doc-0")
+                assert [one.id for one in listed] == ids[::2]
+
+
+@pytest.mark.parametrize("change", ["delete", "edit"])
+def test_the_last_acks_keep_their_records_when_their_progress_is_deleted(http, name, change):
+    http.put(f"/v1/topics/{name}", json={"partitions": 8}).raise_for_status()
+    queue = HistoryQueue(http, name, topics=[name, f"{name}-kept"])
+    ids = {queue.publish(f"{name}-{at}", key=str(at)) for at in range(16)}
+    leased = []
+    while len(leased) < len(ids):
+        leased += queue.pull(max=len(ids))
+    queue.settle("ack", leased)
+    path = f"/v1/subscriptions/{name}"
+    if change == "delete":
+        http.delete(path).raise_for_status()
+    else:
+        http.patch(path, json={"topics": [f"{name}-kept"]}).raise_for_status()
+    assert sorted(one["message_id"] for one in queue.records(len(ids))) == sorted(ids)
+
+
+def test_a_repeated_record_is_shown_once(http, client, name):
+    http.put(f"/v1/topics/{name}.history", json={"dedup_window_s": 1}).raise_for_status()
+    queue = HistoryQueue(http, name)
+    message_id = queue.publish(name)
+    record = {
+        "outcome": "failed",
+        "subscription": name,
+        "message_id": message_id,
+        "attempt": 1,
+        "ended_at": "2026-01-01T00:00:00.000Z",
+    }
+    arguments = {"headers": {"history-origin": message_id}, "idempotency_key": name + "-record"}
+    publish = partial(client.publish, f"{name}.history", json=record, **arguments)
+    first = publish()
+    until(lambda: publish().id != first.id)
+    assert outcomes(client.status(message_id)) == [(1, "failed", None)]

@@ -109,7 +109,12 @@ export async function waitForResult(
   let found: JobStatus | undefined;
   try {
     while (!found || !hasResult(found)) {
-      found = await caller.longPoll(Math.ceil(Math.min(timeoutMs / 2000, POLL_S)), poll, signal);
+      try {
+        found = await caller.longPoll(Math.ceil(Math.min(timeoutMs / 2000, POLL_S)), poll, signal);
+      } catch (error) {
+        // The next request continues the search.
+        if (!(error instanceof SprawlError && error.code === "search_limit_exceeded")) throw error;
+      }
     }
   } catch (error) {
     if (error !== signal.reason) throw error;

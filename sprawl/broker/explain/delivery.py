@@ -100,7 +100,7 @@ class DeliveryExplainer(Struct, frozen=True):
 
     async def explain(self, message_id: str, evidence: JobEvidence | None = None) -> DeliveryStatus:
         """Explain the message with this broker id. Raises NotFound, Expired or Unavailable."""
-        state = await self._inspect_message(message_id)
+        state = await self.inspect_message(message_id)
         try:
             async with asyncio.timeout(EXPLAIN_SEARCH_S):
                 if is_removed(state):
@@ -126,7 +126,7 @@ class DeliveryExplainer(Struct, frozen=True):
             return None
         topic = redrive_topics(self.live.slot, self.live.number).copies
         for copy in await self._find_newest([topic], since_ns, {REDRIVE_ORIGIN_HEADER: origin}):
-            state = await self._inspect_message(copy.id)
+            state = await self.inspect_message(copy.id)
             is_passed_over = state.name == "settled" and state.cause in {"skipped", "dropped"}
             if is_passed_over or (state.name in _STATE_EXPLANATIONS and state.name != "settled"):
                 return copy, state
@@ -168,7 +168,8 @@ class DeliveryExplainer(Struct, frozen=True):
         # The partitions of a topic that an edit has removed and added again count from zero.
         return state.has_dead_letters or self.live.removed_totals.dead_letters > 0
 
-    async def _inspect_message(self, message_id: str) -> MessageState:
+    async def inspect_message(self, message_id: str) -> MessageState:
+        """Return the state of a message at its partition's leader. Raises Unavailable."""
         if (position := parse_message_id(message_id)) is None:
             return MessageState("missing")
         request = Inspect(*position)

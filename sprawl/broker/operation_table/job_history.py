@@ -103,9 +103,7 @@ async def _list_history_of_key(
     if (topic := it.broker.engine.topic_id_and_partitions(op.topic)) is None:
         return [], None
     start = topic[0], op.partition, op.start
-    return await list_history_of_key(
-        it.broker.engine, it.broker.disk_waits, op.key, start, op.limit
-    )
+    return await list_history_of_key(it.broker.storage.search.cloud, op.key, start, op.limit)
 
 
 ROWS: Final[tuple[Row[Any], ...]] = (Row(ListHistoryOfKey, BY_PARTITION, _list_history_of_key),)

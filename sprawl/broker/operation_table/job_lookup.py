@@ -21,6 +21,7 @@ from sprawl.broker.messages.lookup import (
     await_message,
     existing_topic_name,
     find_message,
+    incomplete_search_error,
     is_valid_key,
     parse_message_id,
 )
@@ -30,9 +31,11 @@ from sprawl.broker.operations.requests.subscriptions import (
     ExplainDelivery,
     JobEvidence,
 )
+from sprawl.broker.search.cloud_scan import CLOCK_SKEW_NS
 from sprawl.broker.search.history_record import HistoryRecord
 from sprawl.broker.search.job_records import (
     JobRecord,
+    JobRecords,
     decode_history,
     origin_topic,
     publisher_id_of,
@@ -87,10 +90,20 @@ class Job(Struct, frozen=True, kw_only=True):
         given = self.publisher_id
         return None if given is None or may_be_generated_key(given) else given
 
+    @property
+    def is_dated(self) -> bool:
+        """Whether ``published_ns`` is its append time. A dead letter does not have that."""
+        kinds = {one.kind for some in self.records.values() for one in some}
+        return self.message is not None or "history" in kinds
+
     def history(self, subscription: str) -> list[tuple[JobRecord, HistoryRecord]]:
         """Return its history in a subscription, oldest first."""
         found = (one for one in self.records.get(subscription, ()) if one.kind == "history")
-        decoded = ((one, decode_history(one.history)) for one in found)
+        # A record can be stored again after an outage that outlasts the deduplication window.
+        unique: dict[str, JobRecord] = {}
+        for record in found:
+            unique.setdefault(record.idempotency_key or record.record_id, record)
+        decoded = ((one, decode_history(one.history)) for one in unique.values())
         pairs = [(one, entry) for one, entry in decoded if entry is not None]
         return sorted(pairs, key=lambda pair: pair[1].ended_at)
 
@@ -168,18 +181,35 @@ async def resolve_job(it: Execution, job_id: str, scope: SearchScope) -> Job:
 
 async def load_records(it: Execution, job: Job) -> Job:
     """Return a job with its current records."""
-    found, is_complete = await it.broker.storage.search.find_job_records(job.origin, None)
-    records = await _by_subscription(it, (one for one in found if one.origin == job.origin))
-    return replace(job, records=records, is_complete=is_complete)
+    if (topic := _topic_of(it, job.origin)) is None:
+        return job
+    found = await it.broker.storage.search.find_job_records(job.origin, (topic,), job.published_ns)
+    records = await _by_subscription(it, (one for one in found.records if one.origin == job.origin))
+    return replace(job, records=records, is_complete=found.is_complete)
 
 
 async def find_job_by_records(it: Execution, job_id: str, scope: SearchScope) -> Job | None:
-    """Return the newest job that the key index has a stored record of, or None."""
+    """Return the newest job that has a stored record with an id, or None.
+
+    Raises Unavailable if a slot that could not be searched may have one, and Conflict if a scan of
+    the cloud tier has reached its time limit.
+    """
     if not is_valid_key(job_id):
         return None
-    found, is_complete = await it.broker.storage.search.find_job_records(job_id, scope.patterns)
+    search = partial(it.broker.storage.search.find_job_records, job_id, scope.patterns)
+    job = await _newest_job(it, found := await search(), scope)
+    published_ns = job.published_ns if job is not None and job.is_dated else 0
+    if max(0, published_ns - CLOCK_SKEW_NS) < found.unindexed_until_ns:
+        job = await _newest_job(it, found := await search(published_ns), scope)
+    # After a miss, the search for a publisher's message reports an unavailable slot itself.
+    if job is None and not (found.is_complete and found.is_current) and _topic_of(it, job_id):
+        raise incomplete_search_error()
+    return job
+
+
+async def _newest_job(it: Execution, found: JobRecords, scope: SearchScope) -> Job | None:
     by_origin: defaultdict[str, list[JobRecord]] = defaultdict(list)
-    for record in found:
+    for record in found.records:
         by_origin[record.origin].append(record)
     jobs = []
     for origin, some in by_origin.items():
@@ -191,7 +221,7 @@ async def find_job_by_records(it: Execution, job_id: str, scope: SearchScope) ->
             jobs.append(replace(_job_of_message(messages[0]), records=records))
         elif records:
             jobs.append(_removed_job(origin, topic, records))
-    return replace(max(jobs, key=_rank), is_complete=is_complete) if jobs else None
+    return replace(max(jobs, key=_rank), is_complete=found.is_complete) if jobs else None
 
 
 async def explain_job(it: Execution, job: Job, subscription: str) -> DeliveryStatus:
@@ -204,9 +234,14 @@ async def explain_job(it: Execution, job: Job, subscription: str) -> DeliverySta
     return await it.broker.operations.run(ExplainDelivery(subscription, job.id, evidence))
 
 
+def _topic_of(it: Execution, job_id: str) -> str | None:
+    """Return the topic that a broker id names, or None for another id or a deleted topic."""
+    position = parse_message_id(job_id)
+    return existing_topic_name(it.broker.engine, position[0]) if position else None
+
+
 async def _find_message(it: Execution, job_id: str, scope: SearchScope) -> FoundMessage:
-    engine, position = it.broker.engine, parse_message_id(job_id)
-    topic = existing_topic_name(engine, position[0]) if position else None
+    engine, topic = it.broker.engine, _topic_of(it, job_id)
     # The scope can include topics that the caller may only publish to.
     reader = None if topic is not None and scope.includes(topic) else it.principal
     search = partial(it.broker.storage.search.find_newest, patterns=scope.patterns)
@@ -246,11 +281,14 @@ def _rank(job: Job) -> tuple[bool, bool, int, tuple[int, ...]]:
     A consumer of a history or dead-letter topic gets messages that carry the ids of other jobs. A dead
     letter does not say when its job was published, so it must not hide a job that does.
     """
-    kinds = {one.kind for some in job.records.values() for one in some}
     is_derived = job.message is None and job.topic.endswith((HISTORY_SUFFIX, DEAD_LETTER_SUFFIX))
-    is_dated = job.message is not None or "history" in kinds
     # The history has times in milliseconds.
-    return not is_derived, is_dated, job.published_ns // 1_000_000, parse_message_id(job.id) or ()
+    return (
+        not is_derived,
+        job.is_dated,
+        job.published_ns // 1_000_000,
+        parse_message_id(job.id) or (),
+    )
 
 
 async def _by_subscription(

@@ -26,7 +26,7 @@ from sprawl.broker.operation_table.job_lookup import (
 )
 from sprawl.broker.operation_table.row import Execution
 from sprawl.broker.operations.requests.subscriptions import DeliveryState, ExplainDelivery
-from sprawl.broker.search.key_search import KeyMatch
+from sprawl.broker.search.key_search import KeyMatch, complete_search
 from sprawl.broker.subscriptions.access import may_change_messages
 from sprawl.broker.topics.subscribers import subscribers_of
 from sprawl.delivery.registry import SubscriptionInfo
@@ -65,7 +65,8 @@ async def authorize_change(it: Execution, target: MessageTarget, verb: str) -> C
     try:
         candidates = await _find_candidates(it, target.id, scope)
     except Expired, NotFound:
-        if (job := await find_job_by_records(it, target.id, scope)) is None or job.message:
+        job = await complete_search(partial(find_job_by_records, it, target.id, scope))
+        if job is None or job.message:
             raise
         names = await _authorized_names(it, job.topic, target, verb)
         if not (recorded := [name for name in names if name in job.records]):

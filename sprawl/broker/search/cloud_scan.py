@@ -1,86 +1,178 @@
-"""Find an idempotency key in the uploaded messages that the local key index no longer covers.
+"""Search the uploaded records that the local key index no longer covers.
 
 That index has a disk budget, and a restore from the bucket lacks it. To bound the cost, the scan reads
-only from the oldest message that a subscription has not settled. A scan saves its progress after each
-page, which stays valid because an offset never gets another message.
+a topic of jobs only from the oldest message that a subscription has not settled. A scan saves its
+progress after each page, which stays valid because an offset never gets another message.
 """
 
 import asyncio
 import time
 from collections import OrderedDict
 from collections.abc import AsyncIterator, Awaitable, Callable
+from typing import Final, NamedTuple
 
 from msgspec import Struct, field
 
-from sprawl._native import Engine
+from sprawl._native import Engine, KeyQuery, Page, build_window, decode_envelopes
 from sprawl.broker.disk_waits import DiskWaits
 from sprawl.broker.messages.lookup import Position, TopicFilter
 from sprawl.broker.pacing import paced
+from sprawl.broker.topics.names import is_pattern
 from sprawl.broker.topics.subscribers import subscriber_ids
 from sprawl.common.native_types import ReadRequest
+from sprawl.delivery.state.config import DEAD_LETTER_SUFFIX, history_topic
 from sprawl.delivery.state.records import Partition
+from sprawl.delivery.state.redrive_topics import is_redrive_topic
 from sprawl.delivery.subscriptions.manager import Subscriptions
 from sprawl.errors import Conflict
-from sprawl.limits import KEY_SCAN_RANGES_MAX, KEY_SCAN_S_MAX
+from sprawl.limits import (
+    CLOCK_STEP_S_MAX,
+    JOB_HISTORY_SHOWN_MAX,
+    KEY_SCAN_RANGES_MAX,
+    KEY_SCAN_S_MAX,
+)
+from sprawl.log.store.index_store import Section, section_key
+from sprawl.system.clock import SECOND_NS
+
+CLOCK_SKEW_NS: Final = CLOCK_STEP_S_MAX * SECOND_NS
+"""How much earlier than its message a job's record can be dated, by another node's clock."""
+
+_ENVELOPE_BYTES: Final = 64
+
+
+class _Search(NamedTuple):
+    """The records to find by an id, among those that were appended from ``from_ns`` to ``until_ns``."""
+
+    id: str
+    query: KeyQuery
+    from_ns: int
+    until_ns: int
 
 
 class _Scanned(Struct):
-    """A range of one partition that has been read, and the offsets in it that have the key."""
+    """A range of one partition that has been read from a time on, and its last matching offsets."""
 
     start: int
     end: int
+    from_ns: int
     newest_ns: int = 0
-    matches: set[int] = set()
+    matches: list[int] = []
 
 
 class CloudKeyScan(Struct, frozen=True):
-    """Scans the led partitions. ``indexed_since_ns`` returns the time after which keys are indexed."""
+    """Scans the led partitions. ``indexed_since_ns`` returns the time after which keys are indexed.
+
+    A search raises Conflict at its time limit, or Unavailable.
+    """
 
     engine: Engine
     disk: DiskWaits
     delivery: Subscriptions
     indexed_since_ns: Callable[[], Awaitable[int]] | None
-    _saved: OrderedDict[tuple[str, Partition], _Scanned] = field(default_factory=OrderedDict)
+    _saved: OrderedDict[tuple[bytes, Partition], _Scanned] = field(default_factory=OrderedDict)
+
+    async def unindexed_until_ns(self) -> int:
+        """Return the append time of the last record that the index may lack, or 0."""
+        return 0 if self.indexed_since_ns is None else await self.indexed_since_ns()
 
     async def find(self, key: str, is_wanted: TopicFilter) -> list[Position]:
-        """Return the positions of the matches. Raises Conflict at the time limit, or Unavailable."""
-        if self.indexed_since_ns is None:
+        """Return the positions of the messages with a publisher's id."""
+        if not (until_ns := await self.unindexed_until_ns()):
             return []
-        deadline_s, since_ns = time.monotonic() + KEY_SCAN_S_MAX, await self.indexed_since_ns()
+        ranges = self._ranges(until_ns, is_wanted, set())
+        return await self._scan(_Search(key, KeyQuery.messages(key), 0, until_ns), ranges)
+
+    async def find_job_records(
+        self, job_id: str, is_wanted: TopicFilter, published_ns: int, until_ns: int
+    ) -> list[Position]:
+        """Return the positions of the records of the jobs that have an id.
+
+        The jobs were published to a wanted topic, at ``published_ns`` or later.
+        """
+        from_ns = max(0, published_ns - CLOCK_SKEW_NS)
+        if from_ns >= until_ns:
+            return []
+        outcome_topics = await self._outcome_topics(is_wanted)
+        ranges = self._ranges(
+            until_ns, lambda topic: is_wanted(topic) or is_redrive_topic(topic), outcome_topics
+        )
+        return await self._scan(
+            _Search(job_id, KeyQuery.job_records(job_id), from_ns, until_ns), ranges
+        )
+
+    async def find_in_next_page(
+        self, query: KeyQuery, key: bytes, start: Position
+    ) -> tuple[list[int], int, bool] | None:
+        """Search one page from ``start`` on, or return None if the index covers that offset.
+
+        Return the matching offsets, the page's end, and whether the index covers all later offsets.
+        """
+        if not (until_ns := await self.unindexed_until_ns()):
+            return None
+        for _, partition, first, end in self.engine.partitions.uploaded_ranges(until_ns):
+            if partition == start[:2] and start[2] < end:
+                offset = max(first, start[2])
+                page = await self.disk.page(ReadRequest(*partition, offset, 0, end, 0))
+                matches = await asyncio.to_thread(_find_in_page, page, query, key)
+                return matches, page.end, page.end >= end or page.newest_ns > until_ns
+        return None
+
+    async def _scan(
+        self, search: _Search, ranges: AsyncIterator[tuple[Partition, int, int]]
+    ) -> list[Position]:
+        deadline_s, has_read = time.monotonic() + KEY_SCAN_S_MAX, False
+        query, from_ns, text = search.query, search.from_ns, search.id.encode()
         found: list[Position] = []
-        has_read = False
-        async for partition, start, end in self._unsettled_ranges(since_ns, is_wanted):
-            scanned = self._saved.get((key, partition))
-            if scanned is None or not scanned.start <= start <= scanned.end:
-                scanned = _Scanned(start, start)
-            while scanned.end < end and scanned.newest_ns <= since_ns:
+        async for partition, start, end in ranges:
+            name = query.first + query.last, partition
+            scanned = self._saved.get(name)
+            if not (
+                scanned and scanned.start <= start <= scanned.end and scanned.from_ns <= from_ns
+            ):
+                scanned = _Scanned(start, start, from_ns)
+            while scanned.end < end and scanned.newest_ns <= search.until_ns:
                 if has_read and time.monotonic() >= deadline_s:
                     raise Conflict(
-                        f"the search for id {key[:64]!r} in the cloud tier took more than "
+                        f"the search for id {search.id[:64]!r} in the cloud tier took more than "
                         f"{KEY_SCAN_S_MAX} s; repeat the request to continue it, name its topic, "
                         "or use the id from its receipt",
                         code="search_limit_exceeded",
                     )
-                page = await self.disk.page(ReadRequest(*partition, scanned.end, 0, end, 0))
-                scanned.matches.update(await asyncio.to_thread(page.find_key, key))
+                since_ns = scanned.from_ns if scanned.end == scanned.start else 0
+                page = await self.disk.page(ReadRequest(*partition, scanned.end, since_ns, end, 0))
+                matches = await asyncio.to_thread(_find_in_page, page, query, text)
+                scanned.matches = sorted({*scanned.matches, *matches})[-JOB_HISTORY_SHOWN_MAX:]
                 scanned.end, scanned.newest_ns, has_read = page.end, page.newest_ns, True
-                self._save_progress((key, partition), scanned)
-            found += [(*partition, offset) for offset in sorted(scanned.matches)]
+                self._save_progress(name, scanned)
+            found += [(*partition, offset) for offset in scanned.matches]
         return found
 
-    def _save_progress(self, search: tuple[str, Partition], scanned: _Scanned) -> None:
+    def _save_progress(self, search: tuple[bytes, Partition], scanned: _Scanned) -> None:
         self._saved[search] = scanned
         self._saved.move_to_end(search)
         if len(self._saved) > KEY_SCAN_RANGES_MAX:
             self._saved.popitem(last=False)
 
-    async def _unsettled_ranges(
-        self, until_ns: int, is_wanted: TopicFilter
+    async def _outcome_topics(self, is_wanted: TopicFilter) -> set[str]:
+        """Return the history and dead-letter topics of the subscriptions that may read a wanted topic."""
+        topics: set[str] = set()
+        async for name, config in paced(
+            [(one.name, one.config) for one in (*self.delivery, *self.delivery.registry.all())]
+        ):
+            if any(is_pattern(topic) or is_wanted(topic) for topic in config.topics):
+                topics |= {history_topic(name), name + DEAD_LETTER_SUFFIX, config.dead_letter}
+        return topics
+
+    async def _ranges(
+        self, until_ns: int, is_wanted: TopicFilter, whole_topics: set[str]
     ) -> AsyncIterator[tuple[Partition, int, int]]:
+        """Yield the uploaded offsets of ``whole_topics``, and the unsettled ones of wanted topics."""
         async for topic, partition, start, end in paced(
             self.engine.partitions.uploaded_ranges(until_ns)
         ):
-            if is_wanted(topic):
+            if topic in whole_topics:
+                yield partition, start, end
+            elif is_wanted(topic):
                 numbers = subscriber_ids(self.delivery, topic)
                 floors = (self._floor(number, partition) for number in numbers)
                 yield partition, max(start, min(floors, default=end)), end
@@ -92,3 +184,20 @@ class CloudKeyScan(Struct, frozen=True):
             self.delivery.table.request_shard(number)
             return 0
         return floor
+
+
+def _find_in_page(page: Page, query: KeyQuery, text: bytes) -> list[int]:
+    """Return the offsets that match a query for ``text``, by indexing the batches that contain it.
+
+    A page from the cloud is not compressed. Any other page is in a window that has an index.
+    """
+    if not page.is_cold or text not in (data := page.export()[0]):
+        return []
+    offsets, end = list[int](), 0
+    for entry in decode_envelopes(data)[0]:
+        start, end = end, end + _ENVELOPE_BYTES + len(entry.batch)
+        if text in entry.batch:
+            for key, value in build_window(0, [data[start:end]], verify=False)[1]:
+                if key.startswith(section_key(0, Section.KEYS)):
+                    offsets += [offset for _, _, offset in query.find_in(value)[0]]
+    return offsets

@@ -1,8 +1,8 @@
 """The records of a history topic. ``docs/reference/job-history.md`` describes them."""
 
-from typing import Final, Literal
+from typing import Annotated, Final, Literal
 
-from msgspec import Raw, Struct
+from msgspec import Meta, Raw, Struct
 
 OUTCOME_HEADER: Final = "history-outcome"
 
@@ -15,7 +15,7 @@ class HistoryRecord(Struct, frozen=True):
     outcome: OutcomeName
     subscription: str
     message_id: str
-    attempt: int
+    attempt: Annotated[int, Meta(ge=0, le=0xFFFF)]
     ended_at: str
     topic: str | None = None
     id: str | None = None

@@ -6,6 +6,7 @@ Anyone can publish a message with the headers of such a record, so what a record
 
 import heapq
 from collections import Counter
+from collections.abc import AsyncGenerator, Sequence
 from contextlib import aclosing, suppress
 from typing import Any, Final, Literal, cast
 
@@ -24,6 +25,7 @@ from sprawl.broker.messages.lookup import (
     read_match,
     search_index,
 )
+from sprawl.broker.search.cloud_scan import CloudKeyScan
 from sprawl.broker.search.history_record import HistoryRecord
 from sprawl.client.job_ids import (
     HISTORY_ORIGIN_HEADER,
@@ -42,6 +44,7 @@ from sprawl.util.decoding import prepared
 _INLINE_RESULT_BYTES_MAX: Final = 4 * KIB
 _READS_MAX: Final = 1_024
 _MS_NS: Final = 1_000_000
+_TIME_NS_MAX: Final = (1 << 63) - 1
 
 
 class JobRecord(Struct, frozen=True, array_like=True):
@@ -54,6 +57,7 @@ class JobRecord(Struct, frozen=True, array_like=True):
         subscription: The subscription that a dead letter or a history record names.
         history: The JSON of a ``HistoryRecord``, without its result if ``omits_result``.
         stored: For a ``message``, its ``StoredMessage`` without the payload.
+        idempotency_key: For a history record, what a repeat of it has too.
     """
 
     kind: Literal["message", "copy", "history"]
@@ -69,6 +73,7 @@ class JobRecord(Struct, frozen=True, array_like=True):
     omits_result: bool = False
     tier: Literal["memory", "disk", "cloud"] = "memory"
     stored: dict[str, Any] | None = None
+    idempotency_key: str | None = None
 
     def as_message(self) -> FoundMessage | None:
         """Return the job's message, if this is that."""
@@ -78,12 +83,28 @@ class JobRecord(Struct, frozen=True, array_like=True):
         return FoundMessage(self.record_id, position[1], position[2], self.tier, stored)
 
 
+class JobRecords(Struct, frozen=True, array_like=True):
+    """The result of a search.
+
+    Attributes:
+        is_complete: False if some records may be missing, because a slot could not be searched.
+        is_current: False if a new leader may not have made its last records visible yet.
+        unindexed_until_ns: Records that were appended until then are found only by a scan.
+    """
+
+    records: list[JobRecord]
+    is_complete: bool = True
+    is_current: bool = True
+    unindexed_until_ns: int = 0
+
+
 def decode_history(value: bytes) -> HistoryRecord | None:
     """Decode the value of a history record, or return None if another message imitates one."""
     with suppress(msgspec.DecodeError, ValueError, RecursionError):
         record = msgspec.json.decode(value, type=prepared(HistoryRecord))
-        milliseconds(record.ended_at), milliseconds(record.published_at or record.ended_at)
-        return record
+        times = record.ended_at, record.published_at or record.ended_at
+        if all(0 <= milliseconds(one) * _MS_NS <= _TIME_NS_MAX for one in times):
+            return record
     return None
 
 
@@ -102,16 +123,26 @@ def origin_topic(engine: Engine, record: JobRecord) -> str | None:
 
 
 async def find_local_records(
-    engine: Engine, disk: DiskWaits, job_id: str, is_wanted: TopicFilter
+    engine: Engine, disk: DiskWaits, job_id: str, is_wanted: TopicFilter, scanned: list[Position]
 ) -> list[JobRecord]:
-    """Return the newest records of the jobs that have an id and were published to a wanted topic."""
+    """Return the newest records of the jobs that have an id and were published to a wanted topic.
+
+    ``scanned`` has the matches that the index lacks.
+    """
+
+    async def search() -> AsyncGenerator[Sequence[Position]]:
+        async with aclosing(search_index(engine, disk, KeyQuery.job_records(job_id))) as indexed:
+            async for group in indexed:
+                yield group
+        yield scanned
+
     records: list[JobRecord] = []
     seen: set[Position] = set()
     counts = Counter[tuple[int, int]]()
     # Per partition, the time before which it has no record of the newest job.
     since_ns: dict[tuple[int, int], int] = {}
     finished: set[tuple[int, int]] = set()
-    async with aclosing(search_index(engine, disk, KeyQuery.job_records(job_id))) as groups:
+    async with aclosing(search()) as groups:
         async for group in groups:
             for position in sorted(set(group) - seen, reverse=True):
                 if (partition := position[:2]) in finished:
@@ -135,18 +166,22 @@ async def find_local_records(
 
 
 async def list_history_of_key(
-    engine: Engine, disk: DiskWaits, key: bytes, start: Position, count_max: int
+    cloud: CloudKeyScan, key: bytes, start: Position, count_max: int
 ) -> tuple[list[bytes], int | None]:
     """Return the history records with a message key in a local partition, from ``start`` on.
 
     They are in offset order and lack their results. Also return the offset at which to continue.
     """
-    query, offsets = KeyQuery.history_of_key(key, start, count_max + 1), list[int]()
-    async for group in search_index(engine, disk, query):
-        offsets = heapq.nsmallest(count_max + 1, {*offsets, *(one[2] for one in group)})
+    engine, disk = cloud.engine, cloud.disk
+    query = KeyQuery.history_of_key(key, start, count_max + 1)
+    offsets, end, is_indexed = await cloud.find_in_next_page(query, key, start) or ([], None, True)
+    if is_indexed:
+        end = None
+        async for group in search_index(engine, disk, query):
+            offsets = heapq.nsmallest(count_max + 1, {*offsets, *(one[2] for one in group)})
     found = [await _read_record(engine, disk, (*start[:2], one)) for one in offsets[:count_max]]
     values = [one.history for one in found if one is not None and one.kind == "history"]
-    return values, offsets[count_max] if len(offsets) > count_max else None
+    return values, offsets[count_max] if len(offsets) > count_max else end
 
 
 async def _read_record(engine: Engine, disk: DiskWaits, position: Position) -> JobRecord | None:
@@ -189,6 +224,7 @@ def _describe(found: FoundMessage) -> JobRecord | None:
         if omits_result
         else stored["payload"],
         omits_result=omits_result,
+        idempotency_key=stored.get("idempotency_key"),
     )
 
 

@@ -26,7 +26,7 @@ from sprawl.broker.messages.lookup import (
 )
 from sprawl.broker.node_view import NodeView
 from sprawl.broker.search.cloud_scan import CloudKeyScan
-from sprawl.broker.search.job_records import JobRecord, find_local_records
+from sprawl.broker.search.job_records import JobRecords, find_local_records
 from sprawl.broker.topics.names import subscribed_names
 from sprawl.client.job_ids import JOB_ID_HEADER
 from sprawl.cluster.reads.messages import Search
@@ -110,15 +110,9 @@ class MessageSearch(Struct, frozen=True):
     ) -> list[KeyMatch]:
         """Return the last matches of every partition, newest first.
 
-        Raises Unavailable unless the search was complete. A scan of the cloud tier stops at a time
-        limit, so that it does not outlast the request. This continues it until the caller cancels.
+        Raises Unavailable unless the search was complete.
         """
-        while True:
-            try:
-                return await self._list_matches(key, is_wanted, patterns)
-            except Conflict as error:
-                if error.code != "search_limit_exceeded":
-                    raise
+        return await complete_search(partial(self._list_matches, key, is_wanted, patterns))
 
     async def _list_matches(
         self, key: str, is_wanted: TopicFilter, patterns: tuple[str, ...]
@@ -141,27 +135,38 @@ class MessageSearch(Struct, frozen=True):
         return sorted(unique.values(), key=attrgetter("append_ns"), reverse=True)
 
     async def find_job_records(
-        self, job_id: str, patterns: tuple[str, ...] | None
-    ) -> tuple[list[JobRecord], bool]:
-        """Return the records of the jobs with an id, and whether every slot could be searched.
+        self, job_id: str, patterns: tuple[str, ...] | None, published_ns: int | None = None
+    ) -> JobRecords:
+        """Return the indexed records of the jobs with an id.
 
-        ``patterns`` limit the topics of the jobs, not those of their records.
+        ``patterns`` limit the topics of the jobs, not those of their records. With ``published_ns``,
+        also scan the cloud tier for the jobs from that time on, and raise Conflict at its time limit.
         """
-        request = Search(job_id, frozenset(), patterns, finds_job_records=True)
+        request = Search(
+            job_id, frozenset(), patterns, finds_job_records=True, published_ns=published_ns
+        )
         partitions = self.partitions
         if partitions is None or self.engine.leads_all:
-            return await self._find_local_records(request), True
+            return await self._find_local_records(request)
         if not self.view.cluster.supports(Feature.JOB_LIFECYCLE):
-            return [], True
-        found: dict[str, JobRecord] = {}
+            return JobRecords([])
+        responses: dict[str, JobRecords] = {}
 
         async def ask(node_id: str) -> None:
-            records = decode_message(await partitions.search(node_id, request), list[JobRecord])
-            found.update((one.record_id, one) for one in records)
+            response = await partitions.search(node_id, request)
+            responses[node_id] = decode_message(response, JobRecords)
 
-        searched = _searched_nodes(await self._ask_leaders(ask))
+        _raise_first(await self._ask_leaders(ask), Conflict)
+        unique = {one.record_id: one for some in responses.values() for one in some.records}
         slots = self.view.cluster.slots()
-        return [*found.values()], not any(searched.isdisjoint(one.in_sync) for one in slots)
+        return JobRecords(
+            [*unique.values()],
+            is_complete=not any(responses.keys().isdisjoint(slot.in_sync) for slot in slots),
+            is_current=all(some.is_current for some in responses.values()),
+            unindexed_until_ns=max(
+                (some.unindexed_until_ns for some in responses.values()), default=0
+            ),
+        )
 
     async def serve(self, request: Search) -> bytes:
         """Search this node's replicas for a peer. Raises Expired if all matches have expired.
@@ -179,9 +184,14 @@ class MessageSearch(Struct, frozen=True):
             raise incomplete_search_error()
         return encode(found)
 
-    async def _find_local_records(self, request: Search) -> list[JobRecord]:
-        is_wanted = partial(_is_requested, request)
-        return await find_local_records(self.engine, self.disk, request.idempotency_key, is_wanted)
+    async def _find_local_records(self, request: Search) -> JobRecords:
+        job_id, is_wanted = request.idempotency_key, partial(_is_requested, request)
+        is_current, until_ns = self.engine.has_all_metadata, await self.cloud.unindexed_until_ns()
+        scanned = []
+        if (from_ns := request.published_ns) is not None:
+            scanned = await self.cloud.find_job_records(job_id, is_wanted, from_ns, until_ns)
+        records = await find_local_records(self.engine, self.disk, job_id, is_wanted, scanned)
+        return JobRecords(records, is_current=is_current, unindexed_until_ns=until_ns)
 
     async def _find_local(self, request: Search, is_wanted: TopicFilter) -> FoundMessage | None:
         key = request.idempotency_key
@@ -241,6 +251,19 @@ class MessageSearch(Struct, frozen=True):
             return found
         stored = cast("StoredMessage", found.stored)
         return FoundMessage(found.message_id, found.partition, found.offset, found.tier, stored)
+
+
+async def complete_search[T](search: Callable[[], Awaitable[T]]) -> T:
+    """Run a search until it ends or the caller cancels it.
+
+    A scan of the cloud tier stops at a time limit, so that it does not outlast the request to a peer.
+    """
+    while True:
+        try:
+            return await search()
+        except Conflict as error:
+            if error.code != "search_limit_exceeded":
+                raise
 
 
 def _is_requested(request: Search, topic: str) -> bool:

@@ -97,7 +97,8 @@ class Search(PeerRequest[bytes], frozen=True, tag=3):
     """Requests the newest message with an idempotency key, outside the ``excluded`` topics.
 
     ``patterns`` limits the topics, and adds a scan of the cloud tier. ``lists_matches`` requests the
-    ids of all matches. ``finds_job_records`` requests a list of ``JobRecord``, from feature level 13.
+    ids of all matches. ``finds_job_records`` requests ``JobRecords``, from feature level 13. That
+    search scans only with ``published_ns``, for the jobs that were published from that time on.
     """
 
     wire = Wire(Channel.READS, STORAGE_TIMEOUT_S)
@@ -106,6 +107,7 @@ class Search(PeerRequest[bytes], frozen=True, tag=3):
     patterns: tuple[str, ...] | None = None
     lists_matches: bool = False
     finds_job_records: bool = False
+    published_ns: _Offset | None = None
 
 
 class CountCommitted(PeerRequest[list[_Offset | None]], frozen=True, tag=4):

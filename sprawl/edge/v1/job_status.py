@@ -10,7 +10,7 @@ from starlette.responses import Response
 
 from sprawl.broker.dead_letters.headers import origin_of
 from sprawl.broker.job_batches.access import is_author
-from sprawl.broker.messages.lookup import incomplete_search_error, is_valid_key
+from sprawl.broker.messages.lookup import incomplete_search_error, is_valid_key, parse_message_id
 from sprawl.broker.operation_table.job_history import read_result
 from sprawl.broker.operation_table.job_lookup import (
     Job,
@@ -99,7 +99,8 @@ async def _is_own_job(call: Call, job: Job) -> bool:
     if not rights.may_publish(call.principal, job.topic):
         return False
     given = call.query.get("idempotency_key", call.path["id"])
-    if rights.is_admin(call.principal) or (given != job.id and given == call.path["id"]):
+    was_found_by_id = given == call.path["id"] and parse_message_id(given) is None
+    if rights.is_admin(call.principal) or was_found_by_id:
         return True
     stored_key = job.message.stored.get("idempotency_key") if job.message else None
     known = (one.encode() for one in (job.publisher_id, stored_key) if one is not None)
@@ -199,7 +200,8 @@ async def _describe(call: Call, job: Job, delivery: _Delivery, *, is_owner: bool
     recorded_error = next((entry.error for _, entry in reversed(history) if entry.error), None)
     is_acknowledged = found.state == "acknowledged"
     result = b""
-    if has_details and is_acknowledged and history:
+    # Until the ack's record is stored, the last one can have the output of a term.
+    if has_details and is_acknowledged and history and history[-1][1].outcome == "acknowledged":
         result = await read_result(call.broker.operations, history[-1][0])
     return {
         "id": job.id,
