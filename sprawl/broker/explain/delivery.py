@@ -41,6 +41,9 @@ from sprawl.limits import CLOCK_STEP_S_MAX, EXPLAIN_SEARCH_S
 from sprawl.system.clock import SECOND_NS
 from sprawl.util.text import without_traceback
 
+LAST_ERROR: Final = "; last error: "
+"""Precedes the text from a consumer in a reason."""
+
 _MS_NS: Final = 1_000_000
 # The number of one message's dead letters, and of its copies, that an explanation considers.
 _MATCHES_MAX: Final = 16
@@ -289,7 +292,7 @@ def describe_state(live: LiveSubscription, state: MessageState) -> DeliveryStatu
     elif name == "acknowledged" and live.config.on_full == "drop_oldest":
         reason += ", or dropped by on_full"
     elif state.detail and name != "acknowledged":
-        reason += f": {state.detail}" if name == "filtered" else f"; last error: {state.detail}"
+        reason += f": {state.detail}" if name == "filtered" else LAST_ERROR + state.detail
     attempts = None if name in {"acknowledged", "skipped", "cancelled"} else state.attempts
     return DeliveryStatus(
         name,
@@ -310,7 +313,7 @@ def _describe_letter(letter: Message, *, is_purged: bool) -> DeliveryStatus:
     if is_purged:
         reason += ", and its dead letter was purged"
     if "dead-letter-reason" in headers:
-        reason += f"; last error: {without_traceback(str(headers['dead-letter-reason']))}"
+        reason += LAST_ERROR + without_traceback(str(headers["dead-letter-reason"]))
     attempts = str(headers.get("dead-letter-attempts"))[:5]
     count = int(attempts) if attempts.isdecimal() else None
     return DeliveryStatus("dead_lettered", reason, count, dead_letter=letter.id)

@@ -128,7 +128,7 @@ def endpoints() -> Iterator[Endpoint]:
         summary="Show a message's state in one subscription.",
         handler=messages.explain_delivery,
         responses={200: DeliveryExplanation},
-        errors=_LOOKUP_ERRORS,
+        errors=(*_LOOKUP_ERRORS, "search_limit_exceeded"),
     )
     yield Endpoint(
         method="GET",

@@ -9,6 +9,7 @@ import orjson
 from starlette.responses import Response
 
 from sprawl.broker.dead_letters.headers import origin_of
+from sprawl.broker.explain.delivery import LAST_ERROR
 from sprawl.broker.job_batches.access import is_author
 from sprawl.broker.messages.lookup import incomplete_search_error, is_valid_key, parse_message_id
 from sprawl.broker.operation_table.job_history import read_result
@@ -43,7 +44,6 @@ _OPEN_STATES: Final = frozenset({"waiting", "delayed", "blocked", "leased", "unk
 _PASSED_OVER_STATES: Final = frozenset({"filtered", "skipped"})
 # Without a history topic there is nothing to wait on, so the caller asks again after this time.
 _UNWATCHED_WAIT_S: Final = 0.25
-_LAST_ERROR: Final = "; last error: "
 
 
 class _Delivery(NamedTuple):
@@ -196,7 +196,7 @@ async def _describe(call: Call, job: Job, delivery: _Delivery, *, is_owner: bool
         if "subscription" in call.query or is_visible(call.execution(), subscription):
             name = subscription.name
     visible = visible_status(principal, call.engine, found)
-    reason, _, error = (found if is_owner else visible).reason.partition(_LAST_ERROR)
+    reason, _, error = (found if is_owner else visible).reason.partition(LAST_ERROR)
     recorded_error = next((entry.error for _, entry in reversed(history) if entry.error), None)
     is_acknowledged = found.state == "acknowledged"
     result = b""

@@ -10,18 +10,22 @@ from starlette.responses import Response
 
 from sprawl.broker.dead_letters.headers import origin_of
 from sprawl.broker.effects.messages import cancel_effects
+from sprawl.broker.explain.delivery import LAST_ERROR
 from sprawl.broker.explain.message import expiry_of
+from sprawl.broker.explain.message_state import is_removed
 from sprawl.broker.messages.lookup import FoundMessage, parse_message_id
 from sprawl.broker.operation_table.cancellation import CancelMessage
 from sprawl.broker.operation_table.job_lookup import (
     Job,
     MessageTarget,
     explain_job,
+    find_job_by_records,
     is_visible,
     load_records,
     resolve_job,
     search_scope,
 )
+from sprawl.broker.operation_table.message_changes import explainer_of
 from sprawl.broker.operation_table.message_ids import find_subscribers
 from sprawl.broker.operation_table.promotion import PromoteMessage
 from sprawl.broker.operations.requests.subscriptions import (
@@ -198,11 +202,17 @@ async def explain_delivery(call: Call) -> Response:
     it, target = call.execution(), MessageTarget(call.path["id"], None, call.path["name"])
     name, job_id = call.path["name"], target.id
     # This node owns the subscription, and may not store the message. Its leader finds a broker id.
+    live = call.broker.delivery.table.get(name)
     if parse_message_id(job_id) is None:
-        call.broker.delivery.table.get(name)
         job = await resolve_job(it, job_id, search_scope(it, target))
     else:
-        job = await load_records(it, Job(id=job_id, origin=job_id, topic="", published_ns=0))
+        state = await explainer_of(call.broker, live).inspect_message(job_id)
+        job = Job(id=job_id, origin=job_id, topic="", published_ns=state.append_ns)
+        if is_removed(state):
+            found = await find_job_by_records(it, job_id, search_scope(it, target))
+            job = found if found is not None and found.id == job_id else job
+        elif live.config.history and state.append_ns:
+            job = await load_records(it, job)
     return json_response(_describe_delivery(call, name, job, await explain_job(it, job, name)))
 
 
@@ -261,11 +271,15 @@ def _describe_delivery(
     call: Call, name: str, job: Job, status: DeliveryStatus
 ) -> DeliveryExplanation:
     found = visible_status(call.principal, call.engine, status)
-    history = job.history(name) if may_read_history(call.principal, name) else []
+    has_details = may_read_history(call.principal, name)
+    history = job.history(name) if has_details else []
+    # The caller can read this error in the dead letter.
+    quotes_letter = found.state == "dead_lettered" and found.dead_letter and not found.redriven
+    reason = found.reason if has_details or quotes_letter else found.reason.partition(LAST_ERROR)[0]
     return {
         "subscription": name,
         "state": found.state,
-        "reason": found.reason,
+        "reason": reason,
         "attempts": found.attempts,
         "until": rfc3339_or_none(found.until_ns),
         "leased_at": rfc3339_or_none(found.leased_ns),
@@ -273,6 +287,6 @@ def _describe_delivery(
         "dead_letter": found.dead_letter,
         "redriven": found.redriven,
         "stopping": found.is_stopping,
-        **progress_fields(found.progress),
+        **progress_fields(found.progress if has_details else None),
         "history": describe_attempts((entry for _, entry in history), has_details=True),
     }

@@ -81,3 +81,34 @@ def test_a_history_topic_has_the_protection_of_its_sources(secured):
         assert secured.call(f"{name}-a", "POST", path, content="forged").status_code == 403
         assert secured.call(f"{name}-b", "GET", path).status_code == 200
         secured.call("admin", "DELETE", f"/v1/subscriptions/{name}")
+
+
+def test_explain_redacts_what_a_status_does(secured):
+    name, receipt = run_job(secured, "nack", id=None, reason="secret-error", delay_s=0)
+    path = f"/v1/subscriptions/{name}"
+    (message,) = secured.ok("owner", "POST", f"{path}:pull", json={"wait_s": 30})["messages"]
+    body = {"ack_ids": [message["ack_id"]], "progress": ["secret-progress"]}
+    secured.ok("owner", "POST", f"{path}:heartbeat", json=body)
+    for verb in ("status", "explain"):
+        shown, redacted = (
+            secured.call(role, "GET", f"/v1/messages/{receipt.id}:{verb}").text
+            for role in ("owner", "consumer")
+        )
+        assert '"state":"leased"' in redacted
+        for secret in ("secret-error", "secret-progress"):
+            assert (secret in shown, secret in redacted) == (True, False)
+
+
+def test_no_form_of_a_broker_id_proves_that_a_job_is_the_callers(secured):
+    _, receipt = run_job(secured, "ack", id=None, outputs=[{"json": "secret-result"}])
+    until(lambda: secured.ok("owner", "GET", f"/v1/messages/{receipt.id}:status")["result"])
+    topic, partition, offset = receipt.id.split("-")
+    for spelling in (
+        receipt.id.upper(),
+        f"{topic}-0{partition}-{offset}",
+        f"{topic}-{partition}-0{offset}",
+        f"{topic[:-1]}{chr(ord(topic[-1]) + 1)}-{partition}-{offset}",
+        f"{receipt.id}%0A",
+    ):
+        response = secured.call("producer", "GET", f"/v1/messages/{spelling}:status")
+        assert response.status_code in {400, 403, 404}, spelling
