@@ -25,16 +25,35 @@ _JAAS_OPTION: Final = re.compile(
 _CONNECTION_PREFIXES: Final = (
     *("bootstrap.servers", "security.protocol", "client.id", "client.dns.lookup", "debug"),
     *("ssl.", "sasl.", "https.", "enable.ssl.", "enable.sasl.", "broker.address."),
+    "fetch.wait.max.ms",
 )
 _JAVA_ONLY_PREFIXES: Final = (
     *("ssl.truststore.", "ssl.keystore.", "ssl.protocol", "ssl.enabled.protocols"),
     *("ssl.keymanager.", "ssl.trustmanager.", "ssl.secure.random.", "ssl.client.auth"),
     *("sasl.jaas.", "sasl.login.", "sasl.client.", "sasl.kerberos.ticket."),
     *("sasl.oauthbearer.jwt.", "sasl.oauthbearer.header.", "sasl.oauthbearer.scope.claim."),
+    # These describe how a token is validated, which is the broker's job.
+    *("sasl.oauthbearer.expected.", "sasl.oauthbearer.allow.", "sasl.oauthbearer.clock.skew."),
+    *("sasl.oauthbearer.jwks.", "ssl.engine.factory."),
 )
+_JAVA_ONLY_VALUES: Final = {
+    # OpenSSL names its ciphers differently.
+    "ssl.cipher.suites": re.compile(r"(TLS|SSL)_.*"),
+    "client.dns.lookup": re.compile("default"),
+    # Java takes the path of kinit, and librdkafka a whole command.
+    "sasl.kerberos.kinit.cmd": re.compile(r"\S*kinit"),
+}
+_DEFAULT_ENGINE: Final = "org.apache.kafka.common.security.ssl.DefaultSslEngineFactory"
 # Java has none of these properties, and librdkafka's files have no escapes.
 _LITERAL_LINE: Final = re.compile(r"sasl\.(username|password|oauthbearer\.client\.secret)[\s=:]")
-_ALIASES: Final = {"metadata.broker.list": "bootstrap.servers", "sasl.mechanisms": "sasl.mechanism"}
+_ALIASES: Final = {
+    "metadata.broker.list": "bootstrap.servers",
+    "fetch.max.wait.ms": "fetch.wait.max.ms",
+    "sasl.mechanisms": "sasl.mechanism",
+    "sasl.oauthbearer.client.credentials.client.id": "sasl.oauthbearer.client.id",
+    "sasl.oauthbearer.client.credentials.client.secret": "sasl.oauthbearer.client.secret",
+    "sasl.oauthbearer.assertion.template.file": "sasl.oauthbearer.assertion.jwt.template.file",
+}
 _PASSWORD_OPTIONS: Final = {"username": "sasl.username", "password": "sasl.password"}
 _LOGIN_MODULES: Final = {
     "PlainLoginModule": _PASSWORD_OPTIONS,
@@ -85,21 +104,31 @@ def _read_properties(path: str) -> dict[str, str]:
 
 
 def _translate(properties: dict[str, str]) -> dict[str, str]:
+    _reject_plugins(properties)
     config = {
         name: value
         for name, value in properties.items()
         if value and name.startswith(_CONNECTION_PREFIXES)
         if not name.startswith(_JAVA_ONLY_PREFIXES) and name != "ssl.provider"
+        if not (name in _JAVA_ONLY_VALUES and _JAVA_ONLY_VALUES[name].fullmatch(value))
     }
     config["bootstrap.servers"] = re.sub(r"\w+://|\s", "", clean_value(config["bootstrap.servers"]))
     if properties.get("ssl.endpoint.identification.algorithm") == "":
         config["ssl.endpoint.identification.algorithm"] = "none"
-    if config.get("ssl.cipher.suites", "").startswith("TLS_"):
-        del config["ssl.cipher.suites"]  # OpenSSL names its ciphers differently.
+    if not re.fullmatch("[0-9]{1,10}", wait_ms := config.get("fetch.wait.max.ms", "0")):
+        raise InvalidRequest(f"the fetch wait {wait_ms[:40]!r} is not a number of milliseconds")
     if "sasl.oauthbearer.token.endpoint.url" in config:
         config.setdefault("sasl.oauthbearer.method", "oidc")
     if jaas := properties.get("sasl.jaas.config", "").strip():
-        config |= _translate_jaas(jaas)
+        # As in Java, a property overrides the same option of the OAuth login module.
+        oauth = {name: it for name, it in config.items() if name.startswith("sasl.oauthbearer.")}
+        config |= _translate_jaas(jaas) | oauth
+    has_assertion = any(name.startswith("sasl.oauthbearer.assertion.") for name in config)
+    is_oauth = config.get("sasl.mechanism") == "OAUTHBEARER"
+    if is_oauth and has_assertion and "sasl.oauthbearer.client.secret" not in config:
+        raise InvalidRequest(
+            "sasl.oauthbearer.assertion.* is not supported; log in with a client id and secret"
+        )
     if store := _load_store(properties, "ssl.truststore", ("certificates",), None):
         if not store.trusted:
             raise InvalidRequest("ssl.truststore contains no certificate")
@@ -110,6 +139,22 @@ def _translate(properties: dict[str, str]) -> dict[str, str]:
             raise InvalidRequest("ssl.keystore must contain a private key and its certificate")
         config |= {"ssl.key.pem": store.key, "ssl.certificate.pem": store.chain}
     return config
+
+
+def _reject_plugins(properties: dict[str, str]) -> None:
+    """Raise InvalidRequest if the connection depends on Java classes."""
+    if properties.get("ssl.engine.factory.class", "") not in {"", _DEFAULT_ENGINE}:
+        raise InvalidRequest(
+            "ssl.engine.factory.class names a Java class, which the mirror cannot run; "
+            "remove it, and give the certificates in ssl.truststore.* and ssl.keystore.*"
+        )
+    providers = filter(None, map(str.strip, properties.get("config.providers", "").split(",")))
+    variables = [f"${{{provider}:" for provider in providers]
+    for name, value in properties.items():
+        if name.startswith(_CONNECTION_PREFIXES) and any(one in value for one in variables):
+            raise InvalidRequest(
+                f"{name} uses a config provider, which the mirror cannot run; write the value itself"
+            )
 
 
 def _translate_jaas(text: str) -> dict[str, str]:

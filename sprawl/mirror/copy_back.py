@@ -14,12 +14,13 @@ from functools import partial
 from threading import Event
 from typing import Final
 
-from confluent_kafka import KafkaError, KafkaException, Message
+from confluent_kafka import KafkaError, KafkaException, Message, Producer
 
 from sprawl.client.topics import TopicDetails
 from sprawl.errors import Conflict, NotFound, Unavailable
+from sprawl.limits import MIB
 from sprawl.mirror.comparison import compare_records
-from sprawl.mirror.consumer import create_producer, describe_error
+from sprawl.mirror.consumer import ClientErrors, create_producer, describe_error
 from sprawl.mirror.groups import Commit, Group, commit_offsets
 from sprawl.mirror.kafka_cluster import Identity, KafkaCluster
 from sprawl.mirror.reader import Reader
@@ -42,9 +43,9 @@ class CopyBack:
         self._is_cancelled = Event()
         self._source_reader = Reader(source, self._is_cancelled)
         self._target_reader = Reader(listener, self._is_cancelled)
-        self._producer = create_producer(source.config)
+        self._errors = ClientErrors()
         self._thread = ThreadPoolExecutor(1)
-        self._failure: str | None = None
+        self._failure: KafkaError | None = None
 
     def close(self) -> None:
         """Stop a copy and close the consumers."""
@@ -62,6 +63,7 @@ class CopyBack:
             source.obstacles + [f"the source lacks {one}; create it" for one in missing],
         )
         topics = {name: await self._find_writable(name) for name in names}
+        producer = create_producer(self._source.config, await self._read_limit(names), self._errors)
         bases = await self._load_bases(source, first, topics)
         groups = [one for one in first.groups if one.name != CHECKPOINT_GROUP]
         rows, translated = [], {}
@@ -70,7 +72,7 @@ class CopyBack:
                 one.offsets[partition].offset for one in groups if partition in one.offsets
             }
             translated[partition], count = await self._copy_partition(
-                partition, range(bases[partition], end), source.ends[partition], positions
+                producer, partition, range(bases[partition], end), source.ends[partition], positions
             )
             fields = {"written": count, "end_offset": source.ends[partition] + count}
             rows.append({"topic": partition.topic, "partition": partition.number, **fields})
@@ -88,6 +90,16 @@ class CopyBack:
         if not topic.config.get("mirror", {"promoted": True})["promoted"]:
             raise Conflict(f"topic {name} is not promoted, so the source still has all its records")
         return topic
+
+    async def _read_limit(self, names: list[str]) -> int:
+        """Return the lowest ``max.message.bytes`` of the source's topics."""
+        topics = await self._source.describe_topics(names)
+        limits = []
+        for name, found in (await self._source.describe_configs(list(topics.values()))).items():
+            if isinstance(found, str):
+                raise Unavailable(f"topic {name} in the source: {found}")
+            limits.append(int(found.values.get("max.message.bytes", MIB)))
+        return min(limits)
 
     async def _load_bases(
         self, source: Snapshot, target: Snapshot, topics: dict[str, TopicDetails]
@@ -142,7 +154,12 @@ class CopyBack:
         return difference
 
     async def _copy_partition(
-        self, partition: Partition, offsets: range, source_end: int, positions: set[int]
+        self,
+        producer: Producer,
+        partition: Partition,
+        offsets: range,
+        source_end: int,
+        positions: set[int],
     ) -> tuple[dict[int, int], int]:
         """Return the source's offset for each of the target's ``positions``, and the records written."""
         base = offsets.start
@@ -164,32 +181,34 @@ class CopyBack:
                     break
                 offset = next((one[0] for one in earlier if one[1:] == record[1:]), None)
                 if offset is None:
-                    self._produce(partition, record)
+                    self._produce(producer, partition, record)
+                    if next_offset == source_end:
+                        # Kafka accepts any sequence number until it has stored a producer's first
+                        # batch, so a second batch in flight could overtake a rejected one.
+                        self._flush(producer)
                     offset, next_offset = next_offset, next_offset + 1
                 while waiting and waiting[-1] <= record[0]:
                     translated[waiting.pop()] = position
                 position = offset + 1
             translated.update(dict.fromkeys(waiting, position))
-            while self._producer.flush(_POLL_S):
-                self._raise_failure()
-            self._raise_failure()
+            self._flush(producer)
             return next_offset
 
         try:
             end = await asyncio.get_running_loop().run_in_executor(self._thread, copy)
         except KafkaException as error:
-            reason = self._failure or describe_error(error)
+            reason = self._explain_failure(producer, error)
             raise Unavailable(f"cannot write to {partition} in the source: {reason}") from None
         if (await self._source.offsets_of(partition)).end != end:
             _reject_if([f"another producer writes to {partition} in the source; stop it"])
         return translated, end - source_end
 
-    def _produce(self, partition: Partition, record: Record) -> None:
+    def _produce(self, producer: Producer, partition: Partition, record: Record) -> None:
         _, timestamp_ms, key, value, headers = record
         while True:
             self._raise_failure()
             try:
-                self._producer.produce(
+                producer.produce(
                     partition.topic,
                     value,
                     key,
@@ -199,14 +218,33 @@ class CopyBack:
                     headers=headers or [],
                 )
             except BufferError:
-                self._producer.poll(_POLL_S)
+                producer.poll(_POLL_S)
             else:
-                self._producer.poll(0)
+                producer.poll(0)
                 return
 
+    def _flush(self, producer: Producer) -> None:
+        while producer.flush(_POLL_S):
+            self._raise_failure()
+        self._raise_failure()
+
     def _record_delivery(self, error: KafkaError | None, _message: Message) -> None:
-        if error and not self._failure:
-            self._failure = error.str()
+        # After a rejected batch, the other records fail with one of librdkafka's negative codes.
+        if error and (self._failure is None or self._failure.code() < 0 < error.code()):
+            self._failure = error
+
+    def _explain_failure(self, producer: Producer, error: KafkaException) -> str:
+        # produce() reports only that there was a fatal error. The next poll has its cause.
+        try:
+            producer.poll(_POLL_S)
+        except KafkaException as fatal:
+            error = fatal
+        if self._failure and self._failure.code() > 0:
+            error = KafkaException(self._failure)
+        reason = describe_error(error)
+        if "Message size too large" in reason:
+            return f"{reason}; raise the topic's max.message.bytes"
+        return reason + self._errors.suffix
 
     def _raise_failure(self) -> None:
         if self._failure or self._is_cancelled.is_set():

@@ -19,7 +19,7 @@ from confluent_kafka import Consumer, KafkaException, Message, TopicPartition
 from sprawl.errors import SprawlError, StorageFull, TooLarge
 from sprawl.limits import BODY_BYTES_MAX, IMPORT_OFFSETS_MAX, KIB, MIB
 from sprawl.mirror import records
-from sprawl.mirror.consumer import create_consumer, describe_error
+from sprawl.mirror.consumer import ClientErrors, create_consumer, describe_error, long_fetch_wait_ms
 from sprawl.mirror.kafka_cluster import Identity, KafkaCluster
 from sprawl.mirror.last_record import LastRecord
 from sprawl.mirror.records import Chunk
@@ -77,10 +77,16 @@ class Transfer:
 
 
 class Pipeline:
-    """Runs transfers. ``codec`` is Kafka's id of the compression for the target's storage."""
+    """Runs transfers. ``codec`` is Kafka's id of the compression for the target's storage.
+
+    ``empty_poll_s`` is the last time at which the consumer had nothing to return.
+    """
 
     def __init__(self, source: KafkaCluster, target: Target, codec: int) -> None:
         self.records_count = self.bytes_count = 0
+        self.empty_poll_s = 0.0
+        self.client_errors: Final = ClientErrors()
+        self._fetch_wait_ms = _FETCH_WAIT_MS
         self._source, self._target, self._codec = source, target, codec
         self._assigned: dict[Partition, Transfer] = {}
         self._changed: list[Transfer] = []
@@ -104,7 +110,8 @@ class Pipeline:
                 while True:
                     consumer = create_consumer(
                         self._source.config,
-                        _FETCH_WAIT_MS,
+                        self._fetch_wait_ms,
+                        self.client_errors,
                         wants_times=True,
                     )
                     error = None
@@ -122,6 +129,12 @@ class Pipeline:
         """Stop all transfers, and discard what librdkafka has cached about the source."""
         self._needs_new_consumer = True
 
+    def use_long_fetches(self) -> None:
+        """Give the source time to read from a remote tier. This replaces the consumer once."""
+        if self._fetch_wait_ms == _FETCH_WAIT_MS:
+            self._fetch_wait_ms = long_fetch_wait_ms(self._source.config)
+            self.replace_consumer()
+
     async def _consume(self, consumer: Consumer, thread: ThreadPoolExecutor) -> None:
         loop, poll_size = asyncio.get_running_loop(), records.next_poll_size([])
         self._needs_new_consumer, self._active_s = False, time.monotonic()
@@ -133,6 +146,8 @@ class Pipeline:
             # librdkafka does not allow assignments to change during consume().
             self._update_assignment(consumer)
             polled = await loop.run_in_executor(thread, consumer.consume, poll_size, _POLL_S)
+            if not polled:
+                self.empty_poll_s = time.monotonic()
             poll_size = records.next_poll_size(polled)
             for partition, messages in records.split_messages(polled):
                 self._receive(partition, messages)
@@ -156,6 +171,15 @@ class Pipeline:
         is_idle = not (transfer.is_sending or transfer.last_record)
         if min(offset, transfer.end_offset) > transfer.start_offset and is_idle:
             self._enqueue(transfer, [Chunk(transfer.position)])
+
+    async def import_start_offset(self, partition: Partition, topic: Identity, offset: int) -> None:
+        """Make a new partition of the target start at ``offset``. Raise SprawlError."""
+        try:
+            await self._send(Transfer(partition, topic, 0, 0, offset), [Chunk(offset)])
+        except SprawlError as error:
+            # Another copier may have been first.
+            if error.code not in _TARGET_CHANGED:
+                raise
 
     def _update_assignment(self, consumer: Consumer) -> None:
         changed, self._changed = self._changed, []
@@ -182,6 +206,7 @@ class Pipeline:
             return
         elif not error:
             self._active_s = time.monotonic()
+            self.client_errors.clear()
             try:
                 self._receive_records(transfer, messages)
             except SprawlError as invalid:

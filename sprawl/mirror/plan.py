@@ -1,10 +1,12 @@
 """List what a mirror would copy."""
 
+import asyncio
 from collections import Counter
 
 from sprawl.errors import NotFound, SprawlError
 from sprawl.mirror.acl_sync import find_unsafe, find_unsupported
 from sprawl.mirror.acls import list_acls
+from sprawl.mirror.consumer import check_connection
 from sprawl.mirror.expiry import describe_expired, find_expired, find_lagging_groups
 from sprawl.mirror.groups import GroupReader, check_visibility
 from sprawl.mirror.kafka_cluster import KafkaCluster, Offsets, Topic
@@ -26,6 +28,7 @@ async def plan_mirror(
 ) -> list[Fields]:
     """Return a row for each topic, group and ACL, and for what is not copied."""
     topics = await require_topics(source, selection)
+    await asyncio.to_thread(check_connection, source.config, topics[0].name)
     offsets = await source.list_offsets(topics)
     plans = await plan_topics(source, target, topics)
     expired = await find_expired(source, plans, offsets)

@@ -2,7 +2,9 @@
 
 import math
 import time
+from collections.abc import Mapping
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Final, NamedTuple
 
 from sprawl.client.topics import PartitionDetails
@@ -19,6 +21,8 @@ from sprawl.util.concurrency import map_concurrently
 # librdkafka can stop fetching after a failover. A partition can also wait for the others' backlog.
 _STALL_S: Final = 30
 _STARVATION_S: Final = 600
+# A partition whose records take this long to reach an idle consumer may be in a remote tier.
+_SLOW_FETCH_S: Final = 3
 
 
 class MirroredTopic(NamedTuple):
@@ -71,13 +75,17 @@ class PartitionState:
 
 @dataclass
 class TopicState:
-    """A selected topic. ``identity`` has the source's ids, if the last comparison succeeded."""
+    """A selected topic. ``identity`` has the source's ids, if the last comparison succeeded.
+
+    ``new_partitions`` were created by this process, and do not have the source's start offset yet.
+    """
 
     identity: Identity | None = None
     target_id: str = ""
     tombstone_retention_s: float = math.inf
     error: str | None = None
     partitions: dict[int, PartitionState] = field(default_factory=dict)
+    new_partitions: set[Partition] = field(default_factory=set)
 
 
 @dataclass(kw_only=True)
@@ -139,6 +147,8 @@ class TopicSync:
         copied, listed_s = self.copied_topics, time.monotonic()
         offsets = await self.source.list_offsets(one for one in topics if one.name in copied)
         compared = {plan.topic.name: plan for plan in plans}
+        created = [compared[name] for name in copied if self.topics[name].new_partitions]
+        await map_concurrently(partial(self._import_start_offsets, offsets), created)
 
         async def update(state: PartitionState) -> None:
             if isinstance(found := offsets[state.partition], str):
@@ -149,6 +159,8 @@ class TopicSync:
             stored = plan.existing.partitions[state.partition.number] if plan.existing else None
             if transfer and not transfer.is_stopped:
                 self._check_transfer(state, transfer, copied_ends.get(transfer, 0), stored, found)
+            elif state.partition in self.topics[plan.topic.name].new_partitions:
+                return
             elif stored and state.partition not in running:
                 await self._start(state, plan, stored, found)
             if not state.error:
@@ -175,6 +187,28 @@ class TopicSync:
             self._last_copied_s.pop(one.partition, None)
         self.topics[name].partitions.clear()
 
+    async def _import_start_offsets(
+        self, offsets: Mapping[Partition, Offsets | str], plan: TopicPlan
+    ) -> None:
+        """Start new partitions where the source's start, including those of the other shards.
+
+        Afterwards, an end offset of 0 in the target means that the copy must start at offset 0.
+        """
+        name, pending = plan.topic.name, self.topics[plan.topic.name].new_partitions
+        starts = {at: it.start for at in pending if isinstance(it := offsets.get(at), Offsets)}
+        trimmed = [at for at, start in starts.items() if start]
+        try:
+            await map_concurrently(
+                lambda at: self.pipeline.import_start_offset(at, plan.topic.identity, starts[at]),
+                trimmed,
+            )
+            if trimmed:
+                plan.existing = await self.target.find_topic(name)
+        except SprawlError as error:
+            self._stop_topic(name, error.detail)
+        else:
+            pending.difference_update(starts)
+
     def _check_transfer(
         self,
         state: PartitionState,
@@ -200,10 +234,13 @@ class TopicSync:
         elif (idle_s := self.pipeline.idle_s) and now_s - state.waiting_at[1] > (
             _STALL_S if idle_s > _STALL_S else _STARVATION_S
         ):
+            cause = self.pipeline.client_errors.suffix
             state.source_error = (
-                f"the source has sent no record for over {_STALL_S} s; reconnecting"
+                f"the source has sent no record for over {_STALL_S} s; reconnecting{cause}"
             )
             self.pipeline.replace_consumer()
+        elif self.pipeline.empty_poll_s - state.waiting_at[1] > _SLOW_FETCH_S:
+            self.pipeline.use_long_fetches()
 
     def _check_pause(self, partition: Partition) -> None:
         """Warn if the source may have removed a tombstone while the partition was not copied."""
@@ -224,6 +261,9 @@ class TopicSync:
         if plan.settings:
             if plan.existing is None:
                 self.forget_topic(name)
+            # A request that fails may still have created the partitions.
+            stored_count = len(plan.existing.partitions) if plan.existing else 0
+            state.new_partitions.update(plan.topic.partitions[stored_count:])
             try:
                 plan.existing = await self.target.put_topic(name, plan.settings)
             except SprawlError as error:
@@ -274,7 +314,7 @@ class TopicSync:
             self.pipeline.stop(transfer, error)
             return
         # Kafka Streams deletes the records of a repartition topic once it has processed them.
-        if 0 < end_offset < source.start and not partition.topic.endswith("-repartition"):
+        if end_offset < source.start and not partition.topic.endswith("-repartition"):
             loss = f"the source deleted offsets {end_offset} to {source.start - 1} before the copy"
             if not self.skips_expired:
                 self.pipeline.stop(transfer, f"{loss}; continue with mirror run --skip-expired")

@@ -5,6 +5,7 @@ import time
 import pytest
 from confluent_kafka.admin import NewPartitions
 
+from sprawl.mirror.selection import Partition, Selection
 from tests.kafka.mirror.clusters import Mirror, Side, wait_for_copy, wait_for_log
 from tests.support.api.imports import IMPORT, SOURCE, import_body, record
 from tests.support.kafka.deployment import deploy, result, unique
@@ -96,6 +97,27 @@ def test_source_changes_during_a_pause_stop_only_their_topics(
         primary.call("DELETE", f"/v1/topics/{expired}").raise_for_status()
         wait_for_log(copier, "the source no longer lists it")
     assert target.watermarks(expired) == (15, 30)
+
+
+def test_a_loss_is_reported_for_a_partition_that_was_empty(source, target, mirror):
+    empty, trimmed = (source.create(f"unread-{name}") for name in ("empty", "trimmed"))
+    source.produce(trimmed, range(20))
+    source.trim(trimmed, 5)
+    # The shard that creates a topic is not the one that copies it.
+    shard = Selection(shards_count=2).has_partition(Partition(trimmed, 0)) + 1
+    with mirror.running("--topics=unread-.*", f"--shard={shard}/2"):
+        wait_for(lambda: {empty, trimmed} <= target.topics().keys())
+        wait_for(lambda: target.watermarks(trimmed) == (5, 5))
+    source.produce(empty, range(100))
+    source.trim(empty, 60)
+    with mirror.running("--topics=unread-.*") as copier:
+        wait_for_log(copier, f"error: {empty} partition 0: the source deleted offsets 0 to 59")
+        wait_for_copy(source, target, trimmed)
+        assert target.watermarks(empty) == (0, 0) and trimmed not in copier.log
+        assert "offsets 0 to 59" in mirror.promote(empty, status=1)
+    with mirror.running("--topics=unread-.*", "--skip-expired") as copier:
+        wait_for_log(copier, f"warning: {empty} partition 0: the source deleted offsets 0 to 59")
+        wait_for_copy(source, target, empty)
 
 
 def test_an_ordinary_topic_is_never_overwritten(source, target, mirror):

@@ -1,5 +1,7 @@
 """Return records and group offsets to Apache Kafka."""
 
+import os
+
 import pytest
 
 from tests.kafka.mirror.clusters import Mirror, wait_for_copy
@@ -64,3 +66,17 @@ def test_a_topic_that_was_created_after_the_move_is_copied_whole(kafka, target, 
     mirror.call("copy-back", kafka.create(topic))
     assert kafka.watermarks(topic) == (0, 15)
     assert kafka.consume("later", topic, 8) == list(range(12, 20))
+
+
+@pytest.mark.parametrize("codec", ["producer", "gzip"])
+def test_batches_fit_the_limit_of_the_source_topic(kafka, target, mirror, codec):
+    topic = target.create(unique("limited"))
+    kafka.create(topic, 1, {"max.message.bytes": 20_000, "compression.type": codec})
+    target.produce(topic, [os.urandom(1000) for _ in range(2000)])
+    assert mirror.call("copy-back", topic)[0]["written"] == 2000
+    target.produce(topic, [b"fits", os.urandom(30_000), *(os.urandom(1000) for _ in range(2000))])
+    # In the second run, the large record is the first one that is sent.
+    for _ in range(2):
+        error = mirror.call("copy-back", topic, status=1).splitlines()[-1]
+        assert "Message size too large" in error and "max.message.bytes" in error
+        assert kafka.watermarks(topic) == (0, 2001)

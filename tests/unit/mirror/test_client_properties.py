@@ -1,9 +1,14 @@
 """Java's and librdkafka's client properties become a librdkafka configuration."""
 
+import subprocess
+from pathlib import Path
+
 import pytest
 
 from sprawl.errors import InvalidRequest
 from sprawl.mirror.client_properties import load_client_config
+from sprawl.mirror.consumer import create_consumer
+from tests.support.kafka.apache import java_command
 from tests.support.security.key_stores import PASSWORD, create_java_stores
 from tests.support.security.tls import Authority
 
@@ -77,12 +82,66 @@ def test_oauth_client_credentials(load):
         ("ssl.truststore.location=missing.jks", "cannot read ssl.truststore.location missing.jks"),
         (r"ssl.key.password=\uhunter2", "without four hex digits"),
         ("ssl.keystore.key=hunter2", "not JKS, PKCS12 or PEM"),
+        ("ssl.engine.factory.class=com.example.Engine", "names a Java class"),
+        ("fetch.max.wait.ms=1s", "'1s' is not a number of milliseconds"),
+        (
+            "config.providers=env, file\nssl.key.password=${file:hunter2:key}",
+            "ssl.key.password uses a config provider",
+        ),
+        (
+            "sasl.mechanism=OAUTHBEARER\nsasl.oauthbearer.assertion.file=hunter2",
+            "log in with a client id and secret",
+        ),
     ],
 )
 def test_errors_name_the_cause_but_no_secret(load, text, cause):
     with pytest.raises(InvalidRequest, match=cause) as raised:
         load(text)
     assert "hunter2" not in raised.value.detail
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "sasl.oauthbearer.expected.audience=kafka",
+        "ssl.engine.factory.class=org.apache.kafka.common.security.ssl.DefaultSslEngineFactory",
+        "client.dns.lookup=default",
+        "sasl.kerberos.kinit.cmd=/usr/bin/kinit",
+        "config.providers=env\ngroup.id=${env:GROUP}",
+    ],
+)
+def test_properties_without_an_effect_on_the_mirror_are_ignored(load, text):
+    assert load(text).keys() == {"bootstrap.servers"}
+
+
+def test_oauth_properties_override_the_login_module(load):
+    config = load(
+        "sasl.oauthbearer.client.credentials.client.id=app\n"
+        "sasl.jaas.config=a.OAuthBearerLoginModule required clientId=old clientSecret=s;"
+    )
+    assert [config[f"sasl.oauthbearer.client.{name}"] for name in ("id", "secret")] == ["app", "s"]
+
+
+@pytest.mark.long
+@pytest.mark.needs("java", "apache-kafka")
+def test_librdkafka_rejects_no_property_of_the_java_clients(load):
+    command = java_command(str(Path(__file__).with_name("ClientProperties.java")))
+    lines = subprocess.check_output(command, text=True, timeout=180).splitlines()
+    assert len(lines) > 100
+    rejected = set()
+    for line in lines:
+        try:
+            config = load(line)
+        except InvalidRequest:
+            rejected.add(line.partition("=")[0])
+        else:
+            create_consumer(config | {"bootstrap.servers": ""}, 1).close()
+    # The value "1" is not a login module, a class, a file or a certificate.
+    assert rejected == {
+        *("sasl.jaas.config", "ssl.engine.factory.class"),
+        *("ssl.truststore.location", "ssl.truststore.certificates"),
+        *("ssl.keystore.location", "ssl.keystore.key", "ssl.keystore.certificate.chain"),
+    }
 
 
 def pem_values(config):
