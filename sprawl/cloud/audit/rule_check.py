@@ -64,7 +64,7 @@ def describe_harmful_rules(rules: Iterable[BucketRule], path: str) -> str:
 def _describe_rule(rule: BucketRule, path: str) -> str:
     if rule.action == "lock":
         return f"Object Lock keeps every object version {rule.when}, including erased messages"
-    subject = f"lifecycle rule {rule.name[:_NAME_CHARS_MAX]!r}"
+    subject = f"lifecycle rule {rule.name[:_NAME_CHARS_MAX]!r}" if rule.name else "a lifecycle rule"
     objects = f"objects under {max(path, rule.prefix, key=len)[: len(path) + _NAME_CHARS_MAX]}"
     if rule.action == "expire":
         return f"{subject} deletes {objects} {rule.when}, even if their messages are retained"

@@ -69,6 +69,31 @@ def test_only_harmful_rules_are_named(rule: str, expected: str) -> None:
     assert (expected in detail and "'tidy'" in detail) if expected else not detail
 
 
+@pytest.mark.parametrize(
+    ("action", "condition", "expected"),
+    [
+        ("<Delete/>", "<Age>30</Age>", "a lifecycle rule deletes objects under sprawl/c1/ after 30 days"),
+        ("<Delete/>", "<Age>0</Age><IsLive>true</IsLive>", "after 0 days"),
+        ("<Delete/>", "<CreatedBefore>2030-01-01</CreatedBefore>", "if created before 2030-01-01"),
+        ("<Delete/>", f"<MatchesPrefix>a/</MatchesPrefix><MatchesPrefix>{PATH}data/</MatchesPrefix>", "data/ at once"),
+        ("<Delete/>", "<MatchesPrefix><Prefix>a/</Prefix><Prefix>spr</Prefix></MatchesPrefix>", "deletes"),
+        ("<Delete/>", "<MatchesSuffix>.parquet</MatchesSuffix>", "if its other conditions match"),
+        ("<Delete/>", "<Age>30</Age><MatchesPrefix>logs/</MatchesPrefix>", ""),
+        ("<Delete/>", "<Age>30</Age><IsLive>false</IsLive>", ""),
+        ("<Delete/>", "<NumberOfNewerVersions>2</NumberOfNewerVersions>", ""),
+        ("<Delete/>", "<DaysSinceNoncurrentTime>7</DaysSinceNoncurrentTime>", ""),
+        ("<Delete/>", "<DaysSinceCustomTime>7</DaysSinceCustomTime>", ""),
+        ("<SetStorageClass>ARCHIVE</SetStorageClass>", "<Age>30</Age>", ""),
+        ("<AbortIncompleteMultipartUpload/>", "<Age>1</Age>", ""),
+    ],
+)  # fmt: skip
+def test_rules_of_google_cloud_storage(action: str, condition: str, expected: str) -> None:
+    rule = f"<Rule><Action>{action}</Action><Condition>{condition}</Condition></Rule>"
+    document = f"<LifecycleConfiguration>{rule}</LifecycleConfiguration>"
+    detail = describe_harmful_rules(parse_lifecycle(document.encode()), PATH)
+    assert expected in detail if expected else not detail
+
+
 @pytest.fixture
 def proxied(minio_place: StoreLocation) -> Iterator[tuple[S3Store, S3Proxy, Minio, str]]:
     """Provide a store behind a proxy, a direct client, and their bucket with Object Lock."""
