@@ -23,11 +23,12 @@ _BODY_TIMEOUT_S: Final = 1.0
 
 
 class Response(NamedTuple):
-    """A response's status and raw ``Retry-After`` and ``Date`` headers, which are empty if absent."""
+    """A response's status and the raw values of three headers, which are empty if absent."""
 
     status: int
     retry_after: str
     date: str
+    location: str
 
 
 class _Reader(asyncio.StreamReader):
@@ -94,7 +95,7 @@ class Connection:
         self._parsed_bytes += received
         self._is_keep_alive = head.is_complete and head.is_keep_alive
         if head.status:
-            return Response(head.status, head.retry_after, head.date)
+            return Response(head.status, head.retry_after, head.date, head.location)
         if not received:
             raise ConnectionFailed(
                 f"connection closed before a response{head.error_suffix}", code="connection_lost"
@@ -111,12 +112,13 @@ class Connection:
 
 
 class _ResponseParser:
-    """Collects the status, ``Retry-After`` and ``Date`` from parser callbacks."""
+    """Collects the fields of a ``Response`` from parser callbacks."""
 
     def __init__(self) -> None:
         self.status = 0
         self.retry_after = ""
         self.date = ""
+        self.location = ""
         self.is_complete = False
         self.is_keep_alive = False
         self.error_suffix = ""
@@ -142,12 +144,14 @@ class _ResponseParser:
                 self.retry_after = value.decode("latin-1")
             case b"date":
                 self.date = value.decode("latin-1")
+            case b"location":
+                self.location = value.decode("latin-1")
 
     def on_headers_complete(self) -> None:
         """Record the final status, ignoring interim 1xx responses."""
         status = self._parser.get_status_code()
         if status < 200:
-            self.retry_after = self.date = ""
+            self.retry_after = self.date = self.location = ""
         elif not self.status:
             self.status = status
             self.is_keep_alive = self._parser.should_keep_alive()

@@ -359,7 +359,9 @@ class Endpoint:
             _log.exception("push of subscription %s failed", self.live.name)
             return PushResult("nack", "internal error; see the node's log for details")
         now_s = self._now_ns() / SECOND_NS
-        return classify_response(response.status, response.retry_after, now_s, response.date)
+        return classify_response(
+            response.status, response.retry_after, now_s, response.date, response.location
+        )
 
     async def _post(self, connection: ReusableConnection, message: dict[str, Any]) -> Response:
         """Send a message, and resend it with fewer headers while the endpoint rejects their size."""

@@ -1,8 +1,11 @@
 """Map a webhook's HTTP response to an ack action, following Standard Webhooks and RFC 9110."""
 
+import re
+import string
 from datetime import UTC
 from email.utils import parsedate_to_datetime
 from typing import Final, Literal
+from urllib.parse import quote
 
 from msgspec import Struct
 
@@ -10,6 +13,11 @@ from sprawl.limits import PUSH_RETRY_AFTER_S_MAX
 
 _HTTP_GONE: Final = 410
 _RETRY_LATER_STATUSES: Final = frozenset({429, 503})
+_LOCATION_CHARS_MAX: Final = 200
+# The user and password, the query and fragment, and any path segment as long as a token.
+_SECRET_URL_PARTS: Final = re.compile(
+    r"(?<=//)[^/?#]*(?=@)|(?<=[?#]).+|(?:^|(?<=/)(?<!//))(?![^/?#]*://)[^/?#]{20,}"
+)
 
 
 class PushResult(Struct, frozen=True):
@@ -26,19 +34,29 @@ class PushResult(Struct, frozen=True):
     is_retry_later: bool = False
 
 
-def classify_response(status: int, retry_after: str, now_s: float, date: str = "") -> PushResult:
-    """Classify a final HTTP status with its ``Retry-After`` and ``Date``. ``now_s`` is Unix time."""
+def classify_response(
+    status: int, retry_after: str, now_s: float, date: str = "", location: str = ""
+) -> PushResult:
+    """Classify a final HTTP status with the values of its headers. ``now_s`` is Unix time."""
     if 200 <= status < 300:
         return PushResult("ack")
     if status == _HTTP_GONE:
         return PushResult("defer", "answered 410: it wants no more messages", is_endpoint_gone=True)
     cause = f"answered {status}"
     if 300 <= status < 400:
+        if shown := _describe_location(location):
+            cause += f" with Location {shown}"
         cause += ", and redirects are not followed"
     retry_after_s = _parse_retry_after(retry_after.strip(), date, now_s)
     if status in _RETRY_LATER_STATUSES:
         return PushResult("defer", cause, retry_after_s, is_retry_later=True)
     return PushResult("nack", cause, retry_after_s)
+
+
+def _describe_location(location: str) -> str:
+    """Return a URL as ASCII text for logs and dead letters, without the parts that may be secret."""
+    shown = _SECRET_URL_PARTS.sub("...", location.strip())
+    return quote(shown, safe=string.punctuation, encoding="latin-1")[:_LOCATION_CHARS_MAX]
 
 
 def _parse_retry_after(retry_after: str, date: str, now_s: float) -> float | None:

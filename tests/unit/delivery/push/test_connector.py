@@ -36,7 +36,7 @@ async def test_interim_and_extra_responses_are_ignored() -> None:
     replies = b"HTTP/1.1 103 Early Hints\r\nRetry-After: 1\r\n\r\n" + answer(503) + OK
     with Receiver(lambda _: replies) as receiver:
         line = ReusableConnection(Connector(("127.0.0.1",)), read_target(receiver.url()))
-        assert await line.post(_request("1"), WAIT_S) == (503, "", "")
+        assert await line.post(_request("1"), WAIT_S) == (503, "", "", "")
         assert (await line.post(_request("2"), WAIT_S)).status == 503
         assert len(receiver.connections) == 2, "responses may no longer match their requests"
         line.close()
@@ -47,7 +47,7 @@ async def test_status_counts_if_the_body_never_arrives() -> None:
     head = b"HTTP/1.1 429 Later\r\nRetry-After: 60\r\nContent-Length: 9\r\n\r\n"
     with Receiver(lambda _: head) as receiver:
         line = ReusableConnection(Connector(("127.0.0.1",)), read_target(receiver.url()))
-        assert await line.post(_request("1"), WAIT_S) == (429, "60", "")
+        assert await line.post(_request("1"), WAIT_S) == (429, "60", "", "")
         line.close()
 
 
