@@ -101,9 +101,36 @@ def test_sprawlctl_restores_beside_the_new_topic(node, http, topic):
     done = ctl_at(
         node.url, "topic", "undelete", topic, "--id", row["topic_id"], "--rename", "-o", "json"
     )
+    assert "group offsets do not follow the topic" in done.stderr
     name = json.loads(done.stdout)["name"]
     assert read_pages(http, name)[0] == old
     assert slot_of(name, 0) == http.get(f"/v1/topics/{name}").json()["partitions"][0]["slot"]
+
+
+def test_groups_keep_their_offsets_or_sprawlctl_warns(node, http, topic):
+    group = f"/v1/consumer-groups/{topic}"
+
+    def commit(offset):
+        body = {"topic": topic, "to": f"offset:{offset}"}
+        http.post(f"{group}/offsets:reset", json=body).raise_for_status()
+
+    def restore(*options):
+        done = ctl_at(node.url, "topic", "undelete", topic, *options)
+        assert done.returncode == 0, done.stderr
+        return done.stderr, [
+            one["committed_offset"] for one in http.get(group).json()["partitions"]
+        ]
+
+    publish_keyed(http, topic, "old", 3)
+    commit(2)
+    old_id = delete(http, topic)
+    assert restore("--rename") == ("", [2])
+    delete(http, topic)
+    publish_keyed(http, topic, "new", 1)
+    commit(1)
+    delete(http, topic)
+    warning, offsets = restore("--id", old_id)
+    assert "was reused" in warning and offsets == []
 
 
 def test_a_name_without_room_for_the_suffix_is_recovered_by_id(http, topic):

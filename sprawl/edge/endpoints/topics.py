@@ -163,7 +163,7 @@ def endpoints() -> Iterator[Endpoint]:
             Parameter(
                 "rename",
                 bool,
-                "If the name is in use, restore as `NAME~restored-ID`.",
+                "If the name is in use, restore as `NAME~restored-ID`, without group offsets.",
             ),
         ),
         responses={200: responses.Topic},

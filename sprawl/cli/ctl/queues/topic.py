@@ -11,6 +11,7 @@ from sprawl.cli.ctl.common import output as out
 from sprawl.cli.ctl.common.deletion import delete_all
 from sprawl.cli.ctl.common.documents import document_of
 from sprawl.cli.ctl.common.options import (
+    confirm,
     nodes_option,
     output_option,
     yes_options,
@@ -18,6 +19,7 @@ from sprawl.cli.ctl.common.options import (
 from sprawl.cli.ctl.common.previews import (
     confirm_effects,
     effects_of,
+    is_interactive,
     preview,
     print_preview,
 )
@@ -178,12 +180,20 @@ async def delete(
     "--id", "topic_id", help="Topic id from `topic ls --deleted`; default: the last deleted."
 )
 @click.option("--rename", is_flag=True, help="If NAME is in use, restore as NAME~restored-ID.")
+@click.option("-y", "--yes", is_flag=True, help="Do not ask for confirmation.")
 @with_client
 @output_option
 async def undelete(
-    client: Client, name: str, topic_id: str | None, rename: bool, output: str
+    client: Client, name: str, topic_id: str | None, rename: bool, yes: bool, output: str
 ) -> None:
-    """Restore a deleted topic within its grace period."""
+    """Restore a deleted topic within its grace period.
+
+    Consumer groups keep their offsets, unless the name was reused in the meantime.
+    """
+    if warning := await _describe_lost_offsets(client.topics(), name, topic_id, rename=rename):
+        out.print_stderr(f"warning: {warning}")
+        if not yes and is_interactive() and not confirm(f"Restore {name}?"):
+            raise click.Abort
     restored = await client.topics().undelete(name, topic_id=topic_id, rename=rename)
     _print_topic(restored, output)
 
@@ -246,3 +256,27 @@ async def _count_messages(
         detail = f"no deleted {wanted} was found" if deleted else f"{wanted} does not exist"
         raise NotFound(detail, code="topic_not_found")
     return sum(counts), True
+
+
+async def _describe_lost_offsets(
+    topics: Topics, name: str, topic_id: str | None, *, rename: bool
+) -> str | None:
+    """Return a warning if restoring a topic does not bring back its consumer groups' offsets."""
+    deleted = [one async for one in topics.list(name, deleted=True) if one.name == name]
+    if not any(topic_id in (None, one.topic_id) for one in deleted):
+        return None
+    remedy = "set them again with sprawlctl group reset"
+    with suppress(NotFound):
+        await topics.get(name)
+        # Without --rename, the node rejects the request.
+        return (
+            f"consumer group offsets do not follow the topic to its new name; {remedy}"
+            if rename
+            else None
+        )
+    if len(deleted) > 1:
+        return (
+            f"the name {name} was reused, so a consumer group keeps only its offsets in the topic "
+            f"in which it committed last; {remedy}"
+        )
+    return None
