@@ -203,6 +203,11 @@ CHANGES = {
         None,
         [("delete", "consumer_group", None), ("skip", "consumer_group", 5)],
     ),
+    "delete_offsets": (
+        World.add_queue,
+        None,
+        [("delete", "consumer_group", None), ("skip", "consumer_group", 5)],
+    ),
     "delete_schedule": (World.add_schedule, None, STOPPED[:1]),
     "cancel_job_batch": (World.add_job_batch, None, [("skip", "job_batch", 5)]),
     "delete_job_batch": (lambda it: it.add_job_batch(0), None, [("delete", "job_batch", None)]),
@@ -256,7 +261,7 @@ def test_a_dry_run_needs_the_rights_changes_nothing_and_predicts_the_effects(wor
         "remove_member": world.ok("GET", "node")["node_id"],
     }
     prefix, _, rest = endpoint.path.removeprefix("/v1").partition("{")
-    path = prefix + (rest and target.get(route, route) + rest.partition("}")[2])
+    path = prefix + (rest and target.get(route, route) + rest.partition("}")[2].format(topic=route))
     if prepare is not None:
         prepare(world)
     observer = world.admin.create(world.node, f"{route}-observer", describe=[">"], monitor=True)

@@ -30,6 +30,7 @@ class PartitionLag(Struct, frozen=True, kw_only=True, gc=False):
     - ``precedes_gap``: whether a restore or a crash has skipped later offsets.
     - ``removed``: the offsets from the committed one to the log start offset.
     - ``delays_removal``: whether the topic has acknowledged retention, which waits for the group.
+    - ``is_unsubscribed``: whether the group runs, but neither subscribes to the topic nor commits in it.
     """
 
     topic: str
@@ -45,6 +46,7 @@ class PartitionLag(Struct, frozen=True, kw_only=True, gc=False):
     is_past_end: bool = False
     retention_s: float = inf
     delays_removal: bool = False
+    is_unsubscribed: bool = False
 
     @property
     def label(self) -> str:
@@ -53,8 +55,9 @@ class PartitionLag(Struct, frozen=True, kw_only=True, gc=False):
 
     @property
     def is_abandoned(self) -> bool:
-        """Whether Kafka would have expired the offset, and it does no harm."""
-        return self.idle_s >= GROUP_ABANDONED_S and not self.delays_removal
+        """Whether the group has stopped using the offset for good, and it does no harm."""
+        is_unused = self.is_unsubscribed or self.idle_s >= GROUP_ABANDONED_S
+        return is_unused and not self.delays_removal
 
 
 class GroupObservation(Struct, frozen=True):
@@ -76,6 +79,7 @@ class GroupObservation(Struct, frozen=True):
     uncommitted_partitions: Sequence[tuple[str, int]] = ()
     unknown_partitions: Sequence[tuple[str, int]] = ()
     has_offsets: bool = True
+    has_several_topics: bool = False
     may_see_retention: bool = True
     stall_threshold_s: float = DIAGNOSIS_STALL_S
     crossed_gap: tuple[str, int, int] | None = None
@@ -98,7 +102,8 @@ def diagnose_group(seen: GroupObservation) -> Diagnosis | None:
 
 
 def _offset_out_of_range(seen: GroupObservation) -> Diagnosis | None:
-    if (first := next((one for one in seen.partitions if one.is_past_end), None)) is None:
+    past_end = (one for one in seen.partitions if one.is_past_end)
+    if (first := min(past_end, key=lambda one: one.is_abandoned, default=None)) is None:
         return None
     return finding(
         "offset_out_of_range",
@@ -118,12 +123,16 @@ def _no_consumer(seen: GroupObservation) -> Diagnosis | None:
     lag = sum(one.lag for one in idle if one.topic == first.topic)
     loss = _messages_lost(seen) or _loss_imminent(seen) or _offset_gap(seen)
     kept = " Acknowledged retention keeps them for this group." if first.delays_removal else ""
+    action = f"Start a consumer. If the group is unused, delete it with: {seen.command('delete')}"
+    if seen.has_members or seen.has_several_topics:
+        command = seen.command(f"delete-offsets --topic={first.topic}")
+        action = f"Start a consumer. If the group no longer reads this topic, run: {command}"
     return finding(
         "no_consumer",
         f"Topic {first.topic} has had no consumer for {format_duration(first.idle_s)}, "
         f"with {format_messages(lag)} waiting.{kept if seen.may_see_retention else ''}"
         f"{f' {loss.detail}' if loss else ''}",
-        f"Start a consumer. If the group is unused, delete it with: {seen.command('delete')}",
+        action,
         warns=first.lag_s >= seen.stall_threshold_s and not first.is_abandoned,
     )
 
@@ -233,12 +242,13 @@ def _offset_gap(seen: GroupObservation) -> Diagnosis | None:
 
 
 def _loss_imminent(seen: GroupObservation) -> Diagnosis | None:
-    first = min(seen.partitions, key=lambda one: one.retention_s - one.lag_s, default=None)
-    if first is None or (left_s := first.retention_s - first.lag_s) > min(
-        LOSS_WARNING_S, first.lag_s
-    ):
+    def left_s(one: PartitionLag) -> float:
+        return one.retention_s - one.lag_s
+
+    close = (one for one in seen.partitions if left_s(one) <= min(LOSS_WARNING_S, one.lag_s))
+    if (first := min(close, key=lambda one: (one.is_abandoned, left_s(one)), default=None)) is None:
         return None
-    when = f"in {format_duration(left_s)}" if seen.may_see_retention else "soon"
+    when = f"in {format_duration(left_s(first))}" if seen.may_see_retention else "soon"
     return finding(
         "loss_imminent",
         f"The next message in {first.label} reaches its retention age {when}.",

@@ -45,26 +45,27 @@ async def preview_group_reset(
 
 
 async def preview_group_delete(
-    broker: BrokerServices, principal: Principal | None, name: str
+    broker: BrokerServices, principal: Principal | None, name: str, topic: str | None = None
 ) -> Effects:
-    """Return the effects of deleting a group that exists."""
+    """Return the effects of deleting a group that exists, or only its offsets in ``topic``."""
     effects, subject = Effects(), Subject("consumer_group", name)
     if not may_describe_group(principal, broker.groups, name):
         # An ACL can allow the deletion of a group whose topics the caller may not see.
         effects.add_unknown("consumer_group", str(subject), name)
         return effects
     report = report_group(broker.groups, name)
-    if report.members:
+    deleted = [one for one in report.partitions if topic in (None, one.topic)]
+    if report.members and topic is None:
         members = Count(len(report.members)).of("member")
         effects.add(subject.effect("stop", f"{subject} loses its {members}"))
-    if not report.partitions:
+    if not deleted:
         return effects
-    partitions = Count(len(report.partitions)).of("partition")
+    partitions = Count(len(deleted)).of("partition")
     effects.add(subject.effect("delete", f"{subject} loses its offsets in {partitions}"))
     async with effects.computing("consumer_group", f"the lag of {subject}", name):
         moves = {
             (one.topic, one.partition): Move("group", name, "leave", END, one.position or 0)
-            for one in report.partitions
+            for one in deleted
         }
         outcomes = await _preview(broker, moves)
         if count := Count.within(outcomes.moved.skipped):

@@ -173,9 +173,12 @@ class GroupLag:
 
     def _values_of(self, status: GroupStatus, *, is_exact: bool) -> GroupValues | None:
         report, members = status.report, len(status.report.members)
+        unused = {one.topic for one in status.partitions if one.is_unsubscribed}
         # One partition with an unknown start must not hide the lag of the others.
-        lag = sum(one.lag(status.bounds) or 0 for one in report.partitions)
-        lag_s = max((one.lag_s for one in status.partitions), default=0)
+        lag = sum(
+            one.lag(status.bounds) or 0 for one in report.partitions if one.topic not in unused
+        )
+        lag_s = max((one.lag_s for one in status.partitions if not one.is_unsubscribed), default=0)
         previous = self._values_by_group.get(report.name) or self._others.by_name.get(report.name)
         if not report.is_reachable(status.bounds):
             # An unreachable leader must not look like a group that has caught up.

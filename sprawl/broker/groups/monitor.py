@@ -209,6 +209,8 @@ class GroupMonitor:
                 is_past_end=offset > known.end,
                 retention_s=known.retention.age_s or inf,
                 delays_removal=known.retention.is_acknowledged,
+                # A topic that a member subscribes to is never idle.
+                is_unsubscribed=bool(report.subscribed_topics) and idle_s >= threshold_s,
             )
 
         unknown = [
@@ -227,6 +229,7 @@ class GroupMonitor:
             uncommitted_partitions=uncommitted,
             unknown_partitions=unknown,
             has_offsets=any(one.committed is not None for one in report.partitions),
+            has_several_topics=len(used_ns) > 1,
             may_see_retention=rights.may_describe_configs(principal, used_ns),
             stall_threshold_s=threshold_s,
             crossed_gap=_crossed_gap(report, bounds, now_ns),

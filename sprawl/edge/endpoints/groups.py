@@ -10,7 +10,7 @@ from sprawl.edge.schemas.groups import (
     OffsetChanges,
     OffsetReset,
 )
-from sprawl.edge.v1 import group_reset, groups
+from sprawl.edge.v1 import group_offsets, group_reset, groups
 from sprawl.limits import SLOTS_COUNT
 from sprawl.security.acls import AclOperation
 
@@ -58,6 +58,18 @@ def endpoints() -> Iterator[Endpoint]:
         parameters=(Parameter("force", bool, "Delete it even if it has Kafka consumers."),),
         responses={204: None},
         errors=("group_not_found", "group_not_empty", "invalid_parameter"),
+        has_preview=True,
+    )
+    yield Endpoint(
+        method="DELETE",
+        path=f"{one}/offsets/{{topic}}",
+        name="delete_offsets",
+        summary="Delete a consumer group's offsets in a topic that no member subscribes to.",
+        permission="consume",
+        permission_parts=(AclOperation.DELETE,),
+        handler=group_offsets.delete,
+        responses={204: None},
+        errors=("group_not_found", "offset_not_found", "group_not_empty", "invalid_parameter"),
         has_preview=True,
     )
     yield Endpoint(

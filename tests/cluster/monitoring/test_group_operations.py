@@ -1,6 +1,8 @@
 """The lag in seconds, diagnoses and offset resets of Kafka groups, on one node and on four."""
 
 import json
+import re
+import shlex
 import time
 from contextlib import ExitStack, closing, contextmanager
 
@@ -118,6 +120,37 @@ def test_stopped_and_stalled_groups_are_reported_until_they_catch_up(sprawl, top
     member.consumer.commit(asynchronous=False)
     assert group not in sprawl.warnings()
     assert sprawl.group(group).items() >= {"lag": 0, "lag_s": 0, "diagnosis": None}.items()
+
+
+def test_a_topic_that_a_running_group_no_longer_reads_is_no_warning(sprawl, topic):
+    group, current = unique("g"), sprawl.topic()
+    for name in (topic, current):
+        sprawl.reset(group, to="earliest", topic=name).raise_for_status()
+    eventually(lambda: sprawl.warnings().get(group) == "no_consumer")
+    member = sprawl.member(group, current)
+    eventually(lambda: member.owned and group not in sprawl.warnings(), member)
+    diagnosis = sprawl.group(group)["diagnosis"]
+    assert (diagnosis["code"], diagnosis["severity"]) == ("no_consumer", "info")
+
+    def samples():
+        pages = (
+            sprawl.call("GET", "/metrics", one, headers={"Accept": "text/plain"})
+            for one in sprawl.nodes
+        )
+        found = re.findall(
+            rf'sprawl_group_(\w+){{group="{group}"}} (.+)', "".join(it.text for it in pages)
+        )
+        return {name: float(value) for name, value in found}
+
+    idle = {"members": 1, "stuck": 0, "lag_messages": 0, "lag_seconds": 0}
+    eventually(lambda: samples() == idle, member)
+    path = f"/v1/consumer-groups/{group}/offsets"
+    assert sprawl.call("DELETE", f"{path}/{current}").json()["code"] == "group_not_empty"
+    advice = shlex.split(diagnosis["action"].partition("run: sprawlctl ")[2])
+    assert ctl(sprawl.nodes[0], *advice, "--yes").returncode == 0
+    after = sprawl.group(group)
+    assert (after["topics"], after["diagnosis"], sprawl.offsets(group)) == ([current], None, [0])
+    assert sprawl.call("DELETE", f"{path}/{topic}").json()["code"] == "offset_not_found"
 
 
 def test_lag_in_seconds_is_the_age_of_the_next_committed_record(sprawl, topic):

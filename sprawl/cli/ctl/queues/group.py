@@ -147,5 +147,26 @@ async def delete(
     out.rows([{"group": name, "status": "deleted"}], output)
 
 
+@group.command("delete-offsets")
+@click.argument("name")
+@click.option("--topic", required=True, help="A topic that no member subscribes to.")
+@yes_options
+@with_client
+@output_option
+async def delete_offsets(
+    client: Client, name: str, topic: str, yes: bool, dry_run: bool, output: str
+) -> None:
+    """Delete a group's offsets in one topic. The group can keep reading its other topics."""
+    path = f"{_path(name)}/offsets/{path_segment(topic, 'topic name')}"
+    row, find_effects = {"group": name, "topic": topic}, partial(preview, client, "DELETE", path)
+    if dry_run:
+        print_previews([(row, await find_effects())], output)
+        return
+    question = f"Delete the offsets of {name} in {topic}?"
+    await confirm_effects(question, find_effects, yes=yes, always_asks=True)
+    await client.delete(path)
+    out.rows([row | {"status": "deleted"}], output)
+
+
 def _path(name: str) -> str:
     return f"{_PATH}/{path_segment(name, 'group name')}"

@@ -1,0 +1,45 @@
+"""Delete a consumer group's offsets in one topic, by the rules of Kafka's OffsetDelete."""
+
+from starlette.responses import Response
+
+from sprawl.broker.effects.groups import preview_group_delete
+from sprawl.broker.groups.access import require_delete_group
+from sprawl.delivery.groups.consumer_protocol import CONSUMER
+from sprawl.delivery.groups.names import group_not_found, group_subscription_name
+from sprawl.edge.request.call import Call
+from sprawl.edge.request.previews import effects_response, is_dry_run
+from sprawl.errors import Conflict, NotFound
+from sprawl.security import rights
+
+
+async def delete(call: Call) -> Response:
+    """Delete the offsets, unless a member subscribes to the topic. Runs on the coordinator."""
+    name, topic, broker = call.path["group"], call.path["topic"], call.broker
+    _require_deletable(call, name, topic)
+    effects = await preview_group_delete(broker, call.principal, name, topic)
+    if not is_dry_run(call):
+        # During the wait, the group may have moved or changed.
+        _require_deletable(call, name, topic)
+        broker.groups.offsets.delete_in(name, topic)
+        await broker.wait_durable()
+    return effects_response(call, effects, status=204)
+
+
+def _require_deletable(call: Call, name: str, topic: str) -> None:
+    broker, groups = call.broker, call.broker.groups
+    broker.delivery.require_local_slot(group_subscription_name(name))
+    rights.require_read(call.principal, topic)
+    require_delete_group(call.principal, broker.authenticator, groups, name)
+    if not groups.exists(name):
+        raise group_not_found(name)
+    group = f"consumer group {name[:64]!r}"
+    if topic not in groups.offsets.topics(name):
+        raise NotFound(f"{group} has no offset in topic {topic[:64]!r}", code="offset_not_found")
+    # The topics of another protocol's members are unknown.
+    if groups.memberships.current(name).protocol_type != CONSUMER:
+        groups.require_no_members(name)
+    if topic in groups.memberships.topics(name):
+        raise Conflict(
+            f"a member of {group} subscribes to topic {topic[:64]!r}; stop it first",
+            code="group_not_empty",
+        )
