@@ -41,5 +41,5 @@ STOPSIGNAL SIGTERM
 # The check needs no token or certificate, and ignores the proxy that is set for outgoing requests.
 # Without a health port, it only connects to the HTTP port, which may require a client certificate.
 HEALTHCHECK --interval=10s --timeout=3s --start-period=5s --retries=3 \
-  CMD ["python3", "-c", "import os, socket, urllib.request as u; get = os.environ.get; port = int(get('SPRAWL_HEALTH_PORT') or 8081); u.build_opener(u.ProxyHandler({})).open('http://127.0.0.1:%d/health' % port, timeout=2) if port else socket.create_connection(('127.0.0.1', int(get('SPRAWL_HTTP_PORT') or 8080)), 2)"]
+  CMD ["python3", "-c", "import os, socket; get = os.environ.get; port = int(get('SPRAWL_HEALTH_PORT') or 8081); link = socket.create_connection((None, port or int(get('SPRAWL_HTTP_PORT') or 8080)), 2); port and link.sendall(b'GET /health HTTP/1.1\\r\\nHost: localhost\\r\\nConnection: close\\r\\n\\r\\n'); assert not port or link.makefile('rb').read().startswith(b'HTTP/1.1 200 ')"]
 ENTRYPOINT ["/app/sprawl"]

@@ -8,6 +8,7 @@ from itertools import chain
 from pathlib import Path
 from typing import Final
 
+from sprawl.cluster.addresses import format_address
 from sprawl.common.model import start_of
 from sprawl.limits import MIB
 from sprawl.node.data.file_system import is_in_memory
@@ -25,8 +26,8 @@ def banner_lines(view: LiveView, warnings: Sequence[str] = ()) -> list[str]:
     port = settings.http_port or view.http_port
     health = f":{view.health_port}" if view.health_port else "none"
     addresses = (
-        f"  {'HTTPS' if settings.tls_cert else 'HTTP'} {settings.http_addr}:{port} · "
-        f"health {health} · cluster {settings.bind_addr}:{view.bind_port}"
+        f"  {'HTTPS' if settings.tls_cert else 'HTTP'} {format_address(settings.http_addr, port)} · "
+        f"health {health} · cluster {format_address(settings.bind_addr, view.bind_port)}"
     )
     lines = [
         "",
@@ -101,8 +102,8 @@ def _cluster_hint(view: LiveView, ctl: str) -> str:
     # The port after this node's HTTP port is its default health port.
     http_port = _first_unused_port(view.http_port + 2, used | {bind_port})
     ports = f"-bindPort={bind_port} -httpPort={http_port}"
-    seed = f"[{view.address}]" if ":" in view.address else view.address
-    return f"a second node: {_command_path('sprawl')} {ports} -seeds={seed}:{view.bind_port}"
+    seed = format_address(view.address, view.bind_port)
+    return f"a second node: {_command_path('sprawl')} {ports} -seeds={seed}"
 
 
 def _first_unused_port(start: int, used: set[int | None]) -> int:

@@ -8,7 +8,7 @@ import io
 import re
 from collections import Counter
 from collections.abc import Callable, Iterable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from types import MappingProxyType
 from typing import Any, Final
@@ -166,9 +166,18 @@ def load(
         for row, text in entries:
             assign(row, text, Origin("file", f"{path}: {row.key}"))
     settings = Settings(**_arguments(values), origins=MappingProxyType(origins))
+    if "bind_addr" not in origins and _has_ipv6_peers(settings):
+        settings = replace(settings, bind_addr="::")
     _check_threshold_order(settings)
     warnings += _unknown_variables(environment)
     return Loaded(settings, tuple(warnings))
+
+
+def _has_ipv6_peers(settings: Settings) -> bool:
+    """Return whether the advertised address, or else every seed, is an IPv6 address."""
+    if settings.advertise_addr:
+        return ":" in settings.advertise_addr
+    return bool(settings.seeds) and all(seed.startswith("[") for seed in settings.seeds)
 
 
 def _settings_paths(invocation: Invocation, environment: Mapping[str, str]) -> list[str]:

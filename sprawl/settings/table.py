@@ -70,7 +70,7 @@ class Settings:
     bind_addr: str = _option(
         "0.0.0.0",
         "address",
-        "bind address for cluster traffic",
+        "bind address for cluster traffic; :: with IPv6 seeds",
         "SPRAWL_BIND_ADDR",
         "BIND_ADDR",
         rehearsal="used",

@@ -216,11 +216,14 @@ def test_build_output_is_not_in_the_image_context() -> None:
         assert _is_ignored(path), path
 
 
-def test_image_health_check_uses_the_http_port_without_a_health_port() -> None:
+@pytest.mark.parametrize(
+    ("family", "host"), [(socket.AF_INET, "127.0.0.1"), (socket.AF_INET6, "::1")]
+)
+def test_image_health_check_uses_the_http_port_without_a_health_port(family, host) -> None:
     steps = dict(_dockerfile_instructions())
     command = [sys.executable, *json.loads(steps["HEALTHCHECK"].partition("CMD ")[2])[1:]]
-    with socket.socket() as server:
-        server.bind(("127.0.0.1", 0))
+    with socket.socket(family) as server:
+        server.bind((host, 0))
         variables = {"SPRAWL_HEALTH_PORT": "0", "SPRAWL_HTTP_PORT": str(server.getsockname()[1])}
         assert subprocess.run(command, check=False, capture_output=True, env=variables).returncode
         server.listen()

@@ -14,6 +14,7 @@ from typing import Final, Literal
 import msgspec
 from msgspec import Struct, structs
 
+from sprawl.cluster.addresses import format_address
 from sprawl.cluster.broker_ids import assign_broker_id
 from sprawl.cluster.control import levels
 from sprawl.cluster.control.commands import (
@@ -306,7 +307,8 @@ class Machine:
         elif member.boot_count == known.boot_count and _host_and_port(member) != _host_and_port(
             known
         ):
-            return Outcome("stale_boot", f"{member.node_id} runs at {known.host}:{known.port}")
+            address = format_address(known.host, known.port)
+            return Outcome("stale_boot", f"{member.node_id} runs at {address}")
         if known is None:
             self._record_broker_id(member.node_id)
         started = structs.replace(member, state="active")

@@ -5,6 +5,7 @@ The HTTP layer appends whether reads still work, which depends on the request.
 
 from collections.abc import Collection, Mapping
 
+from sprawl.cluster.addresses import format_address
 from sprawl.cluster.control import ClusterState
 from sprawl.common.model import short_id
 
@@ -145,5 +146,5 @@ def missing_voters(state: ClusterState, linked: Collection[str]) -> str:
 
 def _describe_node(state: ClusterState, node_id: str) -> str:
     member = state.members.get(node_id)
-    where = f" at {member.host}:{member.port}" if member else ""
+    where = f" at {format_address(member.host, member.port)}" if member else ""
     return f"node {short_id(node_id)}{where}"

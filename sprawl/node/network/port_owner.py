@@ -85,7 +85,8 @@ def _get_json(port: int, path: str) -> dict[str, object] | None:
     data = b""
     end_s = monotonic() + PORT_OWNER_TIMEOUT_S
     try:
-        with socket.create_connection(("127.0.0.1", port), PORT_OWNER_TIMEOUT_S) as link:
+        # Without a host, this tries the loopback addresses of IPv6 and IPv4.
+        with socket.create_connection((None, port), PORT_OWNER_TIMEOUT_S) as link:
             link.sendall(request.encode())
             while len(data) < PORT_OWNER_BYTES_MAX and (part := link.recv(16_384)):
                 data += part

@@ -62,6 +62,7 @@ class Ports:
             _close(sockets)
 
 
+_DUAL_STACK: Final = ""
 _FLAGS: Final = {
     "SQS": "-sqsPort",
     "HTTP": "-httpPort",
@@ -84,20 +85,25 @@ def bind_ports(settings: Settings) -> Ports:
     """Bind the HTTP, cluster, Kafka, SQS and health ports in that order. On failure, close them all."""
     ports, listeners = Ports(), kafka_listeners(settings)
     try:
-        is_shared = bool(settings.process_group)
+        host, is_shared = _client_host(settings), bool(settings.process_group)
         if is_shared:
             # The advertised port, on which clients reach the leader of a partition directly.
-            ports.http = _listen("HTTP", settings.http_addr, 0)
-        ports.http += _listen("HTTP", settings.http_addr, settings.http_port, is_shared=is_shared)
+            ports.http = _listen("HTTP", host, 0)
+        ports.http += _listen("HTTP", host, settings.http_port, is_shared=is_shared)
         ports.cluster = _bind_cluster(settings.bind_addr, settings.bind_port)
         ports.bound_s = time.monotonic()
         ports.address = advertised_host(settings, ports.cluster[0])
+        if ":" in ports.address and host == "0.0.0.0":
+            ports.warnings.append(
+                f"this node advertises the IPv6 address {ports.address}, but -httpAddr={host} "
+                "accepts only IPv4 clients; set -httpAddr=::"
+            )
         for listener in listeners:
             _bind_kafka(ports, settings, listener)
         if port := settings.sqs_port:
             if own := _roles_by_port(ports, settings).get(port):
                 raise _own_port(port, own)
-            ports.sqs = _listen("SQS", settings.http_addr, port, is_shared=is_shared)
+            ports.sqs = _listen("SQS", host, port, is_shared=is_shared)
         _bind_health(ports, settings)
     except BaseException:
         ports.close()
@@ -105,8 +111,14 @@ def bind_ports(settings: Settings) -> Ports:
     return ports
 
 
+def _client_host(settings: Settings) -> str:
+    """Return the bind address of the clients' ports. By default, an IPv6 node serves IPv4 too."""
+    is_dual_stack = ":" in settings.bind_addr and not settings.is_given("http_addr")
+    return _DUAL_STACK if is_dual_stack else settings.http_addr
+
+
 def _bind_kafka(ports: Ports, settings: Settings, listener: KafkaListener) -> None:
-    host, port = listener.host, listener.port
+    host, port = listener.host if listener.name else _client_host(settings), listener.port
     if own := _roles_by_port(ports, settings).get(port):
         raise _own_port(port, own)
     sockets = _listen("named Kafka" if listener.name else "Kafka", host, port)
@@ -138,7 +150,7 @@ def _bind_health(ports: Ports, settings: Settings) -> None:
     own = _roles_by_port(ports, settings).get(port)
     try:
         if own is None:
-            ports.health = _listen("health", settings.http_addr, port, identify_owner=is_given)
+            ports.health = _listen("health", _client_host(settings), port, identify_owner=is_given)
             return
         failure = _own_port(port, own)
     except StartError as error:
@@ -173,7 +185,9 @@ def _listen(
             sockets.append(sock)
             sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
             sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, is_shared)
-            _bind(sock, family, address)
+            _bind(sock, family, (address[0], port))
+            # If the system has assigned the port, the other addresses get the same one.
+            port = sock.getsockname()[1]
             # Inherited by connections. It stops the kernel from buffering megabytes for a stalled
             # client.
             sock.setsockopt(socket.IPPROTO_TCP, TCP_NOTSENT_LOWAT, KERNEL_UNSENT_BYTES_MAX)
@@ -226,7 +240,9 @@ def _bind(sock: socket.socket, family: int, address: tuple[str, int]) -> None:
 
 def _addresses(role: str, host: str, port: int) -> list[tuple[int, tuple[str, int]]]:
     try:
-        found = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)
+        found = socket.getaddrinfo(
+            host or None, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE
+        )
     except socket.gaierror as error:
         raise StartError(
             f"Failed to bind to {host}: {error.strerror}; "

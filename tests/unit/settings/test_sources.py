@@ -274,3 +274,17 @@ def test_a_key_in_two_spellings_causes_a_warning() -> None:
     result = loaded("-settings=s.toml", file=b"httpPort = 1\nhttp_port = 2")
     (warning,) = result.warnings
     assert result.settings.http_port == 1 and "httpPort is set in more than one" in warning
+
+
+@pytest.mark.parametrize(
+    ("flags", "expected"),
+    [
+        ("-seeds=[::1]:7946,fd00::2", "::"),
+        ("-advertiseAddr=fd00::2", "::"),
+        ("-seeds=[::1]:7946,10.0.0.1", "0.0.0.0"),
+        ("-seeds=[::1]:7946 -advertiseAddr=10.0.0.1", "0.0.0.0"),
+        ("-seeds=[::1]:7946 -bindAddr=0.0.0.0", "0.0.0.0"),
+    ],
+)
+def test_the_default_bind_address_follows_the_peers(flags: str, expected: str) -> None:
+    assert loaded(*flags.split()).settings.bind_addr == expected

@@ -29,6 +29,7 @@ from sprawl.cli.ctl.common.responses import (
 from sprawl.cli.ctl.common.runner import run, with_client
 from sprawl.client import Client
 from sprawl.client.effects import Effect
+from sprawl.cluster.addresses import format_address
 from sprawl.errors import BadAnswer
 from sprawl.limits import MIB
 
@@ -68,7 +69,7 @@ def _member_rows(members: Sequence[Member]) -> list[out.Row]:
     return [
         {
             "node_id": member.node_id,
-            "http": f"{member.address}:{member.http_port}",
+            "http": format_address(member.address, member.http_port),
             "state": "decommissioned" if member.decommissioned else member.state,
             "liveness": member.liveness,
             "leads": member.leads,
