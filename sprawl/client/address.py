@@ -9,7 +9,7 @@ from sprawl.client._tls_files import TlsFiles
 from sprawl.client.credentials import Credentials, resolve_credentials
 from sprawl.client.token_source import TokenSource
 from sprawl.errors import InvalidRequest
-from sprawl.util.http_proxy import HttpProxy, parse_proxy
+from sprawl.util.http_proxy import HttpProxy, environment_proxy, parse_proxy
 
 
 @dataclass(frozen=True, slots=True)
@@ -83,8 +83,17 @@ def parse(url: str, credentials: Credentials | None = None) -> Address:
         tls_files=tls_files,
         token=credentials.token,
         token_source=credentials.token_source,
-        proxy=parse_proxy(credentials.proxy) if credentials.proxy else None,
+        proxy=_select_proxy(credentials.proxy, parts.hostname, is_tls=tls is not None),
     )
+
+
+def _select_proxy(configured: str, host: str, *, is_tls: bool) -> HttpProxy | None:
+    if configured:
+        return parse_proxy(configured)
+    try:
+        return environment_proxy(host) if is_tls else None
+    except ValueError as error:
+        raise InvalidRequest(str(error), code="invalid_parameter") from None
 
 
 def parse_all(

@@ -77,7 +77,7 @@ class Client:
         ca_file: PEM file of the CAs to trust for ``https``, instead of the system's.
         cert_file: PEM file of a client certificate.
         key_file: PEM file of its private key, unless ``cert_file`` contains it.
-        proxy: URL of an HTTP proxy that allows CONNECT. ``HTTP_PROXY`` is not used.
+        proxy: URL of an HTTP proxy that allows CONNECT. Overrides ``HTTPS_PROXY`` and ``NO_PROXY``.
         encryption: Keys with which to encrypt and decrypt all payloads end to end.
         timeout_s: Deadline of a call, including retries.
         tries_max: Maximum attempts per call, unlimited by default. Each may try every URL.

@@ -282,7 +282,7 @@ async def connect(address: Address) -> Connection:
     except TimeoutError as error:
         raise ConnectionFailed(
             f"no connection to {address.url} within {bounds.CONNECT_TIMEOUT_S:g} s"
-            + proxy_note(address.proxy)
+            + proxy_note(address.url, address.proxy)
         ) from error
     except OSError as error:
         raise connect_failure(address.url, error, address.proxy) from error

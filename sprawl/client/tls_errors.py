@@ -46,15 +46,15 @@ def connect_failure(url: str, error: OSError, proxy: HttpProxy | None = None) ->
             code="tls_failed",
         )
     return tls_failure(url, error) or ConnectionFailed(
-        f"no connection to {url}: {_reason(error)}{proxy_note(proxy)}"
+        f"no connection to {url}: {_reason(error)}{proxy_note(url, proxy)}"
     )
 
 
-def proxy_note(proxy: HttpProxy | None) -> str:
+def proxy_note(url: str, proxy: HttpProxy | None) -> str:
     """Return a suffix for a connection error that names the proxy, or an ignored proxy variable."""
     if proxy is not None:
         return f" (through the proxy {proxy})"
-    return unused_proxy_hint("the proxy option or SPRAWL_PROXY")
+    return unused_proxy_hint("the proxy option or SPRAWL_PROXY", is_tls=url.startswith("https:"))
 
 
 def _reason(error: OSError) -> str:

@@ -12,6 +12,7 @@ from base64 import b64encode
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
+from ipaddress import ip_address, ip_network
 from typing import Final
 from urllib.parse import unquote_to_bytes
 
@@ -21,7 +22,7 @@ _URL_PATTERN: Final = re.compile(
 )
 _STATUS_PATTERN: Final = re.compile(rb"HTTP/1\.[01] (\d{3})\b")
 _RESPONSE_BYTES_MAX: Final = 16 * 1024
-_STANDARD_VARIABLES: Final = ("HTTPS_PROXY", "https_proxy", "HTTP_PROXY", "http_proxy")
+_LOOPBACK_PATTERNS: Final = ("localhost", "127.0.0.0/8", "::1")
 
 
 class ProxyError(OSError):
@@ -138,10 +139,44 @@ def parse_proxy(url: str) -> HttpProxy:
     return HttpProxy(match["host"].strip("[]"), port, match["login"] or "")
 
 
-def unused_proxy_hint(option: str) -> str:
-    """Return a suffix for a connection error if a standard proxy variable is set, or else ``""``."""
-    variable = next((name for name in _STANDARD_VARIABLES if os.getenv(name)), None)
-    return f"; {variable} is ignored, so to use a proxy set {option}" if variable else ""
+def environment_proxy(host: str) -> HttpProxy | None:
+    """Return the proxy for HTTPS requests to ``host``, from ``HTTPS_PROXY`` and ``NO_PROXY``.
+
+    As in curl, the names in lower case take precedence. Raises ValueError for an invalid URL.
+    """
+    url = os.getenv("https_proxy") or os.getenv("HTTPS_PROXY")
+    excluded = os.getenv("no_proxy") or os.getenv("NO_PROXY", "")
+    if not url or not url.strip():
+        return None
+    patterns = (*_LOOPBACK_PATTERNS, *excluded.lower().replace(",", " ").split())
+    if any(_matches_host(pattern, host.lower().removesuffix(".")) for pattern in patterns):
+        return None
+    try:
+        return parse_proxy(url)
+    except ValueError as error:
+        raise ValueError(f"HTTPS_PROXY {error}; correct it, or add {host} to NO_PROXY") from None
+
+
+def unused_proxy_hint(option: str, *, is_tls: bool) -> str:
+    """Return a suffix for a connection error if ``HTTP_PROXY`` was ignored, or else ``""``."""
+    variable = next((name for name in ("HTTP_PROXY", "http_proxy") if os.getenv(name)), None)
+    if variable is None or is_tls:
+        return ""
+    return f"; {variable} is ignored, so to use a proxy set {option}"
+
+
+def _matches_host(pattern: str, host: str) -> bool:
+    """Return whether an entry of ``NO_PROXY`` covers a host: a domain, an address or a network."""
+    if pattern == "*":
+        return True
+    try:
+        address = ip_address(host)
+    except ValueError:
+        return f".{host}".endswith(f".{pattern.strip('.')}")
+    try:
+        return address in ip_network(pattern.strip("[]"), strict=False)
+    except ValueError:
+        return False
 
 
 def _authority(host: str, port: int) -> str:

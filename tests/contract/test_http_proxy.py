@@ -65,7 +65,7 @@ def test_variable_applies_to_from_env_and_survives_pickling(node, proxy, monkeyp
     assert proxy.tunnels
 
 
-def test_standard_variables_are_only_mentioned(node, proxy, closed_port, monkeypatch):
+def test_the_variable_for_plain_http_is_only_mentioned(node, proxy, closed_port, monkeypatch):
     monkeypatch.setenv("HTTP_PROXY", proxy.url)
     with sync.Client.from_env(urls=node.url) as client:
         client.get("/v1/whoami")

@@ -1,6 +1,7 @@
 import * as http from "node:http";
 import * as https from "node:https";
 
+import { EnvironmentProxy } from "./environment-proxy.js";
 import { StaleSockets } from "./stale-sockets.js";
 import { agentFactory } from "./tls-files.js";
 import type { TlsOptions } from "./tls-files.js";
@@ -9,28 +10,42 @@ import type { BinaryHttpRequest, HttpRequest, HttpResponse, Transport } from "./
 // Shorter than a node's keep-alive of 75 s.
 const IDLE_MS_MAX = 60_000;
 
+/** The connections of one protocol, either direct or through a proxy. */
+interface Route {
+  agent: http.Agent;
+  staleSockets: StaleSockets;
+}
+
+function createRoute(createAgent: (options: http.AgentOptions) => http.Agent): Route {
+  const agent = createAgent({ keepAlive: true, timeout: IDLE_MS_MAX });
+  return { agent, staleSockets: new StaleSockets(agent, createAgent({ keepAlive: false })) };
+}
+
 /** The transport of Node.js, where `node:http` takes less CPU time per request than `fetch`. */
 export class NodeTransport implements Transport {
   readonly isBuiltIn = true;
-  readonly #http: http.Agent;
-  readonly #https: https.Agent;
-  readonly #staleHttp: StaleSockets;
-  readonly #staleHttps: StaleSockets;
+  readonly #proxy = new EnvironmentProxy();
+  readonly #createHttpsAgent: ReturnType<typeof agentFactory>;
+  readonly #http: Route;
+  readonly #https: Route;
+  #proxied?: Route;
 
   constructor(tls: TlsOptions = {}) {
-    const createHttpsAgent = agentFactory(tls);
-    const options = { keepAlive: true, timeout: IDLE_MS_MAX };
-    this.#http = new http.Agent(options);
-    this.#https = createHttpsAgent(options);
-    this.#staleHttp = new StaleSockets(this.#http, new http.Agent());
-    this.#staleHttps = new StaleSockets(this.#https, createHttpsAgent({ keepAlive: false }));
+    this.#createHttpsAgent = agentFactory(tls);
+    this.#http = createRoute((options) => new http.Agent(options));
+    this.#https = createRoute(this.#createHttpsAgent);
+  }
+
+  usesProxy(url: string): boolean {
+    return this.#proxy.isUsedFor(url);
   }
 
   send(given: HttpRequest | BinaryHttpRequest): Promise<HttpResponse> {
     const { method, url, headers, body, timeoutMs, signal, staleCheck } = given;
     return new Promise((resolve, reject) => {
       const isTls = url.startsWith("https:");
-      const options = { method, headers, signal, agent: isTls ? this.#https : this.#http };
+      const { agent, staleSockets } = isTls ? this.#selectHttpsRoute(url) : this.#http;
+      const options = { method, headers, signal, agent };
       const fail = (error: Error) => {
         clearTimeout(timer);
         reject(error);
@@ -52,7 +67,7 @@ export class NodeTransport implements Transport {
       const timeout = () => request.destroy(new Error(`no response within ${timeoutMs} ms`));
       const timer = setTimeout(timeout, timeoutMs);
       request.on("error", fail);
-      if (staleCheck) (isTls ? this.#staleHttps : this.#staleHttp).watch(request, body?.length ?? 0, staleCheck);
+      if (staleCheck) staleSockets.watch(request, body?.length ?? 0, staleCheck);
       request.end(body);
     });
   }
@@ -62,9 +77,17 @@ export class NodeTransport implements Transport {
   }
 
   close(): void {
-    this.#http.destroy();
-    this.#https.destroy();
-    this.#staleHttp.close();
-    this.#staleHttps.close();
+    for (const route of [this.#http, this.#https, this.#proxied]) {
+      route?.agent.destroy();
+      route?.staleSockets.close();
+    }
+  }
+
+  #selectHttpsRoute(url: string): Route {
+    if (!this.usesProxy(url)) return this.#https;
+    this.#proxied ??= createRoute((options) =>
+      this.#createHttpsAgent({ ...options, proxyEnv: this.#proxy.agentVariables() }),
+    );
+    return this.#proxied;
   }
 }

@@ -38,6 +38,7 @@ export class TopicSocket {
     path: string,
     signal?: AbortSignal,
   ): Promise<TopicSocket | undefined> {
+    if (caller.transport.usesProxy?.(caller.nodes.preferredUrl)) return undefined;
     try {
       const ticket = await ticketParameter(caller, topic, signal);
       const url = `${caller.nodes.preferredUrl}${path}&cursors=true${ticket}`;

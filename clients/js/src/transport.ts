@@ -36,6 +36,8 @@ export interface Transport {
   close?(): void;
   /** @internal Whether a URL reaches the same node as in the other clients of this process. */
   readonly isBuiltIn?: boolean;
+  /** @internal Whether requests to a URL go through a proxy that a WebSocket would bypass. */
+  usesProxy?(url: string): boolean;
 }
 
 /** The transport of browsers, and of other runtimes that have `fetch`. */

@@ -179,7 +179,7 @@ async def connect(
     except TimeoutError:
         failures[f"timed out after {timeout_s:g} s"] = None
     route = "" if proxy is None else " through a proxy"
-    hint = unused_proxy_hint("-pushProxy") if proxy is None else ""
+    hint = unused_proxy_hint("-pushProxy", is_tls=target.is_tls) if proxy is None else ""
     raise ConnectionFailed(
         f"no connection to {target.authority}{route}: {'; '.join(failures)}{hint}"
     )

@@ -19,7 +19,7 @@ from sprawl.errors import ConnectionFailed, Timeout
 from sprawl.limits import PUSH_CONNECT_TIMEOUT_S, PUSH_CONNECTION_S
 from sprawl.security.service_trust import service_context
 from sprawl.system.descriptors import has_spare_descriptor
-from sprawl.util.http_proxy import parse_proxy, unused_proxy_hint
+from sprawl.util.http_proxy import HttpProxy, environment_proxy, parse_proxy, unused_proxy_hint
 from sprawl.util.pem import PemError
 
 # A server may send this status when it closes an idle connection.
@@ -55,7 +55,8 @@ class Connector:
         """Raise InvalidRequest unless the headers, secret and URL are all usable."""
         check_headers(push.headers)
         self.secrets(push)
-        await self._resolve_and_check(read_target(push.url))
+        target = read_target(push.url)
+        await self._resolve_and_check(target, self._select_proxy(target))
 
     def secrets(self, push: PushConfig) -> tuple[bytes, ...]:
         """Load the configured signing secrets, if any. Raises InvalidRequest."""
@@ -63,7 +64,8 @@ class Connector:
 
     async def connect(self, target: Target) -> Connection:
         """Check a target and connect to it. Raises InvalidRequest or ConnectionFailed."""
-        addresses = await self._resolve_and_check(target)
+        proxy = self._select_proxy(target)
+        addresses = await self._resolve_and_check(target, proxy)
         try:
             # Loading hundreds of certificates would block the event loop.
             tls = await asyncio.to_thread(service_context) if target.is_tls else None
@@ -71,11 +73,19 @@ class Connector:
             raise ConnectionFailed(str(error)) from error
         if not has_spare_descriptor():
             raise ConnectionFailed("the node has too many open files; raise its ulimit -n")
-        return await connect(target, addresses, tls, PUSH_CONNECT_TIMEOUT_S, self._proxy)
+        return await connect(target, addresses, tls, PUSH_CONNECT_TIMEOUT_S, proxy)
 
-    async def _resolve_and_check(self, target: Target) -> Sequence[str]:
+    def _select_proxy(self, target: Target) -> HttpProxy | None:
+        if self._proxy is not None or not target.is_tls:
+            return self._proxy
+        try:
+            return environment_proxy(target.host)
+        except ValueError as error:
+            raise url_error(f"the node's {error}") from None
+
+    async def _resolve_and_check(self, target: Target, proxy: HttpProxy | None) -> Sequence[str]:
         """Resolve a target and verify that all of its addresses are permitted."""
-        if self._proxy is not None and self._address_guard.allows_by_name(target):
+        if proxy is not None and self._address_guard.allows_by_name(target):
             return [target.host]
         try:
             async with asyncio.timeout(PUSH_CONNECT_TIMEOUT_S):
@@ -83,8 +93,8 @@ class Connector:
         except OSError as error:
             why = error.strerror or f"no response within {PUSH_CONNECT_TIMEOUT_S:g} s"
             hint = (
-                unused_proxy_hint("-pushProxy")
-                if self._proxy is None
+                unused_proxy_hint("-pushProxy", is_tls=target.is_tls)
+                if proxy is None
                 else "; to let the proxy resolve it, add it to -pushAllow"
             )
             raise url_error(f"{target.host[:80]} has no address: {why}{hint}") from error
