@@ -341,7 +341,7 @@ class Recorder:
 
     async def _list_keys(self, under: str, *, only_recent: bool) -> list[str]:
         days = await self.recent_days() if only_recent else []
-        after = f"{under}day={days[0]}" if days else ""
+        after = f"{under}day={days[0]}/" if days else ""
         return [info.key for info in await self.prefix.objects(under, after=after)]
 
     async def _load_builds(

@@ -97,7 +97,8 @@ class ObjectStore(Protocol):
     ) -> Sequence[ObjectInfo]:
         """List objects under ``prefix`` with keys after ``after``, in key order.
 
-        ``limit`` is 1 to ``OBJECTS_PAGE_MAX``. A shorter page is the last one.
+        ``limit`` is 1 to ``OBJECTS_PAGE_MAX``. A shorter page is the last one. To start at a folder,
+        end ``after`` with "/", because SeaweedFS skips a folder whose name equals ``after``.
         """
 
     def delete(self, key: str, deadline: Deadline) -> None:

@@ -126,7 +126,7 @@ def list_manifests(
 def _list_objects(
     bucket: Bucket, prefix: str, days: DayRange, progress: Progress
 ) -> Iterator[ObjectInfo]:
-    after = "" if days == ALL_DAYS else f"{prefix}day={days[0]}"
+    after = "" if days == ALL_DAYS else f"{prefix}day={days[0]}/"
     for info in bucket.objects(prefix, after):
         if (day := object_day(info.key)) > days[1]:
             return
