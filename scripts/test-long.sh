@@ -23,6 +23,7 @@ run_shard() { # NAME
     # If it cannot be installed, pytest lists the skipped tests, or fails them under SPRAWL_REQUIRE.
     scripts/jars.sh install debezium >/dev/null || true
   fi
+  case $1 in contract | components) scripts/seaweedfs.sh install >/dev/null || true ;; esac
   if [ "$1" = sqs ]; then
     local -x SPRAWL_TESTS_PART=1/1
     scripts/sqs-clients.sh || true

@@ -51,12 +51,21 @@ from tests.support.api.tiers import (
     to_disk,
 )
 from tests.support.cloud import servers
+from tests.support.cloud.behaviours import OTHER_STORES
 from tests.support.cloud.s3_proxy import Rule, S3Proxy, held, reset_at, status
-from tests.support.cloud.tier import KINDS, cloud, minio_place, s3s_place, settings_of, to_cloud
+from tests.support.cloud.tier import (
+    KINDS,
+    cloud,
+    minio_place,
+    s3s_place,
+    seaweedfs_place,
+    settings_of,
+    to_cloud,
+)
 from tests.support.nodes.process import NodeProcess, StartFailed
 from tests.support.polling import until
 
-__all__ = ["cloud", "minio_place", "s3s_place"]  # fixtures
+__all__ = ["cloud", "minio_place", "s3s_place", "seaweedfs_place"]  # fixtures
 
 
 def require_rejected_move(node: NodeProcess, topic: str, why: str = "") -> None:
@@ -136,7 +145,7 @@ def test_partly_cleaned_window_uploads_remaining_messages(start: Start, tmp_path
     assert "damaged" not in node.log.read_text()
 
 
-@pytest.mark.parametrize("kind", KINDS)
+@pytest.mark.parametrize("kind", [*KINDS, *OTHER_STORES])
 def test_upload_preserves_content_and_offsets(start: Start, cloud: dict[str, str]) -> None:
     node = start(**cloud)
     put(node, "a", partitions=3)
@@ -368,7 +377,7 @@ def test_counts_with_per_message_ttl_survive_restart(
     assert counts(node) == (0, 0, 7)
 
 
-@pytest.mark.parametrize("kind", KINDS)
+@pytest.mark.parametrize("kind", [*KINDS, *OTHER_STORES])
 @pytest.mark.long
 def test_crash_during_upload_loses_nothing(start: Start, cloud: dict[str, str]) -> None:
     node = start(**cloud)

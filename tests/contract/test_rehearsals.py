@@ -17,12 +17,14 @@ from sprawl.system.clock import SystemClock
 from tests.support.api.backups import create_backup, restore_and_start, sprawlctl
 from tests.support.api.calls import ask, call, payloads, store
 from tests.support.api.tiers import publish
+from tests.support.cloud.behaviours import OTHER_STORES
 from tests.support.cloud.tier import (
     KINDS,
     cloud,
     minio_place,
     node_in_directory,
     s3s_place,
+    seaweedfs_place,
     to_cloud,
 )
 from tests.support.nodes.cluster import Nodes
@@ -32,7 +34,7 @@ from tests.support.polling import until
 from tests.support.ports import free_ports
 from tests.support.programs.push_receiver import OK, Receiver
 
-__all__ = ["cloud", "minio_place", "s3s_place"]  # fixtures
+__all__ = ["cloud", "minio_place", "s3s_place", "seaweedfs_place"]  # fixtures
 
 pytestmark = pytest.mark.long
 
@@ -141,7 +143,7 @@ def test_doctor_and_cluster_report_a_rehearsal(nodes, tmp_path):
         assert len(json.loads(listed.stdout)) == 1
 
 
-@pytest.mark.parametrize("kind", KINDS)
+@pytest.mark.parametrize("kind", [*KINDS, *OTHER_STORES])
 def test_a_rehearsal_and_a_takeover_while_the_original_is_down(start, cloud, tmp_path):
     def restore(node, *options):
         target = "--path", str(node.directory), "--bindPort", str(node.bind_port)

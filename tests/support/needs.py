@@ -293,6 +293,11 @@ def opentofu() -> str | None:
     return _installed_by("opentofu.sh")
 
 
+def seaweedfs() -> str | None:
+    """Path of SeaweedFS's server."""
+    return _installed_by("seaweedfs.sh")
+
+
 def s3s_fs() -> str | None:
     """Path of s3s-fs, a second S3 server."""
     cargo = Path(os.environ.get("CARGO_HOME", Path.home() / ".cargo"))
@@ -631,6 +636,7 @@ FINDERS: dict[str, tuple[Callable[[], str | None], str]] = {
         minio,
         "no MinIO server (scripts/minio.sh build, which needs micromamba or Go; or MINIO_BIN=path); untested fault scenarios: M1, M2, M4, M5",
     ),
+    "seaweedfs": (seaweedfs, "no SeaweedFS server (scripts/seaweedfs.sh install)"),
     "s3s-fs": (
         s3s_fs,
         "no second S3 server (cargo install s3s-fs --version 0.17.0 --locked --features binary)",

@@ -1,7 +1,7 @@
 """S3-compatible servers that tests run as a process or a thread."""
 
 import contextlib
-import os
+import json
 import secrets
 import socket
 import subprocess
@@ -13,8 +13,11 @@ from pathlib import Path
 import psutil
 
 from sprawl.cloud.store.location import StoreLocation, parse_location
-from tests.support.needs import s3s_fs
-from tests.support.ports import free_port
+from sprawl.cloud.store.objects import Deadline
+from sprawl.cloud.store.worker import open_store
+from sprawl.system.clock import SystemClock
+from tests.support import needs
+from tests.support.ports import free_port, free_ports
 
 ROOT = Path(__file__).resolve().parents[3]
 READY_S = 60
@@ -60,16 +63,50 @@ def minio(folder: Path) -> Iterator[StoreLocation]:
 @contextlib.contextmanager
 def s3s(folder: Path) -> Iterator[StoreLocation]:
     """Run s3s-fs, an independent S3 implementation backed by a directory."""
-    program = s3s_fs()
+    program = needs.s3s_fs()
     assert program
     port = free_port()
     (folder / "data").mkdir(parents=True)
     command = [program, "--host", "127.0.0.1", "--port", str(port)]
     command += ["--access-key", "sprawl-test", "--secret-key", "sprawl-test-secret"]
+    with _running([*command, str(folder / "data")], folder, port):
+        yield place_at(f"http://127.0.0.1:{port}", "sprawl-test", "sprawl-test-secret")
+
+
+@contextlib.contextmanager
+def seaweedfs(folder: Path) -> Iterator[StoreLocation]:
+    """Run SeaweedFS's master, volume server, filer and S3 gateway in one process."""
+    program = needs.seaweedfs()
+    assert program
+    keys = {"accessKey": "sprawl-test", "secretKey": "sprawl-test-secret"}
+    identity = {"name": "tests", "credentials": [keys], "actions": ["Admin"]}
+    (folder / "s3.json").write_text(json.dumps({"identities": [identity]}))
+    names = [
+        f"{part}.port{kind}"
+        for part in ("s3", "master", "volume", "filer")
+        for kind in ("", ".grpc")
+    ]
+    ports = dict(zip(names, free_ports(len(names)), strict=True))
+    command = [program, "server", "-ip=127.0.0.1", "-dir=.", "-master.telemetry=false"]
+    command += ["-master.peers=none", "-s3", "-s3.config=s3.json", "-s3.port.iceberg=0"]
+    command += [f"-{name}={port}" for name, port in ports.items()]
+    # Each bucket takes volumes of its own.
+    command += ["-volume.max=2000", "-master.volumeSizeLimitMB=64", "-volume.minFreeSpace=0"]
+    command += ["-filer.localSocket=filer.sock", "-s3.localSocket=s3.sock"]
+    place = place_at(f"http://127.0.0.1:{ports['s3.port']}", *keys.values())
+    with _running(command, folder, ports["s3.port"]):
+        # The gateway listens before the volume server has registered.
+        with contextlib.closing(open_store(place)) as store:
+            store.prepare(deadline := Deadline(SystemClock(), READY_S))
+            store.put("ready", b"ready", deadline)
+        yield place
+
+
+@contextlib.contextmanager
+def _running(command: list[str], folder: Path, port: int) -> Iterator[None]:
+    """Run a server in ``folder``, and wait until it listens on ``port``."""
     with (folder / "log").open("wb") as log:
-        process = subprocess.Popen(
-            [*command, str(folder / "data")], stdout=log, stderr=log, env=os.environ
-        )
+        process = subprocess.Popen(command, cwd=folder, stdout=log, stderr=log)
     try:
         deadline = time.monotonic() + READY_S
         while True:
@@ -78,11 +115,11 @@ def s3s(folder: Path) -> Iterator[StoreLocation]:
                 break
             except ConnectionRefusedError:
                 assert process.poll() is None, (folder / "log").read_text()
-                assert time.monotonic() < deadline, "s3s-fs does not listen"
+                assert time.monotonic() < deadline, f"{command[0]} does not listen"
                 time.sleep(0.02)
-        yield place_at(f"http://127.0.0.1:{port}", "sprawl-test", "sprawl-test-secret")
+        yield
     finally:
-        process.terminate()
+        process.kill()
         process.wait(READY_S)
 
 

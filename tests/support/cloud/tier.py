@@ -10,6 +10,7 @@ import pytest
 from sprawl.cloud.store.location import StoreLocation
 from tests.support.api.tiers import ask, post, tiers
 from tests.support.cloud import servers
+from tests.support.cloud.behaviours import server_of
 from tests.support.nodes.process import NodeProcess
 from tests.support.nodes.sprawlctl import ctl_tier
 from tests.support.polling import until
@@ -33,14 +34,21 @@ def s3s_place(tmp_path_factory: pytest.TempPathFactory) -> Iterator[StoreLocatio
         yield place
 
 
+@pytest.fixture(scope="module")
+def seaweedfs_place(tmp_path_factory: pytest.TempPathFactory) -> Iterator[StoreLocation]:
+    with servers.seaweedfs(tmp_path_factory.mktemp("seaweedfs")) as place:
+        yield place
+
+
 @pytest.fixture
-def cloud(kind: str, request: pytest.FixtureRequest, tmp_path: Path) -> dict[str, str]:
+def cloud(kind: str, request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[dict[str, str]]:
     """Provide cloud tier settings with a dedicated bucket."""
     bucket = servers.new_bucket()
     if kind == "folder":
-        return settings_of(f"file://{tmp_path}/objects", bucket)
-    place: StoreLocation = request.getfixturevalue(f"{kind}_place")
-    return settings_of(place.url, bucket, place.access_key, place.secret_key)
+        yield settings_of(f"file://{tmp_path}/objects", bucket)
+        return
+    with server_of(kind, request) as place:
+        yield settings_of(place.url, bucket, place.access_key, place.secret_key)
 
 
 def settings_of(endpoint: str, bucket: str, access: str = "", secret: str = "") -> dict[str, str]:

@@ -14,6 +14,7 @@ from sprawl.cloud.store.objects import Store
 from sprawl.system.clock import SystemClock
 from sprawl.worker.host import Worker
 from tests.support.cloud import servers
+from tests.support.cloud.behaviours import server_of
 from tests.unit.cloud.stores import new_store, soon
 
 
@@ -35,13 +36,20 @@ def moto_place() -> Iterator[StoreLocation]:
         yield place
 
 
+@pytest.fixture(scope="session")
+def seaweedfs_place(tmp_path_factory: pytest.TempPathFactory) -> Iterator[StoreLocation]:
+    with servers.seaweedfs(tmp_path_factory.mktemp("seaweedfs")) as place:
+        yield place
+
+
 @pytest.fixture
-def place(kind: str, request: pytest.FixtureRequest, tmp_path: Path) -> StoreLocation:
+def place(kind: str, request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[StoreLocation]:
     if kind == "folder":
         endpoint = f"file://{tmp_path}/objects"
-        return parse_location(endpoint, bucket=servers.new_bucket(), region="us-east-1")
-    found: StoreLocation = request.getfixturevalue(f"{kind}_place")
-    return replace(found, bucket=servers.new_bucket())
+        yield parse_location(endpoint, bucket=servers.new_bucket(), region="us-east-1")
+        return
+    with server_of(kind, request) as found:
+        yield replace(found, bucket=servers.new_bucket())
 
 
 @pytest.fixture

@@ -8,12 +8,14 @@ from sprawl.cloud.store.folder import FolderStore
 from sprawl.cloud.store.location import StoreLocation
 from sprawl.cloud.store.objects import Deadline, Store
 from sprawl.system.clock import SystemClock
+from tests.support.cloud.behaviours import OTHER_STORES
 
 KINDS = [
     pytest.param("folder"),
     pytest.param("moto"),
     pytest.param("minio", marks=pytest.mark.needs("minio")),
     pytest.param("s3s", marks=pytest.mark.needs("s3s-fs")),
+    *OTHER_STORES,
 ]
 
 

@@ -4,11 +4,20 @@ from random import Random
 
 import pytest
 
-from sprawl.cloud.store.layout import manifest_key, new_merged_build_name, object_day, topics_key
+from sprawl.cloud.store.bucket_reader import Bucket
+from sprawl.cloud.store.layout import (
+    cluster_prefix,
+    manifest_key,
+    new_merged_build_name,
+    object_day,
+    topics_key,
+)
 from sprawl.cloud.store.merge_record import MergeRecord
 from sprawl.cloud.store.objects import ObjectInfo
 from sprawl.cloud.tools.listing import ALL_DAYS, list_segments
 from sprawl.errors import ObjectNotFound
+from sprawl.system.clock import SystemClock
+from tests.unit.cloud.stores import KINDS, soon
 
 DAYS = FIRST, SECOND = "2026-03-05", "2026-03-06"
 MERGED = new_merged_build_name(2)
@@ -85,3 +94,13 @@ def test_a_corrupt_merge_record_is_reported():
     bucket.record = b"corrupt"
     assert listed(bucket, fault=faults.__setitem__) == RECORD.inputs
     assert list(faults) == [RECORD.key]
+
+
+@pytest.mark.medium
+@pytest.mark.parametrize("kind", KINDS)
+def test_a_range_of_days_includes_its_first_on_every_store(store):
+    for key in INPUTS:
+        store.put(cluster_prefix("c") + key, b"x", soon())
+    bucket = Bucket(store, "c", SystemClock())
+    assert listed(bucket, DAYS) == RECORD.inputs
+    assert listed(bucket, (SECOND, SECOND)) == RECORD.inputs[2:]

@@ -1,4 +1,4 @@
-"""The object store contract, tested against MinIO, s3s-fs, moto and a directory."""
+"""The object store contract, tested against each server, each known behaviour and a directory."""
 
 import threading
 from dataclasses import replace
@@ -9,6 +9,7 @@ from sprawl.cloud.store.location import StoreLocation
 from sprawl.cloud.store.objects import Store, require_key
 from sprawl.errors import ObjectExists, ObjectNotFound, StoreRefused, StoreUnreachable
 from tests.support.cloud import servers
+from tests.support.cloud.behaviours import BEHAVIOURS
 from tests.unit.cloud.stores import KINDS, new_store, soon
 
 pytestmark = pytest.mark.parametrize("kind", KINDS)
@@ -28,13 +29,14 @@ def test_empty_object_round_trip(store: Store) -> None:
     assert store.head(KEY, soon()).size_bytes == 0
 
 
-def test_a_clone_replaces_its_target_and_outlives_its_source(store: Store) -> None:
+def test_a_clone_replaces_its_target_and_outlives_its_source(store: Store, kind: str) -> None:
     target = "cluster/_sprawl/trash/day=2026-01-02/part-0000"
     for data in (b"one", b"other"):
         store.put(KEY, data, soon())
         store.clone(KEY, target, soon())
     store.delete(KEY, soon())
-    with pytest.raises(ObjectNotFound):
+    # After StoreRefused, the worker copies with a GET, which then finds that the source is missing.
+    with pytest.raises(StoreRefused if kind == "seaweedfs" else ObjectNotFound):
         store.clone(KEY, target, soon())
     assert store.get(target, soon()) == b"other"
 
@@ -57,6 +59,8 @@ def test_create_only_does_not_overwrite(store: Store) -> None:
 def test_exactly_one_concurrent_create_succeeds(store: Store, kind: str) -> None:
     if kind in {"s3s", "moto"}:
         pytest.skip("conditional puts are not atomic in s3s-fs and moto")
+    is_atomic = kind not in BEHAVIOURS or BEHAVIOURS[kind].has_atomic_create
+    assert store.supports_conditional_put("probe", soon()) is is_atomic
     won: list[bytes] = []
     start = threading.Barrier(6)
 
@@ -73,7 +77,22 @@ def test_exactly_one_concurrent_create_succeeds(store: Store, kind: str) -> None
         thread.start()
     for thread in threads:
         thread.join(60)
-    assert won == [store.get(KEY, soon())]
+    assert store.get(KEY, soon()) in won
+    assert len(won) == 1 or not is_atomic
+
+
+def test_only_an_unchanged_object_is_replaced(store: Store) -> None:
+    store.put(KEY, b"first", soon())
+    store.replace(KEY, b"first", b"second", soon())
+    with pytest.raises(ObjectExists):
+        store.replace(KEY, b"first", b"stale", soon())
+    assert store.get(KEY, soon()) == b"second"
+
+
+def test_lifecycle_rules_are_found(store: Store, kind: str) -> None:
+    store.put(KEY, b"x", soon())
+    found = [(one.action, one.when) for one in store.read_rules(KEY, soon())]
+    assert found == ([("expire", "after 30 days")] if kind == "google-lifecycle" else [])
 
 
 @pytest.mark.parametrize(
@@ -120,7 +139,7 @@ def test_delete_is_idempotent(store: Store) -> None:
     assert not store.page("", soon())
 
 
-def test_listing_is_sorted_and_filtered_by_prefix(store: Store) -> None:
+def test_listing_is_sorted_and_filtered_by_prefix(store: Store, kind: str) -> None:
     keys = ["a/1", "a/10", "a/2", "a-b/1", "b/1", "a/2/x=1-2@3"]
     keys.remove("a/2")
     for key in keys:
@@ -128,9 +147,26 @@ def test_listing_is_sorted_and_filtered_by_prefix(store: Store) -> None:
     found = store.page("a/", soon())
     assert [info.key for info in found] == ["a/1", "a/10", "a/2/x=1-2@3"]
     assert [info.size_bytes for info in found] == [3, 4, 11]
-    assert [info.key for info in store.page("", soon())] == sorted(keys)
+    # SeaweedFS sorts each folder by itself, so it lists "a/" before "a-b/". The order of Sprawl's
+    # keys is the same either way, because no folder's name is a prefix of its sibling's.
+    keys.sort(key=lambda key: key.split("/") if kind == "seaweedfs" else key)
+    assert [info.key for info in store.page("", soon())] == keys
     assert [info.key for info in store.page("a/1", soon())] == ["a/1", "a/10"]
     assert store.page("none/", soon()) == []
+
+
+def test_listing_starts_after_a_name_that_is_no_key(store: Store) -> None:
+    keys = [f"s/{cluster}/day={day}/x" for cluster in ("c1", "c2") for day in (1, 3)]
+    for key in keys:
+        store.put(key, b"x", soon())
+    for prefix, after in (
+        *(("s/", one) for one in ("s/", "s/c1/", "s/c10", "s/c20", keys[1])),
+        *(("s/c1/", f"s/c1/day={day}/") for day in range(5)),
+    ):
+        expected = [key for key in keys if key.startswith(prefix) and key > after]
+        for limit in (1, 10):
+            found = store.page(prefix, soon(), after=after, limit=limit)
+            assert [info.key for info in found] == expected[:limit], after
 
 
 def test_listing_paginates(store: Store) -> None:
