@@ -85,7 +85,9 @@ def test_every_route_enforces_its_permission(secured):
             # These depend on the body, which test_access_rules covers.
             continue
         # An unknown parameter and a malformed body keep an allowed request from having an effect.
-        path = endpoint.path.format_map(PathValues(topic="orders.eu", name="team-a")) + "?probe=1"
+        path = endpoint.path.format_map(PathValues(topic="orders.eu", name="team-a"))
+        # This route's handler checks the topic, so the request must reach it. Its group is missing.
+        path += "" if endpoint.name == "delete_offsets" else "?probe=1"
         body = b"{" if endpoint.method in ("POST", "PUT") else None
         denial = expected_denial(endpoint, role)
         for node in secured.nodes:
