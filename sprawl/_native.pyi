@@ -3924,9 +3924,9 @@ class JobBatchTable:
 
     @staticmethod
     def encode_purged(
-        header_values: Sequence[bytes], subscription_id: int
+        letters: Sequence[tuple[bytes, bytes]], subscription_id: int
     ) -> list[tuple[int, bytes]]:
-        """Encode the reports that purge the members with these headers, by their job batch's slot."""
+        """Encode purge reports by slot, from each dead letter's member header and origin id."""
 
     def load(
         self,

@@ -164,10 +164,10 @@ impl JobBatchTable {
     }
 
     #[staticmethod]
-    fn encode_purged(header_values: Vec<Vec<u8>>, subscription_id: u64) -> Vec<(u16, Vec<u8>)> {
+    fn encode_purged(letters: Vec<(Vec<u8>, Vec<u8>)>, subscription_id: u64) -> Vec<(u16, Vec<u8>)> {
         let mut reports = Reports::default();
-        for value in header_values {
-            reports.push(&value, subscription_id, None, MemberState::Purged);
+        for (header_value, origin_id) in letters {
+            reports.push_for_original(&header_value, subscription_id, &origin_id, MemberState::Purged);
         }
         reports.finish()
     }

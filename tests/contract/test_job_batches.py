@@ -75,6 +75,22 @@ def test_only_the_named_subscription_and_the_original_job_count(client):
         queue.batches.delete(queue.name)
 
 
+@pytest.mark.parametrize("action", ["purge", "redrive"])
+def test_the_dead_letter_of_a_copy_does_not_count(client, action):
+    queue = Queue(client)
+    queue.submit(queue.jobs("a", "b", delay_s=3600))
+    member, _ = client.read(queue.name, follow=False)
+    client.publish(queue.name, "copy", headers=member.headers)
+    queue.settle(1, copy="term")
+    until(lambda: client.subscriptions().get(queue.name).dead_letters)
+    getattr(client.dead_letters(queue.name), action)()
+    if action == "redrive":
+        queue.settle(1)
+    # The report of this cancellation follows that of the copy.
+    assert queue.batches.cancel(queue.name)
+    assert queue.batches.wait(queue.name).counts.cancelled == 2
+
+
 @pytest.mark.medium
 def test_the_late_ack_of_a_last_attempt_ends_the_hold(client, http):
     queue = Queue(client, lease_s=0.2, max_attempts=1)

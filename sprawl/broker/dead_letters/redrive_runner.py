@@ -22,7 +22,7 @@ from sprawl.broker.dead_letters.redrive_ledger import (
     TopicScan,
 )
 from sprawl.broker.dead_letters.redrive_store import RedriveStore
-from sprawl.broker.job_batches.reports import MEMBER_HEADER, MemberReports
+from sprawl.broker.job_batches.reports import MemberReports
 from sprawl.broker.messages.read import PartitionPage, read_partition
 from sprawl.broker.operations.requests.topics import PurgeTopic
 from sprawl.broker.operations.router import OperationRouter
@@ -204,15 +204,15 @@ class JobRunner:
         page = await read_partition(self._router, scan.topic, span.partition, span.next)
         if page.topic_id != scan.topic_id:
             raise Conflict(f"dead-letter topic {scan.topic} was deleted and recreated")
-        purged_members: list[bytes] = []
+        purged: list[Message] = []
         try:
-            self._handle_page(job, span, marks, page, purged_members)
+            self._handle_page(job, span, marks, page, purged)
         finally:
             # If the sync fails, only the log knows which copies exist. If the report fails, the
             # job purges those dead letters again.
             self._ledger = None
             await self._store.sync()
-            await self._members.report_purged(self._live.number, purged_members)
+            await self._members.report_purged(self._live.number, purged)
             self._ledger = ledger
         if ledger.ranges_count > _UNPACKED_RANGES_MAX:
             marks.pack(position, span.next)
@@ -229,9 +229,9 @@ class JobRunner:
         span: ScanRange,
         marks: HandledOffsets,
         page: PartitionPage,
-        purged_members: list[bytes],
+        purged: list[Message],
     ) -> None:
-        """Redrive or purge a page's dead letters. ``purged_members`` gets their job batch headers."""
+        """Redrive or purge a page's dead letters. The purged ones are added to ``purged``."""
         action, stop_at = job.spec.action, job.messages + self._step_message_limit(job)
         for message in page.messages:
             if message.offset >= span.end:
@@ -250,10 +250,7 @@ class JobRunner:
                     if needs_copy:
                         self._store.copy(message, page.encoded_headers.get(message.offset))
                     elif is_own:
-                        headers = message.raw_headers
-                        purged_members += (
-                            value for name, value in headers if name == MEMBER_HEADER
-                        )
+                        purged.append(message)
                     job.messages += is_own
                     marks.add(action, span.next, message.offset + 1)
             span.next = message.offset + 1

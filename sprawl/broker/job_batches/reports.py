@@ -9,10 +9,12 @@ from sprawl.broker.atomic_publish.writer import gather_outcomes
 from sprawl.broker.operations.requests.job_batches import ReportMembers
 from sprawl.broker.operations.router import OperationRouter
 from sprawl.broker.transactions.served_slots import ServedSlots
+from sprawl.client.job_ids import ORIGIN_HEADER
+from sprawl.client.message import Message
 from sprawl.common.features import Feature
 from sprawl.delivery.subscriptions.live import LiveSubscription
 
-MEMBER_HEADER: Final = b"job-batch-member"
+_MEMBER_HEADER: Final = b"job-batch-member"
 
 
 class MemberReports:
@@ -29,9 +31,14 @@ class MemberReports:
         """Report the final outcomes that a subscription's progress has kept."""
         await self._send(pending.member_reports(live.number))
 
-    async def report_purged(self, subscription_id: int, headers: Sequence[bytes]) -> None:
-        """Report that the dead letters with these values of ``MEMBER_HEADER`` are purged."""
-        await self._send(JobBatchTable.encode_purged(headers, subscription_id))
+    async def report_purged(self, subscription_id: int, letters: Sequence[Message]) -> None:
+        """Report the members among these purged dead letters."""
+        members = [
+            (headers[_MEMBER_HEADER], headers.get(ORIGIN_HEADER.encode(), b""))
+            for letter in letters
+            if _MEMBER_HEADER in (headers := dict(letter.raw_headers))
+        ]
+        await self._send(JobBatchTable.encode_purged(members, subscription_id))
 
     async def _send(self, reports: Sequence[tuple[int, bytes]]) -> None:
         """Return once the reports are durable, or raise the error of a leader."""

@@ -3,6 +3,7 @@
 use super::{MemberState, slot_of_id};
 use crate::delivery::outcomes::{OutcomeKind, PendingOutcomes};
 use crate::delivery::subscription::PartitionId;
+use crate::ids::{MessageId, Position};
 use crate::leb128;
 use std::collections::BTreeMap;
 
@@ -19,8 +20,8 @@ pub(super) struct Report {
     pub run: u64,
     pub member: u32,
     pub subscription_id: u64,
-    /// `None` for a dead letter or a redriven copy.
-    pub position: Option<(PartitionId, u64)>,
+    /// For a dead letter or a redriven copy, the position of the original.
+    pub position: (PartitionId, u64),
     pub state: MemberState,
 }
 
@@ -41,8 +42,12 @@ impl Reports {
                 OutcomeKind::Cancelled => MemberState::Cancelled,
                 OutcomeKind::Failed | OutcomeKind::Expired => continue,
             };
-            let position = (!outcome.job.is_redriven()).then_some((partition_id, outcome.offset));
-            reports.push(outcome.job.batch_member, subscription_id, position, state);
+            let header_value = outcome.job.batch_member;
+            if outcome.job.is_redriven() {
+                reports.push_for_original(header_value, subscription_id, outcome.job.origin_id, state);
+            } else {
+                reports.push(header_value, subscription_id, (partition_id, outcome.offset), state);
+            }
         }
         reports
     }
@@ -53,15 +58,28 @@ impl Reports {
         &mut self,
         header_value: &[u8],
         subscription_id: u64,
-        position: Option<(PartitionId, u64)>,
+        position: (PartitionId, u64),
         state: MemberState,
     ) {
         let Some((id, run, member)) = parse_header(header_value) else { return };
         let out = self.by_slot.entry(slot_of_id(id)).or_default();
-        let position = position.map(|((topic_id, partition), offset)| [topic_id, partition.into(), offset]);
-        let fields = [run, member.into(), subscription_id, state as u64, position.is_some().into()];
-        for field in fields.into_iter().chain(position.into_iter().flatten()) {
+        let ((topic_id, partition), offset) = position;
+        for field in [run, member.into(), subscription_id, state as u64, topic_id, partition.into(), offset] {
             leb128::write(out, field);
+        }
+    }
+
+    /// Like [`Reports::push`], for a dead letter or a redriven copy of the message `origin_id`.
+    pub fn push_for_original(
+        &mut self,
+        header_value: &[u8],
+        subscription_id: u64,
+        origin_id: &[u8],
+        state: MemberState,
+    ) {
+        let origin = MessageId::parse(origin_id);
+        if let Ok(MessageId { topic_id, partition, position: Position::Offset(offset) }) = origin {
+            self.push(header_value, subscription_id, ((topic_id, partition), offset), state);
         }
     }
 
@@ -83,7 +101,7 @@ impl Report {
         let mut next = || leb128::read(rest);
         let (run, member, subscription_id) = (next()?, next()?.try_into().ok()?, next()?);
         let state = *MemberState::ALL.get(usize::try_from(next()?).ok()?)?;
-        let position = if next()? == 0 { None } else { Some(((next()?, next()?.try_into().ok()?), next()?)) };
+        let position = ((next()?, next()?.try_into().ok()?), next()?);
         Some(Self { run, member, subscription_id, position, state })
     }
 }

@@ -295,9 +295,7 @@ impl JobBatchTable {
             match tree.and_then(|tree| Some((tree.position_of(report.member)?, tree))) {
                 // Other subscriptions of the topic get the header too.
                 Some((_, tree)) if tree.subscription_of(report.member).1 != report.subscription_id => {}
-                Some((at, tree))
-                    if report.position.is_none_or(|it| it == ((at.topic_id, at.partition), at.offset)) =>
-                {
+                Some((at, tree)) if report.position == ((at.topic_id, at.partition), at.offset) => {
                     tree.set_member(report.member, report.state);
                     runs.insert(report.run);
                 }

@@ -94,10 +94,10 @@ impl Node {
         self.published().into_iter().filter(|(_, job)| job["payload"] == name).collect()
     }
 
-    fn report_as(&mut self, job: &Value, subscription: u64, offset: Option<u64>, state: MemberState) {
+    fn report_as(&mut self, job: &Value, subscription: u64, offset: u64, state: MemberState) {
         let (mut reports, header) =
             (Reports::default(), job["headers"][MEMBER_HEADER].as_str().unwrap_or_default());
-        reports.push(header.as_bytes(), subscription, offset.map(|offset| (SOURCE.1, offset)), state);
+        reports.push(header.as_bytes(), subscription, (SOURCE.1, offset), state);
         for (slot, encoded) in reports.finish() {
             assert_eq!(slot, slot_of_id("doc"));
             self.table.apply_reports(&encoded, 1);
@@ -107,7 +107,7 @@ impl Node {
 
     fn report(&mut self, name: &str, state: MemberState) {
         let (offset, job) = self.find(name).remove(0);
-        self.report_as(&job, SUBSCRIPTION, Some(offset), state);
+        self.report_as(&job, SUBSCRIPTION, offset, state);
         self.publish_due();
     }
 
@@ -146,7 +146,7 @@ fn a_dead_member_holds_the_final_job_until_its_copy_succeeds() {
     let status = node.status("doc");
     assert_eq!((&status["state"], &status["failures"][0]["index"]), (&json!("held"), &json!(1)));
     assert!(node.find("final").is_empty());
-    node.report_as(&node.find("b")[0].1, SUBSCRIPTION, None, Succeeded);
+    node.report("b", Succeeded);
     node.report("b", Dead);
     let headers = &node.find("final")[0].1["headers"];
     assert_eq!((&headers["job-batch-succeeded"], &headers["job-batch-dead"]), (&json!("2"), &json!("0")));
@@ -170,9 +170,9 @@ fn a_purge_a_cancellation_or_a_resume_ends_a_hold() {
 fn reports_from_another_subscription_or_position_are_ignored() {
     let mut node = Node::with(&batch(&["a"], "hold"));
     let (offset, job) = node.find("a").remove(0);
-    node.report_as(&job, SUBSCRIPTION + 1, Some(offset), Succeeded);
-    node.report_as(&job, SUBSCRIPTION, Some(offset + 5), Succeeded);
-    node.report_as(&json!({"headers": {MEMBER_HEADER: "doc/1/99"}}), SUBSCRIPTION, None, Succeeded);
+    node.report_as(&job, SUBSCRIPTION + 1, offset, Succeeded);
+    node.report_as(&job, SUBSCRIPTION, offset + 5, Succeeded);
+    node.report_as(&json!({"headers": {MEMBER_HEADER: "doc/1/99"}}), SUBSCRIPTION, offset, Succeeded);
     assert_eq!(node.status("doc")["counts"]["pending"], 1);
 }
 
