@@ -138,11 +138,16 @@ def max_delay_bounds_the_wait(nodes: SimulatedNodes, _: Path, node_count: int) -
         assert all(28 < wait_s < 33 for wait_s in waits_s), f"{name} ran after {waits_s}"
 
 
-def truncated_replacement_keeps_its_job(nodes: SimulatedNodes, _: Path) -> None:
-    """A replacement that only a deposed leader had neither removes the job nor frees its id."""
+def truncated_replacement_keeps_its_job(
+    nodes: SimulatedNodes, _: Path, is_replacement: bool = True
+) -> None:
+    """A replacement that only a deposed leader had neither removes the job nor changes its id."""
     jobs = _Jobs(nodes, 3)
     deployment = jobs.deployment
-    jobs.replace("1", 3_600)
+    first = jobs.headers("doc", 3_600)
+    if not is_replacement:
+        first = {name: first[name] for name in ("Idempotency-Key", "Sprawl-Delay")}
+    receipt = jobs.send("1", first)
     leader = jobs.leader()
     deployment.isolate(leader)
     deployment.try_once(
@@ -157,6 +162,8 @@ def truncated_replacement_keeps_its_job(nodes: SimulatedNodes, _: Path) -> None:
         deployment.start_stopped()
         deployment.stop(jobs.leader(), is_graceful=True)
     assert jobs.leader() is leader
+    if not is_replacement:
+        assert jobs.send("1", first)["id"] == receipt["id"]
     jobs.replace("2", 1)
     for name in "ab":
         jobs.respond(name, "ack", jobs.expect(name, ["2"]))
@@ -220,7 +227,10 @@ def random_replacements_keep_their_order(
 
 
 DEBOUNCE_SCENARIOS: Final = {
-    "truncated_replacement_keeps_its_job": truncated_replacement_keeps_its_job
+    "truncated_replacement_keeps_its_job": truncated_replacement_keeps_its_job,
+    "truncated_replacement_keeps_an_ordinary_job": partial(
+        truncated_replacement_keeps_its_job, is_replacement=False
+    ),
 } | {
     f"{scenario.__name__}_on_{node_count}": partial(scenario, node_count=node_count)
     for scenario in (

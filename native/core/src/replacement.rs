@@ -27,6 +27,8 @@ pub struct Replacement {
     pub previous: Option<u64>,
     /// The offset of a started job, which this record replaces only once it is about to be delivered.
     pub started: Option<u64>,
+    /// The content hash of the record that it replaces, if that has no marker. A truncation restores it.
+    pub content: Option<u64>,
 }
 
 impl Replacement {
@@ -49,13 +51,14 @@ impl Replacement {
         Some(marker)
     }
 
-    fn fields(&mut self) -> [(&'static str, &mut Option<u64>); 5] {
+    fn fields(&mut self) -> [(&'static str, &mut Option<u64>); 6] {
         [
             ("request", &mut self.request),
             ("max", &mut self.delay_ms_max),
             ("since", &mut self.since_ms),
             ("previous", &mut self.previous),
             ("started", &mut self.started),
+            ("content", &mut self.content),
         ]
     }
 

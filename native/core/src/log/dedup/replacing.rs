@@ -6,7 +6,7 @@
 use super::Blocked;
 use super::keys::DedupEntry;
 use super::originals::KeyQuery;
-use crate::batch;
+use crate::batch::{self, Keyed};
 use crate::delay::{DELAY_PREFIX, is_delay_header};
 use crate::envelope::Envelope;
 use crate::log::append::footprint;
@@ -132,7 +132,7 @@ impl Log {
     ) -> Result<Replacement, Blocked> {
         let Replacement { request, delay_ms_max, .. } = requested;
         let since_ms = delay_ms_max.map(|_| millis(now_ns) as u64);
-        let first = Replacement { request, delay_ms_max, since_ms, previous: None, started: None };
+        let first = Replacement { request, delay_ms_max, since_ms, ..Replacement::default() };
         let scope = self.storage.key_scope(handle);
         let Storage { dedup, clock, partitions, .. } = &mut self.storage;
         let newest = dedup.find(scope, batch::key_hash(id), now_ns, clock);
@@ -143,12 +143,14 @@ impl Log {
         let (offset, wait) = (newest.offset, wait.filter(|it| it.offset == newest.offset));
         let is_settled = !dedup.job_ids.settled.may_be_unsettled(handle, offset, now_ns);
         let is_cancelled = dedup.released.contains((scope.topic_id, scope.partition, offset));
+        // The entry of a record with a marker has a number only together with the entry of its wait.
+        let content = Some(newest.content).filter(|content| *content != 0 && wait.is_none());
         Ok(match self.has_started(handle, offset) {
             Some(true) if is_settled => first,
             // A slower subscription keeps the started job until this one is due. Otherwise a faster one
             // could keep it waiting beyond the bound.
-            Some(true) if delay_ms_max.is_some() => Replacement { started: Some(offset), ..first },
-            Some(true) => Replacement { previous: Some(offset), ..first },
+            Some(true) if delay_ms_max.is_some() => Replacement { started: Some(offset), content, ..first },
+            Some(true) => Replacement { previous: Some(offset), content, ..first },
             // A new leader does not know whether the job has started. Assuming that it has not may
             // end the wait early, but never late.
             has_started => {
@@ -158,6 +160,7 @@ impl Log {
                     since_ms: since_ms.map(|now_ms| known_ms.unwrap_or(now_ms)),
                     previous: Some(offset),
                     started: wait.and_then(|_| decode_offset(newest.content)),
+                    content,
                     ..first
                 }
             }
@@ -200,10 +203,14 @@ impl Storage {
             let Some(offset) = marker.previous.or(marker.started).filter(|offset| *offset < base) else {
                 continue;
             };
+            let job_delay_s = batch::job_delay_s(id, || 0);
+            if let Some(content) = marker.content {
+                restored.push((offset, Keyed { delta: 0, key: batch::key_hash(id), content, job_delay_s }));
+                continue;
+            }
             let earlier =
                 Replacement { request: None, started: marker.previous.and(marker.started), ..marker };
-            restored
-                .extend(earlier.index_entries(id, 0, batch::job_delay_s(id, || 0)).map(|it| (offset, it)));
+            restored.extend(earlier.index_entries(id, 0, job_delay_s).map(|it| (offset, it)));
         }
         let (topic, now_ns) = (self.topics.get(self.partitions[handle].topic), self.clock.now_ns());
         let until_ns = now_ns + seconds(topic.key_retention_s());
