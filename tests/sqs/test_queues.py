@@ -134,6 +134,8 @@ def test_a_publish_does_not_take_the_name_of_a_deleted_queue(sqs, servers):
         body = {"messages": [{"topic": queue.name, "payload": "x"}]}
         response = httpx.post(f"{node.url}/v1/transactions", json=body)
         assert "was an SQS queue" in response.text
+        response = httpx.post(f"{node.url}/v1/topics/{queue.name}/messages", content="x")
+        assert (response.status_code, "was an SQS queue" in response.text) == (404, True)
     assert Queue(sqs, queue.name).counts() == (0, 0, 0)
 
 

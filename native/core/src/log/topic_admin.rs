@@ -44,8 +44,8 @@ impl Log {
     /// to a new topic, call [`Log::finish_auto_create`].
     ///
     /// # Errors
-    /// `invalid_topic`, `topic_not_found` (auto-creation is off), `too_many_requests` (topic
-    /// limit).
+    /// `invalid_topic`, `topic_not_found` (auto-creation is off, or a deleted SQS queue had the name),
+    /// `too_many_requests` (topic limit).
     pub fn topic_to_publish(&mut self, name: &[u8], now_ns: i64) -> Result<u32, Problem> {
         match self.resolve_publish_topic(name)? {
             Some(topic) => Ok(topic),
@@ -73,9 +73,27 @@ impl Log {
     #[cold]
     #[inline(never)]
     fn auto_create(&mut self, name: &[u8], now_ns: i64) -> Result<u32, Problem> {
+        self.reject_deleted_queue(name)?;
         self.storage.topics.quotas.creations.check(name)?;
         let config = self.topic_defaults.config_for(name, CleanupPolicy::Delete);
         self.create(name, (config != Config::default()).then(|| Box::new(config)), now_ns)
+    }
+
+    /// Keeps the name of a deleted SQS queue free, because `CreateQueue` does not adopt a plain topic.
+    fn reject_deleted_queue(&self, name: &[u8]) -> Result<(), Problem> {
+        let topics = &self.storage.topics;
+        let is_queue =
+            |config: &Config| config.tagged.as_ref().is_some_and(|it| it.0.contains_key("sqs_queue"));
+        if !topics.deleted_topics(name, None).any(|it| topics.get(it).config.as_deref().is_some_and(is_queue))
+        {
+            return Ok(());
+        }
+        // Only the leader knows that the queue has not been created again.
+        self.replication.check_topic_leader(name)?;
+        let name = String::from_utf8_lossy(name);
+        let detail =
+            format!("topic {name} was an SQS queue that is deleted; create the queue or a topic first");
+        Err(Problem::new(Code::TopicNotFound, detail))
     }
 
     /// Returns true if a publish would create a topic under a partition quota, and must wait until
