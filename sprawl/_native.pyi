@@ -3697,8 +3697,8 @@ class Page:
     def newest_ns(self) -> int:
         """The append time of its last batch, or 0."""
 
-    def find_key(self, key: str) -> list[int]:
-        """Return the ascending offsets of the records with an idempotency key. Releases the GIL."""
+    def find(self, query: KeyQuery) -> list[int]:
+        """Return the offsets of the records that match a query. Releases the GIL."""
 
     def export(self) -> tuple[bytes, int, list[tuple[int, int]]]:
         """Return the envelopes, end and gaps from which a peer can build the same page."""

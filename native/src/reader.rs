@@ -1,4 +1,5 @@
 //! Bindings of log readers, which return encoded response bytes.
+use crate::key_query::KeyQuery;
 use crate::named_tuples::ReadRequest;
 use crate::slice::{Slice, View};
 use crate::state::{EngineState, Shared};
@@ -367,8 +368,8 @@ impl Page {
         self.inner.all().last().map_or(0, |batch| batch.envelope.append_ns)
     }
 
-    fn find_key(&self, py: Python<'_>, key: &str) -> Vec<u64> {
-        py.detach(|| self.inner.find_key(key.as_bytes()))
+    fn find(&self, py: Python<'_>, query: &KeyQuery) -> Vec<u64> {
+        py.detach(|| self.inner.find(&query.inner))
     }
 
     #[getter]

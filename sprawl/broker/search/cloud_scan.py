@@ -13,7 +13,7 @@ from typing import Final, NamedTuple
 
 from msgspec import Struct, field
 
-from sprawl._native import Engine, KeyQuery, Page, build_window, decode_envelopes
+from sprawl._native import Engine, KeyQuery
 from sprawl.broker.disk_waits import DiskWaits
 from sprawl.broker.messages.lookup import Position, TopicFilter
 from sprawl.broker.pacing import paced
@@ -31,13 +31,10 @@ from sprawl.limits import (
     KEY_SCAN_RANGES_MAX,
     KEY_SCAN_S_MAX,
 )
-from sprawl.log.store.index_store import Section, section_key
 from sprawl.system.clock import SECOND_NS
 
 CLOCK_SKEW_NS: Final = CLOCK_STEP_S_MAX * SECOND_NS
 """How much earlier than its message a job's record can be dated, by another node's clock."""
-
-_ENVELOPE_BYTES: Final = 64
 
 
 class _Search(NamedTuple):
@@ -101,7 +98,7 @@ class CloudKeyScan(Struct, frozen=True):
         )
 
     async def find_in_next_page(
-        self, query: KeyQuery, key: bytes, start: Position
+        self, query: KeyQuery, start: Position
     ) -> tuple[list[int], int, bool] | None:
         """Search one page from ``start`` on, or return None if the index covers that offset.
 
@@ -113,7 +110,7 @@ class CloudKeyScan(Struct, frozen=True):
             if partition == start[:2] and start[2] < end:
                 offset = max(first, start[2])
                 page = await self.disk.page(ReadRequest(*partition, offset, 0, end, 0))
-                matches = await asyncio.to_thread(_find_in_page, page, query, key)
+                matches = await asyncio.to_thread(page.find, query)
                 return matches, page.end, page.end >= end or page.newest_ns > until_ns
         return None
 
@@ -121,7 +118,7 @@ class CloudKeyScan(Struct, frozen=True):
         self, search: _Search, ranges: AsyncIterator[tuple[Partition, int, int]]
     ) -> list[Position]:
         deadline_s, has_read = time.monotonic() + KEY_SCAN_S_MAX, False
-        query, from_ns, text = search.query, search.from_ns, search.id.encode()
+        query, from_ns = search.query, search.from_ns
         found: list[Position] = []
         async for partition, start, end in ranges:
             name = query.first + query.last, partition
@@ -140,7 +137,7 @@ class CloudKeyScan(Struct, frozen=True):
                     )
                 since_ns = scanned.from_ns if scanned.end == scanned.start else 0
                 page = await self.disk.page(ReadRequest(*partition, scanned.end, since_ns, end, 0))
-                matches = await asyncio.to_thread(_find_in_page, page, query, text)
+                matches = await asyncio.to_thread(page.find, query)
                 scanned.matches = sorted({*scanned.matches, *matches})[-JOB_HISTORY_SHOWN_MAX:]
                 scanned.end, scanned.newest_ns, has_read = page.end, page.newest_ns, True
                 self._save_progress(name, scanned)
@@ -184,20 +181,3 @@ class CloudKeyScan(Struct, frozen=True):
             self.delivery.table.request_shard(number)
             return 0
         return floor
-
-
-def _find_in_page(page: Page, query: KeyQuery, text: bytes) -> list[int]:
-    """Return the offsets that match a query for ``text``, by indexing the batches that contain it.
-
-    A page from the cloud is not compressed. Any other page is in a window that has an index.
-    """
-    if not page.is_cold or text not in (data := page.export()[0]):
-        return []
-    offsets, end = list[int](), 0
-    for entry in decode_envelopes(data)[0]:
-        start, end = end, end + _ENVELOPE_BYTES + len(entry.batch)
-        if text in entry.batch:
-            for key, value in build_window(0, [data[start:end]], verify=False)[1]:
-                if key.startswith(section_key(0, Section.KEYS)):
-                    offsets += [offset for _, _, offset in query.find_in(value)[0]]
-    return offsets

@@ -174,7 +174,7 @@ async def list_history_of_key(
     """
     engine, disk = cloud.engine, cloud.disk
     query = KeyQuery.history_of_key(key, start, count_max + 1)
-    offsets, end, is_indexed = await cloud.find_in_next_page(query, key, start) or ([], None, True)
+    offsets, end, is_indexed = await cloud.find_in_next_page(query, start) or ([], None, True)
     if is_indexed:
         end = None
         async for group in search_index(engine, disk, query):

@@ -5,7 +5,7 @@ use super::dedup_index::{KEY_ENTRY_LEN, KeyEntry};
 use super::index_keys::{HEAD_LEN, Section, open_sized};
 use super::slice_stream::Stream;
 use crate::batch::{LOOKUP_KIND_BITS, LookupKind, history_key_hash, key_hash};
-use crate::envelope::ENVELOPE_LEN;
+use crate::envelope::{ENVELOPE_LEN, Envelope};
 use std::ops::RangeInclusive;
 
 /// A topic id, a partition and an offset.
@@ -71,6 +71,16 @@ impl KeyQuery {
     pub fn matching(&self, entry: &KeyEntry) -> Option<Place> {
         let order = order_of(entry);
         self.range.contains(&order).then_some(order.1)
+    }
+
+    /// Returns the places of the records in a batch that its index entries would match.
+    ///
+    /// # Errors
+    /// The batch is corrupt.
+    pub fn find_in_batch(&self, envelope: &Envelope, bytes: &[u8]) -> Result<Vec<Place>, Corruption> {
+        let mut entries = Vec::new();
+        KeyEntry::push_all(envelope, bytes, &mut entries)?;
+        Ok(entries.iter().filter_map(|entry| self.matching(entry)).collect())
     }
 
     /// Returns the matches in a value of section 6, and whether the next value may have more.

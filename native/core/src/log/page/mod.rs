@@ -5,6 +5,7 @@ pub mod hidden_ranges;
 
 use crate::arena::Slice;
 use crate::batch;
+use crate::disk::KeyQuery;
 use crate::envelope::{ENVELOPE_LEN, Envelope, FLAG_PLAIN, KIND_BATCH};
 use crate::log::{Batch, Partition};
 use hidden_ranges::{HiddenRanges, entry_offsets, write_placeholders};
@@ -399,16 +400,11 @@ impl Page {
         self.entries.iter().map(Entry::batch)
     }
 
-    /// Returns the ascending offsets of the records with an idempotency key.
+    /// Returns the offsets of the records that match a query. A corrupt batch has none.
     #[must_use]
-    pub fn find_key(&self, key: &[u8]) -> Vec<u64> {
-        let (mut offsets, mut scratch) = (Vec::new(), Vec::new());
-        for batch in self.all() {
-            let records = crate::batch::records(batch.bytes, &mut scratch).into_iter().flatten().flatten();
-            let matches = records.filter(|record| record.idempotency_key == Some(key));
-            offsets.extend(matches.filter_map(|record| u64::try_from(record.offset).ok()));
-        }
-        offsets
+    pub fn find(&self, query: &KeyQuery) -> Vec<u64> {
+        let matches = self.all().filter_map(|batch| query.find_in_batch(&batch.envelope, batch.bytes).ok());
+        matches.flatten().map(|(_, _, offset)| offset).collect()
     }
 
     /// Iterates from the batch that contains `offset` to the next corrupt range.
