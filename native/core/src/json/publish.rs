@@ -476,7 +476,7 @@ impl<'a> Members<'a> for Message<'a> {
             "content_type" => self.set_content_type(name, members.next_value()?),
             "delay_s" | "at" => self.set_delay(name, members.next_value()?),
             "on_duplicate" | "max_delay_s" | "request_id" => {
-                self.set_replace_option(name, &members.next_value()?)
+                self.set_replace_option(name, &members.next_value()?);
             }
             _ => {
                 members.next_value::<IgnoredAny>()?;

@@ -224,7 +224,7 @@ impl Copier {
         match locate(context.log, context.subscription, page.as_deref(), first.record_id(), next) {
             Location::Batch(topic, batch) => self.copy_batch(context, topic, &batch),
             Location::Unread { want, tier_end } => {
-                (context.step.want, self.wanted_tier_end) = (Some(want), tier_end)
+                (context.step.want, self.wanted_tier_end) = (Some(want), tier_end);
             }
             Location::Unavailable => _ = self.queue.pop_front(),
             Location::Removed => {

@@ -116,7 +116,7 @@ impl<'a> Job<'a> {
             has_history: flags & HAS_HISTORY != 0,
             is_redriven: flags & IS_REDRIVEN != 0,
             append_ns: leb128::read(rest)? as i64,
-            key: Some(read_sized(rest)?).filter(|_| flags & HAS_KEY != 0),
+            key: (flags & HAS_KEY != 0).then_some(read_sized(rest)?),
             id: read_sized(rest)?,
             origin_id: read_sized(rest)?,
             origin_topic: read_sized(rest)?,

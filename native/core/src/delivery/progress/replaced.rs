@@ -64,7 +64,9 @@ impl Progress {
         }
         self.replacements.version = replaced.version();
         let mut has_settled = !scheduled.is_empty();
-        scheduled.into_iter().for_each(|offset| self.record_replaced(offset));
+        for offset in scheduled {
+            self.record_replaced(offset);
+        }
         for offset in tracked {
             let status = self.status_of(offset).map(|(status, _)| status);
             if let Some(Status::InFlight { .. }) = status {

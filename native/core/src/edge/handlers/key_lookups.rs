@@ -70,7 +70,7 @@ impl KeyRequests {
         match marker {
             Some(marker) => {
                 self.is_waiting |=
-                    log.replacement_awaits_keys((self.topic, record), &marker, options, self.now_ns)
+                    log.replacement_awaits_keys((self.topic, record), &marker, options, self.now_ns);
             }
             None => self.add(log, record, false, options),
         }

@@ -63,7 +63,7 @@ impl Log {
             self.mark_replaced(handle, previous);
         }
         // Without a delay, the record may queue behind the started job's key and never request this.
-        if let Some(started) = marker.started.filter(|_| !self.is_delayed(record, now_ns)) {
+        if let Some(started) = marker.started.filter(|_| !Self::is_delayed(record, now_ns)) {
             self.mark_replaced(handle, started);
         }
         Ok(Receipt {
@@ -183,7 +183,7 @@ impl Log {
         }
     }
 
-    fn is_delayed(&self, record: &NewRecord<'_>, now_ns: i64) -> bool {
+    fn is_delayed(record: &NewRecord<'_>, now_ns: i64) -> bool {
         let due_ns = crate::delay::due_ns(record.headers.iter().copied(), now_ns);
         due_ns.is_some_and(|due_ns| due_ns - now_ns >= MS_NS)
     }

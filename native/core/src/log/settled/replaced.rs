@@ -122,7 +122,9 @@ impl ReplacedRanges {
         }
         if let Some(ranges) = ranges {
             if let Some(led) = self.led.get_mut(&partition_id) {
-                ranges.iter().for_each(|range| led.uncommitted.remove(range.clone()));
+                for range in &ranges {
+                    led.uncommitted.remove(range.clone());
+                }
             }
             self.version += 1;
             stored.versions.insert(key, self.version);
