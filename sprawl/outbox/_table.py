@@ -9,6 +9,7 @@ from msgspec import Struct, json
 
 from sprawl.outbox._database import Database
 from sprawl.outbox._schema import NOW_S
+from sprawl.util.decoding import prepared
 
 NEVER_S: Final = 1e18
 """The retry time of a row that waits for an operator."""
@@ -88,7 +89,7 @@ class Table:
             ids,
         )
         return [
-            Row(*fields, attempt and json.decode(attempt, type=Attempt))  # type: ignore[call-arg]
+            Row(*fields, attempt and json.decode(attempt, type=prepared(Attempt)))  # type: ignore[call-arg]
             for *fields, attempt in found
         ]
 

@@ -13,7 +13,7 @@ from sprawl.broker.operations.requests.subscriptions import AckCommand, WorkerId
 from sprawl.broker.subscriptions.pull import Consumer, Pulls, pull_bytes_max
 from sprawl.delivery.rpc.messages import Form, Verb
 from sprawl.edge.request.json_body import convert, parse
-from sprawl.edge.schemas.requests import Ack, AckWithOutputs, CreditGrant, Extend, Nack, Pull, Term
+from sprawl.edge.schemas.requests import Ack, CreditGrant, Extend, LeaseAction, Nack, Pull, Term
 from sprawl.errors import InvalidRequest, TooLarge
 from sprawl.limits import RESULT_BYTES_MAX
 from sprawl.security.principal import Principal
@@ -53,16 +53,16 @@ def open_consumer(
     )
 
 
-def has_outputs(request: Pull | Ack) -> bool:
+def has_outputs(request: Pull | LeaseAction) -> bool:
     """Return whether a request has the results of handlers."""
-    return isinstance(request, Pull | AckWithOutputs) and request.outputs is not UNSET
+    return isinstance(request, Pull | Ack) and request.outputs is not UNSET
 
 
-def attach_outputs(request: Pull | Ack, pointer: str = "", *, may_reply: bool) -> list[str]:
+def attach_outputs(request: Pull | LeaseAction, pointer: str = "", *, may_reply: bool) -> list[str]:
     """Return a request's ack ids, each followed by the JSON text of its result, if it has one."""
     # The engine would take the rest of a longer id for a result. It reports an empty id as forged.
     ack_ids = [one if len(one.encode()) == _ACK_ID_BYTES else "" for one in request.ack_ids or ()]
-    if not isinstance(request, Pull | AckWithOutputs) or request.outputs is UNSET:
+    if not isinstance(request, Pull | Ack) or request.outputs is UNSET:
         return ack_ids
     if len(request.outputs) != len(ack_ids):
         raise InvalidRequest(
@@ -96,7 +96,7 @@ def attach_outputs(request: Pull | Ack, pointer: str = "", *, may_reply: bool) -
 
 
 def ack_command(
-    request: Ack, default_lease_s: float, pointer: str = "", *, may_reply: bool = False
+    request: LeaseAction, default_lease_s: float, pointer: str = "", *, may_reply: bool = False
 ) -> AckCommand:
     """Convert an ack, nack, extend or term request to a broker command.
 

@@ -101,27 +101,24 @@ class Seek(_Strict):
     offsets: Annotated[list[SeekOffset], Meta(max_length=limits.PARTITIONS_MAX)] | UnsetType = UNSET
 
 
-class Ack(_Strict):
-    """Messages to acknowledge. `ack_ids` is required.
-
-    With `late`, an expired lease is accepted unless its message was delivered again.
-    After the last attempt, only an ack is.
-    """
+class LeaseAction(_Strict):
+    """The fields that all actions on leases have."""
 
     ack_ids: _AckIds | UnsetType = UNSET
     late: bool = False
 
 
-class AckWithOutputs(Ack):
+class Ack(LeaseAction):
     """Messages to acknowledge. `ack_ids` is required, and `outputs` has a result or null for each.
 
     With `late`, an expired lease is accepted unless its message was delivered again.
+    After the last attempt, only an ack is.
     """
 
     outputs: Outputs | UnsetType = UNSET
 
 
-class Nack(Ack):
+class Nack(LeaseAction):
     """Messages to redeliver. With `untried`, the delivery does not count as an attempt."""
 
     delay_s: Annotated[float, Meta(ge=0, le=limits.DELAY_S_MAX)] | UnsetType = UNSET
@@ -129,7 +126,7 @@ class Nack(Ack):
     untried: bool = False
 
 
-class Extend(Ack):
+class Extend(LeaseAction):
     """Messages whose leases to extend. `lease_s` defaults to the subscription's setting.
 
     With `started`, prefetched leases count as attempts from now on.
@@ -139,14 +136,14 @@ class Extend(Ack):
     started: bool = False
 
 
-class Term(AckWithOutputs):
+class Term(Ack):
     """Messages to move to the dead-letter topic without further retries."""
 
     reason: _Reason = ""
 
 
-ACK_REQUESTS: Final[dict[str, type[Ack]]] = {
-    "ack": AckWithOutputs,
+ACK_REQUESTS: Final[dict[str, type[LeaseAction]]] = {
+    "ack": Ack,
     "nack": Nack,
     "extend": Extend,
     "term": Term,

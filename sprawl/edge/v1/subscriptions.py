@@ -166,7 +166,7 @@ async def pull(call: Call) -> Response:
     return Response(body, media_type="application/json", background=BackgroundTask(confirm))
 
 
-def _check_outputs(call: Call, request: requests.Pull | requests.Ack) -> bool:
+def _check_outputs(call: Call, request: requests.Pull | requests.LeaseAction) -> bool:
     """Return whether a request's results may be replies. Raise NotAvailable before finalization."""
     if not has_outputs(request):
         return False
@@ -239,7 +239,7 @@ async def _describe_change(call: Call) -> dict[str, object]:
         raise Timeout(detail, code="publish_timeout") from error
 
 
-async def settle(model: type[requests.Ack], call: Call) -> Response:
+async def settle(model: type[requests.LeaseAction], call: Call) -> Response:
     """Acknowledge, redeliver or dead-letter messages, or extend their leases."""
     name, worker = call.path["name"], identify_worker(call.headers.raw, call.peer)
     request = decode(call.take_body(), model)
