@@ -44,7 +44,7 @@ def test_the_listing_omits_filtered_cancelled_and_expired_messages(broker):
     until(lambda: keys_of(job_states.listed(queue)) == ["k"])
 
 
-@pytest.mark.parametrize("query", ["state=acknowledged", "limit=0", "limit=1001", "page_token=x"])
+@pytest.mark.parametrize("query", ["state=finished", "limit=0", "limit=1001", "page_token=x"])
 def test_the_listing_rejects_invalid_parameters(broker, query):
     response = httpx.get(
         f"{broker.url}{Queue(broker, 'invalid').path}/messages?{query}", timeout=60

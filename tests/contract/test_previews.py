@@ -26,9 +26,9 @@ HARMLESS_ROUTES = {
     *("forget_promotion", "update_copied_acls"),
     *("submit_job_batch", "resume_job_batch"),
     # A consumer handles its own messages.
-    *("pull", "ack", "nack", "extend", "term", "receive_reply"),
+    *("pull", "ack", "nack", "extend", "term", "heartbeat", "receive_reply"),
     # They change only when or where messages are delivered.
-    *("pause", "resume", "promote_message", "retry_messages", "cancel_redrive"),
+    *("pause", "resume", "promote_message", "retry_messages", "cancel_redrive", "set_key_override"),
     *("rebalance", "drain_member", "decommission_member", "pause_schedule", "resume_schedule"),
     # It erases only what the topics' settings remove anyway.
     "start_compaction",
@@ -45,7 +45,7 @@ HARMLESS_COMMANDS = {
     "context": "ls save select show unselect",
     "dlq": "cancel ls show status",
     "group": "ls show",
-    "key": "generate rotate show",
+    "key": "generate rotate show ls reset set",
     "message": "explain get promote result status",
     "mirror": "copy-back forget plan run status verify",
     "schedule": "create ls pause resume run show",

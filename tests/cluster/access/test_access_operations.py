@@ -21,6 +21,7 @@ from websockets.exceptions import InvalidStatus
 from websockets.sync.client import connect as connect_websocket
 
 from sprawl.broker.messages.publish import Record
+from sprawl.broker.operation_table import key_overrides
 from sprawl.broker.operation_table.cancellation import CancelMessage
 from sprawl.broker.operation_table.execution import authorize
 from sprawl.broker.operation_table.heartbeats import SendHeartbeat
@@ -319,6 +320,16 @@ def cases(topic_id, message_id):
             },
             "creator owner acl-editor",
         ),
+        "override a key": Case(
+            [key_overrides.SetKeyOverride(QUEUE, b"k", {"paused": False})],
+            {"http": http("PATCH", f"{queue}/keys", {"key": "k", "paused": False})},
+            "creator owner acl-editor",
+        ),
+        "list key overrides": Case(
+            [key_overrides.ListKeyOverrides(QUEUE, None, 1)],
+            {"http": http("GET", f"{queue}/keys")},
+            "owner acl-consumer",
+        ),
         "consume": Case(
             [
                 subscriptions.PullMessages(QUEUE, WORKER, 1, 1_000),
@@ -557,7 +568,7 @@ def test_only_message_traffic_and_reads_are_left_out_of_the_audit_log():
     changes = (one for one in ENDPOINTS if one.method not in ("GET", "HEAD"))
     assert {one.name for one in changes if not is_audited(one)} == {
         *("publish", "original_publish", "pull", "ack", "nack", "extend", "term", "heartbeat"),
-        *("publish_transaction", "put_reply", "receive_reply"),
+        *("publish_transaction", "submit_job_batch", "put_reply", "receive_reply"),
         *("post_ai_predictions", "post_ai_anomalies", "create_ticket"),
         *("report_mirrors", "put_mirror_offsets"),
     }

@@ -32,7 +32,7 @@ PAIRS = [
     (client.LeasedMessage, sync.LeasedMessage, set()),
     (transaction.Transaction, sync.Transaction, set()),
     (topics.Topics, sync.Topics, set()),
-    (subscriptions.Subscriptions, sync.Subscriptions, {"with_retry"}),
+    (subscriptions.Subscriptions, sync.Subscriptions, {"with_retry", "preferring_history"}),
     (schedules.Schedules, sync.Schedules, set()),
     (dead_letters.DeadLetters, sync.DeadLetters, set()),
 ]

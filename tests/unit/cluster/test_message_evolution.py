@@ -47,12 +47,14 @@ _DECODERS = {
 }
 
 
-def _sample(kind, *, is_extended):
+def _sample(kind, *, is_extended, parents=()):
     """Return a minimal wire value of a type. ``is_extended`` adds a field to every struct in it."""
     match kind:
         case inspect.StructType():
             fields = {
-                field.encode_name: _sample(field.type, is_extended=is_extended)
+                field.encode_name: _sample(
+                    field.type, is_extended=is_extended, parents=(*parents, kind.cls)
+                )
                 for field in kind.fields
             }
             if kind.tag is not None:
@@ -63,6 +65,8 @@ def _sample(kind, *, is_extended):
             return [_sample(item, is_extended=is_extended) for item in kind.item_types]
         case inspect.NamedTupleType():
             return [_sample(field.type, is_extended=is_extended) for field in kind.fields]
+        case inspect.CollectionType(item_type=inspect.StructType(cls=item)) if item in parents:
+            return []
         case inspect.CollectionType():
             return [_sample(kind.item_type, is_extended=is_extended)] * (kind.min_length or 1)
         case inspect.UnionType() | inspect.Metadata():

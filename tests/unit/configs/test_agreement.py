@@ -85,7 +85,7 @@ def test_a_subscription_has_every_setting_and_its_default():
             default = list(one.default) if one.name == "retry" else one.default
             assert one.read(document, default) == default, one.name
     given |= {"max_rate": 1, "fair": True, "order": "none", "max_in_flight_per_key": 1}
-    given["max_rate_per_key"] = 1
+    given |= {"max_rate_per_key": 1, "history": True}
     given["push"]["concurrency"] = 1
     given["sqs"] = {"attributes": {}, "tags": {}}
     names = {one.name for one in SUBSCRIPTION_SETTINGS if not isinstance(one.type, Object)}

@@ -24,7 +24,7 @@ def test_fair_delivery_options_drift_in_both_directions():
 
 def test_a_limit_per_key_without_fair_is_an_invalid_spec():
     with pytest.raises(ReconcileError, match="set fair to true"):
-        _matches(_resource(maxInFlightPerKey=2), {})
+        _matches(_resource(fair=False, maxInFlightPerKey=2), {})
 
 
 def test_the_patch_resets_what_the_spec_omits():

@@ -191,6 +191,7 @@ def test_every_budget_names_a_row_and_a_system_that_are_measured(
     from bench.replicas import FIGURES as REPLICAS_FIGURES
     from bench.round_trips import FIGURES as ROUND_TRIP_FIGURES
     from bench.scaling.__main__ import FIGURES as SCALING_FIGURES
+    from bench.sqs.__main__ import FIGURES as SQS_FIGURES
     from bench.sustained.rows import ROWS as SUSTAINED_ROWS
     from bench.transactions import FIGURES as TRANSACTION_FIGURES
     from bench.webhooks import FIGURES as WEBHOOK_FIGURES
@@ -201,7 +202,7 @@ def test_every_budget_names_a_row_and_a_system_that_are_measured(
     figures |= PREDICTOR_FIGURES | REPLICAS_FIGURES | SCALING_FIGURES | {ROW: (TITLE, UNIT, None)}
     figures |= WEBHOOK_FIGURES | queue_rows_of(Workload()) | queue_rows_of(Workload(scale=10))
     figures |= DEAD_LETTER_FIGURES | TRANSACTION_FIGURES | key_figures(60)
-    figures |= CLOUD_READ_FIGURES
+    figures |= CLOUD_READ_FIGURES | SQS_FIGURES
     budgets, _ = compare.read_budgets((ROOT / "perf" / "budgets.toml").read_text())
     # These compare unlike work, or are limited by the hardware.
     without_target = {"synced-single", "http-publish-synced", "cloud-producer"}
