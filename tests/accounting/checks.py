@@ -212,14 +212,6 @@ def _due_bounds(model: Model, subscription: Subscription, backlog: int) -> tuple
     return most - min(uncertain, max(0, backlog - len(subscription.active))), most
 
 
-def _describes_only_job_records(found: dict) -> bool:
-    """Return whether a removed message is explained by a dead letter or a history that remains."""
-    return found.get("tier") == "removed" and any(
-        one["dead_letter"] or one["history"] or one["state"] == "cancelled"
-        for one in found["subscriptions"]
-    )
-
-
 def check_explanations(model: Model, snapshot: Snapshot) -> Iterator[Violation]:
     for message in model.messages:
         found = snapshot.explanations.get(message.payload)
@@ -227,7 +219,9 @@ def check_explanations(model: Model, snapshot: Snapshot) -> Iterator[Violation]:
             continue
         if message.removed_by is not None or message.topic.is_deleted:
             is_gone = found.get("code") in {"message_expired", "message_not_found"}
-            if not (is_gone or _describes_only_job_records(found)):
+            # A dead letter outlives its message, and is a record of the job.
+            has_record = message.was_dead_lettered and found.get("tier") == "removed"
+            if not (is_gone or has_record):
                 yield Violation(
                     f"explain of the removed message {message} returns {found}", "removal"
                 )

@@ -35,6 +35,7 @@ from sprawl.broker.operations.requests import (
     messages,
     monitoring,
     schedules,
+    sqs_queues,
     subscriptions,
     topics,
 )
@@ -544,6 +545,8 @@ def test_every_operation_has_a_case_or_needs_an_admin():
     covered |= {CancelMessage, PromoteMessage}
     covered.add(SendHeartbeat)  # Only HTTP can send it, as "consume" does.
     covered.add(schedules.RunSchedule)  # Only HTTP can send it, as "run schedule" does.
+    # Only the SQS port sends these, and `tests/sqs/test_access.py` checks its actions.
+    covered |= {kind for kind in OPERATIONS if kind.__module__ == sqs_queues.__name__}
     covered.add(ListLeaderMoves)  # `test_access_routes` checks the right of its endpoint.
     everything = dict.fromkeys(("publish", "read", "manage"), (">",))
     caller = Caller(Principal("app", monitor=True, subscriptions=("*",), **everything), "")
