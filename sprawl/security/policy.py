@@ -22,6 +22,9 @@ class Subscriptions(Protocol):
     def dead_letter_sources(self, topic: str) -> Sequence[str]:
         """Return the topics and patterns whose rights protect a dead-letter topic."""
 
+    def find_redrive_owner(self, topic: str) -> str | None:
+        """Return the subscription whose redriven copies are in ``topic``, or None."""
+
 
 class AccessPolicy(Struct, dict=True, eq=False):
     """Shared by the principals of one node.
@@ -39,6 +42,10 @@ class AccessPolicy(Struct, dict=True, eq=False):
     def dead_letter_sources(self, topic: str) -> Sequence[str]:
         """Return the topics and patterns whose rights protect ``topic``."""
         return () if self.subscriptions is None else self.subscriptions.dead_letter_sources(topic)
+
+    def find_redrive_owner(self, topic: str) -> str | None:
+        """Return the subscription whose redriven copies are in ``topic``, or None."""
+        return None if self.subscriptions is None else self.subscriptions.find_redrive_owner(topic)
 
 
 NO_POLICY: Final = AccessPolicy()

@@ -219,6 +219,16 @@ def may_read_outcomes(principal: Principal | None, topic: str) -> bool:
     )
 
 
+def may_read_redriven(principal: Principal | None, topic: str) -> bool:
+    """Return True if ``topic`` has the redriven copies of a subscription that the caller may consume."""
+    if principal is None:
+        return True
+    if (name := principal.policy.find_redrive_owner(topic)) is None:
+        return False
+    found = principal.policy.find_subscription(name)
+    return found is not None and may_consume(principal, name, found.topics)
+
+
 def lacks_grant(principal: Principal, name: str) -> bool:
     """Return True if the caller cannot use a subscription without a grant of its name."""
     is_excluded = bool(principal.subscriptions) and not owns_subscription(principal, name)

@@ -21,6 +21,11 @@ from sprawl.broker.topics.stats import leader_offsets
 from sprawl.client.message import Message
 from sprawl.common.model import COORDINATOR_SLOT
 from sprawl.delivery.state.config import DEAD_LETTER_SUFFIX, SubscriptionConfig, history_topic
+from sprawl.delivery.state.redrive_topics import (
+    is_redrive_topic,
+    redrive_topics,
+    subscription_id_of,
+)
 from sprawl.delivery.subscriptions.live import LiveSubscription
 from sprawl.delivery.subscriptions.manager import Subscriptions
 from sprawl.errors import InvalidRequest, NotFound, SprawlError
@@ -64,6 +69,14 @@ class DeadLetterProtection:
     def dead_letter_sources(self, topic: str) -> Sequence[str]:
         """Return the topics and patterns whose rights protect ``topic``."""
         return self._engine.dead_letters.sources(topic)
+
+    def find_redrive_owner(self, topic: str) -> str | None:
+        """Return the subscription whose redriven copies are in ``topic``, or None."""
+        if not is_redrive_topic(topic):
+            return None
+        number = subscription_id_of(topic)
+        owner = self._delivery.table.find(number) or self._delivery.registry.get(number)
+        return owner.name if owner and redrive_topics(owner.slot, number).copies == topic else None
 
     async def store_sources(self, live: LiveSubscription) -> None:
         """Add a subscription's topics and payers to its dead-letter topic, creating it if needed."""

@@ -168,7 +168,9 @@ async def find_message(
         # Only a reader of the topic may learn where it ends, or what was removed from it.
         topic = topic_name(engine, topic_id_parse(position[0]) or 0)
         if topic is not None and not (
-            rights.may_read(principal, topic) or rights.may_read_outcomes(principal, topic)
+            rights.may_read(principal, topic)
+            or rights.may_read_outcomes(principal, topic)
+            or rights.may_read_redriven(principal, topic)
         ):
             raise rights.forbidden(principal, f"read message {message_id!r}")
         try:
@@ -210,9 +212,12 @@ async def find_message(
 
 
 def _may_read_message(engine: Engine, principal: Principal | None, found: FoundMessage) -> bool:
-    """Also allow a consumer its subscription's dead letters and history, of topics that it may read."""
+    """Also allow a consumer its subscription's dead letters and history, of topics that it may read.
+
+    It may read every redriven copy, which a pull would return too.
+    """
     topic = found.stored["topic"]
-    if rights.may_read(principal, topic):
+    if rights.may_read(principal, topic) or rights.may_read_redriven(principal, topic):
         return True
     headers = dict(found.stored["headers"])
     source = headers.get("dead-letter-topic")
