@@ -32,7 +32,9 @@ class _Restriction(NamedTuple):
     when: str
 
 
-async def preview_user_change(broker: BrokerServices, old: UserRecord, new: UserRecord) -> Effects:
+async def preview_user_change(
+    broker: BrokerServices, caller: Principal | None, old: UserRecord, new: UserRecord
+) -> Effects:
     """Return the effects of replacing a user's record. It also works after the change."""
     effects, now_s = Effects(), broker.view.now_ns() / SECOND_NS
     if not old.has_credential or (old.expires_at_s or math.inf) <= now_s:
@@ -50,6 +52,13 @@ async def preview_user_change(broker: BrokerServices, old: UserRecord, new: User
         subject, shown = Subject("user", old.name), after.subscriptions[:_NAMES_MAX]
         names = " ".join(shown) + " and more" * (shown != after.subscriptions)
         text = f"{subject} could use any subscription or group name and is now limited to: {names}"
+        effects.add(subject.effect("stop", text))
+    if caller is not None and caller.name == old.name and changes and before.admin:
+        subject = Subject("user", old.name)
+        text = (
+            f"{subject} is your own credential: you lose the admin right{changes[0].when}, "
+            "and only another admin can then restore it"
+        )
         effects.add(subject.effect("stop", text))
     for change in changes:
         await _add_schedule_effects(broker, change, effects)

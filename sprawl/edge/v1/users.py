@@ -261,7 +261,8 @@ async def _apply(
     """Change a user, unless this is a dry run. The effects come last, so they delay no revocation."""
     users.check_name(name)
     update = await (users.plan(name, apply) if is_dry_run(call) else users.write([name], apply))
-    return update, await preview_user_change(call.broker, update.before[name], update.after[name])
+    before, after = update.before[name], update.after[name]
+    return update, await preview_user_change(call.broker, call.principal, before, after)
 
 
 async def _change(
