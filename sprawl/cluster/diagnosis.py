@@ -177,7 +177,10 @@ PROBLEMS: Final[Mapping[str, tuple[Severity, str]]] = {
 }
 """The severity and the remedy of each problem code, most urgent first."""
 
-_QUOTA_LIMITS: Final = ("partition_quota_percent", "storage_quota_percent")
+_QUOTA_LIMITS: Final = {
+    "partition_quota_percent": "partition quota",
+    "storage_quota_percent": "storage quota",
+}
 _DISK_STATES: Final = {
     "warning": ("disk_nearly_full", "the disk tier is close to its size limit"),
     "refusing": ("disk_full", "the disk tier is at its size limit and rejects publishes"),
@@ -345,7 +348,10 @@ def _limit_problems(loads: Mapping[str, Load], *, names_users: bool) -> Iterator
 
 def _describe_usage(warning: LimitWarning, *, names_user: bool) -> str:
     percent = 100 * warning.used // warning.maximum
-    detail = f"{warning.name} is {percent}% used ({warning.used} of {warning.maximum})"
+    if warning.name in _QUOTA_LIMITS:
+        detail = f"{_QUOTA_LIMITS[warning.name]} is {percent}% used"
+    else:
+        detail = f"{warning.name} is {percent}% used ({warning.used} of {warning.maximum})"
     if warning.user and names_user:
         detail += f"; the largest user is {warning.user}"
     elif warning.user:

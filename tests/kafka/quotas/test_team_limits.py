@@ -209,7 +209,7 @@ def test_the_storage_quota_counts_all_leaders_until_a_purge(sprawl):
 @pytest.mark.long
 def test_doctor_reports_a_full_quota_once_and_succeeds(sprawl):
     fill(Team(sprawl, partitions=1), 1)
-    warning = "WARNING quota_nearly_reached: partition_quota_percent"
+    warning = "WARNING quota_nearly_reached: partition quota is 100% used"
 
     def succeeds_with_warning():
         done = run_ctl(
