@@ -1,5 +1,6 @@
 """Sample this node's part of the rates and backlogs, from counters that it keeps anyway."""
 
+from collections import deque
 from collections.abc import Mapping
 from typing import Final
 
@@ -37,6 +38,8 @@ class ActivityRecorder:
         self._node_view: Final = view
         self._metrics: Final = metrics
         self._histories: Final = {scope: History(len(names)) for scope, names in METRICS.items()}
+        self.leaders: Final = deque[frozenset[str]](maxlen=ACTIVITY_SAMPLES_MAX)
+        """The nodes that led slots at each sample, oldest sample first."""
         self._samples_count = 0
         self._sampled_at_s = 0.0
         self._first_report_at_s: float | None = None
@@ -76,6 +79,8 @@ class ActivityRecorder:
         elapsed_s, self._sampled_at_s = max(now_s - self._sampled_at_s, 0.001), now_s
         repeats = min(max(round(elapsed_s / ACTIVITY_STEP_S), 1), ACTIVITY_SAMPLES_MAX)
         self._samples_count += repeats
+        leaders = frozenset(filter(None, self._node_view.cluster.slots_by_leader()))
+        self.leaders.extend([leaders] * repeats)
 
         stats = self._engine.stats()
         appended, delivered = (counter(stats, f"messages_{n}") for n in ("received", "delivered"))

@@ -5,6 +5,7 @@ shifts a node's values by less than one step and needs no common clock.
 """
 
 import asyncio
+from collections.abc import Mapping, Sequence
 from typing import Final, NamedTuple
 
 from sprawl.broker.activity.recorder import METRICS, ActivityRecorder
@@ -21,12 +22,15 @@ from sprawl.limits import ACTIVITY_WAIT_S
 
 # The metrics for which the cluster's value is the maximum of the nodes' values, not their sum.
 _MAXIMUM_METRICS: Final = frozenset({"backlog_s"})
+# The samples that a new leader takes until it has loaded the subscriptions of a failed one.
+_TAKEOVER_SAMPLES: Final = 3
 
 
 class ClusterActivity(NamedTuple):
     """Series of ``samples_count`` samples each, the last of which is ``age_s`` old.
 
     ``is_complete`` is False if a leader did not respond or has only just begun to count.
+    The first ``partial_count`` samples may lack the part of a node that led slots at the time.
     """
 
     series: list[ActivitySeries]
@@ -34,6 +38,7 @@ class ClusterActivity(NamedTuple):
     age_s: float
     is_truncated: bool
     is_complete: bool
+    partial_count: int
 
 
 async def cluster_activity(
@@ -69,7 +74,36 @@ async def cluster_activity(
         local.age_s,
         is_truncated=any(report.is_truncated for report in reports),
         is_complete=None not in remote and not any(report.is_warming_up for report in reports),
+        partial_count=count_partial_samples(
+            count, recorder.leaders, {report.node_id: report.count for report in reports}
+        ),
     )
+
+
+def count_partial_samples(
+    count: int, leaders: Sequence[frozenset[str]], counts_by_node: Mapping[str, int]
+) -> int:
+    """Return the number of oldest samples that may be too low.
+
+    They end shortly after the last sample that a leader of its time has not reported. Nodes that
+    start together can differ by one sample, which is not a loss.
+
+    >>> both, one = frozenset("ab"), frozenset("a")
+    >>> count_partial_samples(9, [both] * 9, {"a": 9, "b": 8})
+    0
+    >>> count_partial_samples(9, [both] * 3 + [one] * 6, {"a": 9})
+    6
+    >>> count_partial_samples(9, [both] * 9, {"a": 9, "b": 6})
+    5
+    >>> count_partial_samples(9, [both], {"a": 1, "b": 9})
+    9
+    """
+    for age in range(count):
+        # This node has no record of the leaders before its own start.
+        node_ids = leaders[max(0, len(leaders) - 1 - age)]
+        if age > len(leaders) or any(counts_by_node.get(one, -1) < age for one in node_ids):
+            return min(count, count - age + _TAKEOVER_SAMPLES)
+    return 0
 
 
 def _add_series(total: ActivitySeries, part: ActivitySeries, metrics: tuple[str, ...]) -> None:

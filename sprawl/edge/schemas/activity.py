@@ -17,11 +17,13 @@ class Activity(TypedDict):
 
     A series of only zeros is omitted. With `truncated`, so are some others, because a node keeps a
     limited number. `complete` is false if a leader did not respond or has just begun to count.
+    The first `partial_count` samples may lack the part of a node that has stopped or restarted since.
     """
 
     step_s: Count
     count: Count
     age_s: Seconds
     complete: bool
+    partial_count: Count
     truncated: bool
     series: list[NamedSeries]

@@ -38,6 +38,7 @@ async def get(call: Call) -> Response:
         "count": found.samples_count,
         "age_s": round(found.age_s, 3),
         "complete": found.is_complete,
+        "partial_count": found.partial_count,
         "truncated": found.is_truncated,
         "series": [
             _describe(one, request.scope)
