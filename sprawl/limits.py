@@ -659,6 +659,10 @@ IDLE_CHECKS_MAX: Final = 1_000
 SUBSCRIPTION_FROM_LENGTH_MAX: Final = 32 * KIB
 # Subscriptions in one page of a list.
 SUBSCRIPTIONS_PAGE_MAX: Final = 1_000
+# Subscriptions in one page of a list with `stats`.
+SUBSCRIPTION_STATS_PAGE_MAX: Final = 100
+# How long such a list waits for the owners of its subscriptions.
+SUBSCRIPTION_STATS_WAIT_S: Final = 10
 # Partitions whose subscription stats are computed in one event loop iteration.
 PARTITION_STATS_AT_ONCE: Final = 1_000
 # Partitions listed in a subscription's description.

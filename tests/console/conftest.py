@@ -1,4 +1,4 @@
-"""A shared node and browser."""
+"""Shared nodes and a browser."""
 
 import pytest
 
@@ -17,6 +17,18 @@ def node(tmp_path_factory):
 @pytest.fixture
 def api(node):
     with Api(node) as api:
+        yield api
+
+
+@pytest.fixture(scope="module")
+def secure_node(tmp_path_factory):
+    with Node(tmp_path_factory.mktemp("secure"), secure=True) as node:
+        yield node
+
+
+@pytest.fixture
+def admin(secure_node):
+    with Api(secure_node, secure_node.token) as api:
         yield api
 
 

@@ -1,9 +1,9 @@
 """List the subscriptions that a caller may see, without blocking the event loop."""
 
-from collections.abc import Iterator
-from operator import attrgetter
+from collections.abc import Iterable, Iterator
 
 from sprawl.broker.pacing import paced
+from sprawl.broker.topics.subscribers import subscribers_of
 from sprawl.delivery.registry import SubscriptionInfo
 from sprawl.delivery.subscriptions.manager import Subscriptions
 from sprawl.limits import SUBSCRIPTIONS_PAGE_MAX
@@ -22,12 +22,10 @@ async def subscriptions_page(
 ) -> tuple[list[SubscriptionInfo], str | None]:
     """Return up to ``limit`` subscriptions after ``token`` in name order, and the next token."""
     if topic:
-        matching = [
-            one
-            async for one in paced(_with_topic(delivery, topic))
-            if one.name > token and one.name.startswith(prefix)
-        ]
-        candidates = iter(sorted(matching, key=attrgetter("name")))
+        subscribers = await subscribers_of(delivery, topic)
+        candidates: Iterator[SubscriptionInfo] = (
+            one for one in subscribers if one.name > token and one.name.startswith(prefix)
+        )
     else:
         candidates = _with_prefix(delivery, prefix, token, limit + 1)
     found: list[SubscriptionInfo] = []
@@ -48,11 +46,13 @@ def _with_prefix(
         yield from page
 
 
-def _with_topic(delivery: Subscriptions, topic: str) -> Iterator[SubscriptionInfo]:
-    table, registry = delivery.table, delivery.registry
-    (owned,), (committed,) = (one.ids_by_topic.matches([topic]) for one in (table, registry))
-    for number in {*owned, *committed}:
-        if (live := table.find(number)) is not None and table.by_name.get(live.name) is live:
-            yield SubscriptionInfo(live.name, live.config, live.slot)
-        elif (listed := registry.get(number)) is not None and listed.slot not in table.slots:
-            yield listed
+def named_subscriptions(
+    delivery: Subscriptions, principal: Principal | None, names: Iterable[str]
+) -> list[SubscriptionInfo]:
+    """Return those of ``names`` that exist and that the caller may see, in name order."""
+    return [
+        one
+        for name in sorted(set(names))
+        for one in delivery.page(name, 1, "")[0]
+        if one.name == name and rights.may_describe_subscription(principal, name, one.config.topics)
+    ]

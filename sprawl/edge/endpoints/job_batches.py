@@ -11,6 +11,7 @@ from sprawl.edge.schemas.job_batches import (
     JobBatchDetails,
     JobBatchPage,
     JobBatchRequest,
+    ShownJobBatch,
 )
 from sprawl.edge.schemas.requests import Nothing
 from sprawl.edge.v1 import job_batches
@@ -70,7 +71,7 @@ def endpoints() -> Iterator[Endpoint]:
                 "Wait this long for the job batch to be completed, cancelled or held.",
             ),
         ),
-        responses={200: JobBatchDetails},
+        responses={200: ShownJobBatch},
         errors=_LOOKUP_ERRORS,
     )
     yield operation_endpoint(

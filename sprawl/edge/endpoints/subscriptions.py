@@ -58,6 +58,8 @@ def endpoints() -> Iterator[Endpoint]:
         parameters=(
             Parameter("prefix", str, "Return only names with this prefix."),
             Parameter("topic", str, "Return only those whose topics or patterns match this name."),
+            Parameter("names", str, "Return these instead of a page. Separate them with commas."),
+            Parameter("stats", bool, "Add the statistics of each, for up to 100 subscriptions."),
             *PAGE,
         ),
         responses={200: responses.SubscriptionPage},

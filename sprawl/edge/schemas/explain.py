@@ -12,6 +12,7 @@ from sprawl.broker.operations.requests.subscriptions import (
 from sprawl.broker.search.history_record import OutcomeName
 from sprawl.common.engine_types import HiddenBy
 from sprawl.delivery.rpc.states import UnsettledState
+from sprawl.edge.schemas.authorization import WithAuthorizedOperations
 from sprawl.edge.schemas.effects import WithEffects
 from sprawl.edge.schemas.fields import Count, Time
 from sprawl.limits import TOPIC_BYTES_MAX
@@ -58,6 +59,10 @@ class DeliveryExplanation(DeliveryFields):
     subscription: str
 
 
+class ListedDelivery(DeliveryExplanation, WithAuthorizedOperations):
+    """A message in one subscription, with the operations that the caller's rights allow."""
+
+
 class Explanation(TypedDict):
     """Where a message is stored, when it expires, and its state in the topic's subscriptions.
 
@@ -81,7 +86,7 @@ class Explanation(TypedDict):
     expires_by: ExpiryCause | None
     schedule: str | None
     expects_reply: bool
-    subscriptions: list[DeliveryExplanation]
+    subscriptions: list[ListedDelivery]
     subscriptions_count: Count
 
 

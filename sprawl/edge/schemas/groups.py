@@ -5,6 +5,7 @@ from typing import Annotated, NotRequired, TypedDict
 from msgspec import UNSET, Meta, Struct, UnsetType
 
 from sprawl.broker.groups.report import State
+from sprawl.edge.schemas.authorization import WithAuthorizedOperations
 from sprawl.edge.schemas.diagnosis import Diagnosis
 from sprawl.edge.schemas.effects import WithEffects
 from sprawl.edge.schemas.fields import Count, Seconds, Time
@@ -54,7 +55,7 @@ class GroupPartition(TypedDict):
     stalled_offset: NotRequired[Count]
 
 
-class ConsumerGroup(GroupSummary):
+class ConsumerGroup(GroupSummary, WithAuthorizedOperations):
     """A consumer group with its members and offsets."""
 
     generation: Count

@@ -11,6 +11,7 @@ from sprawl.broker.operations.requests.job_batches import (
     OnFailure,
     State,
 )
+from sprawl.edge.schemas.authorization import WithAuthorizedOperations
 from sprawl.edge.schemas.effects import WithEffects
 from sprawl.edge.schemas.fields import Time
 from sprawl.edge.schemas.transactions import TransactionMessage
@@ -59,6 +60,10 @@ class JobBatchDetails(JobBatchSummary):
     reason: str
     failures: list[FailedMember]
     batches: list[JobBatchSummary]
+
+
+class ShownJobBatch(JobBatchDetails, WithAuthorizedOperations):
+    """A job batch, with the operations that the caller's rights allow."""
 
 
 class JobBatchCancellation(JobBatchDetails, WithEffects):

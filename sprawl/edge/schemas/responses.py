@@ -4,6 +4,7 @@ from typing import Annotated, Any, Final, Literal, NotRequired, TypedDict
 
 from msgspec import Meta
 
+from sprawl.edge.schemas.authorization import WithAuthorizedOperations
 from sprawl.edge.schemas.diagnosis import Diagnosis
 from sprawl.edge.schemas.effects import WithEffects
 from sprawl.edge.schemas.fields import Count, HealthProblem, JsonObject, Seconds, SlotHealth, Time
@@ -195,7 +196,7 @@ class StateCounts(TypedDict):
     exact: bool
 
 
-class Subscription(WithEffects):
+class Subscription(WithEffects, WithAuthorizedOperations):
     """The configuration, backlog and delivery counters of a subscription."""
 
     name: str
@@ -237,7 +238,10 @@ class PatchedSubscription(Subscription):
 
 
 class SubscriptionPage(TypedDict):
-    """One page of subscriptions."""
+    """One page of subscriptions.
+
+    With `stats`, each has `stats`, as its own endpoint returns them, or else `error`.
+    """
 
     subscriptions: list[Any]
     next_page_token: str | None

@@ -1,12 +1,18 @@
 """Handlers for ``/v1/consumer-groups``. A request for one group runs on its coordinator."""
 
+from collections.abc import Collection
 from typing import cast
 
 from msgspec import structs
 from starlette.responses import Response
 
 from sprawl.broker.effects.groups import preview_group_delete
-from sprawl.broker.groups.access import require_delete_group, require_describe_group
+from sprawl.broker.groups.access import (
+    require_delete_group,
+    require_describe_group,
+    require_group,
+    require_reset_group,
+)
 from sprawl.broker.groups.listing import next_page_token
 from sprawl.broker.groups.report import (
     Bounds,
@@ -15,11 +21,14 @@ from sprawl.broker.groups.report import (
     report_with_assignments,
 )
 from sprawl.broker.operations.requests.groups import GroupEntry, ListGroups
+from sprawl.broker.subscriptions.access import require_manage
 from sprawl.delivery.groups.names import group_not_found, group_subscription_name
+from sprawl.edge.request.authorized_operations import authorized_operations
 from sprawl.edge.request.call import Call
 from sprawl.edge.request.formats import json_response, rfc3339
 from sprawl.edge.request.previews import effects_response, is_dry_run
 from sprawl.edge.request.query import flag, integer
+from sprawl.edge.schemas.authorization import WithAuthorizedOperations
 from sprawl.edge.schemas.groups import (
     ConsumerGroup,
     GroupMember,
@@ -28,6 +37,7 @@ from sprawl.edge.schemas.groups import (
     GroupSummary,
 )
 from sprawl.limits import SLOTS_COUNT, TOPICS_PAGE_DEFAULT, TOPICS_PAGE_MAX
+from sprawl.security import rights
 
 
 async def page(call: Call) -> Response:
@@ -86,6 +96,7 @@ async def get(call: Call) -> Response:
             _partition(one, status.bounds, lags_s.get((one.topic, one.partition), 0))
             for one in status.report.partitions
         ],
+        **_authorized_operations(call, name, report.topics),
     }
     for row in details["partitions"]:
         if (offset := stalled.get((row["topic"], row["partition"]))) is not None:
@@ -113,6 +124,25 @@ async def delete(call: Call) -> Response:
         broker.groups.delete(name, force=is_forced)
         await broker.wait_durable()
     return effects_response(call, effects, status=204)
+
+
+def _authorized_operations(
+    call: Call, name: str, topics: Collection[str]
+) -> WithAuthorizedOperations:
+    principal, broker = call.principal, call.broker
+
+    def require_reset() -> None:
+        rights.require_read(principal, *topics)
+        require_group(principal, broker.authenticator, broker.groups, name, topics)
+        require_reset_group(principal, broker.groups, name)
+        if group_subscription_name(name) in broker.delivery:
+            require_manage(principal, broker.delivery, group_subscription_name(name))
+
+    return authorized_operations(
+        call,
+        reset=require_reset,
+        delete=lambda: require_delete_group(principal, broker.authenticator, broker.groups, name),
+    )
 
 
 def _summary(group: GroupEntry) -> GroupSummary:

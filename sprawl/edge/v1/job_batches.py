@@ -6,6 +6,7 @@ from msgspec import to_builtins
 from starlette.responses import Response
 
 from sprawl.broker.effects.model import Count, Effects, Subject
+from sprawl.broker.job_batches.access import may_change
 from sprawl.broker.operations.requests.job_batches import (
     CancelJobBatch,
     DeleteJobBatch,
@@ -15,6 +16,7 @@ from sprawl.broker.operations.requests.job_batches import (
     State,
     SubmitJobBatch,
 )
+from sprawl.edge.request.authorized_operations import authorized_operations
 from sprawl.edge.request.call import Call
 from sprawl.edge.request.formats import json_response, rfc3339, rfc3339_or_none
 from sprawl.edge.request.json_body import decode
@@ -38,7 +40,11 @@ async def get(call: Call) -> Response:
     """Return a job batch's progress."""
     wait_s = integer(call.query, "wait_s", 0, 0, JOB_BATCH_WAIT_S_MAX)
     request = DescribeJobBatch(call.path["batch"], wait_s)
-    return json_response(describe(await call.broker.job_batches.run(request, call.caller)))
+    status = await call.broker.job_batches.run(request, call.caller)
+    authorized = authorized_operations(
+        call, change=lambda: may_change(call.principal, call.broker.delivery, status)
+    )
+    return json_response({**describe(status), **authorized})
 
 
 async def cancel(call: Call) -> Response:

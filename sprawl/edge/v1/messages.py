@@ -2,6 +2,7 @@
 
 import asyncio
 from base64 import b64encode
+from functools import partial
 from typing import Final
 
 import orjson
@@ -32,11 +33,12 @@ from sprawl.broker.operations.requests.subscriptions import (
     DeliveryStatus,
 )
 from sprawl.broker.schedules.message import NAME_HEADER
-from sprawl.broker.subscriptions.access import may_read_history, visible_status
+from sprawl.broker.subscriptions.access import may_change_messages, may_read_history, visible_status
 from sprawl.broker.topics.lookup import find_topic
 from sprawl.client._header_names import header_values
 from sprawl.client.replies import REPLY_HEADER, parse_reply_id
 from sprawl.client.timestamps import format_timestamp
+from sprawl.edge.request.authorized_operations import authorized_operations
 from sprawl.edge.request.call import Call
 from sprawl.edge.request.formats import (
     json_response,
@@ -52,6 +54,7 @@ from sprawl.edge.schemas.explain import (
     CancelRequest,
     DeliveryExplanation,
     Explanation,
+    ListedDelivery,
     PromoteRequest,
     Promotion,
 )
@@ -143,7 +146,12 @@ async def explain_message(call: Call) -> Response:
     target = MessageTarget(call.path["id"], call.query.get("topic"), call.query.get("subscription"))
     job = await resolve_job(it, target.id, search_scope(it, target))
     subscribers = await find_subscribers(it, job.topic, target.subscription)
-    names = [one.name for one in subscribers if is_visible(it, one)]
+    configs = {one.name: one.config for one in subscribers if is_visible(it, one)}
+    deliveries: list[ListedDelivery] = []
+    for row in await _explain_in_subscriptions(call, job, list(configs)):
+        name = row["subscription"]
+        check = partial(may_change_messages, call.principal, name, configs[name])
+        deliveries.append({**row, **authorized_operations(call, change_messages=check)})
     _, partition, offset = parse_message_id(job.id) or (0, 0, 0)
     document: Explanation = {
         "id": job.id,
@@ -161,8 +169,8 @@ async def explain_message(call: Call) -> Response:
         "expires_by": None,
         "schedule": None,
         "expects_reply": False,
-        "subscriptions": await _explain_in_subscriptions(call, job, names),
-        "subscriptions_count": len(names),
+        "subscriptions": deliveries,
+        "subscriptions_count": len(configs),
     }
     if job.message is not None:
         _add_storage(call, document, job.message)

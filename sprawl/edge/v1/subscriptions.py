@@ -1,6 +1,8 @@
 """Handlers for ``/v1/subscriptions``. Changes and acks are durable before the response."""
 
-from collections.abc import Callable
+import asyncio
+from collections.abc import Callable, Sequence
+from typing import Final
 
 import orjson
 from msgspec import UNSET
@@ -14,12 +16,13 @@ from sprawl.broker.operation_table.history_setting import gets_preferred_history
 from sprawl.broker.operation_table.subscriptions import ConcurrentEdit
 from sprawl.broker.operations.requests import subscriptions as operations
 from sprawl.broker.operations.requests.base import Operation
-from sprawl.broker.subscriptions.access import may_reply, visible_config
-from sprawl.broker.subscriptions.listing import subscriptions_page
+from sprawl.broker.subscriptions import access
+from sprawl.broker.subscriptions.listing import named_subscriptions, subscriptions_page
 from sprawl.common.features import Feature, require_feature
 from sprawl.delivery.rpc.states import COUNT_FIELDS
 from sprawl.delivery.state.config import check_name
 from sprawl.edge.access.origin import check_origin
+from sprawl.edge.request.authorized_operations import authorized_operations
 from sprawl.edge.request.call import Call
 from sprawl.edge.request.consumer_requests import (
     ACK_RESULTS_HEADER,
@@ -35,17 +38,22 @@ from sprawl.edge.request.previews import effects_response, is_dry_run, prefers
 from sprawl.edge.request.query import duration_s, flag, integer
 from sprawl.edge.request.subscription_patch import apply_patch, decode_patch
 from sprawl.edge.schemas import requests
+from sprawl.edge.schemas.authorization import WithAuthorizedOperations
 from sprawl.edge.v1.subscription_stream import stream_format, stream_response
-from sprawl.errors import InvalidRequest, NotFound, Timeout, Unavailable
+from sprawl.errors import InvalidRequest, NotFound, SprawlError, Timeout, Unavailable
 from sprawl.limits import (
     LEASE_S_MAX,
     PULL_BYTES_DEFAULT,
     PULL_MESSAGES_DEFAULT,
     PULL_MESSAGES_MAX,
     READ_BYTES_MAX,
+    SUBSCRIPTION_STATS_PAGE_MAX,
+    SUBSCRIPTION_STATS_WAIT_S,
     SUBSCRIPTIONS_PAGE_MAX,
 )
 from sprawl.util.text import canonical_position
+
+_REQUESTS_AT_ONCE: Final = 25
 
 
 async def put(call: Call) -> Response:
@@ -96,21 +104,60 @@ async def get(call: Call) -> Response:
 
 async def page(call: Call) -> Response:
     """Return one page of subscriptions, ordered by name."""
-    limit = integer(call.query, "limit", SUBSCRIPTIONS_PAGE_MAX, 1, SUBSCRIPTIONS_PAGE_MAX)
-    prefix, token = call.query.get("prefix", ""), call.query.get("page_token", "")
-    found, next_token = await subscriptions_page(
-        call.broker.delivery,
-        call.principal,
-        prefix=prefix,
-        topic=call.query.get("topic"),
-        limit=limit,
-        token=token,
-    )
+    has_stats = flag(call.query, "stats")
+    limit_max = SUBSCRIPTION_STATS_PAGE_MAX if has_stats else SUBSCRIPTIONS_PAGE_MAX
+    delivery, next_token = call.broker.delivery, None
+    if "names" in call.query:
+        found = named_subscriptions(delivery, call.principal, _parse_names(call, limit_max))
+    else:
+        found, next_token = await subscriptions_page(
+            delivery,
+            call.principal,
+            prefix=call.query.get("prefix", ""),
+            topic=call.query.get("topic"),
+            limit=integer(call.query, "limit", limit_max, 1, limit_max),
+            token=call.query.get("page_token", ""),
+        )
     listed = [
-        {"name": one.name, **visible_config(call.principal, one.name, one.config).document()}
+        {"name": one.name, **access.visible_config(call.principal, one.name, one.config).document()}
         for one in found
     ]
+    if has_stats:
+        stats = await _fetch_stats(call, [one.name for one in found])
+        listed = [row | fields for row, fields in zip(listed, stats, strict=True)]
     return json_response({"subscriptions": listed, "next_page_token": next_token})
+
+
+def _parse_names(call: Call, count_max: int) -> list[str]:
+    if others := sorted(call.query.keys() - {"names", "stats"}):
+        raise InvalidRequest(f"names cannot be combined with {others[0]}", code="invalid_parameter")
+    names = call.query["names"].split(",")
+    if len(names) > count_max:
+        detail = f"names has {len(names)} items, but the limit is {count_max}"
+        raise InvalidRequest(detail, code="invalid_parameter")
+    for name in names:
+        check_name(name)
+    return names
+
+
+async def _fetch_stats(call: Call, names: Sequence[str]) -> list[dict[str, object]]:
+    """Ask the owners of subscriptions, each of which can fail separately."""
+    limiter = asyncio.Semaphore(_REQUESTS_AT_ONCE)
+    deadline_s = asyncio.get_running_loop().time() + SUBSCRIPTION_STATS_WAIT_S
+
+    async def fetch(name: str) -> dict[str, object]:
+        try:
+            async with asyncio.timeout_at(deadline_s), limiter:
+                operation = operations.DescribeSubscription(name)
+                found = await call.broker.operations.run(operation, call.caller)
+        except SprawlError as error:
+            return {"error": {"code": error.code, "detail": error.detail}}
+        except TimeoutError:
+            detail = f"its owner did not respond within {SUBSCRIPTION_STATS_WAIT_S} s"
+            return {"error": {"code": "unavailable", "detail": detail}}
+        return {"stats": _format_description(call, name, found)}
+
+    return await asyncio.gather(*map(fetch, names))
 
 
 async def delete(call: Call) -> Response:
@@ -172,7 +219,7 @@ def _check_outputs(call: Call, request: requests.Pull | requests.LeaseAction) ->
         return False
     require_feature(call.view.cluster, Feature.JOB_LIFECYCLE, "outputs")
     delivery = call.broker.delivery
-    return may_reply(call.principal, delivery, delivery.table.get(call.path["name"]))
+    return access.may_reply(call.principal, delivery, delivery.table.get(call.path["name"]))
 
 
 def stream(call: Call) -> Response:
@@ -251,16 +298,48 @@ async def settle(model: type[requests.LeaseAction], call: Call) -> Response:
 
 
 async def _describe(call: Call) -> dict[str, object]:
-    found = await call.run(operations.DescribeSubscription(call.path["name"]))
+    name = call.path["name"]
+    found = await call.run(operations.DescribeSubscription(name))
+    return {**_format_description(call, name, found), **_authorized_operations(call, name)}
+
+
+def _authorized_operations(call: Call, name: str) -> WithAuthorizedOperations:
+    principal, delivery = call.principal, call.broker.delivery
+
+    def may_list_dead_letters() -> bool:
+        live = delivery.table.by_name.get(name)
+        return (
+            live is not None
+            and access.may_consume(principal, delivery, name)
+            and access.may_read_dead_letters(principal, name, live.config.dead_letter)
+        )
+
+    return authorized_operations(
+        call,
+        consume=lambda: access.may_consume(principal, delivery, name),
+        change_messages=lambda: access.require_change_messages(principal, delivery, name),
+        list_dead_letters=may_list_dead_letters,
+        manage=lambda: access.require_manage(principal, delivery, name),
+        own=lambda: access.require_own(principal, delivery, name),
+    )
+
+
+def _format_description(
+    call: Call, name: str, found: operations.SubscriptionDescription
+) -> dict[str, object]:
     stats = found.stats
     oldest_ns, until_ns, now_ns = stats.oldest_ns, stats.until_ns, call.view.now_ns()
+    due = stats.due
+    if stats.states.is_exact and (found.config.get("filter") or {}).get("headers"):
+        # Unlike the states, the backlog includes the messages that a pull has yet to filter out.
+        due = min(due, stats.states.waiting + stats.in_flight)
     return {
-        "name": call.path["name"],
+        "name": name,
         "paused": found.is_paused,
         "config": found.config,
         "key_overrides": found.key_overrides,
         "backlog": stats.backlog,
-        "due": stats.due,
+        "due": due,
         "backlog_bytes": stats.backlog_bytes,
         "backlog_s": 0 if oldest_ns is None else _seconds(now_ns - oldest_ns),
         "oldest_unacked": rfc3339_or_none(oldest_ns),
