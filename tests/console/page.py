@@ -1,11 +1,12 @@
 """Drive the console through visible text and labels, waiting for each step."""
 
+from contextlib import contextmanager
 from functools import partial
 
 from tests.support.polling import until
 
 TIMEOUT_S = 90
-ENTER, ESCAPE = "\ue007", "\ue00c"
+ENTER, ESCAPE, TAB = "\ue007", "\ue00c", "\ue004"
 _SELECT_ALL_AND_DELETE = "\ue009a\ue000\ue003"
 
 
@@ -19,6 +20,51 @@ class Page:
 
     def open(self, node, route=""):
         self.browser.get(f"{node.url}/console/#/{route}")
+
+    def open_as(self, node, token, route=""):
+        """Open a page with a token, without the sign-in form."""
+        self.browser.get(f"{node.url}/console/icon.svg")
+        self.script("sessionStorage.setItem('sprawl.token', arguments[0])", token)
+        self.open(node, route)
+
+    @contextmanager
+    def width(self, pixels):
+        size = {"width": pixels, "height": 800, "deviceScaleFactor": 1, "mobile": False}
+        self.browser.execute_cdp_cmd("Emulation.setDeviceMetricsOverride", size)
+        try:
+            yield
+        finally:
+            self.browser.execute_cdp_cmd("Emulation.clearDeviceMetricsOverride", {})
+
+    def overflowing(self):
+        """Return the classes of the containers whose content is wider than they are."""
+        return self.script("""
+            return [document.documentElement, ...document.querySelectorAll(".card, .scroll")]
+              .filter((e) => e.scrollWidth > e.clientWidth).map((e) => e.className);
+        """)
+
+    def actions(self):
+        """Return the labels of the visible buttons in the page's header."""
+        script = "return [...document.querySelectorAll('.page-header button')]"
+        return self.script(
+            f"{script}.filter(e => e.checkVisibility()).map(e => e.innerText.trim())"
+        )
+
+    def requests(self):
+        """Return the (URL, status) of every API request since the page was loaded."""
+        return self.script("""
+            return performance.getEntriesByType("resource").filter((e) => e.name.includes("/v1/"))
+              .map((e) => [e.name, e.responseStatus]);
+        """)
+
+    def tab_to(self, label):
+        """Press Tab until the control with this text or name has the focus."""
+        script = "const e = document.activeElement; return e.name || e.innerText.trim()"
+        for _ in range(60):
+            if self.script(script) == label:
+                return
+            self.press(TAB)
+        raise AssertionError(f"the Tab key does not reach {label}")
 
     def texts(self, selector):
         script = "return [...document.querySelectorAll(arguments[0])].map(e => e.innerText.trim())"

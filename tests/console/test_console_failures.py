@@ -59,3 +59,37 @@ def test_the_header_is_one_row_on_a_phone(page, node):
         assert page.find("aside").size["height"] < 60
     finally:
         page.browser.execute_cdp_cmd("Emulation.clearDeviceMetricsOverride", {})
+
+
+def test_failures_that_became_dead_letters_link_to_them(page, node, api):
+    api.ok("PUT", "subscriptions/hopeless", topics=["hopeless"])
+    api.publish("hopeless", ["job"] * 25)
+    api.dead_letter("hopeless", 25)
+    page.open(node, "subscriptions/hopeless")
+    page.click("Show dead letters")
+    page.expect_values(["job"] * 25)
+
+
+def test_a_job_can_be_recognized_and_cancelled_in_a_narrow_window(page, node, api):
+    path, key = "subscriptions/narrow", "customer-0123456789-0123456789"
+    api.ok("PUT", path, topics=["narrow"], retry=[3_600])
+    api.publish("narrow", [{"payload": '{"to": "someone@example.com"}' * 5, "key": key}])
+    (job,) = api.ok("POST", f"{path}:pull", wait_s=20)["messages"]
+    api.ok("POST", f"{path}:nack", ack_ids=[job["ack_id"]], reason="ConnectionRefusedError " * 5)
+    with page.width(1024):
+        page.open(node, f"{path}/messages")
+        page.find("button", "Promote")
+        assert page.overflowing() == []
+        page.click("Cancel job")
+        for text in (job["id"], key, "someone@example.com"):
+            page.expect(text, "dialog")
+
+
+def test_messages_that_a_filter_will_skip_are_not_due(page, node, api):
+    api.ok("PUT", "subscriptions/europe", topics=["regions"], filter={"headers": {"region": "eu"}})
+    regions = ["eu", "us", "us"] * 4
+    api.publish("regions", [{"payload": "job", "headers": {"region": one}} for one in regions])
+    page.open(node, "subscriptions/europe")
+    page.expect("Due\n4", ".stats div")
+    page.expect("≤ 12 messages")
+    page.expect("Leased\n0 no consumers", ".stats div")

@@ -1,7 +1,9 @@
 """The consumer group views, in Chromium."""
 
 import pytest
+from confluent_kafka import TopicPartition
 
+from tests.console.page import ENTER
 from tests.support.kafka.deployment import deploy, eventually
 
 pytestmark = [pytest.mark.long, pytest.mark.needs("chromium", "chromedriver", "selenium")]
@@ -80,3 +82,42 @@ def test_lists_fit_a_phone(page, node, api):
             assert page.script(script) == []
     finally:
         page.browser.execute_cdp_cmd("Emulation.clearDeviceMetricsOverride", {})
+
+
+def test_a_partition_without_a_commit_keeps_its_row_after_a_restart(page, tmp_path):
+    with deploy(tmp_path, 1) as sprawl:
+        (node,), topic = (
+            sprawl.nodes,
+            sprawl.topic(partitions=2, prefix="payments.authorized.europe"),
+        )
+        sprawl.publish(topic, "ab")
+        sprawl.publish(topic, "stuk", partition=1)
+        member = sprawl.member("stuck", topic, client_id="payments-authorization-service-europe")
+        eventually(lambda: len(member.values) == 6, member)
+        member.consumer.commit(offsets=[TopicPartition(topic, 0, 2)], asynchronous=False)
+        with page.width(1280):
+            page.open(node, "groups/stuck")
+            page.expect("payments-authorization", "td[data-label=Member]")
+            assert page.overflowing() == []
+        page.wait(lambda: page.texts("td[data-label=Lag]") == ["0", "4"])
+
+        member.consumer.close()
+        node.stop()
+        node.start()
+        page.browser.refresh()
+        # Only the consumer knows whether it starts at the oldest or at the next record.
+        page.wait(lambda: page.texts("td[data-label=Lag]") == ["0", "Unknown"])
+        assert page.texts("td[data-label='End offset']") == ["2", "4"]
+        page.expect("Lag\nUnknown", ".stats div")
+
+
+def test_a_reset_accepts_an_offset_as_the_page_shows_it(page, node, api):
+    api.publish("ledger", ["x"] * 1300)
+    api.ok("POST", "consumer-groups/audit/offsets:reset", to="earliest", topic="ledger")
+    page.open(node, "groups/audit")
+    page.click("Reset offsets")
+    page.choose("start", "Offset")
+    page.fill(offset="1,235" + ENTER)
+    page.expect("Skips 1,235", "dialog td")
+    page.submit()
+    page.expect("1,235", "td[data-label='Committed offset']")

@@ -13,10 +13,6 @@ from tests.support.security.users import Admin
 pytestmark = [pytest.mark.long, pytest.mark.needs("chromium", "chromedriver", "selenium")]
 
 MARKUP = "<img src=x onerror=alert(1)>"
-TAB = "\ue004"
-DRY_RUNS_COUNT = """
-    return performance.getEntriesByType("resource").filter((e) => e.name.includes("dry_run")).length;
-"""
 
 
 @pytest.fixture
@@ -25,14 +21,6 @@ def narrow_page(page):
     page.browser.execute_cdp_cmd("Emulation.setDeviceMetricsOverride", size)
     yield page
     page.browser.execute_cdp_cmd("Emulation.clearDeviceMetricsOverride", {})
-
-
-def overflowing(page):
-    """Return the classes of the containers whose content is wider than they are."""
-    return page.script("""
-        return [document.documentElement, ...document.querySelectorAll(".card, .scroll")]
-          .filter((e) => e.scrollWidth > e.clientWidth).map((e) => e.className);
-    """)
 
 
 def expect_timeline(page, *titles):
@@ -49,14 +37,6 @@ def has_cancel_button(page):
         return [...document.querySelectorAll("button")]
           .some((e) => e.textContent.trim() === "Cancel job" && e.checkVisibility());
     """)
-
-
-def tab_to(page, label):
-    for _ in range(30):
-        if page.script("return document.activeElement.innerText.trim()") == label:
-            return
-        page.press(TAB)
-    pytest.fail(f"the Tab key does not reach {label}")
 
 
 def test_the_page_follows_a_job_to_its_result(narrow_page, node, api):
@@ -77,7 +57,7 @@ def test_the_page_follows_a_job_to_its_result(narrow_page, node, api):
     page.expect(f"ValueError: {MARKUP}", ".timeline pre")
     page.expect("scanner-1", ".timeline")
     assert float(page.find(".job-section progress").get_attribute("value")) == 0.3
-    assert overflowing(page) == []
+    assert page.overflowing() == []
 
     queue.settle("ack", jobs, outputs=[{"json": {"text": MARKUP, "size": 2**63 + 1}}])
     expect_timeline(page, "Attempt 1 failed", "Attempt 2 acknowledged")
@@ -85,7 +65,7 @@ def test_the_page_follows_a_job_to_its_result(narrow_page, node, api):
     page.wait(lambda: not has_cancel_button(page))
     assert not {"Progress", "Last error"} & set(page.texts("h2"))
     assert page.texts("main img") == []
-    assert overflowing(page) == []
+    assert page.overflowing() == []
 
     page.click(MARKUP, ".job .facts a")
     page.click(message_id)
@@ -98,7 +78,7 @@ def test_a_running_job_is_cancelled_by_keyboard(page, node, api):
     jobs = queue.pull()
     page.open(node, "messages/film-1")
     page.wait(lambda: has_cancel_button(page))
-    tab_to(page, "Cancel job")
+    page.tab_to("Cancel job")
     page.press(ENTER)
     page.expect("Cancel job film-1", "dialog h2")
     page.press(ESCAPE)
@@ -107,7 +87,7 @@ def test_a_running_job_is_cancelled_by_keyboard(page, node, api):
 
     page.press(ENTER)
     page.expect("tells its worker to stop", "dialog")
-    tab_to(page, "Cancel job")
+    page.tab_to("Cancel job")
     page.press(ENTER)
     page.expect("Stopping", ".page-header .badge")
     page.wait(lambda: not page.texts("dialog") and not has_cancel_button(page))
@@ -167,7 +147,7 @@ def test_jobs_are_listed_by_key_and_state(narrow_page, node, api):
     page.open(node, "subscriptions/export/messages")
     expect_states("Delayed", "Leased")
     page.expect("50%", "td")
-    assert overflowing(page) == []
+    assert page.overflowing() == []
     page.click("Acknowledged")
     expect_states("Acknowledged", "Acknowledged")
     page.fill(key=key + ENTER)
@@ -203,7 +183,6 @@ def test_only_a_consumer_may_cancel(page, tmp_path):
 
         open_as(admin.create(node, "reader", read=["mail"]), "welcome-1")
         page.wait(lambda: page.texts("td.name") == ["all", "mail"])
-        page.wait(lambda: page.script(DRY_RUNS_COUNT) == 2)
         assert not has_cancel_button(page)
 
         open_as(worker, "welcome-1")

@@ -1,5 +1,7 @@
 """The console shows the node's text for the effects of a change, in Chromium."""
 
+import time
+
 import pytest
 
 from sprawl.testing import Node
@@ -151,3 +153,58 @@ def test_a_revocation_names_the_schedules_that_stop(page, tmp_path):
         page.click("Edit")
         page.submit()
         page.expect("Active", ".badge")
+
+
+@pytest.mark.parametrize(
+    ("field", "value", "warning"),
+    [
+        ("partitions", "3", "Changing partitions moves the keys"),
+        ("partitioner", "xxh3", "Changing partitioner moves the keys"),
+        ("retention_age_s", "1h", "50 unread messages of subscription"),
+    ],
+)
+def test_a_topic_edit_with_a_later_effect_is_confirmed_first(
+    page, node, api, field, value, warning
+):
+    before = api.ok("PUT", f"topics/{field}", partitions=2)["config"]
+    api.ok("PUT", f"subscriptions/{field}", topics=[field])
+    api.publish(field, [{"payload": "job", "key": str(n)} for n in range(50)])
+    page.open(node, f"topics/{field}")
+    page.click("Edit")
+    if field == "partitioner":
+        page.click("More settings", "summary")
+        page.choose(field, value)
+    else:
+        page.fill(**{field: value})
+    page.click("Save")
+    page.expect(warning, "dialog .notice")
+    assert api.ok("GET", f"topics/{field}")["config"] == before
+
+
+def test_a_seek_back_names_the_leases_retries_and_promotions(page, node, api):
+    path = "subscriptions/rewound"
+    api.ok("PUT", path, topics=["rewound"], retry=[3_600], lease_s=600)
+    api.publish(
+        "rewound", ["a", "b", "c", {"payload": "d", "delay_s": 3_600, "idempotency_key": "d"}]
+    )
+    jobs = api.ok("POST", f"{path}:pull", wait_s=20)["messages"]
+    api.ok("POST", f"{path}:nack", ack_ids=[jobs[0]["ack_id"]])
+    api.ok("POST", "messages/d:promote")
+    page.open(node, path)
+    page.click("Seek")
+    for text in ("ends 2 leases", "1 failed message", "1 promoted message"):
+        page.expect(text, "dialog .notice")
+
+
+def test_the_preview_of_an_age_limit_does_not_count_downtime(page, tmp_path):
+    with Node(tmp_path) as node, Api(node) as api:
+        api.ok("PUT", "subscriptions/old", topics=["old"])
+        api.publish("old", ["job"] * 500)
+        node.stop()
+        time.sleep(45)
+        node.start()
+        page.open(node, "topics/old")
+        page.click("Edit")
+        page.fill(retention_age_s="45s" + ENTER)
+        page.expect("500 unread messages of subscription old within 45", "dialog")
+        assert " now" not in page.texts("dialog")[0]

@@ -1,10 +1,13 @@
 """Searching messages and sorting lists, in Chromium."""
 
 import json
+from urllib.parse import urlencode
 
 import pytest
+from confluent_kafka import Producer
 
 from tests.console.page import ENTER
+from tests.support.kafka.deployment import deploy
 
 pytestmark = [pytest.mark.long, pytest.mark.needs("chromium", "chromedriver", "selenium")]
 
@@ -111,3 +114,62 @@ def test_keys_and_values_fit_a_phone(page, node, api):
         assert page.script(clipped) == []
     finally:
         page.browser.execute_cdp_cmd("Emulation.clearDeviceMetricsOverride", {})
+
+
+def test_search_understands_json_escapes_and_unusual_headers(page, tmp_path):
+    url = r'{"url":"https:\/\/shop.example","note":"say \"hi\""}'
+    records = {
+        url: [],
+        "repeated": [("tag", b"first"), ("tag", b"second"), ("none", None)],
+        "colon": [("ns:name", b"v")],
+        "split": [("ns", b"name")],
+        "binary": [("raw", b"\xff\xfeinside")],
+    }
+    with deploy(tmp_path, 1) as sprawl:
+        topic, producer = sprawl.topic(), Producer(sprawl.config)
+        for value, headers in records.items():
+            producer.produce(topic, value, headers=headers)
+        assert producer.flush(60) == 0
+        for query, values in {
+            ("text", "https://shop.example"): [url],
+            ("text", 'say "hi"'): [url],
+            ("text", "second"): ["repeated"],
+            ("text", "inside"): ["binary"],
+            ("text", "object"): [],
+            ("header", "ns:name"): ["colon", "split"],
+            ("header", "ns:name: v"): ["colon"],
+            ("header", "tag:second"): ["repeated"],
+            ("header", "tag: second"): ["repeated"],
+        }.items():
+            page.browser.get("about:blank")
+            page.open(sprawl.nodes[0], f"topics/{topic}/messages?{urlencode([query])}")
+            expect_matches(page, values)
+        page.click("repeated")
+        page.wait(lambda: page.texts(".message dd")[-3:] == ["first", "second", "null"])
+
+
+def test_a_search_for_an_empty_header_reads_full_pages(page, node, api):
+    api.publish("rare", ["hay"] * 2000 + [{"payload": "needle", "headers": {"x-rare": ""}}])
+    page.open(node, "topics/rare/messages?header=x-rare:")
+    expect_matches(page, ["needle"])
+    assert sum("/messages" in url for url, _ in page.requests()) == 3
+
+
+def test_a_removed_offset_starts_at_the_oldest_message(page, node, api):
+    api.publish("trimmed", ["old", "old", "kept"])
+    api.ok("POST", "topics/trimmed:purge", below=[2])
+    page.open(node, "topics/trimmed/messages?from=offset:0&text=e")
+    expect_matches(page, ["kept"])
+    page.fill(text=ENTER)
+    page.expect("no longer has that position")
+    page.expect_values(["kept"])
+
+
+def test_clearing_a_search_returns_to_the_newest_messages(page, node, api):
+    api.publish("cleared", ["a1", "b", "a2"])
+    page.open(node, "topics/cleared")
+    page.fill(text="a" + ENTER)
+    page.expect_values(["a1", "a2"])
+    page.fill(text=ENTER)
+    page.expect_values(["a2", "b", "a1"])
+    assert page.texts("[name=start] :checked") == ["Newest"]

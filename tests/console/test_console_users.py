@@ -3,7 +3,7 @@
 import pytest
 
 from sprawl.testing import Node
-from tests.console.page import ENTER
+from tests.console.page import ENTER, ESCAPE
 from tests.support.security.users import Admin, login_status, send
 
 pytestmark = [pytest.mark.long, pytest.mark.needs("chromium", "chromedriver", "selenium")]
@@ -83,3 +83,36 @@ def test_a_schedule_shows_its_owner_and_only_that_user_gets_its_controls(page, t
         page.click("own")
         page.expect("shop", "dd")
         assert "Edit" in page.texts("button")
+
+
+def test_an_admin_is_warned_before_it_locks_itself_out(page, secure_node):
+    token = secure_node.create_user("myself", admin=True)
+    page.open_as(secure_node, token, "users/myself")
+    page.click("Revoke")
+    page.expect("is your own credential: you lose the admin right", "dialog")
+    page.press(ESCAPE)
+    page.click("Edit")
+    page.choose("admin", "No")
+    page.click("Save")
+    page.expect("is your own credential: you lose the admin right", "dialog")
+    assert send(secure_node, token).json()["admin"]
+
+
+def test_an_expiry_and_a_quota_are_shown_as_they_were_entered(page, secure_node, admin):
+    page.browser.execute_cdp_cmd("Emulation.setTimezoneOverride", {"timezoneId": "America/Denver"})
+    try:
+        page.open_as(secure_node, secure_node.token, "users")
+        page.click("Create user")
+        page.click("More settings", "summary")
+        page.fill(name="small", publish="small", quotas_stored_bytes="1 MB")
+        page.fill(expires="2020-01-31" + ENTER)
+        page.expect_field_error("expires", "is in the past")
+        page.fill(expires="2099-01-31" + ENTER)
+        page.click("Done")
+        page.click("small")
+        page.expect("2099-01-31 00:00 UTC", "dd")
+        page.expect("1 MB", "dd")
+    finally:
+        page.browser.execute_cdp_cmd("Emulation.setTimezoneOverride", {"timezoneId": ""})
+    admin.publish("small", ["x" * 900_000])
+    page.expect("Storage quota is 90% used; the largest user is credential small", ".problems")

@@ -4,7 +4,7 @@ import { Shell } from "./components/shell.js";
 import { get } from "./lib/api.js";
 import { html, render, useErrorBoundary, useEvent } from "./lib/preact.js";
 import { useResource } from "./lib/resource.js";
-import { Caller } from "./lib/rights.js";
+import { Caller, useRights } from "./lib/rights.js";
 import { useRoute } from "./lib/router.js";
 import { Capacity } from "./views/capacity.js";
 import { Group } from "./views/group.js";
@@ -25,6 +25,14 @@ function NotFound() {
   return html`<${Empty} title="Page not found"><a href="#/">Go to the overview</a><//>`;
 }
 
+const REQUIRED_RIGHTS = { capacity: "the monitor right", users: "the admin right", messages: "the right to read or publish a topic" };
+
+function Forbidden({ section }) {
+  const { caller } = useRights();
+  const title = caller.authentication ? `This page needs ${REQUIRED_RIGHTS[section]}` : "Authentication is off, so there are no users";
+  return html`<${Empty} title=${title}><a href="#/">Go to the overview</a><//>`;
+}
+
 function viewFor({ section, name, query }) {
   if (!section) return Overview;
   if (section === "topics") return name ? Topic : query.deleted ? DeletedTopics : Topics;
@@ -39,8 +47,9 @@ function viewFor({ section, name, query }) {
 
 function Page({ route }) {
   const [error] = useErrorBoundary((cause) => console.error(cause));
+  const { opens } = useRights();
   if (error) return html`<${Notice} tone="bad">This page failed to render: ${error.message}<//>`;
-  return html`<${viewFor(route)} ...${route} />`;
+  return html`<${opens(route.section) ? viewFor(route) : Forbidden} ...${route} />`;
 }
 
 function App() {

@@ -8,18 +8,26 @@ const HEIGHT = 190;
 const SPAN_S_MIN = 60;
 const clockAt = (seconds) => clock(new Date(seconds * 1000));
 
-function plotOptions(element, { series, band, format, formatTime }, onCursor) {
+function plotOptions(element, { series, band, format, formatTime, partial }, onCursor) {
   const style = getComputedStyle(element);
   const color = (name) => style.getPropertyValue(`--${name}`).trim();
   const axis = { stroke: color("muted"), font: `11px ${style.fontFamily}`, ticks: { show: false } };
   const timeLabels = (_plot, ticks, _axis, _space, step) =>
     ticks.map((at) => formatTime?.(at) ?? clockAt(at).slice(0, step < 60 ? 8 : 5));
+  function shadePartial(plot) {
+    if (!partial.current) return;
+    const { left, top, width, height } = plot.bbox;
+    plot.ctx.save();
+    plot.ctx.fillStyle = `${color("warn")}26`;
+    plot.ctx.fillRect(left, top, Math.max(0, Math.min(width, plot.valToPos(partial.current, "x", true) - left)), height);
+    plot.ctx.restore();
+  }
   return {
     width: element.clientWidth,
     height: HEIGHT,
     legend: { show: false },
     cursor: { y: false, drag: { x: false }, points: { show: false } },
-    hooks: { setCursor: [(plot) => onCursor(plot.cursor.idx)] },
+    hooks: { drawAxes: [shadePartial], setCursor: [(plot) => onCursor(plot.cursor.idx)] },
     scales: {
       x: { range: ({ data: [at] }) => [Math.min(at[0], at.at(-1) - SPAN_S_MIN), at.at(-1)] },
       y: { range: (_plot, _min, max) => [0, Math.max(4, max * 1.15)] },
@@ -49,16 +57,19 @@ function plotOptions(element, { series, band, format, formatTime }, onCursor) {
 
 /**
  * Plot `data`, given as [times, ...columns], with one {label, color, kind} in `series` per column.
- * `band` shades the area between an upper and a lower column.
+ * `band` shades the area between an upper and a lower column. The values up to the time `partialUntil`
+ * are marked as too low.
  */
-export function Chart({ label, data, series, band, format = compact, formatTime }) {
+export function Chart({ label, data, series, band, format = compact, formatTime, partialUntil }) {
+  const partial = useRef();
+  partial.current = partialUntil;
   const element = useRef();
   const plot = useRef();
   const [index, setIndex] = useState(null);
   const theme = useTheme();
   useLayoutEffect(() => {
     const target = element.current;
-    const chart = new uPlot(plotOptions(target, { series, band, format, formatTime }, setIndex), data, target);
+    const chart = new uPlot(plotOptions(target, { series, band, format, formatTime, partial }, setIndex), data, target);
     const resize = () => chart.setSize({ width: target.clientWidth, height: HEIGHT });
     const observer = new ResizeObserver(resize);
     observer.observe(target);
@@ -80,6 +91,7 @@ export function Chart({ label, data, series, band, format = compact, formatTime 
             ${valueOf(at + 1) !== null && html`
               <b>${(one.kind === "bound" ? band.toReversed() : [at + 1]).map(valueOf).map(format).join(" to ")}</b>`}
           </span>`)}
+        ${partialUntil && html`<span class="partial"><i></i>May be too low: a node's history is missing</span>`}
         ${valueOf(0) !== null && html`<span>${(formatTime ?? clockAt)(valueOf(0))}</span>`}
       </figcaption>
     </figure>`;

@@ -18,15 +18,6 @@ const WARNINGS_POLL_MS = 30_000;
 const WARNINGS_SHOWN_MAX = 5;
 const PAGES_MAX = 3;
 
-/** @type {Record<string, [path: string, label: string]>} */
-const RELATED_TABS = {
-  retry_blocks_key: ["messages?state=delayed", "Show delayed messages"],
-  deliveries_failing: ["messages?state=delayed", "Show delayed messages"],
-  handler_stuck: ["workers", "Show workers"],
-  long_running: ["workers", "Show workers"],
-  leases_expiring: ["workers", "Show workers"],
-};
-
 /** @type {(diagnosis: Diagnosis) => string} */
 const toneOf = ({ severity }) => (severity === "warning" ? "warn" : "");
 
@@ -36,17 +27,16 @@ export const DiagnosisBadge = ({ diagnosis }) => html`
     <${Badge} tone=${toneOf(diagnosis)}>${sentence(diagnosis.code.replaceAll("_", " "))}<//>
   </span>`;
 
-/** @param {{name: string, diagnosis?: Diagnosis | null, mayConsume: boolean}} props */
-export function DiagnosisNotice({ name, diagnosis, mayConsume }) {
+/** @param {{diagnosis?: Diagnosis | null, related?: [href: string, label: string] | null}} props */
+export function DiagnosisNotice({ diagnosis, related }) {
   if (!diagnosis) return null;
-  const related = mayConsume && RELATED_TABS[diagnosis.code];
   const [advice, command] = diagnosis.action.split(/(sprawlctl .*)/s);
   return html`
     <${Notice} tone=${toneOf(diagnosis)}>
       <div class="problems">
         <strong>${diagnosis.detail}</strong>
         <span>${advice}${command && html`<code>${command}</code>`}</span>
-        ${related && html`<a href="${link("subscriptions", name)}/${related[0]}">${related[1]}</a>`}
+        ${related && html`<a href=${related[0]}>${related[1]}</a>`}
       </div>
     <//>`;
 }

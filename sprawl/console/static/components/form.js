@@ -1,14 +1,28 @@
 // Form controls. Inputs are uncontrolled, so that polling never disturbs typing.
-import { html, useEffect, useRef } from "../lib/preact.js";
+import { html, useEffect, useLayoutEffect, useRef } from "../lib/preact.js";
 import { useRoute, withQuery } from "../lib/router.js";
 
 const DEBOUNCE_MS = 200;
+const drafts = new Map();
 
 /** Return a submit listener that passes the form's values to `handler`. */
 export const submit = (handler) => (event) => {
   event.preventDefault();
   handler(Object.fromEntries(new FormData(event.currentTarget)));
 };
+
+/** Return props that keep a form's values under `name` when it is closed, until the page is reloaded. */
+export function useDraft(name) {
+  const ref = useRef();
+  useLayoutEffect(() => {
+    const form = ref.current;
+    for (const [field, value] of drafts.get(name) ?? []) {
+      if (form.elements[field]) form.elements[field].value = value;
+    }
+    return () => drafts.set(name, [...new FormData(form)]);
+  }, [name]);
+  return { ref };
+}
 
 export function Field({ label, as = "input", ...props }) {
   return html`

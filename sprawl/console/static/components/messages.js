@@ -1,9 +1,11 @@
 // A table of messages whose rows expand to show the details.
-import { NONE, time } from "../lib/format.js";
+import { NONE, plural, time } from "../lib/format.js";
+import { headersOf } from "../lib/headers.js";
 import { splitReason } from "../lib/messages.js";
 import { html, useState } from "../lib/preact.js";
+import { useRights } from "../lib/rights.js";
 import { link } from "../lib/router.js";
-import { Facts, Fields } from "./page.js";
+import { Facts } from "./page.js";
 import { Payload, Preview } from "./payload.js";
 import { cells, headings } from "./table.js";
 
@@ -15,9 +17,15 @@ const POSITION = [
 const keyOf = ({ key, key_base64 }) => key ?? (key_base64 ? `base64:${key_base64}` : NONE);
 const explainLink = ({ id }) => html`<a class="button" href=${link("messages", id)}>Explain</a>`;
 
+function headerValue(value) {
+  if (value === null) return html`<span class="tag">null</span>`;
+  return html`<code>${value.base64 ? `base64:${value.base64}` : value}</code>`;
+}
+
 export function MessageDetails({ message, children }) {
   const { reason, traceback } = splitReason(message);
-  const headers = { ...message.headers, ...(traceback && { "dead-letter-reason": reason }) };
+  const headers = headersOf(message).map(([name, value]) =>
+    [name, headerValue(traceback && name === "dead-letter-reason" ? reason : value)]);
   return html`
     <div class="message">
       <div class="stack">
@@ -31,7 +39,8 @@ export function MessageDetails({ message, children }) {
           ["Key", html`<code>${keyOf(message)}</code>`],
           ["Content type", message.content_type],
         ]} />
-        ${Object.keys(headers).length > 0 && html`<h3>Headers</h3><${Fields} of=${headers} />`}
+        ${headers.length > 0 && html`<h3>Headers</h3><${Facts} items=${headers} />`}
+        ${message.omitted_headers > 0 && html`<p class="muted">Not shown: ${plural(message.omitted_headers, "further header")}</p>`}
         <div class="row">${children}</div>
       </div>
     </div>`;
@@ -58,8 +67,14 @@ function Row({ message, columns, actions, onOpen }) {
       </tr>`}`;
 }
 
+/** A table of a topic's messages. A lookup by id needs the read right, which is more than fetch. */
+export function TopicMessages({ topic, messages, ...props }) {
+  const actions = useRights().read(topic.name) ? explainLink : () => null;
+  return html`<${MessageTable} messages=${messages} actions=${actions} ...${props} />`;
+}
+
 /** Show `messages`, or the children if there are none. `columns` are as in `Table`. */
-export function MessageTable({ messages, columns = POSITION, actions = explainLink, onOpen, children }) {
+export function MessageTable({ messages, columns = POSITION, actions, onOpen, children }) {
   if (!messages.length) return children;
   return html`
     <div class="scroll">

@@ -12,10 +12,13 @@ const STARTS = {
   offset: "Offset",
 };
 
+/** Return the digits of a typed offset, which may have separators as in "1,235". */
+export const offsetOf = (text) => text.replace(/\D/g, "");
+
 /** Convert the values of `Position` to a `from` parameter. */
 export function positionOf(values) {
   if (values.start === "time") return `time:${new Date(values.time).toISOString()}`;
-  return values.start === "offset" ? `offset:${values.offset.trim()}` : values.start;
+  return values.start === "offset" ? `offset:${offsetOf(values.offset)}` : values.start;
 }
 
 /** `choices` adds positions. The children are shown only for an offset. */
@@ -33,6 +36,6 @@ export function Position({ label, from, choices, children }) {
         defaultValue=${localTime.replace(" ", "T")} />`}
     ${start === "offset" && html`
       ${children}
-      <${Field} label="Offset" name="offset" inputmode="numeric" pattern=" *[0-9]+ *" required
+      <${Field} label="Offset" name="offset" inputmode="numeric" pattern=" *([0-9]+|[0-9]{1,3}([,_ ][0-9]{3})+) *" required
         defaultValue=${kind === "offset" ? value : ""} />`}`;
 }

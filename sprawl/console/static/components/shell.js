@@ -42,8 +42,7 @@ const item = (icon, label) => html`
   <svg viewBox="0 0 16 16" aria-hidden="true"><path d=${ICONS[icon]} /></svg><span>${label}</span>`;
 
 export function Shell({ route: { section, name }, children }) {
-  const { caller, monitor } = useRights();
-  const isShown = { capacity: monitor, users: caller.admin && caller.authentication };
+  const { caller, opens } = useRights();
   const theme = useTheme();
   const main = useRef();
   const [isMenuOpen, setMenuOpen] = useState(false);
@@ -61,7 +60,7 @@ export function Shell({ route: { section, name }, children }) {
           ${item("menu", "Menu")}
         </button>
         <nav aria-label="Sections" onClick=${() => setMenuOpen(false)}>
-          ${[...SECTIONS].filter(([id]) => isShown[id] ?? true).map(([id, label]) => html`
+          ${[...SECTIONS].filter(([id]) => opens(id)).map(([id, label]) => html`
             <a class="nav" href=${link(id)} aria-current=${id === section ? "page" : null}>
               ${item(id || "overview", label)}
             </a>`)}

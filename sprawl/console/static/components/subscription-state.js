@@ -4,7 +4,7 @@ import { DiagnosisBadge } from "./diagnosis.js";
 import { Badge } from "./feedback.js";
 
 export function SubscriptionState({ subscription: { error, paused, endpoint, consumers, in_flight, diagnosis } }) {
-  if (error) return html`<span title=${error.message}><${Badge} tone="bad">Unavailable<//></span>`;
+  if (error) return html`<span title=${error.detail}><${Badge} tone="bad">Unavailable<//></span>`;
   if (paused) return html`<${Badge} tone="warn">Paused<//>`;
   if (endpoint && endpoint.circuit !== "closed") return html`<${Badge} tone="bad">Webhook failing<//>`;
   if (diagnosis) return html`<${DiagnosisBadge} diagnosis=${diagnosis} />`;

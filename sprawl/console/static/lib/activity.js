@@ -11,6 +11,7 @@ import { get } from "./api.js";
  * @property {number} count
  * @property {number} age_s
  * @property {boolean} complete
+ * @property {number} partial_count
  * @property {boolean} truncated
  * @property {{name: string, values: Record<string, number[]>}[]} series
  */
@@ -21,10 +22,12 @@ export class Activity {
   #isTruncated;
 
   /** @param {ActivityResponse} response */
-  constructor({ step_s, count, age_s, complete, truncated, series }) {
+  constructor({ step_s, count, age_s, complete, partial_count, truncated, series }) {
     const lastTime = Date.now() / 1000 - age_s;
     this.times = Array.from({ length: count }, (_, index) => lastTime - (count - 1 - index) * step_s);
     this.isComplete = complete;
+    /** The time of the last sample that may lack a node's part, if there is one. */
+    this.partialUntil = this.times[partial_count - 1];
     this.names = series.map(({ name }) => name);
     this.#series = new Map(series.map(({ name, values }) => [name, values]));
     this.#isTruncated = truncated;
@@ -74,7 +77,7 @@ export async function loadActivity(query, signal) {
  */
 export const loadOptionalActivity = (query, signal) =>
   loadActivity(query, signal).catch(() =>
-    new Activity({ step_s: 0, count: 0, age_s: 0, complete: false, truncated: true, series: [] }));
+    new Activity({ step_s: 0, count: 0, age_s: 0, complete: false, partial_count: 0, truncated: true, series: [] }));
 
 /**
  * Format messages per second, with decimals only for low rates.

@@ -4,6 +4,8 @@ import { queryString } from "./router.js";
 
 const TOKEN_KEY = "sprawl.token";
 const TIMEOUT_MS = 20_000;
+const THROTTLED_ATTEMPTS_MAX = 10;
+const THROTTLED_PAUSE_MS = 1000;
 
 export const topicPath = (name) => `v1/topics/${encodeURIComponent(name)}`;
 export const subscriptionPath = (name) => `v1/subscriptions/${encodeURIComponent(name)}`;
@@ -27,8 +29,23 @@ export function switchToken(token) {
   location.reload();
 }
 
-/** Send a request and return the parsed response. A `body` that is not a string is sent as JSON. */
+/**
+ * Send a request and return the parsed response. A `body` that is not a string is sent as JSON.
+ * A read waits for the caller's request quota, because a page with several reads would fail as a whole.
+ */
 export async function request(method, path, options = {}) {
+  for (let attempt = 1; ; attempt++) {
+    try {
+      return await send(method, path, options);
+    } catch (error) {
+      const isThrottledRead = error.status === 429 && method === "GET" && !options.token;
+      if (!isThrottledRead || attempt === THROTTLED_ATTEMPTS_MAX) throw error;
+    }
+    await new Promise((resolve) => setTimeout(resolve, THROTTLED_PAUSE_MS * (0.5 + Math.random())));
+  }
+}
+
+async function send(method, path, options) {
   const { query = {}, body, headers, signal, token = savedToken(), decode = parse } = options;
   const init = {
     method,

@@ -11,7 +11,8 @@ export const compact = numberFormat({ notation: "compact", maximumSignificantDig
 export const percent = orNone((value) => `${+value.toFixed(1)}%`);
 export const plural = (value, noun) => `${count(value)} ${noun}${value === 1 ? "" : "s"}`;
 export const sum = (items, value) => items.reduce((total, item) => total + (value(item) ?? 0), 0);
-export const sentence = (text) => text.charAt(0).toUpperCase() + text.slice(1);
+/** Capitalize the first word, unless it is an identifier such as `drop_oldest`. */
+export const sentence = (text) => /^\w*_/.test(text) ? text : text.charAt(0).toUpperCase() + text.slice(1);
 
 export const bytes = orNone((size) => {
   const units = ["B", "KiB", "MiB", "GiB", "TiB", "PiB", "EiB"];
@@ -41,3 +42,6 @@ export const time = orNone((text) => {
   const day = `${pad(date.getFullYear(), 4)}-${pad(date.getMonth() + 1)}-${pad(date.getDate())}`;
   return `${day} ${clock(date)}.${pad(date.getMilliseconds(), 3)}`;
 });
+
+/** Format the expiry of a credential in UTC, which is how the node reads a date without a zone. */
+export const expiry = (text) => (text ? `${text.slice(0, 16).replace("T", " ")} UTC` : "Never");

@@ -4,7 +4,6 @@ import { loadOptionalActivity } from "./activity.js";
 import { get, list } from "./api.js";
 import { sum } from "./format.js";
 import { loadSortedPage, sortRows } from "./sorting.js";
-import { loadStatistics } from "./subscriptions.js";
 
 /**
  * @import { Activity } from "./activity.js"
@@ -67,10 +66,13 @@ export async function loadSubscriptions(query, signal) {
     query,
     25,
   );
-  const items = await Promise.all(/** @type {Listed[]} */ (found.items).map(async (row) => ({
-    ...row,
-    ...(await loadStatistics(row.name, signal).catch((error) => ({ error }))),
-  })));
+  const rows = /** @type {Listed[]} */ (found.items);
+  if (!rows.length) return found;
+  /** @type {{subscriptions: {name: string, stats?: object, error?: {detail: string}}[]}} */
+  const { subscriptions } = await get("v1/subscriptions", { names: rows.map(({ name }) => name).join(), stats: true }, signal);
+  const items = rows.flatMap((row) => subscriptions
+    .filter(({ name }) => name === row.name)
+    .map(({ stats, error }) => ({ ...row, ...stats, error })));
   return { ...found, items: sortRows(items, query.sort) };
 }
 

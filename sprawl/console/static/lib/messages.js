@@ -36,6 +36,10 @@ export async function fillPage(load, from, size = PAGE_SIZE) {
   return page;
 }
 
+/** Drop the messages that a purge or retention has removed from `topic` since they were read. */
+export const retainedIn = (topic, messages) =>
+  messages.filter(({ partition, offset }) => offset >= (topic.partitions[partition]?.low_offset ?? 0));
+
 export function newestFirst(a, b) {
   return Date.parse(b.timestamp) - Date.parse(a.timestamp) || (b.offset > a.offset ? 1 : -1);
 }

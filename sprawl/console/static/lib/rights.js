@@ -1,4 +1,4 @@
-// Predicts what the caller may do, to hide controls that would fail. The node enforces the rights.
+// Tells what the caller may do, to hide controls that would fail. The node enforces the rights.
 import { createContext, useContext } from "./preact.js";
 
 export const Caller = createContext();
@@ -13,10 +13,12 @@ function covers(pattern, topic) {
   return granted.length === wanted.length;
 }
 
-function matchesName(pattern, name) {
-  const literals = pattern.split("*").map((text) => text.replace(/\W/g, "\\$&"));
-  return new RegExp(`^${literals.join(".*")}$`).test(name);
-}
+/**
+ * Return whether the node has listed an operation for a subscription, delivery, group or job batch.
+ * Those rights depend on who created it. The list is absent for an admin.
+ */
+export const isAuthorized = (resource, operation) =>
+  Boolean(resource) && (resource.authorized_operations?.includes(operation) ?? true);
 
 function checkAcls({ acls = [] }, type, name, operation) {
   const matches = (one) => (one.pattern_type === "prefixed" ? name.startsWith(one.name) : [name, "*"].includes(one.name));
@@ -29,15 +31,19 @@ export function useRights() {
   const { admin } = caller;
   const allows = (patterns, operation) => (topic) => admin || (checkAcls(caller, "topic", topic, operation) ?? patterns.some((one) => covers(one, topic)));
   const read = allows(caller.read, "read");
-  function subscription({ name, config }) {
-    const consume = config.topics.every(read);
-    const manage = admin || (consume && !config.push && !config.hold_retention);
-    const own = admin || (manage && (checkAcls(caller, "group", name, "delete") ?? caller.subscriptions.some((one) => matchesName(one, name))));
-    return { consume, changeMessages: admin || (consume && !config.push), manage, own, deadLetters: consume && (read(config.dead_letter) || (own && config.dead_letter === `${name}.dead`)) };
-  }
   const monitor = admin || (checkAcls(caller, "cluster", "kafka-cluster", "describe") ?? caller.monitor);
   const fetch = allows([...caller.read, ...caller.fetch], "read");
-  const managed = caller.manage;
-  const [manage, managesTopics] = [allows(managed, "all"), admin || managed.length > 0];
-  return { caller, admin, monitor, read, fetch, publish: allows(caller.publish, "write"), manage, managesTopics, subscription };
+  const hasTopicAcl = (operation) => (caller.acls ?? []).some((one) =>
+    one.resource_type === "topic" && one.permission === "allow" && [operation, "all"].includes(one.operation));
+  const allowsAny = (patterns, operation) => admin || patterns.length > 0 || hasTopicAcl(operation);
+  const readsTopics = allowsAny(caller.read, "read");
+  const publishes = allowsAny(caller.publish, "write");
+  const sections = new Map([["capacity", monitor], ["users", admin && caller.authentication], ["messages", readsTopics || publishes]]);
+  return {
+    caller, admin, monitor, read, fetch, readsTopics, publishes,
+    publish: allows(caller.publish, "write"),
+    manage: allows(caller.manage, "all"),
+    managesTopics: allowsAny(caller.manage, "all"),
+    opens: (section) => sections.get(section) ?? true,
+  };
 }

@@ -1,8 +1,8 @@
 // @ts-check
 // Searches a topic in bounded runs. The node filters by key and header value, and the browser by text.
 import { get, topicPath } from "./api.js";
+import { headerQuery, headersOf, matchesHeaders, needsBrowser, parseHeaderFilter } from "./headers.js";
 import { newestFirst, read } from "./messages.js";
-import { parseHeaders } from "./settings.js";
 
 /**
  * @import { Gap, Message, RequestError, Topic } from "./types.js"
@@ -35,18 +35,23 @@ const nextOffsetOf = (cursor) => new DataView(decodeBase64(cursor).buffer).getBi
 /** @type {(a: bigint, b: bigint) => bigint} */
 const min = (a, b) => (a < b ? a : b);
 
+/** @type {(base64: string) => string} */
+const decodeText = (base64) => new TextDecoder().decode(decodeBase64(base64));
+
 /**
  * Return whether the key, a header value or the value contains `text`, which is in lower case.
  * @param {Message} message
  * @param {string} text
  * @returns {boolean}
  */
-function containsText({ key, headers = {}, payload = "", base64 }, text) {
-  const value = base64 ? new TextDecoder().decode(decodeBase64(base64)) : payload;
-  // Many JSON encoders escape every character outside ASCII.
-  const unescaped = value.replace(/\\u([\da-f]{4})/gi, (_, code) => String.fromCharCode(parseInt(code, 16)));
-  const candidates = [value, unescaped === value ? "" : unescaped, key, ...Object.values(headers)];
-  return candidates.some((one) => String(one ?? "").toLowerCase().includes(text));
+function containsText(message, text) {
+  const { key, key_base64: keyBase64, payload = "", base64 } = message;
+  const value = base64 ? decodeText(base64) : payload;
+  // Many JSON encoders escape "/" and every character outside ASCII.
+  const unescaped = value.replace(/(?:\\(?:u[\da-fA-F]{4}|["\\/bfnrt]))+/g, (escapes) => JSON.parse(`"${escapes}"`));
+  const headerValues = headersOf(message).map(([, one]) => (one && typeof one === "object" ? decodeText(one.base64) : one));
+  const candidates = [value, unescaped === value ? "" : unescaped, keyBase64 ? decodeText(keyBase64) : key, ...headerValues];
+  return candidates.some((one) => one?.toLowerCase().includes(text));
 }
 
 /** One search through the messages that exist when it starts. It takes turns among the partitions. */
@@ -125,8 +130,8 @@ export class MessageSearch {
         downloaded += messages.length;
         for (const { payload, base64 } of messages) chars += (payload ?? base64 ?? "").length;
       } catch (error) {
-        // Retention has passed the position in the meantime.
-        if (/** @type {RequestError} */ (error).status !== 410 || range.from) throw error;
+        // Retention has passed the position.
+        if (/** @type {RequestError} */ (error).status !== 410 || range.from === "earliest") throw error;
         range.from = "earliest";
       }
       ranges.shift();
@@ -150,7 +155,7 @@ export class MessageSearch {
         partition,
         next: BigInt(low_offset),
         end: BigInt(high_offset),
-        from: from === "earliest" ? undefined : from,
+        from: ["earliest", "newest"].includes(from) ? undefined : from,
       }))
       .filter(({ next, end }) => next < end);
   }
@@ -177,24 +182,18 @@ export class MessageSearch {
   async #advance(range, matchesMax, signal) {
     const { key, header = "" } = this.#filter;
     const text = this.#filter.text?.trim().toLowerCase();
-    // A header without a value matches every message that has it.
-    const headerName = /[:=]/.test(header) ? "" : header.trim();
-    const headerValues = Object.entries(headerName ? {} : parseHeaders(header));
+    const headers = parseHeaderFilter(header);
     const query = {
-      ...Object.fromEntries(headerValues.map(([name, value]) => [`header.${name}`, value])),
+      ...headerQuery(headers),
       from: `offset:${range.next}`,
       key,
       partition: range.partition,
-      limit: text || headerName ? READ_LIMIT : matchesMax,
+      limit: text || needsBrowser(headers) ? READ_LIMIT : matchesMax,
     };
     /** @type {{messages: Message[], cursor: string, up_to_date: boolean, gaps?: Gap[]}} */
     const page = await read(this.#topic, query, signal);
     const matches = page.messages.filter((message) =>
-      message.offset < range.end
-      && (!headerName || valuesOf(message, headerName).length > 0)
-      // An empty value is not sent to the node.
-      && headerValues.every(([name, value]) => value || valuesOf(message, name).includes(""))
-      && (!text || containsText(message, text)));
+      message.offset < range.end && matchesHeaders(headers, message) && (!text || containsText(message, text)));
     const firstSurplus = matches[matchesMax];
     let next = page.up_to_date ? range.end : min(range.end, nextOffsetOf(page.cursor));
     if (firstSurplus) next = BigInt(firstSurplus.offset);
@@ -204,14 +203,4 @@ export class MessageSearch {
     range.next = next;
     return page.messages;
   }
-}
-
-/**
- * Returns the values of a header. Its name matches in any case, as in the node's filters.
- * @param {Message} message
- * @param {string} name
- */
-function valuesOf(message, name) {
-  const headers = Object.entries(message.headers ?? {});
-  return headers.filter(([other]) => other.toLowerCase() === name.toLowerCase()).map(([, value]) => value);
 }

@@ -1,15 +1,18 @@
 // Loads subscription statistics.
 import { get, subscriptionPath } from "./api.js";
+import { count } from "./format.js";
 import { record } from "./samples.js";
 
-/** Return a subscription's statistics. */
-export async function loadStatistics(name, signal) {
-  return get(subscriptionPath(name), {}, signal);
+/** Format a count, and mark it if it may include messages that a header filter will skip. */
+export function filteredCount({ config, states }, value) {
+  if (!value || !Object.keys(config?.filter?.headers ?? {}).length) return count(value);
+  const isExact = states.exact && value <= states.waiting + states.delayed + states.blocked + states.leased;
+  return (isExact ? "" : "≤ ") + count(value);
 }
 
 /** Return a subscription with a `history` of its due count, backlog, in-flight count and backlog age. */
 export async function loadSubscription(name, signal) {
-  const details = await loadStatistics(name, signal);
+  const details = await get(subscriptionPath(name), {}, signal);
   const sample = [details.due, details.backlog, details.in_flight, details.backlog_s];
   return { ...details, history: record(`subscription/${name}`, sample) };
 }

@@ -9,6 +9,9 @@ const POLL = { limit: 500, max_bytes: 1 << 20, wait: 5 };
 const INTERVAL_MS = 250;
 const POLLS_BEHIND_MAX = 4;
 
+/** A deleted topic can be restored before the page notices the deletion. */
+export const mayRecover = (error) => error.isTransient || error.status === 404;
+
 class Tail {
   messages = [];
   hasSkipped = false;
@@ -22,6 +25,8 @@ class Tail {
   }
 
   async run(signal, onChange) {
+    this.error = null;
+    onChange();
     while (!signal.aborted) {
       try {
         await (this.cursor ? this.#poll(signal) : this.#jumpToEnd(signal));
@@ -32,7 +37,7 @@ class Tail {
         else this.error = error;
       }
       onChange();
-      if (this.error && !this.error.isTransient) return;
+      if (this.error && !mayRecover(this.error)) return;
       await pause(this.error ? POLL_MS : INTERVAL_MS);
     }
   }

@@ -5,6 +5,8 @@
  * @typedef {Error & {status?: number, isTransient?: boolean, problem?: {code?: string, location?: string}}} RequestError
  * @typedef {Record<string, string | undefined>} Query The parameters of the current route.
  * @typedef {number | bigint} Offset
+ * @typedef {[name: string, value: string | {base64: string} | null]} Header
+ * @typedef {{authorized_operations?: string[]}} Authorized
  *
  * @typedef {object} Topic
  * @property {string} name
@@ -18,7 +20,9 @@
  * @property {Offset} offset
  * @property {string} timestamp
  * @property {string | null} [key]
- * @property {Record<string, unknown>} [headers]
+ * @property {string} [key_base64]
+ * @property {Record<string, Header[1]>} [headers]
+ * @property {Header[]} [header_list] Present if a name repeats or a value is null.
  * @property {string} [payload]
  * @property {string} [base64]
  *

@@ -8,24 +8,26 @@ import { get, request } from "../lib/api.js";
 import { NONE, ago, count, duration } from "../lib/format.js";
 import { html } from "../lib/preact.js";
 import { POLL_MS, useResource } from "../lib/resource.js";
-import { useRights } from "../lib/rights.js";
+import { isAuthorized, useRights } from "../lib/rights.js";
 import { link, navigate, queryString } from "../lib/router.js";
 import { ResetOffsets } from "./group-reset.js";
 
 const member = ({ member_id }) => html`<span title=${member_id}>${member_id ?? NONE}</span>`;
+
+const lag = (value) => (value === null ? "Unknown" : count(value));
 
 const PARTITIONS = [
   ["Topic", ({ topic }) => html`<a href=${link("topics", topic)} title=${topic}>${topic}</a>`, "name"],
   ["Partition", (one) => one.partition, "number"],
   ["Committed offset", (one) => count(one.committed_offset), "number"],
   ["End offset", (one) => count(one.end_offset), "number"],
-  ["Lag", (one) => count(one.lag), "number"],
+  ["Lag", (one) => lag(one.lag), "number"],
   ["Time lag", (one) => duration(one.lag_s), "number"],
   ["Last commit", (one) => ago(one.committed)],
-  ["Member", member, "clip"],
+  ["Member", member, "member"],
 ];
 const MEMBERS = [
-  ["Member", member, "name"],
+  ["Member", member, "name member"],
   ["Client", (one) => one.client_id ?? NONE, "clip"],
   ["Instance", (one) => one.instance_id ?? NONE, "clip"],
   ["Host", (one) => one.host ?? NONE],
@@ -49,14 +51,15 @@ function Details({ group }) {
     ? PARTITIONS.toSpliced(2, 0, ["State", (one) => stall(one, read)])
     : PARTITIONS;
   const stats = [
-    ["Lag", count(group.lag), group.lag_s > 0 && `${duration(group.lag_s)} behind`],
+    ["Lag", lag(group.lag), group.lag_s > 0 && `${duration(group.lag_s)} behind`],
     ["Members", count(group.members_count), group.assignor],
     ["Generation", count(group.generation)],
   ];
   return html`
     <${DiagnosisNotice} diagnosis=${group.diagnosis} />
     <${Stats} items=${stats} />
-    <${Card} title="Partitions">
+    <${Card} title="Partitions"
+      note=${rows.some((one) => one.committed_offset === null && one.lag === null) && "Without a commit, the consumers decide where they start"}>
       <${Table} columns=${columns} rows=${rows} rowProps=${(one) => ({ class: isStalled(one) ? "stalled" : "" })}>
         <${Empty} title="No offsets" />
       <//>
@@ -78,16 +81,15 @@ function GroupPage({ name }) {
   const path = `v1/consumer-groups/${encodeURIComponent(name)}`;
   const resource = useResource((signal) => get(path, {}, signal), [name], POLL_MS);
   const group = resource.data;
-  const { read } = useRights();
   async function remove() {
     await request("DELETE", path);
     navigate(link("groups"));
   }
   return html`
     <${Header} section="groups" title=${name} badge=${group && html`<${GroupState} group=${group} />`}>
-      ${group?.topics.length > 0 && group.topics.every(read) && html`
+      ${group?.topics.length > 0 && isAuthorized(group, "reset") && html`
         <${ResetOffsets} path=${path} topics=${group.topics} onDone=${resource.reload} />`}
-      ${group?.state === "empty" && group.topics.every(read) && html`
+      ${group?.state === "empty" && isAuthorized(group, "delete") && html`
         <${DialogButton} danger label="Delete" title="Delete consumer group" confirmName=${name} action=${remove}
           preview=${() => [{ method: "DELETE", path }]}>
           <p>This discards its committed offsets. The topics keep their messages.</p>

@@ -9,7 +9,7 @@ import { get, post, request } from "../lib/api.js";
 import { ago, count, sentence, time } from "../lib/format.js";
 import { html } from "../lib/preact.js";
 import { POLL_MS, useResource } from "../lib/resource.js";
-import { useRights } from "../lib/rights.js";
+import { isAuthorized } from "../lib/rights.js";
 import { link, navigate, withQuery } from "../lib/router.js";
 
 /**
@@ -186,10 +186,9 @@ export function JobBatchPage({ name }) {
   /** @type {Resource<JobBatch>} */
   const resource = useResource((/** @type {AbortSignal} */ signal) => get(pathOf(name), {}, signal), [name], POLL_MS);
   const { data: batch, reload } = resource;
-  const { admin, caller } = useRights();
   return html`
     <${Header} section="batches" title=${name} badge=${batch && stateBadge(batch)}>
-      ${batch && (admin || batch.owner === caller.name || caller.read.length > 0) && html`
+      ${isAuthorized(batch, "change") && html`
         <${Actions} batch=${batch} reload=${reload} />`}
     <//>
     <${Loaded} resource=${resource}>${details}<//>`;

@@ -1,6 +1,5 @@
 // @ts-check
 // Finds a job or any other message by one of its IDs, and follows it.
-import { dryRun } from "../components/effects.js";
 import { Empty, Loaded, Notice } from "../components/feedback.js";
 import { Field, submit } from "../components/form.js";
 import { stateBadge } from "../components/job-state.js";
@@ -8,14 +7,14 @@ import { Card, Header } from "../components/page.js";
 import { get } from "../lib/api.js";
 import { html, useEffect, useRef } from "../lib/preact.js";
 import { POLL_MS, pause, useResource } from "../lib/resource.js";
-import { useRights } from "../lib/rights.js";
+import { isAuthorized } from "../lib/rights.js";
 import { link, navigate, queryString } from "../lib/router.js";
 import { Explanation } from "./explain.js";
 import { JobDetails } from "./job-status.js";
-import { CancelJob, isCancellable } from "./message-cancel.js";
+import { CancelJob } from "./message-cancel.js";
 
 /**
- * @import { JobStatus, Query, RequestError, Resource } from "../lib/types.js"
+ * @import { JobStatus, Query, Resource } from "../lib/types.js"
  * @import { Delivery } from "./message-cancel.js"
  * @typedef {{id: string, publisher_id: string | null, subscriptions: Delivery[]}} Explained
  */
@@ -61,23 +60,6 @@ function useStatus(path, subscription) {
   return useResource(load, [], POLL_MS);
 }
 
-/**
- * Return the deliveries that the caller may cancel. That depends on who created each subscription, which
- * only the node knows, so ask it once with a dry run.
- * @param {Explained | undefined} message
- */
-function usePermitted(message) {
-  const { admin } = useRights();
-  const deliveries = message?.subscriptions.filter(isCancellable) ?? [];
-  const names = admin ? [] : deliveries.map((one) => one.subscription);
-  /** @param {string} subscription */
-  const check = (subscription) => dryRun({ method: "POST", path: `v1/messages/${message?.id}:cancel`, body: { subscription } })
-    .then(() => [subscription], (/** @type {RequestError} */ error) => (error.status === 403 ? [] : [subscription]));
-  /** @type {Resource<string[]>} */
-  const permitted = useResource(async () => (await Promise.all(names.map(check))).flat(), names);
-  return deliveries.filter(({ subscription }) => admin || permitted.data?.includes(subscription));
-}
-
 /** @param {{id: string, subscription: string | undefined}} props */
 function Job({ id, subscription }) {
   const path = `v1/messages/${encodeURIComponent(id)}`;
@@ -87,7 +69,7 @@ function Job({ id, subscription }) {
   /** @type {Resource<Explained>} */
   const explained = useResource((/** @type {AbortSignal} */ signal) => get(`${path}:explain`, { subscription }, signal), [], EXPLAIN_POLL_MS);
   const message = explained.data;
-  const permitted = usePermitted(message);
+  const permitted = message?.subscriptions.filter((one) => isAuthorized(one, "change_messages"));
   useEffect(() => {
     if (message) explained.reload();
   }, [job?.id, job?.state, job?.stopping]);
@@ -101,7 +83,8 @@ function Job({ id, subscription }) {
   return html`
     <${Header} title=${(job ?? message)?.publisher_id ?? id} badge=${job && stateBadge(job)}>
       ${message && html`
-        <${CancelJob} key=${message.id} id=${message.id} name=${message.publisher_id} deliveries=${permitted} reload=${reload} />`}
+        <${CancelJob} key=${message.id} id=${message.id} name=${message.publisher_id} facts=${job?.key && [["Key", job.key]]}
+          deliveries=${permitted} reload=${reload} />`}
     <//>
     <${JobSearch} id=${id} subscription=${subscription} />
     ${isAmbiguous

@@ -23,6 +23,7 @@ export function Login({ error }) {
         <button class="primary" disabled=${login.busy}>Sign in</button>
         <p class="muted">
           The token is kept in this tab only. Create one with <code>sprawlctl token create</code>.
+          A password works only for Kafka clients.
         </p>
         ${!isSecureContext && html`<p class="muted">This connection is not encrypted.</p>`}
       </form>

@@ -2,6 +2,7 @@
 // Cancels a job that waits or runs.
 import { DialogButton } from "../components/dialog.js";
 import { Field, options } from "../components/form.js";
+import { Facts } from "../components/page.js";
 import { post } from "../lib/api.js";
 import { html } from "../lib/preact.js";
 
@@ -13,14 +14,14 @@ const CANCELLABLE_STATES = ["waiting", "delayed", "blocked", "leased"];
 const TOO_LATE = { leased: "a consumer is processing it", settled: "it is already finished" };
 
 /** @type {(delivery: Delivery) => boolean} */
-export const isCancellable = ({ state, stopping }) => CANCELLABLE_STATES.includes(state) && !stopping;
+const isCancellable = ({ state, stopping }) => CANCELLABLE_STATES.includes(state) && !stopping;
 
 /**
  * A button that cancels a message in one or all of the subscriptions in which it is unfinished.
- * @param {{id: string, name?: string | null, deliveries: Delivery[], reload: () => void}} props
- *   `name` is the publisher's ID, if it is known.
+ * @param {{id: string, name?: string | null, facts?: [string, unknown][], deliveries: Delivery[], reload: () => void}} props
+ *   `name` is the publisher's ID, if it is known. `facts` help to recognize the job.
  */
-export function CancelJob({ id, name: publisherId, deliveries, reload }) {
+export function CancelJob({ id, name: publisherId, facts, deliveries, reload }) {
   const names = deliveries.filter(isCancellable).map((one) => one.subscription);
   /** @param {{subscription: string}} values */
   async function cancel({ subscription }) {
@@ -43,6 +44,7 @@ export function CancelJob({ id, name: publisherId, deliveries, reload }) {
       <${DialogButton} danger label="Cancel job" title="Cancel job ${publisherId ?? id}" dismissLabel="Keep job"
         action=${cancel} preview=${preview}>
         <p>Message <code>${id}</code> will not start again. If it is running, its worker is told to stop. The topic keeps it.</p>
+        ${facts && html`<${Facts} items=${facts} />`}
         <${Field} as="select" label="Subscription" name="subscription">
           ${names.length > 1 && html`<option value="">All ${names.length} in which it is unfinished</option>`}
           ${options(choices)}

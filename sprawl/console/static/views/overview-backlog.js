@@ -101,7 +101,7 @@ function ClusterChart({ title, note, metrics, series, activity }) {
     <${Card} title=${title} note=${note}>
       <${Loaded} resource=${activity}>
         ${(/** @type {Activity} */ data) => html`
-          <${Chart} label=${title} data=${data.columns("", metrics)} series=${series} />`}
+          <${Chart} label=${title} data=${data.columns("", metrics)} series=${series} partialUntil=${data.partialUntil} />`}
       <//>
     <//>`;
 }

@@ -2,7 +2,7 @@ import { ConsumerWarnings, useWarnings } from "../components/diagnosis.js";
 import { Loaded } from "../components/feedback.js";
 import { Card, Facts, Header, Stats } from "../components/page.js";
 import { get } from "../lib/api.js";
-import { bytes, count, sum, time } from "../lib/format.js";
+import { bytes, count, expiry, sum } from "../lib/format.js";
 import { html, useState } from "../lib/preact.js";
 import { POLL_MS, useResource } from "../lib/resource.js";
 import { useRights } from "../lib/rights.js";
@@ -76,7 +76,7 @@ function Access({ cluster }) {
         ["Describe", patterns(caller.describe)],
         ["Manage", patterns(caller.manage ?? [])],
         ["Own subscriptions", patterns(caller.subscriptions)],
-        ["Expires", caller.expires ? time(caller.expires) : "Never"],
+        ["Expires", expiry(caller.expires)],
       ]} />
     <//>
     <${Nodes} cluster=${cluster} />`;

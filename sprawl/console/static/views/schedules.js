@@ -49,7 +49,7 @@ const COLUMNS = [
 
 /** @param {{query: Query}} props */
 export function Schedules({ query }) {
-  const { admin, caller } = useRights();
+  const { caller, publishes } = useRights();
   const load = (/** @type {AbortSignal} */ signal) =>
     loadSortedPage(({ limit, page }) => list("schedules", { prefix: query.q, limit, page }, signal), query, 50);
   const resource = useResource(load, [query], 4000);
@@ -57,7 +57,7 @@ export function Schedules({ query }) {
   return html`
     <${Header} title="Schedules">
       <${Search} label="Filter by prefix" value=${query.q} />
-      ${(admin || caller.publish.length > 0) && html`<${CreateSchedule} />`}
+      ${publishes && html`<${CreateSchedule} />`}
     <//>
     <${Card}>
       <${SortedTable} columns=${columns} resource=${resource} query=${query}>
@@ -91,7 +91,7 @@ export function SchedulePage({ name }) {
   const { data: schedule, reload } = resource;
   const { admin, caller, publish } = useRights();
   const remove = () => request("DELETE", schedulePath(name)).then(() => navigate(link("schedules")));
-  const toggle = useAction(() => post(`${schedulePath(name)}:${schedule?.paused ? "resume" : "pause"}`).then(reload));
+  const toggle = useAction(() => post(`${schedulePath(name)}:${schedule?.paused ? "resume" : "pause"}`).then(reload), [schedule?.paused]);
   const [runId, setRunId] = useState("");
   const run = async () => setRunId((await post(`${schedulePath(name)}:run`)).id);
   return html`

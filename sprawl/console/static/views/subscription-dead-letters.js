@@ -8,7 +8,7 @@ import { find, get, post, request, subscriptionPath } from "../lib/api.js";
 import { ago, plural, sentence } from "../lib/format.js";
 import { fillPage, splitReason } from "../lib/messages.js";
 import { html } from "../lib/preact.js";
-import { POLL_MS, useAction, useResource } from "../lib/resource.js";
+import { POLL_MS, VERSION_CHECK_MS, useAction, useResource } from "../lib/resource.js";
 import { link, queryString } from "../lib/router.js";
 
 const CAUSES = { "": "Any", max_attempts: "Out of attempts", terminated: "Rejected by a consumer" };
@@ -32,12 +32,15 @@ function Job({ job, onCancel }) {
     <${Failure} error=${cancel.error} />`;
 }
 
-export function DeadLetters({ subscription: { name }, rights, query }) {
+export function DeadLetters({ subscription, rights, query }) {
+  const { name } = subscription;
   const path = subscriptionPath(name);
   const job = useResource((signal) => find(`${path}:redrive`, signal), [], POLL_MS);
   const letters = useResource(
     (signal) => fillPage((page) => get(`${path}/dead-letters`, page, signal), query.page || "earliest"),
-    [query.page, job.data?.id, job.data?.state],
+    [query.page],
+    VERSION_CHECK_MS,
+    [subscription.dead_letter_depth, subscription.dead_letters, job.data?.id, job.data?.state],
   );
   const start = (verb, body) => post(`${path}:${verb}`, body).then(job.reload);
   const cancel = () => request("DELETE", `${path}:redrive`).then(job.reload);

@@ -142,10 +142,11 @@ export function SubscriptionMessages({ subscription: { name, config, states }, r
     ["Attempts", (job) => count(job.attempts), "number"],
     ["Payload", payloadOf, "wrap"],
     ["Reason", reasonOf, "wrap"],
-    ["", ({ id, state, stopping }) => rights.changeMessages && html`
+    ["", (job) => rights.changeMessages && html`
       <div class="row-actions">
-        ${state === "delayed" && html`<button disabled=${promote.busy} onClick=${() => promote.run(id)}>Promote</button>`}
-        <${CancelJob} id=${id} deliveries=${[{ subscription: name, state, stopping }]} reload=${resource.reload} />
+        ${job.state === "delayed" && html`<button disabled=${promote.busy} onClick=${() => promote.run(job.id)}>Promote</button>`}
+        <${CancelJob} id=${job.id} facts=${[["Key", job.key], ["Payload", payloadOf(job)]]}
+          deliveries=${[{ subscription: name, state: job.state, stopping: job.stopping }]} reload=${resource.reload} />
       </div>`],
   ];
   const retryAll = () => post(`${subscriptionPath(name)}:retry`).then(resource.reload);

@@ -1,13 +1,13 @@
 import { DialogButton } from "../components/dialog.js";
 import { Field } from "../components/form.js";
-import { Position, positionOf } from "../components/position.js";
+import { Position, offsetOf, positionOf } from "../components/position.js";
 import { post, subscriptionPath } from "../lib/api.js";
 import { html } from "../lib/preact.js";
 
 function targetOf(values) {
   if (values.start !== "offset") return { from: positionOf(values) };
   const { topic, partition, offset } = values;
-  return { offsets: [{ topic: topic.trim(), partition: Number(partition), offset: BigInt(offset) }] };
+  return { offsets: [{ topic: topic.trim(), partition: Number(partition), offset: BigInt(offsetOf(offset)) }] };
 }
 
 export function Seek({ subscription: { name, config }, onDone }) {

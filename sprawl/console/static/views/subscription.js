@@ -10,9 +10,9 @@ import { post, request, subscriptionPath } from "../lib/api.js";
 import { bytes, count, duration, plural } from "../lib/format.js";
 import { html } from "../lib/preact.js";
 import { POLL_MS, useAction, useResource } from "../lib/resource.js";
-import { useRights } from "../lib/rights.js";
+import { isAuthorized } from "../lib/rights.js";
 import { link, navigate, queryString } from "../lib/router.js";
-import { loadSubscription } from "../lib/subscriptions.js";
+import { filteredCount, loadSubscription } from "../lib/subscriptions.js";
 import { DeadLetters } from "./subscription-dead-letters.js";
 import { SubscriptionKeys } from "./subscription-keys.js";
 import { SubscriptionMessages } from "./subscription-messages.js";
@@ -49,11 +49,12 @@ function Backlog({ subscription, rights }) {
   const note = partitions.length < partitions_count && `${partitions.length} of ${count(partitions_count)}`;
   return html`
     <div class="columns">
-      <${Card} title="Backlog" note=${`${plural(subscription.backlog, "message")}, ${bytes(subscription.backlog_bytes)}`}>
-        <${Chart} label="Backlog" data=${[times, due, backlog, inFlight]} series=${BACKLOG} />
+      <${Card} title="Backlog" note=${`${filteredCount(subscription, subscription.backlog)} message${subscription.backlog === 1 ? "" : "s"}, ${bytes(subscription.backlog_bytes)}`}>
+        <${Chart} label="Backlog" data=${[times, due, backlog, inFlight]} series=${BACKLOG} partialUntil=${recorded.data?.partialUntil} />
       <//>
       <${Card} title="Oldest unacknowledged message">
-        <${Chart} label="Backlog age" data=${[times, age]} series=${AGE} format=${duration} />
+        <${Chart} label="Backlog age" data=${[times, age]} series=${AGE} format=${duration}
+          partialUntil=${recorded.data?.partialUntil} />
       <//>
     </div>
     <${Card} title="Partitions" note=${note}>
@@ -68,23 +69,49 @@ function Summary({ subscription: one }) {
     ${one.endpoint?.failures > 0 && html`<${Notice} tone="warn">The webhook fails: ${one.endpoint.cause}<//>`}
     ${one.lost > 0 && one.diagnosis?.code !== "messages_lost" && html`<${Notice} tone="warn">Lost ${plural(one.lost, "unacknowledged message")}.<//>`}
     <${Stats} items=${[
-      ["Due", count(one.due), one.due > 0 && `oldest ${duration(one.backlog_s)}`],
-      ["Waiting", count(one.states?.waiting)],
+      ["Due", filteredCount(one, one.due), one.due > 0 && `oldest ${duration(one.backlog_s)}`],
+      ["Waiting", filteredCount(one, one.states?.waiting)],
       ["Delayed", count(one.states?.delayed), one.states?.retrying > 0 && `${count(one.states.retrying)} to retry`],
       ["Blocked", count(one.states?.blocked)],
-      ["Leased", count(one.in_flight), plural(one.consumers, "consumer")],
+      ["Leased", count(one.in_flight), one.consumers ? `by ${plural(one.consumers, "consumer")}` : "no consumers"],
       ["Dead letters", count(one.dead_letter_depth), one.dead_letters > one.dead_letter_depth && `${count(one.dead_letters)} so far`],
       ...(one.filtered > 0 ? [["Filtered", count(one.filtered)]] : []),
     ]} />`;
 }
 
+/** Return the [URL, label] of the tab that shows the cause of a diagnosis, if there is one. */
+function relatedTab({ name, diagnosis, states, dead_letter_depth }, rights) {
+  const tab = (path, label) => [`${link("subscriptions", name)}/${path}`, label];
+  if (!rights.consume) return null;
+  if (["handler_stuck", "long_running", "leases_expiring"].includes(diagnosis?.code)) return tab("workers", "Show workers");
+  if (!["retry_blocks_key", "deliveries_failing"].includes(diagnosis?.code)) return null;
+  if (states.delayed > 0) return tab("messages?state=delayed", "Show delayed messages");
+  return dead_letter_depth > 0 && rights.deadLetters ? tab("dead-letters", "Show dead letters") : null;
+}
+
+/** Say why controls are hidden. */
+function MissingRight({ subscription: { name, config }, rights }) {
+  const grant = html`<code>--subscription ${name}</code>`;
+  let text = null;
+  if (!rights.consume) text = html`Using this subscription needs the right to read its topics and, unless you created it, the grant ${grant}.`;
+  else if (!rights.manage && (config.push || config.hold_retention)) text = "Only an admin can change a subscription that has a webhook or holds retention.";
+  else if (!rights.manage) text = html`Changing this subscription needs the grant ${grant}.`;
+  else if (!rights.own) text = html`Deleting this subscription or purging its dead letters needs the grant ${grant}.`;
+  return text && html`<p class="muted missing-right">${text}</p>`;
+}
+
 export function Subscription({ name, tab, query }) {
   const resource = useResource((signal) => loadSubscription(name, signal), [name], POLL_MS);
   const { data: subscription, reload } = resource;
-  const rightsTo = useRights().subscription;
-  const rights = subscription ? rightsTo(subscription) : {};
+  const rights = {
+    consume: isAuthorized(subscription, "consume"),
+    changeMessages: isAuthorized(subscription, "change_messages"),
+    deadLetters: isAuthorized(subscription, "list_dead_letters"),
+    manage: isAuthorized(subscription, "manage"),
+    own: isAuthorized(subscription, "own"),
+  };
   const path = subscriptionPath(name);
-  const toggle = useAction(() => post(`${path}:${subscription.paused ? "resume" : "pause"}`).then(reload));
+  const toggle = useAction(() => post(`${path}:${subscription.paused ? "resume" : "pause"}`).then(reload), [subscription?.paused]);
   const remove = () => request("DELETE", path).then(() => navigate(link("subscriptions")));
   const tabs = [
     ["backlog", "Backlog", Backlog],
@@ -110,9 +137,10 @@ export function Subscription({ name, tab, query }) {
     <${Failure} error=${toggle.error} />
     <${Loaded} resource=${resource}>
       ${() => html`
-        <${DiagnosisNotice} name=${name} diagnosis=${subscription.diagnosis} mayConsume=${rights.consume} />
+        <${DiagnosisNotice} diagnosis=${subscription.diagnosis} related=${relatedTab(subscription, rights)} />
         <${Summary} subscription=${subscription} />
         <${Tabs} base=${link("subscriptions", name)} tabs=${tabs} selected=${tab}
-          ...${{ subscription, rights, query }} />`}
+          ...${{ subscription, rights, query }} />
+        <${MissingRight} subscription=${subscription} rights=${rights} />`}
     <//>`;
 }

@@ -11,13 +11,14 @@ import { html } from "../lib/preact.js";
 import { useResource } from "../lib/resource.js";
 import { useRights } from "../lib/rights.js";
 import { link } from "../lib/router.js";
+import { filteredCount } from "../lib/subscriptions.js";
 import { CreateSubscription } from "./subscription-settings.js";
 
 export const SUBSCRIPTION_COLUMNS = [
   ["Name", ({ name }) => html`<a href=${link("subscriptions", name)} title=${name}>${name}</a>`, "name", "name"],
-  ["Due", (one) => count(one.due), "number", "due"],
+  ["Due", (one) => filteredCount(one, one.due), "number", "due"],
   ["Trend", (one) => html`<${Sparkline} values=${one.trend} />`, "wide-only"],
-  ["Backlog", (one) => count(one.backlog), "number", "backlog"],
+  ["Backlog", (one) => filteredCount(one, one.backlog), "number", "backlog"],
   ["Dead letters", (one) => count(one.dead_letter_depth), "number", "dead_letter_depth"],
   ["Oldest", (one) => duration(one.due ? one.backlog_s : null), "number", "backlog_s"],
   ["Acks/s", (one) => formatThroughput(one.rate), "number", "rate"],
@@ -27,12 +28,12 @@ export const SUBSCRIPTION_COLUMNS = [
 ];
 
 export function Subscriptions({ query }) {
-  const { admin, caller } = useRights();
+  const { readsTopics } = useRights();
   const page = useResource((signal) => loadSubscriptions(query, signal), [query], 4000);
   return html`
     <${Header} title="Subscriptions">
       <${Search} label="Filter by prefix" value=${query.q} />
-      ${(admin || caller.read.length > 0) && html`<${CreateSubscription} />`}
+      ${readsTopics && html`<${CreateSubscription} />`}
     <//>
     <${Card}>
       <${SortedTable} columns=${SUBSCRIPTION_COLUMNS} resource=${page} query=${query}>

@@ -1,26 +1,31 @@
 // The message browser.
 import { Empty, Loaded, Notice } from "../components/feedback.js";
 import { Field, PartitionField, submit } from "../components/form.js";
-import { MessageTable } from "../components/messages.js";
+import { TopicMessages } from "../components/messages.js";
 import { Card } from "../components/page.js";
 import { Position, positionOf } from "../components/position.js";
 import { Pager } from "../components/table.js";
-import { fillPage, read, readNewest } from "../lib/messages.js";
-import { html, useState } from "../lib/preact.js";
+import { fillPage, read, readNewest, retainedIn } from "../lib/messages.js";
+import { html, useEffect, useState } from "../lib/preact.js";
 import { useResource } from "../lib/resource.js";
 import { navigate, withQuery } from "../lib/router.js";
 import { SearchResults } from "./topic-search.js";
 
 function filterOf({ from = "newest", partition, key, header, text }) {
-  // A search runs in log order, and an offset belongs to one partition.
-  if ((key || header || text) && from === "newest") from = "earliest";
+  // An offset belongs to one partition.
   if (from.startsWith("offset:")) partition ||= "0";
   return { from, partition, key, header, text };
 }
 
-function load(name, { from, partition }, page, signal) {
+async function load(name, { from, partition }, page, signal) {
   if (from === "newest") return readNewest(name, partition, signal);
-  return fillPage((query) => read(name, { ...query, partition }, signal), page || from);
+  const readFrom = (start) => fillPage((query) => read(name, { ...query, partition }, signal), start);
+  try {
+    return await readFrom(page || from);
+  } catch (error) {
+    if (error.status !== 410) throw error;
+    return { ...(await readFrom("earliest")), isStartRemoved: true };
+  }
 }
 
 function NoMessages({ topic, next }) {
@@ -34,12 +39,18 @@ function Browse({ topic, filter, query }) {
     (signal) => load(topic.name, filter, query.page, signal),
     [filter, query.page, topic.messages > 0],
   );
+  const messages = retainedIn(topic, page.data?.messages ?? []);
+  const isEmptied = page.data?.messages.length > 0 && !messages.length;
+  useEffect(() => {
+    if (isEmptied) page.reload();
+  }, [isEmptied, topic]);
   return html`
     <${Loaded} resource=${page}>
-      ${({ messages, gaps, next }) => html`
+      ${({ gaps, next, isStartRemoved }) => html`
+        ${isStartRemoved && html`<${Notice}>The topic no longer has that position. These are its oldest messages.<//>`}
         ${gaps.map(({ partition, from, to, reason }) => html`
           <${Notice} tone="warn">${`Partition ${partition} lost offsets ${from} to ${to}: ${reason}`}<//>`)}
-        <${MessageTable} messages=${messages}><${NoMessages} topic=${topic} next=${next} /><//>
+        <${TopicMessages} topic=${topic} messages=${messages}><${NoMessages} topic=${topic} next=${next} /><//>
         <${Pager} query=${query} next=${next} />`}
     <//>`;
 }
@@ -52,6 +63,7 @@ export function Messages({ topic, query }) {
     if (href === location.hash) setRepeats(repeats + 1);
     else navigate(href);
   }
+  const isSearch = filter.key || filter.header || filter.text;
   const key = JSON.stringify([filter, repeats]);
   return html`
     <${Card}>
@@ -59,12 +71,12 @@ export function Messages({ topic, query }) {
         <${Field} label="Text" name="text" type="search" placeholder="Any" defaultValue=${filter.text} />
         <${Field} label="Key" name="key" type="search" placeholder="Any" defaultValue=${filter.key} />
         <${Field} label="Header" name="header" type="search" placeholder="name: value" defaultValue=${filter.header} />
-        <${Position} label="Start at" from=${filter.from} choices=${{ newest: "Newest" }} />
+        <${Position} label="Start at" from=${filter.from} choices=${{ newest: isSearch ? "Default (oldest)" : "Newest" }} />
         <${PartitionField} topic=${topic} defaultValue=${filter.partition} />
         <button class="primary">Search</button>
       </form>
-      ${filter.key || filter.header || filter.text
-        ? html`<${SearchResults} key=${key} topic=${topic.name} filter=${filter} />`
+      ${isSearch
+        ? html`<${SearchResults} key=${key} topic=${topic} filter=${filter} />`
         : html`<${Browse} key=${key} ...${{ topic, filter, query }} />`}
     <//>`;
 }

@@ -1,5 +1,5 @@
 import { Failure, Notice } from "../components/feedback.js";
-import { Field, PartitionField, options, submit } from "../components/form.js";
+import { Field, PartitionField, options, submit, useDraft } from "../components/form.js";
 import { Card } from "../components/page.js";
 import { ApiError, request, topicPath } from "../lib/api.js";
 import { syntaxError } from "../lib/json.js";
@@ -45,12 +45,13 @@ async function publish(name, values) {
 export function Publish({ title, topic, reload }) {
   const { read } = useRights();
   const { run, busy, result, error } = useAction((values) => publish(topic.name, values).finally(reload));
+  const draft = useDraft(`publish/${topic.name}`);
   function onKeyDown(event) {
     if (event.key === "Enter" && (event.ctrlKey || event.metaKey)) event.currentTarget.requestSubmit();
   }
   return html`
     <${Card} title=${title}>
-      <form class="stack padded" onSubmit=${submit(run)} onKeyDown=${onKeyDown}>
+      <form class="stack padded" onSubmit=${submit(run)} onKeyDown=${onKeyDown} ...${draft}>
         <div class="row">
           <${Field} as="select" label="Format" name="format">${options(FORMATS)}<//>
           <${Field} label="Key" name="key" placeholder="None" />

@@ -1,12 +1,16 @@
 // @ts-check
 // The progress and the results of a message search.
 import { Empty, Failure, Notice } from "../components/feedback.js";
-import { MessageTable } from "../components/messages.js";
+import { TopicMessages } from "../components/messages.js";
 import { count } from "../lib/format.js";
+import { retainedIn } from "../lib/messages.js";
 import { html, useLayoutEffect, useState } from "../lib/preact.js";
 import { MessageSearch } from "../lib/search.js";
 
-/** @import { Filter, State } from "../lib/search.js" */
+/**
+ * @import { Filter, State } from "../lib/search.js"
+ * @import { Topic } from "../lib/types.js"
+ */
 
 /** @type {Record<State, string>} */
 const STATES = {
@@ -20,18 +24,19 @@ const STATES = {
 
 /**
  * Run a search. Give the component a new key to start another one.
- * @param {{topic: string, filter: Filter}} props
+ * @param {{topic: Topic, filter: Filter}} props
  */
 export function SearchResults({ topic, filter }) {
   /** @type {MessageSearch} */
-  const search = useState(() => new MessageSearch(topic, filter))[0];
+  const search = useState(() => new MessageSearch(topic.name, filter))[0];
   const [, setVersion] = useState(0);
   const run = () => search.run(() => setVersion((/** @type {number} */ version) => version + 1));
   useLayoutEffect(() => {
     run();
     return () => search.stop();
   }, []);
-  const { state, messages, scannedCount, totalCount } = search;
+  const { state, scannedCount, totalCount } = search;
+  const messages = retainedIn(topic, search.messages);
   const isRunning = state === "running";
   return html`
     <div class="search-progress">
@@ -47,7 +52,7 @@ export function SearchResults({ topic, filter }) {
     <${Failure} error=${search.error} />
     ${search.gaps.map(({ partition, from, to, reason }) => html`
       <${Notice} tone="warn">${`Partition ${partition} lost offsets ${from} to ${to}: ${reason}`}<//>`)}
-    <${MessageTable} messages=${messages}>
+    <${TopicMessages} topic=${topic} messages=${messages}>
       ${state === "finished" && html`
         <${Empty} title="No matching messages">A key or header must match exactly. Text may be any part.<//>`}
     <//>`;

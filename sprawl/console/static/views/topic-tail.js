@@ -1,14 +1,15 @@
 import { Badge, Empty, Failure } from "../components/feedback.js";
 import { Field, PartitionField, submit } from "../components/form.js";
-import { MessageTable } from "../components/messages.js";
+import { TopicMessages } from "../components/messages.js";
 import { Card } from "../components/page.js";
+import { retainedIn } from "../lib/messages.js";
 import { html, useState } from "../lib/preact.js";
 import { navigate, withQuery } from "../lib/router.js";
-import { ROWS_MAX, useTail } from "../lib/tail.js";
+import { ROWS_MAX, mayRecover, useTail } from "../lib/tail.js";
 
 function stateOf({ error, cursor, hasSkipped }, isPaused) {
   if (isPaused) return ["warn", "Paused"];
-  if (error) return ["bad", error.isTransient ? "Reconnecting" : "Stopped"];
+  if (error) return ["bad", mayRecover(error) ? "Reconnecting" : "Stopped"];
   return cursor || hasSkipped ? ["good", "Live"] : ["", "Connecting"];
 }
 
@@ -35,7 +36,7 @@ export function LiveTail({ topic, query }) {
         </div>
       </form>
       <${Failure} error=${tail.error} />
-      <${MessageTable} messages=${tail.messages} onOpen=${() => setPaused(true)}>
+      <${TopicMessages} topic=${topic} messages=${retainedIn(topic, tail.messages)} onOpen=${() => setPaused(true)}>
         <${Empty} title="Waiting for messages">Tailing does not affect subscriptions.<//>
       <//>
     <//>`;

@@ -1,7 +1,7 @@
 // @ts-check
 // Lists the deleted topics that can still be restored.
 import { DialogButton } from "../components/dialog.js";
-import { Empty } from "../components/feedback.js";
+import { Empty, Notice } from "../components/feedback.js";
 import { Search } from "../components/form.js";
 import { Card, Header } from "../components/page.js";
 import { SortedTable } from "../components/sorted-table.js";
@@ -20,12 +20,17 @@ import { loadSortedPage } from "../lib/sorting.js";
  */
 
 /** @param {{name: string}} props */
-function NameInUse({ name }) {
+function RestoreEffects({ name }) {
   const { data } = useResource((/** @type {AbortSignal} */ signal) => find(topicPath(name), signal), [name]);
-  return data && html`
-    <p role="status">
-      Another topic has this name now, so the restored one is called <code>${name}~restored-…</code>.
-    </p>`;
+  if (data === undefined) return null;
+  if (!data) return html`<p role="status">Consumer groups keep their offsets, unless they have committed in a newer topic with this name.</p>`;
+  return html`
+    <${Notice} tone="warn">
+      <span>
+        Another topic has this name now, so the restored one is called <code>${name}~restored-…</code>.
+        Subscriptions read both topics. Consumer group offsets do not follow it to the new name.
+      </span>
+    <//>`;
 }
 
 /** @param {{topic: DeletedTopic}} props */
@@ -37,7 +42,7 @@ function Restore({ topic: { name, topic_id } }) {
   return html`
     <${DialogButton} label="Restore" title="Restore topic" action=${restore}>
       <p>This restores <strong>${name}</strong> with its messages and settings.</p>
-      <${NameInUse} name=${name} />
+      <${RestoreEffects} name=${name} />
     <//>`;
 }
 

@@ -37,14 +37,14 @@ function NoTopics({ query }) {
 }
 
 export function Topics({ query }) {
-  const { admin, caller, managesTopics } = useRights();
+  const { admin, managesTopics, publishes } = useRights();
   // With restricted rights, the node may have to scan every topic to fill a page.
   const topics = useResource((signal) => loadTopics(query, signal), [query], admin ? 5000 : 60_000);
   return html`
     <${Header} title="Topics">
       <${Search} label="Search topics" value=${query.q} />
       ${managesTopics && html`<a class="button" href="#/topics?deleted=1">Deleted</a><${CreateTopic} />`}
-      ${!admin && caller.publish.length > 0 && html`
+      ${!admin && publishes && html`
         <${DialogButton} label="Open topic" action=${({ name }) => navigate(link("topics", name.trim()))}>
           <${Field} label="Name of a new or existing topic" name="name" required />
         <//>`}

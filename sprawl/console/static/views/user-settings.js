@@ -43,7 +43,11 @@ export const userPath = (name) => `v1/users/${encodeURIComponent(name)}`;
 const EXPIRY = {
   parse(text) {
     if (/^never$/i.test(text)) return null;
-    return /^(@|time:)?\d{4}-/i.test(text) ? text : new Date(Date.now() + 1000 * parseDuration(text)).toISOString();
+    const [, date] = text.match(/^(?:@|time:)?(\d{4}-.*)/i) ?? [];
+    if (!date) return new Date(Date.now() + 1000 * parseDuration(text)).toISOString();
+    const lacksZone = /[T ]\d\d:[\d:.]+$/i.test(date);
+    if (Date.parse(lacksZone ? `${date}Z` : date) < Date.now()) throw new Error(`“${text}” is in the past. To expire the user now, enter 0`);
+    return text;
   },
   format: (value) => value ?? "",
 };
@@ -55,11 +59,11 @@ const QUOTA = { codec: COUNT, zero: "Unlimited", isAdvanced: true };
 const USER_SETTINGS = [
   { path: "/publish", label: "Publish to", ...PATTERNS, hint: "Such as orders.>, refunds" },
   { path: "/read", label: "Read from", ...PATTERNS, hint: "Also through subscriptions" },
-  { path: "/subscriptions", label: "Subscriptions and groups", ...PATTERNS, placeholder: "Any name", hint: "Such as billing-*" },
+  { path: "/subscriptions", label: "Subscriptions and groups", ...PATTERNS, placeholder: "Those that it creates", hint: "Such as billing-*. Needed to share or delete a subscription" },
   { path: "/manage", label: "Manage", ...PATTERNS, hint: "Create, configure and delete topics" },
   { path: "/monitor", label: "Monitor", ...FLAG },
   { path: "/admin", label: "Admin", ...FLAG },
-  { path: "/expires", label: "Expires", codec: EXPIRY, fallback: null, placeholder: "Never", hint: "Such as 90d or 2030-01-31", isWide: true },
+  { path: "/expires", label: "Expires", codec: EXPIRY, fallback: null, placeholder: "Never", hint: "Such as 90d or 2030-01-31 (UTC)", isWide: true },
   { path: "/fetch", label: "Fetch from", ...PATTERNS, hint: "Read without subscriptions", isAdvanced: true },
   { path: "/describe", label: "Describe", ...PATTERNS, hint: "See topics, but no messages", isAdvanced: true },
   { path: "/quotas/requests_per_s", label: "Requests per second", ...QUOTA },

@@ -7,11 +7,12 @@ import { Card, Facts, Header } from "../components/page.js";
 import { SortedTable } from "../components/sorted-table.js";
 import { Table } from "../components/table.js";
 import { get, list, request } from "../lib/api.js";
-import { NONE, bytes, count, plural, sentence, time } from "../lib/format.js";
+import { NONE, bytes, count, expiry, plural, sentence } from "../lib/format.js";
 import { html, useState } from "../lib/preact.js";
 import { useResource } from "../lib/resource.js";
 import { link, navigate } from "../lib/router.js";
 import { loadSortedPage } from "../lib/sorting.js";
+import { formatSize } from "../lib/units.js";
 import { CreateUser, EditUser, OutcomeDialog, RotateUser, TOPIC_RIGHTS, userPath } from "./user-settings.js";
 
 /**
@@ -42,7 +43,7 @@ function describeUsage({ usage, quotas }) {
   if (!usage) return NONE;
   return [
     quotas.partitions && `${count(usage.partitions)} of ${plural(quotas.partitions, "partition")}`,
-    quotas.stored_bytes && `${bytes(usage.stored_bytes)} of ${bytes(quotas.stored_bytes)}`,
+    quotas.stored_bytes && `${bytes(usage.stored_bytes)} of ${formatSize(Number(quotas.stored_bytes))}`,
   ].filter(Boolean).join(" · ");
 }
 
@@ -54,7 +55,7 @@ const COLUMNS = [
   ["Rights", describeRights, "clip"],
   ["Quota usage", describeUsage],
   ["Defined in", ({ source }) => SOURCES[source], "", "source"],
-  ["Expires", ({ expires }) => (expires ? time(expires).slice(0, 16) : "Never"), "number muted", "expires"],
+  ["Expires", ({ expires }) => expiry(expires), "number muted", "expires"],
 ];
 
 const ACL_COLUMNS = ["permission", "operation", "resource_type", "pattern_type", "name"].map((field) =>
@@ -112,7 +113,7 @@ function rightsOf(user) {
     ["Subscriptions and groups", user.subscriptions],
   ];
   const rights = lists.filter(([, names]) => names.length).map(([label, names]) => [label, html`<code>${names.join(", ")}</code>`]);
-  if (user.read.length && !user.subscriptions.length) rights.push(["Subscriptions and groups", "Any name"]);
+  if (user.read.length && !user.subscriptions.length) rights.push(["Subscriptions and groups", "Those that it creates; it cannot delete subscriptions"]);
   if (user.monitor) rights.push(["Monitor", "Yes"]);
   return rights.length ? rights : [["Topics", user.acls_count ? "Only through Kafka ACLs" : "No access"]];
 }
@@ -123,12 +124,12 @@ function rightsOf(user) {
  */
 function quotasOf({ quotas, usage }) {
   const limits = [
-    quotas.stored_bytes && ["Storage", `${usage ? `${bytes(usage.stored_bytes)} of ` : ""}${bytes(quotas.stored_bytes)}`],
+    quotas.stored_bytes && ["Storage", `${usage ? `${bytes(usage.stored_bytes)} of ` : ""}${formatSize(Number(quotas.stored_bytes))}`],
     quotas.partitions && ["Partitions", `${usage ? `${count(usage.partitions)} of ` : ""}${count(quotas.partitions)}`],
     quotas.connections && ["Connections", count(quotas.connections)],
     quotas.requests_per_s && ["Requests", `${count(quotas.requests_per_s)}/s`],
-    quotas.publish_bytes_per_s && ["Publishing", `${bytes(quotas.publish_bytes_per_s)}/s`],
-    quotas.read_bytes_per_s && ["Reading", `${bytes(quotas.read_bytes_per_s)}/s`],
+    quotas.publish_bytes_per_s && ["Publishing", `${formatSize(Number(quotas.publish_bytes_per_s))}/s`],
+    quotas.read_bytes_per_s && ["Reading", `${formatSize(Number(quotas.read_bytes_per_s))}/s`],
   ].filter(Boolean);
   return limits.length ? limits : [["All quotas", "Unlimited"]];
 }
@@ -140,13 +141,13 @@ function details(user) {
     ${user.source !== "cluster" && html`
       <${Notice}>This user is in the auth file. To edit it here, import the file and delete the user's line on every node.<//>`}
     ${user.previous_secret_expires && html`
-      <${Notice}>The previous secret is valid until ${time(user.previous_secret_expires).slice(0, 19)}.<//>`}
+      <${Notice}>The previous secret is valid until ${expiry(user.previous_secret_expires)}.<//>`}
     <div class="columns">
       <${Card} title="Rights"><${Facts} items=${rightsOf(user)} /><//>
       <${Card} title="Quotas" note="rates and connections count per node"><${Facts} items=${quotasOf(user)} /><//>
     </div>
     <${Card} title="Credential">
-      <${Facts} items=${[["Kind", credential], ["Expires", user.expires ? time(user.expires).slice(0, 16) : "Never"]]} />
+      <${Facts} items=${[["Kind", credential], ["Expires", expiry(user.expires)]]} />
     <//>
     ${user.acls.length > 0 && html`<${Card} title="Kafka ACLs"><${Table} columns=${ACL_COLUMNS} rows=${user.acls} /><//>`}`;
 }
