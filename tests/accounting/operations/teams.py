@@ -156,6 +156,7 @@ def http_requests(other: Names, own_user: str) -> Iterator[tuple[Request, bool]]
         "/offsets/{topic}/{group}": offset,
         "/v1/tickets": {"topics": [other.topic]},
         "/v1/transactions": {"messages": [message]},
+        "/v1/job-batches/{batch}": {"subscription": other.subscription, "jobs": [message]},
         "/v1/schedules/{schedule}": {"topic": other.topic, "every_s": 60},
         "/v1/subscriptions/{name}": {"topics": [other.topic]},
         "/v1/consumer-groups/{group}/offsets:reset": {"topic": other.topic, "to": "latest"},
