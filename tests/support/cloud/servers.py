@@ -94,12 +94,19 @@ def seaweedfs(folder: Path) -> Iterator[StoreLocation]:
     command += ["-volume.max=2000", "-master.volumeSizeLimitMB=64", "-volume.minFreeSpace=0"]
     command += ["-filer.localSocket=filer.sock", "-s3.localSocket=s3.sock"]
     place = place_at(f"http://127.0.0.1:{ports['s3.port']}", *keys.values())
-    with _running(command, folder, ports["s3.port"]):
-        # The gateway listens before the volume server has registered.
-        with contextlib.closing(open_store(place)) as store:
-            store.prepare(deadline := Deadline(SystemClock(), READY_S))
-            store.put("ready", b"ready", deadline)
-        yield place
+    try:
+        with _running(command, folder, ports["s3.port"]):
+            # The master creates one volume at once, and those of further buckets 15 s later.
+            for bucket in (new_bucket(), new_bucket()):
+                with contextlib.closing(open_store(replace(place, bucket=bucket))) as store:
+                    store.prepare(deadline := Deadline(SystemClock(), READY_S))
+                    store.put("ready", b"ready", deadline)
+            yield place
+    finally:
+        # No option moves these sockets.
+        for port in ports.values():
+            for path in Path("/tmp").glob(f"seaweedfs-*-grpc-{port}.sock"):
+                path.unlink()
 
 
 @contextlib.contextmanager
