@@ -45,7 +45,7 @@ TOPIC_SETTINGS: Final = (
             "without a disk tier"),
     Setting("dedup_window_s", integer(0, limits.DEDUP_WINDOW_S_MAX), 600,
             "How long idempotency keys are remembered; 0 deduplicates only resends",
-            unit="seconds", link="reference/guarantees.md#limits"),
+            unit="seconds", link="reference/guarantees.md#deduplication"),
     Setting("compaction", bool, False, "True is short for the cleanup policy compact",
             omitted_from=_HTTP_ONLY),
     Setting("cleanup_policy", Literal["delete", "compact", "compact,delete"], "delete",
