@@ -277,7 +277,9 @@ impl Twin {
                 let its: Vec<u64> = its.map(|(offset, _)| *offset).collect();
                 let leased = self.progress.leased_to(of);
                 assert_eq!(leased.len(), its.len());
-                leased.into_iter().for_each(|offset| self.progress.ack_leased(offset));
+                for offset in leased {
+                    self.progress.ack_leased(offset);
+                }
                 for offset in its {
                     self.is_settled[offset as usize] = true;
                     self.delivered.remove(&offset);

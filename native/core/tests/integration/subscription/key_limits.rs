@@ -42,7 +42,9 @@ fn due(queue: &mut Queue) -> u64 {
 #[test]
 fn a_paused_key_keeps_its_leases_and_gets_no_more() {
     let mut queue = limited_queue(0);
-    [1, 1, 1, 2].into_iter().for_each(|key| queue.publish(Some(key), 0));
+    for key in [1, 1, 1, 2] {
+        queue.publish(Some(key), 0);
+    }
     let first = queue.pull(1);
     queue.0.subscription.set_key_override(&[1], PAUSED);
     assert_eq!(queue.drain(), [3]);
