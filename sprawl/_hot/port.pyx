@@ -118,6 +118,8 @@ cdef class Port:
         if may_defer and not self.has_defer_timer and self.engine.is_dirty():
             self.has_defer_timer = True
             self.loop.call_later((self.defer_until_ns - now_ns) / <double>SECOND_NS, self._end_deferral)
+        if has_commit or woken:
+            self.note_activity()
         if created:
             self.watches.add_topics(created)
         if woken:
