@@ -31,7 +31,7 @@ class Workload:
 
     rate: int | None = 200
     workers: int = 32
-    kind: Literal["plain", "retry", "cancel", "filtered", "history", "request"] = "plain"
+    kind: Literal["plain", "retry", "cancel", "filtered", "history", "request", "publish"] = "plain"
     #: By default it has the name, and thus the slot, of its topic.
     subscription: str = "jobs"
     #: The least time for which jobs run before the first round.

@@ -11,7 +11,8 @@ async function sprawl(path, { urls, rate, workers, kind, subscription, token, ca
   const { Client } = await import(pathToFileURL(path));
   const connect = (addresses) => new Client(addresses, token ? { token, tls: { caFile } } : {});
   const isFiltered = kind === "filtered";
-  const names = isFiltered ? Array.from({ length: workers }, (_, index) => `${NAME}-${index}`) : [subscription];
+  const ownNames = kind === "publish" ? [] : [subscription];
+  const names = isFiltered ? Array.from({ length: workers }, (_, index) => `${NAME}-${index}`) : ownNames;
 
   const setup = connect(urls);
   for (const [index, name] of names.entries()) {
@@ -48,6 +49,7 @@ async function sprawl(path, { urls, rate, workers, kind, subscription, token, ca
       const client = connect(addresses);
       function publish(json) {
         if (kind === "cancel") return publishAndCancel(client, json);
+        if (kind === "publish") return client.publish(NAME, { json }).then(() => onHandled(json));
         if (kind === "request") return client.request(NAME, { json }).then(onHandled);
         return client.publish(NAME, { json, ...(isFiltered && { headers: { tenant: String(json.number % workers) } }) });
       }

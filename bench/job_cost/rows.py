@@ -116,6 +116,15 @@ ROWS = MAIN_ROWS | {
         "a request and its reply, on three nodes",
         _variant(Workload(kind="request"), servers.sprawl_cluster),
     ),
+    "job-floor": Row(
+        "a publish alone, against a whole job of the peers",
+        _one_node(_PLAIN) | _sprawl(Workload(workers=0, kind="publish")),
+    ),
+    "job-floor-saturated": Row(
+        "publishes alone, saturated, against whole jobs of the peers",
+        _one_node(Workload(rate=None)) | _sprawl(Workload(workers=0, rate=None, kind="publish")),
+        "rate",
+    ),
     "job-cost-20": Row("20 jobs a second on one node", _one_node(Workload(rate=20))),
     "job-cost-2000": Row("2,000 jobs a second on one node", _one_node(Workload(rate=2000))),
     "job-cost-cluster-named": Row(
