@@ -95,6 +95,8 @@ def test_producers_and_consumers_have_only_their_own_actions(login):
     queue = Queue(login(admin=True))
     producer, reader = login(publish=[queue.name]), login(read=[queue.name])
     consumer = login(read=[queue.name], subscriptions=[queue.name])
+    described = queue.client.get_queue_attributes(QueueUrl=queue.url, AttributeNames=["QueueArn"])
+    arn = described["Attributes"]["QueueArn"]
     for client in (producer, reader):
         assert client.create_queue(QueueName=queue.name)["QueueUrl"] == queue.url
         for action in (client.purge_queue, client.receive_message):
@@ -102,6 +104,8 @@ def test_producers_and_consumers_have_only_their_own_actions(login):
                 action(QueueUrl=queue.url)
         with fails_with("AccessDenied"):
             client.set_queue_attributes(QueueUrl=queue.url, Attributes={"DelaySeconds": "9"})
+        with fails_with("AccessDenied"):
+            client.start_message_move_task(SourceArn=arn)
     producer.send_message(QueueUrl=queue.url, MessageBody="x")
     with fails_with("AccessDenied"):
         consumer.send_message(QueueUrl=queue.url, MessageBody="y")
