@@ -16,6 +16,15 @@ def test_scenarios_and_a_failover(nodes):
         for scenario in (*SCENARIOS, members_without_an_outcome_are_lost):
             scenario(client)
 
+        # One of the nodes does not store the final job.
+        queue = Queue(client)
+        client.submit_batch("empty", subscription=queue.name, jobs=[], then=Job(queue.name, "x"))
+        final_id = queue.batches.wait("empty").final_job_id
+        for node in (first, *others):
+            with Client(node.url) as direct:
+                assert direct.status("empty").id == final_id
+                assert direct.cancel("empty", dry_run=True).id == final_id
+
         queue = Queue(client, partitions=8)
         ids = [f"{queue.name}.{number:02}" for number in range(24)]
         for one in ids:

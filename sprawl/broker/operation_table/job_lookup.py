@@ -40,8 +40,10 @@ from sprawl.broker.search.job_records import (
     origin_topic,
     publisher_id_of,
 )
+from sprawl.broker.topics.lookup import find_topic
 from sprawl.broker.topics.names import check_topic_name, reads_topic, subscribed_names
 from sprawl.broker.topics.subscribers import subscribers_of
+from sprawl.common.features import Feature
 from sprawl.delivery.registry import SubscriptionInfo
 from sprawl.delivery.state.config import (
     DEAD_LETTER_SUFFIX,
@@ -50,7 +52,7 @@ from sprawl.delivery.state.config import (
     history_topic,
 )
 from sprawl.delivery.state.redrive_topics import is_redrive_topic
-from sprawl.errors import Expired, NotFound
+from sprawl.errors import Expired, NotFound, Unavailable
 from sprawl.security import rights
 from sprawl.security.acls import AclOperation, ResourceType
 
@@ -246,7 +248,16 @@ async def _find_message(it: Execution, job_id: str, scope: SearchScope) -> Found
     reader = None if topic is not None and scope.includes(topic) else it.principal
     search = partial(it.broker.storage.search.find_newest, patterns=scope.patterns)
     find = partial(find_message, engine, it.broker.disk_waits, job_id, reader, search, scope)
-    return await await_message(engine, partial(find, includes_uncommitted=True))
+    try:
+        return await await_message(engine, partial(find, includes_uncommitted=True))
+    except Unavailable as error:
+        # A request is routed by the id in its path, which for a final job is that of its job batch.
+        position, cluster = parse_message_id(job_id), it.broker.view.cluster
+        is_remote = error.code == "no_leader" and cluster.supports(Feature.JOB_LIFECYCLE)
+        if not (is_remote and position and topic is not None and scope.includes(topic)):
+            raise
+    slot = find_topic(engine, topic)["partitions"][position[1]]["slot"]
+    return await it.broker.storage.search.find_at_leader(job_id, slot)
 
 
 def _job_of_message(found: FoundMessage) -> Job:

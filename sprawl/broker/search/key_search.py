@@ -17,7 +17,9 @@ from sprawl.broker.messages.lookup import (
     FoundMessage,
     Position,
     TopicFilter,
+    await_message,
     find_by_key,
+    find_message,
     format_message_id,
     incomplete_search_error,
     positions_of_key,
@@ -168,6 +170,14 @@ class MessageSearch(Struct, frozen=True):
             ),
         )
 
+    async def find_at_leader(self, message_id: str, slot: int) -> FoundMessage:
+        """Read a message that this node does not store. Raises as ``find_message`` does."""
+        if (leader := self.view.cluster.slots([slot])[0].leader) is None:
+            raise incomplete_search_error()
+        found = await self._send(leader, Search(message_id, frozenset(), is_broker_id=True))
+        assert isinstance(found, FoundMessage), "a miss is an error"
+        return found
+
     async def serve(self, request: Search) -> bytes:
         """Search this node's replicas for a peer. Raises Expired if all matches have expired.
 
@@ -175,6 +185,12 @@ class MessageSearch(Struct, frozen=True):
         epochs. Before that, acknowledged messages can be invisible.
         """
         is_wanted, is_current = partial(_is_requested, request), self.engine.has_all_metadata
+        if request.is_broker_id:
+            message_id = request.idempotency_key
+            find = partial(
+                find_message, self.engine, self.disk, message_id, includes_uncommitted=True
+            )
+            return encode(await await_message(self.engine, find))
         if request.finds_job_records:
             return encode(await self._find_local_records(request))
         if request.lists_matches:

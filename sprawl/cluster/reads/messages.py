@@ -99,6 +99,7 @@ class Search(PeerRequest[bytes], frozen=True, tag=3):
     ``patterns`` limits the topics, and adds a scan of the cloud tier. ``lists_matches`` requests the
     ids of all matches. ``finds_job_records`` requests ``JobRecords``, from feature level 13. That
     search scans only with ``published_ns``, for the jobs that were published from that time on.
+    With ``is_broker_id``, also from level 13, the key is the id of a message that the peer stores.
     """
 
     wire = Wire(Channel.READS, STORAGE_TIMEOUT_S)
@@ -108,6 +109,7 @@ class Search(PeerRequest[bytes], frozen=True, tag=3):
     lists_matches: bool = False
     finds_job_records: bool = False
     published_ns: _Offset | None = None
+    is_broker_id: bool = False
 
 
 class CountCommitted(PeerRequest[list[_Offset | None]], frozen=True, tag=4):

@@ -99,7 +99,12 @@ REPLICATION = [
 ]
 READS = [
     (CountCommitted([Target((9, 0))]), encode([4, [[[9, 0], 0, 0, 0, 0]]]), [None], encode([None])),
-    (Search("k", frozenset()), encode([3, "k", [], None, False, False, None]), b"found", b"found"),
+    (
+        Search("k", frozenset()),
+        encode([3, "k", [], None, False, False, None, False]),
+        b"found",
+        b"found",
+    ),
 ]
 CASES = [
     *((Channel.READS, *case) for case in READS),
