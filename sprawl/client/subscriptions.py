@@ -143,6 +143,7 @@ class SubscriptionDetails(Result, frozen=True):
         history_dropped: History records that the history topic did not accept in time.
         due: Messages that are leased, or that a worker could lease now.
         key_overrides: Number of keys that are paused or have their own limits.
+        authorized_operations: What the caller's rights allow, or None for an admin.
     """
 
     name: str
@@ -175,6 +176,7 @@ class SubscriptionDetails(Result, frozen=True):
     filtered: int = 0
     history_dropped: int = 0
     key_overrides: int = 0
+    authorized_operations: list[str] | None = None
 
 
 class SubscriptionSummary(SubscriptionConfig, frozen=True, kw_only=True):

@@ -95,8 +95,6 @@ def test_producers_and_consumers_have_only_their_own_actions(login):
     queue = Queue(login(admin=True))
     producer, reader = login(publish=[queue.name]), login(read=[queue.name])
     consumer = login(read=[queue.name], subscriptions=[queue.name])
-    described = queue.client.get_queue_attributes(QueueUrl=queue.url, AttributeNames=["QueueArn"])
-    arn = described["Attributes"]["QueueArn"]
     for client in (producer, reader):
         assert client.create_queue(QueueName=queue.name)["QueueUrl"] == queue.url
         for action in (client.purge_queue, client.receive_message):
@@ -104,13 +102,20 @@ def test_producers_and_consumers_have_only_their_own_actions(login):
                 action(QueueUrl=queue.url)
         with fails_with("AccessDenied"):
             client.set_queue_attributes(QueueUrl=queue.url, Attributes={"DelaySeconds": "9"})
-        with fails_with("AccessDenied"):
-            client.start_message_move_task(SourceArn=arn)
     producer.send_message(QueueUrl=queue.url, MessageBody="x")
     with fails_with("AccessDenied"):
         consumer.send_message(QueueUrl=queue.url, MessageBody="y")
     queue.client = consumer
     assert bodies(queue.take()) == ["x"]
+
+
+def test_only_a_consumer_of_a_dead_letter_queue_starts_a_move_task(login):
+    dead = Queue(login(admin=True))
+    names = [dead.name, Queue(dead.client, RedrivePolicy=dead.policy(1)).name]
+    with fails_with("AccessDenied"):
+        login(read=names, publish=names).start_message_move_task(SourceArn=dead.arn)
+    consumer = login(read=names, publish=names, subscriptions=names)
+    assert consumer.start_message_move_task(SourceArn=dead.arn)["TaskHandle"]
 
 
 def test_a_stranger_cannot_tell_whether_a_queue_exists(login):

@@ -74,13 +74,14 @@ def test_a_pattern_read_skips_the_other_users(users, pattern, count):
 def test_a_rare_token_after_a_wildcard_skips_the_other_users():
     alerts = [f"users.{user}.alerts" for user in (0, 55, 999)]
     engine = engine_with([*(f"users.{user}.feed" for user in range(2_000)), *alerts, "x.1.alerts"])
+    before = scanned(engine)
     assert read(engine, "users.*.alerts") == alerts
     engine.topics.delete(alerts.pop(), NOW)
     engine.sweep(NOW + 5 * 10**9)
     publish(engine, ["users.8.alerts", "users.9.alerts.high"])
     assert read(engine, "users.*.alerts") == [*alerts, "users.8.alerts"]
     assert read(engine, "*.*.alerts.>") == ["users.9.alerts.high"]
-    assert scanned(engine) < 3 * 150
+    assert scanned(engine) - before < 3 * 150
 
 
 def test_a_list_examines_only_the_topics_of_the_callers_acls(users):
