@@ -297,6 +297,24 @@ impl<'a> Records<'a> {
         &self.reader.data[self.reader.at..]
     }
 
+    /// Skips records below `offset` of a verified batch by their lengths, without parsing them.
+    ///
+    /// If the offsets have gaps, it may stop early.
+    pub fn skip_below(&mut self, offset: u64) {
+        // Even with every gap before it, a record at a lower position is below the offset.
+        let gaps = i64::from(self.header.last_offset_delta) + 1 - i64::from(self.header.records_count);
+        let position = (offset as i64).saturating_sub(self.header.base_offset).saturating_sub(gaps);
+        let left = i64::from(self.header.records_count).saturating_sub(position).max(0);
+        while i64::from(self.left) > left {
+            let mut reader = self.reader;
+            let length = reader.varint().and_then(|length| usize::try_from(length).ok());
+            if length.and_then(|length| reader.take(length)).is_none() {
+                return;
+            }
+            (self.reader, self.left) = (reader, self.left - 1);
+        }
+    }
+
     fn read(&mut self) -> Result<RecordRef<'a>, BatchError> {
         let start = self.reader.at;
         let parts = parts(&mut self.reader)?;

@@ -517,3 +517,25 @@ fn lz4_frame_may_lack_only_its_end_mark() {
         }
     }
 }
+
+proptest! {
+    #[test]
+    fn skipping_omits_only_records_below_the_offset(
+        gaps in prop::collection::vec(prop_oneof![9 => Just(0_u32), 1 => 1..5_u32], 1..20),
+        offset in 90..150_u64,
+    ) {
+        let (mut builder, mut bytes, mut scratch) = (Builder::new(), Vec::new(), Vec::new());
+        for gap in &gaps {
+            builder.skip(*gap);
+            builder.push(&Record { value: Some(b"value"), ..Record::default() }).unwrap();
+        }
+        builder.finish_into(&mut bytes, 100, 0, None);
+        let mut rest = records(&bytes, &mut scratch).unwrap();
+        let all: Vec<_> = rest.clone().map(|record| record.unwrap().offset as u64).collect();
+        rest.skip_below(offset);
+        let left: Vec<_> = rest.map(|record| record.unwrap().offset as u64).collect();
+        let wanted = &all[all.partition_point(|it| *it < offset)..];
+        prop_assert!(all.ends_with(&left) && left.ends_with(wanted));
+        prop_assert!(left.len() <= wanted.len() + gaps.iter().sum::<u32>() as usize);
+    }
+}

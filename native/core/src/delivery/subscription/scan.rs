@@ -488,7 +488,8 @@ impl Scan<'_> {
         self.source.progress.begin_batch(batch.envelope.append_ns);
         let mut scratch = Vec::new();
         let from = self.source.progress.next();
-        let records = batch::records(batch.bytes, &mut scratch).expect("stored batches were verified");
+        let mut records = batch::records(batch.bytes, &mut scratch).expect("stored batches were verified");
+        records.skip_below(from);
         let (end, batch) = (batch.end(), &self.batch_info(batch, self.now_ns));
         // Cleaning may remove these records at any time.
         let settled = Some(self.log.storage.settled_offsets(self.source.handle)).filter(|it| from < it.end());
