@@ -5,7 +5,8 @@ divided by the time to publish and run the same jobs without a job batch. ``cpu_
 node's CPU time. Each workload runs five times.
 
 ``job-batch-idle`` is the CPU time that 100,000 open job batches add to an idle node. Before they are
-submitted, the node has the same number of waiting jobs in another subscription.
+submitted, the node has the same number of waiting jobs in another subscription. It waits for
+``SETTLE_S`` and ``IDLE_S`` in both states, so a run takes more than six minutes.
 
 ``job-batch-tree`` is the time from the submission of a tree of 1,000 jobs until its root has run: 9
 parents of 10 parents of 10 leaves. BullMQ runs it as a flow, on Redis with ``appendfsync always``.

@@ -19,13 +19,12 @@ impl LogTransactions {
         let mut parsed = Vec::new();
         for (index, text) in split_messages(body).map_err(to_py)?.into_iter().enumerate() {
             let message = Message::parse(index, text).map_err(to_py)?;
-            let item = message.item().map_err(to_py)?;
-            let key = message.key(&item).map(|key| PyBytes::new(py, key));
+            let key = message.key().map(|key| PyBytes::new(py, key));
             // A Python string can need four bytes per character, and a UTF-8 copy as well.
             let text = PyBytes::new(py, text.as_bytes());
-            let hash = message.content_hash(&item, true);
-            let full_hash = if item.headers.is_empty() { hash } else { message.content_hash(&item, false) };
-            parsed.push((message.topic.clone(), message.partition, key, hash, text, full_hash));
+            let hash = message.content_hash(true);
+            let full_hash = if message.item.headers.is_empty() { hash } else { message.content_hash(false) };
+            parsed.push((message.topic.into_owned(), message.partition, key, hash, text, full_hash));
         }
         Ok(parsed)
     }

@@ -34,23 +34,22 @@ impl ParsedJob {
     /// Adds the broker's headers to the JSON of a job, and validates it. Errors point to `/messages/NUMBER`.
     pub fn new(number: u32, text: &str, headers: &[(String, String)]) -> Result<Self, Problem> {
         let text = with_headers(number as usize, text, headers)?;
-        let message = Message::parse(number as usize, &text)?;
-        let mut item = message.item().map_err(|mut problem| {
+        let mut message = Message::parse(number as usize, &text).map_err(|mut problem| {
             if problem.location.ends_with("/idempotency_key") {
                 problem.detail =
                     "a job in a job batch has no idempotency_key; the batch's id makes a retry safe".into();
             }
             problem
         })?;
-        let count = item.headers.len();
-        item.headers.retain(|(name, _)| !is_reserved(name));
-        if count - item.headers.len() != headers.len() {
+        let count = message.item.headers.len();
+        message.item.headers.retain(|(name, _)| !is_reserved(name));
+        if count - message.item.headers.len() != headers.len() {
             let detail = format!("header names that start with {HEADER_PREFIX} are reserved");
             return Err(Problem::new(Code::InvalidMember, detail).at(format!("/messages/{number}/headers")));
         }
-        let (hash, key) = (message.content_hash(&item, true), message.key(&item).map(<[u8]>::to_vec));
-        let job = Job { number, topic: 0, partition: message.partition, key, text };
-        Ok(Self { job, topic: message.topic, hash })
+        let (hash, key) = (message.content_hash(true), message.key().map(<[u8]>::to_vec));
+        let (topic, partition) = (message.topic.into_owned(), message.partition);
+        Ok(Self { job: Job { number, topic: 0, partition, key, text }, topic, hash })
     }
 
     /// Builds the final job of the job batch at index `at`.

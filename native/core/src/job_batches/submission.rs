@@ -10,7 +10,7 @@ use crate::limits::{
 };
 use crate::problem::{Code, Problem};
 use serde::Deserialize;
-use serde::de::{Deserializer, IgnoredAny, SeqAccess, Visitor};
+use serde::de::{DeserializeSeed, Deserializer, IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde_json::value::RawValue;
 use std::collections::{BTreeSet, HashSet};
 use std::fmt;
@@ -289,9 +289,17 @@ impl Parser {
 
 impl<'a> Fields<'a> {
     fn parse(text: &'a str, pointer: &str) -> Result<Self, Problem> {
-        let malformed = |error| Problem::new(Code::BadJson, format!("malformed JSON: {error}")).at(pointer);
-        let (mut fields, mut seen) = (Self::default(), HashSet::new());
-        for (name, value) in object_fields(text).map_err(malformed)? {
+        let (mut raw, mut document) = (RawFields::default(), serde_json::Deserializer::from_str(text));
+        document.deserialize_map(&mut raw).and_then(|()| document.end()).map_err(|error| {
+            if raw.is_in_jobs && error.is_data() {
+                Problem::new(Code::InvalidMember, "jobs must be an array of jobs and job batches")
+                    .at(format!("{pointer}/jobs"))
+            } else {
+                Problem::new(Code::BadJson, format!("malformed JSON: {error}")).at(pointer)
+            }
+        })?;
+        let (mut fields, mut seen) = (Self { jobs: raw.jobs, ..Self::default() }, HashSet::new());
+        for (name, value) in raw.fields {
             let shown: String = name.chars().take(64).filter(|it| !"/~".contains(*it)).collect();
             let invalid = |detail: &str| {
                 Problem::new(Code::InvalidMember, format!("{shown} {detail}"))
@@ -310,10 +318,7 @@ impl<'a> Fields<'a> {
                         convert(value).ok_or_else(|| invalid("must be hold, continue or cancel"))?;
                     fields.on_failure = policy.unwrap_or_default();
                 }
-                "jobs" => {
-                    let jobs = serde_json::Deserializer::from_str(value.get()).deserialize_seq(Members);
-                    fields.jobs = jobs.map_err(|_| invalid("must be an array of jobs and job batches"))?;
-                }
+                "jobs" => {}
                 "then" => fields.then = Some(value).filter(|value| value.get() != "null"),
                 _ => {
                     return Err(invalid(
@@ -333,8 +338,52 @@ fn convert<'a, T: Deserialize<'a>>(value: &'a RawValue) -> Option<T> {
     serde_json::from_str(value.get()).ok()
 }
 
+/// Splits a job batch into its fields and its members in one pass.
+#[derive(Default)]
+struct RawFields<'a> {
+    /// The first fields. The value of `jobs` is null here.
+    fields: Vec<(String, &'a RawValue)>,
+    jobs: Vec<&'a RawValue>,
+    is_in_jobs: bool,
+}
+
+/// More fields than this include an unknown or repeated one, so the rest need not be kept.
+const FIELDS_MAX: usize = 8;
+
+impl<'de> Visitor<'de> for &mut RawFields<'de> {
+    type Value = ();
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("an object")
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<(), A::Error> {
+        while let Some(name) = map.next_key::<String>()? {
+            self.is_in_jobs = name == "jobs";
+            let value = if self.is_in_jobs {
+                self.jobs = map.next_value_seed(Members)?;
+                RawValue::NULL
+            } else {
+                map.next_value()?
+            };
+            if self.fields.len() < FIELDS_MAX {
+                self.fields.push((name, value));
+            }
+        }
+        Ok(())
+    }
+}
+
 /// Reads the elements of an array, up to the first one above the limit on members.
 struct Members;
+
+impl<'de> DeserializeSeed<'de> for Members {
+    type Value = Vec<&'de RawValue>;
+
+    fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<Self::Value, D::Error> {
+        deserializer.deserialize_seq(self)
+    }
+}
 
 impl<'de> Visitor<'de> for Members {
     type Value = Vec<&'de RawValue>;

@@ -138,10 +138,26 @@ pub(crate) fn message_texts(body: &[u8]) -> Result<Vec<&str>, Problem> {
 
 /// Parses element `index` of [`message_texts`]. Error pointers are absolute.
 pub(crate) fn parse_message(index: usize, text: &str) -> Result<Item<'_>, Problem> {
-    item(text, true).map_err(|problem| {
-        let location = format!("/messages/{index}{}", problem.location);
-        problem.at(location)
-    })
+    item(text, true).map_err(|problem| in_message(index, problem))
+}
+
+/// Like [`parse_message`], for a message that may also have the fields `names`.
+///
+/// Calls `on_field` with the position in `names` and the value of each. The outer error is a syntax error.
+pub(super) fn parse_extended_message<'a>(
+    index: usize,
+    text: &'a str,
+    names: &[&str],
+    on_field: impl FnMut(usize, Scalar<'a>),
+) -> Result<Result<Item<'a>, Problem>, Problem> {
+    let mut extended = ExtendedMessage { message: Message::new(true), names, on_field };
+    object(text, &mut extended).map_err(|error| in_message(index, syntax(&error)))?;
+    Ok(extended.message.finish().map_err(|problem| in_message(index, problem)))
+}
+
+fn in_message(index: usize, problem: Problem) -> Problem {
+    let location = format!("/messages/{index}{}", problem.location);
+    problem.at(location)
 }
 
 fn utf8(bytes: &[u8]) -> Result<&str, Problem> {
@@ -483,6 +499,21 @@ impl<'a> Members<'a> for Message<'a> {
             }
         }
         Ok(())
+    }
+}
+
+struct ExtendedMessage<'a, 'n, F> {
+    message: Message<'a>,
+    names: &'n [&'n str],
+    on_field: F,
+}
+
+impl<'a, F: FnMut(usize, Scalar<'a>)> Members<'a> for ExtendedMessage<'a, '_, F> {
+    fn member<A: MapAccess<'a>>(&mut self, name: &str, members: &mut A) -> Result<(), A::Error> {
+        match self.names.iter().position(|field| *field == name) {
+            Some(number) => members.next_value().map(|value| (self.on_field)(number, value)),
+            None => self.message.member(name, members),
+        }
     }
 }
 

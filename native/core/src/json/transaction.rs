@@ -6,7 +6,7 @@ use std::fmt;
 use serde::de::{Deserializer as _, MapAccess, Visitor};
 use serde_json::value::RawValue;
 
-use super::publish::{Item, message_texts, parse_message};
+use super::publish::{Item, message_texts, parse_extended_message};
 use super::scan::{Name, Scalar};
 use super::{base64, write_string};
 use crate::limits::{KEY_BYTES_MAX, PARTITIONS_MAX};
@@ -18,15 +18,14 @@ const OWN_FIELDS: [&str; 3] = ["topic", "partition", "key_base64"];
 
 /// One message of a transaction.
 #[derive(Debug)]
-pub struct Message {
+pub struct Message<'a> {
     /// A valid topic name.
-    pub topic: String,
+    pub topic: Cow<'a, str>,
     /// The partition, if the client chose one.
     pub partition: Option<u32>,
+    /// The fields that the message shares with an ordinary batch.
+    pub item: Item<'a>,
     binary_key: Option<Vec<u8>>,
-    index: usize,
-    /// A JSON object with the remaining fields.
-    item_text: String,
 }
 
 /// Returns the raw JSON of each message in a body.
@@ -42,81 +41,55 @@ pub fn split_messages(body: &[u8]) -> Result<Vec<&str>, Problem> {
     Ok(texts)
 }
 
-impl Message {
-    /// Parses element `index` of `messages`, except for the fields that [`Message::item`] returns.
+impl<'a> Message<'a> {
+    /// Parses element `index` of `messages`.
     ///
     /// # Errors
-    /// `bad_json`, `missing_member`, `invalid_member` or `invalid_topic`.
-    pub fn parse(index: usize, text: &str) -> Result<Self, Problem> {
+    /// The errors of an ordinary message, `invalid_topic`, and `invalid_member` for an idempotency key or
+    /// two keys.
+    pub fn parse(index: usize, text: &'a str) -> Result<Self, Problem> {
         let at = |problem: Problem, field: &str| problem.at(format!("/messages/{index}/{field}"));
         let invalid = |field: &str, detail: String| at(Problem::new(Code::InvalidMember, detail), field);
-        let malformed = |error| malformed(index, &error);
-        let mut own = [None, None, None];
-        let mut item_text = Vec::with_capacity(text.len());
-        item_text.push(b'{');
-        for (name, value) in object_fields(text).map_err(malformed)? {
-            if let Some(number) = OWN_FIELDS.iter().position(|field| *field == name) {
-                let value: Scalar<'_> = serde_json::from_str(value.get()).map_err(malformed)?;
-                if own[number].replace(value).is_some() {
-                    return Err(invalid(&name, format!("member {name} given more than once")));
-                }
-                continue;
+        let (mut own, mut repeated) = ([None, None, None], None);
+        let item = parse_extended_message(index, text, &OWN_FIELDS, |number, value| {
+            if own[number].replace(value).is_some() {
+                repeated.get_or_insert(OWN_FIELDS[number]);
             }
-            if item_text.len() > 1 {
-                item_text.push(b',');
-            }
-            write_string(&mut item_text, &name);
-            item_text.push(b':');
-            item_text.extend_from_slice(value.get().as_bytes());
+        })?;
+        if let Some(name) = repeated {
+            return Err(invalid(name, format!("member {name} given more than once")));
         }
-        item_text.push(b'}');
         let [topic, partition, binary_key] = own.map(|value| value.unwrap_or(Scalar::Null));
-        Ok(Self {
+        let message = Self {
             topic: parse_topic(topic).map_err(|problem| at(problem, "topic"))?,
             partition: parse_partition(&partition).map_err(|detail| invalid("partition", detail))?,
             binary_key: parse_binary_key(&binary_key).map_err(|detail| invalid("key_base64", detail))?,
-            index,
-            item_text: String::from_utf8(item_text).expect("the pieces are UTF-8"),
-        })
-    }
-
-    /// Parses the fields that the message shares with an ordinary batch.
-    ///
-    /// # Errors
-    /// The errors of an ordinary message, and `invalid_member` for an idempotency key or two keys.
-    pub fn item(&self) -> Result<Item<'_>, Problem> {
-        let item = parse_message(self.index, &self.item_text)?;
-        let (field, detail) = if item.idempotency_key.is_some() {
-            (
-                "idempotency_key",
-                "a message in a transaction has no idempotency_key; send the Idempotency-Key header instead",
-            )
-        } else if item.key.is_some() && self.binary_key.is_some() {
-            ("key_base64", "give either key or key_base64, not both")
-        } else {
-            return Ok(item);
+            item: item?,
         };
-        Err(Problem::new(Code::InvalidMember, detail).at(format!("/messages/{}/{field}", self.index)))
+        if message.item.idempotency_key.is_some() {
+            let detail =
+                "a message in a transaction has no idempotency_key; send the Idempotency-Key header instead";
+            return Err(invalid("idempotency_key", detail.into()));
+        }
+        if message.item.key.is_some() && message.binary_key.is_some() {
+            return Err(invalid("key_base64", "give either key or key_base64, not both".into()));
+        }
+        Ok(message)
     }
 
-    /// Returns the key, from `key_base64` or else from the message's `item`.
+    /// Returns the key, from `key_base64` or else from `key`.
     #[must_use]
-    pub fn key<'a>(&'a self, item: &'a Item<'_>) -> Option<&'a [u8]> {
-        self.binary_key.as_deref().or_else(|| item.key.as_deref().map(str::as_bytes))
+    pub fn key(&self) -> Option<&[u8]> {
+        self.binary_key.as_deref().or_else(|| self.item.key.as_deref().map(str::as_bytes))
     }
 
     /// Hashes the fields that must match in a retry, as for the idempotency key of a publish.
     #[must_use]
-    pub fn content_hash(&self, item: &Item<'_>, ignores_tracing: bool) -> u64 {
+    pub fn content_hash(&self, ignores_tracing: bool) -> u64 {
+        let item = &self.item;
         let headers = item.headers.iter().map(|(name, value)| (name.as_bytes(), value.as_bytes()));
         let content_type = item.content_type.as_deref().map(str::as_bytes);
-        batch::content_hash(
-            self.key(item),
-            content_type,
-            Some(item.content.as_bytes()),
-            headers,
-            ignores_tracing,
-        )
+        batch::content_hash(self.key(), content_type, Some(item.content.as_bytes()), headers, ignores_tracing)
     }
 }
 
@@ -131,16 +104,21 @@ pub(crate) fn object_fields(text: &str) -> serde_json::Result<Vec<(Cow<'_, str>,
 /// Returns the JSON of message `index` with more headers. It leaves invalid fields for [`Message`] to reject.
 pub(crate) fn with_headers(index: usize, text: &str, added: &[(String, String)]) -> Result<String, Problem> {
     let (mut out, mut own_headers) = (Vec::with_capacity(text.len() + 96), None);
-    out.push(b'{');
-    for (name, value) in object_fields(text).map_err(|error| malformed(index, &error))? {
-        let value = value.get();
-        if name == "headers" && own_headers.is_none() && (value == "null" || value.starts_with('{')) {
-            own_headers = Some(value.strip_prefix('{').unwrap_or("}").trim_start());
-        } else {
-            write_string(&mut out, &name);
-            out.push(b':');
-            out.extend_from_slice(value.as_bytes());
-            out.push(b',');
+    if let Some(fields) = fields_without_headers(text) {
+        out.extend_from_slice(fields.as_bytes());
+        out.push(b',');
+    } else {
+        out.push(b'{');
+        for (name, value) in object_fields(text).map_err(|error| malformed(index, &error))? {
+            let value = value.get();
+            if name == "headers" && own_headers.is_none() && (value == "null" || value.starts_with('{')) {
+                own_headers = Some(value.strip_prefix('{').unwrap_or("}").trim_start());
+            } else {
+                write_string(&mut out, &name);
+                out.push(b':');
+                out.extend_from_slice(value.as_bytes());
+                out.push(b',');
+            }
         }
     }
     out.extend_from_slice(b"\"headers\":{");
@@ -157,11 +135,18 @@ pub(crate) fn with_headers(index: usize, text: &str, added: &[(String, String)])
     Ok(String::from_utf8(out).expect("the pieces are UTF-8"))
 }
 
+/// Returns a JSON object up to its closing brace, if a search shows that it has fields, but not `headers`.
+fn fields_without_headers(text: &str) -> Option<&str> {
+    // Only an escape of this form can hide a letter of the name.
+    let may_have_headers = text.contains("headers") || text.contains("\\u");
+    text.strip_suffix('}').filter(|fields| !may_have_headers && fields.contains(':'))
+}
+
 fn malformed(index: usize, error: &serde_json::Error) -> Problem {
     Problem::new(Code::BadJson, format!("malformed JSON: {error}")).at(format!("/messages/{index}"))
 }
 
-fn parse_topic(value: Scalar<'_>) -> Result<String, Problem> {
+fn parse_topic(value: Scalar<'_>) -> Result<Cow<'_, str>, Problem> {
     let name = match value {
         Scalar::Text(name) => name,
         Scalar::Null => return Err(Problem::new(Code::MissingMember, "member topic is missing")),
@@ -174,7 +159,7 @@ fn parse_topic(value: Scalar<'_>) -> Result<String, Problem> {
     if ids::redrive_slot(name.as_bytes()).is_some() {
         return Err(Problem::new(Code::InvalidTopic, format!("topic {name} is reserved for redrives")));
     }
-    Ok(name.into_owned())
+    Ok(name)
 }
 
 fn parse_partition(value: &Scalar<'_>) -> Result<Option<u32>, String> {
@@ -226,5 +211,43 @@ impl<'de> Visitor<'de> for Fields {
             }
         }
         Ok(fields)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn added_headers_join_those_of_the_message() {
+        let added = [("added".to_owned(), "1".to_owned())];
+        for (fields, count) in [
+            ("", 1),
+            (r#","json":{"headers":{"a":"b"}} "#, 1),
+            (r#","headers":null"#, 1),
+            (r#","headers":{"a":"b"}"#, 2),
+            (r#","\u0068eaders":{"a":"b"}"#, 2),
+        ] {
+            let content = if fields.contains("json") { "" } else { r#","payload":"x""# };
+            let text = with_headers(0, &format!(r#"{{"topic":"t"{content}{fields}}}"#), &added).unwrap();
+            let headers = Message::parse(0, &text).unwrap().item.headers;
+            assert_eq!((headers.len(), &*headers[0].0), (count, "added"), "{text}");
+        }
+        let empty = with_headers(3, "{ }", &added).unwrap();
+        assert_eq!(Message::parse(3, &empty).unwrap_err().location, "/messages/3/topic");
+    }
+
+    #[test]
+    fn an_error_points_to_its_field() {
+        for (text, location) in [
+            (r#"{"topic":"t","topic":"t","payload":""}"#, "/messages/2/topic"),
+            (r#"{"ttl_s":-1,"payload":""}"#, "/messages/2/topic"),
+            (r#"{"topic":"t","ttl_s":-1,"payload":""}"#, "/messages/2/ttl_s"),
+            (r#"{"topic":"t","partition":[1],"payload":""}"#, "/messages/2/partition"),
+            (r#"{"topic":"t","key":"a","key_base64":"YQ==","payload":""}"#, "/messages/2/key_base64"),
+            (r#"{"topic":"t","payload":"\ud800"}"#, "/messages/2"),
+        ] {
+            assert_eq!(Message::parse(2, text).unwrap_err().location, location, "{text}");
+        }
     }
 }

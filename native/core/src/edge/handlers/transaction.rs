@@ -84,9 +84,8 @@ impl Edge {
         let mut builder = Builder::new();
         for &(index, text) in messages {
             let message = Message::parse(index, text)?;
-            let item = message.item()?;
-            let headers = item_headers(&item);
-            let record = NewRecord { key: message.key(&item), ..item_record(&item, &headers) };
+            let headers = item_headers(&message.item);
+            let record = NewRecord { key: message.key(), ..item_record(&message.item, &headers) };
             self.log
                 .storage
                 .check_message(topic, &record, now_ns)
