@@ -56,6 +56,6 @@ pub use handlers::{consume, heartbeat};
 pub use proxy::split::{Split, SubRequest};
 pub use request::exchange::Exchange;
 pub use request::publish_params::{PublishOptions, level};
-pub use request::slow_path::Request;
+pub use request::slow_path::{HeaderList, Request};
 pub use request::warnings::Warnings;
 pub use state::Edge;

@@ -147,6 +147,19 @@ impl<'a> Head<'a> {
         Headers { rest: &self.bytes[self.fields_at..self.bytes.len() - 2] }
     }
 
+    /// Returns the value of the first field with this name, in any case. It parses no other field.
+    #[must_use]
+    pub fn find(&self, name: &str) -> Option<&'a [u8]> {
+        let mut rest = self.headers().rest;
+        loop {
+            let line = rest.split_off(..=memchr::memchr(b'\n', rest)?)?;
+            if line.get(name.len()) == Some(&b':') && line[..name.len()].eq_ignore_ascii_case(name.as_bytes())
+            {
+                return Some(line[name.len() + 1..].trim_ascii());
+            }
+        }
+    }
+
     /// Returns the `Connection` response header that honours the client's keep-alive setting.
     #[must_use]
     pub const fn connection(&self) -> Connection {

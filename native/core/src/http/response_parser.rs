@@ -2,6 +2,7 @@
 
 use crate::http::chunked::Decoder;
 use crate::limits::{HEAD_BYTES_MAX, HEADERS_COUNT_MAX};
+use std::mem::MaybeUninit;
 
 /// Finds the end of each response while passing its bytes through.
 #[derive(Debug)]
@@ -25,9 +26,9 @@ pub struct ResponseHead {
 }
 
 pub fn read_head(bytes: &[u8]) -> Option<ResponseHead> {
-    let mut fields = [httparse::EMPTY_HEADER; HEADERS_COUNT_MAX];
-    let mut parsed = httparse::Response::new(&mut fields);
-    if !parsed.parse(bytes).ok()?.is_complete() {
+    let mut fields = [const { MaybeUninit::uninit() }; HEADERS_COUNT_MAX];
+    let (mut parsed, config) = (httparse::Response::new(&mut []), httparse::ParserConfig::default());
+    if !config.parse_response_with_uninit_headers(&mut parsed, bytes, &mut fields).ok()?.is_complete() {
         return None;
     }
     let mut head = ResponseHead { status: parsed.code?, length: None, is_chunked: false, closes: false };

@@ -116,7 +116,7 @@ impl ConsumerRequest {
             _ => return None,
         };
         let header = |name: &str| {
-            request.headers.iter().rfind(|(one, _)| one == name.as_bytes()).map(|(_, value)| value.as_slice())
+            request.headers.iter().rfind(|(one, _)| *one == name.as_bytes()).map(|(_, value)| value)
         };
         let ack_ids = body.ack_ids.take().unwrap_or_default();
         let mut parsed = Self {

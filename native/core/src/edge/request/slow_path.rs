@@ -15,8 +15,8 @@ pub struct Request {
     pub minor_version: u8,
     /// Whether the connection stays open afterwards.
     pub keep_alive: bool,
-    /// Fields in order, names in lower case.
-    pub headers: Vec<(Vec<u8>, Vec<u8>)>,
+    /// The header fields.
+    pub headers: HeaderList,
     /// The body without its framing.
     pub body: Vec<u8>,
     /// Whether it is a pull or ack of a subscription that another node owns. The driver serves it, or
@@ -24,6 +24,39 @@ pub struct Request {
     pub has_remote_owner: bool,
     /// Whether it is a request of the SQS API.
     pub is_sqs: bool,
+}
+
+/// Header fields in order, with names in lower case. They share one buffer.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct HeaderList {
+    bytes: Vec<u8>,
+    /// The positions of each field's name, value and end.
+    bounds: Vec<[usize; 3]>,
+}
+
+impl HeaderList {
+    /// Appends a field.
+    pub fn push(&mut self, name: &str, value: &[u8]) {
+        let start = self.bytes.len();
+        self.bytes.extend(name.bytes().map(|byte| byte.to_ascii_lowercase()));
+        self.bytes.extend_from_slice(value);
+        self.bounds.push([start, start + name.len(), self.bytes.len()]);
+    }
+
+    /// Iterates over the names and the values.
+    pub fn iter(&self) -> impl DoubleEndedIterator<Item = (&[u8], &[u8])> {
+        self.bounds.iter().map(|&[name, value, end]| (&self.bytes[name..value], &self.bytes[value..end]))
+    }
+}
+
+impl<'a> FromIterator<(&'a str, &'a [u8])> for HeaderList {
+    fn from_iter<I: IntoIterator<Item = (&'a str, &'a [u8])>>(fields: I) -> Self {
+        let mut list = Self { bytes: Vec::with_capacity(512), bounds: Vec::with_capacity(12) };
+        for (name, value) in fields {
+            list.push(name, value);
+        }
+        list
+    }
 }
 
 impl Request {
@@ -34,10 +67,7 @@ impl Request {
             query: head.query.to_owned(),
             minor_version: head.minor_version,
             keep_alive: head.keep_alive,
-            headers: head
-                .headers()
-                .map(|(name, value)| (name.to_ascii_lowercase().into_bytes(), value.to_vec()))
-                .collect(),
+            headers: head.headers().collect(),
             body: body.to_vec(),
             has_remote_owner: false,
             is_sqs: false,
@@ -78,18 +108,18 @@ mod tests {
 
     #[test]
     fn only_plain_json_posts_use_the_consumer_fast_path() {
-        let header = |name: &str, value: &str| (name.as_bytes().to_vec(), value.as_bytes().to_vec());
+        let header = |name: &'static str, value: &'static str| (name, value.as_bytes());
         let plain = Request {
             method: "POST".to_owned(),
             path: "/v1/subscriptions/a.b-c_1:ack".to_owned(),
             query: String::new(),
             minor_version: 1,
             keep_alive: true,
-            headers: vec![
+            headers: HeaderList::from_iter([
                 header("host", "h"),
                 header("content-type", "application/json"),
                 header("accept", "*/*"),
-            ],
+            ]),
             body: Vec::new(),
             has_remote_owner: false,
             is_sqs: false,
@@ -113,7 +143,7 @@ mod tests {
             ("accept", "text/event-stream"),
             ("content-type", "text/plain"),
         ] {
-            with(&|other| other.headers.push(header(name, value)));
+            with(&|other| other.headers.push(name, value.as_bytes()));
         }
     }
 }

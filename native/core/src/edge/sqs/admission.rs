@@ -11,12 +11,8 @@ use crate::http::{Head, Known, Method};
 use crate::limits::{COLD_BODY_BYTES_MAX, SQS_BODY_BYTES_MAX};
 use crate::problem::{Code, Problem};
 
-fn header<'a>(head: &Head<'a>, wanted: &str) -> Option<&'a [u8]> {
-    head.headers().find(|(name, _)| name.eq_ignore_ascii_case(wanted)).map(|(_, value)| value)
-}
-
 fn action(head: &Head<'_>) -> Option<Action> {
-    Action::parse(header(head, "x-amz-target")?).map(|(action, _)| action)
+    Action::parse(head.find("x-amz-target")?).map(|(action, _)| action)
 }
 
 /// Returns true if the request counts against the publish quota.
@@ -40,7 +36,7 @@ pub(crate) fn body_bytes_max(head: &Head<'_>) -> Result<usize, Problem> {
 
 /// Returns the session token as the value of an `Authorization` header, or nothing without one.
 pub(crate) fn credential(head: &Head<'_>) -> Vec<u8> {
-    header(head, "x-amz-security-token").map_or_default(bearer)
+    head.find("x-amz-security-token").map_or_default(bearer)
 }
 
 pub(super) fn bearer(token: &[u8]) -> Vec<u8> {

@@ -117,7 +117,9 @@ pub(super) fn parse<'a, T: Deserialize<'a>>(body: &'a [u8]) -> Result<T, Error> 
     if !body.trim_ascii_start().starts_with(b"{") {
         return Err(malformed("the body must be a JSON object"));
     }
-    serde_json::from_slice(body).map_err(|error| malformed(excerpt(&error.to_string())))
+    // One check of the whole body is faster than the parser's check of each string.
+    let text = str::from_utf8(body).map_err(|error| malformed(&error.to_string()))?;
+    serde_json::from_str(text).map_err(|error| malformed(excerpt(&error.to_string())))
 }
 
 /// Returns the name of the queue and the entries, whose ids are valid and distinct in a batch.

@@ -13,7 +13,7 @@ use crate::edge::request::route::MESSAGES_JSON;
 use crate::edge::request::slow_path::Request;
 use crate::http::chunked::Decoder;
 use crate::http::response;
-use crate::http::response_parser::{ParseStatus, ResponseParser, header_value, read_head};
+use crate::http::response_parser::{ParseStatus, ResponseParser, header_value};
 use crate::time_format::Clock;
 use serde::Deserialize;
 use std::collections::VecDeque;
@@ -131,7 +131,7 @@ impl Entries {
 }
 
 fn header<'r>(request: &'r Request, wanted: &str) -> Option<&'r [u8]> {
-    request.headers.iter().find(|(name, _)| name == wanted.as_bytes()).map(|(_, value)| value.as_slice())
+    request.headers.iter().find(|(name, _)| *name == wanted.as_bytes()).map(|(_, value)| value)
 }
 
 /// Returns the region for which a request was signed, so that ARNs match the client's configuration.
@@ -193,6 +193,9 @@ pub struct Gateway {
     parser: ResponseParser,
     /// The start of a response of the HTTP API.
     received: Vec<u8>,
+    /// The size of its head, once that is complete.
+    head_bytes: usize,
+    is_chunked: bool,
     pending: Option<Pending>,
 }
 
@@ -201,7 +204,16 @@ impl Gateway {
     #[must_use]
     pub fn new(host: String, random: u128) -> Self {
         let (clock, parser) = (Clock::default(), ResponseParser::new());
-        Self { host, request_id: random, clock, parser, received: Vec::new(), pending: None }
+        Self {
+            host,
+            request_id: random,
+            clock,
+            parser,
+            received: Vec::new(),
+            head_bytes: 0,
+            is_chunked: false,
+            pending: None,
+        }
     }
 
     /// Returns the requests of the HTTP API that replace `request`, or `None` if the driver serves it.
@@ -259,10 +271,15 @@ impl Gateway {
                 data = rest;
                 continue;
             }
+            let is_in_head = !self.parser.has_begun();
             let Some((used, status)) = self.parser.pass(data, false, &mut self.received) else {
                 return false;
             };
             data = &data[used..];
+            if is_in_head {
+                self.head_bytes = self.received.len();
+                self.is_chunked = matches!(self.parser, ResponseParser::Chunks { .. });
+            }
             if status == ParseStatus::More {
                 continue;
             }
@@ -280,13 +297,14 @@ impl Gateway {
 
     /// Handles one response of the server.
     fn complete(&mut self, received: &[u8], closes: bool, now_ns: i64, out: &mut Vec<u8>) -> Option<()> {
-        let (head_bytes, mut body) = received.split_at(memchr::memmem::find(received, b"\r\n\r\n")? + 4);
-        let (head, mut decoded) = (read_head(head_bytes)?, Vec::new());
-        if head.is_chunked {
+        let ((head_bytes, mut body), mut decoded) = (received.split_at(self.head_bytes), Vec::new());
+        // The parser has checked that the head starts like `HTTP/1.1 200`.
+        let status: u16 = str::from_utf8(head_bytes.get(9..12)?).ok()?.parse().ok()?;
+        if self.is_chunked {
             Decoder::new().decode(body, &mut decoded, usize::MAX).ok()?;
             body = &decoded;
         }
-        let result = if head.status < 300 { Ok(body) } else { Err(Error::from_response(head.status, body)) };
+        let result = if status < 300 { Ok(body) } else { Err(Error::from_response(status, body)) };
         match self.pending.take() {
             Some(Pending::Receive(selection)) => {
                 self.respond(closes, now_ns, out, |out| selection.write(result?, now_ns / 1_000_000, out));
@@ -364,7 +382,7 @@ fn replace(
         let queue = find_queue(&name)?;
         let (body, pull_id) = receive.encode(&queue)?;
         replacement.push([SUBSCRIPTIONS, &name, ":pull"], JSON, &pull_id, &body, true);
-        return receive.selection(&queue, region(request)).map(Pending::Receive);
+        return receive.selection(&queue, || region(request)).map(Pending::Receive);
     }
     if action == Action::Send {
         let (name, messages) = parse_entries::<send::Message<'_>>(&request.body, is_batch)?;

@@ -9,6 +9,7 @@ use super::fields::{
 };
 use super::gateway::Queue;
 use crate::delivery::LEASE_S_MIN;
+use crate::http::response::write_number;
 use crate::limits::{RECORD_HEADERS_SHOWN_MAX, SQS_MESSAGE_BYTES_MAX};
 use crate::time_format::parse_rfc3339;
 use serde::Deserialize;
@@ -38,6 +39,7 @@ pub(super) struct Receive<'a> {
 pub(super) struct Selection {
     system: Vec<String>,
     user: Vec<String>,
+    /// Empty unless a system attribute is selected.
     region: String,
     is_fifo: bool,
 }
@@ -62,25 +64,41 @@ impl Receive<'_> {
     pub fn encode(&self, queue: &Queue) -> Result<(Vec<u8>, Vec<u8>), Error> {
         let max = in_range("MaxNumberOfMessages", self.max_number_of_messages, 1, ITEMS_MAX as u32)?;
         let wait_s = in_range("WaitTimeSeconds", self.wait_time_seconds, 0, WAIT_S_MAX)?;
-        let lease = in_range("VisibilityTimeout", self.visibility_timeout, 0, VISIBILITY_S_MAX)?
-            .map_or_default(|seconds| format!(",\"lease_s\":{}", f64::from(seconds).max(LEASE_S_MIN)));
-        let (max, wait_s) = (max.unwrap_or(1), wait_s.unwrap_or(queue.wait_s));
-        let max_bytes = ITEMS_MAX * SQS_MESSAGE_BYTES_MAX;
-        let body = format!("{{\"max\":{max},\"max_bytes\":{max_bytes},\"wait_s\":{wait_s}{lease}}}");
+        let lease_s = in_range("VisibilityTimeout", self.visibility_timeout, 0, VISIBILITY_S_MAX)?;
+        let mut body = Vec::with_capacity(80);
+        body.push(b'{');
+        for (name, number) in [
+            ("max", max.unwrap_or(1).into()),
+            ("max_bytes", (ITEMS_MAX * SQS_MESSAGE_BYTES_MAX) as u64),
+            ("wait_s", wait_s.unwrap_or(queue.wait_s).into()),
+        ] {
+            write_name(&mut body, name);
+            write_number(&mut body, number);
+        }
+        if let Some(lease_s) = lease_s {
+            write_name(&mut body, "lease_s");
+            if f64::from(lease_s) < LEASE_S_MIN {
+                body.extend_from_slice(LEASE_S_MIN.to_string().as_bytes());
+            } else {
+                write_number(&mut body, lease_s.into());
+            }
+        }
+        body.push(b'}');
         let mut pull_id = Vec::new();
         if let Some(id) =
             token("ReceiveRequestAttemptId", self.attempt_id.as_deref().filter(|_| queue.is_fifo))?
         {
             write_hex(&mut pull_id, &md5(id.as_bytes()));
         }
-        Ok((body.into_bytes(), pull_id))
+        Ok((body, pull_id))
     }
 
-    pub fn selection(&self, queue: &Queue, region: &str) -> Result<Selection, Error> {
+    pub fn selection<'r>(&self, queue: &Queue, region: impl FnOnce() -> &'r str) -> Result<Selection, Error> {
         let mut system = names("AttributeNames", self.attribute_names.as_ref())?;
         system.extend(names("MessageSystemAttributeNames", self.message_system_attribute_names.as_ref())?);
         let user = names("MessageAttributeNames", self.message_attribute_names.as_ref())?;
-        Ok(Selection { system, user, region: region.to_owned(), is_fifo: queue.is_fifo })
+        let region = if system.is_empty() { String::new() } else { region().to_owned() };
+        Ok(Selection { system, user, region, is_fifo: queue.is_fifo })
     }
 }
 
@@ -144,7 +162,8 @@ impl<'a> Pulled<'a> {
 impl Selection {
     /// Appends the body of the response for that of a pull.
     pub fn write(&self, pull: &[u8], now_ms: i64, out: &mut Vec<u8>) -> Result<(), Error> {
-        let Pull { messages } = serde_json::from_slice(pull).map_err(|_| unexpected())?;
+        let pull = str::from_utf8(pull).map_err(|_| unexpected())?;
+        let Pull { messages } = serde_json::from_str(pull).map_err(|_| unexpected())?;
         if messages.is_empty() {
             out.extend_from_slice(b"{}");
             return Ok(());

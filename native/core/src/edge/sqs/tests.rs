@@ -20,7 +20,7 @@ fn request(action: &str, body: &[u8]) -> Request {
         query: String::new(),
         minor_version: 1,
         keep_alive: true,
-        headers: vec![(b"x-amz-target".to_vec(), format!("AmazonSQS.{action}").into_bytes())],
+        headers: [("x-amz-target", format!("AmazonSQS.{action}").as_bytes())].into_iter().collect(),
         body: body.to_vec(),
         has_remote_owner: false,
         is_sqs: true,
