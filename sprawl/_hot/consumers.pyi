@@ -6,6 +6,7 @@ from typing import Any, Protocol, type_check_only
 
 from typing_extensions import disjoint_base
 
+from sprawl._hot.replies import ReplyExchange
 from sprawl._native import (
     AckSeal,
     Completion,
@@ -25,6 +26,7 @@ class _QueueOwner(Protocol):
     """The subscription of a queue. Implemented by ``LiveSubscription``."""
 
     native: Subscription
+    creator: str
 
     @property
     def on_nacked(self) -> Callable[[Any], None]: ...
@@ -47,6 +49,8 @@ class QueueDriver:
     """The ``Watcher`` that reports new records and commits, or None until the node serves."""
     on_activity: Callable[[], object] | None
     """Called for each lease and ack, which end the node's idle state."""
+    replies: ReplyExchange | None
+    """Gets the replies in acks first. The others are stored like any outcome."""
 
     @property
     def is_write_due(self) -> bool:
@@ -220,13 +224,18 @@ class HttpConsumers:
         driver: QueueDriver,
         by_name: dict[str, Any],
         *,
-        may_consume: Callable[[Any, str], bool],
+        may_consume: Callable[[Any, Any], bool],
         may_reply: Callable[[Any, Any], bool],
         note_volatile_leases: Callable[[Any], None],
         forward: Callable[[Any, Any, float], None],
         reject: Callable[[Any, str, SprawlError], None],
+        serve_other: Callable[[Any, Any], bool] | None = None,
     ) -> None:
-        """``forward`` takes a pull whose subscription has moved, and the seconds that it has waited."""
+        """``forward`` takes a pull whose subscription has moved, and the seconds that it has waited.
+
+        The access checks take a guard and a subscription. ``serve_other`` is like ``handle``, for
+        the requests that are not for a subscription.
+        """
 
     def handle(self, connection: object, http_request: object) -> bool:
         """Serve a request. Returns False, having changed nothing, if the application must."""

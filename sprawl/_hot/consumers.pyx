@@ -28,6 +28,7 @@ cdef enum:
     NACKED = 10
     WRITE = 11
     TIMER = 12
+    REPLIED = 13
 
 # uvloop rounds its clock and its timers to milliseconds, and a long poll must not end early.
 cdef double TIMER_SLACK_S = 0.001
@@ -42,6 +43,7 @@ cdef class QueueDriver:
     cdef public object now_ns
     cdef public object watcher
     cdef public object on_activity
+    cdef public object replies
     cdef readonly object busy
     cdef dict queues
     cdef dict by_watch_target
@@ -132,9 +134,12 @@ cdef class QueueDriver:
 
     def end_tick(self, list readers):
         cdef Queue queue
+        cdef list queues = []
         for reader, handle in readers:
             if (queue := self.by_watch_target.get(reader)) is not None:
-                self.is_write_due |= <bint>self.native.lease_uncommitted(queue.id, handle, self.times())
+                queues.append((queue.id, handle))
+        if queues:
+            self.is_write_due |= <bint>self.native.lease_uncommitted(queues, self.times())
         self._flush_if_due()
         self.dispatch()
 
@@ -216,6 +221,10 @@ cdef class Queue:
             self.owner.on_stalled(payload)
         elif kind == NACKED:
             self.owner.on_nacked(self.owner)
+        elif kind == REPLIED:
+            owner, replies = self.owner, self.driver.replies
+            if replies is None or not replies.offer_outcomes(owner.native, owner.creator or None, payload):
+                owner.on_nacked(owner)
         return 0
 
     cdef Request add_request(self, object request_id):
@@ -432,6 +441,11 @@ cdef class Request:
         driver.dispatch()
 
 
+cdef bint is_permitted(guard, str action, owner, check) except -1:
+    """Return a cached permission, or else run ``check``. See ``sprawl.edge.access.permits``."""
+    return guard.permits.get((action, (<Queue?>owner.queue).id)) is guard.principal or check(guard, owner)
+
+
 cdef class HttpConsumers:
     """Serves one port's plain pull and ack requests for the subscriptions that this node owns."""
 
@@ -442,6 +456,7 @@ cdef class HttpConsumers:
     cdef object note_volatile_leases
     cdef object forward
     cdef object reject
+    cdef object serve_other
     # The pulls in progress, by connection.
     cdef dict pulls
     cdef bint is_finishing_response
@@ -456,6 +471,7 @@ cdef class HttpConsumers:
         note_volatile_leases,
         forward,
         reject,
+        serve_other=None,
     ):
         self.driver = driver
         self.by_name = by_name
@@ -464,26 +480,31 @@ cdef class HttpConsumers:
         self.note_volatile_leases = note_volatile_leases
         self.forward = forward
         self.reject = reject
+        self.serve_other = serve_other
         self.pulls = {}
 
     def handle(self, connection, http_request):
         cdef Request request
         call = http_request.consumer_call
+        if call is None:
+            return self.serve_other is not None and self.serve_other(connection, http_request)
         # Finishing a response dispatches the next pipelined request synchronously. Serving that one
         # here too would let a client that never reads occupy the event loop.
-        if call is None or self.is_finishing_response:
+        if self.is_finishing_response:
             return False
         owner = self.by_name.get(call[0])
         if owner is None or not owner.settings.consumers_settle:
             # The other ack modes need work before or after the response is written.
             return False
         guard = connection.guard
-        if guard is not None and not self.may_consume(guard.principal, call[0]):
+        if guard is not None and not is_permitted(guard, "consume", owner, self.may_consume):
             return False
         if call[1] == "heartbeat":
             return self.serve_heartbeat(connection, http_request, owner)
         parsed = ConsumerRequest.parse(http_request, owner.lease_ns)
-        if parsed is None or (guard is not None and parsed.has_outputs and not self.may_reply(guard.principal, owner)):
+        if parsed is None:
+            return False
+        if guard is not None and parsed.has_outputs and not is_permitted(guard, "reply", owner, self.may_reply):
             return False
         if (request := (<Queue?>owner.queue).open_request(parsed, connection)) is None:
             return False

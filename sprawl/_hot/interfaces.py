@@ -5,10 +5,13 @@ path) to a ``RequestHandler``, one at a time per connection: the next pipelined 
 ``finish``. Nothing may be written after ``finish`` or ``close``.
 """
 
-from typing import NamedTuple, Protocol
+from typing import Literal, NamedTuple, Protocol
 
 from sprawl.errors import SprawlError
 from sprawl.security.principal import Principal
+
+type Permit = tuple[Literal["consume", "reply"], int] | tuple[Literal["publish"], str]
+"""An action, and the id of the consumer queue or the topic that it applies to."""
 
 
 class ParsedRequest(Protocol):
@@ -94,6 +97,8 @@ class Guard(Protocol):
     principal: Principal
     error: SprawlError | None
     """The reason that the caller is not authenticated. It may then only use public routes."""
+    permits: dict[Permit, Principal]
+    """Cached access checks. Each is valid only while its value is the object in ``principal``."""
 
     @property
     def identity(self) -> str:

@@ -4,12 +4,12 @@ A reply is stored under the SHA-256 hash of a secret, and is returned only for t
 leader of the topic's partition 0 holds it in memory, and keeps a record in the log until
 shortly after it is received.
 
-A reply whose requester is waiting needs no space, and is never rejected. A full store evicts the
-received replies first, and then the oldest replies of the owners that hold the most.
+A reply whose requester is waiting needs no space, and is never rejected. ``ReplyExchange`` has the
+waiting requesters, and keeps the received replies in the space that the others leave. A full store
+then evicts the oldest replies of the owners that hold the most.
 """
 
 import asyncio
-import hashlib
 import time
 from collections import OrderedDict, deque
 from collections.abc import Callable
@@ -17,6 +17,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
+from sprawl._hot.replies import ENTRY_BYTES, ReplyExchange, reply_key
 from sprawl._native import slot_of
 from sprawl.delivery.reply_records import HeldReply, ReplyRecords
 from sprawl.errors import RateLimited
@@ -27,8 +28,6 @@ from sprawl.security.fair_share import Owner, owner_of
 _Key = tuple[str, str]
 """A topic and a reply id."""
 
-# The approximate memory of one entry, apart from the reply.
-_ENTRY_BYTES: Final = 600
 # The record of a received reply is kept until the response has certainly left this node.
 _RESPONSE_S_MAX: Final = 2.0
 # Deleting a record takes some microseconds, and the store can hold 100,000 replies.
@@ -42,7 +41,7 @@ class _Entry(NamedTuple):
 
     @property
     def size(self) -> int:
-        return len(self.reply) + _ENTRY_BYTES
+        return len(self.reply) + ENTRY_BYTES
 
 
 @dataclass(eq=False, slots=True)
@@ -108,14 +107,11 @@ class ReplyStore:
     ) -> None:
         self._bytes_max = bytes_max
         self._now_s = now_s
-        self._bytes_count = 0
-        # Oldest first.
-        self._replies: OrderedDict[_Key, _Entry] = OrderedDict()
+        # Those that no requester has received, oldest first.
+        self._replies: Final[OrderedDict[_Key, _Entry]] = OrderedDict()
         self._unreceived = _Backlogs()
         self.has_unreceived: Final = self._unreceived.is_not_empty
-        # A received reply is kept while there is space, in case the response was lost.
-        self._received: OrderedDict[_Key, None] = OrderedDict()
-        self._waiters: dict[_Key, set[asyncio.Future[bytes]]] = {}
+        self.exchange: Final = ReplyExchange(self._replies, bytes_max, now_s)
         self._expiry_timer: asyncio.TimerHandle | None = None
         self._records: ReplyRecords | None = None
         # When to delete the records of received replies, earliest first.
@@ -134,53 +130,51 @@ class ReplyStore:
         """
         key, entry = (topic, reply_id), _Entry(self._now_s(), reply, owner_of(author, topic))
         self._expire()
-        if key in self._replies:
+        if key in self._replies or self.exchange.offer(key, reply, author):
             return
-        while self._received and not self._fits(entry):
-            self._remove(next(iter(self._received)))
-        if self._wake_waiters(key, reply):
-            if not self._fits(entry):
-                return
-            self._mark_received(key)
-        else:
-            while not self._fits(entry):
-                self._remove(self._choose_eviction(entry))
-            self._unreceived.add(key, entry)
+        while self._unreceived.bytes_count + entry.size > self._bytes_max:
+            self._remove(self._choose_eviction(entry))
         self._insert(key, entry)
 
     def is_unreceived(self, topic: str, reply_id: str) -> bool:
         """Return whether a reply is held, and no requester has received it."""
-        return (topic, reply_id) in self._replies and (topic, reply_id) not in self._received
+        return (topic, reply_id) in self._replies
 
     def persist(self, topic: str, reply_id: str) -> None:
         """Append the record of a held reply, unless it has one. Raises if its slot takes no writes."""
-        if self._records is not None and (topic, reply_id) in self._replies:
-            self._records.write(self._held((topic, reply_id)))
+        if self._records is None:
+            return
+        if (key := (topic, reply_id)) in self._replies:
+            self._records.write(self._held(key))
+        elif (received := self.exchange.find_received(key)) is not None:
+            self._records.write(HeldReply(*key, *received))
+            self._delete_record_later(key)
 
     async def receive(self, topic: str, secret: str, wait_s: float) -> bytes | None:
         """Return the reply for ``secret``, or None if there is none within ``wait_s``."""
-        key = topic, hashlib.sha256(secret.encode()).hexdigest()
+        key = reply_key(topic, secret)
+        if (reply := self.take(key)) is not None or wait_s <= 0:
+            return reply
+        waiter: asyncio.Future[bytes] = asyncio.get_running_loop().create_future()
+        self.exchange.add_waiter(key, waiter)
+        try:
+            with suppress(TimeoutError):
+                async with asyncio.timeout(wait_s):
+                    await waiter
+        finally:
+            self.exchange.remove_waiter(key, waiter)
+        return self.take(key) if waiter.cancelled() else waiter.result()
+
+    def take(self, key: _Key) -> bytes | None:
+        """Return the reply under a topic and id, if there is one, and mark it as received."""
         self._expire()
-        if key not in self._replies and wait_s > 0:
-            waiter: asyncio.Future[bytes] = asyncio.get_running_loop().create_future()
-            waiters = self._waiters.setdefault(key, set())
-            waiters.add(waiter)
-            try:
-                with suppress(TimeoutError):
-                    async with asyncio.timeout(wait_s):
-                        await waiter
-            finally:
-                waiters.remove(waiter)
-                if not waiters:
-                    del self._waiters[key]
-            if not waiter.cancelled():
-                return waiter.result()
-        if (entry := self._replies.get(key)) is None:
-            return None
-        if key not in self._received:
-            self._mark_received(key)
-            self._unreceived.remove(key, entry)
-        return entry.reply
+        if key not in self._replies:
+            received = self.exchange.find_received(key)
+            return None if received is None else received[0]
+        held, entry = self._held(key), self._pop(key)
+        self.exchange.keep(key, held.reply, held.author, entry.stored_at_s + REPLY_TTL_S)
+        self._delete_record_later(key)
+        return held.reply
 
     def unreceived_slots(self) -> list[int]:
         """Return the slots that have unreceived replies."""
@@ -194,7 +188,7 @@ class ReplyStore:
         return self._held(next(reversed(keys)))
 
     def discard(self, topic: str, reply_id: str) -> None:
-        """Remove a reply, if it is stored."""
+        """Remove a reply, unless it has been received."""
         if (topic, reply_id) in self._replies:
             self._remove((topic, reply_id))
 
@@ -214,32 +208,22 @@ class ReplyStore:
         """Hold a reply that a previous leader or run has accepted, even if the store is full."""
         if (key := (held.topic, held.reply_id)) in self._replies:
             return
-        entry = _Entry(self._now_s(), held.reply, owner_of(held.author, held.topic))
-        if self._wake_waiters(key, held.reply):
-            self._mark_received(key)
+        if self.exchange.offer(key, held.reply, held.author):
+            self._delete_record_later(key)
         else:
-            self._unreceived.add(key, entry)
-        self._insert(key, entry)
+            self._insert(key, _Entry(self._now_s(), held.reply, owner_of(held.author, held.topic)))
 
-    def _wake_waiters(self, key: _Key, reply: bytes) -> bool:
-        """Pass a reply to its waiting requesters, and return whether there were any."""
-        waiters = [one for one in self._waiters.get(key, ()) if not one.done()]
-        for waiter in waiters:
-            waiter.set_result(reply)
-        return bool(waiters)
-
-    def _mark_received(self, key: _Key) -> None:
-        self._received[key] = None
+    def _delete_record_later(self, key: _Key) -> None:
         self._record_deadlines.append((self._now_s() + _RESPONSE_S_MAX, key))
-
-    def _insert(self, key: _Key, entry: _Entry) -> None:
-        self._replies[key] = entry
-        self._bytes_count += entry.size
         if self._expiry_timer is None:
             self._on_expiry_timer()
 
-    def _fits(self, entry: _Entry) -> bool:
-        return self._bytes_count + entry.size <= self._bytes_max
+    def _insert(self, key: _Key, entry: _Entry) -> None:
+        self._replies[key] = entry
+        self._unreceived.add(key, entry)
+        self.exchange.resize(self._bytes_max - self._unreceived.bytes_count)
+        if self._expiry_timer is None:
+            self._on_expiry_timer()
 
     def _choose_eviction(self, entry: _Entry) -> _Key:
         """Return the reply that ``entry`` replaces in a full store. Raises RateLimited if none."""
@@ -252,16 +236,17 @@ class ReplyStore:
             if entry.stored_at_s - self._replies[oldest].stored_at_s >= REPLY_ABANDONED_S:
                 return oldest
         raise RateLimited(
-            f"this node holds {self._bytes_count} bytes of recent replies that no requester is "
-            f"waiting for, {own_bytes} of them for {entry.owner}; retry, or receive them sooner",
+            f"this node holds {self._unreceived.bytes_count} bytes of recent replies that no "
+            f"requester is waiting for, {own_bytes} of them for {entry.owner}; retry, or receive "
+            "them sooner",
             retry_after_s=1,
         )
 
     def _on_expiry_timer(self) -> None:
-        """Free the memory of expired replies, also when no request arrives."""
-        delay_s = REPLY_TTL_S if self._expire() else 0
+        """Remove expired replies and records, also when no request arrives."""
+        delay_s = _RESPONSE_S_MAX if self._expire() else 0
         self._expiry_timer = None
-        if self._replies:
+        if self._replies or self._record_deadlines:
             loop = asyncio.get_running_loop()
             self._expiry_timer = loop.call_later(delay_s, self._on_expiry_timer)
 
@@ -271,7 +256,7 @@ class ReplyStore:
         for _ in range(_EXPIRED_AT_ONCE):
             if deadlines and deadlines[0][0] <= now_s:
                 _, key = deadlines.popleft()
-                if self._records is not None and key in self._received:
+                if self._records is not None and key not in self._replies:
                     self._records.delete(*key)
                 continue
             oldest = next(iter(self._replies), None)
@@ -281,11 +266,12 @@ class ReplyStore:
         return False
 
     def _remove(self, key: _Key) -> None:
-        entry = self._replies.pop(key)
+        self._pop(key)
         if self._records is not None:
             self._records.delete(*key)
-        self._bytes_count -= entry.size
-        if key in self._received:
-            del self._received[key]
-        else:
-            self._unreceived.remove(key, entry)
+
+    def _pop(self, key: _Key) -> _Entry:
+        entry = self._replies.pop(key)
+        self._unreceived.remove(key, entry)
+        self.exchange.resize(self._bytes_max - self._unreceived.bytes_count)
+        return entry

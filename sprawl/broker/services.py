@@ -365,6 +365,8 @@ class ConsumerServices:
         self.idempotent_pulls: Final = IdempotentPulls(delivery.queues, self.acks)
         self.push: Final = push
         self.replies: Final = ReplyStore()
+        self.replies.exchange.slots = delivery.table.slots
+        delivery.queues.replies = self.replies.exchange
         self.reply_forwarder: Final = ReplyForwarder(self.replies, engine, broker.operations)
 
         def log(message: Delivery) -> None:

@@ -11,20 +11,24 @@ from functools import partial
 from typing import Any, Final
 from urllib.parse import parse_qs, unquote
 
+import msgspec
 from starlette.responses import Response
 
 from sprawl._hot.consumers import HttpConsumers
 from sprawl._hot.interfaces import Connection, ParsedRequest
 from sprawl._hot.listener import Listener
+from sprawl._hot.replies import HttpReplies
 from sprawl.broker.leadership_check import confirm_slot_table, depends_on_replicated_state
 from sprawl.broker.operation_table.permissions import authorize
 from sprawl.broker.operation_table.rows import OPERATIONS
 from sprawl.broker.operations.requests.subscriptions import PullMessages
 from sprawl.broker.pacing import paced
-from sprawl.broker.subscriptions.access import may_consume, may_reply
+from sprawl.broker.subscriptions.access import may_reply
+from sprawl.broker.topics.names import TOPIC_NAME_REGEX
 from sprawl.common.features import Feature, require_feature
 from sprawl.delivery.push.endpoint import Spawn
 from sprawl.delivery.subscriptions.live import LiveSubscription
+from sprawl.edge.access import permits
 from sprawl.edge.access.origin import check_origin
 from sprawl.edge.request.call import Context
 from sprawl.edge.request.consumer_requests import identify_worker
@@ -36,9 +40,9 @@ from sprawl.edge.request.ignored_input import (
 )
 from sprawl.edge.request.paths import unescape_colons
 from sprawl.edge.request.problems import error_response, request_ids
+from sprawl.edge.schemas.replies import ReceiveReply
 from sprawl.edge.streams.cancel_fast_path import CancelFastPath
 from sprawl.edge.streams.direct_pull_path import DirectPullPath, forward_moved_pull
-from sprawl.edge.streams.reply_fast_path import ReplyFastPath
 from sprawl.edge.streams.subscription_socket import SubscriptionSocket
 from sprawl.edge.streams.topic_socket import TopicSocket
 from sprawl.edge.streams.transaction_fast_path import TransactionFastPath
@@ -88,14 +92,24 @@ class Dispatcher:
         self._is_draining = False
         self.serve_sqs: ServeSqs | None = None
         delivery, reject = broker.delivery, partial(self._reject, closes=False)
+        self._replies = HttpReplies(
+            broker.consumers.replies,
+            delivery.table,
+            delivery.queues,
+            decode=msgspec.json.Decoder(ReceiveReply).decode,
+            match_topic=TOPIC_NAME_REGEX.fullmatch,
+            may_publish=permits.may_publish,
+            format_date=self._date_header_cache.at,
+        )
         self.consumers = HttpConsumers(
             delivery.queues,
             delivery.table.by_name,
-            may_consume=lambda principal, name: may_consume(principal, delivery, name),
-            may_reply=lambda principal, live: may_reply(principal, delivery, live),
+            may_consume=permits.may_consume,
+            may_reply=partial(permits.may_reply, delivery),
             note_volatile_leases=delivery.note_volatile_leases,
             forward=forward_moved_pull,
             reject=reject,
+            serve_other=self._replies.handle,
         )
         self._direct_path = DirectPullPath(
             delivery, spawn=spawn, respond=self.consumers.respond, reject=reject
@@ -103,7 +117,6 @@ class Dispatcher:
         self._cancel_fast_path = CancelFastPath(
             broker, reject=reject, request_ids=self._request_ids
         )
-        self._reply_fast_path = ReplyFastPath(broker)
         self._transaction_fast_path = TransactionFastPath(
             broker.producers.atomic_publisher,
             reject=reject,
@@ -124,7 +137,6 @@ class Dispatcher:
         elif self._is_health_port or not (
             self._transaction_fast_path.handle(protocol, request)
             or self._cancel_fast_path.handle(protocol, request)
-            or self._reply_fast_path.handle(protocol, request)
         ):
             if self._watcher is not None:
                 self._watcher.note_activity()
@@ -142,7 +154,7 @@ class Dispatcher:
             self._asgi.ended(protocol)
 
     def _cancel_fast_request(self, protocol: Connection) -> bool:
-        return self.consumers.disconnected(protocol) or self._reply_fast_path.disconnected(protocol)
+        return self.consumers.disconnected(protocol) or self._replies.disconnected(protocol)
 
     def upgrade(self, protocol: Connection, request: ParsedRequest) -> None:
         """Open a WebSocket on a topic or subscription, or send an error response."""

@@ -45,7 +45,7 @@ class _Queue:
         return connection
 
     def publish(self, payload: str = "job") -> HTTPConnection:
-        return self._send(_MESSAGES, payload, {})
+        return self._send(_MESSAGES, payload, {"Sprawl-Header-tenant": "a"})
 
     def edit(self, **options: object) -> HTTPConnection:
         headers = {"Content-Type": "application/json"}
@@ -77,9 +77,9 @@ def _response(connection: HTTPConnection) -> dict[str, Any]:
     return body
 
 
-def job_takes_one_commit(nodes: SimulatedNodes, _: Path, *, count: int) -> None:
+def job_takes_one_commit(nodes: SimulatedNodes, _: Path, *, count: int, **options: object) -> None:
     """A publish, its lease and the previous job's ack share a commit."""
-    queue, jobs_count, acks = _Queue(nodes, count), 50, {}
+    queue, jobs_count, acks = _Queue(nodes, count, **options), 50, {}
     before = queue.commits_count()
     for number in range(jobs_count):
         pull, publish = queue.pull(str(number), **acks), queue.publish()
@@ -170,6 +170,9 @@ JOB_COMMIT_SCENARIOS: Final = {
     f"{name}_on_{count}": partial(scenario, count=count)
     for name, scenario in {
         "job_takes_one_commit": job_takes_one_commit,
+        "filtered_job_takes_one_commit": partial(
+            job_takes_one_commit, filter={"headers": {"tenant": "a"}}
+        ),
         "job_waits_for_its_sync": job_waits_for_its_sync,
         "repeated_pull_waits_for_the_sync": partial(job_waits_for_its_sync, is_repeated=True),
         "edit_keeps_an_unsynced_job": edit_keeps_an_unsynced_job,

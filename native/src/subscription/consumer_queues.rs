@@ -33,6 +33,7 @@ const STALLED: u8 = 9;
 const NACKED: u8 = 10;
 const WRITE: u8 = 11;
 const TIMER: u8 = 12;
+const REPLIED: u8 = 13;
 
 struct Shared(Py<Subscription>);
 
@@ -142,6 +143,7 @@ fn event_to_py(py: Python<'_>, event: Event) -> PyResult<(u8, u64, Py<PyAny>)> {
         Event::ScanAhead(queue) => (SCAN_AHEAD, queue, py.None()),
         Event::Stalled(queue, consumers) => (STALLED, queue, consumers.into_py_any(py)?),
         Event::Nacked(queue) => (NACKED, queue, py.None()),
+        Event::Replied(queue, count) => (REPLIED, queue, count.into_py_any(py)?),
         Event::Write => (WRITE, 0, py.None()),
         Event::Timer(due_ns) => (TIMER, 0, due_ns.into_py_any(py)?),
     })
@@ -258,11 +260,13 @@ impl ConsumerQueues {
         self.lock().uncommitted_partitions(&inner.edge.log)
     }
 
-    /// Returns whether a write has become necessary.
-    fn lease_uncommitted(&self, queue: QueueId, handle: u32, times: Times) -> bool {
-        self.run(times, |queues, context| {
-            queues.lease_uncommitted(queue, handle, context);
-            queues.is_write_requested()
+    /// Takes queues, each with a partition's handle. Returns whether a write has become necessary.
+    fn lease_uncommitted(&self, queues: Vec<(QueueId, u32)>, times: Times) -> bool {
+        self.run(times, |all, context| {
+            for (queue, handle) in queues {
+                all.lease_uncommitted(queue, handle, context);
+            }
+            all.is_write_requested()
         })
     }
 

@@ -67,11 +67,12 @@ impl Subscription {
         self.lock().subscription.waiting_destinations().map(Destination::name).collect()
     }
 
-    fn pending_outcomes(&self, destination: &str) -> PyResult<PendingOutcomes> {
+    #[pyo3(signature = (destination, count_max = STEP_COUNT_MAX))]
+    fn pending_outcomes(&self, destination: &str, count_max: usize) -> PyResult<PendingOutcomes> {
         let found = Destination::ALL.into_iter().find(|it| it.name() == destination);
         let found =
             found.ok_or_else(|| PyValueError::new_err(format!("unknown destination {destination}")))?;
-        let inner = self.lock().subscription.pending_outcomes(found, STEP_COUNT_MAX, STEP_BYTES_MAX);
+        let inner = self.lock().subscription.pending_outcomes(found, count_max, STEP_BYTES_MAX);
         Ok(PendingOutcomes { inner })
     }
 

@@ -13,6 +13,7 @@ from urllib.parse import unquote
 
 import msgspec
 
+from sprawl._hot.interfaces import Permit
 from sprawl._hot.protocol import Protocol
 from sprawl._native import Connection, Grant, QuotaUsage, Request
 from sprawl.edge.access import open_requests
@@ -138,6 +139,7 @@ class ConnectionGuard:
         self._throttle_timer: asyncio.TimerHandle | None = None
         self.principal = ANONYMOUS
         self.error: SprawlError | None = None
+        self.permits: dict[Permit, Principal] = {}
         self.on_accepted: Callable[[Principal], None] | None = None
         native.require_login()
 
@@ -204,6 +206,7 @@ class ConnectionGuard:
             if has_others or not all(map(may_continue, requests)):
                 return False
         self.principal = principal
+        self.permits.clear()
         self._native.replace_grant(grant)
         self._protocol.is_metered = principal.quotas.limits_bandwidth
         return True

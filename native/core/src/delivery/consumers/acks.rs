@@ -51,6 +51,7 @@ impl<S: SharedSubscription> ConsumerQueues<S> {
         let results: Vec<_> = ack_ids.map(apply).collect();
         let (has_freed, is_urgent) =
             (subscription.take_freed(), subscription.take_urgent_outcomes(&context.edge.log));
+        let replies_count = subscription.take_new_replies_count();
         drop(subscription);
         self.events.push(Event::Used(queue_id, true));
         let is_extension = matches!(action, AckAction::Extend(_) | AckAction::Start(_));
@@ -60,6 +61,8 @@ impl<S: SharedSubscription> ConsumerQueues<S> {
             }
             if is_urgent || action != AckAction::Ack && !is_extension {
                 self.events.push(Event::Nacked(queue_id));
+            } else if replies_count > 0 {
+                self.events.push(Event::Replied(queue_id, replies_count));
             }
         }
         self.wake_unblocked(queue_id, has_expired || has_freed || action != AckAction::Ack, context);

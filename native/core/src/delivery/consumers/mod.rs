@@ -66,7 +66,8 @@ pub enum Event {
     Turn(RequestId),
     /// The subscription has been used, and needs maintenance.
     ///
-    /// The flag is false for a pull that found no message.
+    /// The flag is false for a pull that found no message. One that has changed nothing but counters is
+    /// reported about once a second.
     Used(QueueId, bool),
     /// Start (`true`) or stop calling [`ConsumerQueues::wake`] for new records.
     Watch(QueueId, bool),
@@ -80,6 +81,8 @@ pub enum Event {
     Stalled(QueueId, Vec<u32>),
     /// Messages have failed, or outcomes are urgent. Hold the messages, and store dead letters and outcomes.
     Nacked(QueueId),
+    /// Acks have queued this many replies. Pass them to their requesters, or else store them.
+    Replied(QueueId, usize),
     /// Call [`ConsumerQueues::take_write`] at the end of this event loop iteration.
     Write,
     /// Call [`ConsumerQueues::run_timers`] at this monotonic time, instead of any earlier request.

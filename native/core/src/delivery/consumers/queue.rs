@@ -21,6 +21,9 @@ const DISK_READ_NS_MAX: i64 = DISK_READ_S_MAX * 1_000_000_000;
 /// Pulls that one wakeup serves before other work gets a turn, and the bytes that they lease.
 const WAKE_PULLS_MAX: usize = 64;
 const WAKE_BYTES_MAX: usize = 256 * 1024;
+/// How long a queue need not report pulls that change only counters. After a report, the driver collects
+/// the counters until the queue has been unused for a second.
+const USE_REPORT_NS: i64 = 900_000_000;
 /// A larger encoding buffer is freed after use.
 const SCRATCH_BYTES_MAX: usize = 2 * 1024 * 1024;
 
@@ -66,6 +69,8 @@ pub(super) struct Queue<S> {
     /// in-flight limit, so that every blocked pull is counted.
     was_empty: bool,
     blocked_count: u64,
+    /// When a pull last caused an [`Event::Used`].
+    use_reported_ns: Option<i64>,
 }
 
 impl<S: SharedSubscription> Queue<S> {
@@ -122,6 +127,7 @@ impl<S: SharedSubscription> ConsumerQueues<S> {
             has_more: false,
             was_empty: false,
             blocked_count: 0,
+            use_reported_ns: None,
         };
         self.queues.insert(id, queue);
         id
@@ -594,6 +600,7 @@ impl<S: SharedSubscription> ConsumerQueues<S> {
         }
         self.scratch.clear();
         let (keys, now_ns, out) = (context.keys, context.now_ns, &mut self.scratch);
+        let due_ns = subscription.due_ns();
         let pulled = if let Some(handle) = uncommitted {
             subscription.pull_uncommitted((log, handle), (clock, encoded, keys), &request, now_ns, out)
         } else {
@@ -601,7 +608,16 @@ impl<S: SharedSubscription> ConsumerQueues<S> {
             queue.has_more = pulled.more;
             pulled
         };
-        self.events.push(Event::Used(id, pulled.messages > 0));
+        // Each publish wakes all filtered subscriptions of its topic, and most of them only skip it.
+        let is_reported = queue.use_reported_ns.is_some_and(|ns| (ns..ns + USE_REPORT_NS).contains(&now_ns));
+        if !is_reported
+            || pulled.messages > 0
+            || subscription.has_unwritten()
+            || subscription.due_ns() != due_ns
+        {
+            queue.use_reported_ns = Some(now_ns);
+            self.events.push(Event::Used(id, pulled.messages > 0));
+        }
         if pulled.messages == 0 {
             return None;
         }

@@ -74,6 +74,8 @@ struct Node {
     keys: AckKeys,
     now_ns: i64,
     policy: Policy,
+    /// The only key that the subscription accepts.
+    filter_key: Option<u8>,
     subscription: Shared,
     queues: ConsumerQueues<Shared>,
     queue: QueueId,
@@ -90,10 +92,11 @@ struct Node {
     tick_ends: VecDeque<(u64, u64)>,
     durable_end: u64,
     syncs_count: usize,
+    uses_count: usize,
 }
 
-fn new_subscription(log: &Log, policy: &Policy) -> Subscription {
-    let filter = Filter { key: None, headers: Vec::new() };
+fn new_subscription(log: &Log, policy: &Policy, filter_key: Option<u8>) -> Subscription {
+    let filter = Filter { key: filter_key.map(|key| vec![key]), headers: Vec::new() };
     let mut subscription = Subscription::new(7, vec!["jobs".into()], "dead".into(), policy.clone(), filter);
     subscription.adopt_all(log);
     subscription
@@ -120,6 +123,10 @@ fn ack_ids(data: &[u8]) -> Vec<AckIdBytes> {
 
 impl Node {
     fn new(by_key: bool, attempts_max: u16) -> Self {
+        Self::with_filter(by_key, attempts_max, None)
+    }
+
+    fn with_filter(by_key: bool, attempts_max: u16, filter_key: Option<u8>) -> Self {
         let setup = Setup {
             memory_bytes_max: 1 << 22,
             chunk_bytes: 1 << 14,
@@ -135,7 +142,7 @@ impl Node {
         log.put_topic(b"jobs", &Config::default(), now_ns).unwrap();
         let policy =
             Policy { by_key, attempts_max, retry_ns: vec![0], in_flight_max: 8, ..Policy::default() };
-        let subscription = Rc::new(RefCell::new(new_subscription(&log, &policy)));
+        let subscription = Rc::new(RefCell::new(new_subscription(&log, &policy, filter_key)));
         let settings = QueueSettings {
             subscription: 7,
             consumers_settle: true,
@@ -151,6 +158,7 @@ impl Node {
             keys: AckKeys::new(&[(0, [1; ACK_KEY_LEN])]),
             now_ns,
             policy,
+            filter_key,
             subscription,
             queues,
             queue,
@@ -165,6 +173,7 @@ impl Node {
             tick_ends: VecDeque::new(),
             durable_end: 0,
             syncs_count: 0,
+            uses_count: 0,
         };
         let handle = node.handle();
         node.edge.log.watch(handle, true);
@@ -185,7 +194,8 @@ impl Node {
                 Event::Watch(_, is_watching) => self.is_watching = is_watching,
                 Event::Resume(_) => self.wake(true),
                 Event::Write => self.is_write_due = true,
-                Event::Used(..) | Event::Nacked(_) | Event::Timer(_) => {}
+                Event::Used(..) => self.uses_count += 1,
+                Event::Nacked(_) | Event::Replied(..) | Event::Timer(_) => {}
                 other => panic!("{other:?} is unexpected"),
             }
         }
@@ -194,7 +204,7 @@ impl Node {
 
     /// Returns the subscription that a crash would restore.
     fn restored(&self) -> Subscription {
-        let mut restored = new_subscription(&self.edge.log, &self.policy);
+        let mut restored = new_subscription(&self.edge.log, &self.policy, self.filter_key);
         if let Some((state, leases)) = &self.durable {
             let topic_id = self.edge.log.topics().get(self.topic).id;
             restored.restore(&self.edge.log, topic_id, 0, Progress::inherit(state, leases).unwrap());
@@ -370,8 +380,9 @@ proptest! {
         ops in prop::collection::vec(op(), 0..80),
         by_key: bool,
         attempts_max in prop_oneof![Just(1), Just(1_000)],
+        filter_key in prop::option::of(Just(1)),
     ) {
-        let mut node = Node::new(by_key, attempts_max);
+        let mut node = Node::with_filter(by_key, attempts_max, filter_key);
         for op in ops {
             node.apply(op);
         }
@@ -393,6 +404,37 @@ fn job_its_lease_and_the_previous_ack_share_one_sync() {
         node.apply(Op::Sync);
         assert_eq!((node.received.len(), node.syncs_count), (1, jobs_count));
     }
+}
+
+#[test]
+fn filtered_job_shares_its_sync_unless_the_tick_has_a_rejected_record() {
+    let mut node = Node::with_filter(false, 5, Some(1));
+    for op in [POLL, Op::Publish { key: Some(0) }, Op::EndTick, Op::Sync, Op::Publish { key: Some(1) }] {
+        node.apply(op);
+    }
+    node.commit();
+    assert_eq!((node.received.len(), node.syncs_count), (1, 2));
+    for op in [POLL, Op::Publish { key: Some(0) }, Op::Publish { key: Some(1) }, Op::EndTick] {
+        node.apply(op);
+    }
+    assert_eq!(node.subscription.borrow().totals().filtered, 1, "an uncommitted record was settled");
+    node.apply(Op::Sync);
+    assert!(node.received.is_empty());
+    node.commit();
+    assert_eq!((node.received.len(), node.subscription.borrow().totals().filtered), (1, 2));
+}
+
+#[test]
+fn rejected_records_request_maintenance_about_once_a_second() {
+    let mut node = Node::with_filter(false, 5, Some(1));
+    let options = PullOptions { limits: limits(1), wait_ns: 5_000 * MS, ..PullOptions::default() };
+    node.send(Some(options), Some(pull_key("", 0)), AckAction::Ack, 0);
+    for _ in 0..99 {
+        node.apply(Op::Wait { ms: 10 });
+        node.apply(Op::Publish { key: Some(0) });
+        node.commit();
+    }
+    assert_eq!((node.uses_count, node.subscription.borrow().totals().filtered), (2, 99));
 }
 
 #[test]

@@ -32,6 +32,7 @@ pub(super) struct Outcomes {
     /// The subscription's name and its history topic's id, while the progress writes store the history.
     local_history: Option<(String, u64)>,
     is_urgent: bool,
+    new_replies_count: usize,
     /// The partition of the latest outcome for a job batch.
     last_member_at: Option<u32>,
     /// History records that were dropped since the subscription was loaded.
@@ -163,7 +164,11 @@ impl Subscription {
         state.partitions.push(at);
         state.is_urgent |= match destination {
             Destination::History => progress.outcomes.bytes_for(destination) > URGENT_HISTORY_BYTES,
-            Destination::Unresolved | Destination::Reply => !outcome.output.is_empty(),
+            Destination::Unresolved => !outcome.output.is_empty(),
+            Destination::Reply => {
+                state.new_replies_count += 1;
+                false
+            }
             Destination::Batch => {
                 state.last_member_at = Some(at);
                 false
@@ -171,7 +176,12 @@ impl Subscription {
         };
     }
 
-    /// Returns `true` if an outcome since the last call should not wait for the next maintenance tick.
+    /// Returns the number of replies that were queued since the last call.
+    pub fn take_new_replies_count(&mut self) -> usize {
+        std::mem::take(&mut self.outcomes.new_replies_count)
+    }
+
+    /// Returns `true` if another outcome since the last call should not wait for the next maintenance tick.
     pub fn take_urgent_outcomes(&mut self, log: &Log) -> bool {
         // Workers that have run out of jobs may be waiting for a final job. The last offset can be a marker.
         let is_drained = |source: &Source| {

@@ -103,6 +103,12 @@ impl Subscription {
         states
     }
 
+    /// Returns `true` if the progress of a partition may have changed since it was taken.
+    #[must_use]
+    pub fn has_unwritten(&self) -> bool {
+        self.settled.len() > 0 || self.delivered.len() > 0
+    }
+
     /// Like [`Subscription::take_states`], on a node that stores nothing.
     pub fn discard_states(&mut self, all: bool) {
         self.forgotten.clear();

@@ -8,9 +8,11 @@ use super::Subscription;
 use super::local_partition::Source;
 use super::pull::{Pass, ScanKind};
 use super::requests_and_stats::{PullRequest, Pulled};
+use crate::batch;
 use crate::delivery::LEASE_S_MIN;
 use crate::delivery::ack_id::AckKeys;
 use crate::edge::read::encode_cache::EncodeCache;
+use crate::edge::read::reader::Filter;
 use crate::log::Log;
 use crate::time_format::Clock;
 
@@ -18,6 +20,8 @@ use crate::time_format::Clock;
 const AHEAD_NS_MAX: i64 = 50_000_000;
 // A shorter lease could expire, and its record become dead, before the record can be read.
 const _: () = assert!(AHEAD_NS_MAX < (LEASE_S_MIN * 1e9) as i64);
+/// Each subscription checks its filter against at most this many records. More of them share a commit anyway.
+const FILTERED_RECORDS_MAX: u64 = 16;
 
 /// The uncommitted records that a partition's progress includes.
 #[derive(Clone, Copy, Debug)]
@@ -46,6 +50,21 @@ impl Source {
         self.progress.next() < log.partition(self.handle).visible || self.progress.first_ready(0).is_some()
     }
 
+    /// Returns whether a filter is known to accept all sealed records that have not been scanned.
+    fn accepts_unscanned(&self, log: &mut Log, filter: &Filter) -> bool {
+        let from = self.progress.next();
+        let is_few = log.partition(self.handle).end - from <= FILTERED_RECORDS_MAX;
+        is_few
+            && log.read_uncommitted(self.handle, |log| {
+                let mut scratch = Vec::new();
+                log.partitions().committed_batches(self.handle, from, &log.storage.memory).all(|batch| {
+                    batch::records(batch.bytes, &mut scratch).is_ok_and(|mut records| {
+                        records.all(|it| it.is_ok_and(|it| (it.offset as u64) < from || filter.takes(&it)))
+                    })
+                })
+            })
+    }
+
     /// Returns when to check again if an expiry now could reach a record that is not visible.
     pub(super) fn expiry_postponed_until_ns(&self, now_ns: i64) -> Option<i64> {
         self.uncommitted.filter(|it| now_ns >= it.since_ns + AHEAD_NS_MAX).map(|_| now_ns + AHEAD_NS_MAX)
@@ -56,8 +75,9 @@ impl Subscription {
     /// Like [`Subscription::pull`], for the records that the open tick has appended to one partition.
     ///
     /// It leases nothing unless the subscription is a plain queue that has scanned all visible
-    /// records, and this node owns it and leads all its partitions. A node unloads a partition's
-    /// progress before it can truncate that partition, so no lease outlives a truncated record.
+    /// records, its filter accepts the others, and this node owns it and leads all its partitions. A node
+    /// unloads a partition's progress before it can truncate that partition, so no lease outlives a
+    /// truncated record.
     pub fn pull_uncommitted(
         &mut self,
         (log, handle): (&mut Log, u32),
@@ -72,6 +92,11 @@ impl Subscription {
         log.seal_partition(handle);
         let (source, end) = (&mut self.sources[at as usize], log.partition(handle).end);
         if end <= source.progress.next().max(log.partition(handle).visible) {
+            return Pulled::default();
+        }
+        // A scan would settle the records that the filter rejects, and acknowledged retention could remove them.
+        let filter = source.filter(log, &self.patterns, &self.filter);
+        if !filter.is_empty() && !source.accepts_unscanned(log, filter) {
             return Pulled::default();
         }
         let since_ns = source.uncommitted.take().map_or(now_ns, |it| it.since_ns);
@@ -96,8 +121,6 @@ impl Subscription {
             && !source.is_redrive
             && !log.topics().is_deleted(source.topic, source.topic_id)
             && log.topics().growth_times(source.topic).next().is_none()
-            // A filter would settle records, and acknowledged retention could remove them.
-            && source.filter(log, &self.patterns, &self.filter).is_empty()
             && source.progress.next() >= partition.visible
             && !source.progress.is_replaying()
             && source.expiry_postponed_until_ns(now_ns).is_none()
