@@ -60,9 +60,16 @@ class QueueDriver:
     def busy(self) -> set[Any]:
         """The set to which a queue adds its owner when it is used."""
 
+    @property
+    def by_watch_target(self) -> dict[object, Queue]:
+        """The queues, by the reader that the watcher has for them."""
+
     def __init__(
         self, engine: Engine, ack_seal: AckSeal, busy: set[Any], now_ns: Callable[[], int]
     ) -> None: ...
+    def wake(self, queues: list[Queue]) -> None:
+        """Serve the waiters of queues whose partitions have new records."""
+
     def uncommitted_partitions(self) -> list[int] | None:
         """Return the handles of the partitions whose appends in this tick a pull might lease."""
 

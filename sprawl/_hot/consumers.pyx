@@ -34,6 +34,8 @@ cdef enum:
 cdef double TIMER_SLACK_S = 0.001
 # A waiting pull with a larger body is not kept in memory, so it fails if its subscription moves.
 cdef Py_ssize_t KEPT_BODY_BYTES_MAX = 1024
+# The responses of the queues that one native call wakes are all in memory until it returns.
+cdef Py_ssize_t QUEUES_PER_WAKE = 32
 
 
 cdef class QueueDriver:
@@ -46,7 +48,7 @@ cdef class QueueDriver:
     cdef public object replies
     cdef readonly object busy
     cdef dict queues
-    cdef dict by_watch_target
+    cdef readonly dict by_watch_target
     cdef dict requests
     # The tasks that pull from other leaders, by request. One can outlive its request.
     cdef dict tasks
@@ -128,6 +130,11 @@ cdef class QueueDriver:
         self.alarm, self.last_alarm_ns = None, due_ns
         self.native.run_timers(self.times())
         self.dispatch()
+
+    def wake(self, list queues):
+        for start in range(0, len(queues), QUEUES_PER_WAKE):
+            self.native.wake([(<Queue?>one).id for one in queues[start : start + QUEUES_PER_WAKE]], self.times())
+            self.dispatch()
 
     def uncommitted_partitions(self):
         return self.native.uncommitted_partitions() if self.requests else None
@@ -256,8 +263,7 @@ cdef class Queue:
             self.driver.watcher.watch(target, self.wake)
 
     def wake(self):
-        self.driver.native.wake(self.id, self.driver.times())
-        self.driver.dispatch()
+        self.driver.wake([self])
 
     def wake_unblocked(self, has_freed):
         self.driver.native.wake_unblocked(self.id, has_freed, self.driver.times())

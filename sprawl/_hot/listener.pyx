@@ -112,7 +112,7 @@ cdef class Listener:
 
         ``serve(protocol, request)`` gets each request before the host, and returns whether it took it.
         """
-        self.port.consumers = consumers
+        self.port.consumers = self.port.watches.consumers = consumers
         self.port.serve_consumer = serve if self.port.is_hot else None
         # This is the same clock, without a Python call.
         consumers.now_ns = self.port.time.now_ns

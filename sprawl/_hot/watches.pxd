@@ -18,6 +18,8 @@ cdef class Watches:
     cdef object loop
     cdef dict by_handle
     cdef dict watches
+    # The ``QueueDriver``, or None. It wakes the subscriptions among the readers together.
+    cdef object consumers
     # Watches that wait for new topics, by id, and a trie from their patterns to those ids.
     cdef dict awaiting
     cdef object awaited

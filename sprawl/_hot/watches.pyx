@@ -126,6 +126,8 @@ cdef class Watches:
 
     cdef void wake_readers(self, list woken):
         cdef Watch watch
+        cdef dict queues = {} if self.consumers is None else self.consumers.by_watch_target
+        cdef dict woken_queues = {}
         for handle in (woken if len(woken) == 1 else dict.fromkeys(woken)):
             watchers = self.by_handle.get(handle)
             if watchers is not None:
@@ -134,8 +136,15 @@ cdef class Watches:
                         # Unlink lazily, because most readers are unparked before the next message.
                         self.unlink(watch, handle)
                         watch.left.append(handle)
+                    elif (queue := queues.get(watch.reader)) is not None:
+                        woken_queues[queue] = None
                     else:
                         self.fire(watch)
+        if woken_queues:
+            try:
+                self.consumers.wake(list(woken_queues))
+            except Exception as error:
+                self.loop.call_exception_handler({"message": "waking consumers failed", "exception": error})
 
     cdef void fire(self, Watch watch):
         if watch.read is not None:

@@ -251,8 +251,12 @@ impl ConsumerQueues {
         self.lock().refund_rate(queue, count);
     }
 
-    fn wake(&self, queue: QueueId, times: Times) {
-        self.run(times, |queues, context| queues.wake(queue, context));
+    fn wake(&self, queues: Vec<QueueId>, times: Times) {
+        self.run(times, |all, context| {
+            for queue in queues {
+                all.wake(queue, context);
+            }
+        });
     }
 
     fn uncommitted_partitions(&self) -> Vec<u32> {
