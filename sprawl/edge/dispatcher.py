@@ -24,7 +24,6 @@ from sprawl.broker.operation_table.rows import OPERATIONS
 from sprawl.broker.operations.requests.subscriptions import PullMessages
 from sprawl.broker.pacing import paced
 from sprawl.broker.subscriptions.access import may_reply
-from sprawl.broker.topics.names import TOPIC_NAME_REGEX
 from sprawl.common.features import Feature, require_feature
 from sprawl.delivery.push.endpoint import Spawn
 from sprawl.delivery.subscriptions.live import LiveSubscription
@@ -51,6 +50,7 @@ from sprawl.edge.transport.response_headers import DateCache, head
 from sprawl.edge.transport.websocket import InputBudget, WebSocket, WebSocketApplication
 from sprawl.errors import InvalidRequest, NotAllowed, SprawlError, Unavailable
 from sprawl.security.rights import require_fetch
+from sprawl.util.topic_names import TOPIC_NAME_REGEX
 
 SUBPROTOCOLS: Final = ("sprawl.json", "sprawl.binary")
 """Message formats for clients that cannot set ``Accept``. The default is JSON."""

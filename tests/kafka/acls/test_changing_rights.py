@@ -77,6 +77,24 @@ def test_only_a_related_change_ends_a_reader(secured, path):
             list(lines)
 
 
+def test_a_denial_applies_to_the_next_pull_of_an_open_connection(secured):
+    user = secured.user()
+    secured.call("PATCH", f"/v1/users/{user.name}", read=[user.name])
+    secured.call("PUT", f"/v1/topics/{user.name}")
+    assert user.request("PUT", "/v1/subscriptions/@", topics=[user.name]).is_success
+    pull, read = f"/v1/subscriptions/{user.name}:pull", f"/v1/topics/{user.name}/messages"
+    with httpx.Client(headers=user.headers) as client:
+
+        def statuses(method, path):
+            return {client.request(method, node.url + path).status_code for node in secured.nodes}
+
+        until(lambda: statuses("POST", pull) == {200})
+        with for_all_users(secured, f"deny read topic {user.name}"):
+            # A denied read shows that the connection has its new rights.
+            until(lambda: statuses("GET", read) == {403})
+            assert statuses("POST", pull) == {403}
+
+
 def test_many_bindings_for_all_users_are_enforced_through_every_node(secured):
     user = secured.user()
     bindings = [f"allow read topic filler{number}" for number in range(100)]
