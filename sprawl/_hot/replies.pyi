@@ -54,6 +54,19 @@ class ReplyExchange:
         """Set the space for received replies, and evict the oldest ones beyond it."""
 
 @disjoint_base
+class HttpWait:
+    """A ``replies:receive`` request that waits. The exchange uses it like a future."""
+
+    def done(self) -> bool:
+        """Return whether the request has a reply or has ended."""
+
+    def set_result(self, reply: bytes) -> None:
+        """Respond in the next event loop iteration."""
+
+    def respond(self, reply: bytes | None) -> None:
+        """Respond now."""
+
+@disjoint_base
 class HttpReplies:
     """Serves one port's plain ``replies:receive`` requests."""
 
