@@ -198,8 +198,11 @@ async def pull(call: Call) -> Response:
         headers.get(b"pull-id"),
         has_acked=forwarded_results is not None,
     )
+    has_acks = request.ack_ids is not UNSET
+    # The pull may wait for minutes, and the operation has its own copy of the ack ids and results.
+    del request
     found = await execute(execution, operation)
-    results = None if request.ack_ids is UNSET else orjson.loads(found.ack_results)
+    results = orjson.loads(found.ack_results) if has_acks else None
     if forwarded_results is not None:
         results = decode_ack_results(forwarded_results)
     batch = None if found.batch is None else found.batch.to_native()
