@@ -40,7 +40,8 @@ pub use header::{HEADER_LEN, Header, stamp};
 pub use http_limits::is_extended;
 pub use lookup_ids::{LOOKUP_KIND_BITS, LookupKind, history_key_hash, push_lookup_hashes};
 pub use record::{
-    Headers, RecordRef, Records, base_timestamp_ms, encoded_records, least_ttl_s, record, records,
+    Headers, RecordPosition, RecordRef, Records, base_timestamp_ms, encoded_records, least_ttl_s, record,
+    records,
 };
 pub use reserved::{
     CONTENT_TYPE, CONTENT_TYPES, IDEMPOTENCY_KEY, Reserved, TTL, content_type_code, content_type_text,

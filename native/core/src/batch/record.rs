@@ -207,6 +207,18 @@ pub struct Records<'a> {
     last_delta: i32,
 }
 
+/// A position in [`Records`]. The default is in no batch.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct RecordPosition {
+    // These three tell the batch from a compacted or replaced one at the same offset.
+    base_offset: i64,
+    length: u32,
+    crc: u32,
+    at: u32,
+    left: i32,
+    last_delta: i32,
+}
+
 impl Records<'_> {
     /// The batch's header.
     pub fn header(&self) -> &Header {
@@ -297,21 +309,29 @@ impl<'a> Records<'a> {
         &self.reader.data[self.reader.at..]
     }
 
-    /// Skips records below `offset` of a verified batch by their lengths, without parsing them.
-    ///
-    /// If the offsets have gaps, it may stop early.
-    pub fn skip_below(&mut self, offset: u64) {
-        // Even with every gap before it, a record at a lower position is below the offset.
-        let gaps = i64::from(self.header.last_offset_delta) + 1 - i64::from(self.header.records_count);
-        let position = (offset as i64).saturating_sub(self.header.base_offset).saturating_sub(gaps);
-        let left = i64::from(self.header.records_count).saturating_sub(position).max(0);
-        while i64::from(self.left) > left {
-            let mut reader = self.reader;
-            let length = reader.varint().and_then(|length| usize::try_from(length).ok());
-            if length.and_then(|length| reader.take(length)).is_none() {
-                return;
-            }
-            (self.reader, self.left) = (reader, self.left - 1);
+    /// Returns the position of the next record.
+    #[inline]
+    #[must_use]
+    pub fn position(&self) -> RecordPosition {
+        let Self { header: Header { base_offset, length, crc, .. }, left, last_delta, .. } = *self;
+        RecordPosition {
+            base_offset,
+            length: length as u32,
+            crc,
+            at: self.reader.at as u32,
+            left,
+            last_delta,
+        }
+    }
+
+    /// Continues at `position`, if it is in the same batch and only records below `offset` precede it.
+    pub fn resume(&mut self, position: RecordPosition, offset: u64) {
+        let RecordPosition { base_offset, length, crc, at, left, last_delta } = position;
+        let header = &self.header;
+        if (base_offset, length as usize, crc) == (header.base_offset, header.length, header.crc)
+            && base_offset + i64::from(last_delta) < offset as i64
+        {
+            (self.reader.at, self.left, self.last_delta) = (at as usize, left, last_delta);
         }
     }
 

@@ -518,24 +518,29 @@ fn lz4_frame_may_lack_only_its_end_mark() {
     }
 }
 
-proptest! {
-    #[test]
-    fn skipping_omits_only_records_below_the_offset(
-        gaps in prop::collection::vec(prop_oneof![9 => Just(0_u32), 1 => 1..5_u32], 1..20),
-        offset in 90..150_u64,
-    ) {
-        let (mut builder, mut bytes, mut scratch) = (Builder::new(), Vec::new(), Vec::new());
-        for gap in &gaps {
-            builder.skip(*gap);
-            builder.push(&Record { value: Some(b"value"), ..Record::default() }).unwrap();
+#[test]
+fn a_position_resumes_only_its_own_batch_and_omits_no_wanted_record() {
+    let build = |value: &[u8], base_offset| {
+        let (mut builder, mut bytes) = (Builder::new(), Vec::new());
+        for gap in [0, 2, 0] {
+            builder.skip(gap);
+            builder.push(&Record { value: Some(value), ..Record::default() }).unwrap();
         }
-        builder.finish_into(&mut bytes, 100, 0, None);
-        let mut rest = records(&bytes, &mut scratch).unwrap();
-        let all: Vec<_> = rest.clone().map(|record| record.unwrap().offset as u64).collect();
-        rest.skip_below(offset);
-        let left: Vec<_> = rest.map(|record| record.unwrap().offset as u64).collect();
-        let wanted = &all[all.partition_point(|it| *it < offset)..];
-        prop_assert!(all.ends_with(&left) && left.ends_with(wanted));
-        prop_assert!(left.len() <= wanted.len() + gaps.iter().sum::<u32>() as usize);
-    }
+        builder.finish_into(&mut bytes, base_offset, 0, None);
+        bytes
+    };
+    let (own, mut scratch) = (build(b"a", 100), Vec::new());
+    let mut read = records(&own, &mut scratch).unwrap();
+    read.nth(1).unwrap().unwrap();
+    let position = read.position();
+    let resumed = |bytes: &[u8], offset| {
+        let mut scratch = Vec::new();
+        let mut rest = records(bytes, &mut scratch).unwrap();
+        rest.resume(position, offset);
+        rest.map(|record| record.unwrap().offset).collect::<Vec<_>>()
+    };
+    assert_eq!(resumed(&own, 104), [104]);
+    assert_eq!(resumed(&own, 103), [100, 103, 104]);
+    assert_eq!(resumed(&build(b"b", 100), 104), [100, 103, 104]);
+    assert_eq!(resumed(&build(b"a", 99), 104), [99, 102, 103]);
 }

@@ -3,6 +3,7 @@
 use super::burst::Burst;
 use super::requests_and_stats::PartitionStats;
 use super::uncommitted::Uncommitted;
+use crate::batch::RecordPosition;
 use crate::delivery::progress::{Policy, Progress};
 use crate::delivery::shard_scope::{PartitionId, PartitionRef};
 use crate::edge::read::reader::Filter;
@@ -75,6 +76,8 @@ pub(super) struct Source {
     pub has_leases: bool,
     /// Offset of the current retention hold, if the subscription holds retention.
     pub held: u64,
+    /// Where the last scan stopped inside a batch, so that the next one need not parse the records before.
+    pub scan_position: RecordPosition,
     pub unread: UnreadScan,
     pub checked: Checked,
     pub burst: Burst,
@@ -116,6 +119,7 @@ impl Source {
             is_written: false,
             has_leases: false,
             held: 0,
+            scan_position: RecordPosition::default(),
             unread: UnreadScan::new(0),
             checked: Checked::default(),
             burst: Burst::Behind,

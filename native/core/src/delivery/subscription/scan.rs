@@ -489,11 +489,11 @@ impl Scan<'_> {
         let mut scratch = Vec::new();
         let from = self.source.progress.next();
         let mut records = batch::records(batch.bytes, &mut scratch).expect("stored batches were verified");
-        records.skip_below(from);
+        records.resume(self.source.scan_position, from);
         let (end, batch) = (batch.end(), &self.batch_info(batch, self.now_ns));
         // Cleaning may remove these records at any time.
         let settled = Some(self.log.storage.settled_offsets(self.source.handle)).filter(|it| from < it.end());
-        for record in records {
+        while let (position, Some(record)) = (records.position(), records.next()) {
             let record = record.expect("stored batches were verified");
             let offset = u64::try_from(record.offset).unwrap_or_default();
             if offset < from {
@@ -501,6 +501,7 @@ impl Scan<'_> {
             }
             let has_room = self.has_room();
             if !has_room || leases && self.is_full() {
+                self.source.scan_position = position;
                 // Pass any offset gap, or its removal by retention would count as a loss.
                 self.source.progress.pass(offset);
                 return !has_room;
