@@ -5,6 +5,7 @@ import subprocess
 import threading
 import uuid
 from contextlib import contextmanager
+from functools import partial
 
 import httpx
 import pytest
@@ -15,6 +16,7 @@ from sprawl.errors import HandlerFailed
 from sprawl.testing import Cluster, Node
 from tests.clients.drivers import JAVASCRIPT
 from tests.clients.proxy import Relay, open_proxy
+from tests.support.api.calls import retry_unavailable
 from tests.support.api.job_history import read_history
 from tests.support.security.encryption import key_pair
 
@@ -57,7 +59,8 @@ def url(request, tmp_path_factory):
 @pytest.fixture
 def name(url):
     name = f"t-{uuid.uuid4().hex}"
-    httpx.put(f"{url}/v1/topics/{name}", json={"partitions": 8}).raise_for_status()
+    put = partial(httpx.put, f"{url}/v1/topics/{name}", json={"partitions": 8})
+    retry_unavailable(put).raise_for_status()
     return name
 
 
