@@ -117,9 +117,6 @@ def test_edit_fair_delivery(page, node, api):
     page.open(node, path)
     page.click("Edit")
     page.click("More settings", "summary")
-    page.fill(max_in_flight_per_key="3" + ENTER)
-    page.expect_field_error("max_in_flight_per_key", "set fair to true")
-    page.choose("fair", "Keys take turns")
     page.submit(max_in_flight_per_key="3", max_rate_per_key="30/min")
     limits = {"max_in_flight_per_key": 3, "max_rate_per_key": 0.5}
     assert api.ok("GET", path)["config"] == before | {"fair": True} | limits

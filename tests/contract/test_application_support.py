@@ -176,7 +176,8 @@ def test_every_public_result_type_is_a_json_record():
                 assert pydantic.TypeAdapter(value).json_schema(mode="serialization")
             elif isinstance(value, msgspec.StructMeta) and not name.startswith("_"):
                 others.add(value.__name__)
-    assert others == {"LeasedMessage", "Message", "Outgoing", "Wire"}
+    inputs, internal = {"Job", "JobBatch", "Outgoing"}, {"Page", "Wire", "WireOverride", "WireOverridePage"}
+    assert others == {"LeasedMessage", "Message"} | inputs | internal
 
 
 @pytest.mark.parametrize("prefix", ["", "@", "time:"])

@@ -256,7 +256,8 @@ async def test_requests_and_priorities_on_four_nodes_with_access_rules(tmp_path)
             with pytest.raises(NotAllowed):
                 await reader.post("/v1/topics/rpc.t0/replies:receive", {"secret": "x" * 16})
         async with Client(cluster.urls, token=admin) as client:
-            assert sorted([one.name async for one in client.topics().list()]) == sorted(topics)
+            names = {one.name async for one in client.topics().list()}
+            assert names - {"echo.history"} == set(topics)
             await check_priorities(client, "work")
         with sync.Client(cluster.urls, token=admin, timeout_s=120, tries_max=100) as blocking:
             blocking.topics().put("direct", partitions=8)

@@ -173,7 +173,7 @@ class PublishMessage(_Strict):
     content_type: Annotated[str, Meta(max_length=limits.CONTENT_TYPE_BYTES_MAX)] | UnsetType = UNSET
     ttl_s: _Ttl | UnsetType = UNSET
     idempotency_key: _IdempotencyKey | UnsetType = UNSET
-    on_duplicate: Literal["keep", "replace"] = "keep"
+    on_duplicate: Literal["keep", "replace"] | UnsetType = UNSET
     max_delay_s: Annotated[float, Meta(gt=0, le=limits.DELAY_S_MAX)] | UnsetType = UNSET
     request_id: _IdempotencyKey | UnsetType = UNSET
     delay_s: Annotated[float, Meta(ge=0, le=limits.DELAY_S_MAX)] | UnsetType = UNSET

@@ -119,10 +119,14 @@ function patch(name, changes, query) {
 /** @param {Changes} fields */
 async function create(fields) {
   const [name, changes] = takeName(fields);
-  await put(name, { from: START.fallback }, changes, {}).catch((/** @type {RequestError} */ error) => {
-    const exists = error.problem?.code === "subscription_conflict" && error.message.includes("?replace");
-    throw exists ? new FieldError("/name", `Subscription ${name} already exists`) : error;
-  });
+  const exists = new FieldError("/name", `Subscription ${name} already exists`);
+  const send = (/** @type {{dry_run?: boolean}} */ query) =>
+    put(name, { from: START.fallback }, changes, query).catch((/** @type {RequestError} */ error) => {
+      throw error.problem?.code === "subscription_conflict" && error.message.includes("?replace") ? exists : error;
+    });
+  // A request that agrees with an existing subscription succeeds, and its dry run describes that.
+  if ((await send({ dry_run: true })).config) throw exists;
+  await send({});
   navigate(link("subscriptions", name));
 }
 
