@@ -14,7 +14,7 @@ from sprawl.client.job_ids import JOB_ID_HEADER
 from sprawl.client.sync import Client
 from sprawl.errors import Conflict, Expired, HandlerFailed, NotFound, SprawlError, Timeout
 from tests.support.api.job_history import HistoryQueue
-from tests.support.api.tiers import to_disk
+from tests.support.api.tiers import metric, to_disk
 from tests.support.cloud import tier
 from tests.support.cloud.queries import settings_of
 from tests.support.cloud.tier import node_in_directory, restored, to_cloud
@@ -314,6 +314,11 @@ def test_the_history_is_found_on_disk_and_in_the_bucket(tmp_path, name):
                 assert client.result(name) == client.result(message_id) == 3
                 (found,) = client.subscriptions().messages(name, key="doc-7")
                 assert found.publisher_id == name
+            # The index covers the uploaded records, so a miss does not scan them.
+            reads = metric(node, "sprawl_cloud_reads_total")
+            for unknown in ("first", "second"):
+                assert http.get(f"/v1/messages/{unknown}:status").status_code == 404
+            assert metric(node, "sprawl_cloud_reads_total") == reads
 
 
 @pytest.mark.long

@@ -9,13 +9,14 @@ import asyncio
 import time
 from collections import OrderedDict
 from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import aclosing
 from typing import Final, NamedTuple
 
 from msgspec import Struct, field
 
 from sprawl._native import Engine, KeyQuery
 from sprawl.broker.disk_waits import DiskWaits
-from sprawl.broker.messages.lookup import Position, TopicFilter
+from sprawl.broker.messages.lookup import Position, TopicFilter, read_match, search_index
 from sprawl.broker.pacing import paced
 from sprawl.broker.topics.names import is_pattern
 from sprawl.broker.topics.subscribers import subscriber_ids
@@ -24,7 +25,7 @@ from sprawl.delivery.state.config import DEAD_LETTER_SUFFIX, history_topic
 from sprawl.delivery.state.records import Partition
 from sprawl.delivery.state.redrive_topics import is_redrive_topic
 from sprawl.delivery.subscriptions.manager import Subscriptions
-from sprawl.errors import Conflict
+from sprawl.errors import Conflict, Expired
 from sprawl.limits import (
     CLOCK_STEP_S_MAX,
     JOB_HISTORY_SHOWN_MAX,
@@ -67,6 +68,8 @@ class CloudKeyScan(Struct, frozen=True):
     delivery: Subscriptions
     indexed_since_ns: Callable[[], Awaitable[int]] | None
     _saved: OrderedDict[tuple[bytes, Partition], _Scanned] = field(default_factory=OrderedDict)
+    # By partition: ``until_ns`` and the first uploaded offset at the last check, and its result.
+    _coverage: OrderedDict[Partition, tuple[int, int, bool]] = field(default_factory=OrderedDict)
 
     async def unindexed_until_ns(self) -> int:
         """Return the append time of the last record that the index may lack, or 0."""
@@ -108,6 +111,8 @@ class CloudKeyScan(Struct, frozen=True):
             return None
         for _, partition, first, end in self.engine.partitions.uploaded_ranges(until_ns):
             if partition == start[:2] and start[2] < end:
+                if await self._is_indexed(partition, first, until_ns):
+                    return None
                 offset = max(first, start[2])
                 page = await self.disk.page(ReadRequest(*partition, offset, 0, end, 0))
                 matches = await asyncio.to_thread(page.find, query)
@@ -168,11 +173,43 @@ class CloudKeyScan(Struct, frozen=True):
             self.engine.partitions.uploaded_ranges(until_ns)
         ):
             if topic in whole_topics:
-                yield partition, start, end
+                first = start
             elif is_wanted(topic):
                 numbers = subscriber_ids(self.delivery, topic)
-                floors = (self._floor(number, partition) for number in numbers)
-                yield partition, max(start, min(floors, default=end)), end
+                first = max(
+                    start, min((self._floor(one, partition) for one in numbers), default=end)
+                )
+            else:
+                continue
+            if first < end and not await self._is_indexed(partition, start, until_ns):
+                yield partition, first, end
+
+    async def _is_indexed(self, partition: Partition, start: int, until_ns: int) -> bool:
+        """Return whether the index has a partition's first uploaded record, and thus all later ones.
+
+        It loses whole windows, oldest first, and ``until_ns`` then changes.
+        """
+        checked_ns, checked_start, is_indexed = self._coverage.get(partition, (0, 0, False))
+        if checked_ns != until_ns or not (is_indexed or checked_start == start):
+            is_indexed = await self._has_index_entry((*partition, start))
+        self._coverage[partition] = until_ns, start, is_indexed
+        self._coverage.move_to_end(partition)
+        if len(self._coverage) > KEY_SCAN_RANGES_MAX:
+            self._coverage.popitem(last=False)
+        return is_indexed
+
+    async def _has_index_entry(self, position: Position) -> bool:
+        try:
+            found = await read_match(self.engine, self.disk, "", position, lambda _: True)
+        except Expired:
+            return False
+        if found is None or (key := found.stored.get("idempotency_key")) is None:
+            return False
+        async with aclosing(search_index(self.engine, self.disk, KeyQuery.messages(key))) as groups:
+            async for group in groups:
+                if position in group:
+                    return True
+        return False
 
     def _floor(self, number: int, partition: Partition) -> int:
         """Return the first offset that the subscription with id ``number`` may need."""

@@ -111,12 +111,15 @@ def expired_publisher_id_keys(store: StateStore, oldest_ns: int) -> list[bytes]:
 
 
 def excess_publisher_id_keys(store: StateStore, bytes_max: int) -> list[bytes]:
-    """Return the oldest state keys to delete so idempotency key indexes fit in ``bytes_max``."""
+    """Return the oldest state keys to delete so idempotency key indexes fit in ``bytes_max``.
+
+    A window loses all of its values or none, so that one of its keys proves that the others are there.
+    """
     found = sorted(store.sizes(PUBLISHER_ID_STATE), key=lambda item: _newest_ns(item[0]))
     over = sum(len(name) + size for name, size in found) - bytes_max
     names: list[bytes] = []
     for name, size in found:
-        if over <= 0:
+        if over <= 0 and not (names and _newest_ns(name) == _newest_ns(names[-1])):
             break
         names.append(name)
         over -= len(name) + size
