@@ -176,7 +176,10 @@ def test_every_public_result_type_is_a_json_record():
                 assert pydantic.TypeAdapter(value).json_schema(mode="serialization")
             elif isinstance(value, msgspec.StructMeta) and not name.startswith("_"):
                 others.add(value.__name__)
-    inputs, internal = {"Job", "JobBatch", "Outgoing"}, {"Page", "Wire", "WireOverride", "WireOverridePage"}
+    inputs, internal = (
+        {"Job", "JobBatch", "Outgoing"},
+        {"Page", "PulledMessage", "Wire", "WireOverride", "WireOverridePage"},
+    )
     assert others == {"LeasedMessage", "Message"} | inputs | internal
 
 

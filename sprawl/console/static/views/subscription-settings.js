@@ -122,7 +122,7 @@ async function create(fields) {
   const exists = new FieldError("/name", `Subscription ${name} already exists`);
   const send = (/** @type {{dry_run?: boolean}} */ query) =>
     put(name, { from: START.fallback }, changes, query).catch((/** @type {RequestError} */ error) => {
-      throw error.problem?.code === "subscription_conflict" && error.message.includes("?replace") ? exists : error;
+      throw error.problem?.code === "subscription_conflict" && error.message.includes("replace") ? exists : error;
     });
   // A request that agrees with an existing subscription succeeds, and its dry run describes that.
   if ((await send({ dry_run: true })).config) throw exists;
