@@ -260,6 +260,11 @@ def _expected_states(
         return states | {"dead_lettered"}
     if copies:
         return states
+    if any(
+        one.state == "cancelled" and one.message is message
+        for one in subscription.deliveries.values()
+    ):
+        states |= {"cancelled"}
     if not delivery.has_cause:
         states |= {"unknown"}
     if delivery.has_cause and not letters:

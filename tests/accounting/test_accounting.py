@@ -58,6 +58,15 @@ def test_job_state(nodes, count):
 
 @pytest.mark.long
 @pytest.mark.timeout(900)
+@pytest.mark.parametrize("count", [1, 4], ids=["one_node", "four_nodes"])
+@pytest.mark.parametrize("seed", [1, 2, 3])
+def test_cancellation_of_redriven_jobs(nodes, count, seed):
+    steps = [*[op.settle] * 4, op.redrive, *[op.cancel] * 4] * 2
+    run(nodes, count, None, seed, [*steps, op.restart])
+
+
+@pytest.mark.long
+@pytest.mark.timeout(900)
 @pytest.mark.parametrize("has_bucket", [False, True], ids=["disk", "bucket"])
 def test_incremental_backups(nodes, tmp_path, has_bucket):
     steps = [

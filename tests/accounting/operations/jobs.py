@@ -136,7 +136,11 @@ def cancel(context: Context) -> None:
         context.observe_elections()
         # A cancellation releases the idempotency key.
         message.request = None
-        for subscription, delivery in model.deliveries_of(message):
+        targets = [
+            (subscription, _cancel_target(subscription, delivery, results))
+            for subscription, delivery in model.deliveries_of(message)
+        ]
+        for subscription, delivery in targets:
             result = results.get(subscription.name)
             if subscription.name in uncertain and model.faults:
                 result = "cancelled"
@@ -144,9 +148,24 @@ def cancel(context: Context) -> None:
                 raise Violation(f"cancel of {delivery} in {subscription.name} is {result}", "Q3")
             if result == "cancelled":
                 delivery.state, delivery.lease = "cancelled", None
-        for subscription, delivery in model.deliveries_of(message):
+        for subscription, delivery in targets:
             if subscription.name in stopping:
                 _end_cancelled_attempt(context, subscription, delivery)
+
+
+def _cancel_target(
+    subscription: Subscription, delivery: Delivery, results: dict[str, str]
+) -> Delivery:
+    """Return a redriven message's newest pending or cancelled copy, or else ``delivery``."""
+    # Version 0.6.0 does not look for a copy.
+    if delivery.state in {"pending", "cancelled"} or results.get(subscription.name) == "settled":
+        return delivery
+    copies = [
+        one
+        for one in subscription.deliveries.values()
+        if one.message is delivery.message and one.state in {"pending", "cancelled"}
+    ]
+    return copies[-1] if copies else delivery
 
 
 def _end_cancelled_attempt(
