@@ -9,7 +9,7 @@ import pytest
 
 from tests.cluster.backup_workload import bucket_options
 from tests.compat.builds import with_release
-from tests.compat.versions import PREVIOUS, run_ctl_of
+from tests.compat.versions import CURRENT, PREVIOUS, run_ctl_of
 from tests.support.api.backups import create_backup, move_to, restore_and_start, sprawlctl
 from tests.support.api.calls import payloads, store
 from tests.support.cloud.merging import merge_segments
@@ -28,11 +28,19 @@ QUERY = "select count(*) as total, count(distinct value) as different from messa
 
 
 class Source:
-    """A node with a merged history, and copies of its bucket with their message counts, by step."""
+    """A node with a merged history, and copies of its bucket with their message counts, by step.
 
-    def __init__(self, nodes, folder):
+    If ``release`` creates the node, it stays at that release's feature level.
+    """
+
+    def __init__(self, nodes, folder, release=None):
         self.objects = folder / "objects"
         self.node = nodes.make("source", **settings_of(self.objects))
+        if release is not None:
+            self.node.root = release
+            self.node.start()
+            assert self.node.stop() == 0
+            self.node.root = CURRENT
         self.node.program = "compacting"
         self.node.start()
         self.expected, self.copies = {topic: [] for topic in "abc"}, {}
@@ -67,6 +75,13 @@ def source(tmp_path_factory):
 
 
 @pytest.fixture
+def unfinalized(release, tmp_path_factory):
+    folder = tmp_path_factory.mktemp("unfinalized")
+    with closing(Nodes(folder)) as nodes:
+        yield Source(nodes, folder, release)
+
+
+@pytest.fixture
 def target(tmp_path):
     with closing(Nodes(tmp_path)) as nodes:
         yield nodes.make("restored", **settings_of(tmp_path / "objects"))
@@ -78,8 +93,8 @@ def run_release(release, *words):
 
 @pytest.mark.needs("older-revision")
 @with_release(PREVIOUS)
-def test_released_tools_read_a_merged_bucket(release, source, target, tmp_path):
-    copy, count = source.copies[""]
+def test_released_tools_read_a_merged_bucket(release, unfinalized, target, tmp_path):
+    copy, count = unfinalized.copies[""]
     options = bucket_options(shutil.copytree(copy, tmp_path / "objects"))
     assert run_release(release, "tier", "verify", *options)["records"] == count
     rows = run_release(release, "tier", "query", QUERY, *options)
@@ -97,7 +112,7 @@ def test_released_tools_read_a_merged_bucket(release, source, target, tmp_path):
         *options,
     )
     target.start()
-    source.assert_restored(target)
+    unfinalized.assert_restored(target)
 
 
 @pytest.mark.needs("older-revision")

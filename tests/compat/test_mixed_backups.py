@@ -44,9 +44,14 @@ def test_either_sprawlctl_backs_up_either_version(release, tmp_path, versions):
         nodes.close()
 
         downgraded = tmp_path / "downgraded"
-        run_ctl_of(release, "backup", "restore", tmp_path / "by-new", "--path", downgraded)
-        # The previous release applies its strict defaults only to a cluster created at level 12.
-        assert json.loads((downgraded / "node.json").read_text())["created_level"] == 12
+        restore = "backup", "restore", tmp_path / "by-new", "--path", downgraded
+        if versions == "new":
+            # A new cluster starts at this version's feature level.
+            assert "is too new" in run_ctl_of(release, *restore, status=1).stderr
+        else:
+            run_ctl_of(release, *restore)
+            # The previous release applies its strict defaults only to a cluster created at level 12.
+            assert json.loads((downgraded / "node.json").read_text())["created_level"] == 12
 
         for name in ("by-new", "by-old"):
             restored = restore_and_start(nodes.make(f"from-{name}"), tmp_path / name)
