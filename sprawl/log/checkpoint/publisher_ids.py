@@ -69,12 +69,12 @@ def find_publisher_id(store: StateStore, query: KeyQuery, below_lsn: int) -> Key
         return None
     with store.view() as states:
         for _ in range(KEY_WINDOWS_COUNT):
-            newest = states.seek_le(
+            newest = states.key_le(
                 PUBLISHER_ID_STATE + _WINDOW_LSN.pack(below_lsn), PUBLISHER_ID_STATE
             )
             if newest is None:
                 break
-            prefix = newest[0][:_PREFIX_BYTES]
+            prefix = newest[:_PREFIX_BYTES]
             (below_lsn, _) = _WINDOW_KEY.unpack(prefix[len(PUBLISHER_ID_STATE) :])
             if matches := find_key_in_window(states, prefix, query):
                 return matches[::-1], below_lsn
@@ -113,7 +113,7 @@ def expired_publisher_id_keys(store: StateStore, oldest_ns: int) -> list[bytes]:
 def excess_publisher_id_keys(store: StateStore, bytes_max: int) -> list[bytes]:
     """Return the oldest state keys to delete so idempotency key indexes fit in ``bytes_max``.
 
-    A window loses all of its values or none, so that one of its keys proves that the others are there.
+    Whole windows are deleted, so an index that has one key of a window has all of its keys.
     """
     found = sorted(store.sizes(PUBLISHER_ID_STATE), key=lambda item: _newest_ns(item[0]))
     over = sum(len(name) + size for name, size in found) - bytes_max

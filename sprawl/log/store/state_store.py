@@ -57,11 +57,11 @@ class StateView(View):
     def get(self, key: bytes) -> memoryview | None:
         """Return a record's value, or None."""
         stored = super().get(key)
-        return None if stored is None else memoryview(_verified(key, bytes(stored)))
+        return None if stored is None else memoryview(_verified(key, stored))
 
     def _found(self, is_found: bool, prefix: bytes) -> tuple[bytes, memoryview] | None:
         found = super()._found(is_found, prefix)
-        return found and (found[0], memoryview(_verified(found[0], bytes(found[1]))))
+        return found and (found[0], memoryview(_verified(found[0], found[1])))
 
 
 class StateStore:
@@ -75,7 +75,7 @@ class StateStore:
         environment = self._environment
         with environment.reading() as txn:
             stored = txn.get(name, db=environment.databases["state"])
-            return None if stored is None else _verified(name, bytes(stored))
+            return None if stored is None else _verified(name, stored)
 
     def get_counter(self, name: bytes, default: int = 0) -> int:
         """Return the number in a record that ``encode_counter`` encoded, or ``default``."""
@@ -145,9 +145,9 @@ def _checksum(name: bytes, value: bytes) -> bytes:
     return zlib.crc32(value, zlib.crc32(name)).to_bytes(_CHECKSUM_BYTES, "little")
 
 
-def _verified(name: bytes, stored: bytes) -> bytes:
+def _verified(name: bytes, stored: bytes | memoryview) -> bytes:
     """Verify and strip the checksum of a stored value."""
-    value = stored[:-_CHECKSUM_BYTES]
+    value = bytes(stored[:-_CHECKSUM_BYTES])
     if _checksum(name, value) != stored[-_CHECKSUM_BYTES:]:
         raise LogDamaged(
             f"state {name.decode(errors='replace')} of the log has a checksum mismatch"
