@@ -322,12 +322,12 @@ def cases(topic_id, message_id):
             "creator owner acl-editor",
         ),
         "override a key": Case(
-            [key_overrides.SetKeyOverride(QUEUE, b"k", {"paused": False})],
+            [],
             {"http": http("PATCH", f"{queue}/keys", {"key": "k", "paused": False})},
             "creator owner acl-editor",
         ),
         "list key overrides": Case(
-            [key_overrides.ListKeyOverrides(QUEUE, None, 1)],
+            [],
             {"http": http("GET", f"{queue}/keys")},
             "owner acl-consumer",
         ),
@@ -545,6 +545,8 @@ def test_every_operation_has_a_case_or_needs_an_admin():
     covered |= {CancelMessage, PromoteMessage}
     covered.add(SendHeartbeat)  # Only HTTP can send it, as "consume" does.
     covered.add(schedules.RunSchedule)  # Only HTTP can send it, as "run schedule" does.
+    # Only HTTP can send these, as "override a key" and "list key overrides" do.
+    covered |= {key_overrides.SetKeyOverride, key_overrides.ListKeyOverrides}
     # Only the SQS port sends these, and `tests/sqs/test_access.py` checks its actions.
     covered |= {kind for kind in OPERATIONS if kind.__module__ == sqs_queues.__name__}
     covered.add(ListLeaderMoves)  # `test_access_routes` checks the right of its endpoint.
