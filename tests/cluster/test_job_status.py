@@ -390,6 +390,34 @@ def test_the_last_acks_keep_their_records_when_their_progress_is_deleted(http, n
     assert sorted(one["message_id"] for one in queue.records(len(ids))) == sorted(ids)
 
 
+@pytest.mark.parametrize("change", ["delete", "edit"])
+def test_acks_during_the_deletion_of_their_progress_keep_their_records(http, name, change):
+    http.put(f"/v1/topics/{name}", json={"partitions": 8}).raise_for_status()
+    queue = HistoryQueue(http, name, topics=[name, f"{name}-kept"], lease_s=300)
+    for at in range(400):
+        queue.publish(f"{name}-{at}", key=str(at))
+    leased, confirmed, path = [], [], f"/v1/subscriptions/{name}"
+    while len(leased) < 400:
+        leased += queue.pull(max=400)
+
+    def ack(message):
+        response = http.post(f"{path}:ack", json={"ack_ids": [message["ack_id"]]})
+        if response.is_success and response.json()["results"] == ["ok"]:
+            confirmed.append(message["id"])
+
+    with ThreadPoolExecutor(8) as pool:
+        acks = pool.map(ack, leased)
+        until(lambda: len(confirmed) >= 16, interval_s=0.002)
+        if change == "delete":
+            http.delete(path).raise_for_status()
+        else:
+            http.patch(path, json={"topics": [f"{name}-kept"]}).raise_for_status()
+        list(acks)
+    until(lambda: set(confirmed) <= {one["message_id"] for one in queue.records(0)})
+    recorded = [one["message_id"] for one in queue.records(0)]
+    assert len(recorded) == len(set(recorded))
+
+
 def test_a_repeated_record_is_shown_once(http, client, name):
     http.put(f"/v1/topics/{name}.history", json={"dedup_window_s": 1}).raise_for_status()
     queue = HistoryQueue(http, name)

@@ -15,6 +15,7 @@ from typing import Final, Protocol
 from sprawl._native import Engine, PendingOutcomes
 from sprawl.broker.dead_letters.writer import DeadLetterWriter
 from sprawl.broker.disk_waits import DiskWaits
+from sprawl.broker.outcomes.history import HistoryDestination
 from sprawl.delivery.push.endpoint import Spawn
 from sprawl.delivery.subscriptions.live import LiveSubscription
 from sprawl.errors import SprawlError, Unavailable
@@ -23,7 +24,10 @@ from sprawl.system.clock import backoff
 
 _log: Final = logging.getLogger("sprawl.delivery")
 _UNRESOLVED: Final = "unresolved"
+_LAST: Final = "last history"
 _RETRY_S: Final = (0.05, 2.0)
+# A change that has not closed its subscription by then has failed.
+_CLOSE_WAIT_S: Final = 60
 
 
 class Destination(Protocol):
@@ -78,7 +82,15 @@ class OutcomeWriter:
         return self._dead_letters.current_attempt(live)
 
     async def flush(self, live: LiveSubscription) -> None:
-        """Wait until the outcomes of the local partitions are stored, for up to ``OUTCOME_FLUSH_S``."""
+        """Wait until the outcomes of the local partitions are stored, for up to ``OUTCOME_FLUSH_S``.
+
+        The subscription is about to be deleted or replaced. The history of the acks that it accepts
+        until then is stored in the background.
+        """
+        if live.config.history and (live, _LAST) not in self._tasks:
+            self._tasks[live, _LAST] = self._spawn(
+                "broker.outcomes", self._store_last_history(live)
+            )
         keys = [(live, name) for name in (_UNRESOLVED, *self._destinations)]
         with suppress(SprawlError, TimeoutError):
             async with asyncio.timeout(OUTCOME_FLUSH_S):
@@ -120,6 +132,26 @@ class OutcomeWriter:
         finally:
             del self._tasks[live, name]
             self._woken.discard((live, name))
+
+    async def _store_last_history(self, live: LiveSubscription) -> None:
+        """Wait until a subscription closes, and store the history that it still has."""
+        native, history = live.native, self._destinations[HistoryDestination.name]
+        try:
+            async with asyncio.timeout(_CLOSE_WAIT_S):
+                with suppress(SprawlError):
+                    await live.raise_when_closed()
+            async with asyncio.timeout(OUTCOME_FLUSH_S):
+                await self._disk_waits.synced(self._engine.mark())
+                while await self._resolve(live):
+                    pass
+                while pending := native.pending_outcomes(history.name):
+                    await history.store(live, pending)
+                    native.remove_outcomes(pending)
+        except (SprawlError, TimeoutError) as error:
+            if live.is_closed:
+                _log.warning("could not store the last history records of %s: %r", live.name, error)
+        finally:
+            del self._tasks[live, _LAST]
 
     async def _store(self, live: LiveSubscription, name: str) -> bool:
         """Store one batch of outcomes. Return whether the next one should follow at once."""
