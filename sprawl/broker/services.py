@@ -187,7 +187,7 @@ class StorageServices:
         self.time_lookup: Final = TimeLookup(
             engine, view, broker.operations, self.timestamps, waits
         )
-        cloud_scan = CloudKeyScan(engine, waits, delivery, broker.tiers.keys_indexed_since_ns)
+        cloud_scan = CloudKeyScan(engine, waits, delivery, broker.tiers.key_index_coverage)
         self.search: Final = MessageSearch(engine, waits, view, broker.partitions, cloud_scan)
         self.interests: Final = Interests(
             engine, delivery, broker.groups, waits, broker.authenticator

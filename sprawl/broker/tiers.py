@@ -7,6 +7,7 @@ from sprawl.backup.server import BackupServer
 from sprawl.broker.disk_waits import FindCheckpointedKey, FindKey
 from sprawl.cloud.cleanup.progress import PassProgress
 from sprawl.common.native_types import PartitionTransaction
+from sprawl.log.checkpoint.publisher_ids import IndexCoverage
 from sprawl.log.read.lookups import LogLookups
 
 if TYPE_CHECKING:
@@ -29,7 +30,7 @@ class Tiers(NamedTuple):
     find_checkpointed_key: FindCheckpointedKey | None = None
     new_compaction: Callable[[], FullCompaction] | None = None
     compact_bucket: Callable[[str], Awaitable[PassProgress]] | None = None
-    keys_indexed_since_ns: Callable[[], Awaitable[int]] | None = None
+    key_index_coverage: Callable[[], Awaitable[IndexCoverage]] | None = None
     bucket_warnings: Callable[[], Awaitable[list[str]]] | None = None
     lookups: LogLookups | None = None
 

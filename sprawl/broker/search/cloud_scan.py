@@ -32,6 +32,7 @@ from sprawl.limits import (
     KEY_SCAN_RANGES_MAX,
     KEY_SCAN_S_MAX,
 )
+from sprawl.log.checkpoint.publisher_ids import IndexCoverage
 from sprawl.system.clock import SECOND_NS
 
 CLOCK_SKEW_NS: Final = CLOCK_STEP_S_MAX * SECOND_NS
@@ -58,7 +59,7 @@ class _Scanned(Struct):
 
 
 class CloudKeyScan(Struct, frozen=True):
-    """Scans the led partitions. ``indexed_since_ns`` returns the time after which keys are indexed.
+    """Scans the led partitions. ``index_coverage`` is None without a cloud tier.
 
     A search raises Conflict at its time limit, or Unavailable.
     """
@@ -66,14 +67,19 @@ class CloudKeyScan(Struct, frozen=True):
     engine: Engine
     disk: DiskWaits
     delivery: Subscriptions
-    indexed_since_ns: Callable[[], Awaitable[int]] | None
+    index_coverage: Callable[[], Awaitable[IndexCoverage]] | None
     _saved: OrderedDict[tuple[bytes, Partition], _Scanned] = field(default_factory=OrderedDict)
-    # By partition: ``until_ns`` and the first uploaded offset at the last check, and its result.
-    _coverage: OrderedDict[Partition, tuple[int, int, bool]] = field(default_factory=OrderedDict)
+    # By partition: the coverage and the first uploaded offset at the last check, and its result.
+    _checks: OrderedDict[Partition, tuple[IndexCoverage, int, bool]] = field(
+        default_factory=OrderedDict
+    )
 
     async def unindexed_until_ns(self) -> int:
         """Return the append time of the last record that the index may lack, or 0."""
-        return 0 if self.indexed_since_ns is None else await self.indexed_since_ns()
+        return (await self._coverage()).complete_after_ns
+
+    async def _coverage(self) -> IndexCoverage:
+        return IndexCoverage(0, 0) if self.index_coverage is None else await self.index_coverage()
 
     async def find(self, key: str, is_wanted: TopicFilter) -> list[Position]:
         """Return the positions of the messages with a publisher's id."""
@@ -107,11 +113,12 @@ class CloudKeyScan(Struct, frozen=True):
 
         Return the matching offsets, the page's end, and whether the index covers all later offsets.
         """
-        if not (until_ns := await self.unindexed_until_ns()):
+        coverage = await self._coverage()
+        if not (until_ns := coverage.complete_after_ns):
             return None
         for _, partition, first, end in self.engine.partitions.uploaded_ranges(until_ns):
             if partition == start[:2] and start[2] < end:
-                if await self._is_indexed(partition, first, until_ns):
+                if await self._is_indexed(partition, first, coverage):
                     return None
                 offset = max(first, start[2])
                 page = await self.disk.page(ReadRequest(*partition, offset, 0, end, 0))
@@ -169,6 +176,7 @@ class CloudKeyScan(Struct, frozen=True):
         self, until_ns: int, is_wanted: TopicFilter, whole_topics: set[str]
     ) -> AsyncIterator[tuple[Partition, int, int]]:
         """Yield the uploaded offsets of ``whole_topics``, and the unsettled ones of wanted topics."""
+        coverage = await self._coverage()
         async for topic, partition, start, end in paced(
             self.engine.partitions.uploaded_ranges(until_ns)
         ):
@@ -181,21 +189,20 @@ class CloudKeyScan(Struct, frozen=True):
                 )
             else:
                 continue
-            if first < end and not await self._is_indexed(partition, start, until_ns):
+            if first < end and not await self._is_indexed(partition, start, coverage):
                 yield partition, first, end
 
-    async def _is_indexed(self, partition: Partition, start: int, until_ns: int) -> bool:
-        """Return whether the index has a partition's first uploaded record, and thus all later ones.
-
-        It loses whole windows, oldest first, and ``until_ns`` then changes.
-        """
-        checked_ns, checked_start, is_indexed = self._coverage.get(partition, (0, 0, False))
-        if checked_ns != until_ns or not (is_indexed or checked_start == start):
+    async def _is_indexed(self, partition: Partition, start: int, coverage: IndexCoverage) -> bool:
+        """Return whether the index has a partition's first uploaded record, and thus all later ones."""
+        if coverage.may_have_gaps:
+            return False
+        checked, checked_start, is_indexed = self._checks.get(partition, (None, 0, False))
+        if checked != coverage or not (is_indexed or checked_start == start):
             is_indexed = await self._has_index_entry((*partition, start))
-        self._coverage[partition] = until_ns, start, is_indexed
-        self._coverage.move_to_end(partition)
-        if len(self._coverage) > KEY_SCAN_RANGES_MAX:
-            self._coverage.popitem(last=False)
+        self._checks[partition] = coverage, start, is_indexed
+        self._checks.move_to_end(partition)
+        if len(self._checks) > KEY_SCAN_RANGES_MAX:
+            self._checks.popitem(last=False)
         return is_indexed
 
     async def _has_index_entry(self, position: Position) -> bool:

@@ -13,7 +13,7 @@ pool threads.
 import struct
 from collections.abc import Iterable, Iterator
 from itertools import batched
-from typing import Final
+from typing import Final, NamedTuple
 
 from sprawl._native import KeyQuery
 from sprawl.limits import DEDUP_VALUES_PUT_MAX, KEY_WINDOWS_COUNT
@@ -30,6 +30,31 @@ IMPORTED_WINDOW: Final = (1 << 64) - 1
 _FIRST_HASH, _LAST_HASH = slice(16, 32), slice(-56, -40)
 _HASH_BYTES: Final = 16
 _END_OF_SEARCH: Final = -1
+_END_OF_TIME_NS: Final = (1 << 63) - 1
+
+
+class IndexCoverage(NamedTuple):
+    """The last append times of the oldest saved indexes. Every eviction changes one of them.
+
+    ``imported_ns`` is of the indexes that came with snapshots. ``local_ns`` is of this node's own
+    windows, or equals ``imported_ns`` if it has saved none.
+    """
+
+    local_ns: int | None
+    imported_ns: int | None
+
+    @property
+    def complete_after_ns(self) -> int:
+        """The append time after which the index has every uploaded record."""
+        return max((at_ns for at_ns in self if at_ns is not None), default=_END_OF_TIME_NS)
+
+    @property
+    def may_have_gaps(self) -> bool:
+        """Whether the index can have a partition's first records, but lack later ones.
+
+        A slot can leave this node, and return from one that has evicted the indexes in between.
+        """
+        return (self.local_ns or 0) < (self.imported_ns or 0)
 
 
 def publisher_id_states(store: IndexStore, window: Window) -> Iterator[dict[bytes, bytes]]:
@@ -93,12 +118,12 @@ def _find_imported(store: StateStore, query: KeyQuery) -> KeyMatches | None:
     return (matches[::-1], _END_OF_SEARCH) if matches else None
 
 
-def publisher_ids_since_ns(store: StateStore) -> int | None:
-    """Return the append time after which no saved index was evicted, or None if none is saved."""
+def index_coverage(store: StateStore) -> IndexCoverage:
+    """Return the times of the oldest saved indexes."""
     prefixes = PUBLISHER_ID_STATE, PUBLISHER_ID_STATE + _WINDOW_LSN.pack(IMPORTED_WINDOW)
     with store.view() as states:
         oldest = [states.seek_ge(prefix, prefix) for prefix in prefixes]
-        return max((_newest_ns(one[0]) for one in oldest if one is not None), default=None)
+        return IndexCoverage(*(None if one is None else _newest_ns(one[0]) for one in oldest))
 
 
 def _newest_ns(name: bytes) -> int:

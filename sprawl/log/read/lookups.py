@@ -10,7 +10,7 @@ from sprawl.common.native_types import CloudSpan
 from sprawl.limits import RETIRE_LOOKUP_BYTES
 from sprawl.log.checkpoint.key_search import find_checkpoint_values
 from sprawl.log.checkpoint.kinds import DISK_ONLY_KINDS
-from sprawl.log.checkpoint.publisher_ids import find_publisher_id, publisher_ids_since_ns
+from sprawl.log.checkpoint.publisher_ids import IndexCoverage, find_publisher_id, index_coverage
 from sprawl.log.checkpoint.records import load_subscriptions, slot_state_prefix
 from sprawl.log.checkpoint.time_index import PartitionId, find_obsolete_pages
 from sprawl.log.index.slot_entries import EntryCorrupted, Envelopes, read_stream
@@ -105,10 +105,9 @@ class LogLookups:
             partial(find_publisher_id, self._store.state, query, below_lsn)
         )
 
-    async def keys_indexed_since_ns(self) -> int:
-        """Return the append time after which ``find_key`` covers all uploaded messages."""
-        since_ns = await self._run_in_pool(partial(publisher_ids_since_ns, self._store.state))
-        return _END_OF_TIME_NS if since_ns is None else since_ns
+    async def key_index_coverage(self) -> IndexCoverage:
+        """Return which uploaded messages ``find_key`` covers."""
+        return await self._run_in_pool(partial(index_coverage, self._store.state))
 
     async def find_checkpointed_key(self, key: str) -> list[tuple[int, int, int]]:
         """Search the checkpoints of deleted and cleaned windows for an unexpired idempotency key.

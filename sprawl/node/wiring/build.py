@@ -198,7 +198,7 @@ def _wire_components(
             find_checkpointed_key,
             partial(_new_compaction, disk, cloud) if disk and settings.has_disk else None,
             None if cloud is None else cloud.reclaimer.request_full_pass,
-            None if disk is None or cloud is None else disk.lookups.keys_indexed_since_ns,
+            None if disk is None or cloud is None else disk.lookups.key_index_coverage,
             bucket_warnings=None if cloud is None else partial(_bucket_warnings, cloud),
             lookups=None if disk is None else disk.lookups,
         ),

@@ -510,6 +510,28 @@ async def test_message_is_found_by_publisher_id_in_the_cloud(
     assert await storage.tier.stop()
 
 
+async def test_every_eviction_of_publisher_ids_changes_the_coverage(directory: Path) -> None:
+    storage = Storage(directory, 1)
+    storage.open()
+    await put(storage, "a", "k")
+    await storage.tier.evict_memory()
+    await storage.tier.maintenance.release_to_cloud(storage.tier.windows.all[0])
+    committer, state = storage.tier.committer, storage.tier.store.state
+    ((_, local_ns, value),) = publisher_ids_module.saved_publisher_ids(state, b"")
+    imported = [(local_ns + step, value) for step in (-2, -1, 1)]
+    await committer.put_states(publisher_ids_module.imported_publisher_id_states(imported))
+    found = [await storage.tier.lookups.key_index_coverage()]
+    for oldest_ns in (local_ns - 1, local_ns, local_ns + 1):
+        await committer.put_states(
+            {}, publisher_ids_module.expired_publisher_id_keys(state, oldest_ns)
+        )
+        found.append(await storage.tier.lookups.key_index_coverage())
+    assert len(set(found)) == 4
+    assert [one.complete_after_ns - local_ns for one in found] == [0, 0, 1, 1]
+    assert [one.may_have_gaps for one in found] == [False, False, True, False]
+    assert await storage.tier.stop()
+
+
 async def test_publisher_ids_of_cloud_messages_stay_within_their_disk_budget(
     directory: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
