@@ -156,8 +156,10 @@ def test_failing_endpoint_produces_dead_letters_with_reason(start: Start) -> Non
         until(lambda: _is_done(node), "the dead letter is stored")
         (letter,) = ask(node, "/v1/topics/work.dead/messages")["messages"]
         assert receiver.texts == ["1", "1"] and letter["payload"] == "1"
-        why = "answered 307 with Location http://127.0.0.1/, and redirects are not followed"
+        why = "answered 307, and redirects are not followed"
         assert letter["headers"]["dead-letter-reason"] == why
+        cause = ask(node, "/v1/subscriptions/work")["endpoint"]["cause"]
+        assert cause == f"{why}; its Location is http://127.0.0.1/"
 
 
 @pytest.mark.medium

@@ -311,7 +311,7 @@ class Endpoint:
         if result.verb == "ack":
             self.circuit.succeed(self._now_ns())
         else:
-            self.circuit.fail(result.cause, self._now_ns(), result.retry_after_s)
+            self.circuit.fail(result.cause_for_admins, self._now_ns(), result.retry_after_s)
         if was_closed and not self.circuit.is_closed:
             _log.warning("push of subscription %s is suspended: %s", self.live.name, result.cause)
         elif self.circuit.is_closed and not was_closed:

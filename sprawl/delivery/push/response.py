@@ -14,17 +14,16 @@ from sprawl.limits import PUSH_RETRY_AFTER_S_MAX
 _HTTP_GONE: Final = 410
 _RETRY_LATER_STATUSES: Final = frozenset({429, 503})
 _LOCATION_CHARS_MAX: Final = 200
-# The user and password, the query and fragment, and any path segment as long as a token.
-_SECRET_URL_PARTS: Final = re.compile(
-    r"(?<=//)[^/?#]*(?=@)|(?<=[?#]).+|(?:^|(?<=/)(?<!//))(?![^/?#]*://)[^/?#]{20,}"
-)
+# The user and password, and the query and fragment.
+_SECRET_URL_PARTS: Final = re.compile(r"(?<=//)[^/?#]*(?=@)|(?<=[?#]).+")
 
 
 class PushResult(Struct, frozen=True):
     """The result of a push: ``ack``, ``nack``, or ``defer`` if the attempt does not count.
 
     ``retry_after_s`` is the pause that the endpoint requested. ``is_endpoint_gone`` means that it wants
-    no further messages, and ``is_retry_later`` that it responded with 429 or 503.
+    no further messages, and ``is_retry_later`` that it responded with 429 or 503. ``location`` is the
+    target of a redirect. It can repeat the webhook's secret URL, so only admins may see it.
     """
 
     verb: Literal["ack", "nack", "defer"]
@@ -32,6 +31,12 @@ class PushResult(Struct, frozen=True):
     retry_after_s: float | None = None
     is_endpoint_gone: bool = False
     is_retry_later: bool = False
+    location: str = ""
+
+    @property
+    def cause_for_admins(self) -> str:
+        """The cause with the target of a redirect."""
+        return f"{self.cause}; its Location is {self.location}" if self.location else self.cause
 
 
 def classify_response(
@@ -43,18 +48,17 @@ def classify_response(
     if status == _HTTP_GONE:
         return PushResult("defer", "answered 410: it wants no more messages", is_endpoint_gone=True)
     cause = f"answered {status}"
-    if 300 <= status < 400:
-        if shown := _describe_location(location):
-            cause += f" with Location {shown}"
-        cause += ", and redirects are not followed"
     retry_after_s = _parse_retry_after(retry_after.strip(), date, now_s)
+    if 300 <= status < 400:
+        cause += ", and redirects are not followed"
+        return PushResult("nack", cause, retry_after_s, location=_describe_location(location))
     if status in _RETRY_LATER_STATUSES:
         return PushResult("defer", cause, retry_after_s, is_retry_later=True)
     return PushResult("nack", cause, retry_after_s)
 
 
 def _describe_location(location: str) -> str:
-    """Return a URL as ASCII text for logs and dead letters, without the parts that may be secret."""
+    """Return a URL as ASCII text, without its password and query."""
     shown = _SECRET_URL_PARTS.sub("...", location.strip())
     return quote(shown, safe=string.punctuation, encoding="latin-1")[:_LOCATION_CHARS_MAX]
 

@@ -37,15 +37,14 @@ def test_redirect_reports_its_cause() -> None:
         ),
         (" /v2/hook ", "/v2/hook"),
         ("https://me:secret@example.com/hook?key=secret", "https://...@example.com/hook?..."),
-        (f"https://example.com/services/{'s' * 24}/", "https://example.com/services/.../"),
-        (f"{'s' * 24}/", ".../"),
         ("/a\x1b[2J \xe9", "/a%1B[2J%20%E9"),
         ("/a" * 500, "/a" * 100),
     ],
 )
-def test_redirect_names_its_location_without_secrets(location: str, shown: str) -> None:
-    cause = classify_response(308, "", 0, location=location).cause
-    assert cause == f"answered 308 with Location {shown}, and redirects are not followed"
+def test_redirect_names_its_location_only_to_admins(location: str, shown: str) -> None:
+    result = classify_response(308, "", 0, location=location)
+    assert result.cause == "answered 308, and redirects are not followed"
+    assert result.cause_for_admins == f"{result.cause}; its Location is {shown}"
 
 
 @pytest.mark.parametrize(
