@@ -2,7 +2,7 @@
 
 import ssl
 from collections.abc import Iterable
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from urllib.parse import urlsplit
 
 from sprawl.client._tls_files import TlsFiles
@@ -26,6 +26,7 @@ class Address:
         server_name: Name to verify the certificate against, if it is not ``host``.
         token_source: Provides a renewable token instead of ``token``.
         proxy: The HTTP proxy through which to connect, or None.
+        configured_proxy: The URL of the proxy for every host, or empty to follow the environment.
         tls_files: Provides a newer context than ``tls`` after a certificate is renewed.
     """
 
@@ -38,7 +39,15 @@ class Address:
     server_name: str | None = None
     token_source: TokenSource | None = field(default=None, repr=False)
     proxy: HttpProxy | None = None
+    configured_proxy: str = field(default="", repr=False)
     tls_files: TlsFiles | None = field(default=None, repr=False)
+
+    def at(self, host: str, port: int) -> Address:
+        """Return the address of another node, with the same scheme and credentials."""
+        is_tls = self.tls is not None
+        proxy = _select_proxy(self.configured_proxy, host, is_tls=is_tls)
+        other = replace(self, host=host, port=port, proxy=proxy)
+        return replace(other, url=f"{'https' if is_tls else 'http'}://{other.authority}")
 
     def current_tls(self) -> ssl.SSLContext | None:
         """Return the TLS context for a new connection, or None for ``http``."""
@@ -84,6 +93,7 @@ def parse(url: str, credentials: Credentials | None = None) -> Address:
         token=credentials.token,
         token_source=credentials.token_source,
         proxy=_select_proxy(credentials.proxy, parts.hostname, is_tls=tls is not None),
+        configured_proxy=credentials.proxy,
     )
 
 

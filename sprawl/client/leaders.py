@@ -202,8 +202,6 @@ class Leaders:
 
 def _addresses_of(member: _Member, configured: Address) -> list[Address]:
     """Return the ways to reach a member with the configured scheme and credentials."""
-    scheme = "https" if configured.tls else "http"
-    address = replace(configured, host=member.address, port=member.http_port)
-    address = replace(address, url=f"{scheme}://{address.authority}")
+    address = configured.at(member.address, member.http_port)
     # Nodes often share one certificate for the name that clients are configured with.
     return [address, replace(address, server_name=configured.host)] if address.tls else [address]

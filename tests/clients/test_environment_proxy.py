@@ -94,6 +94,9 @@ def test_python_selects_the_proxy_as_curl_does(monkeypatch):
     assert "s3cr3t" not in str(invalid.value) and parse("https://example.com").proxy is None
     monkeypatch.setenv("https_proxy", "proxy.test:3128")
     assert {url: parse(url).proxy is not None for url in IS_PROXIED} == IS_PROXIED
+    # Each discovered leader gets its own decision.
+    assert parse("https://broker.test").at("10.0.0.5", 8080).proxy is None
+    assert parse("https://example.com").at("broker.test", 8080).proxy is not None
     monkeypatch.setenv("no_proxy", "*")
     assert parse("https://broker.test").proxy is None
 
