@@ -26,7 +26,7 @@ def banner_lines(view: LiveView, warnings: Sequence[str] = ()) -> list[str]:
     port = settings.http_port or view.http_port
     health = f":{view.health_port}" if view.health_port else "none"
     addresses = (
-        f"  {'HTTPS' if settings.tls_cert else 'HTTP'} {format_address(settings.http_addr, port)} · "
+        f"  {'HTTPS' if settings.tls_cert else 'HTTP'} {format_address(settings.client_addr, port)} · "
         f"health {health} · cluster {format_address(settings.bind_addr, view.bind_port)}"
     )
     lines = [

@@ -326,8 +326,8 @@ class Node:
             )
 
     def _display_address(self) -> str:
-        http_addr = self.view.settings.http_addr
-        return f"[{http_addr}]" if ":" in http_addr else http_addr
+        address = self.view.settings.client_addr
+        return f"[{address}]" if ":" in address else address
 
     def _announce_startup(self) -> None:
         view, http_addr = self.view, self.view.settings.http_addr

@@ -764,6 +764,16 @@ class Settings:
         return self.origin(name).source != "default"
 
     @property
+    def is_dual_stack(self) -> bool:
+        """Whether the clients' ports serve IPv4 and IPv6, which is the default on an IPv6 node."""
+        return ":" in self.bind_addr and not self.is_given("http_addr")
+
+    @property
+    def client_addr(self) -> str:
+        """The address on which the clients' ports listen."""
+        return "::" if self.is_dual_stack else self.http_addr
+
+    @property
     def directory(self) -> str:
         """The path from which the data directory is resolved."""
         if self.disk_storage_path:

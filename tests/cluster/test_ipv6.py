@@ -43,6 +43,7 @@ def test_ipv6_seeds_form_a_cluster_whose_addresses_work_in_commands(tmp_path):
         until(lambda: all(is_ready(f"http://[::1]:{port}") for port in http), interval_s=0.5)
         first = f"http://127.0.0.1:{http[0]}"
         assert is_ready(first)
+        assert f"HTTP server listening on [::]:{http[0]}" in (tmp_path / "n0.log").read_text()
         printed = [line.split()[1] for line in ctl_at(first, "cluster").stdout.splitlines()[1:4]]
         assert printed == [f"[::1]:{port}" for port in http]
         for address in printed:

@@ -112,9 +112,7 @@ def bind_ports(settings: Settings) -> Ports:
 
 
 def _client_host(settings: Settings) -> str:
-    """Return the bind address of the clients' ports. By default, an IPv6 node serves IPv4 too."""
-    is_dual_stack = ":" in settings.bind_addr and not settings.is_given("http_addr")
-    return _DUAL_STACK if is_dual_stack else settings.http_addr
+    return _DUAL_STACK if settings.is_dual_stack else settings.http_addr
 
 
 def _bind_kafka(ports: Ports, settings: Settings, listener: KafkaListener) -> None:
