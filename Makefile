@@ -9,7 +9,7 @@ test-long:   ; @scripts/test-long.sh         # run the long tests; SHARD=name ru
 test-kafka:  ; @scripts/test-kafka.sh        # test Kafka clients and stream engines; compare with Apache Kafka
 test-k8s:    ; @scripts/test-kubernetes.sh   # test the operator and the Helm chart against a real control plane
 lint:        ; @scripts/lint.sh              # check formatting, ruff, imports, types, stubs and clippy
-build:       ; @scripts/setup.sh dev         # install the development tools and build both extensions
+build:       ; @scripts/build.sh             # install the development tools, and compile the extensions and tests
 bench:       ; @scripts/bench.sh             # benchmark Sprawl against its peers under sustained load
 perf:        ; @scripts/perf.sh              # check benchmark results against perf/budgets.toml
 sim:         ; @scripts/sim.sh               # simulate replication in SEEDS clusters on a virtual clock

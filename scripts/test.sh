@@ -23,7 +23,7 @@ require_compiler
 require_rust
 mkdir -p build
 set -m
-(cd native && exec nice -n 5 cargo test --locked --profile checked --package sprawl-core --tests) </dev/null >build/tests-rust.log 2>&1 &
+(cd native && exec nice -n 5 "${RUST_TESTS[@]}") </dev/null >build/tests-rust.log 2>&1 &
 rust=$!
 set +m
 end_rust() {
