@@ -120,6 +120,10 @@ ROWS = MAIN_ROWS | {
         "a publish alone, against a whole job of the peers",
         _one_node(_PLAIN) | _sprawl(Workload(workers=0, kind="publish")),
     ),
+    "job-floor-cluster": Row(
+        "a publish alone on three nodes, against a whole job of JetStream",
+        _three_nodes(_PLAIN) | _sprawl(Workload(workers=0, kind="publish"), servers.sprawl_cluster),
+    ),
     "job-floor-saturated": Row(
         "publishes alone, saturated, against whole jobs of the peers",
         _one_node(Workload(rate=None)) | _sprawl(Workload(workers=0, rate=None, kind="publish")),
