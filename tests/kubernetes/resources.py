@@ -90,14 +90,15 @@ class Cluster(Resource):
         admin = self.secret()
         url = httpx.URL(admin["url"] + path)
         token = token or admin.get("token")
+        headers = options.pop("headers", {"Authorization": f"Bearer {token}"} if token else {})
         context = ssl.create_default_context(cadata=admin.get("ca.crt"))
         with httpx.Client(verify=context, trust_env=False, timeout=30) as client:
             return client.request(
                 method,
                 url.copy_with(
-                    host=wait_for(self.ready_addresses)[0], port=self.spec["ports"][port]
+                    host=wait_for(self.ready_addresses)[0], port=self.spec["ports"].get(port, port)
                 ),
-                headers={"Authorization": f"Bearer {token}"} if token else {},
+                headers=headers,
                 extensions={"sni_hostname": host or url.host},
                 **options,
             )

@@ -101,6 +101,7 @@ def test_kafka_listeners_serve_clients_inside_and_outside(create_cluster):
     ]
     cluster = create_cluster("bus", replicas=1, kafka={"listeners": listeners}).wait()
     [address], [pod], admin = cluster.ready_addresses(), cluster.owned("pods"), cluster.secret()
+    cluster.call("POST", "/v1/users", json={"name": "ANONYMOUS", "publish": ["orders"]})
     producer = Producer({"bootstrap.servers": f"{address}:{inside}"})
     producer.produce("orders", b"hello")
     assert producer.flush(60) == 0
@@ -131,6 +132,26 @@ def test_kafka_listeners_serve_clients_inside_and_outside(create_cluster):
     wait_for(lambda: "bus-1-external" in services())
     cluster.change(kafka={"listeners": listeners[:1]})
     wait_for(lambda: services().keys() == {"bus", "bus-peers", "bus-plain"})
+
+
+def test_the_sqs_port_is_exposed_and_requires_a_token(create_cluster):
+    def call(action, token, **body):
+        headers = {
+            "content-type": "application/x-amz-json-1.0",
+            "x-amz-target": f"AmazonSQS.{action}",
+            "x-amz-security-token": token,
+        }
+        return cluster.request("POST", "/", port=port, headers=headers, json=body)
+
+    (port,) = free_ports(1)
+    cluster = create_cluster("queues", replicas=1, sqs={"enabled": True, "port": port}).wait()
+    [service] = [one for one in cluster.owned("services") if one["metadata"]["name"] == "queues"]
+    assert {one["name"]: one["port"] for one in service["spec"]["ports"]}["sqs"] == port
+    token = cluster.secret()["token"]
+    assert call("CreateQueue", "unknown", QueueName="orders").status_code == 403
+    url = call("CreateQueue", token, QueueName="orders").raise_for_status().json()["QueueUrl"]
+    call("SendMessage", token, QueueUrl=url, MessageBody="hello").raise_for_status()
+    assert cluster.read("orders") == ["hello"]
 
 
 def test_only_owned_resources_are_overwritten(plane, create_cluster):

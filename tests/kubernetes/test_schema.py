@@ -37,7 +37,7 @@ def listener(**fields):
         ("kafka.listeners", listener(authentication=True) | {"authentication": OFF}),
         ("kafka.listeners", listener(external={"domain": "a.test"}) | {"authentication": OFF}),
         ("kafka.listeners", listener() | {"ports": {"http": 9094}}),
-        ("sqs.port", {"sqs": {"enabled": True, "port": 8080}}),
+        ("sqs.port", {"sqs": {"enabled": True, "port": 9094}, "ports": {"http": 9094}}),
         ("kafka.listeners[0].name", listener(name="peers")),
     ],
 )
