@@ -40,8 +40,10 @@ def test_a_task_that_is_sent_during_a_crash_is_stored_once(tmp_path, cluster):
         count = len(sent)
         until(lambda: len(sent) > count + 50 or any(one.done() for one in senders))
 
+    # The crash of the only node is an outage, and its restart can outlast Celery's default retries.
+    outage = {"task_publish_retry_policy": {"max_retries": 300}} if len(cluster) == 1 else {}
     with (
-        Deployment(tmp_path, broker_url(cluster), result_backend=None) as deployment,
+        Deployment(tmp_path, broker_url(cluster), result_backend=None, **outage) as deployment,
         ThreadPoolExecutor() as executor,
     ):
         senders = [executor.submit(send) for _ in range(4)]
