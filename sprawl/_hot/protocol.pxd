@@ -5,6 +5,7 @@ from sprawl._hot.upstream cimport Proxy, SplitPublish
 
 cdef class Protocol(ClientSocket):
     cdef object __weakref__
+    cdef Py_ssize_t serial
     cdef readonly object handler
     # None until the first long poll or stream.
     cdef LogRead read

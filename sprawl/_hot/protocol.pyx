@@ -39,10 +39,20 @@ cdef enum:
 # A read of this size switches the connection to ``BufferedInput``.
 cdef Py_ssize_t BULK_READ_BYTES = 32 * 1024
 cdef Py_ssize_t DEFERRED_BYTES_MAX = DEFERRED_RESPONSE_BYTES_MAX
+cdef Py_ssize_t next_serial = 0
 
 
 cdef class Protocol(ClientSocket):
     """One client connection. Implements ``sprawl._hot.interfaces.Connection``."""
+
+    def __cinit__(self):
+        global next_serial
+        self.serial = next_serial
+        next_serial += 1
+
+    def __hash__(self):
+        # With the default hash, memory addresses would decide the order of the port's sets.
+        return self.serial
 
     # asyncio.Protocol
 
