@@ -3,6 +3,7 @@
 import json
 import shutil
 import signal
+import time
 from datetime import datetime
 from http.server import BaseHTTPRequestHandler, HTTPServer
 from threading import Thread
@@ -10,11 +11,10 @@ from threading import Thread
 import pytest
 from confluent_kafka.admin import ConfigResource, ConfigSource
 
-from sprawl.security.auth_file import create_token
-from sprawl.security.principal import Principal
 from tests.kafka.mirror.clusters import Mirror, Side, wait_for_copy, wait_for_log
 from tests.support.kafka.deployment import deploy, result, unique
 from tests.support.programs.child_process import wait_for
+from tests.support.security.issuer import Issuer
 
 pytestmark = [pytest.mark.long, pytest.mark.needs("kcat")]
 
@@ -213,7 +213,12 @@ def test_the_http_port_is_named_as_the_cause(primary, sprawl):
 
 
 def test_a_source_with_oauth_client_credentials(tmp_path, sprawl):
-    token = create_token(tmp_path / "auth", Principal("root", admin=True))
+    # librdkafka, which reads the records, accepts only a JWT in a response of type JSON.
+    issuer = Issuer()
+    token = issuer.sign(sub="root", exp=int(time.time()) + 600)
+    (auth := tmp_path / "auth").write_text("jwt sub=root admin\n")
+    (jwks := tmp_path / "jwks").write_bytes(issuer.jwks())
+    jwt = {"jwtIssuer": issuer.url, "jwtAudience": "sprawl", "jwtJwks": jwks}
 
     class TokenEndpoint(BaseHTTPRequestHandler):
         def do_POST(self):
@@ -221,12 +226,13 @@ def test_a_source_with_oauth_client_credentials(tmp_path, sprawl):
             self.send_response(
                 200 if self.headers["Authorization"] == "Basic aWQ6cmlnaHQ=" else 401
             )
+            self.send_header("Content-Type", "application/json")
             self.end_headers()
             self.wfile.write(json.dumps({"access_token": token}).encode())
 
     with (
         HTTPServer(("127.0.0.1", 0), TokenEndpoint) as server,
-        deploy(tmp_path, 1, authFile=tmp_path / "auth") as primary,
+        deploy(tmp_path, 1, authFile=auth, **jwt) as primary,
     ):
         Thread(target=server.serve_forever, daemon=True).start()
         primary.call("PUT", "/v1/topics/secret", headers={"Authorization": f"Bearer {token}"})
