@@ -59,14 +59,15 @@ def lost_appends(cluster, seed, *, resets_link=False):
     assert cluster.play_until(lambda: not _led_count(cluster, bad), _FAILOVER_S)
     cluster.play(3)
     assert _publishes(cluster), cluster._open()
-    attempts_count, was_leading = 0, False
+    samples = ""
     for _ in range(35):
         cluster.burst(4)
         cluster.play(2)
-        is_leading = _led_count(cluster, bad) > 0
-        attempts_count += is_leading and not was_leading
-        was_leading = is_leading
-    assert attempts_count <= 2, "the backoff starts at 20 s and doubles"
+        samples += "L" if _led_count(cluster, bad) else " "
+    # An election can choose the node again at once, for its longer log. That is the same attempt.
+    attempts = samples.replace("L L", "LLL").split()
+    assert len(attempts) <= 2, "the backoff starts at 20 s and doubles"
+    assert all(len(one) <= 6 for one in attempts), samples
 
 
 def reset_links(cluster, seed):
