@@ -1,7 +1,7 @@
 """Moves bytes between a peer connection's socket and its native ``Link``."""
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from typing import final
 
 from typing_extensions import disjoint_base
@@ -41,3 +41,13 @@ class LinkProtocol:
     def _flush_and_check(self) -> None: ...
     def _shrink_buffer(self) -> None: ...
     def _stop(self) -> None: ...
+    def _accept_messages(
+        self, peer_id: str, handlers: dict[int, Callable[[str, bytes], None]]
+    ) -> None: ...
+
+@final
+class ChannelSender:
+    """Sends the messages of one channel, without a Python call."""
+
+    def __init__(self, links: Mapping[str, LinkProtocol], channel: int) -> None: ...
+    def __call__(self, node_id: str, body: bytes) -> bool: ...

@@ -19,6 +19,10 @@ cdef enum:
     CREDITED = 8
     HAS_UNSENT = 16
 
+# The kind of a one-way message among the frames that ``Link.receive`` returns.
+cdef enum:
+    FRAME_MESSAGE = 1
+
 # The receive buffer doubles whenever a read fills it. It exceeds the maximum only for a larger record.
 cdef Py_ssize_t BUFFER_BYTES_MIN = 4 * 1024
 cdef Py_ssize_t BUFFER_BYTES_MAX = 512 * 1024
@@ -59,10 +63,13 @@ cdef class LinkProtocol:
     cdef object peer_number
     cdef object now_ns
     cdef object on_dispatched
+    cdef object peer_id
+    cdef dict message_handlers
 
     def __init__(self, loop, TrafficCounter traffic not None):
         self.loop = loop
         self.traffic = traffic
+        self.message_handlers = {}
         self.move_to_buffer(BUFFER_BYTES_MIN)
 
     # Receiving
@@ -107,12 +114,23 @@ cdef class LinkProtocol:
         if flags & DISPATCHED:
             self.on_dispatched((flags & APPENDED) != 0, (flags & HAS_EVENTS) != 0)
         if frames:
-            self._on_frames(frames)
+            self.handle_frames(frames)
         if flags & CREDITED and self._is_blocked and not self.is_closed:
             self._is_blocked = False
             self._on_credit()
         if flags & HAS_UNSENT:
             self._flush_soon()
+
+    cdef void handle_frames(self, list frames):
+        for kind, channel, frame_id, body in frames:
+            if self.is_closed:
+                return
+            if kind != FRAME_MESSAGE:
+                self._on_call_frame(kind, channel, frame_id, body)
+            elif (handler := self.message_handlers.get(channel)) is not None:
+                handler(self.peer_id, body)
+            else:
+                raise LinkBroken(f"no handler for messages on channel {channel}")
 
     cdef void make_room(self):
         """Ensure that the next read has space, moving an incomplete record only if it must."""
@@ -139,6 +157,10 @@ cdef class LinkProtocol:
             self.move_to_buffer(size // 2)
         self.peak_end = self.end
 
+    def _accept_messages(self, peer_id, dict handlers not None):
+        """Pass each one-way message to ``handlers[channel](peer_id, body)``."""
+        self.peer_id, self.message_handlers = peer_id, handlers
+
     def attach_dispatcher(self, dispatcher, peer_number, now_ns, on_dispatched):
         """Exchange steady-state replication messages directly with ``dispatcher``.
 
@@ -154,7 +176,7 @@ cdef class LinkProtocol:
 
     # Sending
 
-    def send(self, channel, body):
+    cpdef bint send(self, channel, body):
         """Queue a one-way message. Return False if the channel has no flow-control credit."""
         if self._link.send(channel, body):
             self._flush_soon()
@@ -197,3 +219,19 @@ cdef class LinkProtocol:
     def resume_writing(self):
         """Write queued records now that the socket buffer has drained."""
         self._flush_and_check()
+
+
+@cython.final
+cdef class ChannelSender:
+    """Sends the messages of one channel, without a Python call. ``links`` is by node id."""
+
+    cdef dict links
+    cdef object channel
+
+    def __init__(self, dict links not None, channel):
+        self.links, self.channel = links, channel
+
+    def __call__(self, node_id, body):
+        """Queue a message. Return False, sending nothing, without a link or credit."""
+        cdef LinkProtocol link = self.links.get(node_id)
+        return link is not None and link.send(self.channel, body)

@@ -14,7 +14,7 @@ import os
 import socket
 import ssl
 import struct
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from enum import IntEnum
 from typing import Annotated, Any, Final, Protocol, cast
@@ -85,8 +85,7 @@ _PING_BYTES: Final = 16
 # An MTU probe counts as lost if its connection closes after waiting this long.
 _PROBE_LOST_S: Final = 1.0
 
-# The frame kinds that ``Link.receive`` returns. The fourth is an error response.
-_FRAME_MESSAGE: Final = 1
+# The frame kinds that ``Link.receive`` returns. The first is a message, and the fourth an error response.
 _FRAME_REQUEST: Final = 2
 _FRAME_RESPONSE: Final = 3
 
@@ -104,8 +103,9 @@ class Stage(IntEnum):
 class Handlers(Protocol):
     """Serves the frames that a connection receives."""
 
-    def message(self, connection: Connection, channel: int, body: bytes) -> None:
-        """Handle a one-way message from the peer."""
+    @property
+    def message_handlers(self) -> dict[int, Callable[[str, bytes], None]]:
+        """The handler of each channel's one-way messages."""
 
     def request(self, connection: Connection, channel: int, request_id: int, body: bytes) -> None:
         """Handle a request, and respond through ``reply`` or ``fail``."""
@@ -367,23 +367,17 @@ class Connection(LinkProtocol, asyncio.BufferedProtocol):
             self.up.set_result(None)
         return True
 
-    def _on_frames(self, frames: list[tuple[int, int, int, bytes]]) -> None:
-        calls, handlers = self._calls, self._owner.handlers
-        for kind, channel, frame_id, body in frames:
-            if self.stage is Stage.CLOSED:
-                return
-            if kind == _FRAME_MESSAGE:
-                handlers.message(self, channel, body)
-            elif kind == _FRAME_REQUEST:
-                handlers.request(self, channel, frame_id, body)
+    def _on_call_frame(self, kind: int, channel: int, frame_id: int, body: bytes) -> None:
+        if kind == _FRAME_REQUEST:
+            self._owner.handlers.request(self, channel, frame_id, body)
+            return
+        # The call is gone if it has timed out.
+        response = self._calls.pop(frame_id, None)
+        if response is not None and not response[0].done():
+            if kind == _FRAME_RESPONSE:
+                response[0].set_result(body)
             else:
-                # The call is gone if it has timed out.
-                response = calls.pop(frame_id, None)
-                if response is not None and not response[0].done():
-                    if kind == _FRAME_RESPONSE:
-                        response[0].set_result(body)
-                    else:
-                        response[0].set_exception(_decode_error(body))
+                response[0].set_exception(_decode_error(body))
 
     def _on_credit(self) -> None:
         self._owner.credited(self)
@@ -448,6 +442,8 @@ class Connection(LinkProtocol, asyncio.BufferedProtocol):
         self.peer, self.handshake_key = peer.identity, keys.handshake
         self.stage = Stage.AUTHENTICATED
         self._link = Link(keys.sealing, keys.opening, peer.channel_max)
+        if not self.is_one_shot:
+            self._accept_messages(peer.identity.node_id, self._owner.handlers.message_handlers)
         self._dialer = self._acceptor = None
         self._authenticated_s = self._loop.time()
         self.probe_mtu()

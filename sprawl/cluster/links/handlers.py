@@ -10,7 +10,6 @@ from sprawl.cluster.links.connection import Connection
 from sprawl.errors import (
     Closed,
     InternalError,
-    LinkBroken,
     NotAvailable,
     SprawlError,
 )
@@ -28,12 +27,12 @@ class ChannelHandlers:
 
     def __init__(self, spawn: Spawn) -> None:
         self._spawn: Final = spawn
-        self._message_handlers: Final[dict[int, MessageHandler]] = {}
+        self.message_handlers: Final[dict[int, MessageHandler]] = {}
         self._request_handlers: Final[dict[int, RequestHandler]] = {}
 
     def on_message(self, channel: Channel, handler: MessageHandler) -> None:
         """Register ``handler(node_id, body)`` to receive a channel's messages in order."""
-        self._message_handlers[channel] = handler
+        self.message_handlers[channel] = handler
 
     def on_request(self, channel: Channel, handler: RequestHandler) -> None:
         """Register ``handler(node_id, body)`` to serve a channel's requests.
@@ -42,14 +41,6 @@ class ChannelHandlers:
         raises is raised in the remote caller.
         """
         self._request_handlers[channel] = handler
-
-    def message(self, connection: Connection, channel: int, body: bytes) -> None:
-        """Pass a message to its channel's handler."""
-        handler = self._message_handlers.get(channel)
-        if handler is None or connection.is_one_shot:
-            raise LinkBroken(f"no handler for messages on channel {channel}")
-        assert connection.peer is not None
-        handler(connection.peer.node_id, body)
 
     def request(self, connection: Connection, channel: int, request_id: int, body: bytes) -> None:
         """Pass a request to its channel's handler, and send the result to the peer."""

@@ -13,7 +13,7 @@ from typing import Final
 from weakref import WeakSet
 
 from sprawl import jobs
-from sprawl._hot.link import TrafficCounter
+from sprawl._hot.link import ChannelSender, TrafficCounter
 from sprawl._native import Dispatcher
 from sprawl.cluster.addresses import Address, format_address
 from sprawl.cluster.links.connection import Connection, Stage
@@ -251,6 +251,10 @@ class Links:
         """
         connection = self._links.get(node_id)
         return connection is not None and connection.send(channel, body)
+
+    def sender(self, channel: Channel) -> ChannelSender:
+        """Return a faster ``send`` for a channel that has a message for each client request."""
+        return ChannelSender(self._links, channel)
 
     def flush(self, node_id: str) -> None:
         """Write a peer's queued frames now instead of at the end of this event loop iteration."""

@@ -121,7 +121,7 @@ class Components:
         self.read_barrier = ReadBarrier(self.raft)
         self.forwarding = Forwarding(
             node.node_id,
-            lambda node_id, body: links.send(node_id, Channel.FORWARD, body),
+            links.sender(Channel.FORWARD),
             listener.factory,
             hurry=links.flush,
             table_epoch=lambda: self.router.table_epoch,
