@@ -175,7 +175,8 @@ async def test_message_is_dead_after_max_attempts(reply: bytes) -> None:
             live = harness.all.table.get("work")
             (dead,) = live.native.dead(9)
             reason = live.native.message_state(dead[:3], None, None, live.now_ns())[0].last_error
-            assert reason and reason == harness.circuit_status("cause")
+            location = "; its Location is http://127.0.0.1:1/elsewhere" * (b"Location" in reply)
+            assert reason and harness.circuit_status("cause") == reason + location
 
 
 async def test_response_timeout_is_a_failure() -> None:
