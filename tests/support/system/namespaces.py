@@ -1,7 +1,10 @@
 """Network namespaces on one bridge, so that each node appears to have its own machine.
 
 The test process can always reach every namespace. Packets are dropped or rejected per direction.
-``close`` removes the namespaces, bridge and addresses.
+``close`` removes the namespaces and the bridge.
+
+The host gets routes but no addresses. Chromium aborts its pending requests whenever an address
+appears or disappears, which would fail the browser tests that run at the same time.
 
 Requires root, iproute2 and util-linux, but no firewall module. Dropped packets go to an unused MAC
 address. Rejected packets go to the sender's loopback device, where the kernel resets them.
@@ -66,6 +69,13 @@ class Space:
         run("ip", "-n", self.name, "address", "del", f"{to.address}/32", "dev", "lo")
 
 
+def _start_without_address(device: str) -> None:
+    """Bring a device up without the link-local address that IPv6 would give it."""
+    if Path("/proc/sys/net/ipv6").exists():
+        run("ip", "link", "set", device, "addrgenmode", "none")
+    run("ip", "link", "set", device, "up")
+
+
 class Network:
     """A set of connected namespaces. Use it as a context manager."""
 
@@ -91,9 +101,11 @@ class Network:
             except FileExistsError:
                 continue
             self._made.callback(run, "ip", "link", "del", name)
+            _start_without_address(name)
             # 198.18.0.0/15 is reserved for network testing.
-            run("ip", "address", "add", f"198.18.{number}.1/24", "dev", name)
-            run("ip", "link", "set", name, "up")
+            host = f"198.18.{number}.1"
+            run("ip", "route", "add", "local", host, "dev", name)
+            run("ip", "route", "add", f"198.18.{number}.0/24", "dev", name, "src", host)
             return number
         raise OSError(f"{_BRIDGES_COUNT} bridges already exist")
 
@@ -103,7 +115,8 @@ class Network:
         peer = ["type", "veth", "peer", "name", "eth0", "netns", space.name]
         run("ip", "link", "add", space.name, *peer)
         self._made.callback(run, "ip", "link", "del", space.name)
-        run("ip", "link", "set", space.name, "master", bridge, "up")
+        run("ip", "link", "set", space.name, "master", bridge)
+        _start_without_address(space.name)
         run(*space.command, "sh", "-c", _OWN_ADDRESSES_ONLY)
         run("ip", "-n", space.name, "address", "add", f"{space.address}/24", "dev", "eth0")
         for device in ("lo", "eth0"):
