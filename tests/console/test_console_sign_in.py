@@ -76,3 +76,18 @@ def test_a_password_is_rejected_and_can_be_rotated(page, secure_node, admin):
     page.submit(password="another-horse-battery")
     page.expect("previous secret is valid")
     assert "horse" not in page.text()
+
+
+def test_a_console_that_fails_to_load_says_what_to_do(page, secure_node):
+    page.browser.execute_cdp_cmd("Network.enable", {})
+    page.browser.execute_cdp_cmd("Network.setBlockedURLs", {"urls": ["*/views/topics.js"]})
+    try:
+        page.open(secure_node)
+        page.expect("reload the page")
+    finally:
+        page.browser.execute_cdp_cmd("Network.setBlockedURLs", {"urls": []})
+        page.browser.execute_cdp_cmd("Network.disable", {})
+    page.script("sessionStorage.clear()")
+    page.browser.refresh()
+    page.expect("Sign in to Sprawl")
+    assert "reload the page" not in page.text()
