@@ -4,6 +4,7 @@ import asyncio
 from collections.abc import Callable
 from heapq import heappop, heappush
 from itertools import islice
+from operator import attrgetter
 from typing import Final, Protocol
 
 from sprawl._native import Engine as NativeEngine
@@ -113,7 +114,8 @@ class Scheduler:
         now_ns = self._now_ns()
         self._mark_next_overdue_busy(find, now_ns)
         self._recompute_deadlines(find)
-        used = tuple(self.busy)
+        # A set's order depends on memory addresses, which a simulation cannot repeat.
+        used = sorted(self.busy, key=attrgetter("number"))
         self.busy.clear()
         for live in used:
             if find(live.number) is not live:
