@@ -4,7 +4,7 @@ import json
 import random
 import time
 from collections import Counter
-from contextlib import closing
+from contextlib import ExitStack, closing
 from functools import partial
 from http.client import HTTPConnection, HTTPException
 from pathlib import Path
@@ -18,6 +18,7 @@ from tests.support.api.imports import SOURCE
 
 _SUBSCRIPTION: Final = "/v1/subscriptions/work"
 _HISTORY: Final = "/v1/topics/work.history"
+_JSON: Final = {"Content-Type": "application/json"}
 # From the ack to the crash: before its commit, around the history's commit, and after both.
 _CRASH_DELAYS_S: Final = (0, 0.001, 0.003, 0.01, 0.03, 0.06, 0.1, 0.15, 0.5)
 
@@ -85,8 +86,8 @@ def confirmed_ack_has_one_record(
         sent, kept = jobs[::2], jobs[1::2]
         entry = choices.choice(deployment.nodes)
         with closing(HTTPConnection(entry.address, entry.port, timeout=30)) as connection:
-            body, headers = json.dumps(queue.ack_body(sent)), {"Content-Type": "application/json"}
-            connection.request("POST", f"{_SUBSCRIPTION}:ack", body, headers)
+            body = json.dumps(queue.ack_body(sent))
+            connection.request("POST", f"{_SUBSCRIPTION}:ack", body, _JSON)
             time.sleep(delay_s)
             is_total = outage_s or number % 5 == 4
             for node in deployment.nodes if is_total else [deployment.nodes[number % count]]:
@@ -110,6 +111,33 @@ def confirmed_ack_has_one_record(
         assert one["result"] == {"json": [one["id"], one["attempt"], ""]}, one
         assert queue.confirmed.get(one["id"], one["attempt"]) == one["attempt"], one
     assert queue.call("GET", _SUBSCRIPTION)["history_dropped"] == 0
+
+
+def edit_during_a_failover_repeats_no_record(nodes: SimulatedNodes, _: Path) -> None:
+    """An edit removes another topic while acks arrive, and a node is isolated or stops."""
+    queue, choices = _Queue(nodes, 4, history=True), random.Random(0)
+    deployment = queue.deployment
+    for number, delay_s in enumerate(_CRASH_DELAYS_S):
+        queue.call("PATCH", _SUBSCRIPTION, {"topics": ["orders", "spare"]})
+        queue.publish(12)
+        jobs, failing = queue.pull() + queue.pull(), deployment.nodes[number % 4]
+        requests = [("PATCH", _SUBSCRIPTION, {"topics": ["orders"]})]
+        requests += [("POST", f"{_SUBSCRIPTION}:ack", queue.ack_body([job])) for job in jobs]
+        with ExitStack() as connections:
+            for at, (method, path, body) in enumerate(requests):
+                entry = choices.choice(deployment.nodes)
+                connection = HTTPConnection(entry.address, entry.port)
+                connections.callback(connection.close)
+                connection.request(method, path, json.dumps(body), _JSON)
+                time.sleep(delay_s / 4)
+                if at == 2 and number % 3:
+                    deployment.isolate(failing)
+            if not deployment.isolated:
+                deployment.stop(failing, is_graceful=True)
+            time.sleep(10)
+        deployment.start_stopped()
+        queue.drain()
+    assert Counter(one.get("id") for one in queue.acknowledged()) == Counter(queue.published)
 
 
 def history_overflow_is_reported(nodes: SimulatedNodes, _: Path) -> None:
@@ -161,6 +189,7 @@ HISTORY_SCENARIOS: Final = {
     "history_survives_crashes": partial(confirmed_ack_has_one_record, count=1),
     "history_survives_failovers": partial(confirmed_ack_has_one_record, count=4),
     "history_survives_long_outages": partial(confirmed_ack_has_one_record, count=3, outage_s=900),
+    "history_survives_edits_during_failovers": edit_during_a_failover_repeats_no_record,
     "history_overflow_is_reported": history_overflow_is_reported,
     "reply_in_an_ack_survives_crashes": partial(reply_in_an_ack_survives_crashes, count=1),
     "reply_in_an_ack_survives_failovers": partial(reply_in_an_ack_survives_crashes, count=4),

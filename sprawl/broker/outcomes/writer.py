@@ -140,6 +140,9 @@ class OutcomeWriter:
             async with asyncio.timeout(_CLOSE_WAIT_S):
                 with suppress(SprawlError):
                     await live.raise_when_closed()
+            if live.has_moved:
+                # Its progress lives on, and may have acks that a failover can still undo.
+                return
             async with asyncio.timeout(OUTCOME_FLUSH_S):
                 await self._disk_waits.synced(self._engine.mark())
                 while await self._resolve(live):

@@ -209,6 +209,8 @@ class LiveSubscription:
         # When stored progress, which can include leases, was last loaded.
         self.loaded_ns = self.touched_ns
         self.outcomes = Outcomes()
+        # Whether this instance was closed because another node became the owner.
+        self.has_moved = False
         self._close_error: Callable[[], SprawlError] | None = None
         self._closed_event = asyncio.Event()
 
@@ -523,6 +525,11 @@ class LiveSubscription:
 
     def close_as_moved(self) -> None:
         """Close a subscription that moved to another node, telling its waiters to retry."""
+        self.has_moved = True
+        self._close(not_leader_error)
+
+    def close_as_stopped(self) -> None:
+        """Close a shard that has no slots left, or whose configuration is outdated."""
         self._close(not_leader_error)
 
     def close_as_replaced(self) -> None:

@@ -235,7 +235,7 @@ class SubscriptionLoader:
         """Unload this node's part of a subscription, saving its progress so that it can resume."""
         self.save_shard(live)
         self._table.remove(live)
-        live.close_as_moved()
+        live.close_as_stopped()
 
     def save_shard(self, live: LiveSubscription) -> None:
         """Persist a subscription's local progress, and keep a copy in ``inactive`` to resume."""
