@@ -24,6 +24,10 @@ cdef class LogRead(ReadCallbacks):
         self.client = client
         self.port = client.port
 
+    def __hash__(self):
+        # With the default hash, memory addresses would decide the order in which polls time out.
+        return hash(self.client)
+
     cdef void start_poll(self, object reader, long long until_ns):
         """Wait for a page of messages until the node time ``until_ns``."""
         cdef Port port = self.port
