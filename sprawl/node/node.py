@@ -320,7 +320,9 @@ class Node:
         for listener in view.kafka_listeners:
             _log.info(
                 "Kafka server listening on %s, advertised as %s (%s)",
-                format_address(listener.host, listener.port),
+                format_address(
+                    listener.host if listener.name else view.settings.client_addr, listener.port
+                ),
                 listener.advertised,
                 ", ".join(filter(None, (listener.name, listener.protocol))),
             )
