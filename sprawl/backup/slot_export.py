@@ -354,7 +354,7 @@ class SlotExport:
     def _window_key_indexes(self) -> Iterator[_State]:
         for window in self._frozen_windows:
             pages: Iterable[dict[bytes, bytes]] = (
-                publisher_id_states(self._store.index, window) if self._watermarks else ()
+                publisher_id_states(self._store, window) if self._watermarks else ()
             )
             if window.newest_ns >= self._dedup_since_ns and (
                 self._watermarks or self._omits_records(window)

@@ -6,9 +6,11 @@ from contextlib import closing
 import httpx
 import pytest
 
+from sprawl._native import key_hash
 from sprawl.client.sync import Client
 from sprawl.errors import Conflict
 from sprawl.log.checkpoint.job_ids import ALL_JOB_IDS_STATE
+from sprawl.log.checkpoint.publisher_ids import PUBLISHER_ID_STATE
 from sprawl.log.checkpoint.records import DEDUP_STATE
 from tests.support.api.calls import ask, call, retry_unavailable
 from tests.support.api.jobs import cancel, publish, states
@@ -261,3 +263,21 @@ def test_a_cancel_continues_a_search_that_reached_its_time_limit(tmp_path):
             until(lambda: httpx.get(url, timeout=60).json().get("id") == ids["middle"])
             found = [states(node, one)[0] for one in ids.values()]
             assert found == ["cancelled", "waiting", "cancelled"]
+
+
+@pytest.mark.long
+def test_a_job_is_found_in_a_window_whose_index_was_partly_evicted(tmp_path):
+    # Version 0.6.0 evicted the lowest hashes first. The first message's entry remains.
+    keys = sorted((f"job-{number}" for number in range(1500)), key=key_hash, reverse=True)
+    with closing(Nodes(tmp_path)) as nodes:
+        node = nodes.start("n0", **settings_of(f"file://{tmp_path}/objects", "ids"))
+        Queue(node, "trials")
+        for key in keys:
+            publish(node, "trials", "job", idempotency_key=key)
+        to_cloud(node, "trials")
+        assert node.stop() == 0
+        with closing(open_store(node.directory)) as store:
+            lowest, _highest = store.state.names(PUBLISHER_ID_STATE)
+            store.state.put({}, [lowest, *store.state.names(DEDUP_STATE), *ALL_JOB_IDS_STATE])
+        node.start()
+        assert [states(node, keys[at]) for at in (0, -1)] == [["waiting"]] * 2

@@ -21,7 +21,7 @@ from sprawl.broker.pacing import paced
 from sprawl.broker.topics.names import is_pattern
 from sprawl.broker.topics.subscribers import subscriber_ids
 from sprawl.common.native_types import ReadRequest
-from sprawl.delivery.state.config import DEAD_LETTER_SUFFIX, history_topic
+from sprawl.delivery.state.config import DEAD_LETTER_SUFFIX, HISTORY_SUFFIX, history_topic
 from sprawl.delivery.state.records import Partition
 from sprawl.delivery.state.redrive_topics import is_redrive_topic
 from sprawl.delivery.subscriptions.manager import Subscriptions
@@ -46,6 +46,16 @@ class _Search(NamedTuple):
     query: KeyQuery
     from_ns: int
     until_ns: int
+    deadline_s: float
+
+    def check_deadline(self) -> None:
+        if time.monotonic() >= self.deadline_s:
+            raise Conflict(
+                f"the search for id {self.id[:64]!r} in the cloud tier took more than "
+                f"{KEY_SCAN_S_MAX} s; repeat the request to continue it, name its topic, "
+                "or use the id from its receipt",
+                code="search_limit_exceeded",
+            )
 
 
 class _Scanned(Struct):
@@ -85,8 +95,8 @@ class CloudKeyScan(Struct, frozen=True):
         """Return the positions of the messages with a publisher's id."""
         if not (until_ns := await self.unindexed_until_ns()):
             return []
-        ranges = self._ranges(until_ns, is_wanted, set())
-        return await self._scan(_Search(key, KeyQuery.messages(key), 0, until_ns), ranges)
+        search = _Search(key, KeyQuery.messages(key), 0, until_ns, _deadline_s())
+        return await self._scan(search, self._ranges(search, is_wanted, set()))
 
     async def find_job_records(
         self, job_id: str, is_wanted: TopicFilter, published_ns: int, until_ns: int
@@ -99,12 +109,11 @@ class CloudKeyScan(Struct, frozen=True):
         if from_ns >= until_ns:
             return []
         outcome_topics = await self._outcome_topics(is_wanted)
+        search = _Search(job_id, KeyQuery.job_records(job_id), from_ns, until_ns, _deadline_s())
         ranges = self._ranges(
-            until_ns, lambda topic: is_wanted(topic) or is_redrive_topic(topic), outcome_topics
+            search, lambda topic: is_wanted(topic) or is_redrive_topic(topic), outcome_topics
         )
-        return await self._scan(
-            _Search(job_id, KeyQuery.job_records(job_id), from_ns, until_ns), ranges
-        )
+        return await self._scan(search, ranges)
 
     async def find_in_next_page(
         self, query: KeyQuery, start: Position
@@ -129,8 +138,7 @@ class CloudKeyScan(Struct, frozen=True):
     async def _scan(
         self, search: _Search, ranges: AsyncIterator[tuple[Partition, int, int]]
     ) -> list[Position]:
-        deadline_s, has_read = time.monotonic() + KEY_SCAN_S_MAX, False
-        query, from_ns = search.query, search.from_ns
+        query, from_ns, has_read = search.query, search.from_ns, False
         found: list[Position] = []
         async for partition, start, end in ranges:
             name = query.first + query.last, partition
@@ -140,13 +148,8 @@ class CloudKeyScan(Struct, frozen=True):
             ):
                 scanned = _Scanned(start, start, from_ns)
             while scanned.end < end and scanned.newest_ns <= search.until_ns:
-                if has_read and time.monotonic() >= deadline_s:
-                    raise Conflict(
-                        f"the search for id {search.id[:64]!r} in the cloud tier took more than "
-                        f"{KEY_SCAN_S_MAX} s; repeat the request to continue it, name its topic, "
-                        "or use the id from its receipt",
-                        code="search_limit_exceeded",
-                    )
+                if has_read:
+                    search.check_deadline()
                 since_ns = scanned.from_ns if scanned.end == scanned.start else 0
                 page = await self.disk.page(ReadRequest(*partition, scanned.end, since_ns, end, 0))
                 matches = await asyncio.to_thread(page.find, query)
@@ -173,24 +176,33 @@ class CloudKeyScan(Struct, frozen=True):
         return topics
 
     async def _ranges(
-        self, until_ns: int, is_wanted: TopicFilter, whole_topics: set[str]
+        self, search: _Search, is_wanted: TopicFilter, whole_topics: set[str]
     ) -> AsyncIterator[tuple[Partition, int, int]]:
         """Yield the uploaded offsets of ``whole_topics``, and the unsettled ones of wanted topics."""
         coverage = await self._coverage()
         async for topic, partition, start, end in paced(
-            self.engine.partitions.uploaded_ranges(until_ns)
+            self.engine.partitions.uploaded_ranges(search.until_ns)
         ):
+            # Version 0.6.0 evicted parts of a window, so an indexed first record is not always enough.
+            # It is for a history, which is newer, and for an id that the index has already matched.
             if topic in whole_topics:
-                first = start
+                first, may_skip = start, topic.endswith(HISTORY_SUFFIX)
             elif is_wanted(topic):
+                may_skip = search.from_ns > 0
                 numbers = subscriber_ids(self.delivery, topic)
                 first = max(
                     start, min((self._floor(one, partition) for one in numbers), default=end)
                 )
             else:
                 continue
-            if first < end and not await self._is_indexed(partition, start, coverage):
+            if first >= end:
+                continue
+            last_check = self._checks.get(partition)
+            if not (may_skip and await self._is_indexed(partition, start, coverage)):
                 yield partition, first, end
+            elif last_check is None or last_check[0] != coverage:
+                # The check has read a page, and a repeated search will not read it again.
+                search.check_deadline()
 
     async def _is_indexed(self, partition: Partition, start: int, coverage: IndexCoverage) -> bool:
         """Return whether the index has a partition's first uploaded record, and thus all later ones."""
@@ -225,3 +237,7 @@ class CloudKeyScan(Struct, frozen=True):
             self.delivery.table.request_shard(number)
             return 0
         return floor
+
+
+def _deadline_s() -> float:
+    return time.monotonic() + KEY_SCAN_S_MAX

@@ -189,7 +189,7 @@ class Checkpointer:
         The oldest saved records are deleted if they exceed their fraction of the size limit.
         """
         for states in await self._run_in_pool(
-            lambda: list(publisher_id_states(self._store.index, window))
+            lambda: list(publisher_id_states(self._store, window))
         ):
             await self._committer.put_states(states)
         # These records need their own budget, because uploading never frees them.

@@ -4,6 +4,9 @@ A window's key index is copied into state records before the window is deleted. 
 while the cloud has data of that age, within a disk budget. These functions block, so call them on
 pool threads.
 
+Eviction must never leave a partition's earlier records indexed without its later ones. Append times
+alone do not ensure that, because a snapshot puts old records into new windows.
+
 | state | key | value |
 |---|---|---|
 | ``sent:`` | window u64, last append time i64, index key after the section byte | value of section 6 |
@@ -18,7 +21,8 @@ from typing import Final, NamedTuple
 from sprawl._native import KeyQuery
 from sprawl.limits import DEDUP_VALUES_PUT_MAX, KEY_WINDOWS_COUNT
 from sprawl.log.index.windows import KeyMatches, Window, find_key_in_window
-from sprawl.log.store.index_store import IndexStore, Section, section_key
+from sprawl.log.store.index_store import Section, section_key
+from sprawl.log.store.log_store import LogStore
 from sprawl.log.store.state_store import StateStore
 
 PUBLISHER_ID_STATE: Final = b"sent:"
@@ -26,6 +30,7 @@ _WINDOW_KEY: Final = struct.Struct(">Qq")
 _WINDOW_LSN: Final = struct.Struct(">Q")
 _PREFIX_BYTES: Final = len(PUBLISHER_ID_STATE) + _WINDOW_KEY.size
 IMPORTED_WINDOW: Final = (1 << 64) - 1
+_IMPORTED: Final = PUBLISHER_ID_STATE + _WINDOW_LSN.pack(IMPORTED_WINDOW)
 # The key hashes of the first and the last entry in a value.
 _FIRST_HASH, _LAST_HASH = slice(16, 32), slice(-56, -40)
 _HASH_BYTES: Final = 16
@@ -57,20 +62,40 @@ class IndexCoverage(NamedTuple):
         return (self.local_ns or 0) < (self.imported_ns or 0)
 
 
-def publisher_id_states(store: IndexStore, window: Window) -> Iterator[dict[bytes, bytes]]:
+def publisher_id_states(store: LogStore, window: Window) -> Iterator[dict[bytes, bytes]]:
     """Yield a window's idempotency key index as batches of state records."""
-    prefix = PUBLISHER_ID_STATE + _WINDOW_KEY.pack(window.first_lsn, window.newest_ns)
+    prefix = _window_prefix(store.state, window)
     section = section_key(window.first_lsn, Section.KEYS)
-    values = store.items(section)
+    values = store.index.items(section)
     for some in batched(values, DEDUP_VALUES_PUT_MAX, strict=False):
         yield {prefix + key[len(section) :]: value for key, value in some}
 
 
+def _window_prefix(store: StateStore, window: Window) -> bytes:
+    """Date a window no earlier than the imported indexes, whose partitions it may continue."""
+    start = PUBLISHER_ID_STATE + _WINDOW_LSN.pack(window.first_lsn)
+    with store.view() as states:
+        if (interrupted := states.key_ge(start, start)) is not None:
+            return interrupted[:_PREFIX_BYTES]
+        imported = states.key_le(_IMPORTED + b"\x80", _IMPORTED)
+    at_ns = max(window.newest_ns, 0 if imported is None else _newest_ns(imported))
+    return PUBLISHER_ID_STATE + _WINDOW_KEY.pack(window.first_lsn, at_ns)
+
+
+def _eviction_times(names: Iterable[bytes]) -> dict[bytes, int]:
+    """Date sorted state keys, so that no local window is older than one before it."""
+    times, local_ns = {}, 0
+    for name in names:
+        local_ns = max(local_ns, at_ns := _newest_ns(name))
+        times[name] = at_ns if name.startswith(_IMPORTED) else local_ns
+    return times
+
+
 def saved_publisher_ids(store: StateStore, first: bytes) -> Iterator[tuple[bytes, int, bytes]]:
     """Yield the state key, last append time and value of each saved index from key ``first``."""
-    for name in store.names(PUBLISHER_ID_STATE):
+    for name, at_ns in _eviction_times(store.names(PUBLISHER_ID_STATE)).items():
         if name >= first and (value := store.get(name)):
-            yield name, _newest_ns(name), value
+            yield name, at_ns, value
 
 
 def imported_publisher_id_states(values: Iterable[tuple[int, bytes]]) -> dict[bytes, bytes]:
@@ -111,7 +136,7 @@ def find_publisher_id(store: StateStore, query: KeyQuery, below_lsn: int) -> Key
 def _find_imported(store: StateStore, query: KeyQuery) -> KeyMatches | None:
     matches: list[tuple[int, int, int]] = []
     lowest, highest = query.first[:_HASH_BYTES], query.last[:_HASH_BYTES]
-    for name in store.names(PUBLISHER_ID_STATE + _WINDOW_LSN.pack(IMPORTED_WINDOW)):
+    for name in store.names(_IMPORTED):
         first, last = name[_PREFIX_BYTES:-_HASH_BYTES], name[-_HASH_BYTES:]
         if first <= highest and lowest <= last and (value := store.get(name)):
             matches += query.find_in(value)[0]
@@ -120,9 +145,8 @@ def _find_imported(store: StateStore, query: KeyQuery) -> KeyMatches | None:
 
 def index_coverage(store: StateStore) -> IndexCoverage:
     """Return the times of the oldest saved indexes."""
-    prefixes = PUBLISHER_ID_STATE, PUBLISHER_ID_STATE + _WINDOW_LSN.pack(IMPORTED_WINDOW)
     with store.view() as states:
-        oldest = [states.seek_ge(prefix, prefix) for prefix in prefixes]
+        oldest = [states.seek_ge(prefix, prefix) for prefix in (PUBLISHER_ID_STATE, _IMPORTED)]
         return IndexCoverage(*(None if one is None else _newest_ns(one[0]) for one in oldest))
 
 
@@ -140,12 +164,12 @@ def excess_publisher_id_keys(store: StateStore, bytes_max: int) -> list[bytes]:
 
     Whole windows are deleted, so an index that has one key of a window has all of its keys.
     """
-    found = sorted(store.sizes(PUBLISHER_ID_STATE), key=lambda item: _newest_ns(item[0]))
-    over = sum(len(name) + size for name, size in found) - bytes_max
-    names: list[bytes] = []
-    for name, size in found:
-        if over <= 0 and not (names and _newest_ns(name) == _newest_ns(names[-1])):
+    sizes = dict(store.sizes(PUBLISHER_ID_STATE))
+    over = sum(len(name) + size for name, size in sizes.items()) - bytes_max
+    times, names = _eviction_times(sizes), list[bytes]()
+    for name in sorted(times, key=times.__getitem__):
+        if over <= 0 and not (names and times[name] == times[names[-1]]):
             break
         names.append(name)
-        over -= len(name) + size
+        over -= len(name) + sizes[name]
     return names

@@ -2,6 +2,7 @@
 
 import shutil
 from collections.abc import Awaitable, Callable, Iterator
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 from unittest.mock import Mock
@@ -529,6 +530,39 @@ async def test_every_eviction_of_publisher_ids_changes_the_coverage(directory: P
     assert len(set(found)) == 4
     assert [one.complete_after_ns - local_ns for one in found] == [0, 0, 1, 1]
     assert [one.may_have_gaps for one in found] == [False, False, True, False]
+    assert await storage.tier.stop()
+
+
+@pytest.mark.parametrize("imported_count", [0, 1])
+async def test_publisher_ids_are_evicted_in_log_order_although_windows_have_older_times(
+    directory: Path, imported_count: int
+) -> None:
+    storage = Storage(directory, 1)
+    storage.open()
+    for number in range(4):
+        await put(storage, "a", f"k{number}")
+        await storage.tier.evict_memory()
+    store, committer = storage.tier.store, storage.tier.committer
+    # As after a snapshot, which puts old records into new windows.
+    for number, (window, at_ns) in enumerate(
+        zip(storage.tier.windows.all, (5, 1, 2, 9), strict=True)
+    ):
+        dated = replace(window, newest_ns=at_ns)
+        (states,) = publisher_ids_module.publisher_id_states(store, dated)
+        if number < imported_count:
+            imported = [(at_ns, value) for value in states.values()]
+            states = publisher_ids_module.imported_publisher_id_states(imported)
+        await committer.put_states(states)
+    exported = publisher_ids_module.saved_publisher_ids(store.state, b"")
+    assert sorted(at_ns for _, at_ns, _ in exported) == [5, 5, 5, 9]
+
+    used = sum(len(name) + size for name, size in store.state.sizes(b"sent:"))
+    await committer.put_states(
+        {}, publisher_ids_module.excess_publisher_id_keys(store.state, used - 1)
+    )
+    queries = [KeyQuery.messages(f"k{number}") for number in range(4)]
+    found = [publisher_ids_module.find_publisher_id(store.state, one, 1 << 62) for one in queries]
+    assert [one is not None for one in found] == [False, False, False, True]
     assert await storage.tier.stop()
 
 
