@@ -8,13 +8,13 @@ import asyncio
 import logging
 from collections.abc import Sequence
 from functools import partial
-from itertools import batched, groupby
+from itertools import batched
 from typing import Final
 
 from sprawl._native import Engine
 from sprawl.errors import LogDamaged
 from sprawl.limits import DEDUP_VALUES_PUT_MAX
-from sprawl.log.checkpoint.records import DEDUP_STATE, DedupState, dedup_state_of
+from sprawl.log.checkpoint.records import DedupState, list_dedup_states
 from sprawl.log.store.committer import Committer
 from sprawl.log.store.index_store import Section
 from sprawl.log.store.read_pool import RunInPool
@@ -48,23 +48,23 @@ class DedupExpiry:
         if now_ns < self._idle_until_ns:
             return
         since_ns = self._engine.dedup.remembered_since(now_ns)
-        checkpoints = await self._run_in_pool(self._list_checkpoints)
+        checkpoints = await self._run_in_pool(partial(list_dedup_states, self._store))
         if not checkpoints:
             self._idle_until_ns = now_ns + _IDLE_NS
         expired = [one for one in checkpoints if one.newest_ns < since_ns]
-        if names := [name for one in expired for name in checkpoints.pop(one)]:
-            await self._committer.put_states({}, names)
+        if expired:
+            await self._committer.put_states({}, await self._names_of(expired))
         ages = self._next_trim_age_ns = {
             one: self._next_trim_age_ns.get(one, _FIRST_TRIM_AGE_NS)
             for one in checkpoints
-            if one.section == Section.KEYS
+            if one.section == Section.KEYS and one.newest_ns >= since_ns
         }
         values_count = 0
         for one, age_ns in ages.items():
             if values_count < _TRIMMED_VALUES_MAX and self._has_age(one, age_ns, now_ns):
                 while self._has_age(one, ages[one], now_ns):
                     ages[one] *= 2
-                names = checkpoints[one]
+                names = await self._names_of([one])
                 values_count += len(names)
                 for batch in batched(names, DEDUP_VALUES_PUT_MAX, strict=False):
                     try:
@@ -73,9 +73,10 @@ class DedupExpiry:
                         # Keep the records, so that their keys are not taken for new ones.
                         _log.warning("cannot trim a deduplication checkpoint: %s", error.detail)
 
-    def _list_checkpoints(self) -> dict[DedupState, list[bytes]]:
-        groups = groupby(self._store.names(DEDUP_STATE), dedup_state_of)
-        return {checkpoint: list(names) for checkpoint, names in groups}
+    async def _names_of(self, checkpoints: Sequence[DedupState]) -> list[bytes]:
+        return await self._run_in_pool(
+            lambda: [name for one in checkpoints for name in self._store.names(one.prefix)]
+        )
 
     def _has_age(self, checkpoint: DedupState, age_ns: int, now_ns: int) -> bool:
         newest_ns = checkpoint.newest_ns

@@ -12,15 +12,13 @@ from typing import Final
 
 from sprawl._native import find_key_entries, key_hash_range
 from sprawl.errors import LogDamaged
-from sprawl.log.checkpoint.records import DEDUP_STATE, dedup_state_of
+from sprawl.log.checkpoint.records import DEDUP_NUMBER_BYTES, list_dedup_states
 from sprawl.log.store.environment import View
 from sprawl.log.store.index_store import Section
 from sprawl.log.store.state_store import StateStore
 
 _log: Final = logging.getLogger("sprawl.log")
 _HASH_MAX: Final = (1 << 128) - 1
-# The key of a checkpoint's state record ends in the number of its value.
-_NUMBER_BYTES: Final = 4
 
 
 def find_checkpoint_values(
@@ -43,19 +41,17 @@ def find_checkpoint_values(
 
 def _checkpoint_ranges(store: StateStore) -> list[tuple[bytes, bytes]]:
     """Return the lowest possible and the last state key of each checkpoint of keys."""
-    ranges, below = [], DEDUP_STATE + b"\xff"
-    with store.view() as states:
-        while (name := states.key_le(below, DEDUP_STATE)) is not None:
-            below = name[:-_NUMBER_BYTES]
-            if dedup_state_of(name).section == Section.KEYS:
-                ranges.append((below + bytes(_NUMBER_BYTES), name))
-    return ranges
+    return [
+        (one.prefix + bytes(DEDUP_NUMBER_BYTES), last_name)
+        for one, last_name in list_dedup_states(store).items()
+        if one.section == Section.KEYS
+    ]
 
 
 def _search_range(
     states: View, first_name: bytes, last_name: bytes, hashed: bytes
 ) -> Iterator[tuple[bytes, bytes]]:
-    prefix, wanted = first_name[:-_NUMBER_BYTES], int.from_bytes(hashed, "big")
+    prefix, wanted = first_name[:-DEDUP_NUMBER_BYTES], int.from_bytes(hashed, "big")
     pending = [(_number_of(first_name), _number_of(last_name) + 1, 0, _HASH_MAX)]
     while pending:
         start, end, low, high = pending.pop()
@@ -63,7 +59,7 @@ def _search_range(
             continue
         guess = start + (end - start) * (wanted - low) // (high - low + 1)
         # Dropping a slot and trimming delete single records, so the numbers may have gaps.
-        item = states.seek_ge(prefix + guess.to_bytes(_NUMBER_BYTES, "big"), prefix)
+        item = states.seek_ge(prefix + guess.to_bytes(DEDUP_NUMBER_BYTES, "big"), prefix)
         if item is None or _number_of(item[0]) >= end:
             pending.append((start, guess, low, high))
             continue
@@ -76,4 +72,4 @@ def _search_range(
 
 
 def _number_of(name: bytes) -> int:
-    return int.from_bytes(name[-_NUMBER_BYTES:], "big")
+    return int.from_bytes(name[-DEDUP_NUMBER_BYTES:], "big")

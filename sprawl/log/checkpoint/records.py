@@ -55,6 +55,7 @@ _SUBSCRIPTIONS_END: Final = b"subscriptions"
 _CLEANED_BYTES_STATE: Final = b"cleaned:"
 DEDUP_STATE: Final = b"known:"
 _DEDUP_KEY: Final = struct.Struct(">QqBI")
+DEDUP_NUMBER_BYTES: Final = 4
 _U64_KEY_STRUCT: Final = struct.Struct(">Q")
 _PARTITION_KEY: Final = struct.Struct(">QH")
 _SLOT_NUMBER: Final = struct.Struct(">H")
@@ -280,6 +281,21 @@ class DedupState(NamedTuple):
     first_lsn: int
     newest_ns: int
     section: int
+
+    @property
+    def prefix(self) -> bytes:
+        """The start of its state keys, which end in the number of a value."""
+        return DEDUP_STATE + _DEDUP_KEY.pack(*self, 0)[:-DEDUP_NUMBER_BYTES]
+
+
+def list_dedup_states(store: StateStore) -> dict[DedupState, bytes]:
+    """Return the checkpoints' sections in order, each with its last key. Skips their other keys."""
+    found, below = [], DEDUP_STATE + b"\xff"
+    with store.view() as states:
+        while (name := states.key_le(below, DEDUP_STATE)) is not None:
+            below = name[:-DEDUP_NUMBER_BYTES]
+            found.append((dedup_state_of(name), name))
+    return dict(reversed(found))
 
 
 def dedup_state_of(name: bytes) -> DedupState:
