@@ -6,6 +6,7 @@ The history is published directly, in the format that the broker writes, because
 would take hours. Their messages are purged, as by acknowledged retention. It needs about 1 GB of disk
 for each million records, and a tenth of the disk limit must hold their index.
 
+Both histories are moved to disk and then to the bucket, so that each row compares lookups in one tier.
 The node caches what it reads from the bucket, and the short history fits in that cache. Each sample of
 the bucket therefore follows a restart, and a lookup in another subscription.
 """
@@ -25,6 +26,7 @@ import httpx
 
 from sprawl._native import encode_batch
 from sprawl.client.reserved_headers import IDEMPOTENCY_KEY
+from tests.support.api.tiers import to_disk
 from tests.support.cloud.queries import settings_of
 from tests.support.cloud.tier import to_cloud
 from tests.support.nodes.cluster import Nodes
@@ -111,7 +113,7 @@ def filled_node(count: int) -> Iterator[tuple[NodeProcess, History, History]]:
     """Yield a node with a history of ``count`` records, and a short one for warming it up."""
     with tempfile.TemporaryDirectory() as folder, closing(Nodes(Path(folder))) as nodes:
         (objects := Path(folder, "objects")).mkdir()
-        node = nodes.start("a", **settings_of(objects))
+        node = nodes.start("a", SPRAWL_STORAGE_DISK_TO_CLOUD_SIZE="0", **settings_of(objects))
         with httpx.Client(base_url=node.url, timeout=120) as http:
             spare = History(http, "spare", BATCH_RECORDS)
             yield node, History(http, "jobs", count), spare
@@ -125,11 +127,12 @@ def elapsed_ms(lookup: Callable[[History, int], None], history: History) -> floa
 
 
 def measure(count: int, samples: int, restarts: int) -> dict[str, float]:
-    """Return the median time of each lookup, in the local tiers and in the bucket."""
+    """Return the median time of each lookup, on disk and in the bucket."""
     medians = {}
     with filled_node(count) as (node, history, spare):
+        to_disk(node, "jobs.history")
         for name, lookup in LOOKUPS.items():
-            medians[f"Local, {name}"] = median(elapsed_ms(lookup, history) for _ in range(samples))
+            medians[f"Disk, {name}"] = median(elapsed_ms(lookup, history) for _ in range(samples))
         to_cloud(node, "jobs.history")
         for name, lookup in LOOKUPS.items():
             times_ms = []
@@ -146,7 +149,7 @@ def main() -> int:
     """Run the benchmark. Return 1 if it misses the target."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--records", type=int, default=10_000_000)
-    parser.add_argument("--samples", type=int, default=300, help="per lookup in the local tiers")
+    parser.add_argument("--samples", type=int, default=300, help="per lookup on disk")
     parser.add_argument("--restarts", type=int, default=5, help="per lookup in the bucket")
     options = parser.parse_args()
     count = max(1, options.records // BATCH_RECORDS) * BATCH_RECORDS
