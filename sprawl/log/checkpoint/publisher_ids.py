@@ -117,7 +117,8 @@ def find_publisher_id(store: StateStore, query: KeyQuery, below_lsn: int) -> Key
     """
     if below_lsn == _END_OF_SEARCH:
         return None
-    with store.view() as states:
+    # The query verifies each value's own checksum, which is several times faster.
+    with store.unverified_view() as states:
         for _ in range(KEY_WINDOWS_COUNT):
             newest = states.key_le(
                 PUBLISHER_ID_STATE + _WINDOW_LSN.pack(below_lsn), PUBLISHER_ID_STATE
@@ -146,8 +147,8 @@ def _find_imported(store: StateStore, query: KeyQuery) -> KeyMatches | None:
 def index_coverage(store: StateStore) -> IndexCoverage:
     """Return the times of the oldest saved indexes."""
     with store.view() as states:
-        oldest = [states.seek_ge(prefix, prefix) for prefix in (PUBLISHER_ID_STATE, _IMPORTED)]
-        return IndexCoverage(*(None if one is None else _newest_ns(one[0]) for one in oldest))
+        oldest = [states.key_ge(prefix, prefix) for prefix in (PUBLISHER_ID_STATE, _IMPORTED)]
+        return IndexCoverage(*(None if one is None else _newest_ns(one) for one in oldest))
 
 
 def _newest_ns(name: bytes) -> int:

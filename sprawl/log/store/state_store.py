@@ -64,6 +64,17 @@ class StateView(View):
         return found and (found[0], memoryview(_verified(found[0], found[1])))
 
 
+class _UnverifiedView(View):
+    def get(self, key: bytes) -> memoryview | None:
+        """Return a record's value, or None."""
+        stored = super().get(key)
+        return None if stored is None else stored[:-_CHECKSUM_BYTES]
+
+    def _found(self, is_found: bool, prefix: bytes) -> tuple[bytes, memoryview] | None:
+        found = super()._found(is_found, prefix)
+        return found and (found[0], found[1][:-_CHECKSUM_BYTES])
+
+
 class StateStore:
     """Reads and writes the state records of one log."""
 
@@ -110,6 +121,13 @@ class StateStore:
         environment = self._environment
         with environment.reading() as txn, txn.cursor(environment.databases["state"]) as cursor:
             yield StateView(cursor)
+
+    @contextlib.contextmanager
+    def unverified_view(self) -> Iterator[View]:
+        """Like ``view``, but neither copy nor verify the values. They need their own checksum."""
+        environment = self._environment
+        with environment.reading() as txn, txn.cursor(environment.databases["state"]) as cursor:
+            yield _UnverifiedView(cursor)
 
     def put(self, states: Mapping[bytes, bytes], deletes: Iterable[bytes] = ()) -> None:
         """Write ``states`` and then delete the keys ``deletes``, in one synced transaction."""

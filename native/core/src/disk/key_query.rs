@@ -2,7 +2,7 @@
 
 use super::Corruption;
 use super::dedup_index::{KEY_ENTRY_LEN, KeyEntry};
-use super::index_keys::{HEAD_LEN, Section, open_sized};
+use super::index_keys::{Section, open_sized};
 use super::slice_stream::Stream;
 use crate::batch::{LOOKUP_KIND_BITS, LookupKind, history_key_hash, key_hash};
 use crate::envelope::{ENVELOPE_LEN, Envelope};
@@ -18,34 +18,30 @@ const LAST_PLACE: Place = (u64::MAX, u16::MAX, u64::MAX);
 #[derive(Clone, Debug)]
 pub struct KeyQuery {
     range: RangeInclusive<(u128, Place)>,
-    /// Whether a miss must prove that the value is intact. Hits are always verified.
-    verifies_misses: bool,
 }
 
 impl KeyQuery {
     /// Finds the messages that have `id` as their idempotency key or their job id.
     #[must_use]
     pub fn messages(id: &[u8]) -> Self {
-        Self::of_hashes(key_hash(id), LookupKind::Message as u128, true)
+        Self::of_hashes(key_hash(id), LookupKind::Message as u128)
     }
 
     /// Finds those messages, and the job's dead letters, redriven copies and history records.
-    ///
-    /// This search visits every window, so it does not read a whole value for a miss.
     #[must_use]
     pub fn job_records(id: &[u8]) -> Self {
-        Self::of_hashes(key_hash(id), LOOKUP_KIND_BITS, false)
+        Self::of_hashes(key_hash(id), LOOKUP_KIND_BITS)
     }
 
     /// Finds the history records with a message key, from `start` to the end of its partition.
     #[must_use]
     pub fn history_of_key(key: &[u8], start: Place) -> Self {
         let hash = history_key_hash(key);
-        Self { range: (hash, start)..=(hash, (start.0, start.1, u64::MAX)), verifies_misses: false }
+        Self { range: (hash, start)..=(hash, (start.0, start.1, u64::MAX)) }
     }
 
-    fn of_hashes(hash: u128, bits: u128, verifies_misses: bool) -> Self {
-        Self { range: (hash & !bits, FIRST_PLACE)..=(hash | bits, LAST_PLACE), verifies_misses }
+    fn of_hashes(hash: u128, bits: u128) -> Self {
+        Self { range: (hash & !bits, FIRST_PLACE)..=(hash | bits, LAST_PLACE) }
     }
 
     /// Returns the first possible match, encoded like the suffix of an index key.
@@ -88,13 +84,10 @@ impl KeyQuery {
     /// # Errors
     /// The value is corrupt.
     pub fn find_in(&self, value: &[u8]) -> Result<(Vec<Place>, bool), Corruption> {
-        let entries = value.get(HEAD_LEN..).unwrap_or_default().as_chunks::<KEY_ENTRY_LEN>().0;
+        let entries = open_sized(value, Section::Keys, KEY_ENTRY_LEN)?.1.as_chunks::<KEY_ENTRY_LEN>().0;
         let start = entries.partition_point(|it| order_of(&KeyEntry::read(it)) < *self.range.start());
         let found: Vec<Place> =
             entries[start..].iter().map_while(|it| self.matching(&KeyEntry::read(it))).collect();
-        if self.verifies_misses || !found.is_empty() || entries.is_empty() {
-            open_sized(value, Section::Keys, KEY_ENTRY_LEN)?;
-        }
         let has_more = start + found.len() == entries.len();
         Ok((found, has_more))
     }

@@ -14,7 +14,7 @@ from sprawl.broker.disk_waits import DiskWaits
 from sprawl.broker.messages.lookup import find_message
 from sprawl.broker.messages.publish import Record, publish_local, publish_records_local
 from sprawl.broker.operations.requests.messages import PublishRecord, PublishRecords
-from sprawl.errors import DiskFull, Expired, NotFound
+from sprawl.errors import DiskFull, Expired, LogDamaged, NotFound
 from sprawl.log.checkpoint import checkpointer, key_search
 from sprawl.log.checkpoint import publisher_ids as publisher_ids_module
 from sprawl.log.checkpoint.records import dedup_states, imported_dedup_states, load_subscriptions
@@ -508,6 +508,24 @@ async def test_message_is_found_by_publisher_id_in_the_cloud(
         {}, publisher_ids_module.expired_publisher_id_keys(storage.tier.store.state, newest_ns[1])
     )
     assert [await offsets(key) for key in ("k0", "k1", "k")] == [[], [2], [5, 3]]
+    assert await storage.tier.stop()
+
+
+@pytest.mark.parametrize("make_query", [KeyQuery.messages, KeyQuery.job_records])
+async def test_a_corrupt_publisher_id_is_an_error_and_not_a_miss(
+    directory: Path, make_query: Callable[[str], KeyQuery]
+) -> None:
+    storage = Storage(directory, 1)
+    storage.open()
+    await put(storage, "a", "k")
+    await storage.tier.evict_memory()
+    await storage.tier.maintenance.release_to_cloud(storage.tier.windows.all[0])
+    ((name, value),) = storage.tier.store.state.items(b"sent:")
+    corrupt = bytearray(value)
+    corrupt[16] ^= 1  # The entry's key hash.
+    await storage.tier.committer.put_states({name: bytes(corrupt)})
+    with pytest.raises(LogDamaged):
+        await storage.tier.lookups.find_key(make_query("k"), 1 << 62)
     assert await storage.tier.stop()
 
 
