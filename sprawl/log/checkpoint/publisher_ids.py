@@ -15,6 +15,7 @@ alone do not ensure that, because a snapshot puts old records into new windows.
 
 import struct
 from collections.abc import Iterable, Iterator
+from functools import cache, partial
 from itertools import batched
 from typing import Final, NamedTuple
 
@@ -34,6 +35,7 @@ _IMPORTED: Final = PUBLISHER_ID_STATE + _WINDOW_LSN.pack(IMPORTED_WINDOW)
 # The key hashes of the first and the last entry in a value.
 _FIRST_HASH, _LAST_HASH = slice(16, 32), slice(-56, -40)
 _HASH_BYTES: Final = 16
+_FIRST_IN_KEY, _LAST_IN_KEY = slice(_PREFIX_BYTES, -_HASH_BYTES), slice(-_HASH_BYTES, None)
 _END_OF_SEARCH: Final = -1
 _END_OF_TIME_NS: Final = (1 << 63) - 1
 
@@ -109,39 +111,64 @@ def imported_publisher_id_states(values: Iterable[tuple[int, bytes]]) -> dict[by
     }
 
 
-def find_publisher_id(store: StateStore, query: KeyQuery, below_lsn: int) -> KeyMatches | None:
-    """Search the next few uploaded log windows below ``below_lsn``.
+class PublisherIdSearch:
+    """Searches the saved indexes. Call ``note_import`` after writing those of a snapshot."""
 
-    Return the matching (topic id, partition, offset) tuples and the next ``below_lsn``, or None if
-    no window is left. Raises LogDamaged.
-    """
-    if below_lsn == _END_OF_SEARCH:
-        return None
-    # The query verifies each value's own checksum, which is several times faster.
-    with store.unverified_view() as states:
-        for _ in range(KEY_WINDOWS_COUNT):
-            newest = states.key_le(
-                PUBLISHER_ID_STATE + _WINDOW_LSN.pack(below_lsn), PUBLISHER_ID_STATE
-            )
-            if newest is None:
-                break
-            prefix = newest[:_PREFIX_BYTES]
-            (below_lsn, _) = _WINDOW_KEY.unpack(prefix[len(PUBLISHER_ID_STATE) :])
-            if matches := find_key_in_window(states, prefix, query):
-                return matches[::-1], below_lsn
-        else:
-            return (), below_lsn
-    return _find_imported(store, query)
+    def __init__(self, store: StateStore) -> None:
+        self._store: Final = store
+        self.note_import()
+
+    def note_import(self) -> None:
+        """Make the next search list the imported indexes again."""
+        self._widest_ranges = cache(partial(_widest_ranges, self._store))
+
+    def find(self, query: KeyQuery, below_lsn: int) -> KeyMatches | None:
+        """Search the next few uploaded log windows below ``below_lsn``.
+
+        Return the matching (topic id, partition, offset) tuples and the next ``below_lsn``, or None
+        if no window is left. Raises LogDamaged.
+        """
+        if below_lsn == _END_OF_SEARCH:
+            return None
+        # The query verifies each value's own checksum, which is several times faster.
+        with self._store.unverified_view() as states:
+            for _ in range(KEY_WINDOWS_COUNT):
+                newest = states.key_le(
+                    PUBLISHER_ID_STATE + _WINDOW_LSN.pack(below_lsn), PUBLISHER_ID_STATE
+                )
+                if newest is None:
+                    break
+                prefix = newest[:_PREFIX_BYTES]
+                (below_lsn, _) = _WINDOW_KEY.unpack(prefix[len(PUBLISHER_ID_STATE) :])
+                if matches := find_key_in_window(states, prefix, query):
+                    return matches[::-1], below_lsn
+            else:
+                return (), below_lsn
+        return self._find_imported(query)
+
+    def _find_imported(self, query: KeyQuery) -> KeyMatches | None:
+        matches: list[tuple[int, int, int]] = []
+        lowest, highest = query.first[:_HASH_BYTES], query.last[:_HASH_BYTES]
+        widths = self._widest_ranges()
+        with self._store.unverified_view() as states:
+            for prefix, width in widths.items():
+                # The values of several snapshots can overlap, so an earlier one may reach the hash.
+                start = prefix + max(0, int.from_bytes(lowest) - width).to_bytes(_HASH_BYTES)
+                while (name := states.key_ge(start, prefix)) and name[_FIRST_IN_KEY] <= highest:
+                    if lowest <= name[_LAST_IN_KEY] and (value := states.get(name)):
+                        matches += query.find_in(value)[0]
+                    start = name + b"\0"
+        return (matches[::-1], _END_OF_SEARCH) if matches else None
 
 
-def _find_imported(store: StateStore, query: KeyQuery) -> KeyMatches | None:
-    matches: list[tuple[int, int, int]] = []
-    lowest, highest = query.first[:_HASH_BYTES], query.last[:_HASH_BYTES]
+def _widest_ranges(store: StateStore) -> dict[bytes, int]:
+    """Return the widest range of hashes in an imported value, by the key prefix of their time."""
+    widths: dict[bytes, int] = {}
     for name in store.names(_IMPORTED):
-        first, last = name[_PREFIX_BYTES:-_HASH_BYTES], name[-_HASH_BYTES:]
-        if first <= highest and lowest <= last and (value := store.get(name)):
-            matches += query.find_in(value)[0]
-    return (matches[::-1], _END_OF_SEARCH) if matches else None
+        width = int.from_bytes(name[_LAST_IN_KEY]) - int.from_bytes(name[_FIRST_IN_KEY])
+        prefix = name[:_PREFIX_BYTES]
+        widths[prefix] = max(width, widths.get(prefix, 0))
+    return widths
 
 
 def index_coverage(store: StateStore) -> IndexCoverage:

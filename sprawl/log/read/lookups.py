@@ -10,7 +10,7 @@ from sprawl.common.native_types import CloudSpan
 from sprawl.limits import RETIRE_LOOKUP_BYTES
 from sprawl.log.checkpoint.key_search import find_checkpoint_values
 from sprawl.log.checkpoint.kinds import DISK_ONLY_KINDS
-from sprawl.log.checkpoint.publisher_ids import IndexCoverage, find_publisher_id, index_coverage
+from sprawl.log.checkpoint.publisher_ids import IndexCoverage, PublisherIdSearch, index_coverage
 from sprawl.log.checkpoint.records import load_subscriptions, slot_state_prefix
 from sprawl.log.checkpoint.time_index import PartitionId, find_obsolete_pages
 from sprawl.log.index.slot_entries import EntryCorrupted, Envelopes, read_stream
@@ -48,6 +48,7 @@ class LogLookups:
         fetch_pruned: Callable[[int, int, int], Awaitable[Envelopes | None]],
     ) -> None:
         self._store = log.store
+        self.publisher_ids: Final = PublisherIdSearch(log.store.state)
         self._engine = log.engine
         self._now_ns = log.now_ns
         self._key_sources = log.key_sources
@@ -101,9 +102,7 @@ class LogLookups:
         """
         found = await self._index_repair.run(partial(self._windows.find_key, query, below_lsn))
         # Continue with the windows that have moved to the cloud.
-        return found or await self._run_in_pool(
-            partial(find_publisher_id, self._store.state, query, below_lsn)
-        )
+        return found or await self._run_in_pool(partial(self.publisher_ids.find, query, below_lsn))
 
     async def key_index_coverage(self) -> IndexCoverage:
         """Return which uploaded messages ``find_key`` covers."""

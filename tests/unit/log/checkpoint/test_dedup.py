@@ -19,6 +19,7 @@ from sprawl.log.checkpoint import checkpointer, key_search
 from sprawl.log.checkpoint import publisher_ids as publisher_ids_module
 from sprawl.log.checkpoint.records import dedup_states, imported_dedup_states, load_subscriptions
 from sprawl.log.index import windows as windows_module
+from sprawl.log.store.index_store import Section
 from sprawl.log.store.log_store import LogStore
 from sprawl.log.store.state_store import StateStore
 from tests.support.storage.corruption import CORRUPTORS, overwrite_index
@@ -529,6 +530,33 @@ async def test_a_corrupt_publisher_id_is_an_error_and_not_a_miss(
     assert await storage.tier.stop()
 
 
+async def test_imported_publisher_ids_are_found_although_their_ranges_overlap(
+    directory: Path,
+) -> None:
+    storage, keys = Storage(directory, 1), []
+    storage.open()
+    for count in (1, 2, 3, 2, 12, 1, 2, 5):
+        for _ in range(count):
+            keys.append(f"k{len(keys)}")
+            await put(storage, "a", keys[-1])
+        await storage.tier.evict_memory()
+    store = storage.tier.store
+    values = [
+        (number // 5, value)
+        for number, window in enumerate(storage.tier.windows.all)
+        for value in store.index.values(window.first_lsn, Section.KEYS)
+    ]
+    await storage.tier.committer.put_states(
+        publisher_ids_module.imported_publisher_id_states(values)
+    )
+    search = publisher_ids_module.PublisherIdSearch(store.state)
+    for offset, key in enumerate(keys):
+        [place], _ = search.find(KeyQuery.messages(key), 1 << 62)
+        assert place[2] == offset
+    assert search.find(KeyQuery.messages("absent"), 1 << 62) is None
+    assert await storage.tier.stop()
+
+
 async def test_every_eviction_of_publisher_ids_changes_the_coverage(directory: Path) -> None:
     storage = Storage(directory, 1)
     storage.open()
@@ -579,7 +607,7 @@ async def test_publisher_ids_are_evicted_in_log_order_although_windows_have_olde
         {}, publisher_ids_module.excess_publisher_id_keys(store.state, used - 1)
     )
     queries = [KeyQuery.messages(f"k{number}") for number in range(4)]
-    found = [publisher_ids_module.find_publisher_id(store.state, one, 1 << 62) for one in queries]
+    found = [await storage.tier.lookups.find_key(one, 1 << 62) for one in queries]
     assert [one is not None for one in found] == [False, False, False, True]
     assert await storage.tier.stop()
 

@@ -220,6 +220,7 @@ async def test_key_index_of_uploaded_windows(nodes):
         await put(source, topic, key)
     await source.tier.evict_memory()
     await source.tier.maintenance.release_to_cloud(source.tier.windows.all[0])
+    assert await receiver.tier.lookups.find_key(KeyQuery.messages("a"), 1 << 62) is None
     assert await copy(source, receiver) is None
     for offset, key in enumerate("abc"):
         [place], below_lsn = await receiver.tier.lookups.find_key(KeyQuery.messages(key), 1 << 62)
