@@ -30,6 +30,8 @@ from sprawl.log.checkpoint.job_ids import backup_job_ids_state
 from sprawl.log.checkpoint.publisher_ids import (
     IMPORTED_WINDOW,
     PUBLISHER_ID_STATE,
+    index_time_ns,
+    newest_saved_ns,
     publisher_id_states,
 )
 from sprawl.log.checkpoint.records import (
@@ -352,9 +354,11 @@ class SlotExport:
             return any(map(self._starts.omits_records, self._windows.partition_values(window)))
 
     def _window_key_indexes(self) -> Iterator[_State]:
+        at_ns = newest_saved_ns(self._store.state)
         for window in self._frozen_windows:
+            at_ns = index_time_ns(self._store.state, window, at_ns)
             pages: Iterable[dict[bytes, bytes]] = (
-                publisher_id_states(self._store, window) if self._watermarks else ()
+                publisher_id_states(self._store.index, window, at_ns) if self._watermarks else ()
             )
             if window.newest_ns >= self._dedup_since_ns and (
                 self._watermarks or self._omits_records(window)

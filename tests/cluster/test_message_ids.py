@@ -269,9 +269,10 @@ def test_a_cancel_continues_a_search_that_reached_its_time_limit(tmp_path):
 def test_a_job_is_found_in_a_window_whose_index_was_partly_evicted(tmp_path):
     # Version 0.6.0 evicted the lowest hashes first. The first message's entry remains.
     keys = sorted((f"job-{number}" for number in range(1500)), key=key_hash, reverse=True)
+    keys.insert(1, keys.pop())
     with closing(Nodes(tmp_path)) as nodes:
         node = nodes.start("n0", **settings_of(f"file://{tmp_path}/objects", "ids"))
-        Queue(node, "trials")
+        queue = Queue(node, "trials", history=True, retry=[3600], order="none")
         for key in keys:
             publish(node, "trials", "job", idempotency_key=key)
         to_cloud(node, "trials")
@@ -280,4 +281,8 @@ def test_a_job_is_found_in_a_window_whose_index_was_partly_evicted(tmp_path):
             lowest, _highest = store.state.names(PUBLISHER_ID_STATE)
             store.state.put({}, [lowest, *store.state.names(DEDUP_STATE), *ALL_JOB_IDS_STATE])
         node.start()
-        assert [states(node, keys[at]) for at in (0, -1)] == [["waiting"]] * 2
+        assert [states(node, key) for key in keys[:2]] == [["waiting"]] * 2
+        # The index now has a history record of the job, but still lacks its message.
+        queue.respond("nack", queue.take(2)[1:2])
+        until(lambda: ask(node, f"/v1/messages/{keys[1]}:status")["history"])
+        assert ask(node, f"/v1/messages/{keys[1]}:explain")["tier"] == "cloud"

@@ -19,7 +19,12 @@ from sprawl.log.checkpoint.dedup_expiry import DedupExpiry
 from sprawl.log.checkpoint.job_ids import JobIdsWriter
 from sprawl.log.checkpoint.key_sources import KeySources
 from sprawl.log.checkpoint.node_time import lag_state, time_state
-from sprawl.log.checkpoint.publisher_ids import excess_publisher_id_keys, publisher_id_states
+from sprawl.log.checkpoint.publisher_ids import (
+    excess_publisher_id_keys,
+    index_time_ns,
+    newest_saved_ns,
+    publisher_id_states,
+)
 from sprawl.log.checkpoint.records import (
     dedup_states,
     start_offset_states,
@@ -61,6 +66,9 @@ class Checkpointer:
         self._purged_topic_ids: list[int] = []
         self._pending_time_write: asyncio.Future[None] | None = None
         self._next_trim_ns = 0
+        # The time of the last saved key index, which may have been evicted since.
+        self._saved_index_ns = 0
+        self.index_evictions_count = 0
 
     # --- Node time ---
 
@@ -188,16 +196,19 @@ class Checkpointer:
 
         The oldest saved records are deleted if they exceed their fraction of the size limit.
         """
+        state = self._store.state
+        at_ns = self._saved_index_ns = await self._run_in_pool(
+            lambda: index_time_ns(state, window, max(self._saved_index_ns, newest_saved_ns(state)))
+        )
         for states in await self._run_in_pool(
-            lambda: list(publisher_id_states(self._store, window))
+            lambda: list(publisher_id_states(self._store.index, window, at_ns))
         ):
             await self._committer.put_states(states)
         # These records need their own budget, because uploading never frees them.
         bytes_max = disk_bytes_max // PUBLISHER_IDS_SHARE
-        if names := await self._run_in_pool(
-            partial(excess_publisher_id_keys, self._store.state, bytes_max)
-        ):
+        if names := await self._run_in_pool(partial(excess_publisher_id_keys, state, bytes_max)):
             await self._committer.put_states({}, names)
+            self.index_evictions_count += 1
 
     async def _reload_job_ids(self) -> None:
         """Free the ids of settled jobs that share a group with unsettled ones."""

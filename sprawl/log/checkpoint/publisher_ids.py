@@ -4,13 +4,14 @@ A window's key index is copied into state records before the window is deleted. 
 while the cloud has data of that age, within a disk budget. These functions block, so call them on
 pool threads.
 
-Eviction must never leave a partition's earlier records indexed without its later ones. Append times
-alone do not ensure that, because a snapshot puts old records into new windows.
+Indexes are evicted in the order of their times, which must not leave a partition's earlier records
+indexed without its later ones. A snapshot puts old records into new windows, so a window's time is
+raised above that of every index saved before it.
 
 | state | key | value |
 |---|---|---|
 | ``sent:`` | window u64, last append time i64, index key after the section byte | value of section 6 |
-| ``sent:`` | 2^64 - 1, last append time i64, first and last key hash | the same, from a snapshot |
+| ``sent:`` | 2^64 - 1, last append time i64, bounds of the key hashes | the same, from a snapshot |
 """
 
 import struct
@@ -22,8 +23,7 @@ from typing import Final, NamedTuple
 from sprawl._native import KeyQuery
 from sprawl.limits import DEDUP_VALUES_PUT_MAX, KEY_WINDOWS_COUNT
 from sprawl.log.index.windows import KeyMatches, Window, find_key_in_window
-from sprawl.log.store.index_store import Section, section_key
-from sprawl.log.store.log_store import LogStore
+from sprawl.log.store.index_store import IndexStore, Section, section_key
 from sprawl.log.store.state_store import StateStore
 
 PUBLISHER_ID_STATE: Final = b"sent:"
@@ -34,14 +34,16 @@ IMPORTED_WINDOW: Final = (1 << 64) - 1
 _IMPORTED: Final = PUBLISHER_ID_STATE + _WINDOW_LSN.pack(IMPORTED_WINDOW)
 # The key hashes of the first and the last entry in a value.
 _FIRST_HASH, _LAST_HASH = slice(16, 32), slice(-56, -40)
+_CHECKSUM: Final = slice(8, 16)
 _HASH_BYTES: Final = 16
+_HASH_MAX: Final = (1 << 128) - 1
 _FIRST_IN_KEY, _LAST_IN_KEY = slice(_PREFIX_BYTES, -_HASH_BYTES), slice(-_HASH_BYTES, None)
 _END_OF_SEARCH: Final = -1
 _END_OF_TIME_NS: Final = (1 << 63) - 1
 
 
 class IndexCoverage(NamedTuple):
-    """The last append times of the oldest saved indexes. Every eviction changes one of them.
+    """The last append times of the oldest saved indexes, and the evictions since the start.
 
     ``imported_ns`` is of the indexes that came with snapshots. ``local_ns`` is of this node's own
     windows, or equals ``imported_ns`` if it has saved none.
@@ -49,11 +51,13 @@ class IndexCoverage(NamedTuple):
 
     local_ns: int | None
     imported_ns: int | None
+    evictions_count: int = 0
 
     @property
     def complete_after_ns(self) -> int:
         """The append time after which the index has every uploaded record."""
-        return max((at_ns for at_ns in self if at_ns is not None), default=_END_OF_TIME_NS)
+        times = self.local_ns, self.imported_ns
+        return max((at_ns for at_ns in times if at_ns is not None), default=_END_OF_TIME_NS)
 
     @property
     def may_have_gaps(self) -> bool:
@@ -64,51 +68,46 @@ class IndexCoverage(NamedTuple):
         return (self.local_ns or 0) < (self.imported_ns or 0)
 
 
-def publisher_id_states(store: LogStore, window: Window) -> Iterator[dict[bytes, bytes]]:
-    """Yield a window's idempotency key index as batches of state records."""
-    prefix = _window_prefix(store.state, window)
+def newest_saved_ns(store: StateStore) -> int:
+    """Return the latest time of any saved index, or 0."""
+    return max(map(_newest_ns, store.names(PUBLISHER_ID_STATE)), default=0)
+
+
+def index_time_ns(store: StateStore, window: Window, after_ns: int) -> int:
+    """Return the time under which to save a window. ``after_ns`` is that of the index before it."""
+    prefix = PUBLISHER_ID_STATE + _WINDOW_LSN.pack(window.first_lsn)
+    with store.view() as states:
+        interrupted = states.key_ge(prefix, prefix)
+    return max(window.newest_ns, after_ns + 1) if interrupted is None else _newest_ns(interrupted)
+
+
+def publisher_id_states(
+    store: IndexStore, window: Window, at_ns: int
+) -> Iterator[dict[bytes, bytes]]:
+    """Yield a window's idempotency key index as batches of state records. See ``index_time_ns``."""
+    prefix = PUBLISHER_ID_STATE + _WINDOW_KEY.pack(window.first_lsn, at_ns)
     section = section_key(window.first_lsn, Section.KEYS)
-    values = store.index.items(section)
+    values = store.items(section)
     for some in batched(values, DEDUP_VALUES_PUT_MAX, strict=False):
         yield {prefix + key[len(section) :]: value for key, value in some}
 
 
-def _window_prefix(store: StateStore, window: Window) -> bytes:
-    """Date a window no earlier than the imported indexes, whose partitions it may continue."""
-    start = PUBLISHER_ID_STATE + _WINDOW_LSN.pack(window.first_lsn)
-    with store.view() as states:
-        if (interrupted := states.key_ge(start, start)) is not None:
-            return interrupted[:_PREFIX_BYTES]
-        imported = states.key_le(_IMPORTED + b"\x80", _IMPORTED)
-    at_ns = max(window.newest_ns, 0 if imported is None else _newest_ns(imported))
-    return PUBLISHER_ID_STATE + _WINDOW_KEY.pack(window.first_lsn, at_ns)
-
-
-def _eviction_times(names: Iterable[bytes]) -> dict[bytes, int]:
-    """Date sorted state keys, so that no local window is older than one before it."""
-    times, local_ns = {}, 0
-    for name in names:
-        local_ns = max(local_ns, at_ns := _newest_ns(name))
-        times[name] = at_ns if name.startswith(_IMPORTED) else local_ns
-    return times
-
-
 def saved_publisher_ids(store: StateStore, first: bytes) -> Iterator[tuple[bytes, int, bytes]]:
     """Yield the state key, last append time and value of each saved index from key ``first``."""
-    for name, at_ns in _eviction_times(store.names(PUBLISHER_ID_STATE)).items():
+    for name in store.names(PUBLISHER_ID_STATE):
         if name >= first and (value := store.get(name)):
-            yield name, at_ns, value
+            yield name, _newest_ns(name), value
 
 
 def imported_publisher_id_states(values: Iterable[tuple[int, bytes]]) -> dict[bytes, bytes]:
     """Encode a snapshot's (last append time, value) pairs as state records."""
-    return {
-        PUBLISHER_ID_STATE
-        + _WINDOW_KEY.pack(IMPORTED_WINDOW, at_ns)
-        + value[_FIRST_HASH]
-        + value[_LAST_HASH]: value
-        for at_ns, value in values
-    }
+    states = {}
+    for at_ns, value in values:
+        # Several values can have the same range, such as those with one message key's history.
+        last = min(int.from_bytes(value[_LAST_HASH]) + int.from_bytes(value[_CHECKSUM]), _HASH_MAX)
+        prefix = PUBLISHER_ID_STATE + _WINDOW_KEY.pack(IMPORTED_WINDOW, at_ns)
+        states[prefix + value[_FIRST_HASH] + last.to_bytes(_HASH_BYTES)] = value
+    return states
 
 
 class PublisherIdSearch:
@@ -171,11 +170,12 @@ def _widest_ranges(store: StateStore) -> dict[bytes, int]:
     return widths
 
 
-def index_coverage(store: StateStore) -> IndexCoverage:
+def index_coverage(store: StateStore, evictions_count: int) -> IndexCoverage:
     """Return the times of the oldest saved indexes."""
     with store.view() as states:
         oldest = [states.key_ge(prefix, prefix) for prefix in (PUBLISHER_ID_STATE, _IMPORTED)]
-        return IndexCoverage(*(None if one is None else _newest_ns(one) for one in oldest))
+    local_ns, imported_ns = (None if one is None else _newest_ns(one) for one in oldest)
+    return IndexCoverage(local_ns, imported_ns, evictions_count)
 
 
 def _newest_ns(name: bytes) -> int:
@@ -192,12 +192,12 @@ def excess_publisher_id_keys(store: StateStore, bytes_max: int) -> list[bytes]:
 
     Whole windows are deleted, so an index that has one key of a window has all of its keys.
     """
-    sizes = dict(store.sizes(PUBLISHER_ID_STATE))
-    over = sum(len(name) + size for name, size in sizes.items()) - bytes_max
-    times, names = _eviction_times(sizes), list[bytes]()
-    for name in sorted(times, key=times.__getitem__):
-        if over <= 0 and not (names and times[name] == times[names[-1]]):
+    found = sorted(store.sizes(PUBLISHER_ID_STATE), key=lambda item: _newest_ns(item[0]))
+    over = sum(len(name) + size for name, size in found) - bytes_max
+    names: list[bytes] = []
+    for name, size in found:
+        if over <= 0 and not (names and _newest_ns(name) == _newest_ns(names[-1])):
             break
         names.append(name)
-        over -= len(name) + sizes[name]
+        over -= len(name) + size
     return names

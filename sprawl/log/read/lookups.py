@@ -49,6 +49,7 @@ class LogLookups:
     ) -> None:
         self._store = log.store
         self.publisher_ids: Final = PublisherIdSearch(log.store.state)
+        self._checkpointer = log.checkpointer
         self._engine = log.engine
         self._now_ns = log.now_ns
         self._key_sources = log.key_sources
@@ -106,7 +107,8 @@ class LogLookups:
 
     async def key_index_coverage(self) -> IndexCoverage:
         """Return which uploaded messages ``find_key`` covers."""
-        return await self._run_in_pool(partial(index_coverage, self._store.state))
+        evictions_count = self._checkpointer.index_evictions_count
+        return await self._run_in_pool(partial(index_coverage, self._store.state, evictions_count))
 
     async def find_checkpointed_key(self, key: str) -> list[tuple[int, int, int]]:
         """Search the checkpoints of deleted and cleaned windows for an unexpired idempotency key.

@@ -579,37 +579,58 @@ async def test_every_eviction_of_publisher_ids_changes_the_coverage(directory: P
     assert await storage.tier.stop()
 
 
-@pytest.mark.parametrize("imported_count", [0, 1])
+@pytest.mark.parametrize("kept_count", [1, 2])
+@pytest.mark.parametrize("is_first_imported", [False, True])
 async def test_publisher_ids_are_evicted_in_log_order_although_windows_have_older_times(
-    directory: Path, imported_count: int
+    directory: Path, kept_count: int, is_first_imported: bool
 ) -> None:
     storage = Storage(directory, 1)
     storage.open()
-    for number in range(4):
+    # As after a snapshot, which puts old records into new windows.
+    times_ns = (100, 110, 10, 20, 30, 120)
+    for number in range(len(times_ns)):
         await put(storage, "a", f"k{number}")
         await storage.tier.evict_memory()
-    store, committer = storage.tier.store, storage.tier.committer
-    # As after a snapshot, which puts old records into new windows.
-    for number, (window, at_ns) in enumerate(
-        zip(storage.tier.windows.all, (5, 1, 2, 9), strict=True)
-    ):
-        dated = replace(window, newest_ns=at_ns)
-        (states,) = publisher_ids_module.publisher_id_states(store, dated)
-        if number < imported_count:
-            imported = [(at_ns, value) for value in states.values()]
-            states = publisher_ids_module.imported_publisher_id_states(imported)
-        await committer.put_states(states)
-    exported = publisher_ids_module.saved_publisher_ids(store.state, b"")
-    assert sorted(at_ns for _, at_ns, _ in exported) == [5, 5, 5, 9]
+    tier, state = storage.tier, storage.tier.store.state
+    search, seen = tier.lookups.publisher_ids, set()
+    for number, (window, at_ns) in enumerate(zip(tier.windows.all, times_ns, strict=True)):
+        if is_first_imported and not number:
+            values = tier.store.index.values(window.first_lsn, Section.KEYS)
+            imported = [(at_ns, value) for value in values]
+            await tier.committer.put_states(
+                publisher_ids_module.imported_publisher_id_states(imported)
+            )
+        else:
+            disk_bytes = kept_count * 140 * checkpointer.PUBLISHER_IDS_SHARE
+            await tier.checkpointer.save_publisher_ids(replace(window, newest_ns=at_ns), disk_bytes)
+        evicted_count = max(0, number + 1 - kept_count)
+        found = [search.find(KeyQuery.messages(f"k{at}"), 1 << 62) for at in range(number + 1)]
+        assert [one is None for one in found] == [at < evicted_count for at in range(number + 1)]
+        coverage = await tier.lookups.key_index_coverage()
+        assert coverage.complete_after_ns >= max(times_ns[:evicted_count], default=0)
+        assert not evicted_count or coverage not in seen
+        seen.add(coverage)
+        exported = [at_ns for _, at_ns, _ in publisher_ids_module.saved_publisher_ids(state, b"")]
+        assert len(set(exported)) == len(exported)
+    assert await tier.stop()
 
-    used = sum(len(name) + size for name, size in store.state.sizes(b"sent:"))
-    await committer.put_states(
-        {}, publisher_ids_module.excess_publisher_id_keys(store.state, used - 1)
-    )
-    queries = [KeyQuery.messages(f"k{number}") for number in range(4)]
-    found = [await storage.tier.lookups.find_key(one, 1 << 62) for one in queries]
-    assert [one is not None for one in found] == [False, False, False, True]
-    assert await storage.tier.stop()
+
+async def test_imported_values_with_the_same_hashes_and_time_are_all_kept(directory: Path) -> None:
+    storage = Storage(directory, 1)
+    storage.open()
+    for topic in "ab":
+        await put(storage, topic, "k")
+        await storage.tier.evict_memory()
+    tier = storage.tier
+    values = [
+        (1, value)
+        for window in tier.windows.all
+        for value in tier.store.index.values(window.first_lsn, Section.KEYS)
+    ]
+    await tier.committer.put_states(publisher_ids_module.imported_publisher_id_states(values))
+    places, _ = tier.lookups.publisher_ids.find(KeyQuery.messages("k"), 1 << 62)
+    assert len(set(places)) == 2
+    assert await tier.stop()
 
 
 async def test_publisher_ids_of_cloud_messages_stay_within_their_disk_budget(
