@@ -61,10 +61,10 @@ async def status(call: Call) -> Response:
     if (batch := await job_batch_ids.find_job_batch(call, target)) is not None:
         return json_response(await _status_of_job_batch(call, batch, wait_s))
     job = await resolve_job(it, target.id, search_scope(it, target, is_status=True))
-    is_owner = await _is_own_job(call, job)
     delivery = await _select_delivery(call, job, target.subscription)
     if wait_s:
         job, delivery = await _wait_for_end(call, target, job, delivery, wait_s)
+    is_owner = await _is_own_job(call, job)
     return json_response(await _describe(call, job, delivery, is_owner=is_owner))
 
 
@@ -94,19 +94,29 @@ async def _status_of_job_batch(call: Call, batch: JobBatchStatus, wait_s: int) -
 async def _is_own_job(call: Call, job: Job) -> bool:
     """Return True if the caller may publish to the job's topic, and knows the id that it was given.
 
-    A broker id is no proof, because it can be counted from another one.
+    A broker id is no proof, because it can be counted from another one. Nor is a single dead letter or
+    history record, which a publisher can imitate.
     """
     if not rights.may_publish(call.principal, job.topic):
         return False
     given = call.query.get("idempotency_key", call.path["id"])
     was_found_by_id = given == call.path["id"] and parse_message_id(given) is None
-    if rights.is_admin(call.principal) or was_found_by_id:
+    if rights.is_admin(call.principal) or (was_found_by_id and job.message is not None):
         return True
-    stored_key = job.message.stored.get("idempotency_key") if job.message else None
-    known = (one.encode() for one in (job.publisher_id, stored_key) if one is not None)
-    if any(compare_digest(one, given.encode(errors="replace")) for one in known):
+    if job.message is None and parse_message_id(call.path["id"]) is None:
+        # Only the broker id finds the message and all records, whichever id they have.
+        it, target = call.execution(), MessageTarget(job.id, job.topic, None)
+        job = await resolve_job(it, job.id, search_scope(it, target, is_status=True))
+
+    def is_given(known: str | None) -> bool:
+        return known is not None and compare_digest(known.encode(), given.encode(errors="replace"))
+
+    if job.message is not None:
+        return is_given(job.publisher_id) or is_given(job.message.stored.get("idempotency_key"))
+    claims = [one.publisher_id for some in job.records.values() for one in some]
+    if claims and all(map(is_given, claims)):
         return True
-    if job.message is not None or given == job.id or not is_valid_key(given):
+    if given == job.id or not is_valid_key(given):
         return False
     # The history omits a generated key, but deduplication remembers it for a while.
     matches = await call.broker.storage.search.list_matches(given, job.topic.__eq__, (job.topic,))

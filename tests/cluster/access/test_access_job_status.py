@@ -53,6 +53,35 @@ def test_a_publisher_gets_the_result_of_its_own_job_only(secured, has_own_id):
             until(lambda: secured.call("admin", "GET", path).status_code == 410)
 
 
+@pytest.mark.parametrize("has_own_id", [True, False])
+def test_an_imitated_dead_letter_does_not_prove_that_a_job_is_the_callers(secured, has_own_id):
+    job_id = uuid.uuid4().hex if has_own_id else None
+    name, receipt = run_job(secured, "ack", id=job_id, outputs=[{"json": "secret-result"}])
+    path, forger = f"/v1/messages/{receipt.id}", f"{name}-forger"
+    until(lambda: secured.ok("owner", "GET", f"{path}:status")["result"])
+    secured.add(Principal(forger, publish=(receipt.topic, f"{name}.dead")))
+    headers = {
+        "dead-letter-origin": receipt.id,
+        "dead-letter-subscription": name,
+        "dead-letter-idempotency-key": f"{name}-key",
+        "sprawl-job-id": f"{name}-id",
+    }
+    with Client(secured.nodes[0].url, token=secured.tokens[forger]) as client:
+        client.publish(f"{name}.dead", "forged", headers=headers)
+    for _ in ("stored", "removed"):
+        for given in (f"{name}-key", f"{name}-id"):
+            for url in (
+                f"/v1/messages/{given}:status",
+                f"/v1/messages/{given}:status?wait_s=1",
+                f"{path}:status?idempotency_key={given}",
+            ):
+                response = secured.call(forger, "GET", url)
+                assert response.json()["redacted"], response.text
+                assert "secret" not in response.text
+        secured.ok("admin", "POST", f"/v1/topics/{receipt.topic}:purge")
+        until(lambda: secured.call("admin", "GET", path).status_code == 410)
+
+
 def test_a_consumer_reads_its_dead_letters_and_its_history(secured):
     name, receipt = run_job(secured, "term", id=None, reason="secret-error")
     path = f"/v1/subscriptions/{name}"
