@@ -6,7 +6,6 @@ a dead letter, a redriven copy or a history record of the job is stored.
 
 from collections import defaultdict
 from collections.abc import Iterable, Mapping, Sequence
-from contextlib import suppress
 from functools import partial
 from typing import NamedTuple
 
@@ -204,11 +203,6 @@ async def find_job_by_records(it: Execution, job_id: str, scope: SearchScope) ->
     published_ns = job.published_ns if job is not None and job.is_dated else 0
     if max(0, published_ns - CLOCK_SKEW_NS) < found.unindexed_until_ns:
         job = await _newest_job(it, found := await search(published_ns), scope)
-        if job is not None and job.message is None:
-            # The scan skips the job's own topic, whose index version 0.6.0 may have evicted in part.
-            with suppress(Expired, NotFound, Unavailable):
-                stored = _job_of_message(await _find_message(it, job.origin, scope))
-                job = replace(stored, records=job.records, is_complete=job.is_complete)
     # After a miss, the search for a publisher's message reports an unavailable slot itself.
     if job is None and not (found.is_complete and found.is_current) and _topic_of(it, job_id):
         raise incomplete_search_error()

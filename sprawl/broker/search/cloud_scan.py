@@ -180,15 +180,15 @@ class CloudKeyScan(Struct, frozen=True):
     ) -> AsyncIterator[tuple[Partition, int, int]]:
         """Yield the uploaded offsets of ``whole_topics``, and the unsettled ones of wanted topics."""
         coverage = await self._coverage()
+        is_job_indexed = search.from_ns > 0 and coverage.has_hashes_of(search.query)
         async for topic, partition, start, end in paced(
             self.engine.partitions.uploaded_ranges(search.until_ns)
         ):
-            # Version 0.6.0 evicted parts of a window, so an indexed first record is not always enough.
-            # It is for a history, which is newer, and for an id that the index has already matched.
+            # Version 0.6.0 could evict later records first, but no history is that old.
             if topic in whole_topics:
                 first, may_skip = start, topic.endswith(HISTORY_SUFFIX)
             elif is_wanted(topic):
-                may_skip = search.from_ns > 0
+                may_skip = is_job_indexed
                 numbers = subscriber_ids(self.delivery, topic)
                 first = max(
                     start, min((self._floor(one, partition) for one in numbers), default=end)

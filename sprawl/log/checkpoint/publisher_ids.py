@@ -46,12 +46,14 @@ class IndexCoverage(NamedTuple):
     """The last append times of the oldest saved indexes, and the evictions since the start.
 
     ``imported_ns`` is of the indexes that came with snapshots. ``local_ns`` is of this node's own
-    windows, or equals ``imported_ns`` if it has saved none.
+    windows, or equals ``imported_ns`` if it has saved none. The oldest indexes may lack the hashes up to
+    ``lowest_hash``, because version 0.6.0 evicted single values.
     """
 
     local_ns: int | None
     imported_ns: int | None
     evictions_count: int = 0
+    lowest_hash: bytes = b""
 
     @property
     def complete_after_ns(self) -> int:
@@ -66,6 +68,10 @@ class IndexCoverage(NamedTuple):
         A slot can leave this node, and return from one that has evicted the indexes in between.
         """
         return (self.local_ns or 0) < (self.imported_ns or 0)
+
+    def has_hashes_of(self, query: KeyQuery) -> bool:
+        """Return whether the oldest indexes are certain to have their matches of a query."""
+        return query.first[:_HASH_BYTES] > self.lowest_hash
 
 
 def newest_saved_ns(store: StateStore) -> int:
@@ -175,7 +181,8 @@ def index_coverage(store: StateStore, evictions_count: int) -> IndexCoverage:
     with store.view() as states:
         oldest = [states.key_ge(prefix, prefix) for prefix in (PUBLISHER_ID_STATE, _IMPORTED)]
     local_ns, imported_ns = (None if one is None else _newest_ns(one) for one in oldest)
-    return IndexCoverage(local_ns, imported_ns, evictions_count)
+    hashes = (one[_PREFIX_BYTES:][:_HASH_BYTES] for one in oldest if one is not None)
+    return IndexCoverage(local_ns, imported_ns, evictions_count, max(hashes, default=b""))
 
 
 def _newest_ns(name: bytes) -> int:
