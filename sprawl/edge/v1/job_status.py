@@ -103,17 +103,21 @@ async def _is_own_job(call: Call, job: Job) -> bool:
     was_found_by_id = given == call.path["id"] and parse_message_id(given) is None
     if rights.is_admin(call.principal) or (was_found_by_id and job.message is not None):
         return True
-    if job.message is None and parse_message_id(call.path["id"]) is None:
+    records = [*job.records.values()]
+    if job.message is None and call.path["id"] != job.id:
         # Only the broker id finds the message and all records, whichever id they have.
         it, target = call.execution(), MessageTarget(job.id, job.topic, None)
         job = await resolve_job(it, job.id, search_scope(it, target, is_status=True))
+        if job.id != target.id:
+            return False
+        records += job.records.values()
 
     def is_given(known: str | None) -> bool:
         return known is not None and compare_digest(known.encode(), given.encode(errors="replace"))
 
     if job.message is not None:
         return is_given(job.publisher_id) or is_given(job.message.stored.get("idempotency_key"))
-    claims = [one.publisher_id for some in job.records.values() for one in some]
+    claims = [one.publisher_id for some in records for one in some]
     if claims and all(map(is_given, claims)):
         return True
     if given == job.id or not is_valid_key(given):

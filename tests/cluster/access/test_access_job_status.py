@@ -60,6 +60,7 @@ def test_an_imitated_dead_letter_does_not_prove_that_a_job_is_the_callers(secure
     path, forger = f"/v1/messages/{receipt.id}", f"{name}-forger"
     until(lambda: secured.ok("owner", "GET", f"{path}:status")["result"])
     secured.add(Principal(forger, publish=(receipt.topic, f"{name}.dead")))
+    unused_id = receipt.id.rpartition("-")[0] + "-999999"
     headers = {
         "dead-letter-origin": receipt.id,
         "dead-letter-subscription": name,
@@ -68,11 +69,19 @@ def test_an_imitated_dead_letter_does_not_prove_that_a_job_is_the_callers(secure
     }
     with Client(secured.nodes[0].url, token=secured.tokens[forger]) as client:
         client.publish(f"{name}.dead", "forged", headers=headers)
-    for _ in ("stored", "removed"):
+        client.publish(f"{name}.dead", "forged", headers=headers | {"sprawl-job-id": unused_id})
+    for stage in ("stored", "removed"):
+        if stage == "removed":
+            with Client(secured.nodes[0].url, token=secured.tokens[forger]) as client:
+                named = {"sprawl-job-id": receipt.id}
+                client.publish(receipt.topic, "", idempotency_key=f"{name}-own", headers=named)
+        assert secured.ok("owner", "GET", f"{path}:status")["id"] == receipt.id
+        assert secured.call(forger, "GET", f"/v1/messages/{unused_id}:status").status_code == 404
         for given in (f"{name}-key", f"{name}-id"):
             for url in (
                 f"/v1/messages/{given}:status",
                 f"/v1/messages/{given}:status?wait_s=1",
+                f"/v1/messages/{given}:status?idempotency_key={name}-own",
                 f"{path}:status?idempotency_key={given}",
             ):
                 response = secured.call(forger, "GET", url)
