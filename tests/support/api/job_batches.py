@@ -55,7 +55,10 @@ class Queue:
 
     def expect_held(self, **counts):
         until(lambda: counts.items() <= dict(self.status().counts).items(), self.status)
-        assert (self.status().state, self.final_counts()) == ("held", [])
+        # A nested job batch's failure is not in these counts, and may be reported after them.
+        until(lambda: self.status().state == "held", self.status)
+        assert counts.items() <= dict(self.status().counts).items()
+        assert self.final_counts() == []
 
 
 def final_job_follows_the_last_member(client):
