@@ -146,6 +146,19 @@ def test_a_result_follows_the_id_but_not_the_receipt(node, client):
         assert result.result() == 2
 
 
+def test_the_status_of_an_id_is_never_that_of_a_replaced_job(node, client):
+    queue = Queue(node, "racing", history=True)
+    options = {"idempotency_key": "racing-doc", "on_duplicate": "replace", "delay_s": HOUR_S}
+    client.publish(queue.name, "first", **options)
+    states = set()
+    with ThreadPoolExecutor(1) as pool:
+        done = pool.submit(lambda: [client.publish(queue.name, "", **options) for _ in range(300)])
+        while not (states and done.done()):
+            states.add(client.status("racing-doc").state)
+    assert len(done.result()) == 300
+    assert states == {"delayed"}
+
+
 def test_a_json_batch_replaces_in_order(node, http):
     queue = Queue(node, "json-batch")
     messages = [{"payload": str(n), "request_id": str(n), **REPLACE} for n in (1, 2, 1)]

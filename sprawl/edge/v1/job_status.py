@@ -36,14 +36,19 @@ from sprawl.edge.schemas.job_status import JobStatus
 from sprawl.edge.transport.history_watch import HistoryWatch
 from sprawl.edge.v1 import job_batch_ids, job_batches
 from sprawl.edge.v1.job_attempts import describe_attempts
-from sprawl.errors import Conflict, Expired, NotAllowed, NotFound
+from sprawl.errors import Conflict, Expired, NotAllowed, NotFound, Unavailable
 from sprawl.limits import EXPLAIN_SUBSCRIPTIONS_MAX, JOB_WAIT_S_MAX
 from sprawl.security import rights
+from sprawl.system.clock import backoff
 
 _OPEN_STATES: Final = frozenset({"waiting", "delayed", "blocked", "leased", "unknown"})
+_SUPERSEDED_STATES: Final = frozenset({"replaced", "unknown"})
 _PASSED_OVER_STATES: Final = frozenset({"filtered", "skipped"})
 # Without a history topic there is nothing to wait on, so the caller asks again after this time.
 _UNWATCHED_WAIT_S: Final = 0.25
+# A replacement that is not found within this time has been removed.
+_REPLACEMENT_WAIT_S: Final = 3
+_REPLACEMENT_RETRY_S: Final = (0.002, 0.25)
 
 
 class _Delivery(NamedTuple):
@@ -62,6 +67,7 @@ async def status(call: Call) -> Response:
         return json_response(await _status_of_job_batch(call, batch, wait_s))
     job = await resolve_job(it, target.id, search_scope(it, target, is_status=True))
     delivery = await _select_delivery(call, job, target.subscription)
+    job, delivery = await _follow_id(call, target, job, delivery)
     if wait_s:
         job, delivery = await _wait_for_end(call, target, job, delivery, wait_s)
     is_owner = await _is_own_job(call, job)
@@ -184,12 +190,36 @@ async def _wait_for_end(
         if not (is_watched := await watch.wait(deadline_s)):
             await asyncio.sleep(_UNWATCHED_WAIT_S)
         job = await load_records(it, job)
-        delivery = await _explain(call, job, subscription)
-        if follows_id and delivery.status.state in {"replaced", "unknown"}:
-            with suppress(Expired, NotFound):
-                scope = search_scope(it, target._replace(topic=job.topic), is_status=True)
-                job = await resolve_job(it, target.id, scope)
-                delivery = await _explain(call, job, subscription)
+        job, delivery = await _follow_id(call, target, job, await _explain(call, job, subscription))
+    return job, delivery
+
+
+async def _follow_id(
+    call: Call, target: MessageTarget, job: Job, delivery: _Delivery
+) -> tuple[Job, _Delivery]:
+    """Return the job that has taken over a publisher's id, if this one was replaced or is gone.
+
+    A job counts as replaced from the append of its replacement, which a search finds only once it is
+    committed. Raises Unavailable if the job keeps being replaced before its state can be read.
+    """
+    loop, subscription = asyncio.get_running_loop(), delivery.subscription
+    if subscription is None or target.id != job.chosen_id:
+        return job, delivery
+    it, pauses = call.execution(), backoff(*_REPLACEMENT_RETRY_S)
+    deadline_s = loop.time() + _REPLACEMENT_WAIT_S
+    while delivery.status.state in _SUPERSEDED_STATES:
+        previous_id = job.id
+        with suppress(Expired, NotFound):
+            scope = search_scope(it, target._replace(topic=job.topic), is_status=True)
+            job = await resolve_job(it, target.id, scope)
+            delivery = await _explain(call, job, subscription)
+        state, is_late = delivery.status.state, loop.time() >= deadline_s
+        if job.id == previous_id:
+            if state != "replaced" or is_late:
+                break
+            await asyncio.sleep(next(pauses))
+        elif state in _SUPERSEDED_STATES and is_late:
+            raise Unavailable(f"job {target.id[:64]!r} is being replaced; retry", retry_after_s=1)
     return job, delivery
 
 
