@@ -16,14 +16,16 @@ def test_scenarios_and_a_failover(nodes):
         for scenario in (*SCENARIOS, members_without_an_outcome_are_lost):
             scenario(client)
 
-        # One of the nodes does not store the final job.
+        # For about a quarter of these, the job batch's leader does not store the final job.
         queue = Queue(client)
-        client.submit_batch("empty", subscription=queue.name, jobs=[], then=Job(queue.name, "x"))
-        final_id = queue.batches.wait("empty").final_job_id
-        for node in (first, *others):
-            with Client(node.url) as direct:
-                assert direct.status("empty").id == final_id
-                assert direct.cancel("empty", dry_run=True).id == final_id
+        for one in (f"empty-{number}" for number in range(16)):
+            client.submit_batch(one, subscription=queue.name, jobs=[], then=Job(queue.name, "x"))
+            final_id = queue.batches.wait(one).final_job_id
+            for node in (first, *others):
+                with Client(node.url) as direct:
+                    assert direct.status(one).id == final_id
+                    assert direct.cancel(one, dry_run=True).id == final_id
+            assert client.cancel(one).cancelled
 
         queue = Queue(client, partitions=8)
         ids = [f"{queue.name}.{number:02}" for number in range(24)]

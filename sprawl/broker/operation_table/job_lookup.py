@@ -5,7 +5,7 @@ a dead letter, a redriven copy or a history record of the job is stored.
 """
 
 from collections import defaultdict
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from functools import partial
 from typing import NamedTuple
 
@@ -256,8 +256,16 @@ async def _find_message(it: Execution, job_id: str, scope: SearchScope) -> Found
     reader = None if topic is not None and scope.includes(topic) else it.principal
     search = partial(it.broker.storage.search.find_newest, patterns=scope.patterns)
     find = partial(find_message, engine, it.broker.disk_waits, job_id, reader, search, scope)
+    return await find_on_any_node(it, job_id, scope, partial(find, includes_uncommitted=True))
+
+
+async def find_on_any_node(
+    it: Execution, job_id: str, scope: SearchScope, find: Callable[[], Awaitable[FoundMessage]]
+) -> FoundMessage:
+    """Run a local lookup, or ask the leader if this node does not store a broker id's partition."""
+    engine, topic = it.broker.engine, _topic_of(it, job_id)
     try:
-        return await await_message(engine, partial(find, includes_uncommitted=True))
+        return await await_message(engine, find)
     except Unavailable as error:
         # A request is routed by the id in its path, which for a final job is that of its job batch.
         position, cluster = parse_message_id(job_id), it.broker.view.cluster

@@ -10,7 +10,6 @@ from typing import Final, NamedTuple
 
 from sprawl.broker.messages.lookup import (
     SearchScope,
-    await_message,
     find_message,
     is_valid_key,
     message_not_found,
@@ -20,6 +19,7 @@ from sprawl.broker.operation_table.job_lookup import (
     MessageTarget,
     explain_job,
     find_job_by_records,
+    find_on_any_node,
     is_visible,
     search_scope,
     subscription_not_found,
@@ -103,7 +103,7 @@ async def _find_candidates(it: Execution, message_id: str, scope: SearchScope) -
         engine, disk = it.broker.engine, it.broker.disk_waits
         find = partial(find_message, engine, disk, message_id, it.principal, _no_match, scope)
         try:
-            found = await await_message(engine, find)
+            found = await find_on_any_node(it, message_id, scope, find)
         except NotFound as error:
             missing = error
         else:
