@@ -418,6 +418,21 @@ def test_acks_during_the_deletion_of_their_progress_keep_their_records(http, nam
     assert len(recorded) == len(set(recorded))
 
 
+def test_a_job_keeps_its_broker_id_although_others_use_it_as_their_id(http, client, name):
+    queue, following = HistoryQueue(http, name), HistoryQueue(http, f"{name}-next")
+    first_id = queue.publish(name, key="k")
+    queue.settle("ack", queue.pull(), outputs=[{"json": 1}])
+    for _ in range(2):
+        client.publish(name, "job", key="k", headers={JOB_ID_HEADER: first_id})
+        queue.settle("ack", queue.pull(), outputs=[{"json": 2}])
+    queue.records(3)
+    next_id = following.publish(first_id)
+    assert client.result(first_id) == 1
+    remove_messages(client, http, name, first_id)
+    assert client.result(first_id) == 1
+    assert client.status(first_id, topic=f"{name}-next").id == next_id
+
+
 def test_a_repeated_record_is_shown_once(http, client, name):
     http.put(f"/v1/topics/{name}.history", json={"dedup_window_s": 1}).raise_for_status()
     queue = HistoryQueue(http, name)

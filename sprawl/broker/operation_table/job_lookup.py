@@ -198,21 +198,13 @@ async def find_job_by_records(it: Execution, job_id: str, scope: SearchScope) ->
     """
     if not is_valid_key(job_id):
         return None
-    is_broker_id = _topic_of(it, job_id) is not None
-
-    async def search(published_ns: int | None = None) -> JobRecords:
-        find = it.broker.storage.search.find_job_records
-        found = await find(job_id, scope.patterns, published_ns)
-        # Another job can have this broker id as its publisher's id.
-        kept = [one for one in found.records if not is_broker_id or one.origin == job_id]
-        return replace(found, records=kept)
-
+    search = partial(it.broker.storage.search.find_job_records, job_id, scope.patterns)
     job = await _newest_job(it, found := await search(), scope)
     published_ns = job.published_ns if job is not None and job.is_dated else 0
     if max(0, published_ns - CLOCK_SKEW_NS) < found.unindexed_until_ns:
         job = await _newest_job(it, found := await search(published_ns), scope)
     # After a miss, the search for a publisher's message reports an unavailable slot itself.
-    if job is None and not (found.is_complete and found.is_current) and is_broker_id:
+    if job is None and not (found.is_complete and found.is_current) and _topic_of(it, job_id):
         raise incomplete_search_error()
     return job
 

@@ -136,6 +136,10 @@ async def find_local_records(
                 yield group
         yield scanned
 
+    named = parse_message_id(job_id)
+    named_topic = None if named is None else existing_topic_name(engine, named[0])
+    # Another job can have a broker id as its publisher's id, but must not take it over.
+    is_broker_id = named_topic is not None and is_wanted(named_topic)
     records: list[JobRecord] = []
     seen: set[Position] = set()
     counts = Counter[tuple[int, int]]()
@@ -153,6 +157,8 @@ async def find_local_records(
                 record = await _read_record(engine, disk, position)
                 topic = None if record is None else origin_topic(engine, record)
                 if record is None or topic is None or not is_wanted(topic):
+                    continue
+                if is_broker_id and record.origin != job_id:
                     continue
                 records.append(record)
                 counts[partition] += 1
