@@ -3399,7 +3399,7 @@ class Subscription:
     ) -> Literal["stopping", "settled", "limit"] | None:
         """Cancel a message for which ``cancel`` has just returned ``leased``.
 
-        It stays leased until its attempt ends. This needs ``Feature.JOB_LIFECYCLE``.
+        It stays leased until its attempt ends.
         """
 
     def heartbeat(self, leases: Sequence[tuple[str, bytes | None]], now_ns: int) -> list[str]:

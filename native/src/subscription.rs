@@ -469,8 +469,6 @@ impl Subscription {
         due_ns: Option<i64>,
         now_ns: i64,
     ) -> Option<&'static str> {
-        let inner = self.engine.get().lock();
-        self.lock().subscription.follow_features(&inner.edge.log);
         self.lock().subscription.cancel(partition_id, offset, key, due_ns, now_ns).map(cancel_outcome_name)
     }
 

@@ -9,9 +9,9 @@ from typing import Final, Protocol
 
 from sprawl.errors import NotAvailable
 
-BASE_FEATURE_LEVEL: Final = 12
+BASE_FEATURE_LEVEL: Final = 13
 """The level that the code assumes. An older directory is raised to it when it is opened."""
-BASE_RELEASE: Final = "0.6.0"
+BASE_RELEASE: Final = "0.7.0"
 """The release that introduced the base level. No earlier one can share a cluster with this version."""
 IMPLIED_LEVEL: Final = 11
 """The level of a directory, backup or bucket that records none."""
@@ -25,11 +25,8 @@ class Feature(IntEnum):
     The engine has a copy of those that it checks.
     """
 
-    JOB_LIFECYCLE = 13
-    """The records and peer messages of job history, job batches, replacement and key overrides."""
 
-
-SUPPORTED_FEATURE_LEVEL: Final = int(max(Feature))
+SUPPORTED_FEATURE_LEVEL: Final = BASE_FEATURE_LEVEL + 1
 """The highest level of this version. A new cluster starts with it, and an admin finalizes to it."""
 
 

@@ -24,7 +24,6 @@ from sprawl.broker.operation_table.rows import OPERATIONS
 from sprawl.broker.operations.requests.subscriptions import PullMessages
 from sprawl.broker.pacing import paced
 from sprawl.broker.subscriptions.access import may_reply
-from sprawl.common.features import Feature, require_feature
 from sprawl.delivery.push.endpoint import Spawn
 from sprawl.delivery.subscriptions.live import LiveSubscription
 from sprawl.edge.access import permits
@@ -288,7 +287,6 @@ class Dispatcher:
 
     def _check_outputs(self, protocol: Connection, live: LiveSubscription) -> bool:
         principal = None if protocol.guard is None else protocol.guard.principal
-        require_feature(self._view.cluster, Feature.JOB_LIFECYCLE, "outputs")
         return may_reply(principal, self._subscriptions, live)
 
     async def _confirm_and_reject(

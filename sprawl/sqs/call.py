@@ -9,7 +9,6 @@ from msgspec import Struct
 from sprawl.broker.local_broker import LocalBroker
 from sprawl.broker.operations.requests.base import Caller, Operation
 from sprawl.broker.operations.requests.sqs_queues import DescribeQueue, QueueDescription
-from sprawl.common.features import Feature
 from sprawl.delivery.state.config import SubscriptionConfig, read_config
 from sprawl.edge.transport.loopback import Connect
 from sprawl.errors import NotFound
@@ -110,7 +109,7 @@ class Call:
 
     async def describe(self, name: str, *, with_counts: bool = False) -> QueueDescription | None:
         """Return the parts of a queue that exist, or None if none does."""
-        if not (is_queue_name(name) and self.broker.view.cluster.supports(Feature.JOB_LIFECYCLE)):
+        if not is_queue_name(name):
             return None
         try:
             return await self.run(DescribeQueue(name, with_counts))

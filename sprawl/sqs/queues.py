@@ -14,7 +14,6 @@ from msgspec import Meta, field
 from sprawl.broker.operations.requests import subscriptions, topics
 from sprawl.broker.operations.requests.sqs_queues import CreateQueueTopic
 from sprawl.broker.subscriptions.listing import subscriptions_page
-from sprawl.common.features import Feature, require_feature
 from sprawl.delivery.registry import SubscriptionInfo
 from sprawl.errors import Conflict, NotFound, PreconditionFailed, Unavailable
 from sprawl.limits import SQS_TAGS_MAX, SUBSCRIPTION_LEASES_MAX, SUBSCRIPTIONS_PAGE_MAX
@@ -138,7 +137,6 @@ async def _create(call: Call, name: str, wanted: dict[str, str], tags: dict[str,
 async def create_queue(call: Call, request: CreateQueue) -> Result:
     """Create a queue, or find the one that has the given attributes."""
     name = request.queue_name
-    require_feature(call.broker.view.cluster, Feature.JOB_LIFECYCLE, "an SQS queue")
     if not is_queue_name(name):
         raise invalid(
             f"queue name {name[:100]!r} must have 1 to 80 letters, digits, - and _, and .fifo as "

@@ -16,7 +16,7 @@ from sprawl.common.features import (
 from sprawl.errors import NotAvailable
 
 ENGINE_TABLE = Path(__file__).parents[2] / "native/core/src/log/replication/cluster_features.rs"
-NEXT = Feature.JOB_LIFECYCLE
+NEXT = SUPPORTED_FEATURE_LEVEL
 
 
 def cluster_at(**levels):

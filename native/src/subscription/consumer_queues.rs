@@ -16,7 +16,6 @@ use sprawl_core::delivery::consumers::{
 use sprawl_core::delivery::subscription::{self as core, AckAction, AckError, PullRequest};
 use sprawl_core::edge::consume::result_text;
 use sprawl_core::edge::read::encode::Form;
-use sprawl_core::log::Feature;
 use std::ops::{Deref, DerefMut};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
@@ -323,8 +322,7 @@ impl ConsumerQueues {
 
     // Requests
 
-    /// Opens a parsed request, and returns it with its worker's consumer id. Returns `None` for a repeat,
-    /// and for results that the cluster cannot store yet.
+    /// Opens a parsed request, and returns it with its worker's consumer id. Returns `None` for a repeat.
     fn open_request(
         &self,
         queue: QueueId,
@@ -333,11 +331,6 @@ impl ConsumerQueues {
         now_ns: i64,
     ) -> Option<(RequestId, u32)> {
         let (credential, address, bytes_max) = caller;
-        let is_finalized =
-            || self.engine.get().lock().edge.log.replication.features.supports(Feature::JOB_LIFECYCLE);
-        if request.inner.has_outputs() && !is_finalized() {
-            return None;
-        }
         self.lock().open_parsed(queue, &request.inner, (&credential, &address, bytes_max), now_ns)
     }
 

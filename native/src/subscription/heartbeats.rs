@@ -6,7 +6,6 @@ use pyo3::pybacked::{PyBackedBytes, PyBackedStr};
 use pyo3::types::PyBytes;
 use sprawl_core::delivery::subscription::{AckError, PartitionId};
 use sprawl_core::edge::heartbeat::{self, status_text};
-use sprawl_core::log::Feature;
 use sprawl_core::time_format::Clock;
 
 #[pymethods]
@@ -30,9 +29,6 @@ impl Subscription {
         is_paused: bool,
         now_ns: i64,
     ) -> Option<Bound<'py, PyBytes>> {
-        if !self.engine.get().lock().edge.log.replication.features.supports(Feature::JOB_LIFECYCLE) {
-            return None;
-        }
         let (keys, mut state, mut clock) = (self.seal.get().lock(), self.lock(), Clock::default());
         let time = (now_ns, clock.date(now_ns));
         let response =

@@ -17,7 +17,6 @@ from sprawl.broker.operations.requests.transactions import TransactionDescriptio
 from sprawl.broker.services import BrokerServices
 from sprawl.broker.topics.retention import Retention
 from sprawl.broker.topics.stats import current_topic
-from sprawl.common.features import Feature
 from sprawl.delivery.subscriptions.live import LiveSubscription
 from sprawl.delivery.transactions.records import TopicPartition
 from sprawl.errors import Unavailable
@@ -26,7 +25,7 @@ from sprawl.security.principal import Principal
 _PAGES_READ_MAX: Final = 40
 _CANCEL_RESULT_BY_STATE: Final[Mapping[str, CancelResult]] = {
     **dict.fromkeys(("waiting", "delayed", "blocked", "cancelled"), "cancelled"),
-    "leased": "leased",
+    "leased": "stopping",
     "unknown": "uncertain",
 }
 _CANCEL_EFFECT_TEXTS: Final[Mapping[CancelResult, str]] = {
@@ -43,8 +42,6 @@ async def predict_cancel(
     for name in sorted(names):
         found = await broker.operations.run(ExplainDelivery(name, message_id))
         results[name] = _CANCEL_RESULT_BY_STATE.get(found.state, "settled")
-        if found.state == "leased" and broker.view.cluster.supports(Feature.JOB_LIFECYCLE):
-            results[name] = "stopping"
     return results
 
 

@@ -11,7 +11,6 @@ from sprawl.broker.operations.router import OperationRouter
 from sprawl.broker.transactions.served_slots import ServedSlots
 from sprawl.client.job_ids import ORIGIN_HEADER
 from sprawl.client.message import Message
-from sprawl.common.features import Feature
 from sprawl.delivery.subscriptions.live import LiveSubscription
 
 _MEMBER_HEADER: Final = b"job-batch-member"
@@ -42,8 +41,7 @@ class MemberReports:
 
     async def _send(self, reports: Sequence[tuple[int, bytes]]) -> None:
         """Return once the reports are durable, or raise the error of a leader."""
-        # Before that level, only a publisher can have set the header.
-        if not reports or not self._slots.view.cluster.supports(Feature.JOB_LIFECYCLE):
+        if not reports:
             return
         by_leader = defaultdict[str | None, list[tuple[int, bytes]]](list)
         for report in reports:

@@ -34,7 +34,6 @@ from sprawl.broker.operations.requests.job_batches import (
 from sprawl.broker.operations.router import OperationRouter
 from sprawl.broker.transactions.served_slots import not_leader_error
 from sprawl.broker.transactions.service import Transactions
-from sprawl.common.features import Feature, require_feature
 from sprawl.delivery.push.endpoint import Spawn
 from sprawl.delivery.slot_state import SlotState
 from sprawl.errors import Conflict, NotAllowed, NotFound
@@ -74,19 +73,13 @@ class JobBatches:
         self._submitter: Final = Submitter(table, self.runner, slots, router, topics)
         self._lost_members: Final = LostMembers(table, self.runner, slots, router)
 
-    @property
-    def is_supported(self) -> bool:
-        """Whether the cluster's feature level allows job batches."""
-        return self._slots.view.cluster.supports(Feature.JOB_LIFECYCLE)
-
     async def run[Result](self, operation: Operation[Result], caller: Caller) -> Result:
-        """Run a client's operation. Raises NotAvailable until the cluster supports job batches."""
-        require_feature(self._slots.view.cluster, Feature.JOB_LIFECYCLE, "a job batch")
+        """Run a client's operation."""
         return await self._router.run(operation, caller)
 
     async def find(self, some_id: str, caller: Caller) -> JobBatchStatus | None:
         """Return the visible job batch with an id that may also be that of a job."""
-        if not (self.is_supported and _ID_REGEX.fullmatch(some_id)) or parse_message_id(some_id):
+        if not _ID_REGEX.fullmatch(some_id) or parse_message_id(some_id):
             return None
         return await self._router.run(FindJobBatch(some_id), caller)
 
@@ -94,7 +87,7 @@ class JobBatches:
         self, caller: Caller, prefix: str, after: str, state: State | None, limit: int
     ) -> tuple[list[JobBatchStatus], str | None]:
         """Return visible job batches after the id ``after``, and where the next page starts."""
-        by_leader = self._slots.view.cluster.slots_by_leader() if self.is_supported else {}
+        by_leader = self._slots.view.cluster.slots_by_leader()
         requests = (ListJobBatches(own, prefix, after, state, limit) for own in by_leader.values())
         pages = await asyncio.gather(*(self._router.run(one, caller) for one in requests))
         # A slot that has just moved can be in two pages.

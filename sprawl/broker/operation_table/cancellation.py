@@ -21,7 +21,6 @@ from sprawl.broker.operation_table.row import Audit, Execution, Row
 from sprawl.broker.operations.requests.base import Operation
 from sprawl.broker.operations.requests.subscriptions import CancelDelivery, CancelResult
 from sprawl.broker.services import BrokerServices
-from sprawl.common.features import Feature
 from sprawl.delivery.rpc.messages import Cancel, MessageState
 from sprawl.delivery.subscriptions.consumer import not_leader_error
 from sprawl.delivery.subscriptions.live import LiveSubscription
@@ -107,7 +106,7 @@ def apply_cancellation(
     """Cancel an unsettled message of a local partition in memory, and return its new state."""
     place, offset, now_ns = (topic_id, found.partition), found.offset, live.now_ns()
     name = live.native.cancel(place, offset, ordering_key(found), found.stored["due_ns"], now_ns)
-    if name == "leased" and broker.view.cluster.supports(Feature.JOB_LIFECYCLE):
+    if name == "leased":
         name = live.native.cancel_lease(place, offset)
     if name in _CANCELLED_STATES:
         live.mark_busy()

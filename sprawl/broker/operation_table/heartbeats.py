@@ -5,7 +5,6 @@ from typing import Any, Final
 from sprawl.broker.operation_table.row import Audit, Execution, Row
 from sprawl.broker.operations.requests.base import Operation
 from sprawl.broker.operations.routing import BY_SUBSCRIPTION
-from sprawl.common.features import Feature, require_feature
 from sprawl.delivery.subscriptions.ack_forwarding import ELSEWHERE
 from sprawl.delivery.subscriptions.heartbeats import LeaseReport
 from sprawl.delivery.subscriptions.remote_shards import remote_shards_of
@@ -19,7 +18,6 @@ class SendHeartbeat(Operation[tuple[list[str], bool]], frozen=True):
 
 
 async def _heartbeat(it: Execution, op: SendHeartbeat) -> tuple[list[str], bool]:
-    require_feature(it.broker.view.cluster, Feature.JOB_LIFECYCLE, "a heartbeat")
     live = it.broker.delivery.table.get(op.subscription)
     if (shards := remote_shards_of(live)) is not None:
         return await shards.heartbeat(op.leases), live.is_paused

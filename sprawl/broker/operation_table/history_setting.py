@@ -1,7 +1,6 @@
 """Decide whether a request may turn a subscription's history on."""
 
 from sprawl.broker.services import BrokerServices
-from sprawl.common.features import Feature, require_feature
 from sprawl.delivery.state.config import history_topic
 from sprawl.errors import SprawlError
 from sprawl.limits import TOPIC_BYTES_MAX
@@ -11,8 +10,7 @@ from sprawl.security.principal import Principal
 
 
 def require_history(broker: BrokerServices, principal: Principal | None, name: str) -> None:
-    """Raise NotAvailable or NotAllowed unless the caller may give the subscription a history."""
-    require_feature(broker.view.cluster, Feature.JOB_LIFECYCLE, "history")
+    """Raise NotAllowed unless the caller may give the subscription a history."""
     topic, rules = history_topic(name), broker.authenticator
     if principal is None:
         return

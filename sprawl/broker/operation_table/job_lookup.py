@@ -43,7 +43,6 @@ from sprawl.broker.search.job_records import (
 from sprawl.broker.topics.lookup import find_topic
 from sprawl.broker.topics.names import check_topic_name, reads_topic, subscribed_names
 from sprawl.broker.topics.subscribers import subscribers_of
-from sprawl.common.features import Feature
 from sprawl.delivery.registry import SubscriptionInfo
 from sprawl.delivery.state.config import (
     DEAD_LETTER_SUFFIX,
@@ -260,8 +259,8 @@ async def find_on_any_node(
         return await await_message(engine, find)
     except Unavailable as error:
         # A request is routed by the id in its path, which for a final job is that of its job batch.
-        position, cluster = parse_message_id(job_id), it.broker.view.cluster
-        is_remote = error.code == "no_leader" and cluster.supports(Feature.JOB_LIFECYCLE)
+        position = parse_message_id(job_id)
+        is_remote = error.code == "no_leader"
         if not (is_remote and position and topic is not None and scope.includes(topic)):
             raise
     slot = find_topic(engine, topic)["partitions"][position[1]]["slot"]

@@ -8,7 +8,6 @@ from msgspec.structs import replace
 from sprawl.broker.operation_table.row import Audit, Execution, Row
 from sprawl.broker.operation_table.subscriptions import PATH, subscription_row
 from sprawl.broker.operations.requests.base import Operation
-from sprawl.common.features import Feature, require_feature
 from sprawl.delivery.state.config import SubscriptionConfig
 from sprawl.delivery.subscriptions.delegations import wait_until_in_effect
 from sprawl.delivery.subscriptions.key_overrides import KeyOverride
@@ -61,7 +60,6 @@ async def _set(it: Execution, op: SetKeyOverride) -> KeyOverride:
     live, overrides = delivery.table.get(name), delivery.table.key_overrides
     override = replace(overrides.get(live.number, op.key), **op.changes)
     if not override.is_empty:
-        require_feature(it.broker.view.cluster, Feature.JOB_LIFECYCLE, "an override for a key")
         _check_settings(name, live.config, op.changes)
     overrides.put(live, override)
     # Without `fair`, the first override turns on fair delivery, and removing the last turns it off.

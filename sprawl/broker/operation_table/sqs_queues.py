@@ -10,7 +10,6 @@ from sprawl.broker.operation_table.topics import put_topic
 from sprawl.broker.operations.requests import sqs_queues as requests
 from sprawl.broker.operations.requests.topics import PutTopic
 from sprawl.broker.operations.routing import BY_SUBSCRIPTION
-from sprawl.common.features import Feature, require_feature
 from sprawl.delivery.subscriptions.live import LiveSubscription
 from sprawl.errors import Conflict, NotFound
 from sprawl.security import rights
@@ -64,7 +63,6 @@ async def _describe(it: Execution, op: requests.DescribeQueue) -> requests.Queue
 
 async def _create_topic(it: Execution, op: requests.CreateQueueTopic) -> bool:
     name = op.subscription
-    require_feature(it.broker.view.cluster, Feature.JOB_LIFECYCLE, "an SQS queue")
     live, topic = _subscription(it, name), it.broker.engine.topics.get(name)
     if live is not None and live.config.sqs is not None:
         return False

@@ -27,7 +27,6 @@ from sprawl.broker.subscriptions.default_start import default_start_of_put, mixe
 from sprawl.broker.subscriptions.first_consumer import find_unconsumed_topics
 from sprawl.broker.subscriptions.redeclaration import with_tuned_settings
 from sprawl.broker.topics.names import check_topic_name, is_pattern
-from sprawl.common.features import Feature, require_feature
 from sprawl.delivery.rpc.messages import PartitionTotals
 from sprawl.delivery.state.config import SubscriptionConfig, check_name, read_config
 from sprawl.delivery.state.redrive_topics import reject_redrive_topic
@@ -83,8 +82,6 @@ async def _validate(it: Execution, op: _Put) -> _Validated:
     broker, name, fields, replaces = it.broker, op.subscription, op.fields, op.replaces
     check_name(name)
     config = read_config(name, fields)
-    if config.sqs is not None:
-        require_feature(broker.view.cluster, Feature.JOB_LIFECYCLE, "an SQS queue")
     if "dead_letter" in fields:
         check_topic_name(config.dead_letter, location="/dead_letter")
     reject_redrive_topic(config.dead_letter, location="/dead_letter")
@@ -202,8 +199,6 @@ async def _flush_outcomes(broker: BrokerServices, live: LiveSubscription) -> Non
 
     An unavailable destination or partition leader must not prevent that deletion.
     """
-    if not broker.view.cluster.supports(Feature.JOB_LIFECYCLE):
-        return
     flushes = [broker.outcomes.writer.flush(live)]
     if (shards := remote_shards_of(live)) is not None:
         flushes.append(shards.flush_outcomes())

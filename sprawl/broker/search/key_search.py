@@ -34,7 +34,6 @@ from sprawl.client.job_ids import JOB_ID_HEADER
 from sprawl.cluster.reads.messages import Search
 from sprawl.cluster.reads.partitions import Partitions
 from sprawl.common.engine_types import StoredMessage
-from sprawl.common.features import Feature
 from sprawl.errors import Conflict, Expired, SprawlError
 from sprawl.limits import KEY_MATCHES_MAX
 from sprawl.rpc.request import decode_message
@@ -150,8 +149,6 @@ class MessageSearch(Struct, frozen=True):
         partitions = self.partitions
         if partitions is None or self.engine.leads_all:
             return await self._find_local_records(request)
-        if not self.view.cluster.supports(Feature.JOB_LIFECYCLE):
-            return JobRecords([])
         responses: dict[str, JobRecords] = {}
 
         async def ask(node_id: str) -> None:

@@ -37,8 +37,7 @@ class ScheduleDefinition(Struct, frozen=True, omit_defaults=True):
 
     ``secret`` stays the same when the schedule is replaced. ``author`` names the credential whose
     rights it has, and is empty if authentication was off. The JWT fields are from its principal.
-    For a token of the auth file, ``jwt_claims`` has the id of its line instead. ``is_paused`` needs
-    ``Feature.JOB_LIFECYCLE``, because 0.6.0 would ignore it.
+    For a token of the auth file, ``jwt_claims`` has the id of its line instead.
     """
 
     name: str

@@ -19,7 +19,6 @@ from sprawl.broker.operations.requests.schedules import (
     ScheduleStatus,
 )
 from sprawl.broker.schedules.message import format_occurrence
-from sprawl.common.features import Feature, require_feature
 from sprawl.delivery.schedules.config import ScheduleConfig, ValueField
 from sprawl.delivery.schedules.recurrence import find_timezone
 from sprawl.delivery.state.config import check_name
@@ -69,7 +68,6 @@ async def resume(call: Call) -> Response:
 
 
 async def _change_state(call: Call, request: PauseSchedule | ResumeSchedule) -> Response:
-    require_feature(call.view.cluster, Feature.JOB_LIFECYCLE, "pausing or resuming a schedule")
     return json_response(_details(await call.broker.operations.run(request, call.caller)))
 
 

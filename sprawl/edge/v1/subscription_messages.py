@@ -14,7 +14,6 @@ from sprawl.broker.operation_table.job_history import HistoryPosition, list_fini
 from sprawl.broker.operations.requests.subscriptions import RetryMessages
 from sprawl.broker.subscriptions.access import may_read_history
 from sprawl.client.timestamps import format_timestamp
-from sprawl.common.features import Feature, require_feature
 from sprawl.common.native_types import ListedRecord
 from sprawl.delivery.rpc.messages import JobProgress, ListMessages, MessageState
 from sprawl.delivery.rpc.states import UnsettledState
@@ -82,7 +81,6 @@ async def page(call: Call) -> Response:
 def _key_of(call: Call) -> bytes | None:
     if (key := call.query.get("key")) is None:
         return None
-    require_feature(call.view.cluster, Feature.JOB_LIFECYCLE, "a listing by key")
     if not 0 < len(encoded := key.encode(errors="replace")) <= KEY_BYTES_MAX:
         detail = f"key has {len(encoded)} bytes; a key has 1 to {KEY_BYTES_MAX}"
         raise InvalidRequest(detail, code="invalid_parameter", location="key")

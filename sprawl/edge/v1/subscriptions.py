@@ -18,7 +18,6 @@ from sprawl.broker.operations.requests import subscriptions as operations
 from sprawl.broker.operations.requests.base import Operation
 from sprawl.broker.subscriptions import access
 from sprawl.broker.subscriptions.listing import named_subscriptions, subscriptions_page
-from sprawl.common.features import Feature, require_feature
 from sprawl.delivery.rpc.states import COUNT_FIELDS
 from sprawl.delivery.state.config import check_name
 from sprawl.edge.access.origin import check_origin
@@ -217,10 +216,9 @@ async def pull(call: Call) -> Response:
 
 
 def _check_outputs(call: Call, request: requests.Pull | requests.LeaseAction) -> bool:
-    """Return whether a request's results may be replies. Raise NotAvailable before finalization."""
+    """Return whether a request's results may be replies."""
     if not has_outputs(request):
         return False
-    require_feature(call.view.cluster, Feature.JOB_LIFECYCLE, "outputs")
     delivery = call.broker.delivery
     return access.may_reply(call.principal, delivery, delivery.table.get(call.path["name"]))
 

@@ -1,4 +1,4 @@
-"""Requests and results keep the bytes that release 0.6.0 sends, and reach their own handlers."""
+"""Requests and results keep the bytes that release 0.7.0 sends, and reach their own handlers."""
 
 import pytest
 from msgspec.msgpack import encode

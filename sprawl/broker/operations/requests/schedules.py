@@ -44,13 +44,13 @@ class DeleteSchedule(Operation[None], tag=15, frozen=True):
 
 
 class PauseSchedule(Operation[ScheduleStatus], tag=190, frozen=True):
-    """Stop a schedule until it is resumed. Needs ``Feature.JOB_LIFECYCLE``."""
+    """Stop a schedule until it is resumed."""
 
     name: str
 
 
 class ResumeSchedule(Operation[ScheduleStatus], tag=191, frozen=True):
-    """Continue a paused schedule. Needs ``Feature.JOB_LIFECYCLE``."""
+    """Continue a paused schedule."""
 
     name: str
 

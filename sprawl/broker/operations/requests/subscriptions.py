@@ -27,7 +27,7 @@ DeliveryState = Literal[
 
 CancelResult = Literal["cancelled", "uncertain", "stopping", "leased", "settled"]
 """A ``stopping`` message is cancelled, but a consumer has it, and may have an ``uncertain`` one. A
-cancellation comes too late for a ``settled`` message, and before ``JOB_LIFECYCLE`` for a ``leased`` one.
+cancellation comes too late for a ``settled`` message.
 """
 
 PromoteResult = Literal["promoted", "waiting", "blocked", "leased", "settled"]

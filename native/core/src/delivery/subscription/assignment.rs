@@ -114,7 +114,6 @@ impl Subscription {
     /// Adds all matching topics from their first record, including deleted ones that can be
     /// restored.
     pub fn adopt_all(&mut self, log: &Log) {
-        self.follow_features(log);
         let topics = log.topics();
         let matching = self.awaited().flat_map(|pattern| topics.known_matching(pattern.as_bytes()));
         // A renamed topic matches by its original name, which is not indexed.

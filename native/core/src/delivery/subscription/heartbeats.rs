@@ -48,8 +48,6 @@ impl Subscription {
 
     /// Cancels a record for which [`Subscription::cancel`] has just returned [`CancelOutcome::Leased`].
     /// Returns `None` if its partition is not served here.
-    ///
-    /// Version 0.6.0 would retry such a record, so this needs `Feature::JOB_LIFECYCLE`.
     pub fn cancel_lease(&mut self, partition_id: PartitionId, offset: u64) -> Option<CancelOutcome> {
         let &at = self.by_partition_id.get(&partition_id)?;
         let outcome = self.sources[at as usize].progress.cancel_lease(offset);

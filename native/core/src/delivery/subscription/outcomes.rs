@@ -10,7 +10,7 @@ use crate::delivery::outcomes::{
 use crate::delivery::progress::{LatestAttempt, StoredOutcome, Timeout};
 use crate::delivery::ready_queue::ReadyQueue;
 use crate::log::page::{Page, Want};
-use crate::log::{Feature, Log, Options, name_hash};
+use crate::log::{Log, Options, name_hash};
 use crate::problem::Code;
 use std::sync::Arc;
 
@@ -23,8 +23,6 @@ const URGENT_HISTORY_BYTES: usize = 1024 * 1024;
 /// What a subscription keeps for the outcomes of all its partitions.
 #[derive(Default)]
 pub(super) struct Outcomes {
-    /// Whether all members can read the progress that has outcomes.
-    pub is_enabled: bool,
     /// The partitions that may have outcomes.
     pub partitions: ReadyQueue,
     /// The name of the worker that pulls next.
@@ -71,13 +69,6 @@ impl Source {
 }
 
 impl Subscription {
-    /// Starts to queue outcomes once the cluster has finalized the upgrade.
-    #[inline]
-    pub fn follow_features(&mut self, log: &Log) {
-        self.outcomes.is_enabled =
-            self.policy.has_outcomes && log.replication.features.supports(Feature::JOB_LIFECYCLE);
-    }
-
     /// Returns `true` if the subscription has a history.
     #[must_use]
     pub fn has_history(&self) -> bool {
@@ -97,7 +88,7 @@ impl Subscription {
         let progress = &self.sources[at as usize].progress;
         let job = progress.outcomes.jobs.get(&offset);
         let is_plain = || is_leased && !self.policy.has_history && progress.was_delivered_here(offset);
-        if !self.outcomes.is_enabled || job.is_none() && is_plain() {
+        if !self.policy.has_outcomes || job.is_none() && is_plain() {
             return None;
         }
         Some(Ending { offset, job: job.cloned(), attempt: progress.latest_attempt(offset) })

@@ -28,7 +28,6 @@ impl Subscription {
     }
 
     pub(super) fn restore_at(&mut self, log: &Log, at: u32, progress: Progress) {
-        self.follow_features(log);
         let partition = log.partition(self.sources[at as usize].handle);
         // Progress can be past the log end: one restart may skip offsets that the next restart or
         // another node does not. Only the leader clamps it, because a follower may be lagging.

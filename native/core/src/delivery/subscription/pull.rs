@@ -162,7 +162,6 @@ impl Subscription {
     /// Runs a scan of one partition and applies its effects. Returns whether it stayed within the
     /// limits of the pass, and whether the progress has changed.
     pub(super) fn scan(&mut self, log: &Log, at: u32, pass: &mut Pass<'_>, kind: ScanKind) -> (bool, bool) {
-        self.follow_features(log);
         self.refresh_locks();
         self.settle_replaced(log, at);
         if self.key_limits.is_enabled() {

@@ -648,7 +648,7 @@ impl Scan<'_> {
         self.note_expiry(batch, record, offset);
         let may_have_destination = self.policy.has_history || { record.headers }.next().is_some();
         let is_request =
-            may_have_destination && self.outcomes.is_enabled && self.note_job(batch, record, offset);
+            may_have_destination && self.policy.has_outcomes && self.note_job(batch, record, offset);
         let source = &mut *self.source;
         let before = self.out.len();
         debug_assert!(

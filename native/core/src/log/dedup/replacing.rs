@@ -11,7 +11,6 @@ use crate::delay::{DELAY_PREFIX, is_delay_header};
 use crate::envelope::Envelope;
 use crate::log::append::footprint;
 use crate::log::clock::{millis, seconds};
-use crate::log::replication::cluster_features::Feature;
 use crate::log::storage::Storage;
 use crate::log::{Log, NewRecord, Options, Receipt};
 use crate::problem::{Code, Problem};
@@ -94,12 +93,7 @@ impl Log {
 
     fn check_replaceable(&self, handle: u32, options: &Options) -> Result<(), Problem> {
         let partition = &self.storage.partitions[handle];
-        let (code, detail) = if !self.replication.features.supports(Feature::JOB_LIFECYCLE) {
-            (
-                Code::NotAvailable,
-                "on_duplicate replace is not available until every node runs 0.7.0 and the upgrade is finalized",
-            )
-        } else if options.producer.is_some() {
+        let (code, detail) = if options.producer.is_some() {
             (
                 Code::InvalidHeader,
                 "on_duplicate replace takes no producer headers; use request_id to make retries safe",

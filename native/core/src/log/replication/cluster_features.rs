@@ -5,11 +5,6 @@
 #[derive(Clone, Copy)]
 pub struct Feature(pub u64);
 
-impl Feature {
-    /// The records and peer messages of job history, job batches, replacement and key overrides.
-    pub const JOB_LIFECYCLE: Self = Self(13);
-}
-
 /// The features that the cluster's oldest member allows.
 #[derive(Default)]
 pub struct Features {
