@@ -12,9 +12,9 @@ import os
 import select
 import signal
 import subprocess
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
-from dataclasses import asdict, dataclass
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Literal
 
@@ -44,8 +44,11 @@ class ClientProgram:
     log: Path
 
     def run_jobs(self, seconds: float) -> dict[str, float]:
-        print(seconds, file=self.process.stdin, flush=True)
-        return self.read_response(seconds + _RESPONSE_S_MAX)
+        return self.send(seconds, seconds + _RESPONSE_S_MAX)
+
+    def send(self, request: object, timeout_s: float) -> dict[str, float]:
+        print(json.dumps(request), file=self.process.stdin, flush=True)
+        return self.read_response(timeout_s)
 
     def read_response(self, timeout_s: float) -> dict[str, float]:
         assert self.process.stdout is not None
@@ -72,9 +75,9 @@ class ClientProgram:
 
 @contextmanager
 def start_client(
-    command: Sequence[object], workload: Workload, deployment: Deployment, folder: Path
+    command: Sequence[object], workload: Mapping[str, object], deployment: Deployment, folder: Path
 ) -> Iterator[ClientProgram]:
-    settings = asdict(workload) | {"urls": deployment.urls} | deployment.credentials
+    settings = {**workload, "urls": deployment.urls, **deployment.credentials}
     log, pipe = folder / "client.log", subprocess.PIPE
     with log.open("w") as errors, on_core(LOAD_CORE):
         process = subprocess.Popen(

@@ -4,7 +4,7 @@ import sys
 import time
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import AbstractContextManager, ExitStack
-from dataclasses import dataclass
+from dataclasses import asdict, dataclass
 from pathlib import Path
 
 from bench.job_cost.client import ClientProgram, Workload, start_client
@@ -90,7 +90,7 @@ def _start(stack: ExitStack, system: System, folder: Path) -> _Running:
     folder.mkdir()
     command = system.client_command()
     deployment = stack.enter_context(system.start_servers(folder))
-    client = stack.enter_context(start_client(command, system.workload, deployment, folder))
+    client = stack.enter_context(start_client(command, asdict(system.workload), deployment, folder))
     return _Running(deployment.servers, client)
 
 
