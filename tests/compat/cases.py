@@ -18,6 +18,7 @@ RELEASES = {
     "0.4.0": "35acd953",
     "0.5.0": "65fdc33f",
     "0.6.0": "9502dcbf",
+    "0.7.0": "a16181d2",
 }
 """The git revision of each release."""
 DEADLINE_S = 3_600

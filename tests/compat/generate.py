@@ -1,6 +1,6 @@
 """Write ``frozen/VERSION`` by running a release.
 
-    .venv/bin/python -m tests.compat.generate "$(scripts/older.sh 9502dcbf)" TARGET...
+    .venv/bin/python -m tests.compat.generate "$(scripts/older.sh a16181d2)" TARGET...
 
 A target is the name of a case, ``contexts``, ``keys``, ``scram``, ``journals`` or
 ``large-log``.

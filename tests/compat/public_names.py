@@ -1,6 +1,6 @@
 """Pin the names that a release's user docs show, in ``frozen/VERSION/*-names.txt``.
 
-    .venv/bin/python -m tests.compat.public_names "$(scripts/older.sh 9502dcbf)"
+    .venv/bin/python -m tests.compat.public_names "$(scripts/older.sh a16181d2)"
 
 A line states one fact, and has the words that users type in backticks:
 
@@ -24,8 +24,8 @@ from tests.compat.javascript_names import javascript_names
 from tests.compat.resource_names import resource_names
 from tests.support.nodes.cluster import Nodes
 
-PINNED = FROZEN / "0.6.0"
-CHANGELOG = Path(__file__).resolve().parents[2] / "docs/changelog/0.7.0.md"
+PINNED = FROZEN / "0.7.0"
+CHANGELOG = Path(__file__).resolve().parents[2] / "docs/changelog/0.8.0.md"
 """The changelog of the release after the pinned one."""
 
 _USER_PAGES = ("README.md", "clients/*/README.md", "docs/*.md", "docs/reference/*.md")

@@ -23,6 +23,7 @@ _MODULES = (
     "sprawl.client.final_failure",
     "sprawl.client.sync",
     "sprawl.errors",
+    "sprawl.outbox",
     "sprawl.streams",
     "sprawl.testing",
 )
@@ -161,9 +162,7 @@ def python_names(*, implied):
         if row.flag:
             yield f"flag `-{row.flag}`"
         yield from (f"variable `{name}`" for name in row.variables)
-    # Version 0.6.0 documents some variables that it ignores.
-    others = (*table.FOREIGN, *getattr(table, "IGNORED", ()))
-    yield from (f"variable `{name}`" for name in others)
+    yield from (f"variable `{name}`" for name in table.FOREIGN)
     yield from _commands(root)
     yield from _modules(implied)
     plugin = vars(import_module("sprawl.testing.plugin"))

@@ -13,7 +13,7 @@ from tests.support.polling import until
 
 CURRENT = Path(__file__).resolve().parents[2]
 """The source tree under test."""
-PREVIOUS = "0.6.0"
+PREVIOUS = "0.7.0"
 """The release to which an upgrade can be rolled back."""
 
 # What a node logs when it cannot understand a peer or a stored record.

@@ -16,8 +16,8 @@ from collections.abc import Callable
 from pathlib import Path
 
 _ROOT = Path(__file__).resolve().parents[2]
-# The first release. A checkout that contains it also contains the later ones.
-OLDER = "9502dcbf"
+# The previous release, which is the only one that the tests run.
+OLDER = "a16181d2"
 
 
 def _working(*candidates: str | Path) -> str | None:
