@@ -180,6 +180,7 @@ def test_every_budget_names_a_row_and_a_system_that_are_measured(
     from bench.failover import FIGURES as FAILOVER_FIGURES
     from bench.forecast import ROW, TITLE, UNIT
     from bench.job_cost.rows import ROWS as JOB_COST_ROWS
+    from bench.job_requests.__main__ import ROWS as JOB_REQUEST_ROWS
     from bench.jobs.__main__ import ROWS as JOB_ROWS
     from bench.keys.__main__ import figures as key_figures
     from bench.mirror import figures as mirror_figures
@@ -212,6 +213,9 @@ def test_every_budget_names_a_row_and_a_system_that_are_measured(
         if budget.row in SUSTAINED_ROWS:
             side = SUSTAINED_ROWS[budget.row].sides[budget.against or compare.NODE]
             assert not side.is_optional, budget
+            continue
+        if budget.row in JOB_REQUEST_ROWS:
+            assert budget.against == "bullmq", budget
             continue
         if budget.row in JOB_COST_ROWS:
             assert (budget.against or compare.NODE) in JOB_COST_ROWS[budget.row].systems, budget
