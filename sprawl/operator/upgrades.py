@@ -7,7 +7,7 @@ finalize a later upgrade.
 from collections.abc import Iterable
 from dataclasses import replace
 
-from sprawl.common.features import BASE_FEATURE_LEVEL
+from sprawl.common.features import BASE_FEATURE_LEVEL, BASE_RELEASE
 from sprawl.operator.model import Cluster, Json
 from sprawl.operator.state import Pod, State
 
@@ -38,10 +38,10 @@ def describe_refusal(image: str) -> str:
     """Explain why ``hold_image`` has not applied ``image``, and what to do."""
     return (
         f"image {image} is not applied, because the cluster is below feature level "
-        f"{BASE_FEATURE_LEVEL} and cannot be upgraded one pod at a time. If every node runs 0.6.0, "
-        "set spec.finalizeVersion to 0.6.0. Otherwise, upgrade to 0.6.0 with the operator of that "
-        "version, or stop this operator, scale the StatefulSet to 0, and start the operator again "
-        "when all pods are gone"
+        f"{BASE_FEATURE_LEVEL} and cannot be upgraded one pod at a time. If every node runs "
+        f"{BASE_RELEASE}, set spec.finalizeVersion to {BASE_RELEASE}. Otherwise, upgrade to "
+        f"{BASE_RELEASE} with the operator of that version, or stop this operator, scale the "
+        "StatefulSet to 0, and start the operator again when all pods are gone"
     )
 
 

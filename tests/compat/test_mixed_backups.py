@@ -44,7 +44,7 @@ def test_either_sprawlctl_backs_up_either_version(release, tmp_path, versions):
         nodes.close()
 
         downgraded = tmp_path / "downgraded"
-        restore = "backup", "restore", tmp_path / "by-new", "--path", downgraded
+        restore = "backup", "restore", tmp_path / "by-new", "--path", downgraded, "--take-over"
         if versions == "new":
             # A new cluster starts at this version's feature level.
             assert "is too new" in run_ctl_of(release, *restore, status=1).stderr

@@ -198,7 +198,7 @@ def test_released_tools_work_until_finalization_and_a_new_member_rolls_back(
     restored = nodes.make("restored", **settings_of(tmp_path / "restored-objects"))
     target = "--path", restored.directory, "--bindPort", restored.bind_port
     options = bucket_options(tmp_path / "restored-objects")
-    run_ctl_of(release, "backup", "restore", backup, *target, *options)
+    run_ctl_of(release, "backup", "restore", backup, "--take-over", *target, *options)
     restored.start()
     assert payloads(restored, "t") == ["old", "new", "local"]
     done = run_ctl_of(
@@ -239,9 +239,16 @@ def test_released_tools_restore_no_part_of_finalized_data(release, nodes, tmp_pa
     create_backup(node, backup := tmp_path / "backup")
     assert node.stop() == 0
     target, options = tmp_path / "target", bucket_options(tmp_path / "restored-objects")
-    words = "backup", "restore", backup, "--path", target, *options
+    words = "backup", "restore", backup, "--take-over", "--path", target, *options
     assert "too new for this sprawlctl" in run_ctl_of(release, *words, status=1).stderr
-    words = "tier", "restore", "--path", target, *bucket_options(tmp_path / "objects")
+    words = (
+        "tier",
+        "restore",
+        "--take-over",
+        "--path",
+        target,
+        *bucket_options(tmp_path / "objects"),
+    )
     assert (
         f"feature level {SUPPORTED_FEATURE_LEVEL}" in run_ctl_of(release, *words, status=1).stderr
     )

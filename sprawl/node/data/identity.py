@@ -67,7 +67,7 @@ class Identity:
 
     ``feature_level`` is the level that the node announces. Its data needs no higher one.
     ``created_level`` is the level at which its cluster was created. It tells whether the cluster
-    may have messages without retention holds, and selects the defaults of 0.6.0 after a rollback.
+    may have messages without retention holds.
 
     ``has_authentication`` is true if the last boot had an auth file, and None if that boot used
     format 2. Messages from before the Unix time ``holds_since_ns`` may lack their retention holds.

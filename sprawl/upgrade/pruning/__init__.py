@@ -6,8 +6,7 @@ pruned windows, ``remote_fetch`` exchanges batches with peers, and ``refill`` st
 A slot snapshot cannot replace this code. It needs one replica with the slot's whole history, but
 after a change of members or zones every replica may have pruned a different part, and only their
 union is complete. Installing a snapshot also drops the local copy first, which may be the last one
-of some batches. Finally, a 0.6.0 peer may still be refilling from this node.
+of some batches. Finally, a peer may still be refilling from this node.
 
-A backup also fetches corrupt batches through ``remote_fetch``, even in a cluster that never pruned,
-and so do the backups of 0.6.0 peers.
+A backup also fetches corrupt batches through ``remote_fetch``, even in a cluster that never pruned.
 """

@@ -137,7 +137,7 @@ def cancel(context: Context) -> None:
         # A cancellation releases the idempotency key.
         message.request = None
         targets = [
-            (subscription, _cancel_target(subscription, delivery, results))
+            (subscription, _cancel_target(subscription, delivery))
             for subscription, delivery in model.deliveries_of(message)
         ]
         for subscription, delivery in targets:
@@ -153,12 +153,9 @@ def cancel(context: Context) -> None:
                 _end_cancelled_attempt(context, subscription, delivery)
 
 
-def _cancel_target(
-    subscription: Subscription, delivery: Delivery, results: dict[str, str]
-) -> Delivery:
+def _cancel_target(subscription: Subscription, delivery: Delivery) -> Delivery:
     """Return a redriven message's newest pending or cancelled copy, or else ``delivery``."""
-    # Version 0.6.0 does not look for a copy.
-    if delivery.state in {"pending", "cancelled"} or results.get(subscription.name) == "settled":
+    if delivery.state in {"pending", "cancelled"}:
         return delivery
     copies = [
         one

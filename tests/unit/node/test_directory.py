@@ -265,35 +265,32 @@ def test_invalid_identity_is_rejected_and_unchanged(
     assert (tmp_path / "node.json").read_bytes() == content
 
 
-def test_format_2_is_raised_to_the_base_level_without_counting_a_boot(tmp_path: Path) -> None:
-    (tmp_path / "node.json").write_bytes(with_checksum(GOOD))
+@pytest.mark.parametrize("old", [GOOD, GOOD | {"format": 3, "feature_level": 12}], ids=["11", "12"])
+def test_an_old_level_is_raised_to_the_base_level_without_counting_a_boot(tmp_path, old) -> None:
+    (tmp_path / "node.json").write_bytes(with_checksum(old))
     with opened(tmp_path) as directory:
         assert directory.feature_level == BASE_FEATURE_LEVEL
-        assert (tmp_path / "node.json").read_bytes() == with_checksum(GOOD)
+        assert directory.created_level == old.get("feature_level", 11)
+        assert (tmp_path / "node.json").read_bytes() == with_checksum(old)
         directory.raise_to_base_level()
     raised = GOOD | {"format": 3, "feature_level": BASE_FEATURE_LEVEL}
     assert {name: identity(tmp_path)[name] for name in raised} == raised
 
 
-def test_a_new_directory_with_seeds_reopens_when_a_higher_level_is_supported(tmp_path, monkeypatch):
-    monkeypatch.setattr("sprawl.node.data.identity.SUPPORTED_FEATURE_LEVEL", BASE_FEATURE_LEVEL + 1)
+def test_a_new_directory_with_seeds_stays_at_the_base_level(tmp_path):
     for _ in range(2):
         with open_directory(str(tmp_path), 7946, "n", "1", str, has_seeds=True) as directory:
             directory.raise_to_base_level()
             assert directory.feature_level == directory.created_level == BASE_FEATURE_LEVEL
 
 
-@pytest.mark.parametrize("base_level", [12, 13])
 @pytest.mark.parametrize("created_level", [11, 12])
-def test_only_a_restore_of_an_older_cluster_is_backfilled(
-    tmp_path, monkeypatch, base_level, created_level
-):
-    for name in ("identity.SUPPORTED", "identity.BASE", "directory.BASE"):
-        monkeypatch.setattr(f"sprawl.node.data.{name}_FEATURE_LEVEL", base_level)
+def test_only_a_restore_of_an_older_cluster_is_backfilled(tmp_path, created_level):
     levels = {"feature_level": 12, "created_level": created_level}
     with new_directory(str(tmp_path), 7946, "n", "1", str, cluster_id="a" * 32, **levels) as new:
         new.record_start(last_log_boot=True)
-    assert identity(tmp_path)["created_level"] == created_level
+    stored = identity(tmp_path)
+    assert (stored["feature_level"], stored["created_level"]) == (BASE_FEATURE_LEVEL, created_level)
     before_ns = SystemClock().now_ns()
     with opened(tmp_path) as directory:
         if created_level == 11:

@@ -5,11 +5,13 @@ from unittest.mock import AsyncMock
 
 import pytest
 
+from sprawl.common.features import BASE_FEATURE_LEVEL, BASE_RELEASE
 from sprawl.operator import clusters
 from sprawl.operator.kube import Kube
 from sprawl.operator.node_api import NodeApi
 
 _OLD, _NEW = "sprawl:old", "sprawl:new"
+_UNFINALIZED = BASE_FEATURE_LEVEL - 1
 _SPEC = {
     "image": _OLD,
     "imagePullPolicy": "Never",
@@ -92,7 +94,7 @@ class Deployment:
 
     def _respond(self, address, _method, path):
         if path == "/v1/cluster:upgrade":
-            self.level = 12
+            self.level = BASE_FEATURE_LEVEL
         level = {"feature_level": self.level} if self.level else {}
         members = [{"node_id": f"n{n}", "liveness": "alive", "replicas": 9} for n in range(3)]
         return {
@@ -100,7 +102,7 @@ class Deployment:
             "problems": [],
             "cluster_id": "id",
             "version": self.version,
-            "upgrade": "pending" if self.level == 11 else "none",
+            "upgrade": "pending" if self.level == _UNFINALIZED else "none",
             "members": [member | level for member in members],
         }
 
@@ -116,18 +118,19 @@ def deploy(monkeypatch):
 
 
 async def test_a_finalized_cluster_takes_a_new_image(deploy):
-    deployment = await deploy("0.6.0", 12)
+    deployment = await deploy(BASE_RELEASE, BASE_FEATURE_LEVEL)
     assert (await deployment.reconcile(image=_NEW))["reason"] == "Restarting"
     assert deployment.images == {_NEW}
 
 
-@pytest.mark.parametrize(("version", "level"), [("0.6.0", 11), ("0.5.0", None)])
+@pytest.mark.parametrize(("version", "level"), [(BASE_RELEASE, _UNFINALIZED), ("0.6.0", 12), ("0.5.0", None)])
 async def test_an_older_cluster_keeps_its_image_and_reports_why(deploy, version, level):
     deployment = await deploy(version, level)
     ready = await deployment.reconcile(image=_NEW)
     assert (ready["status"], ready["reason"]) == ("False", "UpgradeRefused")
     assert ready["message"].startswith(f"image {_NEW} is not applied")
-    assert "below feature level 12" in ready["message"]
+    assert f"below feature level {BASE_FEATURE_LEVEL}" in ready["message"]
+    assert f"set spec.finalizeVersion to {BASE_RELEASE}" in ready["message"]
     assert deployment.kube.create.call_args.args[1]["type"] == "Warning"
     assert deployment.images == {_OLD}
     deployment.kube.evict.assert_not_called()
@@ -135,16 +138,16 @@ async def test_an_older_cluster_keeps_its_image_and_reports_why(deploy, version,
 
 
 async def test_added_pods_do_not_get_a_refused_image(deploy):
-    deployment = await deploy("0.6.0", 11)
+    deployment = await deploy(BASE_RELEASE, _UNFINALIZED)
     ready = await deployment.reconcile(image=_NEW, replicas=4)
     assert ready["message"].startswith(f"scaling up to 4 pods; image {_NEW} is not applied")
     assert (deployment.stateful_set["spec"]["replicas"], deployment.images) == (4, {_OLD})
 
 
 async def test_finalization_releases_a_refused_image(deploy):
-    deployment = await deploy("0.6.0", 11)
-    await deployment.reconcile(image=_NEW, finalizeVersion="0.6.0")
-    assert (deployment.level, deployment.images) == (12, {_OLD})
+    deployment = await deploy(BASE_RELEASE, _UNFINALIZED)
+    await deployment.reconcile(image=_NEW, finalizeVersion=BASE_RELEASE)
+    assert (deployment.level, deployment.images) == (BASE_FEATURE_LEVEL, {_OLD})
     await deployment.reconcile()
     assert (await deployment.reconcile())["reason"] == "Restarting"
     assert deployment.images == {_NEW}

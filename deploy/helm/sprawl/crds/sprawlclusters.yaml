@@ -73,7 +73,7 @@ spec:
                 finalizeVersion:
                   description: >-
                     Finalizes an upgrade once every pod is ready and runs exactly this version, such
-                    as 0.6.0. After that, image cannot be reverted to an earlier release.
+                    as 0.8.0. After that, image cannot be reverted to an earlier release.
                   type: string
                   maxLength: 64
                   pattern: '^[0-9]+\.[0-9]+\.[0-9]+\S*$'

@@ -25,7 +25,7 @@ from sprawl.cluster.membership.joining.old_peers import is_old_cluster, old_clus
 from sprawl.cluster.membership.joining.seed_query import query_seed
 from sprawl.cluster.membership.local_node import LocalNode
 from sprawl.cluster.membership.raft_group import RaftGroup
-from sprawl.common.features import BASE_FEATURE_LEVEL, IMPLIED_LEVEL, SUPPORTED_FEATURE_LEVEL
+from sprawl.common.features import BASE_FEATURE_LEVEL, SUPPORTED_FEATURE_LEVEL
 from sprawl.errors import SprawlError, StartError, Unavailable
 from sprawl.jobs import wait_for_event
 from sprawl.system.clock import SECOND_NS, Clock
@@ -255,9 +255,7 @@ class Discovery:
         except SprawlError as error:
             self.errors.record(seed, error.detail, asyncio.get_running_loop().time())
             return False
-        self._node.boots.record_cluster_origin(
-            response.created_level or IMPLIED_LEVEL, response.holds_since_ns
-        )
+        self._node.boots.record_cluster_origin(response.created_level, response.holds_since_ns)
         ahead_ns = response.node_time_ns and response.node_time_ns - self._node_clock.reported_ns()
         await self._node_clock.synchronize(ahead_ns / SECOND_NS, has_data=False)
         await asyncio.to_thread(

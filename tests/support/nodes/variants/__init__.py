@@ -77,7 +77,7 @@ PROGRAMS: Final = {
         "Hello.__init__.__defaults__ = (False, (5, 5), 8, 99)"
     ),
     # A new directory starts at the base level, as after an upgrade that is not finalized. In the
-    # source tree of 0.6.0, it starts at level 11.
+    # source tree of the previous release, that is one level lower.
     "unfinalized": _patched(f"from {__name__} import upgrading; upgrading.start_unfinalized()"),
     # Crashes at the step of a finalization that CRASH_STEP names.
     "finalization-crash": _patched(f"from {__name__} import upgrading; upgrading.crash_at_step()"),
