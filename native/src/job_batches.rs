@@ -207,7 +207,6 @@ impl JobBatchTable {
             Existing::None => "none",
             Existing::Duplicate => "duplicate",
             Existing::Different => "different",
-            Existing::Cancelling => "cancelling",
         }
     }
 

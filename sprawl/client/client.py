@@ -381,7 +381,8 @@ class Client:
         """Publish a job batch: all of ``jobs`` or none, and ``then`` once they have finished.
 
         Args:
-            batch_id: Its name. Submitting the same job batch again has no effect.
+            batch_id: Its name. Submitting the same job batch again has no effect, even if it was
+                cancelled. To run it again, delete it first.
             subscription: The existing subscription that runs ``jobs``.
             jobs: Its members. A ``JobBatch`` among them finishes when its own final job has.
             then: The final job, which is published exactly once, with the counts as headers.

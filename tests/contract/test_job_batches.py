@@ -180,7 +180,9 @@ def test_rights_follow_the_author_and_the_subscription(start, tmp_path):
         submission = {"subscription": queue.name, "jobs": queue.jobs("a")}
         with (
             connect("author", publish=[queue.name]) as author,
-            connect("stranger", publish=[queue.name], read=["other"]) as stranger,
+            connect(
+                "stranger", publish=[queue.name], read=["other"], subscriptions=[queue.name]
+            ) as stranger,
             connect("worker", read=[queue.name], subscriptions=[queue.name]) as worker,
         ):
             with pytest.raises(NotAllowed, match=queue.done):
@@ -197,6 +199,14 @@ def test_rights_follow_the_author_and_the_subscription(start, tmp_path):
             assert seen == [1, 0, 1]
             assert worker.job_batches().cancel("doc").state == "cancelled"
             author.job_batches().delete("doc")
+
+            author.submit_batch("doc", **submission)
+            client.subscriptions().delete(queue.name)
+            stranger.subscriptions().put(queue.name, topics=["other"])
+            assert list(stranger.job_batches().list()) == []
+            for method in ("get", "cancel", "resume"):
+                with pytest.raises(NotAllowed):
+                    getattr(stranger.job_batches(), method)("doc")
     assert httpx.get(f"{node.url}/v1/job-batches").status_code == 401
 
 

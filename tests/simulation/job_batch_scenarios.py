@@ -11,7 +11,9 @@ from functools import partial
 from pathlib import Path
 from random import Random
 from typing import Any, Final
+from unittest.mock import patch
 
+from sprawl.broker.job_batches.runner import JobBatchRunner
 from tests.accounting.deployment import Deployment
 from tests.simulation.nodes import SimulatedNodes
 
@@ -225,7 +227,42 @@ def chain_of_job_batches_waits_for_no_timer(nodes: SimulatedNodes, _: Path) -> N
     assert level_s < 0.05, f"each level took {level_s:.3f} s"
 
 
+def job_batches_share_the_retries_of_a_cause(nodes: SimulatedNodes, _: Path, *, count: int) -> None:
+    """While their final jobs' topic is missing, each leader retries one job batch at a time."""
+    deployment, ids = Deployment(nodes, count, None, 0), [f"doc-{n}" for n in range(40)]
+    call = deployment.call
+    call("PUT", _SUBSCRIPTION, {"topics": ["jobs"]})
+    for batch_id in ids:
+        then = {"topic": "done", "payload": batch_id}
+        body = {"subscription": "work", "jobs": [_job(batch_id)], "then": then}
+        call("PUT", f"/v1/job-batches/{batch_id}", body)
+    call("DELETE", "/v1/topics/done")
+    while jobs := call("POST", f"{_SUBSCRIPTION}:pull", {"wait_s": 1})["messages"]:
+        call("POST", f"{_SUBSCRIPTION}:ack", {"ack_ids": [job["ack_id"] for job in jobs]})
+    time.sleep(10)
+    waiting = call("GET", "/v1/job-batches?state=publishing")["job_batches"]
+    assert ["done" in one["error"] for one in waiting] == [True] * len(ids), waiting
+
+    attempt = JobBatchRunner._attempt
+    with patch.object(JobBatchRunner, "_attempt", autospec=True, side_effect=attempt) as attempts:
+        time.sleep(20)
+    assert 0 < attempts.call_count <= 5 * count, attempts.call_count
+
+    for batch_id in ids[::2]:
+        call("POST", f"/v1/job-batches/{batch_id}:cancel", {})
+    call("PUT", "/v1/topics/done", {})
+    time.sleep(10)
+    published = [one["payload"] for one in deployment.read_all("/v1/topics/done/messages")]
+    assert Counter(published) == Counter(ids[1::2]), published
+
+
 JOB_BATCH_SCENARIOS: Final = {
+    "job_batches_share_retries_on_one_node": partial(
+        job_batches_share_the_retries_of_a_cause, count=1
+    ),
+    "job_batches_share_retries_on_four_nodes": partial(
+        job_batches_share_the_retries_of_a_cause, count=4
+    ),
     "chain_of_job_batches_waits_for_no_timer": chain_of_job_batches_waits_for_no_timer,
     "job_batches_on_one_node": partial(final_jobs_follow_their_members, count=1),
     "job_batches_on_four_nodes": partial(final_jobs_follow_their_members, count=4),

@@ -135,7 +135,7 @@ export class Client {
 
   /**
    * Publishes a job batch: all of its `jobs` or none, and `then` exactly once when they have finished.
-   * Submitting the same job batch again has no effect.
+   * Submitting the same job batch again has no effect, even if it was cancelled. To run it again, delete it first.
    */
   submitBatch(id: string, batch: JobBatch): Promise<JobBatchStatus> {
     return submitBatch(this.#caller, id, batch);

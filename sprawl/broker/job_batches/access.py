@@ -1,7 +1,8 @@
 """The access rules of job batches.
 
 The credential that submitted a job batch may see and change it. So may one that could see or cancel
-the jobs of all its subscriptions.
+the jobs of all its subscriptions. Those are found by id, because another application can reuse the
+name of a deleted one.
 """
 
 from collections.abc import Callable
@@ -43,8 +44,9 @@ def _allows(
 ) -> bool:
     if principal is None or principal.admin or is_author(principal, batch):
         return True
-    found = (
-        delivery.table.by_name.get(name) or delivery.registry.find(name)
-        for name in batch.subscriptions
+    found = [
+        delivery.table.find(one) or delivery.registry.get(one) for one in batch.subscription_ids
+    ]
+    return bool(found) and all(
+        one is not None and rule(principal, one.name, one.config) for one in found
     )
-    return all(one is not None and rule(principal, one.name, one.config) for one in found)

@@ -1,11 +1,12 @@
 """Write the changes of job batches, and then publish their final jobs and cancel their members.
 
-A job batch has a task only while it has such work. Work that fails is retried until it succeeds,
-and its error is part of the job batch's status.
+A job batch has a task only during an attempt at such work, and few attempts run at once. Work that
+fails is retried until it succeeds, and its error is part of the job batch's status.
 """
 
 import asyncio
 import logging
+from collections import OrderedDict
 from collections.abc import Awaitable, Callable, Collection, Coroutine
 from typing import Any, Final
 from weakref import WeakValueDictionary
@@ -14,6 +15,7 @@ from sprawl import jobs
 from sprawl._native import JobBatchTable, slot_of
 from sprawl.broker.atomic_publish.writer import gather_outcomes
 from sprawl.broker.job_batches.publisher import JobPublisher, topic_layout
+from sprawl.broker.job_batches.retries import SharedRetries
 from sprawl.broker.operations.requests.job_batches import CancelMembers, MemberPartition, Ranges
 from sprawl.broker.operations.requests.topics import DescribeTopic
 from sprawl.broker.operations.router import OperationRouter
@@ -23,12 +25,9 @@ from sprawl.delivery.job_batches import JobBatchStore
 from sprawl.delivery.push.endpoint import Spawn
 from sprawl.delivery.subscriptions.consumer import leader_lost
 from sprawl.errors import SprawlError, Unavailable
-from sprawl.system.clock import backoff
 
 _NESTED_SEPARATOR: Final = "~"
-_PUBLISHES_AT_ONCE: Final = 256
-_RETRY_S_MIN: Final = 0.1
-_RETRY_S_MAX: Final = 5.0
+_WORKERS_MAX: Final = 256
 
 _log: Final = logging.getLogger("sprawl.delivery")
 
@@ -60,8 +59,10 @@ class JobBatchRunner:
         self._state_changes: Final = WeakValueDictionary[str, asyncio.Event]()
         self._slots_by_task: Final[dict[asyncio.Task[None], int]] = {}
         self._workers: Final[dict[str, asyncio.Task[None]]] = {}
+        # The job batches that wait for a worker, and those whose worker must make another attempt.
+        self._queued: Final = OrderedDict[str, None]()
         self._requested: Final[set[str]] = set()
-        self._limiter: Final = asyncio.Semaphore(_PUBLISHES_AT_ONCE)
+        self._retries: Final = SharedRetries(self._request_work)
         self._is_running = False
 
     def start(self) -> None:
@@ -74,6 +75,8 @@ class JobBatchRunner:
     def stop(self) -> None:
         """Cancel all work. The next leader of each slot continues it."""
         self._is_running = False
+        self._queued.clear()
+        self._retries.clear()
         self._cancel_tasks(set(self._slots_by_task.values()))
 
     def apply_changes(self, *required_slots: int) -> None:
@@ -112,8 +115,10 @@ class JobBatchRunner:
         self._state_changes.clear()
 
     async def wait_for_work(self, batch_id: str, timeout_s: float) -> None:
-        """Wait until a job batch's submission has nothing to publish or cancel."""
-        if (worker := self._workers.get(root_of(batch_id))) is not None:
+        """Start the pending work of a job batch's submission at once, and wait for that attempt."""
+        if (root_id := root_of(batch_id)) in self._queued:
+            self._start_worker(root_id)
+        if (worker := self._workers.get(root_id)) is not None:
             await asyncio.wait([worker], timeout=timeout_s)
 
     async def run_exclusively[T](self, batch_id: str, work: Callable[[], Awaitable[T]]) -> T:
@@ -158,39 +163,59 @@ class JobBatchRunner:
         for batch_id in [one for one, task in self._workers.items() if task.cancelling()]:
             del self._workers[batch_id]
             self._requested.discard(batch_id)
+        self._start_queued()
         self.wake_waiters()
 
     def _request_work(self, batch_id: str) -> None:
+        if batch_id in self._workers:
+            self._requested.add(batch_id)
+        else:
+            self._queued[batch_id] = None
+            self._start_queued()
+
+    def _start_queued(self) -> None:
+        while self._queued and len(self._workers) < _WORKERS_MAX:
+            self._start_worker(next(iter(self._queued)))
+
+    def _start_worker(self, batch_id: str) -> None:
+        del self._queued[batch_id]
         self._requested.add(batch_id)
-        if batch_id not in self._workers:
-            self._workers[batch_id] = self._start_task(batch_id, self._work(batch_id))
+        self._workers[batch_id] = self._start_task(batch_id, self._work(batch_id))
 
     async def _work(self, batch_id: str) -> None:
-        pauses_s, is_logged = backoff(_RETRY_S_MIN, _RETRY_S_MAX), False
         while batch_id in self._requested:
             self._requested.discard(batch_id)
-            try:
-                with jobs.DeferredErrors() as errors:
-                    with errors.defer():
-                        await self._cancel_members(batch_id)
-                    with errors.defer():
-                        await self._publish_final_jobs(batch_id)
-            except SprawlError as error:
-                self._table.set_error(batch_id, error.detail)
-                self._requested.add(batch_id)
-                if not (error.retryable or is_logged):
-                    _log.warning("job batch %s cannot continue: %s", batch_id, error.detail)
-                    is_logged = True
-                await asyncio.sleep(next(pauses_s))
-            else:
-                self._table.set_error(batch_id, None)
+            await self._attempt(batch_id)
         del self._workers[batch_id]
+        self._start_queued()
 
-    async def _publish_final_jobs(self, batch_id: str) -> None:
+    async def _attempt(self, batch_id: str) -> None:
+        """Cancel members and publish final jobs. Each step adds the topics that it has work for."""
+        topics: set[str] = set()
+        try:
+            with jobs.DeferredErrors() as errors:
+                with errors.defer():
+                    await self._cancel_members(batch_id, topics)
+                with errors.defer():
+                    await self._publish_final_jobs(batch_id, topics)
+        except SprawlError as error:
+            self._table.set_error(batch_id, error.detail)
+            is_new = self._retries.record_failure(batch_id, (error.code, frozenset(topics)))
+            if is_new and not error.retryable:
+                _log.warning("job batch %s cannot continue: %s", batch_id, error.detail)
+            return
+        self._table.set_error(batch_id, None)
+        if topics:
+            self._retries.record_success(batch_id)
+        else:
+            self._retries.forget(batch_id)
+
+    async def _publish_final_jobs(self, batch_id: str, topics: set[str]) -> None:
         slot, now_ns = JobBatchTable.slot_of(batch_id), self._slots.view.now_ns
-        async with self._limiter, self._lock(batch_id):
+        async with self._lock(batch_id):
             if (due := self._table.final_jobs(batch_id)) is None:
                 return
+            topics.update(due.topics)
 
             def record(transactional_id: str, offsets: list[int]) -> None:
                 if not self._table.begin_final_jobs(due, transactional_id, offsets, now_ns()):
@@ -203,9 +228,10 @@ class JobBatchRunner:
             }
             await self.publisher.publish(slot, due.run, due.assign(layouts), record)
 
-    async def _cancel_members(self, batch_id: str) -> None:
+    async def _cancel_members(self, batch_id: str, topics: set[str]) -> None:
         if not (wanted := self._table.cancellations(batch_id)):
             return
+        topics.update(topic for _, topic, _ in wanted)
         # Otherwise a failover could publish the final job of a job batch that was being cancelled.
         self.apply_changes(JobBatchTable.slot_of(batch_id))
         await self.wait_durable()

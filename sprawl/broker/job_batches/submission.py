@@ -79,16 +79,13 @@ class Submitter:
 
     def _is_duplicate(self, batch_id: str, submission: JobBatchSubmission) -> bool:
         """Return whether the submission is stored. Raises Conflict if another one has its id."""
-        match self._table.compare(submission):
-            case "different":
-                reason = (
-                    "exists with other jobs; use another id, or cancel or delete that one first"
-                )
-            case "cancelling":
-                reason = "is cancelled, but some of its jobs are still running; wait until it ends"
-            case relation:
-                return relation == "duplicate"
-        raise Conflict(f"job batch {batch_id} {reason}", code="job_batch_conflict")
+        if (relation := self._table.compare(submission)) == "different":
+            raise Conflict(
+                f"job batch {batch_id} exists with other jobs; use another id, or delete that one "
+                "once it has ended or is cancelled",
+                code="job_batch_conflict",
+            )
+        return relation == "duplicate"
 
     def _require_memory(self, submission: JobBatchSubmission, author: str) -> None:
         total_bytes, own_bytes = self._table.open_bytes(author)

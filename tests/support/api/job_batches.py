@@ -146,7 +146,8 @@ def nested_final_jobs_are_members(client):
 def one_call_cancels_every_member(client):
     queue = Queue(client, partitions=4)
     jobs = [Job(queue.name, str(number), key=str(number % 7)) for number in range(60)]
-    queue.submit([*jobs, *queue.jobs("late", delay_s=3600)])
+    members = [*jobs, *queue.jobs("late", delay_s=3600)]
+    queue.submit(members)
     unrelated = client.publish(queue.name, "unrelated", delay_s=3600)
     with client.subscription(queue.name) as deliveries:
         (running,) = until(lambda: deliveries.fetch(1))
@@ -154,10 +155,16 @@ def one_call_cancels_every_member(client):
         assert (effect.messages, queue.status().state) == (61, "running")
         status = queue.batches.cancel(queue.name)
         assert (status.state, status.counts.cancelled) == ("cancelling", 60)
+        assert queue.submit(members).state == "cancelling"
         assert running.nack()
-    status = queue.batches.wait(queue.name)
+    queue.batches.wait(queue.name)
+    # The job that submitted it may be retried.
+    status = queue.submit(members)
     assert (status.state, status.counts.cancelled, queue.final_counts()) == ("cancelled", 61, [])
     assert [one.id for one in client.subscriptions().messages(queue.name)] == [unrelated.id]
+    with pytest.raises(Conflict, match="delete that one"):
+        queue.submit(jobs[:2])
+    queue.batches.delete(queue.name)
     assert queue.submit(jobs[:2]).counts.pending == 2
 
 

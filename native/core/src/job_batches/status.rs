@@ -48,6 +48,7 @@ pub(super) struct Status<'a> {
     error: Option<&'a str>,
     failures: Vec<Failure>,
     batches: Vec<Status<'a>>,
+    subscription_ids: Vec<u64>,
 }
 
 impl Tree {
@@ -91,6 +92,7 @@ impl Tree {
             error: self.error.as_deref().filter(|_| batch.state.ended_ns == 0),
             failures: Vec::new(),
             batches: Vec::new(),
+            subscription_ids: self.subscriptions.iter().map(|(_, id)| *id).collect(),
         }
     }
 

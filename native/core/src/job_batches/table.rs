@@ -26,14 +26,12 @@ const FINAL_JOBS_AT_ONCE: usize = 1_000;
 /// The relation of a submission to the stored tree with its id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Existing {
-    /// There is none, or the same author has cancelled it, so that the id is free.
+    /// There is none.
     None,
-    /// The submission repeats it.
+    /// The submission repeats it. That changes nothing, even if it is cancelled.
     Duplicate,
     /// It has other jobs, or another author.
     Different,
-    /// It is cancelled, but some of its members are still running.
-    Cancelling,
 }
 
 /// A tree in which a job batch has changed its state.
@@ -184,13 +182,12 @@ impl JobBatchTable {
     /// Compares a submission with the tree that has its id.
     pub fn compare(&self, submission: &Submission) -> Existing {
         let new = &submission.tree;
-        let Some((old, _)) = self.find(&new.id) else { return Existing::None };
-        match old.batch(0).state.phase {
-            _ if old.author != new.author => Existing::Different,
-            Phase::Cancelled if old.ended_ns().is_some() => Existing::None,
-            Phase::Cancelled => Existing::Cancelling,
-            _ if old.fingerprint == new.fingerprint => Existing::Duplicate,
-            _ => Existing::Different,
+        match self.find(&new.id) {
+            None => Existing::None,
+            Some((old, _)) if old.author == new.author && old.fingerprint == new.fingerprint => {
+                Existing::Duplicate
+            }
+            Some(_) => Existing::Different,
         }
     }
 

@@ -209,15 +209,15 @@ fn settled_offsets_without_a_report_are_lost() {
 }
 
 #[test]
-fn an_id_is_free_once_its_job_batch_is_cancelled_or_has_expired() {
+fn a_cancelled_job_batch_keeps_its_id_until_it_expires() {
     let (body, other) = (batch(&["a"], "hold"), batch(&["b"], "hold"));
     let mut node = Node::with(&body);
     let compare = |node: &Node, body| node.table.compare(&parse(body, 2).unwrap());
     assert_eq!((compare(&node, &body), compare(&node, &other)), (Existing::Duplicate, Existing::Different));
     node.table.cancel("doc", 1);
-    assert_eq!(compare(&node, &body), Existing::Cancelling);
+    assert_eq!(compare(&node, &body), Existing::Duplicate);
     node.report("a", Cancelled);
-    assert_eq!(compare(&node, &other), Existing::None);
+    assert_eq!((compare(&node, &body), compare(&node, &other)), (Existing::Duplicate, Existing::Different));
     assert!(node.find("final").is_empty());
     assert!(!node.records().values().any(|value| value.windows(5).any(|it| it == b"final")));
     let due_ns = node.table.delete_expired(2).unwrap();

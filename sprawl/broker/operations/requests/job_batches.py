@@ -38,7 +38,7 @@ class FailedMember(Struct, frozen=True):
 
 
 class JobBatchStatus(Struct, frozen=True):
-    """A job batch. ``subscriptions`` are those of its whole submission, and decide who may see it.
+    """A job batch. ``subscriptions`` are those of its whole submission, and their ids decide who may see it.
 
     ``total_counts`` include the members of nested job batches. ``error`` says why its jobs cannot be
     published or cancelled.
@@ -58,6 +58,7 @@ class JobBatchStatus(Struct, frozen=True):
     error: str | None
     failures: list[FailedMember]
     batches: list[JobBatchStatus]
+    subscription_ids: list[_Unsigned] = []
 
 
 class MemberPartition(Struct, array_like=True, frozen=True):
