@@ -1424,7 +1424,22 @@ class Engine:
         """Publish a one-record batch of the node's own. The result is as for ``publish_json``."""
 
     def is_history_topic(self, name: str) -> bool:
-        """Return whether the broker has created a live topic as a subscription's history."""
+        """Return whether a live topic is a job history, which only the broker writes to."""
+
+    def has_history_owner(self, topic: str) -> bool:
+        """Return whether a subscription writes its history to this topic name."""
+
+    def add_history_owner(self, topic: str) -> None:
+        """Reserve a topic name for a subscription's history, so that no publish creates it."""
+
+    def remove_history_owner(self, topic: str) -> None:
+        """Undo one call of ``add_history_owner``."""
+
+    def reject_history_topic(self, name: str, location: str) -> None:
+        """Raise InvalidRequest if a topic is a history, or would be created as one."""
+
+    def abandoned_histories(self) -> list[str]:
+        """Return the histories without a writer whose first partition is led here and empty."""
 
     def publish_records(
         self, topic: str, batch: bytes, now_ns: int
@@ -3945,9 +3960,7 @@ class JobBatchTable:
     def take_events(self) -> list[tuple[str, bool, bool]]:
         """Return the id of each changed submission, whether it has work, and whether it became held."""
 
-    def compare(
-        self, submission: JobBatchSubmission
-    ) -> Literal["none", "duplicate", "different", "cancelling"]:
+    def compare(self, submission: JobBatchSubmission) -> Literal["none", "duplicate", "different"]:
         """Compare a submission with the stored one that has its id."""
 
     def submit(

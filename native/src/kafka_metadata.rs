@@ -35,22 +35,19 @@ impl KafkaPlacement {
 
     fn topic<'a>(&self, entry: &'a TopicEntry) -> PyResult<TopicMetadata<'a>> {
         let (name, id): (&str, &str) = (&entry.name, &entry.topic_id);
+        let id = ids::parse_topic_id(id.as_bytes())
+            .ok_or_else(|| PyValueError::new_err(format!("{id:?} is not a topic id")))?;
+        let engine = self.engine.get().lock();
+        let topics = engine.edge.log.topics();
         Ok(TopicMetadata {
             name,
-            id: ids::parse_topic_id(id.as_bytes())
-                .ok_or_else(|| PyValueError::new_err(format!("{id:?} is not a topic id")))?,
+            id,
             created_ns: entry.created_ns,
             partitions_count: entry.partitions_count,
             replicas_max: entry.requested_replicas,
             // Such an undelete lowers the name's epochs, which librdkafka accepts only after -1.
-            omits_epochs: self
-                .engine
-                .get()
-                .lock()
-                .edge
-                .log
-                .topics()
-                .replaces_younger(name.as_bytes(), entry.created_ns),
+            omits_epochs: topics.replaces_younger(name.as_bytes(), entry.created_ns),
+            is_internal: topics.find_id(id).is_some_and(|index| topics.get(index).is_history()),
         })
     }
 }

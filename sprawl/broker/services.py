@@ -60,6 +60,7 @@ from sprawl.broker.timestamps.service import Timestamps
 from sprawl.broker.topics.admin import TopicAdmin
 from sprawl.broker.topics.auto_creations import AutoCreations
 from sprawl.broker.topics.creation_audit import audit_auto_created_topics
+from sprawl.broker.topics.histories import HistoryTopics
 from sprawl.broker.topics.partitioner_warnings import log_partitioner_mismatches
 from sprawl.broker.topics.quota_charges import charged_topics
 from sprawl.broker.transactions.revocation import RevocationMonitor
@@ -237,6 +238,7 @@ class AdminServices:
             broker.tiers.disk,
             peers,
         )
+        self._histories: Final = HistoryTopics(engine, broker.delivery, router, self.topics)
         self.mirror_history: Final = MirrorHistory(state.mirrors, broker.slots)
         self.user_coordinator: Final = UserCoordinator(
             state.users, broker.slots, peers, broker.spawn
@@ -256,8 +258,9 @@ class AdminServices:
         )
 
     def start(self, broker: BrokerServices) -> None:
-        """Start publishing scheduled messages and, with authentication, tracking users."""
+        """Start the schedules, the deletion of abandoned histories and the tracking of users."""
         self.schedule_publisher.start()
+        broker.start_task("broker.abandoned-histories", self._histories.run())
         if self.users is not None:
             broker.start_task("auth.users", self.users.cache.run())
             broker.start_task("broker.topic-quotas", self.topics.quotas.run())
@@ -331,7 +334,7 @@ class DeadLetterServices:
         )
         self.depth: Final = DeadLetterDepth(engine, router, broker.partitions, self.redrives, spawn)
         self.writer: Final = DeadLetterWriter(engine, broker.disk_waits, router, broker.view, spawn)
-        self.move_tasks: Final = MoveTasks(delivery.table.by_name, broker.view.now_ns)
+        self.move_tasks: Final = MoveTasks(delivery.table, broker.view.now_ns)
         self.protection: DeadLetterProtection | None = None
         if (authenticator := broker.authenticator) is not None:
             charges = partial(charged_topics, authenticator, topics.quotas.by_user)

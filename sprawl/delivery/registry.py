@@ -44,8 +44,8 @@ class Registry:
         # For each topic or pattern, the owner slots of its subscriptions by id.
         self._owner_slots_by_topic: Final[dict[str, dict[int, int]]] = {}
         self._groups: Final[dict[bytes, Group]] = {}
-        self.on_change: Callable[[str, SubscriptionConfig, bool], None] = lambda *_: None
-        """Takes the name and config of a subscription, and whether it was added or removed."""
+        self.watchers: Final[list[Callable[[str, SubscriptionConfig, bool], None]]] = []
+        """Each takes the name and config of a subscription, and whether it was added or removed."""
 
     def __len__(self) -> int:
         return len(self._by_number)
@@ -85,7 +85,8 @@ class Registry:
             if self._by_name.get(known.name) is known:
                 del self._by_name[known.name], self._ids_by_name[known.name]
                 del self._names[bisect_left(self._names, known.name)]
-            self.on_change(known.name, known.config, False)
+            for watcher in self.watchers:
+                watcher(known.name, known.config, False)
             self.ids_by_topic.remove(trie_entries(number, known.config))
             for topic in known.config.topics:
                 del self._owner_slots_by_topic[topic][number]
@@ -96,7 +97,8 @@ class Registry:
                 insort(self._names, listed.name)
             self._by_number[number] = self._by_name[listed.name] = listed
             self._ids_by_name[listed.name] = number
-            self.on_change(listed.name, listed.config, True)
+            for watcher in self.watchers:
+                watcher(listed.name, listed.config, True)
             self.ids_by_topic.insert(trie_entries(number, listed.config))
             for topic in listed.config.topics:
                 self._owner_slots_by_topic.setdefault(topic, {})[number] = listed.slot

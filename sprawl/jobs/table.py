@@ -44,6 +44,9 @@ JOBS: Final[Mapping[str, Job]] = {
     "auth.jwks": _reload("the JWT keys", "keeping the known keys"),
     "auth.reload": _reload("the access rules", "keeping the previous rules"),
     "auth.users": Job(RETRY_EXPECTED, "copies the users from the coordinator", backoff_s_max=0),
+    "broker.abandoned-histories": Job(
+        RETRY, "deletes the empty histories of deleted subscriptions", is_routine=True
+    ),
     "broker.acknowledged-retention": Job(RETRY, "deletes acknowledged messages", is_routine=True),
     "broker.activity": Job(RETRY, "samples the console's charts"),
     "broker.schedule-owners": Job(RETRY, "finds the schedules whose owner has lost its right"),
@@ -51,7 +54,9 @@ JOBS: Final[Mapping[str, Job]] = {
         RETRY, "moves busy subscriptions to the leader of their partitions", is_routine=True
     ),
     "broker.creation-audit": Job(RETRY, "audits the topics that publishes create"),
-    "broker.dead-letter-sources": Job(RETRY, "protects old and mirrored dead letters"),
+    "broker.dead-letter-sources": Job(
+        RETRY, "protects old and mirrored dead letters and histories"
+    ),
     "broker.dead-letter-depth": Job(RETRY, "counts dead letters for metrics"),
     "broker.delay-holds": Job(
         RETRY, "resumes retention behind settled delayed messages", is_routine=True

@@ -14,6 +14,7 @@ from typing import Any, Final, NamedTuple
 
 import msgspec
 
+from sprawl.delivery.state.config import HISTORY_SUFFIX
 from sprawl.errors import NotAllowed, SprawlError, Unavailable
 from sprawl.kafka.admin.config_definitions import DEFINITIONS, SETTINGS_CONFIG
 from sprawl.kafka.topic_ids import topic_id_of
@@ -124,7 +125,11 @@ class KafkaCluster:
         """Describe the selected topics, in name order. Raise SprawlError."""
         listed = (await self.fetch_metadata(None)).topics
         self.has_offsets_topic = any(one.name == OFFSETS_TOPIC for one in listed)
-        selected = (one for one in listed if not one.is_internal and selection.has_topic(one.name))
+        # Sprawl reports a job history as internal, so that the patterns of consumers skip it.
+        copyable = (
+            one for one in listed if not one.is_internal or one.name.endswith(HISTORY_SUFFIX)
+        )
+        selected = (one for one in copyable if selection.has_topic(one.name))
         return sorted(map(self._to_topic, selected), key=lambda topic: topic.name)
 
     async def describe_topics(self, names: Collection[str]) -> dict[str, Topic]:

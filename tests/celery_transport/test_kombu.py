@@ -213,6 +213,17 @@ def test_a_delayed_task_waits_in_the_broker_and_keeps_no_finished_ones(
     assert queue.queue_declare(passive=True).message_count == 0
 
 
+def test_a_queue_cannot_take_the_topic_of_a_history(connection):
+    declare(connection, "orders")
+    with pytest.raises(InvalidRequest, match="is the job history of subscription"):
+        declare(connection, "orders.history")
+
+    own = declare(connection, "chat.history")
+    declare(connection, "chat")
+    publish(connection, "mine", "chat.history")
+    assert until(own.get).payload == "mine"
+
+
 def test_a_deleted_queue_is_unknown_and_starts_empty(connection):
     queue = declare(connection)
     publish(connection, 1)

@@ -243,6 +243,8 @@ def test_the_subscription_must_be_clear_and_have_a_history(http, client, name):
 
 
 def test_a_record_in_another_topic_is_not_believed(http, client, name):
+    # A topic that precedes its subscription accepts publishes.
+    http.put(f"/v1/topics/{name}.history", json={}).raise_for_status()
     queue = HistoryQueue(http, name)
     message_id = queue.publish(name)
     record = {

@@ -159,6 +159,35 @@ def history_overflow_is_reported(nodes: SimulatedNodes, _: Path) -> None:
     assert ids == [f"job-{number}" for number in range(dropped, jobs_count)]
 
 
+def abandoned_history_is_deleted(nodes: SimulatedNodes, _: Path, *, count: int) -> None:
+    """A history goes once it is empty and has no owner, also if that happened before a restart."""
+    queue = _Queue(nodes, count, history=True, idle_expiry_s=30)
+    deployment, call = queue.deployment, queue.call
+
+    def histories_after_a_while() -> set[str]:
+        time.sleep(200)
+        listed = call("GET", "/v1/topics")["topics"]
+        return {one["name"] for one in listed if one["name"].endswith(".history")}
+
+    call("PUT", "/v1/subscriptions/idle", {"topics": ["spare"], "history": True})
+    call("PUT", "/v1/topics/idle.history", {})
+    call("PUT", "/v1/topics/own.history", {})
+    queue.publish(1)
+    queue.drain()
+    assert histories_after_a_while() == {"work.history", "idle.history", "own.history"}
+    assert deployment.request("GET", _SUBSCRIPTION).status_code == 404
+    for node in deployment.nodes:
+        for topic in ("work.history", "idle.history"):
+            response = deployment.request("POST", f"/v1/topics/{topic}/messages", node, content="a")
+            assert "is the job history" in response.text, response.text
+
+    call("PUT", _HISTORY, {"retention": {"age_s": 60}})
+    for node in deployment.nodes:
+        deployment.stop(node, is_graceful=False)
+    deployment.start_stopped()
+    assert histories_after_a_while() == {"idle.history", "own.history"}
+
+
 def reply_in_an_ack_survives_crashes(nodes: SimulatedNodes, _: Path, *, count: int) -> None:
     """A requester gets the reply of a confirmed ack, also if the lease was restored before."""
     queue = _Queue(nodes, count)
@@ -186,6 +215,8 @@ def reply_in_an_ack_survives_crashes(nodes: SimulatedNodes, _: Path, *, count: i
 
 
 HISTORY_SCENARIOS: Final = {
+    "abandoned_history_is_deleted_on_one_node": partial(abandoned_history_is_deleted, count=1),
+    "abandoned_history_is_deleted_on_four_nodes": partial(abandoned_history_is_deleted, count=4),
     "history_survives_crashes": partial(confirmed_ack_has_one_record, count=1),
     "history_survives_failovers": partial(confirmed_ack_has_one_record, count=4),
     "history_survives_long_outages": partial(confirmed_ack_has_one_record, count=3, outage_s=900),

@@ -194,6 +194,9 @@ def sqs_move_task_survives_a_failover(nodes: SimulatedNodes, _: Path) -> None:
     until(lambda: statuses() == ["COMPLETED"], statuses, interval_s=1)
     counts = sqs.counts("dead"), sqs.counts("q")
     assert counts == ([0, 0], [10, 0]), counts
+    sqs.require("DeleteQueue", QueueUrl="dead")
+    sqs.require("CreateQueue", QueueName="dead")
+    assert statuses() == [], "a queue has inherited the tasks of a deleted one"
 
 
 SQS_SCENARIOS: Final = {

@@ -7,6 +7,7 @@ mod clock;
 mod dead_letter_sources;
 mod durability;
 mod follower_commit;
+mod histories;
 mod holds;
 mod http_transactions;
 mod kafka_config;

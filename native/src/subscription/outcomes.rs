@@ -1,6 +1,5 @@
 //! Bindings that pass a subscription's outcomes to their destinations in batches.
 use super::Subscription;
-use crate::engine::Engine;
 use crate::named_tuples::ReadRequest;
 use crate::reader::{Page, read_request};
 use pyo3::exceptions::PyValueError;
@@ -8,7 +7,6 @@ use pyo3::prelude::*;
 use pyo3::types::PyBytes;
 use sprawl_core::delivery::outcomes::{self, Destination, history_batches};
 use sprawl_core::job_batches::report::Reports;
-use sprawl_core::log::name_hash;
 
 /// The outcomes of one step of a destination, and their size.
 const STEP_COUNT_MAX: usize = 4_096;
@@ -103,17 +101,6 @@ impl Subscription {
 
     fn take_history_dropped(&self) -> u64 {
         self.lock().subscription.take_history_dropped()
-    }
-}
-
-#[pymethods]
-impl Engine {
-    fn is_history_topic(&self, name: &str) -> bool {
-        let log = &self.lock().edge.log;
-        let index = log.topics().find(name.as_bytes(), name_hash(name.as_bytes()));
-        index.is_some_and(|index| {
-            log.topics().get(index).deleted_ns == 0 && outcomes::is_history_topic(log, index)
-        })
     }
 }
 

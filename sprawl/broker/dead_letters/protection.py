@@ -15,12 +15,20 @@ from sprawl._native import Engine, has_outcome_suffix, pattern_covers
 from sprawl.broker.messages.read import read_partition
 from sprawl.broker.operations.requests.topics import PutMode, PutTopic
 from sprawl.broker.operations.router import OperationRouter
+from sprawl.broker.search.history_record import OUTCOME_HEADER
+from sprawl.broker.search.job_records import decode_history
 from sprawl.broker.topics.config import CHARGED_TOPICS, DEAD_LETTER_SOURCES
 from sprawl.broker.topics.names import check_topic_name, subscribed_names
 from sprawl.broker.topics.stats import leader_offsets
+from sprawl.broker.topics.subscribers import watch_subscriptions
 from sprawl.client.message import Message
 from sprawl.common.model import COORDINATOR_SLOT
-from sprawl.delivery.state.config import DEAD_LETTER_SUFFIX, SubscriptionConfig, history_topic
+from sprawl.delivery.state.config import (
+    DEAD_LETTER_SUFFIX,
+    HISTORY_SUFFIX,
+    SubscriptionConfig,
+    history_topic,
+)
 from sprawl.delivery.state.redrive_topics import (
     is_redrive_topic,
     redrive_topics,
@@ -57,9 +65,7 @@ class DeadLetterProtection:
         self.on_protected: Callable[[], None] = lambda: None
         """Called when a topic may have gained a source."""
         engine.dead_letters.protect()
-        for one in (*delivery, *delivery.registry.all()):
-            self._track(one.name, one.config, True)
-        delivery.table.on_change = delivery.registry.on_change = self._track
+        watch_subscriptions(delivery, self._track)
 
     def find(self, name: str) -> KnownSubscription | None:
         """Return a subscription of any node, or None if it does not exist."""
@@ -94,9 +100,9 @@ class DeadLetterProtection:
             await self._router.run(PutTopic(topic, {CHARGED_TOPICS: charged}, "update"))
 
     async def run(self) -> None:
-        """Protect the letters that no subscription has stored under these rules.
+        """Protect the letters and history records that no subscription has stored under these rules.
 
-        They predate version 0.6.0 or authentication, or a mirror is about to import them.
+        They predate the rules or authentication, or a mirror is about to import them.
         """
 
         async def read_new_letters() -> None:
@@ -136,19 +142,29 @@ class DeadLetterProtection:
         errors: list[SprawlError] = []
         if self._is_backfilled:
             return errors
-        engine = self._engine
-        after = None
-        while True:
-            page, after = engine.topics.page("", after, TOPICS_PAGE_MAX, search=DEAD_LETTER_SUFFIX)
-            for topic in filter(has_outcome_suffix, (one["name"] for one in page)):
-                if {topic, ">"}.isdisjoint(engine.dead_letters.stored_sources(topic)):
+        for suffix in (DEAD_LETTER_SUFFIX, HISTORY_SUFFIX):
+            after = None
+            while True:
+                page, after = self._engine.topics.page("", after, TOPICS_PAGE_MAX, search=suffix)
+                for topic in filter(self._may_lack_sources, (one["name"] for one in page)):
                     with _collect_error(errors):
                         await self._store_sources_of_letters(topic)
-            if after is None:
-                break
-            await asyncio.sleep(_BACKFILL_PAUSE_S)
+                if after is None:
+                    break
+                await asyncio.sleep(_BACKFILL_PAUSE_S)
         self._is_backfilled = not errors
         return errors
+
+    def _may_lack_sources(self, topic: str) -> bool:
+        engine = self._engine
+        stored = engine.dead_letters.stored_sources(topic)
+        if not (has_outcome_suffix(topic) and {topic, ">"}.isdisjoint(stored)):
+            return False
+        if not (stored and topic.endswith(HISTORY_SUFFIX)):
+            return True
+        # A subscription stores the sources before the first record, so its history need not be read.
+        found = engine.topics.get(topic)
+        return found is not None and "mirror" in found["config"]
 
     async def _store_sources_of_letters(self, topic: str) -> None:
         if sources := await self._read_sources(topic):
@@ -183,13 +199,21 @@ def _collect_error(errors: list[SprawlError]) -> Iterator[None]:
         errors.append(error)
 
 
-def _source_of(letter: Message) -> str | None:
-    """Return the topic that a message came from, if it is in its default dead-letter topic."""
-    subscription = letter.headers.get("dead-letter-subscription", "")
-    if subscription + DEAD_LETTER_SUFFIX not in subscribed_names(letter.topic):
+def _source_of(message: Message) -> str | None:
+    """Return the source topic of a letter in its default topic, or of a record in its history."""
+    names, headers = subscribed_names(message.topic), message.headers
+    if headers.get("dead-letter-subscription", "") + DEAD_LETTER_SUFFIX in names:
+        source = headers.get("dead-letter-topic", "")
+    elif (
+        OUTCOME_HEADER in headers
+        and (record := decode_history(message.data))
+        and history_topic(record.subscription) in names
+    ):
+        source = record.topic or ""
+    else:
         return None
     with suppress(InvalidRequest):
-        source = check_topic_name(letter.headers.get("dead-letter-topic", ""))
         # No pattern covers an internal topic.
-        return min(subscribed_names(source), key=len) if pattern_covers(">", source) else None
+        if pattern_covers(">", check_topic_name(source)):
+            return min(subscribed_names(source), key=len)
     return None

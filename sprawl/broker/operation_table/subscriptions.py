@@ -87,6 +87,8 @@ async def _validate(it: Execution, op: _Put) -> _Validated:
     reject_redrive_topic(config.dead_letter, location="/dead_letter")
     live = broker.delivery.table.by_name.get(name)
     stored = None if live is None else live.config
+    if stored is None or stored.dead_letter != config.dead_letter:
+        broker.engine.reject_history_topic(config.dead_letter, "/dead_letter")
     if stored is not None and not replaces and "history" not in fields:
         # A worker may have turned it on, although its declaration does not name it.
         config = replace(config, history=stored.history)

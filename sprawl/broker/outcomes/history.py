@@ -9,14 +9,12 @@ from sprawl._native import Engine, PendingOutcomes
 from sprawl.broker.operations.requests.messages import PublishRecords
 from sprawl.broker.operations.router import OperationRouter
 from sprawl.broker.topics.admin import ensure_topic
-from sprawl.broker.topics.config import IS_HISTORY
+from sprawl.broker.topics.config import HISTORY_CONFIG
 from sprawl.delivery.state.config import history_topic
 from sprawl.delivery.subscriptions.live import LiveSubscription
 from sprawl.errors import Unavailable
-from sprawl.limits import HISTORY_RETENTION_S
 
 _log: Final = logging.getLogger("sprawl.delivery")
-_TOPIC_CONFIG: Final = {IS_HISTORY: True, "retention": {"age_s": HISTORY_RETENTION_S}}
 # These depend on the record, so keeping it would block the later ones.
 _RECORD_ERRORS: Final = frozenset({"too_large", "invalid_member", "invalid_batch"})
 
@@ -37,7 +35,7 @@ class HistoryDestination:
         """Publish the records of outcomes, creating the topic if necessary."""
         topic, native = history_topic(live.name), live.native
         if self._engine.topic_id_and_partitions(topic) is None:
-            await ensure_topic(self._engine, self._router, topic, _TOPIC_CONFIG)
+            await ensure_topic(self._engine, self._router, topic, HISTORY_CONFIG)
         if self.prepare_topic is not None:
             await self.prepare_topic(live)
         batches = pending.history_batches(native, live.name, topic)

@@ -282,6 +282,7 @@ class ScheduleAdmin:
     def _check_topic(self, config: ScheduleConfig) -> None:
         """Raise an error if the topic would reject the message, or could store it twice."""
         name = config.topic
+        self._engine.reject_history_topic(name, "/topic")
         if (topic := self._engine.topics.get(name)) is None:
             if not self._node_view.auto_create_topics:
                 detail = f"topic {name} does not exist and -autoCreateTopics is off; create it"

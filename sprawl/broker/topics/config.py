@@ -18,6 +18,7 @@ from sprawl.common.engine_types import TopicInfo
 from sprawl.configs.topic import TOPIC_SETTINGS
 from sprawl.delivery.state.redrive_topics import reject_redrive_topic
 from sprawl.errors import Conflict, InvalidRequest, Unavailable
+from sprawl.limits import HISTORY_RETENTION_S
 
 DEAD_LETTER_SOURCES: Final = "$dead_letter_sources"
 """A member that only the broker sets. Its list is added to the topic's stored sources."""
@@ -26,7 +27,9 @@ COUNTS_BY_NAME: Final = "$counts_by_name"
 CHARGED_TOPICS: Final = "$charged_topics"
 """Another such member. The quotas that cover one of its comma-separated items pay for the topic."""
 IS_HISTORY: Final = "$history"
-"""Another such member. The wildcards of subscriptions skip a topic that has it."""
+"""Another such member. It makes a topic a history, which patterns skip and only the broker writes."""
+HISTORY_CONFIG: Final = {IS_HISTORY: True, "retention": {"age_s": HISTORY_RETENTION_S}}
+"""The settings of a new history."""
 # Leaves room for the other tagged settings.
 _SOURCES_CHARS_MAX: Final = 6_000
 
@@ -59,6 +62,14 @@ def check_put_topic(engine: Engine, name: str, config: Mapping[str, object]) -> 
 def check_topic_config(engine: Engine, name: str, config: Mapping[str, object]) -> None:
     """Raise InvalidRequest or Conflict for settings that the engine does not validate itself."""
     reject_redrive_topic(check_topic_name(name))
+    retention = config.get("retention")
+    if (
+        isinstance(retention, Mapping)
+        and retention.get("acknowledged")
+        and retention.get("age_s") == 0
+    ):
+        # These are the settings of a queue, whose workers would take history records for jobs.
+        engine.reject_history_topic(name, "/retention")
     policy = config.get("cleanup_policy")
     if policy is not None and config.get("compaction") == (policy == "delete"):
         raise InvalidRequest(
@@ -108,6 +119,12 @@ def _engine_config(engine: Engine, name: str, config: Mapping[str, object]) -> d
 
     The engine takes the tagged settings in a separate member, where None restores the default.
     """
+    if (
+        engine.has_history_owner(name)
+        and engine.topics.get(name) is None
+        and "mirror" not in config
+    ):
+        config = {**HISTORY_CONFIG, **config}
     tagged: dict[str, object] = {}
     if isinstance(added := config.get(DEAD_LETTER_SOURCES), list):
         stored = engine.dead_letters.stored_sources(name)

@@ -8,7 +8,7 @@ import re
 from typing import Final
 
 from sprawl._native import pattern_matches
-from sprawl.delivery.state.config import SubscriptionConfig
+from sprawl.delivery.state.config import HISTORY_SUFFIX, SubscriptionConfig
 from sprawl.errors import InvalidRequest
 from sprawl.limits import TOPIC_BYTES_MAX
 from sprawl.util.topic_names import TOPIC_NAME_REGEX
@@ -54,12 +54,17 @@ def subscribed_names(topic: str) -> set[str]:
     return {topic, _RESTORED_SUFFIX.sub("", topic)}
 
 
-def reads_topic(config: SubscriptionConfig, names: set[str]) -> bool:
+def reads_topic(config: SubscriptionConfig, names: set[str], *, is_history: bool = False) -> bool:
     """Return True if a subscription reads the topic whose ``subscribed_names`` are ``names``."""
     if config.dead_letter in names:
         # Wildcards do not match a subscription's own dead-letter topic.
         return not names.isdisjoint(config.topics)
-    return any(pattern_matches(pattern, name) for pattern in config.topics for name in names)
+    patterns = (
+        one
+        for one in config.topics
+        if not is_history or one in names or one.endswith(HISTORY_SUFFIX)
+    )
+    return any(pattern_matches(pattern, name) for pattern in patterns for name in names)
 
 
 def _invalid(detail: str, location: str) -> InvalidRequest:

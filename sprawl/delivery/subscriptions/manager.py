@@ -135,6 +135,7 @@ class Subscriptions:
         is_restart: bool = False,
     ) -> None:
         self._engine: Final = engine
+        self.is_history_topic: Final = engine.is_history_topic
         self.records: Final = records
         self._idle_expiry: Final = IdleExpiry(engine)
         self.now_ns: Final = now_ns

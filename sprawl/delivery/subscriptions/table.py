@@ -68,8 +68,8 @@ class SubscriptionTable:
         """Starts to load this node's shard of the subscription with the given id."""
         self.on_owned: Callable[[LiveSubscription], None] = lambda _: None
         """Called when this node becomes the owner of a subscription, or replaces it."""
-        self.on_change: Callable[[str, SubscriptionConfig, bool], None] = lambda *_: None
-        """Takes the name and config of an owned subscription, and whether it was added or removed."""
+        self.watchers: Final[list[Callable[[str, SubscriptionConfig, bool], None]]] = []
+        """Each takes the name and config of an owned subscription, and whether it was added or removed."""
         self.is_draining = False
         self._by_id: Final[dict[int, LiveSubscription]] = {}
         self._served_slots_bitset: Slots | None = None
@@ -146,7 +146,8 @@ class SubscriptionTable:
         if live.config.max_rate:
             live.queue.set_rate_limit(live.config.max_rate, live.config.max_rate * RATE_BURST_S)
         self.connect_shards(live)
-        self.on_change(live.name, live.config, True)
+        for watcher in self.watchers:
+            watcher(live.name, live.config, True)
         self.on_owned(live)
 
     def connect_shards(self, live: LiveSubscription) -> None:
@@ -167,7 +168,8 @@ class SubscriptionTable:
         del self._by_id[live.number]
         if self.is_owner(live):
             del self.by_name[live.name]
-            self.on_change(live.name, live.config, False)
+            for watcher in self.watchers:
+                watcher(live.name, live.config, False)
             del self.names[bisect_left(self.names, live.name)]
             self.shares.add(owner_of(live.creator, live.config.topics[0]), -1)
             self.ids_by_topic.remove(trie_entries(live.number, live.config))

@@ -47,6 +47,7 @@ async def describe_topic_partitions(call: Call) -> Fields:
         begin = start if name == first else 0
         if partitions := topic["partitions"][begin : begin + room]:
             described = {
+                "is_internal": call.node.engine.is_history_topic(name),
                 "partitions": [one | _NO_ELIGIBLE_REPLICAS for one in partitions],
                 "topic_authorized_operations": topic_operations(call.principal, name),
             }

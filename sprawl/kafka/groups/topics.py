@@ -67,7 +67,10 @@ class RegexResolver:
         self._scans: Final = asyncio.Semaphore(GROUP_REGEX_SCANS_MAX)
 
     async def resolve(self, regex: str, principal: Principal | None) -> frozenset[str]:
-        """Return the matching topics that the caller may read. Raises Rejected."""
+        """Return the matching topics that the caller may read. Raises Rejected.
+
+        A job history matches only an expression that contains the word ``history``.
+        """
         key = regex, "" if principal is None else principal.name
         result = self._cache.get(key)
         # A member uses an expired result instead of waiting, so that its session does not time out.
@@ -85,7 +88,7 @@ class RegexResolver:
         result, started_s = self._cache.get(key), time.monotonic()
         if result is not None and result.expires_s > started_s:
             return result
-        scan = self._scan(_compile(key[0]), principal)
+        scan = self._scan(_compile(key[0]), principal, selects_histories="history" in key[0])
         topics, error = frozenset[str](), None
         try:
             topics = frozenset([name async for name in paced(scan) if name is not None])
@@ -95,12 +98,17 @@ class RegexResolver:
         self._store(key, result := _Result(topics, started_s + reuse_s, error))
         return result
 
-    def _scan(self, regex: TopicRegex, principal: Principal | None) -> Iterator[str | None]:
+    def _scan(
+        self, regex: TopicRegex, principal: Principal | None, *, selects_histories: bool
+    ) -> Iterator[str | None]:
         """Yield the matches, up to one more than the limit, and None after each unit of work."""
         count = 0
         for topic in all_topics(self._engine, visible_prefixes(principal, regex.prefix)):
             name = topic["name"]
-            is_visible = not is_redrive_topic(name) and may_subscribe(principal, name)
+            is_hidden = is_redrive_topic(name) or (
+                not selects_histories and self._engine.is_history_topic(name)
+            )
+            is_visible = not is_hidden and may_subscribe(principal, name)
             is_match = is_visible and (yield from regex.match(name))
             yield name if is_match else None
             if (count := count + is_match) > SUBSCRIPTION_TOPICS_MAX:

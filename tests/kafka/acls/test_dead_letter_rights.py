@@ -11,7 +11,13 @@ from sprawl.client.credentials import default_credentials, resolve_credentials
 from sprawl.kafka.errors import ErrorCode
 from sprawl.mirror.selection import Partition
 from sprawl.mirror.target import Target
-from tests.support.api.imports import FIRST_TIMESTAMP_MS, IMPORT, SOURCE, import_body
+from tests.support.api.imports import (
+    FIRST_TIMESTAMP_MS,
+    IMPORT,
+    SOURCE,
+    history_record,
+    import_body,
+)
 from tests.support.kafka.deployment import unique
 from tests.support.kafka.wire import batch
 from tests.support.polling import until
@@ -148,13 +154,18 @@ def test_streams_that_were_opened_earlier_get_no_letter(secured, queue):
 
 
 @pytest.mark.long
-def test_mirrored_letters_are_protected_before_they_are_stored(secured, queue):
-    secured.call("PUT", topic := f"/v1/topics/{queue.dead}", mirror=SOURCE)
+@pytest.mark.parametrize("kind", ["dead", "history"])
+def test_mirrored_records_are_protected_before_they_are_stored(secured, queue, kind):
+    name = f"{queue.name}.{kind}"
+    secured.call("PUT", topic := f"/v1/topics/{name}", mirror=SOURCE)
     fields = {"subscription": queue.name, "topic": queue.source}
-    headers = [(f"dead-letter-{name}", value.encode()) for name, value in fields.items()]
+    headers = [(f"dead-letter-{field}", value.encode()) for field, value in fields.items()]
+    letter = 0, FIRST_TIMESTAMP_MS, None, b"copied", headers
 
     url, token = secured.nodes[0].url, secured.admin.token
-    body = import_body(0, [(0, FIRST_TIMESTAMP_MS, None, b"copied", headers)])
+    body = import_body(
+        0, [letter if kind == "dead" else history_record(0, queue.name, queue.source)]
+    )
     first = httpx.post(
         f"{url}{topic}/messages?partition=0",
         content=body,
@@ -168,7 +179,7 @@ def test_mirrored_letters_are_protected_before_they_are_stored(secured, queue):
             target = Target((url,))
         async with aclosing(target):
             await target.connect()
-            await target.import_records(Partition(queue.dead, 0), body)
+            await target.import_records(Partition(name, 0), body)
 
     asyncio.run(import_as_the_copier())
     assert queue.outsider.request("GET", f"{topic}/messages").status_code == 403

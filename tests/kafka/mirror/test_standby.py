@@ -8,10 +8,12 @@ from datetime import datetime
 from http.server import BaseHTTPRequestHandler, HTTPServer
 from threading import Thread
 
+import httpx
 import pytest
 from confluent_kafka.admin import ConfigResource, ConfigSource
 
 from tests.kafka.mirror.clusters import Mirror, Side, wait_for_copy, wait_for_log
+from tests.support.api.job_history import HistoryQueue
 from tests.support.kafka.deployment import deploy, result, unique
 from tests.support.programs.child_process import wait_for
 from tests.support.security.issuer import Issuer
@@ -38,6 +40,18 @@ def mirror(source, sprawl):
 def status_of(deployment, topic):
     mirrors = deployment.get(f"/v1/mirrors?prefix={topic}")["mirrors"]
     return mirrors[0]["partitions"][0] if mirrors else {"state": None, "lag": None, "error": None}
+
+
+def test_a_job_history_is_copied_and_stays_one(primary, source, mirror, sprawl):
+    with httpx.Client(base_url=primary.nodes[0].url, timeout=60) as http:
+        queue = HistoryQueue(http, unique("jobs"))
+        queue.publish("job")
+        queue.settle("ack", queue.pull())
+        queue.records(1)
+    with mirror.running("--topics", topic := f"{queue.name}.history"):
+        wait_for_copy(source, Side(sprawl.address()), topic)
+    for pattern, count in ((topic, 1), (f"{queue.name}.>", 0)):
+        assert len(sprawl.get(f"/v1/topics/{pattern}/messages?from=earliest")["messages"]) == count
 
 
 @pytest.mark.parametrize("nodes_count", [1, 4])

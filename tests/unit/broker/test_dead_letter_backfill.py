@@ -9,11 +9,13 @@ import pytest
 from sprawl.broker.dead_letters import protection
 from sprawl.broker.topics.config import DEAD_LETTER_SOURCES
 from sprawl.errors import Unavailable
+from tests.support.api.imports import history_record
 
 
 @pytest.mark.parametrize("is_mirrored", [False, True])
-def test_an_unreadable_topic_does_not_delay_the_others(monkeypatch, is_mirrored):
-    topics, unreadable, stored, rounds = ["a.dead", "b.dead"], {"a.dead"}, {}, []
+@pytest.mark.parametrize("kind", ["dead", "history"])
+def test_an_unreadable_topic_does_not_delay_the_others(monkeypatch, is_mirrored, kind):
+    topics, unreadable, stored, rounds = [f"a.{kind}", f"b.{kind}"], {f"a.{kind}"}, {}, []
     engine = MagicMock()
     awaited = [(one, ["cards"]) for one in topics if is_mirrored]
     engine.dead_letters.take_awaited_sources.return_value = awaited
@@ -33,7 +35,11 @@ def test_an_unreadable_topic_does_not_delay_the_others(monkeypatch, is_mirrored)
         if topic in unreadable:
             raise Unavailable("the partition has no leader")
         headers = {"dead-letter-subscription": topic[0], "dead-letter-topic": "cards"}
-        letter = SimpleNamespace(topic=topic, headers=headers)
+        data = b""
+        if kind == "history":
+            *_, data, pairs = history_record(0, topic[0], "cards")
+            headers = dict(pairs)
+        letter = SimpleNamespace(topic=topic, headers=headers, data=data)
         return SimpleNamespace(messages=[letter], next_offset=1)
 
     async def every(_name, _interval_s, work):
@@ -47,7 +53,7 @@ def test_an_unreadable_topic_does_not_delay_the_others(monkeypatch, is_mirrored)
 
     with pytest.raises(Unavailable):
         asyncio.run(rounds[0]())
-    assert list(stored) == ["b.dead"]
+    assert list(stored) == [f"b.{kind}"]
     unreadable.clear()
     asyncio.run(rounds[0]())
     assert all("cards" in stored[topic] for topic in topics)

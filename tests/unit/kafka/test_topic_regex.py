@@ -124,6 +124,9 @@ class Topics:
         self.scans_count += 1
         return self.listed, None
 
+    def is_history_topic(self, _name):
+        return False
+
 
 async def test_scans_are_limited_and_their_rejections_are_reused(monkeypatch):
     monkeypatch.setattr(topic_regex, "GROUP_REGEX_WORK_MAX", 30_000)

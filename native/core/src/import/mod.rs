@@ -2,17 +2,19 @@
 
 mod entries;
 mod msgpack;
+mod origins;
 pub mod times;
 
 pub use entries::ImportEntry;
+pub use origins::Origins;
 
 use crate::batch::{Codec, Record};
+use crate::delivery::outcomes::OUTCOME_HEADER;
 use crate::limits::{IMPORT_OFFSETS_MAX, IMPORT_RECORDS_MAX};
 use crate::log::Config;
 use crate::problem::{Code, Problem};
 use entries::EntryWriter;
 use msgpack::Reader;
-use std::collections::BTreeSet;
 use times::Times;
 
 /// The highest end offset. It leaves room for the publishes that follow a promotion.
@@ -28,8 +30,8 @@ pub struct Import {
     pub end_offset: u64,
     /// The entries, which cover every offset from `expected_end` to `end_offset`.
     pub entries: Vec<ImportEntry>,
-    /// The subscriptions and topics that the headers of dead letters name.
-    pub letter_origins: BTreeSet<(Vec<u8>, Vec<u8>)>,
+    /// What the dead letters and history records among its records say about their origin.
+    pub origins: Origins,
 }
 
 fn invalid(detail: String) -> Problem {
@@ -49,7 +51,7 @@ impl Import {
             start_offset: reader.integer("start_offset")?,
             end_offset: reader.integer("end_offset")?,
             entries: Vec::new(),
-            letter_origins: BTreeSet::new(),
+            origins: Origins::default(),
         };
         import.check_offsets()?;
         let codec = Codec::from_number(reader.integer("compression")?)?;
@@ -66,7 +68,7 @@ impl Import {
             if !(next..end).contains(&offset) {
                 return Err(invalid(format!("offset {offset} must be at least {next} and below {end}")));
             }
-            copy_record(&mut reader, offset, config, now_ns, &mut writer, &mut import.letter_origins)
+            copy_record(&mut reader, offset, config, now_ns, &mut writer, &mut import.origins)
                 .map_err(|it| Problem::new(it.code, format!("record at offset {offset}: {}", it.detail)))?;
         }
         reader.finish()?;
@@ -98,7 +100,7 @@ fn copy_record(
     config: &Config,
     now_ns: i64,
     writer: &mut EntryWriter,
-    letter_origins: &mut BTreeSet<(Vec<u8>, Vec<u8>)>,
+    origins: &mut Origins,
 ) -> Result<(), Problem> {
     let mut record = Record {
         timestamp_ms: reader.integer("timestamp")?,
@@ -108,7 +110,7 @@ fn copy_record(
     };
     let count = if reader.skip_nil() { 0 } else { reader.array("headers")? };
     let mut validated = reader.clone();
-    let (mut times, mut subscription, mut source) = (None, None, None);
+    let (mut times, mut subscription, mut source, mut has_outcome) = (None, None, None, false);
     for index in 0..count {
         let (name, value) = read_header(reader)?;
         if index == 0 {
@@ -117,11 +119,14 @@ fn copy_record(
         match name {
             b"dead-letter-subscription" => subscription = value,
             b"dead-letter-topic" => source = value,
+            OUTCOME_HEADER => has_outcome = true,
             _ => {}
         }
     }
-    if let Some((subscription, source)) = subscription.zip(source) {
-        letter_origins.insert((subscription.to_vec(), source.to_vec()));
+    match subscription.zip(source) {
+        Some((subscription, source)) => origins.add_dead_letter(subscription, source),
+        None if has_outcome => origins.add_history_record(record.value.unwrap_or_default()),
+        None => origins.has_other_records = true,
     }
     if !config.may_have_compacted() {
         record.ttl_s = times.and_then(|times| times.ttl_s(now_ns, config.ttl_s > 0));

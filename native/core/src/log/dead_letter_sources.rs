@@ -3,7 +3,7 @@
 //! Access to a dead-letter topic depends on them; see "Dead-letter topics" in `docs/design/users.md`.
 //! They come from the subscriptions that exist, and from the topic's record, which outlives those.
 
-use super::topics::name_hash;
+use super::topics::{Topic, name_hash};
 use super::{Log, TaggedValue};
 use crate::ids::{has_outcome_suffix, original_name, pattern_covers, valid_topic};
 use crate::problem::{Code, Problem};
@@ -68,7 +68,7 @@ impl Log {
         text.split_terminator(',')
     }
 
-    /// Delays an import of dead letters until the topic's record has the sources in `origins`.
+    /// Delays an import of dead letters or history records until the topic's record has their sources.
     ///
     /// # Errors
     /// `no_leader`, after which the copier retries.
@@ -81,14 +81,13 @@ impl Log {
             return Ok(());
         }
         let name = self.topics().get(index).name_str();
-        let owner = original_name(name.as_bytes()).strip_suffix(b".dead");
         let is_stored = |source: &[u8]| {
             self.stored_dead_letter_sources_at(Some(index)).any(|it| pattern_covers(it.as_bytes(), source))
         };
         let missing: BTreeSet<String> = origins
             .iter()
-            .filter(|(subscription, source)| {
-                owner == Some(subscription.as_slice()) && valid_topic(source).is_ok()
+            .filter(|(target, source)| {
+                target == original_name(name.as_bytes()) && valid_topic(source).is_ok()
             })
             .map(|(_, source)| original_name(source))
             // No pattern covers an internal topic.
@@ -101,9 +100,8 @@ impl Log {
             return Ok(());
         }
         let name = name.to_owned();
-        let detail = format!(
-            "topic {name} is being protected for the sources of these dead letters; retry the import"
-        );
+        let detail =
+            format!("topic {name} is being protected for the sources of these records; retry the import");
         self.dead_letters.awaited.entry(name).or_default().extend(missing);
         Err(Problem::new(Code::NoLeader, detail))
     }
@@ -111,7 +109,7 @@ impl Log {
     /// Returns the names and patterns whose rights protect `topic`, possibly with repetitions.
     ///
     /// For a pattern that ends in `.dead`, these are the dead-letter topics that it matches. Any other
-    /// pattern needs none, because it [skips](Log::hides_dead_letters) what it does not cover.
+    /// pattern needs none, because it [skips](Log::hides_from_patterns) what it does not cover.
     #[must_use]
     pub fn dead_letter_sources<'a>(&'a self, topic: &'a [u8]) -> Vec<&'a str> {
         if !self.dead_letters.is_enabled || !has_outcome_suffix(topic) {
@@ -158,16 +156,33 @@ impl Log {
 
     /// Returns true if a read of `patterns` must skip the messages of a topic that one of them matches.
     ///
-    /// This does not depend on the caller, because the consumers of a subscription share its messages.
+    /// Patterns skip a history unless they end in `.history`, and the dead letters of sources that they do
+    /// not cover. This does not depend on the caller, because the consumers of a subscription share its messages.
     #[inline]
-    pub(crate) fn hides_dead_letters(&self, patterns: &[impl AsRef<str>], topic: u32) -> bool {
-        self.dead_letters.is_enabled && {
-            let name = &*self.topics().get(topic).name;
-            has_outcome_suffix(name) && !self.covers_sources(patterns, name)
+    pub(crate) fn hides_from_patterns(&self, patterns: &[impl AsRef<str>], topic: u32) -> bool {
+        self.may_hide_topics() && {
+            let topic = self.topics().get(topic);
+            has_outcome_suffix(&topic.name) && self.hides_outcomes(patterns, topic)
         }
     }
 
+    /// Returns false if [`Log::hides_from_patterns`] is false for every topic.
+    #[inline]
+    pub(crate) fn may_hide_topics(&self) -> bool {
+        self.dead_letters.is_enabled || self.topics().has_histories()
+    }
+
     #[cold]
+    fn hides_outcomes(&self, patterns: &[impl AsRef<str>], topic: &Topic) -> bool {
+        let selects = |pattern: &str| {
+            let matches = |name| pattern_matches(pattern.as_bytes(), name);
+            !topic.is_history_hidden_from(pattern)
+                && (matches(&topic.name) || matches(original_name(&topic.name)))
+        };
+        (topic.is_history() && !patterns.iter().any(|pattern| selects(pattern.as_ref())))
+            || (self.dead_letters.is_enabled && !self.covers_sources(patterns, &topic.name))
+    }
+
     fn covers_sources(&self, patterns: &[impl AsRef<str>], topic: &[u8]) -> bool {
         let patterns = || patterns.iter().map(|pattern| pattern.as_ref().as_bytes());
         // The caller's rights were checked for the topics that such a pattern matches.
@@ -203,7 +218,7 @@ mod tests {
         log.put_topic(b"billing.dead", &Config::default(), 1).unwrap();
         let topic = log.topic(b"billing.dead").unwrap();
         for source in ["cards", "refunds"] {
-            let origins = BTreeSet::from([(b"billing".to_vec(), source.as_bytes().to_vec())]);
+            let origins = BTreeSet::from([(b"billing.dead".to_vec(), source.as_bytes().to_vec())]);
             assert!(log.require_stored_sources(topic, &origins).is_err());
         }
         assert_eq!(

@@ -1,12 +1,12 @@
 //! Appends imported entries to a partition of a mirror topic. See `docs/design/mirror.md`.
 
-use super::Log;
 use super::clock::seconds;
 use super::topics::new_record::{NewRecord, Options};
+use super::{HISTORY_SUFFIX, Log};
 use crate::batch;
 use crate::disk::TransactionEntry;
 use crate::envelope::ENVELOPE_LEN;
-use crate::import::{Import, ImportEntry};
+use crate::import::{Import, ImportEntry, Origins};
 use crate::problem::{Code, Problem};
 
 impl Log {
@@ -35,7 +35,8 @@ impl Log {
             .filter(|offset| *offset == partitions[handle].visible);
         self.check_mirror(handle, skipped_from.is_some())?;
         check_offsets(import, skipped_from.unwrap_or(partitions[handle].end))?;
-        self.require_stored_sources(topic, &import.letter_origins)?;
+        self.require_stored_sources(topic, &import.origins.sources)?;
+        self.recognize_history(topic, &import.origins, now_ns)?;
         if !import.entries.is_empty() {
             let size = import.entries.iter().map(|entry| ENVELOPE_LEN + entry.batch.len()).sum();
             self.storage.admit_bytes(topic, handle, size, 0, false, &self.replication)?;
@@ -73,6 +74,20 @@ impl Log {
         self.topics().get(partition.topic).config.as_deref().is_some_and(|config| config.mirror.is_some())
             && !offsets.is_empty()
             && partition.hidden_until(offsets.start) >= offsets.end
+    }
+
+    /// Records whether a mirror is a history, if this node manages the topic's settings.
+    fn recognize_history(&mut self, index: u32, origins: &Origins, now_ns: i64) -> Result<(), Problem> {
+        let topic = self.topics().get(index);
+        let is_decisive = topic.name_str().ends_with(HISTORY_SUFFIX)
+            && (origins.has_history_records || origins.has_other_records)
+            && self.replication.check_topic_leader(&topic.name).is_ok();
+        let old = topic.config.as_deref().filter(|_| is_decisive);
+        if let Some(config) = old.and_then(|old| old.after_history_import(origins.has_other_records)) {
+            let name = topic.name.clone();
+            self.put_topic(&name, &config, now_ns)?;
+        }
+        Ok(())
     }
 
     /// Checks that a led partition still accepts imports.

@@ -119,6 +119,8 @@ pub use setup::Setup;
 pub use storage::Storage;
 pub use topic_admin::PutOutcome;
 pub use topics::config::{CleanupPolicy, Config, TopicDefaults, check_config};
+pub(crate) use topics::history::HISTORY_SUFFIX;
+pub use topics::history::history_write_error;
 pub use topics::internal::{
     CONFIGS_ID, INTERNAL_ID_MAX, MANIFESTS_ID, SUBSCRIPTIONS_ID, StateRecord, key_in_slot,
 };

@@ -12,6 +12,7 @@ use super::partitions::partition::NOT_PENDING;
 use super::replication::leadership::SlotLeader;
 use super::topics::config::{CleanupPolicy, Config, check_config};
 use super::topics::earlier_layouts::{EarlierLayouts, Layout};
+use super::topics::history::history_write_error;
 use super::topics::internal::INTERNAL_ID_MAX;
 use super::topics::{PartitionHandles, Topic, name_hash};
 use crate::ids;
@@ -44,8 +45,8 @@ impl Log {
     /// to a new topic, call [`Log::finish_auto_create`].
     ///
     /// # Errors
-    /// `invalid_topic`, `topic_not_found` (auto-creation is off, or a deleted SQS queue had the name),
-    /// `too_many_requests` (topic limit).
+    /// `invalid_topic` (also for the name of a subscription's history), `topic_not_found` (auto-creation
+    /// is off, or a deleted SQS queue had the name), `too_many_requests` (topic limit).
     pub fn topic_to_publish(&mut self, name: &[u8], now_ns: i64) -> Result<u32, Problem> {
         match self.resolve_publish_topic(name)? {
             Some(topic) => Ok(topic),
@@ -74,6 +75,9 @@ impl Log {
     #[inline(never)]
     fn auto_create(&mut self, name: &[u8], now_ns: i64) -> Result<u32, Problem> {
         self.reject_deleted_queue(name)?;
+        if self.storage.topics.histories.has_owner(name) {
+            return Err(history_write_error(&String::from_utf8_lossy(name)));
+        }
         self.storage.topics.quotas.creations.check(name)?;
         let config = self.topic_defaults.config_for(name, CleanupPolicy::Delete);
         self.create(name, (config != Config::default()).then(|| Box::new(config)), now_ns)
@@ -211,7 +215,7 @@ impl Log {
             self.storage.grow_partitions(index, config.partitions);
             self.storage.topics.queue_created_topic(index);
         }
-        self.storage.topics.get_mut(index).config = boxed;
+        self.storage.topics.set_config(index, boxed);
         self.retention.schedule.update(index, &self.storage.topics);
         self.storage.record_topic(index, now_ns, &mut self.replication);
         self.apply_retention(index, now_ns);
@@ -372,6 +376,20 @@ impl Log {
         self.storage.topics.forget_created(index);
         self.storage.topics.clear_unrecorded(index);
         self.retention.schedule.update(index, &self.storage.topics);
+    }
+
+    /// Iterates over the names of the histories that no subscription or mirror writes to, and whose first
+    /// partition this node leads and finds empty.
+    pub fn abandoned_histories(&self) -> impl Iterator<Item = &str> {
+        let topics = &self.storage.topics;
+        let is_abandoned = move |topic: &&Topic| {
+            let first = topic.handles.as_slice()[0];
+            !topics.histories.has_owner(&topic.name)
+                && topic.active_mirror().is_none()
+                && self.replication.leadership.leads(first, &self.storage.partitions)
+                && self.storage.partitions.time_range(first, &self.storage.memory).is_none()
+        };
+        topics.live_histories().map(|index| topics.get(index)).filter(is_abandoned).map(Topic::name_str)
     }
 
     /// Soft-deletes a topic, or returns `false` if it does not exist. Messages that are still

@@ -15,15 +15,12 @@ use std::hash::Hasher;
 /// The header that marks a history record, and has the name of its outcome.
 pub const OUTCOME_HEADER: &[u8] = b"history-outcome";
 const ORIGIN_HEADER: &[u8] = b"history-origin";
-/// The tagged setting of a topic that the broker has created as a history.
-const HISTORY_TOPIC_SETTING: &str = "$history";
 const MS_NS: i64 = 1_000_000;
 
-/// Returns `true` if the broker has created the topic with this index as a history.
+/// Returns `true` if the topic with this index is a history.
 #[must_use]
 pub fn is_history_topic(log: &Log, topic: u32) -> bool {
-    let tagged = log.topics().get(topic).config.as_deref().and_then(|config| config.tagged.as_ref());
-    tagged.is_some_and(|it| it.0.contains_key(HISTORY_TOPIC_SETTING))
+    log.topics().get(topic).is_history()
 }
 
 /// Encodes the history records of one subscription.

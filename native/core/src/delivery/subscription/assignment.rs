@@ -5,7 +5,6 @@ use super::local_partition::Source;
 use super::requests_and_stats::tombstones;
 use super::{Subscription, has_pattern};
 use crate::delivery::ack_id::AckKeys;
-use crate::delivery::outcomes::is_history_topic;
 use crate::delivery::progress::Progress;
 use crate::delivery::shard_scope::{PartitionId, PartitionRef};
 use crate::disk::{SlotBits, has_slot};
@@ -158,10 +157,8 @@ impl Subscription {
         // A topic that an undelete renamed keeps its subscriptions, so that they can finish their backlog.
         let names = [&*entry.name, crate::ids::original_name(&entry.name)];
         let is_own = names.contains(&self.dead_letter.as_bytes());
-        let is_history = is_history_topic(log, topic);
         let matches = |pattern: &String| {
-            // A worker turns its history on by default, which must not feed unrelated subscriptions.
-            let is_hidden = is_own || is_history && !pattern.ends_with(".history");
+            let is_hidden = is_own || entry.is_history_hidden_from(pattern);
             let pattern = pattern.as_bytes();
             names.contains(&pattern) || !is_hidden && names.iter().any(|name| pattern_matches(pattern, name))
         };

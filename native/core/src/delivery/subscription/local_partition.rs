@@ -90,7 +90,7 @@ impl Source {
     pub(super) fn filter<'a>(&self, log: &Log, patterns: &[String], configured: &'a Filter) -> &'a Filter {
         if self.is_redrive {
             &MATCH_ALL
-        } else if log.hides_dead_letters(patterns, self.topic) {
+        } else if log.hides_from_patterns(patterns, self.topic) {
             &MATCH_NOTHING
         } else {
             configured

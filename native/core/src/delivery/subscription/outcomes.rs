@@ -348,7 +348,7 @@ impl Subscription {
         let mut pending = self.pending_outcomes(Destination::History, usize::MAX, usize::MAX);
         let mut encoder = HistoryEncoder::new(self.id, name);
         log.storage.dedup.checks.begin_publish(Some(0));
-        let options = Options { resend_age_s: u16::MAX, ..Options::default() };
+        let options = Options { resend_age_s: u16::MAX, is_broker_record: true, ..Options::default() };
         let rejected = pending.stored.iter().position(|(partition_id, stored)| {
             let Some(outcome) = stored.decode() else { return false };
             encoder.encode(log, *partition_id, &outcome);

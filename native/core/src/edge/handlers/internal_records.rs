@@ -66,7 +66,7 @@ impl Edge {
         // A history record keeps none.
         let uses_reserve = new.headers.first().is_none_or(|(name, _)| *name != OUTCOME_HEADER)
             || new.headers.iter().any(|(name, _)| *name == b"dead-letter-origin");
-        let options = Options { uses_reserve, ..self.begin_internal_publish() };
+        let options = Options { uses_reserve, is_broker_record: true, ..self.begin_internal_publish() };
         if headers.is_some() && !batch::is_extended(record, 0) {
             self.log.storage.check_delay(topic, &new, Code::InvalidBatch, now_ns)?;
             match self.log.publish(topic, &new, &options, now_ns) {

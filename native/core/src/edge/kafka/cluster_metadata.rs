@@ -42,6 +42,8 @@ pub struct TopicMetadata<'a> {
     pub replicas_max: Option<u8>,
     /// Whether to report -1 as the leader epoch.
     pub omits_epochs: bool,
+    /// Whether it is reported as internal, so that consumers leave it out of their patterns.
+    pub is_internal: bool,
 }
 
 /// The leader and replicas of a partition, as broker ids.

@@ -33,7 +33,13 @@ impl MetadataResponse {
         topic: &TopicMetadata<'_>,
         operations: Option<i32>,
     ) {
-        self.begin_topic(0, Some(topic.name), topic_uuid(topic.id), topic.partitions_count);
+        self.begin_topic(
+            0,
+            Some(topic.name),
+            topic_uuid(topic.id),
+            topic.is_internal,
+            topic.partitions_count,
+        );
         for number in 0..topic.partitions_count {
             placement.describe(topic, number, &mut self.partition);
             self.put_partition(number);
@@ -43,7 +49,7 @@ impl MetadataResponse {
 
     /// Adds a topic that cannot be described. The name may be `None` from version 12.
     pub fn add_error(&mut self, error_code: i16, name: Option<&str>, uuid: u128) {
-        self.begin_topic(error_code, name, uuid, 0);
+        self.begin_topic(error_code, name, uuid, false, 0);
         self.end_topic(None);
     }
 
@@ -96,7 +102,14 @@ impl MetadataResponse {
         out
     }
 
-    fn begin_topic(&mut self, error_code: i16, name: Option<&str>, uuid: u128, partitions_count: u32) {
+    fn begin_topic(
+        &mut self,
+        error_code: i16,
+        name: Option<&str>,
+        uuid: u128,
+        is_internal: bool,
+        partitions_count: u32,
+    ) {
         let (format, out) = (self.format, &mut self.topics);
         out.put_i16(error_code);
         out.put_string(format, name);
@@ -104,7 +117,7 @@ impl MetadataResponse {
             out.extend_from_slice(&uuid.to_be_bytes());
         }
         if format.version >= 1 {
-            out.push(0); // is internal
+            out.push(is_internal.into());
         }
         out.put_length(format, partitions_count as usize);
     }

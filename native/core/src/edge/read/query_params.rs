@@ -445,7 +445,7 @@ pub(crate) fn matching(log: &Log, pattern: &str) -> Result<Vec<u32>, Problem> {
         return Err(Problem::new(Code::InvalidTopic, detail));
     }
     let matches = log.topics().matching(pattern.as_bytes());
-    let readable = matches.filter(|index| !log.hides_dead_letters(&[pattern], *index));
+    let readable = matches.filter(|index| !log.hides_from_patterns(&[pattern], *index));
     let mut found: Vec<u32> = readable.take(READ_PARTITIONS_MAX + 1).collect();
     if found.len() > READ_PARTITIONS_MAX {
         cursor::check_size(found.iter().map(|index| log.topics().get(*index).id))?;
@@ -474,7 +474,7 @@ fn resume(
             let known = index.map(|index| log.topics().get(index));
             if is_pattern(topic)
                 && (known.is_none_or(|known| known.deleted_ns != 0 || known.has_restored_name())
-                    || index.is_some_and(|index| log.hides_dead_letters(&[topic], index)))
+                    || index.is_some_and(|index| log.hides_from_patterns(&[topic], index)))
             {
                 continue; // a pattern outlives its topics
             }

@@ -451,7 +451,8 @@ impl Reader {
         let entry = log.topics().get(topic);
         let is_followed = match &self.awaited {
             Some(awaited) => {
-                pattern_matches(awaited.as_bytes(), &entry.name) && !log.hides_dead_letters(&[awaited], topic)
+                pattern_matches(awaited.as_bytes(), &entry.name)
+                    && !log.hides_from_patterns(&[awaited], topic)
             }
             None => self.positions.first().is_some_and(|position| position.topic_id == entry.id),
         };
@@ -504,9 +505,9 @@ impl Reader {
         now_ns: i64,
         out: &mut Vec<u8>,
     ) -> Pulled {
-        if let Some(pattern) = self.awaited.as_ref().filter(|_| log.dead_letters.is_enabled) {
-            // A topic can become another application's dead-letter topic during the read.
-            self.positions.retain(|position| !log.hides_dead_letters(&[pattern], position.topic));
+        if let Some(pattern) = self.awaited.as_ref().filter(|_| log.may_hide_topics()) {
+            // A topic can become a history, or another application's dead-letter topic, during the read.
+            self.positions.retain(|position| !log.hides_from_patterns(&[pattern], position.topic));
         }
         self.recheck(log);
         if self.unresolved(log).or_else(|| self.unfetched(log)).is_some()

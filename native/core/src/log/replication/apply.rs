@@ -322,7 +322,7 @@ impl Log {
             self.storage.topics.rename(index, &record.name);
             self.storage.grow_partitions(index, record.config.partitions);
             let boxed = (record.config != Config::default()).then(|| Box::new(record.config.clone()));
-            self.storage.topics.get_mut(index).config = boxed;
+            self.storage.topics.set_config(index, boxed);
             match (self.storage.topics.get(index).deleted_ns, record.deleted_ns) {
                 (0, deleted) if deleted != 0 => {
                     self.storage.topics.mark_deleted(index, deleted);

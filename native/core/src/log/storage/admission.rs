@@ -55,7 +55,7 @@ impl Storage {
         options: &Options,
         replication: &Replication,
     ) -> Result<(), Problem> {
-        self.topics.get(topic).check_writable()?;
+        self.topics.get(topic).check_writable(options.is_broker_record)?;
         let partition = &self.partitions[handle];
         let last = partition.end.checked_sub(1);
         let holds = match options.expect {
@@ -231,7 +231,7 @@ impl Storage {
         record: &NewRecord<'_>,
         now_ns: i64,
     ) -> Result<(), Problem> {
-        self.topics.get(topic).check_writable()?;
+        self.topics.get(topic).check_writable(false)?;
         self.check_delay(topic, record, Code::InvalidMember, now_ns)?;
         if self.topics.compacts(topic) {
             check_compactable(record.key, record.ttl_s, Code::InvalidMember)?;

@@ -1,5 +1,6 @@
 //! The setting that makes a topic a read-only copy of a topic in another cluster.
 
+use super::history::history_write_error;
 use super::tagged::TaggedValue;
 use super::{Config, Topic, Topics};
 use crate::log::clock::seconds;
@@ -85,10 +86,16 @@ impl Topic {
         self.config.as_deref()?.mirror.as_deref().filter(|mirror| !mirror.is_promoted)
     }
 
-    /// Rejects a publish to a mirror.
+    /// Rejects a publish to a mirror and, unless the record is the broker's own, to a history.
     #[inline]
-    pub(crate) fn check_writable(&self) -> Result<(), Problem> {
-        self.active_mirror().map_or(Ok(()), |_| Err(self.read_only_error()))
+    pub(crate) fn check_writable(&self, is_broker_record: bool) -> Result<(), Problem> {
+        if self.active_mirror().is_some() {
+            Err(self.read_only_error())
+        } else if self.is_history() && !is_broker_record {
+            Err(history_write_error(self.name_str()))
+        } else {
+            Ok(())
+        }
     }
 
     #[cold]

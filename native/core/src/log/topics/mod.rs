@@ -6,6 +6,7 @@
 
 pub(super) mod config;
 pub(super) mod earlier_layouts;
+pub(super) mod history;
 pub(super) mod internal;
 pub(super) mod kafka_config;
 pub(super) mod mirror;
@@ -24,6 +25,7 @@ use crate::ids::{self, original_name, slot_of};
 use crate::problem::{Code, Problem};
 use config::{Config, DEDUP_WINDOW_S_DEFAULT};
 use hashbrown::HashTable;
+use history::Histories;
 use internal::StateRecord;
 use name_index::NameIndex;
 use new_record::{NewRecord, Options};
@@ -130,6 +132,8 @@ pub type Creation = (i64, u64);
 pub struct Topics {
     /// The quotas that the topics count against.
     pub quotas: QuotaTable,
+    /// The job histories and their owners.
+    pub histories: Histories,
     entries: Vec<Topic>,
     free: Vec<u32>,
     by_name: HashTable<u32>,
@@ -258,6 +262,9 @@ impl Topics {
         if topic.config.as_deref().is_some_and(|config| config.mirror.is_some()) {
             self.mirrors.insert(at);
         }
+        if topic.is_history() {
+            self.histories.indexes.insert(at);
+        }
         if self.free.pop().is_some() {
             self.entries[at as usize] = topic;
         } else {
@@ -339,6 +346,7 @@ impl Topics {
             self.by_slot.remove(&(slot_of(&self.entries[index as usize].name, 0), index));
             self.deleted.remove(&(deleted_ns, index));
             self.mirrors.remove(&index);
+            self.histories.indexes.remove(&index);
             self.free.push(index);
             self.quotas.remove_topic(index);
         }

@@ -45,4 +45,6 @@ pub struct Options {
     pub uses_reserve: bool,
     /// Seconds since the first attempt if the publish is a resend, or else 0.
     pub resend_age_s: u16,
+    /// Whether the record is a history record or a dead letter. A history accepts no others.
+    pub is_broker_record: bool,
 }

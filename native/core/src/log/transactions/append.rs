@@ -155,7 +155,7 @@ impl Log {
         let handle =
             self.leadership().choose_partition(topic, &NewRecord::default(), &options, topics, partitions)?;
         self.leadership().check_partition_leader(handle, topics, partitions)?;
-        topics.get(topic).check_writable()?;
+        topics.get(topic).check_writable(false)?;
         self.check_transactional_batch(handle, producer, guard)?;
         let options = Options { partition: Some(partitions[handle].number.into()), ..options };
         self.append_batch::<true>(topic, bytes, verified, &options, now_ns)
