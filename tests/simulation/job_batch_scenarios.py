@@ -13,6 +13,7 @@ from random import Random
 from typing import Any, Final
 from unittest.mock import patch
 
+from sprawl.broker.job_batches import runner
 from sprawl.broker.job_batches.runner import JobBatchRunner
 from tests.accounting.deployment import Deployment
 from tests.simulation.nodes import SimulatedNodes
@@ -250,8 +251,9 @@ def job_batches_share_the_retries_of_a_cause(nodes: SimulatedNodes, _: Path, *, 
 
     for batch_id in ids[::2]:
         call("POST", f"/v1/job-batches/{batch_id}:cancel", {})
-    call("PUT", "/v1/topics/done", {})
-    time.sleep(10)
+    with patch.object(runner, "_WORKERS_MAX", 2):
+        call("PUT", "/v1/topics/done", {})
+        time.sleep(10)
     published = [one["payload"] for one in deployment.read_all("/v1/topics/done/messages")]
     assert Counter(published) == Counter(ids[1::2]), published
 

@@ -306,7 +306,8 @@ def cases(topic_id, message_id):
             [subscriptions.DeleteSubscription(QUEUE)],
             {"http": http("DELETE", queue), "legacy": http("DELETE", f"/subscribe/{QUEUE}")},
             "owner acl-owner",
-            [put_queue],
+            # A job batch belongs to the subscription that had the name at its submission.
+            [put_queue, ("admin", "DELETE", job_batch), put_job_batch],
         ),
         "seek, pause and resume": Case(
             [
