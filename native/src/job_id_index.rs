@@ -18,8 +18,8 @@ impl JobIdIndex {
 #[pymethods]
 impl JobIdIndex {
     #[new]
-    fn new(evictable_max: usize) -> Self {
-        Self { inner: Mutex::new(disk::JobIdIndex::new(evictable_max)) }
+    fn new() -> Self {
+        Self { inner: Mutex::default() }
     }
 
     fn __len__(&self) -> usize {

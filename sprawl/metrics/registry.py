@@ -85,10 +85,6 @@ COUNTERS: Final[Mapping[str, tuple[str, str]]] = {
     "duplicates": ("duplicate publishes that returned the original receipt", ""),
     "dedup_lookups": ("idempotency keys that were looked up on disk", ""),
     "dedup_false_positives": ("disk lookups of idempotency keys that found nothing", ""),
-    "dedup_job_id_evictions": (
-        "job ids in the form of older clients' keys that were evicted for lack of capacity",
-        "",
-    ),
     "partitioner_mismatches": (
         "sampled Kafka batches with a key that HTTP publishes put in another partition",
         "",

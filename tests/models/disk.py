@@ -28,7 +28,6 @@ PRODUCER_BATCHES = 5
 """Batches retained per producer and partition for deduplication."""
 
 GENERATED_KEY = re.compile("ffe5c1[0-9a-f]{18}[0-9a-z]{1,7}")
-EVICTABLE_KEY = re.compile("(?![0-9]{24})[0-9a-f]{24}[0-9a-z]{1,7}")
 TRACE_HEADERS = (b"traceparent", b"tracestate", b"baggage")
 
 SUBSCRIPTIONS = 4
@@ -100,8 +99,6 @@ def job_fields(item: Stored, record: batch_model.Record) -> tuple[int, int]:
     """Return 1 and the delay of a job id, or else zeros. Only delays in seconds are modelled."""
     if not item.has_job_ids or GENERATED_KEY.fullmatch(record.idempotency_key or ""):
         return 0, 0
-    if EVICTABLE_KEY.fullmatch(record.idempotency_key or ""):
-        return 1, 2**32 - 1
     delays = (value or b"" for name, value in record.headers if not name)
     return 1, int(next(delays, b"0").removeprefix(b"sprawl-delay="))
 

@@ -20,10 +20,6 @@ impl Engine {
             ("duplicates", counted.duplicates),
             ("dedup_lookups", log.storage.dedup.lookups.searched_count),
             ("dedup_false_positives", log.storage.dedup.lookups.false_positive_count),
-            (
-                "dedup_job_id_evictions",
-                log.storage.dedup.job_ids.evicted_count + log.storage.dedup.keys.evicted_count,
-            ),
             ("partitioner_mismatches", inner.edge.partitioner_mismatches.count),
             ("dedup_rejections", log.storage.dedup.rejected_count),
             ("evicted_messages", counted.evicted_records),

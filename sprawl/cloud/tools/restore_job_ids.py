@@ -27,8 +27,6 @@ from sprawl.log.checkpoint.time_index import PartitionId
 
 # About 14 MiB. The node frees the ids of one checkpoint together.
 _CHECKPOINT_IDS_MIN: Final = 1 << 18
-# Every message of a client up to 0.6.0 has an evictable id, so a backlog of them could fill the disk.
-_EVICTABLE_IDS_MAX: Final = 1 << 22
 _PAGE_BYTES: Final = 4 * MIB
 _UNREADABLE_ERRORS: Final = (LogDamaged, ObjectDamaged, ObjectNotFound)
 
@@ -89,7 +87,7 @@ class JobIdSegments:
             return
         progress.start("Restoring the ids of waiting jobs", len(numbers), "segments")
         segments = [self._segments[number] for number in sorted(numbers)]
-        index, stamp_ns = JobIdIndex(_EVICTABLE_IDS_MAX), self._newest_ns
+        index, stamp_ns = JobIdIndex(), self._newest_ns
         for group, result in run_concurrently(
             partial(_index_group, bucket, index, hidden),
             _find_groups(bucket, segments, unsettled, fault, progress),

@@ -31,36 +31,23 @@ fn is_hex(byte: u8) -> bool {
     matches!(byte, b'0'..=b'9' | b'a'..=b'f')
 }
 
-/// The start of every key that a client generates. It consists of hex digits, so that nodes of 0.6.0
-/// still recognize the key by its form. As the timestamp of an object id, it is in the year 2106.
+/// The start of every key that a client generates. As the timestamp of an object id, it is in the year 2106.
 const GENERATED_KEY_MARK: &[u8] = b"ffe5c1";
 
-/// Replaces the delay of an *evictable* job id: a key that has the generated form without the mark. It
-/// may be a user's, but clients up to 0.6.0 send one with every message. No real delay is this long.
-pub const EVICTABLE_DELAY_S: u32 = u32::MAX;
-
-/// Returns whether a key is 24 hex digits and a counter. A decimal number is a user's.
-fn has_generated_form(key: &[u8]) -> bool {
-    (25..=31).contains(&key.len())
+/// Returns whether a client has generated the key for one call, so that it is not a job id. Such a key is
+/// 24 hex digits, which start with the mark, and a counter.
+#[must_use]
+pub fn is_generated_key(key: &[u8]) -> bool {
+    key.starts_with(GENERATED_KEY_MARK)
+        && (25..=31).contains(&key.len())
         && key[..24].iter().copied().all(is_hex)
-        && !key[..24].iter().all(u8::is_ascii_digit)
         && key[24..].iter().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'z'))
 }
 
-/// Returns whether a client has generated the key for one call, so that it is not a job id.
-#[must_use]
-pub fn is_generated_key(key: &[u8]) -> bool {
-    key.starts_with(GENERATED_KEY_MARK) && has_generated_form(key)
-}
-
-/// Returns `None` unless a key is a job id, and then its record's delay or [`EVICTABLE_DELAY_S`].
+/// Returns `None` unless a key is a job id, and then its record's delay.
 #[must_use]
 pub fn job_delay_s(key: &[u8], delay_s: impl FnOnce() -> u32) -> Option<u32> {
-    if has_generated_form(key) {
-        (!key.starts_with(GENERATED_KEY_MARK)).then_some(EVICTABLE_DELAY_S)
-    } else {
-        Some(delay_s().min(EVICTABLE_DELAY_S - 1))
-    }
+    (!is_generated_key(key)).then(delay_s)
 }
 
 /// Returns whether a job id may be in a range of keys. Bounds with the mark enclose only generated keys.
@@ -187,14 +174,5 @@ mod tests {
         ] {
             assert!(!is_generated_key(key.as_bytes()), "{key}");
         }
-    }
-
-    #[test]
-    fn only_an_unmarked_key_of_the_generated_form_is_evictable() {
-        let delay_of = |key: &str, delay_s| job_delay_s(key.as_bytes(), || delay_s);
-        assert_eq!(delay_of("ffe5c16789abcdef012345670", 5), None);
-        assert_eq!(delay_of("0123456789abcdef012345670", 5), Some(EVICTABLE_DELAY_S));
-        assert_eq!(delay_of("20270104120000000000000001", 5), Some(5));
-        assert_ne!(delay_of("trial-42", u32::MAX), Some(EVICTABLE_DELAY_S));
     }
 }

@@ -31,8 +31,8 @@ pub use control::{ControlRecord, clear_transactional_bit, encode_gap, encode_ski
 pub use dead_letters::{BROKER_HEADERS_BYTES_MAX, is_copy};
 pub(crate) use dead_letters::{DEAD_LETTER_KEY, original_idempotency_key};
 pub use dedup_hashes::{
-    EVICTABLE_DELAY_S, Keyed, content_hash, is_generated_key, job_delay_s, key_hash, keyed, keyed_visiting,
-    may_enclose_job_id, record_hash,
+    Keyed, content_hash, is_generated_key, job_delay_s, key_hash, keyed, keyed_visiting, may_enclose_job_id,
+    record_hash,
 };
 pub use erase::erase_records;
 pub use error::BatchError;

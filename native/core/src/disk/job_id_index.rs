@@ -3,7 +3,6 @@ use super::Corruption;
 use super::dedup_index::{KEY_ENTRIES_MAX, KEY_ENTRY_LEN, KeyEntry};
 use super::index_keys::{HEAD_LEN, Section, put};
 use crate::arena::Tail;
-use crate::batch::EVICTABLE_DELAY_S;
 use crate::envelope::{ENVELOPE_LEN, Envelope, FLAG_JOB_IDS};
 
 /// Returns the job ids in complete log entries.
@@ -27,19 +26,12 @@ pub fn job_ids_in(mut page: &[u8]) -> Result<Vec<KeyEntry>, Corruption> {
 }
 
 /// Collects job ids, and encodes them as values of section 6.
+#[derive(Default)]
 pub struct JobIdIndex {
     entries: Vec<KeyEntry>,
-    /// The number of evictable ids that may still be added.
-    evictable_left: usize,
 }
 
 impl JobIdIndex {
-    /// Creates an index that ignores evictable ids after the first `evictable_max`.
-    #[must_use]
-    pub fn new(evictable_max: usize) -> Self {
-        Self { entries: Vec::new(), evictable_left: evictable_max }
-    }
-
     /// Returns the number of ids since the last [`JobIdIndex::take_values`].
     #[must_use]
     pub fn count(&self) -> usize {
@@ -48,13 +40,7 @@ impl JobIdIndex {
 
     /// Adds a result of [`job_ids_in`].
     pub fn add(&mut self, entries: Vec<KeyEntry>) {
-        for entry in entries {
-            if entry.job_delay_s == Some(EVICTABLE_DELAY_S) {
-                let Some(left) = self.evictable_left.checked_sub(1) else { continue };
-                self.evictable_left = left;
-            }
-            self.entries.push(entry);
-        }
+        self.entries.extend(entries);
     }
 
     /// Removes the ids, and returns them as sorted values.

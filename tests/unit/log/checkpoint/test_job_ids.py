@@ -241,14 +241,13 @@ async def test_a_seek_during_a_reload_keeps_the_ids_of_jobs_that_wait_again(
 
 
 @pytest.mark.medium
-async def test_the_keys_of_old_clients_are_evicted_and_displace_no_job_id(directory: Path) -> None:
-    storage = opened(directory)
-    await put(storage, "oldest")
-    for turn in range(30):
+async def test_ids_that_resemble_generated_keys_are_never_evicted(directory: Path) -> None:
+    storage, accepted = opened(directory), 0
+    for turn in range(7):
         keys = [f"abcdef{turn:018}{at:x}" for at in range(80)]
-        assert await publish_for_a_day(storage, "jobs", keys) == len(keys)
-    evicted = storage.engine.stats()["counters"]["dedup_job_id_evictions"]
-    assert (gauge(storage, "dedup_job_ids"), evicted) == (481, 1_920)
-    for key, is_kept in (("oldest", True), (keys[0], True), (f"abcdef{0:018}0", False)):
-        assert (await put(storage, key))["duplicate"] == is_kept
+        accepted += await publish_for_a_day(storage, "jobs", keys)
+    assert accepted < 7 * 80
+    storage = await crashed(storage)
+    assert gauge(storage, "dedup_job_ids") == accepted
+    assert (await put(storage, f"abcdef{0:018}0"))["duplicate"]
     assert await storage.tier.stop()

@@ -202,12 +202,6 @@ impl IndexedKeys {
         }
     }
 
-    /// Returns the number of the group that expires first.
-    pub(super) fn first_to_expire(&self) -> Option<u16> {
-        let numbered = (0_u16..).zip(&self.groups);
-        numbered.filter_map(|(number, group)| Some((group.as_ref()?.until_ns, number))).min().map(|it| it.1)
-    }
-
     /// Removes a live group, and returns the number of its keys.
     pub(super) fn remove_group(&mut self, number: u16) -> usize {
         let count_before = self.count;

@@ -10,7 +10,6 @@
 use super::checks::PartitionId;
 use super::indexed::IndexedKeys;
 use super::settled_offsets::SettledOffsets;
-use crate::batch::EVICTABLE_DELAY_S;
 use crate::disk::KeyEntry;
 use crate::log::clock::seconds;
 use crate::offset_set::OffsetSet;
@@ -89,7 +88,7 @@ impl JobIdReload {
 
     /// Keeps an entry of `source` if it is the id of an unsettled job.
     pub fn add(&mut self, source: u64, entry: &KeyEntry) {
-        if entry.job_delay_s.is_some_and(|delay_s| delay_s != EVICTABLE_DELAY_S)
+        if entry.job_delay_s.is_some()
             && let Some((handle, offsets)) = self.unsettled.get(&(source, (entry.topic_id, entry.partition)))
             && offsets.contains(entry.offset)
         {
@@ -100,7 +99,7 @@ impl JobIdReload {
 
 /// Fingerprints whose groups are removed once all of their jobs are settled.
 pub(super) struct JobIdTable {
-    /// A group's expiry time is its last append time. It only orders eviction.
+    /// They do not expire, so search them with a time of 0.
     pub indexed: IndexedKeys,
     groups: BTreeMap<u16, Group>,
     unverified: TopicCounts,
@@ -151,15 +150,6 @@ impl JobIdTable {
             group.clear_unverified(&mut self.unverified);
         }
         self.indexed.remove_group(number);
-    }
-
-    /// Removes the oldest groups until at most `count_max` keys are left. Returns the number removed.
-    pub(super) fn evict(&mut self, count_max: usize) -> usize {
-        let count_before = self.indexed.count();
-        while self.indexed.count() > count_max {
-            self.remove(self.indexed.first_to_expire().expect("the keys are in a group"));
-        }
-        count_before - self.indexed.count()
     }
 
     /// Removes the groups whose jobs are all settled, and verifies or counts the excess ids of the others.

@@ -4,14 +4,12 @@
 //! of all other messages are kept. This only decides what to remember: a publish that matches such a
 //! key waits for a check of its job.
 //!
-//! Job ids count towards their topic's capacity for keys, and are never evicted. The exception is
-//! [evictable](EVICTABLE_DELAY_S) ones, which have their own limit and cause no rejection.
+//! Job ids count towards their topic's capacity for keys, and are never evicted.
 
 use super::checks::PartitionId;
 use super::indexed::IndexedKeys;
 use super::job_id_table::{JobIdReload, JobIdTable};
 use super::settled_offsets::{Settled, SettledOffsets, SettledReport};
-use crate::batch::EVICTABLE_DELAY_S;
 use crate::disk::KeyEntry;
 use crate::log::Log;
 use crate::log::clock::seconds;
@@ -36,10 +34,7 @@ pub struct JobIdsCheckpoint {
 pub struct JobIds {
     /// Whether the driver reports settled offsets and runs key checks.
     pub is_enabled: bool,
-    /// Evictable ids that were dropped for lack of capacity, although their jobs may be unsettled.
-    pub evicted_count: u64,
-    kept: JobIdTable,
-    evictable: JobIdTable,
+    pub(super) table: JobIdTable,
     pub(super) settled: SettledOffsets,
     /// The partition that the driver was asked about last.
     last_reported: u32,
@@ -51,34 +46,27 @@ impl JobIds {
     pub(super) fn new() -> Self {
         Self {
             is_enabled: false,
-            evicted_count: 0,
-            kept: JobIdTable::new(),
-            evictable: JobIdTable::new(),
+            table: JobIdTable::new(),
             settled: SettledOffsets::default(),
             last_reported: 0,
             restored: None,
         }
     }
 
-    /// Returns the ids that count towards the capacity for keys once they are verified.
-    pub(super) fn kept(&self) -> &JobIdTable {
-        &self.kept
-    }
-
-    /// Returns all fingerprints. Search them with a time of 0, because they do not expire.
-    pub(super) fn tables(&self) -> impl Iterator<Item = &IndexedKeys> {
-        [&self.kept.indexed, &self.evictable.indexed].into_iter()
+    /// Returns the fingerprints. Search them with a time of 0, because they do not expire.
+    pub(super) fn fingerprints(&self) -> &IndexedKeys {
+        &self.table.indexed
     }
 
     /// Returns the number of job ids.
     #[must_use]
     pub fn count(&self) -> usize {
-        self.tables().map(IndexedKeys::count).sum()
+        self.fingerprints().count()
     }
 
     /// Returns the append time of the oldest key that is needed.
     pub(super) fn oldest_ns(&self) -> Option<i64> {
-        let indexed = self.tables().filter_map(|keys| keys.oldest_ns(None));
+        let indexed = self.fingerprints().oldest_ns(None).into_iter();
         indexed.chain(self.restored.as_ref().map(|it| it.0)).min()
     }
 
@@ -88,30 +76,25 @@ impl JobIds {
         (source, handle): (u64, u32),
         entry: &KeyEntry,
         is_verified: bool,
-        evictable_max: usize,
         now_ns: i64,
     ) -> bool {
-        let Some(delay_s) = entry.job_delay_s.filter(|_| self.is_enabled) else { return false };
+        if !self.is_enabled || entry.job_delay_s.is_none() {
+            return false;
+        }
         let was_dropped = self.restored.as_ref().is_some_and(|(_, listed_before_ns, listed)| {
             entry.append_ns < *listed_before_ns && !listed.contains(&handle)
         });
         if was_dropped || !self.settled.may_be_unsettled(handle, entry.offset, now_ns) {
             return false;
         }
-        if delay_s == EVICTABLE_DELAY_S {
-            self.evictable.insert((source, handle), entry, true);
-            self.evicted_count += self.evictable.evict(evictable_max) as u64;
-        } else {
-            self.kept.insert((source, handle), entry, is_verified);
-        }
+        self.table.insert((source, handle), entry, is_verified);
         true
     }
 
     /// Removes the groups whose jobs are all settled.
     pub(super) fn remove_settled(&mut self) {
         self.restored = None;
-        self.kept.remove_settled(&self.settled);
-        self.evictable.remove_settled(&self.settled);
+        self.table.remove_settled(&self.settled);
         for settled in self.settled.0.values_mut() {
             settled.reported = 0..0;
         }
@@ -119,14 +102,13 @@ impl JobIds {
 
     /// Applies the result of the last [`Log::begin_job_id_reload`], which must have read all its sources.
     pub fn finish_reload(&mut self, reload: &JobIdReload) {
-        self.kept.finish_reload(reload);
+        self.table.finish_reload(reload);
     }
 
     /// Forgets purged or dropped partitions.
     pub(super) fn forget(&mut self, handles: &HashSet<u32>) {
         self.settled.0.retain(|handle, _| !handles.contains(handle));
-        self.kept.forget(handles);
-        self.evictable.forget(handles);
+        self.table.forget(handles);
     }
 }
 
@@ -172,7 +154,7 @@ impl Log {
         match report.filter(|_| deduplicates) {
             Some(report) => {
                 if settled.apply(report, partition.start_offset()..partition.end) {
-                    jobs.kept.cancel_reload(handle);
+                    jobs.table.cancel_reload(handle);
                 }
             }
             None => *settled = Settled::unsubscribed(partition.end, now_ns),
@@ -185,7 +167,7 @@ impl Log {
         let (topics, partitions) = (&self.storage.topics, &self.storage.partitions);
         let id_of = |handle: u32| (topics.get(partitions[handle].topic).id, partitions[handle].number);
         let jobs = &mut self.storage.dedup.job_ids;
-        jobs.kept.begin_reload(&jobs.settled, id_of, now_ns)
+        jobs.table.begin_reload(&jobs.settled, id_of, now_ns)
     }
 
     /// Returns the state to save for a restart, or `None` if the node keeps no job ids. An older

@@ -2,7 +2,7 @@
 
 use super::key_shard::{Shard, table_hash};
 use super::settled_offsets::SettledOffsets;
-use crate::batch::{EVICTABLE_DELAY_S, Keyed};
+use crate::batch::Keyed;
 use crate::log::clock::millis;
 use hashbrown::{HashMap, HashSet};
 use std::cmp::Reverse;
@@ -41,8 +41,6 @@ pub struct DedupEntry {
     pub until_ns: i64,
     /// Whether the entry outlives its expiry while its message may be unsettled.
     pub may_be_job: bool,
-    /// Whether a full table may drop it at its expiry all the same.
-    pub is_evictable: bool,
 }
 
 impl DedupEntry {
@@ -58,8 +56,7 @@ impl DedupEntry {
     ) -> Self {
         let (offset, append_ms) = (base + u64::from(delta), millis(append_ns));
         let may_be_job = keeps_job_ids && job_delay_s.is_some();
-        let is_evictable = job_delay_s == Some(EVICTABLE_DELAY_S);
-        Self { key, topic_id, handle, content, offset, append_ms, until_ns, may_be_job, is_evictable }
+        Self { key, topic_id, handle, content, offset, append_ms, until_ns, may_be_job }
     }
 
     fn is_kept_at(&self, now_ns: i64) -> bool {
@@ -82,10 +79,6 @@ pub struct Keys {
     overdue: BTreeSet<Overdue>,
     /// Where the next sweep continues in `overdue`.
     next_overdue: Overdue,
-    /// Expired evictable keys are kept only while the table is smaller than this, so they reject no publish.
-    overdue_below: usize,
-    /// Keys that were removed for that reason, although their jobs may be unsettled.
-    pub evicted_count: u64,
     /// The number of keys by topic id.
     counts: HashMap<u64, usize>,
     /// Secret seed that keeps clients from choosing colliding keys.
@@ -98,7 +91,7 @@ fn table_of(hash: u64) -> usize {
 }
 
 impl Keys {
-    pub(super) fn new(keys_max: usize) -> Self {
+    pub(super) fn new() -> Self {
         let seed = RandomState::new().hash_one(0);
         let tables = vec![Shard::new(seed); TABLES_COUNT].into_boxed_slice();
         Self {
@@ -107,8 +100,6 @@ impl Keys {
             by_end: BinaryHeap::new(),
             overdue: BTreeSet::new(),
             next_overdue: (0, 0, 0),
-            overdue_below: keys_max / 2,
-            evicted_count: 0,
             counts: HashMap::new(),
             seed,
         }
@@ -271,11 +262,9 @@ impl Keys {
             let seed = self.seed;
             let is_same = |e: &DedupEntry| e.until_ns == until && table_hash(seed, e.key) == hash;
             let Some(&entry) = self.tables[table_of(hash)].find(hash, is_same) else { continue };
-            let is_needed = entry.may_be_job && settled.may_be_unsettled(entry.handle, entry.offset, now_ns);
-            if is_needed && (!entry.is_evictable || self.count < self.overdue_below) {
+            if entry.may_be_job && settled.may_be_unsettled(entry.handle, entry.offset, now_ns) {
                 self.overdue.insert((entry.handle, entry.offset, hash));
             } else {
-                self.evicted_count += u64::from(is_needed);
                 self.take(hash, |e| *e == entry);
             }
             count += 1;
@@ -346,13 +335,12 @@ mod tests {
             append_ms: 0,
             until_ns,
             may_be_job: false,
-            is_evictable: false,
         }
     }
 
     #[test]
     fn the_later_of_two_restored_records_wins_and_keeps_its_window() {
-        let mut keys = Keys::new(0);
+        let mut keys = Keys::new();
         for known in [entry(1, 4, 50), entry(2, 5, 60), entry(1, 6, 70), entry(1, 4, 50)] {
             keys.restore(known, 0);
         }
@@ -367,7 +355,7 @@ mod tests {
 
     #[test]
     fn expired_keys_are_removed_incrementally() {
-        let mut keys = Keys::new(0);
+        let mut keys = Keys::new();
         keys.insert(entry(5_000, 0, 1_000));
         (0..1_000).for_each(|number| keys.insert(entry(number, number, 10)));
         keys.expire_ahead_of(1, &mut SettledOffsets::default(), 10);
@@ -384,23 +372,8 @@ mod tests {
     }
 
     #[test]
-    fn a_full_table_keeps_the_expired_job_ids_that_are_not_evictable() {
-        let mut keys = Keys::new(0);
-        let job =
-            |number, is_evictable| DedupEntry { may_be_job: true, is_evictable, ..entry(number, number, 10) };
-        keys.insert(job(1, false));
-        keys.insert(job(2, true));
-        keys.expire(20, 9, &mut SettledOffsets::default());
-        assert_eq!(
-            [1, 2].map(|number| keys.find(entry(number, 0, 0).key, 0, 20)),
-            [Some(job(1, false)), None]
-        );
-        assert_eq!(keys.evicted_count, 1);
-    }
-
-    #[test]
     fn memory_is_released_when_keys_are_indexed() {
-        let mut keys = Keys::new(0);
+        let mut keys = Keys::new();
         (0..50_000).for_each(|number| keys.insert(entry(number, number, 10)));
         let full_bytes = keys.bytes();
         for number in 1_000..50_000 {
@@ -411,7 +384,7 @@ mod tests {
 
     #[test]
     fn removed_keys_leave_the_expiry_heap() {
-        let mut keys = Keys::new(0);
+        let mut keys = Keys::new();
         for number in 0..10_000 {
             let added = entry(number, number, 10);
             keys.insert(added);

@@ -46,9 +46,6 @@ use unindexed::RegionFilters;
 /// deadlines of the clients.
 pub const RETRY_WINDOW_S: u64 = 120;
 
-/// Evictable job ids may use this fraction of the capacity for keys, in addition to it.
-const EVICTABLE_SHARE: usize = 4;
-
 /// Publishes prepare for checks this many seconds before a key expires, because sweeps can be late.
 const EXPIRY_NOTICE_S: u64 = 10;
 
@@ -143,7 +140,7 @@ pub struct Deduplicator {
 impl Deduplicator {
     pub(super) fn new(keys_max: usize) -> Self {
         Self {
-            keys: Keys::new(keys_max),
+            keys: Keys::new(),
             indexed: IndexedKeys::new(),
             lookups: KeyLookups::default(),
             job_ids: JobIds::new(),
@@ -172,14 +169,12 @@ impl Deduplicator {
     /// Returns the bytes allocated for keys and fingerprints.
     #[must_use]
     pub fn bytes(&self) -> usize {
-        self.keys.bytes()
-            + self.indexed.bytes()
-            + self.job_ids.tables().map(IndexedKeys::bytes).sum::<usize>()
+        self.keys.bytes() + self.indexed.bytes() + self.job_ids.fingerprints().bytes()
     }
 
     /// Returns whether any keys of a topic are on disk only.
     pub(crate) fn has_indexed_keys_of(&self, topic_id: u64) -> bool {
-        self.indexed.count_of(topic_id) > 0 || self.job_ids.tables().any(|keys| keys.count_of(topic_id) > 0)
+        self.indexed.count_of(topic_id) > 0 || self.job_ids.fingerprints().count_of(topic_id) > 0
     }
 
     fn has_keys_of(&self, topic_id: u64) -> bool {
@@ -190,7 +185,7 @@ impl Deduplicator {
     fn has_keys_before(&self, topic_id: u64, time_ns: i64) -> bool {
         let is_before = |keys: &IndexedKeys| keys.oldest_ns(Some(topic_id)).is_some_and(|it| it < time_ns);
         is_before(&self.indexed)
-            || self.job_ids.tables().any(is_before)
+            || is_before(self.job_ids.fingerprints())
             || self.keys.has_key_before(topic_id, millis(time_ns))
     }
 
@@ -199,7 +194,7 @@ impl Deduplicator {
     pub fn needs_entry(&self, entry: &KeyEntry, now_ns: i64) -> bool {
         self.indexed.may_contain(entry.topic_id, entry.key, now_ns)
             || (entry.job_delay_s.is_some()
-                && self.job_ids.tables().any(|keys| keys.may_contain(entry.topic_id, entry.key, 0)))
+                && self.job_ids.fingerprints().may_contain(entry.topic_id, entry.key, 0))
     }
 
     /// Removes slightly more than `count` expired keys, before `count` keys are added.
@@ -216,12 +211,12 @@ impl Deduplicator {
     /// Returns the capacity in use, in fingerprints.
     fn used(&self) -> usize {
         let in_memory = self.keys.len() + self.excess_producers.count() * KEYS_PER_PRODUCER;
-        in_memory * FINGERPRINTS_PER_KEY + self.indexed.count() + self.job_ids.kept().verified_count()
+        in_memory * FINGERPRINTS_PER_KEY + self.indexed.count() + self.job_ids.table.verified_count()
     }
 
     /// Returns the disk space in use, in keys. A job id within its window counts twice.
     fn used_on_disk(&self) -> usize {
-        self.key_count() + self.job_ids.kept().verified_count()
+        self.key_count() + self.job_ids.table.verified_count()
     }
 
     /// Returns the percentage in use of the memory or the disk space for keys, whichever is higher.
@@ -247,7 +242,7 @@ impl Deduplicator {
         let (in_memory, indexed) =
             (self.keys.count_of(scope.topic_id), self.indexed.count_of(scope.topic_id));
         let producers = self.excess_producers.count_of(scope.topic_id);
-        let job_ids = self.job_ids.kept().verified_count_of(scope.topic_id);
+        let job_ids = self.job_ids.table.verified_count_of(scope.topic_id);
         // The limit applies to the last of the keys, as if they were published one by one.
         let fits = |key_cost: usize, used: usize, capacity: usize| {
             let added = (count - 1) * key_cost;
@@ -294,8 +289,8 @@ impl Deduplicator {
             (keys.count() > 0).then(|| keys.candidates(topic_id, key, now_ns)).flatten()
         };
         let recent = find(&self.indexed, now_ns);
-        let mut jobs = self.job_ids.tables().filter_map(|keys| find(keys, 0)).peekable();
-        let may_be_job = jobs.peek().is_some();
+        let jobs = find(self.job_ids.fingerprints(), 0);
+        let may_be_job = jobs.is_some();
         if recent.is_none() && !may_be_job {
             return None;
         }
@@ -466,11 +461,10 @@ impl Storage {
         if is_unexpired {
             dedup.indexed.insert(source, entry, window_ns + extra_ns, until_ns + extra_ns);
         }
-        let evictable_max = dedup.capacity.min(dedup.disk_capacity) / EVICTABLE_SHARE;
         // Recovery and snapshots bring keys that were never in memory, or that are past their window.
         let is_verified = removed.is_some_and(|known| known.until_ns > now_ns);
-        let is_job = topic.dedup_window_s() > 0
-            && dedup.job_ids.insert((source, handle), entry, is_verified, evictable_max, now_ns);
+        let is_job =
+            topic.dedup_window_s() > 0 && dedup.job_ids.insert((source, handle), entry, is_verified, now_ns);
         if is_unexpired || is_job {
             dedup.lookups.invalidate((entry.topic_id, entry.key));
             dedup.may_need_checks |= is_job;
