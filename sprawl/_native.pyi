@@ -3402,19 +3402,12 @@ class Subscription:
         key: bytes | None,
         due_ns: int | None,
         now_ns: int,
-    ) -> Literal["cancelled", "uncertain", "stopping", "leased", "settled", "limit"] | None:
-        """Settle a message that no consumer has. Returns None if its partition is remote.
+    ) -> Literal["cancelled", "uncertain", "stopping", "settled", "limit"] | None:
+        """Cancel a message. Returns None if its partition is remote.
 
+        A ``stopping`` message stays leased until its attempt ends.
         ``uncertain`` means that it is cancelled, but a consumer may have it; see ``mark_recovered``.
         After a restore, the caller must first check the earlier offsets of ``message_state``.
-        """
-
-    def cancel_lease(
-        self, partition_id: tuple[int, int], offset: int
-    ) -> Literal["stopping", "settled", "limit"] | None:
-        """Cancel a message for which ``cancel`` has just returned ``leased``.
-
-        It stays leased until its attempt ends.
         """
 
     def heartbeat(self, leases: Sequence[tuple[str, bytes | None]], now_ns: int) -> list[str]:
@@ -4031,9 +4024,9 @@ class JobBatchTable:
 
 @final
 class JobIdIndex:
-    """Collects job ids on any thread. It ignores evictable ones after the first ``evictable_max``."""
+    """Collects job ids on any thread."""
 
-    def __new__(cls, evictable_max: int) -> JobIdIndex: ...
+    def __new__(cls) -> JobIdIndex: ...
     def __len__(self) -> int: ...
     def add(self, page: bytes) -> None:
         """Add the job ids in a result of ``SegmentManifest.page``. Raises LogDamaged."""

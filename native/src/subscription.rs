@@ -155,7 +155,6 @@ fn cancel_outcome_name(outcome: CancelOutcome) -> &'static str {
         CancelOutcome::Cancelled => "cancelled",
         CancelOutcome::Uncertain => "uncertain",
         CancelOutcome::Stopping => "stopping",
-        CancelOutcome::Leased => "leased",
         CancelOutcome::Settled => "settled",
         CancelOutcome::LimitReached => "limit",
     }

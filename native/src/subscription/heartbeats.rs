@@ -1,10 +1,10 @@
-//! Bindings for the progress values and the cancellation of running jobs.
-use super::{Subscription, cancel_outcome_name};
+//! Bindings for the heartbeats and progress values of running jobs.
+use super::Subscription;
 use crate::connection::Request;
 use pyo3::prelude::*;
 use pyo3::pybacked::{PyBackedBytes, PyBackedStr};
 use pyo3::types::PyBytes;
-use sprawl_core::delivery::subscription::{AckError, PartitionId};
+use sprawl_core::delivery::subscription::AckError;
 use sprawl_core::edge::heartbeat::{self, status_text};
 use sprawl_core::time_format::Clock;
 
@@ -44,9 +44,5 @@ impl Subscription {
         let state = self.lock();
         let report = state.subscription.last_report((position.0, position.1), position.2)?;
         Some((PyBytes::new(py, report.value()), report.at_ns()))
-    }
-
-    fn cancel_lease(&self, partition_id: PartitionId, offset: u64) -> Option<&'static str> {
-        self.lock().subscription.cancel_lease(partition_id, offset).map(cancel_outcome_name)
     }
 }

@@ -31,7 +31,6 @@ _CANCEL_RESULT_BY_STATE: Final[dict[str, CancelResult]] = {
     "cancelled": "cancelled",
     "uncertain": "uncertain",
     "stopping": "stopping",
-    "leased": "leased",
     "settled": "settled",
     "filtered": "settled",
     "replaced": "settled",
@@ -106,8 +105,6 @@ def apply_cancellation(
     """Cancel an unsettled message of a local partition in memory, and return its new state."""
     place, offset, now_ns = (topic_id, found.partition), found.offset, live.now_ns()
     name = live.native.cancel(place, offset, ordering_key(found), found.stored["due_ns"], now_ns)
-    if name == "leased":
-        name = live.native.cancel_lease(place, offset)
     if name in _CANCELLED_STATES:
         live.mark_busy()
         live.wake_unblocked_consumers()

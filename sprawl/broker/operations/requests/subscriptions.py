@@ -25,7 +25,7 @@ DeliveryState = Literal[
     "unknown",
 ]
 
-CancelResult = Literal["cancelled", "uncertain", "stopping", "leased", "settled"]
+CancelResult = Literal["cancelled", "uncertain", "stopping", "settled"]
 """A ``stopping`` message is cancelled, but a consumer has it, and may have an ``uncertain`` one. A
 cancellation comes too late for a ``settled`` message.
 """

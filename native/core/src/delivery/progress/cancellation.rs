@@ -22,8 +22,6 @@ pub enum CancelOutcome {
     /// The record will not be delivered again, but a consumer may have it under a lease that a crash kept from
     /// being stored.
     Uncertain,
-    /// A consumer has the record. See [`Progress::cancel_lease`].
-    Leased,
     /// A consumer has the record, which will not be delivered again.
     Stopping,
     /// The record is already settled or dead.
@@ -171,12 +169,12 @@ impl Progress {
             // Its consumer does not run it without a start, which will be rejected.
             (Some(Status::InFlight { .. }), _) | (_, Some(Saved::Open { .. }))
                 if self.status_of(offset).is_some_and(is_recallable) => {}
-            (Some(Status::InFlight { .. }), _) => return CancelOutcome::Leased,
+            (Some(Status::InFlight { .. }), _) => return self.stop(offset),
             // A consumer may still be working under a lease that a crash did not preserve.
             (_, Some(Saved::Open { is_in_flight: true, until_ns, .. }))
                 if until_ns != 0 || self.resumed.leased_until_ns > now_ns =>
             {
-                return CancelOutcome::Leased;
+                return self.stop(offset);
             }
             (Some(Status::Dead(_)), _) | (_, Some(Saved::Dead(..) | Saved::Settled)) => {
                 return CancelOutcome::Settled;

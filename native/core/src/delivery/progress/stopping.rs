@@ -7,8 +7,8 @@ use super::{CancelOutcome, Progress, RESTORED_CONSUMER, Saved, Status};
 use crate::limits::SUBSCRIPTION_CANCELLED_MAX;
 
 impl Progress {
-    /// Cancels a record for which [`Progress::cancel`] has just returned [`CancelOutcome::Leased`].
-    pub fn cancel_lease(&mut self, offset: u64) -> CancelOutcome {
+    /// Cancels a record that a consumer has.
+    pub(super) fn stop(&mut self, offset: u64) -> CancelOutcome {
         self.forget_old_cancellations();
         if self.cancelled.offsets().len() >= SUBSCRIPTION_CANCELLED_MAX {
             return CancelOutcome::LimitReached;

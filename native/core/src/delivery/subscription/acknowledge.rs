@@ -186,6 +186,8 @@ impl Subscription {
             self.has_freed = true;
             self.forget_ended_trial();
             self.changed(at, Unwritten::Settled);
+        } else if outcome == CancelOutcome::Stopping && !is_repeat {
+            self.changed(at, Unwritten::Settled);
         }
         Some(outcome)
     }

@@ -1,9 +1,8 @@
 //! Exchanges the state of running jobs with their consumers: progress values and cancellations.
 
-use super::local_partition::Unwritten;
 use super::{AckError, PartitionId, Subscription};
 use crate::delivery::ack_id::AckKeys;
-use crate::delivery::progress::{CancelOutcome, JobReport, Stale};
+use crate::delivery::progress::{JobReport, Stale};
 
 /// What a heartbeat tells the consumer of a lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -44,14 +43,5 @@ impl Subscription {
     #[must_use]
     pub fn last_report(&self, partition_id: PartitionId, offset: u64) -> Option<&JobReport> {
         self.sources[*self.by_partition_id.get(&partition_id)? as usize].progress.last_report(offset)
-    }
-
-    /// Cancels a record for which [`Subscription::cancel`] has just returned [`CancelOutcome::Leased`].
-    /// Returns `None` if its partition is not served here.
-    pub fn cancel_lease(&mut self, partition_id: PartitionId, offset: u64) -> Option<CancelOutcome> {
-        let &at = self.by_partition_id.get(&partition_id)?;
-        let outcome = self.sources[at as usize].progress.cancel_lease(offset);
-        self.changed(at, Unwritten::Settled);
-        Some(outcome)
     }
 }

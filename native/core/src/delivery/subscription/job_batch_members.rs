@@ -77,11 +77,7 @@ impl Subscription {
             }
         }
         for (offset, key, due_ns) in found {
-            let mut outcome = self.cancel(partition_id, offset, key.as_deref(), due_ns, now_ns)?;
-            if outcome == CancelOutcome::Leased {
-                outcome = self.cancel_lease(partition_id, offset)?;
-            }
-            match outcome {
+            match self.cancel(partition_id, offset, key.as_deref(), due_ns, now_ns)? {
                 CancelOutcome::Cancelled | CancelOutcome::Uncertain => {
                     push_offset(&mut step.cancelled, offset);
                 }

@@ -201,11 +201,9 @@ proptest! {
                 Step::Cancel(_) if unsettled.is_empty() => {}
                 Step::Cancel(which) => {
                     let (&offset, &(key, _)) = unsettled.iter().nth(which % unsettled.len()).unwrap();
-                    let outcome = queue.cancel(offset, key, delays[offset]);
-                    if leased.iter().any(|(at, _)| *at == offset) {
-                        prop_assert_eq!(outcome, CancelOutcome::Leased);
-                    } else {
-                        prop_assert_eq!(outcome, CancelOutcome::Cancelled);
+                    // `job_model` covers the cancellation of leased records.
+                    if leased.iter().all(|(at, _)| *at != offset) {
+                        prop_assert_eq!(queue.cancel(offset, key, delays[offset]), CancelOutcome::Cancelled);
                         unsettled.remove(&offset);
                     }
                 }

@@ -218,13 +218,8 @@ impl Model {
     fn cancel(&mut self, offset: usize) {
         let job = &mut self.jobs[offset];
         let outcome = self.queue.cancel(offset, job.key, job.delayed_until_ns);
-        if job.is_stopping {
+        if job.is_stopping || job.state == State::Leased && !job.must_confirm {
             assert_eq!(outcome, CancelOutcome::Stopping);
-        } else if job.state == State::Leased && !job.must_confirm {
-            assert_eq!(outcome, CancelOutcome::Leased);
-            let partition_id = self.queue.partition_id();
-            let outcome = self.queue.0.subscription.cancel_lease(partition_id, offset as u64);
-            assert_eq!(outcome, Some(CancelOutcome::Stopping));
             job.is_stopping = true;
         } else {
             assert_eq!(outcome, CancelOutcome::Cancelled);

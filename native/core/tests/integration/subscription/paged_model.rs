@@ -319,16 +319,13 @@ impl Model {
         let unsettled: Vec<_> = self.unsettled().map(|(at, _)| at).collect();
         let Some(&offset) = unsettled.get(which % unsettled.len().max(1)) else { return };
         let message = &mut self.messages[offset];
-        if message.expiry_ns <= self.queue.0.now_ns {
+        // `job_model` covers the cancellation of leased records.
+        if message.expiry_ns <= self.queue.0.now_ns || message.ack_id.is_some() {
             return;
         }
         let outcome = self.queue.cancel(offset, message.ordering_key(), message.delayed_until_ns);
-        message.is_settled = message.ack_id.is_none();
-        message.is_cancelled = message.is_settled;
-        assert_eq!(
-            outcome,
-            if message.is_settled { CancelOutcome::Cancelled } else { CancelOutcome::Leased }
-        );
+        (message.is_settled, message.is_cancelled) = (true, true);
+        assert_eq!(outcome, CancelOutcome::Cancelled);
     }
 
     /// Keeps the last `count` records, by a purge or by retention.
