@@ -42,9 +42,7 @@ def test_kafka_headers_arrive_or_are_reported(start: Start) -> None:
             received = deliver(("greek", "λ" * 3_000), ("a", "Zoë"), ("b", "Zo%C3%AB"), ("a", "2"))
             assert received["sprawl-omitted-names"] == "greek,a"
             assert unquote(received["sprawl-header-a"]) == "Zoë"
-            assert (
-                unquote(received["sprawl-encoded-b"]) == received["sprawl-header-b"] == "Zo%C3%AB"
-            )
+            assert unquote(received["sprawl-header-b"]) == "Zo%C3%AB"
             received = deliver(("ce_id", "order-1"), ("ce_type", "created"))
             assert (received["ce-id"], received["ce-type"]) == ("order-1", "created")
             received = deliver(("content-type", "application/cloudevents+json"))

@@ -6,7 +6,7 @@ Each of them either arrives in a form that the receiver can decode, or is report
 
 import re
 from base64 import b64decode
-from collections.abc import Iterator, Mapping
+from collections.abc import Mapping
 from enum import IntEnum
 from itertools import islice
 from typing import Any, Final, NamedTuple
@@ -41,7 +41,6 @@ class _Priority(IntEnum):
     BROKER = 1
     KEY = 2
     APPLICATION = 3
-    COPY = 4
 
 
 class _Field(NamedTuple):
@@ -51,7 +50,6 @@ class _Field(NamedTuple):
     source: int
     name: str
     value: str
-    is_lossless: bool = True
 
 
 def encode_message_headers(
@@ -73,7 +71,7 @@ def encode_message_headers(
         lower = name.lower()
         if value is not None and HEADER_NAME_PATTERN.fullmatch(name) and lower not in seen_names:
             seen_names.add(lower)
-            fields += _header_fields(source, lower, value, is_binary_mode=is_binary_mode)
+            fields.append(_header_field(source, lower, value, is_binary_mode=is_binary_mode))
     omitted = {source: name for source, (name, _) in enumerate(headers)}
     if "key" in message or "key_base64" in message:
         is_taken = any(field.name == "ce-partitionkey" for field in fields)
@@ -86,8 +84,7 @@ def encode_message_headers(
         if field.name not in selected and size <= bytes_max and len(selected) < count_max:
             selected[field.name] = field.value
             bytes_max -= size
-            if field.is_lossless:
-                omitted.pop(field.source, None)
+            del omitted[field.source]
     unexamined_count = len(pairs) - len(headers) + message.get("omitted_headers", 0)
     if omitted_count := len(omitted) + unexamined_count:
         selected["sprawl-omitted-headers"] = f"{omitted_count}"
@@ -150,32 +147,23 @@ def _key_field(message: Mapping[str, Any], *, as_attribute: bool) -> _Field:
     return _Field(_Priority.KEY, _KEY, name, quote(key, safe=_ATTRIBUTE_SAFE_CHARS))
 
 
-def _header_fields(
-    source: int, name: str, value: bytes, *, is_binary_mode: bool
-) -> Iterator[_Field]:
-    """Yield the HTTP headers that carry one message header, whose ``name`` is in lower case."""
+def _header_field(source: int, name: str, value: bytes, *, is_binary_mode: bool) -> _Field:
+    """Return the HTTP header that carries one message header, whose ``name`` is in lower case."""
     if name in _TRACE_HEADERS and _VERBATIM_VALUE_PATTERN.fullmatch(value):
-        yield _Field(_Priority.PROTOCOL, source, name, value.decode())
-        return
-    priority = _Priority.BROKER if name.startswith(_BROKER_PREFIXES) else _Priority.APPLICATION
+        return _Field(_Priority.PROTOCOL, source, name, value.decode())
     # The HTTP binding forbids ce-datacontenttype, and makes receivers reject invalid UTF-8.
     if name.startswith(("ce-", "ce_")) and name not in _CONTENT_TYPE_HEADERS and _is_utf8(value):
         if name.startswith("ce-"):
             # An HTTP publish stores the attribute as it was sent, so it is already encoded.
             text = _STRAY_PERCENT_PATTERN.sub("%25", _percent_encode(value, _PRINTABLE_ASCII))
-            yield _Field(_Priority.PROTOCOL, source, name, text)
-            return
+            return _Field(_Priority.PROTOCOL, source, name, text)
         if is_binary_mode and value and _KAFKA_ATTRIBUTE_PATTERN.fullmatch(name):
             text = quote(value, safe=_ATTRIBUTE_SAFE_CHARS)
-            yield _Field(_Priority.PROTOCOL, source, f"ce-{name[3:]}", text)
-            # Receivers written for 0.5.0 read the attribute from sprawl-header-ce_NAME.
-            priority = _Priority.COPY
-    # Existing receivers use printable ASCII without decoding it, so it must not be escaped. If
-    # that makes the value ambiguous, a second header carries the lossless encoding.
-    text, encoded = quote(value, safe=_PRINTABLE_ASCII), _percent_encode(value, _VALUE_SAFE_CHARS)
-    yield _Field(priority, source, f"sprawl-header-{name}", text, is_lossless=text == encoded)
-    if text != encoded:
-        yield _Field(_Priority.COPY, source, f"sprawl-encoded-{name}", encoded)
+            return _Field(_Priority.PROTOCOL, source, f"ce-{name[3:]}", text)
+    priority = _Priority.BROKER if name.startswith(_BROKER_PREFIXES) else _Priority.APPLICATION
+    return _Field(
+        priority, source, f"sprawl-header-{name}", _percent_encode(value, _VALUE_SAFE_CHARS)
+    )
 
 
 def _percent_encode(value: bytes, safe_chars: str) -> str:

@@ -37,23 +37,30 @@ def _received(**message: Any) -> dict[str, str]:
 @example(b" ")
 def test_percent_decoding_restores_any_value(value: bytes) -> None:
     received = _received(headers={"name": {"base64": b64encode(value).decode()}})
-    text = received.get("sprawl-encoded-name", received["sprawl-header-name"])
-    assert unquote_to_bytes(text) == value
+    assert unquote_to_bytes(received["sprawl-header-name"]) == value
+    assert [name for name in received if name.endswith("-name")] == ["sprawl-header-name"]
 
 
-@pytest.mark.parametrize("value", ["50%", "https://example.com/?q=a%20b"])
-def test_printable_ascii_arrives_unchanged(value: str) -> None:
+@pytest.mark.parametrize(
+    ("value", "sent"), [("a b/c?d", "a b/c?d"), ("Zoë", "Zo%C3%AB"), ("Zo%C3%AB", "Zo%25C3%25AB")]
+)
+def test_only_what_http_cannot_carry_and_the_percent_sign_are_encoded(value, sent) -> None:
     received = _received(headers={"name": value})
-    assert received["sprawl-header-name"] == value and "sprawl-omitted-headers" not in received
+    assert received["sprawl-header-name"] == sent and "sprawl-omitted-headers" not in received
 
 
-def test_ambiguous_value_is_reported_if_its_lossless_form_does_not_fit() -> None:
-    received = _received(headers={"name": "%" * 5_000})
-    assert received["sprawl-omitted-names"] == "name" and "sprawl-encoded-name" not in received
+def test_value_is_reported_if_its_encoded_form_does_not_fit() -> None:
+    received = _received(headers={"name": "%" * 7_000})
+    assert received["sprawl-omitted-names"] == "name" and "sprawl-header-name" not in received
+
+
+def test_attribute_that_both_bindings_give_is_reported() -> None:
+    received = _received(header_list=[["ce-id", "1"], ["ce_id", "2"]])
+    assert (received["ce-id"], received["sprawl-omitted-names"]) == ("1", "ce_id")
 
 
 def test_repeated_name_does_not_replace_the_first_value() -> None:
-    assert "sprawl-encoded-a" not in _received(header_list=[["a", "1"], ["a", "2%"]])
+    assert _received(header_list=[["a", "1"], ["a", "2%"]])["sprawl-header-a"] == "1"
 
 
 @pytest.mark.parametrize(
@@ -90,7 +97,7 @@ def test_kafka_binary_mode_event_keeps_its_attributes() -> None:
     assert (received["ce-id"], received["ce-type"]) == ("order-1", "created")
     assert received["ce-subject"] == "Zo%C3%AB%20%225%25%22"
     assert received["content-type"] == "application/avro"
-    assert (received["webhook-id"], received["sprawl-header-ce_id"]) == ("abc-0-7", "order-1")
+    assert received["webhook-id"] == "abc-0-7" and "sprawl-header-ce_id" not in received
     assert "sprawl-omitted-headers" not in received
 
 

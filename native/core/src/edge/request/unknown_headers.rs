@@ -24,6 +24,7 @@ const WEBHOOK_HEADERS: [&str; 5] = [
     "sprawl-subscription",
     "sprawl-tombstone",
 ];
+/// Only the webhooks of 0.7.0 send these, as during a rolling upgrade.
 const WEBHOOK_PREFIX: &str = "sprawl-encoded-";
 
 /// Checks the headers of a publish.
