@@ -9,10 +9,6 @@ Operators manage a queue through step 0. Consumers apply its pause and settings 
 Subscriptions cannot share a limit, so consumers move the messages of a limited queue through step 0
 (``_forwarding``). A limit per key needs each key's whole backlog there, so publishers then use only it,
 and the broker orders the messages by their priority header.
-
-Workers of version 0.4.0 consume only step 0. Publishers therefore use other steps only if the queue
-has a marker among its bindings, which a later consumer adds. Workers of version 0.5.0 do not move
-messages, so a second marker allows other steps under ``max_rate``.
 """
 
 import time
@@ -26,7 +22,7 @@ from sprawl.celery._source import DEFAULT_MAX_ATTEMPTS, Source
 from sprawl.client import Client
 from sprawl.client._logging import get_logger
 from sprawl.client.subscriptions import SubscriptionConfig, SubscriptionDetails, SubscriptionOptions
-from sprawl.errors import NotAllowed, StorageFull
+from sprawl.errors import NotAllowed, NotFound, StorageFull
 
 OPTIONS: Final[SubscriptionOptions] = {"order": "none", "max_attempts": 0}
 _RETENTION: Final[dict[str, int]] = {"acknowledged": True}
@@ -58,6 +54,7 @@ class DurableQueues:
         self._bindings = bindings
         self._steps = BindingTable(client, f"{namespace}.priority.steps", is_append_only=True)
         self._may_read_steps = True
+        self._may_lack_step_list = True
         self._sources: dict[tuple[str, int], Source] = {}
         self._step_topics: set[str] | None = None
         self._applied_options: dict[str, SubscriptionOptions] = {}
@@ -85,14 +82,13 @@ class DurableQueues:
         await self._bindings.add(default_binding(queue))
         return details
 
-    async def enable_priorities(self, queue: str) -> None:
-        """Let publishers use all priority steps of a queue. Only a consumer may call this."""
-        if _forwarding_marker(queue) not in await self._bindings.get():
-            with suppress(NotAllowed, StorageFull):
-                await self._steps.refresh()  # Checks the right to read it.
-                await self._steps.create_topic()
-                await self._bindings.add(_marker(queue))
-                await self._bindings.add(_forwarding_marker(queue))
+    async def create_step_list(self) -> None:
+        """Create the topic that lists the steps, unless the credential leaves that to a consumer."""
+        if self._may_lack_step_list:
+            with suppress(StorageFull):
+                with suppress(NotAllowed):
+                    await self._steps.create_topic()
+                self._may_lack_step_list = False
 
     async def sync_sources(self, queue: str, *, refresh: bool = False) -> list[Source]:
         """Apply the state of step 0 to the other steps, and return all, highest priority first."""
@@ -120,12 +116,9 @@ class DurableQueues:
 
     async def resolve_step(self, queue: str, step: int) -> int:
         """Prepare a step for publishing and return it, or 0 if it cannot be used now."""
-        if _marker(queue) not in (bindings := await self._bindings.get()):
-            return 0
         previous, _ = self._resolved_steps.get((queue, step), (0, 0.0))
         await self._describe(queue)
-        rate, is_per_key = self.limits(queue)
-        is_allowed = not is_per_key and (not rate or _forwarding_marker(queue) in bindings)
+        is_allowed = not self.limits(queue).is_per_key
         is_usable = is_allowed and (previous or await self._create_step(queue, step))
         resolved = step if is_usable else 0
         self._resolved_steps[queue, step] = resolved, time.monotonic() + _STEP_CACHE_S
@@ -144,11 +137,14 @@ class DurableQueues:
         """Create a step, or ask consumers to. Return whether it exists and they will find it."""
         try:
             if (queue, step) not in self._is_listed:
-                await self._steps.append(_marker(queue, step))
+                await self.create_step_list()
+                await self._steps.append(_step_entry(queue, step))
                 self._is_listed[queue, step] = True
             if self._is_listed[queue, step]:
                 await self._source(queue, step).ensure(self._client)
                 return True
+        except NotFound:
+            pass  # A consumer has yet to create the list.
         except NotAllowed as error:
             if error.code != "forbidden":
                 raise
@@ -180,12 +176,13 @@ class DurableQueues:
                 if error.code != "forbidden":
                     raise
                 self._may_read_steps = False
+                _log.error("Cannot consume tasks with a priority above 0: %s", error)
         topics = self._step_topics if self._step_topics and self._may_read_steps else ()
         return [
             self._source(queue, step)
             for step in PRIORITIES
             if not step
-            or _marker(queue, step) in used
+            or _step_entry(queue, step) in used
             or self.topic(queue, step, is_delayed=False) in topics
         ]
 
@@ -208,18 +205,12 @@ class DurableQueues:
 
 
 def _step_options(config: SubscriptionConfig) -> SubscriptionOptions:
-    """Derive a step's settings. A worker of version 0.5.0 may have given it a rate."""
     return {
         "max_attempts": config.max_attempts,
         "lease_s": config.lease_s,
-        "max_rate": 0,
         "fair": config.fair,
     }
 
 
-def _forwarding_marker(queue: str) -> Binding:
-    return Binding("sprawl.priority", "direct", "forwarding", queue)
-
-
-def _marker(queue: str, step: int = 0) -> Binding:
+def _step_entry(queue: str, step: int) -> Binding:
     return Binding("sprawl.priority", "direct", str(step), queue)

@@ -88,12 +88,12 @@ class Topology:
         return queue in self._temporary
 
     def register_consumer(self, queue: str) -> None:
-        """Enable a durable queue's priorities, or make a temporary queue end with the consumer."""
+        """Create the list of priority steps, or make a temporary queue end with the consumer."""
         if state := self._temporary.get(queue):
             state.has_consumer = True
             self.delete_at_exit(queue)
         else:
-            self._call(self.durable.enable_priorities(queue))
+            self._call(self.durable.create_step_list())
 
     def delete_at_exit(self, queue: str) -> None:
         """Delete a temporary queue when the process exits, unless another process consumes it."""

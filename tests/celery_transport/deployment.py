@@ -7,7 +7,7 @@ import sys
 from contextlib import ExitStack, suppress
 
 from celery import Celery
-from kombu import Connection, Queue, pools
+from kombu import pools
 
 import sprawl.celery  # noqa: F401 - registers the URL schemes
 from tests.support.polling import TIMEOUT_S, until
@@ -18,12 +18,6 @@ PYTHON = os.environ.get("TESTS_CELERY_PYTHON", sys.executable)
 
 def broker_url(cluster, namespace="celery"):
     return ";".join(f"{node.url.replace('http', 'sprawl')}/{namespace}" for node in cluster)
-
-
-def enable_priorities(url, queue):
-    """Consume an empty queue briefly, as an earlier worker would have."""
-    with Connection(url) as connection:
-        connection.Consumer([Queue(queue)]).consume()
 
 
 def kill_group(process):

@@ -13,19 +13,17 @@ from sprawl.client.ack_batcher import AckBatcher
 from sprawl.client.sync import Client
 from sprawl.security.auth_file import create_token
 from sprawl.security.principal import Principal
-from tests.celery_transport.deployment import enable_priorities
 from tests.celery_transport.queues import consume, declare, publish, receive
 from tests.support.polling import until
 
 
 @pytest.fixture
-def queue(url, connection):
-    enable_priorities(url, "jobs")
+def queue(connection):
     return declare(connection)
 
 
-def test_priority_steps_are_one_queue_with_its_settings(url, connection, client, namespace):
-    enable_priorities(url, "jobs")
+def test_priority_steps_are_one_queue_with_its_settings(connection, client, namespace):
+    declare(connection)
     with connection.clone(transport_options={"priority_steps": [0, 1, 2]}) as producer:
         client.subscriptions().edit(f"{namespace}.queue.jobs", max_attempts=3)
         for priority in (7, 2, "1", None):
@@ -37,10 +35,11 @@ def test_priority_steps_are_one_queue_with_its_settings(url, connection, client,
     assert client.subscriptions().get(f"{namespace}.priority.2.queue.jobs").config.max_attempts == 3
 
 
-def test_a_producer_does_not_enable_priorities(connection, client, namespace):
+def test_a_producer_uses_a_step_before_any_consumer(connection, client, namespace):
     declare(connection)
     publish(connection, 1, priority=5)
-    assert client.topics().get(f"{namespace}.queue.jobs").messages == 1
+    assert client.topics().get(f"{namespace}.priority.3.queue.jobs").messages == 1
+    assert client.topics().get(f"{namespace}.priority.steps").config["cleanup_policy"] == "compact"
 
 
 @pytest.mark.long
@@ -114,9 +113,8 @@ def test_priorities_share_one_rate(queue, connection, client, namespace):
 
 @pytest.mark.long
 def test_a_limited_queue_does_not_hold_up_lower_priorities_of_another(
-    url, queue, connection, client, namespace
+    queue, connection, client, namespace
 ):
-    enable_priorities(url, "other")
     client.subscriptions().edit(f"{namespace}.queue.jobs", max_rate=0.001)
     for _ in range(4):
         publish(connection, "limited", priority=3)
@@ -174,8 +172,8 @@ def test_a_worker_that_may_not_publish_to_step_0_leaves_the_other_steps(tmp_path
     url, restricted_url = (
         node.url.replace("http://", f"sprawl://:{one}@") for one in (token, restricted)
     )
-    enable_priorities(url, "jobs")
     with Connection(url) as connection, Connection(restricted_url) as other:
+        declare(connection)
         publish(connection, "low", priority=3)
         with Client(node.url, token=token) as client:
             client.subscriptions().edit("celery.queue.jobs", max_rate=100)

@@ -11,7 +11,7 @@ from kombu.exceptions import OperationalError
 
 from sprawl.client.sync import Client
 from tests.celery_transport.brokers import RedisBroker, SprawlBroker
-from tests.celery_transport.deployment import Deployment, enable_priorities, kill_group
+from tests.celery_transport.deployment import Deployment, kill_group
 from tests.support.polling import TIMEOUT_S, until
 
 pytestmark = pytest.mark.long
@@ -173,8 +173,6 @@ def test_rpc_results_reach_a_thread_per_request(tmp_path, broker):
 
 
 def test_tasks_run_in_the_order_of_their_priority_steps(tmp_path, broker):
-    if broker.is_sprawl:
-        enable_priorities(broker.url, "celery")
     with Deployment(tmp_path, broker.url, worker_prefetch_multiplier=1) as deployment:
         for priority in (9, 5, 200, 3, 2):
             deployment.send("record", priority, priority=priority)

@@ -14,7 +14,7 @@ from sprawl.client.sync import Client as SyncClient
 from sprawl.errors import TooLarge
 from sprawl.security.auth_file import create_token
 from sprawl.security.principal import Principal, Quotas
-from tests.celery_transport.deployment import Deployment, enable_priorities, kill_group, result_of
+from tests.celery_transport.deployment import Deployment, kill_group, result_of
 from tests.support.polling import TIMEOUT_S, until
 
 LONG = pytest.mark.long
@@ -37,7 +37,6 @@ def backlog(client, namespace):
 @LONG
 @pytest.mark.usefixtures("each_celery")
 def test_tasks_are_revoked_while_no_worker_runs(tmp_path, url, client, namespace):
-    enable_priorities(url, "celery")
     with Deployment(tmp_path, url) as deployment:
         task, next_month = deployment.app.signature, datetime.now(UTC) + timedelta(days=30)
         revoked = [
