@@ -97,8 +97,7 @@ class BackupClient:
 
     def batches(self) -> Iterator[BatchPage]:
         """Yield the client batches of a leader's slots, page by page."""
-        fields = {"database": "log", "accepts_ranges": True}
-        while (page := self.call(BatchPage, "entries", **fields)) != BatchPage([], []):
+        while (page := self.call(BatchPage, "entries", database="log")) != BatchPage([], []):
             yield page
 
     def end_export(self) -> None:

@@ -19,7 +19,7 @@ from sprawl.backup.catalogue_files import split_catalogue
 from sprawl.backup.client import BackupClient
 from sprawl.backup.download import SlotDownload
 from sprawl.backup.objects import ObjectCopy
-from sprawl.backup.protocol import OVERTAKEN, Started, old_cluster_error
+from sprawl.backup.protocol import OVERTAKEN, Started
 from sprawl.backup.segment_trim import SegmentTrimmer
 from sprawl.cloud.tools.progress import Progress
 from sprawl.errors import LogDamaged, NotFound, SprawlError, Unavailable
@@ -105,8 +105,6 @@ class _Backup:
 
     def run(self, base: BaseBackup | None, *, holds_log: bool) -> Manifest:
         started = self._client.begin()
-        if not started.can_compare:
-            raise old_cluster_error()
         self._progress.start("Copying the log", started.estimated_bytes)
         log = self._copy_slots(started, base, holds_log=holds_log and started.can_hold)
         objects = self._copy_objects(started, log, base)

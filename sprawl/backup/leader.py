@@ -148,9 +148,7 @@ class LeaderSession:
             partial(SlotExport, disk, self._engine, slots, self.levels)
         )
         self._slots, self._unreported_losses = slots, self._known_losses()
-        return LedSlots(
-            slots, time_state(disk.now_ns(), self._engine.clock.downtime()), serves_ranges=True
-        )
+        return LedSlots(slots, time_state(disk.now_ns(), self._engine.clock.downtime()))
 
     async def _run_export_step(self, request: BackupRequest, export: SlotExport) -> object:
         disk, run = self._disk, self._disk.pool.run

@@ -73,14 +73,12 @@ class BackupRequest(Struct, frozen=True, forbid_unknown_fields=True, omit_defaul
     MessagePack. With ``holds_log`` in ``begin``, even a full disk tier keeps the uploaded windows
     until they are read. Send it only to a node that has ``can_hold``.
 
-    Only 0.6.0 sends ``after``, which has no effect. Only 0.6.0 reads ``accepts_ranges``, without
-    which it splits the entries of a page.
+    ``accepts_ranges`` has no effect. The ``sprawlctl`` of 0.7.0 sends it.
     """
 
     step: Step
     session: Annotated[str, Meta(max_length=64)] = ""
     database: Literal["log", "state"] = "state"
-    after: Annotated[bytes, Meta(max_length=510)] = b""
     key: Annotated[str, Meta(max_length=256)] = ""
     position: Annotated[int, Meta(ge=0, le=2**62)] = 0
     node: Annotated[str, Meta(max_length=255)] = ""
@@ -105,32 +103,26 @@ class Origin(Struct, frozen=True, omit_defaults=True):
 class Started(Struct, frozen=True):
     """The response to ``begin``. The backup includes all writes committed before ``time_ns``.
 
-    The coordinator is the first of the ``leaders``. The ``sprawlctl`` of 0.6.0 needs a
-    ``subscriptions_lsn``, and needs ``serves_ranges``, ``can_pause`` and ``can_compare`` to be set.
+    The coordinator is the first of the ``leaders``. The ``sprawlctl`` of 0.7.0 requires
+    ``subscriptions_lsn`` and ``can_compare``, which are constant.
     """
 
     origin: Origin
     time_ns: int
     is_replica: bool
     has_cloud: bool
-    subscriptions_lsn: int
     estimated_bytes: int
     leaders: list[str] = []
-    serves_ranges: bool = False
-    can_pause: bool = False
-    can_compare: bool = False
+    subscriptions_lsn: int = 0
+    can_compare: bool = True
     can_hold: bool = False
 
 
 class LedSlots(Struct, frozen=True):
-    """A leader's response to ``begin``: its slots, and its node time as a state record.
-
-    ``serves_ranges`` is as in ``Started``.
-    """
+    """A leader's response to ``begin``: its slots, and its node time as a state record."""
 
     slots: list[int]
     clock: dict[bytes, bytes]
-    serves_ranges: bool = False
 
 
 class BatchPage(Struct, frozen=True, omit_defaults=True):

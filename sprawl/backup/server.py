@@ -71,12 +71,8 @@ class BackupServer:
             time_ns=time_ns,
             is_replica=disk.replica.is_replica or bool(leaders),
             has_cloud=self._cloud is not None,
-            subscriptions_lsn=0,
             estimated_bytes=max(size_bytes, size_bytes * len(leaders) // REPLICAS_WANTED_COUNT),
             leaders=leaders or [origin.node_id],
-            serves_ranges=True,
-            can_pause=True,
-            can_compare=True,
             can_hold=self._cloud is not None,
         )
 

@@ -42,9 +42,7 @@ from sprawl.errors import BadAnswer, Closed, SprawlError, Timeout
 _SEQUENCE_MODULUS: Final = 2**31
 _EPOCH_MAX: Final = 2**15 - 1
 # Errors with which a node rejects a whole batch because of a single record.
-_RECORD_ERRORS: Final = frozenset(
-    {"too_large", "idempotency_conflict", "invalid_batch", "not_available"}
-)
+_RECORD_ERRORS: Final = frozenset({"too_large", "idempotency_conflict", "invalid_batch"})
 
 
 class _Pending:

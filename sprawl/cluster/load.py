@@ -80,8 +80,7 @@ class Load(Struct, frozen=True, array_like=True):
         disk_full_in_s: The time until the disk rejects publishes, if that deserves a warning.
         certificate_expires_at_s: The Unix time at which the first of its TLS certificates expires.
         failing_jobs: The background jobs that have an internal or a persistent error.
-        settings_of_0_6_0: Unused. Version 0.6.0 compares a setting that no longer exists, so it
-            must not see ``shared_settings``, or ``doctor`` would fail during an upgrade.
+        reserved: Unused. It keeps the positions of the later fields in the encoded array.
         mtu_failures: The peers that the node has no link to because only small packets pass.
         has_stalled_commits: The node gave up its slots because it committed nothing.
         version: The node's software.
@@ -127,7 +126,7 @@ class Load(Struct, frozen=True, array_like=True):
     disk_full_in_s: Figure | None = None
     certificate_expires_at_s: int | None = None
     failing_jobs: tuple[FailingJob, ...] = ()
-    settings_of_0_6_0: dict[str, str] | None = None
+    reserved: None = None
     mtu_failures: tuple[str, ...] = ()
     has_stalled_commits: bool = False
     clock: ClockReport | None = None

@@ -9,12 +9,10 @@ import uuid
 from functools import partial
 from unittest.mock import patch
 
-import msgspec
 import pytest
 
 from sprawl._native import may_be_generated_key
-from sprawl.cli.ctl.messages import import_search, pub_lines, resumable_import
-from sprawl.cli.ctl.messages.import_checkpoints import Checkpoint
+from sprawl.cli.ctl.messages import import_search, pub_lines
 from sprawl.client import partition_sender
 from sprawl.client.sync import Client
 from sprawl.errors import Closed, SprawlError
@@ -169,22 +167,6 @@ def test_the_keys_of_an_import_are_not_job_ids(ctl, node, topic):
     keys = stored_keys(node, topic)
     assert [int(key[24:], 36) for key in keys] == list(range(1, len(PAYLOADS) + 1))
     assert all(map(may_be_generated_key, keys))
-
-
-def test_a_checkpoint_of_version_0_6_0_resumes_with_its_keys(ctl, node, topic, tmp_path):
-    prefix = "aB3-_aB3-_aB3-_x"
-    publish = partial(ctl, "pub", topic, "--lines", "-q", stdin=b"a\nb\n")
-    with (
-        losing_responses(0),
-        patch.object(resumable_import, "Checkpoint", partial(Checkpoint, prefix)),
-    ):
-        assert publish().status
-    (path,) = tmp_path.rglob("checkpoint")
-    fields = msgspec.msgpack.decode(path.read_bytes())
-    del fields["layout"]
-    path.write_bytes(msgspec.msgpack.encode(fields))
-    assert publish().status == 0
-    assert stored_keys(node, topic) == [f"{prefix}.1", f"{prefix}.2"]
 
 
 def test_a_stopped_import_continues_with_read_permission(ctl, topic):

@@ -5,7 +5,7 @@ import type { MessageFields, Receipt } from "./publisher.js";
 import type { BatchRecord } from "./record-batch.js";
 
 // Errors with which a node rejects a whole batch because of a single record.
-const RECORD_ERRORS = ["invalid_batch", "too_large", "idempotency_conflict", "not_available"];
+const RECORD_ERRORS = ["invalid_batch", "too_large", "idempotency_conflict"];
 // Time after a failure during which a partition gets no keyless messages and shares no request.
 const UNAVAILABLE_MS = 5_000;
 

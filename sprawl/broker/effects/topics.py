@@ -12,10 +12,10 @@ from sprawl.broker.operations.requests.previews import END, PartitionChange
 from sprawl.broker.services import BrokerServices
 from sprawl.broker.topics.config import find_key_moving_setting
 from sprawl.broker.topics.retention import Retention
-from sprawl.broker.topics.stats import refresh_summaries, refresh_topic
+from sprawl.broker.topics.stats import has_messages, refresh_summaries
 from sprawl.broker.topics.subscribers import subscribers_of
 from sprawl.common.engine_types import TopicInfo
-from sprawl.errors import InvalidRequest, Unavailable
+from sprawl.errors import Unavailable
 from sprawl.limits import TOPICS_PAGE_MAX
 from sprawl.security.principal import Principal
 
@@ -37,7 +37,7 @@ async def preview_topic_edit(
             await Removals(broker, principal, effects).add(outcomes, retention=retention)
     if (setting := find_key_moving_setting(broker.engine, topic, changes)) is not None:
         async with effects.computing("topic", f"the keys of topic {name}", name):
-            if await _has_messages(broker, topic):
+            if await has_messages(broker.engine, broker.partitions, topic):
                 effects.add(_moved_keys_effect(topic, setting, retention))
     return effects
 
@@ -56,17 +56,7 @@ async def find_removing_limit(
     if not any(limits):
         return ""
     partitions = [PartitionChange(one) for one in topic_partitions(broker, name)]
-    try:
-        outcomes = await preview_changes(broker, partitions, changes, is_worst_case=True)
-    except InvalidRequest as error:
-        # A leader of 0.6.0 does not know the request.
-        if not await _has_messages(broker, topic):
-            return ""
-        detail = (
-            f"a leader of topic {name} cannot tell whether this change removes messages; retry "
-            "once every node is upgraded, or send the request from a node's host"
-        )
-        raise Unavailable(detail, retry_after_s=1) from error
+    outcomes = await preview_changes(broker, partitions, changes, is_worst_case=True)
     removals = (one for _, outcome in outcomes.by_partition for one in outcome.removals)
     return next((describe_cause(one.cause, limits) for one in removals), "")
 
@@ -153,11 +143,6 @@ async def _add_purged(
         pairs = zip(partitions, [END] * len(partitions) if below is None else below, strict=False)
         changes = [PartitionChange(one, purges_below=end) for one, end in pairs if end]
         await removals.add(await preview_changes(removals.broker, changes), request=request)
-
-
-async def _has_messages(broker: BrokerServices, topic: TopicInfo) -> bool:
-    topic = await refresh_topic(broker.engine, broker.partitions, topic)
-    return any(one["records"] for one in topic["partitions"])
 
 
 def _moved_keys_effect(topic: TopicInfo, setting: str, retention: Retention) -> Effect:

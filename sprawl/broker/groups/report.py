@@ -92,9 +92,6 @@ class PartitionReport(Struct, frozen=True):
         known = bounds[self.topic][self.partition]
         offsets = max(0, known.end - max(known.start, offset))
         count = (known.committed_counts or {}).get(offset, offsets)
-        if count > known.records and known.end - known.start - known.records >= _LOST_TAIL_OFFSETS:
-            # A leader of 0.6.0 includes the offsets that a crash has skipped.
-            count %= _LOST_TAIL_OFFSETS
         return min(count, known.records)
 
 

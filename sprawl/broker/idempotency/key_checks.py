@@ -101,7 +101,7 @@ class KeyChecks:
 
         states = await asyncio.gather(*map(inspect, operation.offsets))
         is_active = not live.is_paused and delivery.workers.has_consumer(live)
-        marked = _WAITING_STATES if is_active and operation.marks_active else frozenset()
+        marked = _WAITING_STATES if is_active else frozenset()
         return ["waiting_in_active" if state in marked else state for state in states]
 
     async def _waiting_offsets(self, partition: Partition, offsets: list[int]) -> set[int]:
@@ -121,7 +121,7 @@ class KeyChecks:
         for subscriber in subscribers:
             for at in range(0, len(offsets), _JOBS_AT_ONCE):
                 operation = InspectJobs(
-                    subscriber.name, partition, offsets[at : at + _JOBS_AT_ONCE], marks_active=True
+                    subscriber.name, partition, offsets[at : at + _JOBS_AT_ONCE]
                 )
                 states = await self._offsets.router.run(operation)
                 for offset, state in zip(operation.offsets, states, strict=True):

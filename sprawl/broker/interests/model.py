@@ -24,7 +24,6 @@ class Interest(Struct, frozen=True, array_like=True):
     - ``release_start``: the offset from which a subscription's acknowledgements can cause a removal.
       None for an interest that can only delay one.
     - ``holds_retention``: whether it also suspends the topic's age, size and count limits.
-    - ``is_bound``: whether ``count`` may be too high. Only the previews of 0.6.0 read it.
     """
 
     kind: Literal["subscription", "group", "delay", "failure", "transaction", "unmatched"]
@@ -33,7 +32,6 @@ class Interest(Struct, frozen=True, array_like=True):
     count: int = 0
     release_start: int | None = None
     holds_retention: bool = False
-    is_bound: bool = False
 
 
 class PartitionInterests(Struct, frozen=True, array_like=True):

@@ -368,7 +368,7 @@ class Interests:
                 count = messages.count((first, end))
             else:
                 count = Backlog.of_subscription(messages, live, stable).count(first, end)
-            return replace(interest, count=count.most, is_bound=not count.is_exact)
+            return replace(interest, count=count.most)
 
         return replace(found, interests=[with_count(one) for one in found.interests])
 

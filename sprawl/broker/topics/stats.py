@@ -149,3 +149,9 @@ async def _describe_partitions(
     partitions: Partitions, keys: Sequence[Key]
 ) -> dict[Key, PartitionInfo]:
     return cast("dict[Key, PartitionInfo]", await partitions.describe(keys))
+
+
+async def has_messages(engine: Engine, partitions: Partitions | None, topic: TopicInfo) -> bool:
+    """Return whether any partition of a topic has a message. Raises as ``refresh_topic`` does."""
+    topic = await refresh_topic(engine, partitions, topic)
+    return any(one["records"] for one in topic["partitions"])

@@ -78,8 +78,6 @@ class GetState(_Message, tag=7):
     """The transaction recovery point for which to select the offset history, or 0."""
     upload_target_ns: _Number = 0
     """The highest one that any leader has reported."""
-    with_all_pages: bool = True
-    """Makes a leader of 0.6.0 offer the progress pages that do not fit as a ``remainder``."""
 
 
 class GetRemainder(_Message, tag=12):

@@ -97,9 +97,9 @@ class Search(PeerRequest[bytes], frozen=True, tag=3):
     """Requests the newest message with an idempotency key, outside the ``excluded`` topics.
 
     ``patterns`` limits the topics, and adds a scan of the cloud tier. ``lists_matches`` requests the
-    ids of all matches. ``finds_job_records`` requests ``JobRecords``, from feature level 13. That
+    ids of all matches. ``finds_job_records`` requests ``JobRecords``. That
     search scans only with ``published_ns``, for the jobs that were published from that time on.
-    With ``is_broker_id``, also from level 13, the key is the id of a message that the peer stores.
+    With ``is_broker_id``, the key is the id of a message that the peer stores.
     """
 
     wire = Wire(Channel.READS, STORAGE_TIMEOUT_S)

@@ -235,7 +235,6 @@ class ListMessages(_Request, tag=18):
     start: tuple[_U64, _U16, _I63]
     limit: Annotated[int, Meta(ge=1, le=MESSAGE_LIST_PAGE_MAX)]
     key: bytes | None = None
-    """A node below feature level 13 ignores it."""
 
 
 class AcknowledgeLate(Acknowledge, tag=19):

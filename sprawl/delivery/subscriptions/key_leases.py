@@ -56,13 +56,8 @@ class KeyLeases:
         self._reported.setdefault(node_id, 0)
         return live.native.key_update_for(node_id, self._now_ns())
 
-    def observe(self, node_id: str, slots: Slots, response: Response) -> None:
-        """Apply the leases in the response of the leader of ``slots`` to a request with an update."""
-        if not response.key_update:
-            # A node of an earlier release applies the limit to each of its partitions.
-            self._live.native.forget_key_leases(node_id)
-            self._reported[node_id] = slots
-            return
+    def observe(self, node_id: str, response: Response) -> None:
+        """Apply the leases in the response of a shard to a request with an update."""
         is_complete = self._live.native.apply_key_update(node_id, response.key_update)
         if is_complete is not None:
             served = int.from_bytes(response.served_slots, "little")

@@ -712,7 +712,7 @@ class RemoteShards:
         if directive is not None:
             coordination.observe(node_id, response.withheld, generation)
         if address.key_update and node_id is not None and not self._live.is_closed:
-            self._key_leases.observe(node_id, led, response)
+            self._key_leases.observe(node_id, response)
             self._wake_for_freed_keys()
         unsent = self._pending_auto_acks.get(node_id, {})
         stalled = [unsent.get(number, number) for number in response.stalled]

@@ -17,7 +17,7 @@ from sprawl.edge.schemas.requests import Nothing
 from sprawl.edge.v1 import job_batches
 from sprawl.limits import BODY_BYTES_MAX, JOB_BATCH_WAIT_S_MAX
 
-_LOOKUP_ERRORS: Final = ("invalid_parameter", "job_batch_not_found", "not_available")
+_LOOKUP_ERRORS: Final = ("invalid_parameter", "job_batch_not_found")
 
 
 def endpoints() -> Iterator[Endpoint]:
@@ -53,7 +53,6 @@ def endpoints() -> Iterator[Endpoint]:
             "job_batch_conflict",
             "mirror_read_only",
             "missing_member",
-            "not_available",
             "storage_full",
             "subscription_not_found",
             "too_large",

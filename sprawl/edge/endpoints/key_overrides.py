@@ -30,6 +30,5 @@ def endpoints() -> Iterator[Endpoint]:
             "missing_member",
             "subscription_not_found",
             "subscription_conflict",
-            "not_available",
         ),
     )

@@ -60,14 +60,14 @@ def endpoints() -> Iterator[Endpoint]:
         summary="Stop a schedule until it is resumed.",
         handler=schedules.pause,
         responses={200: Schedule},
-        errors=("invalid_parameter", "not_available", "schedule_not_found"),
+        errors=("invalid_parameter", "schedule_not_found"),
     )
     yield operation_endpoint(
         "resume_schedule",
         summary="Continue a paused schedule, without the occurrences of the pause.",
         handler=schedules.resume,
         responses={200: Schedule},
-        errors=("invalid_parameter", "not_available", "schedule_not_found"),
+        errors=("invalid_parameter", "schedule_not_found"),
     )
     yield operation_endpoint(
         "run_schedule",

@@ -196,7 +196,6 @@ def endpoints() -> Iterator[Endpoint]:
                 "invalid_member",
                 "missing_member",
                 "subscription_not_found",
-                *(() if verb == "extend" else ("not_available",)),
             ),
         )
     yield operation_endpoint(
@@ -211,7 +210,6 @@ def endpoints() -> Iterator[Endpoint]:
             "invalid_member",
             "missing_member",
             "subscription_not_found",
-            "not_available",
         ),
     )
     yield Endpoint(

@@ -61,7 +61,7 @@ class SubscriptionSocket:
         )
         self._spawn = spawn
         self.check_outputs: Callable[[LiveSubscription], bool] = lambda _: True
-        """Returns whether results may be replies. Raises NotAvailable before finalization."""
+        """Returns whether results may be replies."""
         self._credit = Credit()
         # Set while there is credit and the write buffer is not full.
         self._can_deliver = asyncio.Event()

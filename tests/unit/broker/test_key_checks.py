@@ -14,7 +14,6 @@ from sprawl.broker.operations.requests.idempotency_keys import CheckCancelled
     [
         (["waiting_in_active", "leased"], False),
         (["waiting", "cancelled"], False),
-        # An owner that runs 0.6.0 also reports these for an abandoned subscription.
         (["waiting", "leased"], True),
         (["delayed", "acknowledged"], True),
     ],

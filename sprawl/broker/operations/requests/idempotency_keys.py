@@ -73,11 +73,11 @@ class FindSettledOffsets(Operation[list[_Offset | SettledRanges | None]], tag=95
 class InspectJobs(Operation[list[JobState | None]], tag=96, frozen=True):
     """Return the states of a partition's messages in a subscription, or None for a removed one.
 
-    With ``marks_active``, a job that waits for any reason in an active subscription is
-    ``waiting_in_active``. An owner that ignores the field thus counts as inactive.
+    A job that waits for any reason in an active subscription is ``waiting_in_active``. An owner of
+    0.7.0 needs ``marks_active`` for that.
     """
 
     subscription: str
     partition: _Partition
     offsets: list[_Offset]
-    marks_active: bool = False
+    marks_active: bool = True

@@ -12,7 +12,7 @@ from sprawl.limits import SLOTS_COUNT
 class ScheduleStatus(Struct, array_like=True, frozen=True):
     """A schedule. ``error`` says why its next occurrence could not be published.
 
-    ``author`` is empty if authentication was off when it was written, or if the sender runs 0.6.0.
+    ``author`` is empty if authentication was off when it was written.
     """
 
     name: str

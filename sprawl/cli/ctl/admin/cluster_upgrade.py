@@ -7,7 +7,7 @@ import click
 
 from sprawl.cli.ctl.common import output as out
 from sprawl.cli.ctl.common.options import confirm, output_option, yes_options
-from sprawl.cli.ctl.common.responses import read, unsupported_node_error
+from sprawl.cli.ctl.common.responses import read
 from sprawl.cli.ctl.common.runner import with_client
 from sprawl.client import Client
 
@@ -35,7 +35,7 @@ async def upgrade(client: Client, finish: bool, yes: bool, dry_run: bool, output
     version. If the command is interrupted, repeat it.
     """
     if dry_run or (sys.stdin.isatty() and not (yes or finish)):
-        row = await _request(client, f"{_PATH}?dry_run=true")
+        row = read(await client.post(f"{_PATH}?dry_run=true"), dict[str, object])
         if dry_run or row["status"] != "pending":
             out.record(row, output)
             note = _DRY_RUN_NOTES.get(str(row["status"]))
@@ -45,12 +45,4 @@ async def upgrade(client: Client, finish: bool, yes: bool, dry_run: bool, output
         out.print_stderr(_EFFECT)
         if not confirm("Finalize the upgrade?"):
             raise click.Abort
-    out.record(await _request(client, _PATH), output)
-
-
-async def _request(client: Client, path: str) -> dict[str, object]:
-    row = read(await client.post(path), dict[str, object])
-    if "feature_level" not in row:
-        # Such a node reports success although it has finalized nothing.
-        raise unsupported_node_error()
-    return row
+    out.record(read(await client.post(_PATH), dict[str, object]), output)

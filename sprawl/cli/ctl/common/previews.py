@@ -8,7 +8,7 @@ import logging
 import sys
 from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager
-from typing import Any, Final
+from typing import Any, Final, Literal
 
 import click
 import msgspec
@@ -16,7 +16,7 @@ import msgspec
 from sprawl.cli.ctl.common import output as out
 from sprawl.cli.ctl.common.escapes import escape_line
 from sprawl.cli.ctl.common.options import confirm
-from sprawl.cli.ctl.common.responses import read, unsupported_node_error
+from sprawl.cli.ctl.common.responses import read
 from sprawl.client import Client
 from sprawl.client.effects import Effect
 from sprawl.errors import SprawlError
@@ -25,7 +25,8 @@ _WARNING_PREFIX: Final = "Sprawl warning: "
 
 
 class _Preview(msgspec.Struct):
-    dry_run: bool = False
+    dry_run: Literal[True]
+    """Required, because a response without effects would make the change look harmless."""
     effects: list[Effect] = []
 
 
@@ -45,9 +46,6 @@ async def effects_of(dry_run: Awaitable[object]) -> list[Effect]:
     """Await a dry run and return its effects."""
     with _captured_warnings() as warnings:
         response = read(msgspec.to_builtins(await dry_run), _Preview)
-    if not response.dry_run:
-        # Such a node reports no effects, so the change would look harmless.
-        raise unsupported_node_error()
     effects = response.effects
     texts = {one.text for one in effects}
     for warning in warnings:

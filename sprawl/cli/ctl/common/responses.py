@@ -8,7 +8,7 @@ import msgspec
 
 from sprawl.cli.ctl.common import exits
 from sprawl.client import Client
-from sprawl.errors import BadAnswer, NotAvailable, SprawlError
+from sprawl.errors import BadAnswer, SprawlError
 from sprawl.util.decoding import prepared
 
 _MEMBERS_PATH: Final = "/v1/cluster?load=true"
@@ -27,14 +27,6 @@ def read[Response](response: object, kind: type[Response]) -> Response:
         return msgspec.convert(response, prepared(kind))
     except msgspec.ValidationError as error:
         raise BadAnswer(f"unexpected response from the node: {error}") from error
-
-
-def unsupported_node_error() -> NotAvailable:
-    """Return the error for a response that shows that the node is older than 0.6.0."""
-    return NotAvailable(
-        "the node runs a version before 0.6.0, which this sprawlctl does not support; "
-        "upgrade the node, or use the sprawlctl of its version"
-    )
 
 
 def list_field(response: object, name: str, node: str = "the node") -> list[dict[str, object]]:

@@ -28,8 +28,6 @@ _FILE_NAME: Final = "checkpoint"
 _RETENTION_S: Final = 30 * 86_400
 # A changed or copied file is compared with this many of the latest imports.
 _RECENT_IMPORTS_COUNT: Final = 64
-# Versions up to 0.6.0 wrote a shorter prefix, whose keys are job ids.
-_JOB_ID_PREFIX_CHARS: Final = 16
 _BASE_36_DIGITS: Final = string.digits + string.ascii_lowercase
 
 
@@ -52,15 +50,8 @@ class Checkpoint(msgspec.Struct):
     layout: tuple[int, str] = (1, "")
     """The topic's ``layout_of`` before the oldest unconfirmed record was sent."""
 
-    @property
-    def has_generated_keys(self) -> bool:
-        """Whether the keys have the form that nodes do not keep as job ids."""
-        return len(self.key_prefix) != _JOB_ID_PREFIX_CHARS
-
     def key_of(self, number: int) -> str:
         """Return the idempotency key of the record that starts at a line."""
-        if not self.has_generated_keys:
-            return f"{self.key_prefix}.{number}"
         counter = ""
         while number:
             number, digit = divmod(number, len(_BASE_36_DIGITS))

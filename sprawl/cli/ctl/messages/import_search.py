@@ -46,7 +46,7 @@ async def find_stored_lines(
     age_s = time.time() - checkpoint.sent_s
     is_late = age_s + _PUBLISH_S_MAX >= topic.config.get("dedup_window_s", 0)
     # A node looks for a generated key in its former partition only briefly after such a change.
-    has_moved = checkpoint.has_generated_keys and checkpoint.layout != layout_of(topic)
+    has_moved = checkpoint.layout != layout_of(topic)
     if problem and (is_late or has_moved) and (unknown := messages.keys() - stored):
         lines = f"lines {min(unknown)} to {max(unknown)}"
         if not allows_duplicates:

@@ -1,13 +1,10 @@
 """``sprawlctl dlq redrive``, ``purge``, ``status`` and ``cancel``."""
 
 import os
-import re
 import sys
-from collections.abc import Callable, Sequence
-from contextlib import suppress
+from collections.abc import Callable
 from functools import partial
-from itertools import filterfalse
-from typing import Any, Final
+from typing import Any
 
 import click
 import msgspec
@@ -21,17 +18,14 @@ from sprawl.cli.ctl.common.previews import (
     print_preview,
 )
 from sprawl.cli.ctl.common.runner import run_with, with_client
-from sprawl.cli.ctl.messages.message import fetch_message
 from sprawl.cli.ctl.messages.pub import header
 from sprawl.client import Client
 from sprawl.client.dead_letters import DeadLetterJob, DeadLetters
 from sprawl.client.effects import Effect
 from sprawl.client.job_ids import ids_of_letter
 from sprawl.client.subscriptions import path_of
-from sprawl.errors import NotFound, SprawlError
+from sprawl.errors import NotFound
 from sprawl.util.decoding import prepared
-
-_BROKER_ID: Final = re.compile(r"[a-z2-7]{13}-[0-9]+-[0-9]+")
 
 
 def _job_options[Command: Callable[..., Any]](command: Command) -> Command:
@@ -120,8 +114,6 @@ def _run_job(
 
     async def work(client: Client) -> None:
         letters = client.dead_letters(subscription)
-        if "ids" in options:
-            options["ids"] = await _with_broker_ids(client, options["ids"])
         await _replace_binary_key(letters, options)
         find_effects = partial(_preview_purge, client, subscription, options)
         if dry_run:
@@ -155,15 +147,6 @@ async def _preview_purge(
     selection = {name: value for name, value in options.items() if name not in ("limit", "rate")}
     body = {"filter": selection} | ({"limit": options["limit"]} if "limit" in options else {})
     return await preview(client, "POST", f"{path_of(subscription)}:purge-dead-letters", body)
-
-
-async def _with_broker_ids(client: Client, ids: Sequence[str]) -> list[str]:
-    """Add the broker ids of idempotency keys, because a node of 0.6.0 selects only by those."""
-    found = list(ids)
-    for name in filterfalse(_BROKER_ID.fullmatch, ids):
-        with suppress(SprawlError):
-            found.append((await fetch_message(client, name)).id)
-    return found
 
 
 async def _replace_binary_key(letters: DeadLetters, options: dict[str, Any]) -> None:

@@ -55,15 +55,12 @@ export function Nodes({ cluster, nodeId, withLoad }) {
   return html`<${Card} title="Nodes" note=${note}><${Table} columns=${columns} rows=${rows} /><//>`;
 }
 
-// Before 0.4.0, the disk tier's `capacity_bytes` could differ from its limit.
-const limitOf = (tier) => tier.limit_bytes ?? tier.capacity_bytes;
-
 const TIER_COLUMNS = [
   ["Tier", ({ tier }) => html`<strong>${sentence(tier)}</strong>`],
   ["Messages", (tier) => count(tier.stored_messages), "number"],
   ["Size", (tier) => bytes(tier.stored_bytes), "number"],
-  ["Limit", (tier) => bytes(limitOf(tier) || null), "number"],
-  ["Limit used", (tier) => usage((100 * Number(tier.stored_bytes)) / Number(limitOf(tier)))],
+  ["Limit", (tier) => bytes(tier.capacity_bytes || null), "number"],
+  ["Limit used", (tier) => usage((100 * Number(tier.stored_bytes)) / Number(tier.capacity_bytes))],
 ];
 
 export function Storage({ nodeId }) {

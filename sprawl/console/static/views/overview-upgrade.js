@@ -4,14 +4,11 @@ import { Notice } from "../components/feedback.js";
 import { NONE } from "../lib/format.js";
 import { html } from "../lib/preact.js";
 
-/**
- * Nodes before 0.6.0 omit these fields.
- * @typedef {{version?: string | null, feature_level?: number}} Software
- */
+/** @typedef {{version: string | null, feature_level: number}} Software */
 
 export const VERSION_COLUMNS = [
   ["Version", (/** @type {Software} */ member) => member.version ?? NONE],
-  ["Level", (/** @type {Software} */ member) => member.feature_level ?? NONE, "number"],
+  ["Level", (/** @type {Software} */ member) => member.feature_level, "number"],
 ];
 
 /** @param {{cluster?: {upgrade?: string, feature_level?: number}}} props */

@@ -24,7 +24,7 @@ pub(super) const FLAG_END: u16 = 2;
 /// A `quorum` publish is waiting, so the follower should ack before fsync.
 pub(super) const FLAG_ACK_EARLY: u16 = 4;
 
-/// In an ack: no reader on the follower waits for the slot's commits. Version 0.6.0 ignores it.
+/// In an ack: no reader on the follower waits for the slot's commits.
 pub(super) const FLAG_NO_READERS: u16 = 1;
 
 /// The message type.
