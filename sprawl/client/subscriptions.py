@@ -56,9 +56,10 @@ class SubscriptionOptions(TypedDict, total=False):
         max_rate: Messages per second across all consumers. 0 is unlimited.
         fair: Let keys take turns, so that one key's backlog does not delay the others.
         max_in_flight_per_key: Maximum number of leased messages per key. 0 is unlimited. A limit
-            implies ``fair`` and ``order="none"``.
+            implies ``fair``, and needs ``order="none"``, which is its default only in a new
+            subscription.
         max_rate_per_key: Messages per second and key across all consumers. 0 is unlimited.
-            Without ``fair``, a limit implies it, and makes ``order="none"`` the default.
+            A limit implies ``fair``, and works with either ``order``.
     """
 
     from_: str
@@ -82,7 +83,11 @@ class SubscriptionOptions(TypedDict, total=False):
 
 
 class SubscriptionConfig(JsonRecord, frozen=True, rename={"from_": "from"}):
-    """A subscription's effective settings. See ``SubscriptionOptions``."""
+    """A subscription's effective settings. See ``SubscriptionOptions``.
+
+    Attributes:
+        sqs: The ``attributes`` and ``tags`` of an SQS queue, or None for another subscription.
+    """
 
     topics: list[str]
     from_: str
@@ -103,6 +108,7 @@ class SubscriptionConfig(JsonRecord, frozen=True, rename={"from_": "from"}):
     max_in_flight_per_key: int = 0
     max_rate_per_key: float = 0
     history: bool = False
+    sqs: dict[str, dict[str, str]] | None = None
 
 
 class SubscriptionPartition(JsonRecord, frozen=True):

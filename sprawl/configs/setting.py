@@ -27,7 +27,7 @@ class Setting:
         description: One sentence without a full stop, for help texts and the manual.
         unit: The unit of a number, or of the numbers in a list.
         is_zero_unlimited: Whether 0 turns a limit off. Kafka uses -1 for that.
-        is_nullable: Whether a request may use null to remove a limit.
+        is_nullable: Whether a request may use null for no limit, or for no object.
         kafka: The name of the equivalent Kafka config.
         tagged: Whether it is stored in the tagged section of the topic record, as every new topic
             setting must be. It must be a boolean, an integer or a string, at the top level or in

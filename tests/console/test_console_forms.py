@@ -124,6 +124,17 @@ def test_edit_fair_delivery(page, node, api):
     page.expect("Keys take turns", "dd")
 
 
+def test_a_new_subscription_has_the_order_that_its_form_shows(page, node, api):
+    page.open(node, "subscriptions")
+    page.click("Create subscription")
+    page.click("More settings", "summary")
+    page.fill(name="ordered", topics="work", max_in_flight_per_key="3")
+    page.click(None, "button.primary:enabled")
+    page.expect("set order to none")
+    page.submit(max_in_flight_per_key="", max_rate_per_key="2/s")
+    assert api.ok("GET", "subscriptions/ordered")["config"]["order"] == "key"
+
+
 def test_edit_webhook_concurrency(page, tmp_path):
     with Node(tmp_path, pushAllow="127.0.0.1") as node, Api(node) as api:
         path = "subscriptions/hook"

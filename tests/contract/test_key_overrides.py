@@ -66,8 +66,8 @@ def test_settings_that_would_defeat_an_override_are_rejected(http):
     ("options", "order"),
     [
         ({"max_in_flight_per_key": 2}, "none"),
-        ({"max_rate_per_key": 2}, "none"),
-        ({"max_rate_per_key": 2, "order": "key"}, "key"),
+        ({"max_rate_per_key": 2}, "key"),
+        ({"max_rate_per_key": 2, "order": "none"}, "none"),
         ({"max_rate_per_key": 2, "fair": True}, "key"),
     ],
 )
@@ -78,14 +78,35 @@ def test_a_limit_per_key_is_enough_by_itself(subscriptions, options, order):
         assert (config.fair, config.order) == (True, order)
 
 
-def test_an_edit_ends_key_order_only_for_a_limit_on_leases(http):
-    path = "/v1/subscriptions/keys-edited"
-    http.put(path, json={"topics": ["keys-edited"]})
-    config = http.patch(path, json={"max_rate_per_key": 2}).json()["config"]
-    assert (config["fair"], config["order"]) == (True, "key")
-    response = http.patch(path, json={"max_in_flight_per_key": 2})
-    assert response.json()["config"]["order"] == "none"
-    assert "order was set to none" in response.headers["sprawl-warning"]
+def test_an_edit_ends_key_order_only_if_it_says_so(http):
+    path, topics = "/v1/subscriptions/keys-edited", {"topics": ["keys-edited"]}
+    http.put(path, json=topics)
+    rate, limit = {"max_rate_per_key": 2}, {"max_in_flight_per_key": 2}
+    for method, target, base in (
+        ("PATCH", path, {}),
+        ("PATCH", path, {"order": None}),
+        ("PUT", f"{path}?replace=true", topics),
+    ):
+        config = http.request(method, target, json=base | rate).json()["config"]
+        assert (config["fair"], config["order"]) == (True, "key")
+        rejected = http.request(method, target, json=base | limit)
+        assert (rejected.status_code, "set order to none" in rejected.text) == (400, True)
+    assert http.get(path).json()["config"] == config
+    assert http.patch(path, json=limit | {"order": "none"}).json()["config"]["order"] == "none"
+    assert http.put(f"{path}?replace=true", json=topics | limit).json()["config"]["order"] == "none"
+
+
+def test_a_rate_runs_one_job_of_a_key_at_a_time(node):
+    queue = Queue(node, "keys-rate", max_rate_per_key=1_000)
+    queue.publish("job", keys="aab")
+    assert [one["key"] for one in queue.take(2)] == ["a", "b"]
+    assert queue.pull(wait_s=0.1) == []
+
+
+def test_declaring_a_rate_again_keeps_the_stored_order(subscriptions):
+    name, options = "keys-declared", {"topics": ["keys-declared"], "max_rate_per_key": 2}
+    subscriptions.put(name, order="none", **options)
+    assert subscriptions.put(name, **options).config.order == "none"
 
 
 def test_overrides_are_merged_listed_and_deleted_with_their_subscription(subscriptions, http):

@@ -16,7 +16,10 @@ export interface SubscriptionSettings {
   order?: "key" | "none";
   /** Lets keys take turns, so that one key's backlog does not delay the others. */
   fair?: boolean;
-  /** The most leased messages per key; 0 is unlimited. A limit implies `fair` and `order: "none"`. */
+  /**
+   * The most leased messages per key; 0 is unlimited. A limit implies `fair`, and needs `order: "none"`,
+   * which is its default only in a new subscription.
+   */
   max_in_flight_per_key?: number;
   /** The most deliveries per second and key, over all workers; 0 is unlimited. A limit implies `fair`. */
   max_rate_per_key?: number;
@@ -65,7 +68,7 @@ export async function ensureSubscription(
   const wanted = Object.fromEntries(given);
   const config = await call("GET").catch(async (error: unknown) => {
     if (!topics || !hasCode(error, "subscription_not_found")) throw error;
-    // Unlike the setting, this also succeeds if the cluster or the credential allows no history.
+    // Unlike the setting, this also succeeds if the credential allows no history.
     return call("PUT", { from: "earliest", ...wanted }, { Prefer: "history" }).catch((conflict: unknown) => {
       if (!hasCode(conflict, "subscription_conflict")) throw conflict;
       return call("GET"); // Another worker has just created it.

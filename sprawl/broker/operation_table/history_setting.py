@@ -1,6 +1,9 @@
 """Decide whether a request may turn a subscription's history on."""
 
+from collections.abc import Iterable
+
 from sprawl.broker.services import BrokerServices
+from sprawl.broker.subscriptions.routing_loops import reads_own_history
 from sprawl.delivery.state.config import history_topic
 from sprawl.errors import SprawlError
 from sprawl.limits import TOPIC_BYTES_MAX
@@ -32,12 +35,14 @@ def require_history(broker: BrokerServices, principal: Principal | None, name: s
         raise rights.forbidden(principal, action)
 
 
-def gets_preferred_history(broker: BrokerServices, principal: Principal | None, name: str) -> bool:
+def gets_preferred_history(
+    broker: BrokerServices, principal: Principal | None, name: str, topics: Iterable[str]
+) -> bool:
     """Return the setting for a request that has ``Prefer: history`` instead of the field."""
     if (live := broker.delivery.table.by_name.get(name)) is not None:
         return live.config.history
     topic, engine = history_topic(name), broker.engine
-    if len(topic) > TOPIC_BYTES_MAX:
+    if len(topic) > TOPIC_BYTES_MAX or reads_own_history(name, topics):
         return False
     try:
         require_history(broker, principal, name)

@@ -22,10 +22,10 @@ from sprawl.broker.services import BrokerServices
 from sprawl.broker.subscriptions import access
 from sprawl.broker.subscriptions.admin import flush_dead_letters, seek_subscription
 from sprawl.broker.subscriptions.cursor_check import reject_diverged_cursor
-from sprawl.broker.subscriptions.default_in_flight import with_default_in_flight
 from sprawl.broker.subscriptions.default_start import default_start_of_put, mixed_start_positions
 from sprawl.broker.subscriptions.first_consumer import find_unconsumed_topics
 from sprawl.broker.subscriptions.redeclaration import with_tuned_settings
+from sprawl.broker.subscriptions.routing_loops import reject_routing_loops
 from sprawl.broker.topics.names import check_topic_name, is_pattern
 from sprawl.delivery.rpc.messages import PartitionTotals
 from sprawl.delivery.state.config import SubscriptionConfig, check_name, read_config
@@ -35,7 +35,7 @@ from sprawl.delivery.subscriptions.live import LiveSubscription
 from sprawl.delivery.subscriptions.positions import Positions
 from sprawl.delivery.subscriptions.remote_shards import remote_shards_of
 from sprawl.errors import Conflict, SprawlError, Timeout, Unavailable
-from sprawl.limits import OUTCOME_FLUSH_S
+from sprawl.limits import OUTCOME_FLUSH_S, SUBSCRIPTION_LEASES_DEFAULT
 from sprawl.security import rights
 from sprawl.security.audit import body_fields
 
@@ -81,12 +81,14 @@ async def _validate(it: Execution, op: _Put) -> _Validated:
     """Return the requested settings with their defaults, if the caller may store them."""
     broker, name, fields, replaces = it.broker, op.subscription, op.fields, op.replaces
     check_name(name)
-    config = read_config(name, fields)
+    live = broker.delivery.table.by_name.get(name)
+    stored = None if live is None else live.config
+    # No other setting may end the key order of an existing subscription.
+    keeps_order = replaces and stored is not None and stored.order == "key"
+    config = read_config(name, {"order": "key", **fields} if keeps_order else fields)
     if "dead_letter" in fields:
         check_topic_name(config.dead_letter, location="/dead_letter")
     reject_redrive_topic(config.dead_letter, location="/dead_letter")
-    live = broker.delivery.table.by_name.get(name)
-    stored = None if live is None else live.config
     if stored is None or stored.dead_letter != config.dead_letter:
         broker.engine.reject_history_topic(config.dead_letter, "/dead_letter")
     if stored is not None and not replaces and "history" not in fields:
@@ -94,8 +96,9 @@ async def _validate(it: Execution, op: _Put) -> _Validated:
         config = replace(config, history=stored.history)
     if config.history and not (stored is not None and stored.history):
         require_history(broker, it.principal, name)
-    if "max_in_flight" not in fields:
-        config = with_default_in_flight(config, None if replaces else stored)
+    if "max_in_flight" not in fields and config.on_full == "block":
+        # With another `on_full`, it is the queue length or detects stalled consumers.
+        config = replace(config, max_in_flight=SUBSCRIPTION_LEASES_DEFAULT)
     if "from" not in fields:
         start = await default_start_of_put(
             broker.engine, it.principal, config, stored, replaces=replaces
@@ -104,6 +107,7 @@ async def _validate(it: Execution, op: _Put) -> _Validated:
     if stored is not None and not replaces:
         config = with_tuned_settings(config, fields, stored)
     _require_put(it, op, config)
+    await reject_routing_loops(broker, name, config, stored)
     if config.push is not None:
         await broker.consumers.push.check(name, config.push)
     if broker.delivery.adds_topics_at_start(name, config, replaces=replaces):

@@ -210,10 +210,9 @@ def read_config(name: str, members: Mapping[str, object]) -> SubscriptionConfig:
                 code="invalid_member",
                 location=f"/{setting}",
             )
+    if given.get("max_in_flight_per_key"):
+        given.setdefault("order", "none")
     if given.get("max_in_flight_per_key") or given.get("max_rate_per_key"):
-        # With `fair` and only a rate, the default order stays, because programs rely on it.
-        if given.get("max_in_flight_per_key") or "fair" not in given:
-            given.setdefault("order", "none")
         given.setdefault("fair", True)
     given.setdefault("dead_letter", name + DEAD_LETTER_SUFFIX)
     config = SubscriptionConfig(topics=topics, headers=tuple(sorted(headers.items())), **given)  # type: ignore[arg-type]

@@ -28,9 +28,6 @@ def apply_patch(config: SubscriptionConfig, changes: dict[str, Any]) -> dict[str
     current: dict[str, Any] = config.document()
     if config.start == "latest" or config.is_default_start:
         del current["from"]  # Added topics get their default start position.
-    # The limit implies `order: none`, but an SQS queue's order is part of its type.
-    if changes.get("max_in_flight_per_key") and config.sqs is None:
-        del current["order"]
     fields = _without_nulls(current | changes, requests.SubscriptionConfig)
     if isinstance(push := changes.get("push"), dict):
         fields["push"] = _without_nulls(current.get("push", {}) | push, requests.Push)

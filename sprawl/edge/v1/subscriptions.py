@@ -2,7 +2,7 @@
 
 import asyncio
 from collections.abc import Callable, Sequence
-from typing import Final
+from typing import Final, cast
 
 import orjson
 from msgspec import UNSET
@@ -59,9 +59,11 @@ async def put(call: Call) -> Response:
     """Create (201) or update (200) a subscription."""
     name = call.path["name"]
     check_name(name)
-    fields = decode_fields(call.body, requests.SubscriptionConfig)
+    given = decode_fields(call.body, requests.SubscriptionConfig)
+    fields = {field: value for field, value in given.items() if value is not None}
     is_preferred = "history" not in fields and prefers(call, "history")
-    if is_preferred and gets_preferred_history(call.broker, call.principal, name):
+    topics = cast("list[str]", fields.get("topics", []))
+    if is_preferred and gets_preferred_history(call.broker, call.principal, name, topics):
         fields["history"] = True
     effects, status = await call.change(
         operations.PutSubscription(name, fields, flag(call.query, "replace"))
@@ -90,8 +92,6 @@ async def patch(call: Call) -> Response:
         except ConcurrentEdit:
             del call.warnings[warnings_count:]
         else:
-            if base.order == "key" and "order" not in operation.fields and "order" not in changes:
-                call.warnings.append("order was set to none because of max_in_flight_per_key")
             warnings = {"warnings": effects.texts} if is_dry_run(call) else {}
             return effects_response(call, effects, await _describe_change(call) | warnings)
 

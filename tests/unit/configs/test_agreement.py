@@ -79,7 +79,7 @@ def test_the_engine_has_the_default_and_a_field_for_each_untagged_setting(settin
 def test_a_subscription_has_every_setting_and_its_default():
     given = {"push": {"url": "http://hook"}, "topics": ["t"]}
     document = read_config("NAME", given).document()
-    # The broker raises the default of `max_in_flight` where the feature level allows.
+    # The broker raises the default of `max_in_flight` unless `on_full` gives it another meaning.
     for one in SUBSCRIPTION_SETTINGS:
         if one.default is not None and one.name != "max_in_flight":
             default = list(one.default) if one.name == "retry" else one.default
@@ -129,7 +129,7 @@ def test_the_python_client_has_every_subscription_setting():
     fields = {
         one.encode_name: one for one in msgspec.structs.fields(subscriptions.SubscriptionConfig)
     }
-    assert fields.keys() == top_level
+    assert fields.keys() == {one.name for one in SUBSCRIPTION_SETTINGS if not one.parent}
     for one in SUBSCRIPTION_SETTINGS:
         if one.choices:
             assert get_args(options[one.name]) == one.choices

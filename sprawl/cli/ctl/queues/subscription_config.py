@@ -42,7 +42,7 @@ def given_options(parameters: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def current_options(config: SubscriptionConfig) -> dict[str, Any]:
-    """Return the arguments of ``Subscriptions.put`` that reproduce ``config``."""
+    """Return the settings of ``config``, named like the arguments of ``Subscriptions.put``."""
     options = msgspec.structs.asdict(config)
     options["headers"] = options.pop("filter").get("headers", {})
     if config.push is None:

@@ -26,6 +26,8 @@ const TOPICS = {
 const START = {
   path: "/from", label: "Start at", choices: { earliest: "Oldest message", latest: "Next new message" }, fallback: "earliest",
 };
+// A new subscription gets what its form shows, also where the node has another default.
+const CREATION_DEFAULTS = { from: START.fallback, order: "key" };
 
 /** @type {Setting[]} */
 const DELIVERY_SETTINGS = [
@@ -51,7 +53,7 @@ const DELIVERY_SETTINGS = [
     fallback: false,
     isAdvanced: true,
   },
-  { path: "/max_in_flight_per_key", label: "In-flight limit per key", codec: COUNT, zero: "Unlimited", hint: "Implies fair delivery and any order", isAdvanced: true },
+  { path: "/max_in_flight_per_key", label: "In-flight limit per key", codec: COUNT, zero: "Unlimited", hint: "Needs any order, and implies fair delivery", isAdvanced: true },
   { path: "/max_rate_per_key", label: "Rate limit per key", codec: RATE, zero: "Unlimited", hint: "Implies fair delivery", isAdvanced: true },
   { path: "/max_rate", label: "Rate limit", codec: RATE, zero: "Unlimited", hint: "Such as 10/s or 600/min", isAdvanced: true },
   { path: "/max_in_flight", label: "Maximum in flight", codec: COUNT, placeholder: "Default", hint: "Unacknowledged messages", isAdvanced: true },
@@ -121,7 +123,7 @@ async function create(fields) {
   const [name, changes] = takeName(fields);
   const exists = new FieldError("/name", `Subscription ${name} already exists`);
   const send = (/** @type {{dry_run?: boolean}} */ query) =>
-    put(name, { from: START.fallback }, changes, query).catch((/** @type {RequestError} */ error) => {
+    put(name, CREATION_DEFAULTS, changes, query).catch((/** @type {RequestError} */ error) => {
       throw error.problem?.code === "subscription_conflict" && error.message.includes("replace") ? exists : error;
     });
   // A request that agrees with an existing subscription succeeds, and its dry run describes that.
@@ -136,7 +138,7 @@ async function create(fields) {
  */
 async function checkCreation(fields) {
   const [name, changes] = takeName(fields);
-  const response = await put(name, { from: START.fallback }, changes, { dry_run: true })
+  const response = await put(name, CREATION_DEFAULTS, changes, { dry_run: true })
     .catch((/** @type {RequestError} */ error) => {
       if (error.isTransient) throw error;
       return { effects: [] };
