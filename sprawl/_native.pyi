@@ -477,6 +477,9 @@ def may_be_generated_key(key: str) -> bool:
 def key_hash(key: str) -> bytes:
     """Return the 16-byte hash by which index section 6 sorts an idempotency key."""
 
+def without_lookup_ids(value: _Buffer) -> bytes | None:
+    """Return a value of a key index with only its idempotency keys, if any. Raises LogDamaged."""
+
 def key_hash_range(value: _Buffer) -> tuple[int, int]:
     """Return the first and last key hash in a value of a key index. Raises LogDamaged."""
 
@@ -1886,6 +1889,15 @@ class LogRetention:
     def recheck(self) -> None:
         """Make the next ``Engine.sweep`` check every topic that has retention settings."""
 
+    def limit_histories(self, bytes_max: int, before_ns: int) -> None:
+        """Limit the local size of all job histories, and evict their older records on disk.
+
+        ``overdue`` returns the partitions whose excess has left memory.
+        """
+
+    def history_evictions(self) -> tuple[int, int]:
+        """Return the number of records that those limits have removed, and the time of the last."""
+
     def overdue(self, count_max: int) -> list[PartitionOverRetention]:
         """Return partitions whose disk or cloud data exceeds retention, in round-robin order."""
 
@@ -2067,6 +2079,9 @@ class LogWindows:
     def may_discard(self, value: _Buffer) -> bool:
         """Return whether every batch in an index value can be dropped to free space."""
 
+    def has_only_history(self, value: _Buffer) -> bool:
+        """Return whether every retained batch in an index value belongs to a job history."""
+
     def discardable_ranges(
         self, value: _Buffer
     ) -> tuple[list[tuple[tuple[int, int], int, int]], int]:
@@ -2192,6 +2207,18 @@ class LogStorage:
 
     def set_disk_limit_lsns(self, new_lsn: int, old_lsn: int, reserve_lsn: int) -> None:
         """Set the LSNs from which to reject ``discard=new``, ``discard=old`` and reserve publishes."""
+
+    def set_outcome_limits(
+        self, history_lsn: int, waiting_lsn: int, waiting_bytes: tuple[int, int]
+    ) -> None:
+        """Set the LSN from which to reject history records, and the budget of waiting outcomes.
+
+        The budget is the space up to that LSN, raised or lowered to the range ``waiting_bytes``. It
+        never exceeds the space up to ``waiting_lsn``.
+        """
+
+    def dropped_outcomes(self) -> tuple[int, int, int]:
+        """Return the numbers of dropped history records and replies, and the time of the last."""
 
     def take_start_offsets(self, count_max: int) -> list[tuple[int, int, int]]:
         """Take changed log start offsets to persist, as (topic id, partition, offset)."""
@@ -4004,7 +4031,7 @@ class JobBatchTable:
     def delete(self, batch_id: str) -> bool:
         """Delete a submission that has ended. Return False for any other job batch."""
 
-    def delete_expired(self, now_ns: int) -> int | None:
+    def delete_expired(self, now_ns: int, disk_bytes_max: int) -> int | None:
         """Delete some expired submissions, and return when the next one expires."""
 
     def set_error(self, batch_id: str, error: str | None) -> None: ...

@@ -463,6 +463,8 @@ JOB_BATCH_LISTED_MAX: Final = 100
 JOB_BATCH_KEPT_S: Final = 86_400
 # Memory of a node's ended job batches, above which they are kept for only two minutes.
 JOB_BATCHES_ENDED_BYTES_MAX: Final = 64 * MIB
+# The same bound as a percentage of the node's disk limit. The lower one applies.
+JOB_BATCHES_ENDED_DISK_PERCENT: Final = 5
 # Memory of a node's open job batches, at about 1.4 KiB for a small one; more is 429.
 JOB_BATCHES_BYTES_MAX: Final = 256 * MIB
 # Interval at which a node looks for members that were removed or skipped without an outcome.
@@ -637,14 +639,20 @@ DIAGNOSIS_PAGE_S: Final = 1
 RESULT_BYTES_MAX: Final = 1 * MIB
 # Bytes of the body of a pull, an ack or a term, which may carry results.
 ACK_BODY_BYTES_MAX: Final = 2 * MIB
-# Bytes of a partition's outcomes that wait for the history topic. Beyond that, the oldest are dropped.
+# Bytes of the history records that wait on a node, and separately of the replies; further ones are dropped.
 HISTORY_PENDING_BYTES_MAX: Final = 64 * MIB
+# Percentage of a node's disk limit for the records of all histories; the oldest are then evicted.
+HISTORY_DISK_PERCENT: Final = 10
+# The percentage to which that share shrinks on a nearly full disk.
+HISTORY_DISK_PERCENT_MIN: Final = 1
 # Initial `retention.age_s` of a history topic.
 HISTORY_RETENTION_S: Final = 7 * 86_400
 # Bytes of one reply to a request.
 REPLY_BYTES_MAX: Final = COLD_BODY_BYTES_MAX
 # Bytes of the replies that a node holds while no requester waits for them.
 REPLY_STORE_BYTES_MAX: Final = 64 * MIB
+# Percentage of a node's disk limit for such replies; further ones are held only in memory.
+REPLY_DISK_PERCENT: Final = 5
 # Age from which a full store evicts such a reply for a newer one of the same credential or topic.
 REPLY_ABANDONED_S: Final = 5
 # Time for which a node holds a reply.
@@ -1025,10 +1033,11 @@ CLEAN_PAUSE_BYTES: Final = 256 * KIB
 CLEAN_PAUSE_ROUNDS_MAX: Final = 60
 # Usage of the data volume, by any program, at which `doctor` reports a nearly full disk.
 VOLUME_WARN_PERCENT: Final = 90
-# Disk usage at which the node warns, considers every window for cleaning, rejects publishes with
-# 507, and rejects `discard=old` publishes with 503 until old data is dropped.
+# Disk usage at which the node warns, considers every window for cleaning, delays history records,
+# rejects publishes with 507, and rejects `discard=old` publishes with 503 until old data is dropped.
 DISK_WARN_PERCENT: Final = 80
 DISK_CLEAN_PERCENT: Final = 90
+DISK_HISTORY_PERCENT: Final = 93
 DISK_REJECT_PERCENT: Final = 95
 DISK_DROP_PERCENT: Final = 97
 # Disk usage up to which dead letters and publishes with `Prefer: use-reserve` are accepted.

@@ -123,6 +123,12 @@ fn find_key_entries(value: View, hash: [u8; 16]) -> PyResult<(Vec<PyPlace>, bool
 }
 
 #[pyfunction]
+fn without_lookup_ids(py: Python<'_>, value: View) -> PyResult<Option<Bound<'_, PyBytes>>> {
+    let kept = disk::filter_keys(&value, |entry| entry.append_ns != 0).map_err(corrupt)?;
+    Ok(kept.map(|kept| PyBytes::new(py, &kept)))
+}
+
+#[pyfunction]
 fn key_hash_range(value: View) -> PyResult<(u128, u128)> {
     let entries = disk::key_entries(&value).map_err(corrupt)?;
     Ok(entries.fold((u128::MAX, 0), |(first, _), entry| (first.min(entry.key), entry.key)))
@@ -267,6 +273,7 @@ pub fn register(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add_function(wrap_pyfunction!(index_without_slots, module)?)?;
     module.add_function(wrap_pyfunction!(dedup_without_partitions, module)?)?;
     module.add_function(wrap_pyfunction!(key_hash_range, module)?)?;
+    module.add_function(wrap_pyfunction!(without_lookup_ids, module)?)?;
     module.add_function(wrap_pyfunction!(seal_window, module)?)?;
     module.add_function(wrap_pyfunction!(key_hash, module)?)?;
     module.add_function(wrap_pyfunction!(may_be_generated_key, module)?)?;

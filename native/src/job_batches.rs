@@ -279,8 +279,8 @@ impl JobBatchTable {
         lock(&self.inner).delete(batch_id)
     }
 
-    fn delete_expired(&self, now_ns: i64) -> Option<i64> {
-        lock(&self.inner).delete_expired(now_ns)
+    fn delete_expired(&self, now_ns: i64, disk_bytes_max: usize) -> Option<i64> {
+        lock(&self.inner).delete_expired(now_ns, disk_bytes_max)
     }
 
     fn set_error(&self, batch_id: &str, error: Option<String>) {

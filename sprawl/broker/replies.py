@@ -117,6 +117,11 @@ class ReplyStore:
         # When to delete the records of received replies, earliest first.
         self._record_deadlines: deque[tuple[float, _Key]] = deque()
 
+    @property
+    def unreceived_bytes(self) -> int:
+        """The size of the replies that no requester has received."""
+        return self._unreceived.bytes_count
+
     def attach(self, records: ReplyRecords) -> None:
         """Hold the replies that are loaded from the log, and delete the records of removed ones."""
         self._records = records

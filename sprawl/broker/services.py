@@ -142,6 +142,7 @@ class BrokerServices(ABC):
             transactions=self.producers.transactions,
             topics=self.producers.atomic_publisher,
             interests=self.storage.interests,
+            tiers=self.tiers,
             spawn=spawn,
         )
         self.dead_letters: Final = DeadLetterServices(self, self.admin.topics)

@@ -1,5 +1,6 @@
 """The disk and cloud tiers, as the broker receives them."""
 
+import sys
 from collections.abc import Awaitable, Callable, Sequence
 from typing import TYPE_CHECKING, Final, NamedTuple
 
@@ -33,6 +34,12 @@ class Tiers(NamedTuple):
     key_index_coverage: Callable[[], Awaitable[IndexCoverage]] | None = None
     bucket_warnings: Callable[[], Awaitable[list[str]]] | None = None
     lookups: LogLookups | None = None
+
+    def disk_share_bytes(self, percent: int) -> int:
+        """Return a percentage of the disk limit. Without a disk tier, the share is unlimited."""
+        if self.disk is None:
+            return sys.maxsize
+        return self.disk.maintenance.limit.bytes_max * percent // 100
 
 
 NO_TIERS: Final = Tiers()

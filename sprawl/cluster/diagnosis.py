@@ -100,6 +100,17 @@ PROBLEMS: Final[Mapping[str, tuple[Severity, str]]] = {
     "disk_nearly_full": ("warning", _FREE_SPACE),
     "disk_filling": ("warning", "Find the topics and a retention limit with: sprawlctl capacity"),
     "finished_jobs_kept": ("warning", "Remove the cause before the topic fills the disk."),
+    "history_evicted": (
+        "warning",
+        (
+            "Older jobs have no status or result. Shorten the retention of the largest .history "
+            "topics, store smaller results, or add disk space."
+        ),
+    ),
+    "outcomes_dropped": (
+        "warning",
+        "Free disk space. The node's log names the subscriptions, and any other cause.",
+    ),
     "bucket_index_large": (
         "warning",
         "Uploads cannot free the index. Raise -diskMaxSize to at least four times its size.",

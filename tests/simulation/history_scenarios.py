@@ -141,7 +141,7 @@ def edit_during_a_failover_repeats_no_record(nodes: SimulatedNodes, _: Path) -> 
 
 
 def history_overflow_is_reported(nodes: SimulatedNodes, _: Path) -> None:
-    """A rejecting history topic stops no job. The oldest records are dropped, and a crash keeps the rest."""
+    """A rejecting history topic stops no job. The newest records are dropped, and a crash keeps the rest."""
     queue, jobs_count = _Queue(nodes, 1, history=True), HISTORY_PENDING_BYTES_MAX // MIB + 8
     # A mirror rejects publishes until it is promoted.
     queue.call("PUT", _HISTORY, {"mirror": SOURCE})
@@ -156,7 +156,7 @@ def history_overflow_is_reported(nodes: SimulatedNodes, _: Path) -> None:
     ids = [one["id"] for one in queue.acknowledged()]
     dropped = queue.call("GET", _SUBSCRIPTION)["history_dropped"]
     assert 0 < dropped < 10, dropped
-    assert ids == [f"job-{number}" for number in range(dropped, jobs_count)]
+    assert ids == [f"job-{number}" for number in range(jobs_count - dropped)]
 
 
 def abandoned_history_is_deleted(nodes: SimulatedNodes, _: Path, *, count: int) -> None:

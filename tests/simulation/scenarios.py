@@ -21,6 +21,7 @@ from tests.simulation.crash_scenarios import CRASH_SCENARIOS
 from tests.simulation.debounce_scenarios import DEBOUNCE_SCENARIOS
 from tests.simulation.delivery_scenarios import DELIVERY_SCENARIOS
 from tests.simulation.direct_pull_scenarios import DIRECT_PULL_SCENARIOS
+from tests.simulation.disk_limit_scenarios import DISK_LIMIT_SCENARIOS
 from tests.simulation.guarantee_scenarios import GUARANTEE_SCENARIOS
 from tests.simulation.history_scenarios import HISTORY_SCENARIOS
 from tests.simulation.job_batch_scenarios import JOB_BATCH_SCENARIOS
@@ -187,5 +188,6 @@ SCENARIOS.update(PREVIEW_SCENARIOS | REPLICATION_SCENARIOS | SPACE_SCENARIOS | S
 SCENARIOS.update(CLOCK_SCENARIOS | CRASH_SCENARIOS | NETWORK_SCENARIOS | STALL_SCENARIOS)
 SCENARIOS.update(STOPPING_SCENARIOS)
 SCENARIOS.update(HISTORY_SCENARIOS)
+SCENARIOS.update(DISK_LIMIT_SCENARIOS)
 SCENARIOS.update(JOB_BATCH_SCENARIOS)
 SCENARIOS.update(JOB_STATUS_SCENARIOS)

@@ -194,7 +194,7 @@ pub const JOB_PROGRESS_NODE_BYTES_MAX: usize = 64 * 1024 * 1024;
 pub const RESULT_BYTES_MAX: usize = 1024 * 1024;
 /// Bytes of the body of a request that may carry results.
 pub const ACK_BODY_BYTES_MAX: usize = 2 * 1024 * 1024;
-/// Bytes of a partition's outcomes that wait for the history topic. Beyond that, the oldest are dropped.
+/// Bytes of the history records that wait on a node, and separately of the replies; further ones are dropped.
 pub const HISTORY_PENDING_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// Seconds that a pull waits for a disk read.
 pub const DISK_READ_S_MAX: i64 = 30;

@@ -38,6 +38,15 @@ impl LogRetention {
         self.lock().edge.log.retention.schedule.mark_all_due();
     }
 
+    fn limit_histories(&self, bytes_max: u64, before_ns: i64) {
+        self.lock().edge.log.limit_histories(bytes_max, before_ns);
+    }
+
+    fn history_evictions(&self) -> (u64, i64) {
+        let share = &self.lock().edge.log.retention.history_share;
+        (share.evicted_count, share.evicted_ns)
+    }
+
     fn overdue(&self, count_max: usize) -> Vec<PartitionOverRetention> {
         let mut inner = self.lock();
         let log = &mut inner.edge.log;

@@ -2,6 +2,7 @@
 use super::Engine;
 use pyo3::prelude::*;
 use pyo3::types::PyDict;
+use sprawl_core::delivery::outcomes::Destination;
 use sprawl_core::edge::stats::Publishes;
 
 #[pymethods]
@@ -23,6 +24,8 @@ impl Engine {
             ("partitioner_mismatches", inner.edge.partitioner_mismatches.count),
             ("dedup_rejections", log.storage.dedup.rejected_count),
             ("evicted_messages", counted.evicted_records),
+            ("history_evicted_records", log.retention.history_share.evicted_count),
+            ("dropped_replies", log.outcome_budget.dropped_count(Destination::Reply)),
             ("retired_messages", counted.retired_records),
             ("slots_in_doubt", counted.possibly_lossy_elections),
             ("disk_behind", counted.backlog_rejections),
@@ -62,6 +65,8 @@ impl Engine {
             ("dedup_excess_producers", log.storage.dedup.excess_producers.count() as u64),
             ("dedup_memory_bytes", log.storage.dedup.bytes() as u64),
             ("dedup_capacity_used_percent", log.storage.dedup.used_percent() as u64),
+            ("history_bytes", log.retention.history_share.stored_bytes),
+            ("history_pending_bytes", log.outcome_budget.waiting_bytes(Destination::History) as u64),
             ("buffered_bytes", inner.edge.buffered() as u64),
             ("unsent_bytes", inner.edge.unsent.used()),
             ("held_answers_bytes", inner.edge.held_response_bytes() as u64),

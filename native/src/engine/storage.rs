@@ -3,6 +3,7 @@ use super::LogStorage;
 use crate::slice::Slice;
 use pyo3::prelude::*;
 use pyo3::types::PyBytes;
+use sprawl_core::delivery::outcomes::Destination;
 use sprawl_core::log::DiskLimits;
 
 /// First position, bytes, end position, where batches with idempotency keys begin.
@@ -46,6 +47,21 @@ impl LogStorage {
 
     fn set_disk_limit_lsns(&self, new_lsn: u64, old_lsn: u64, reserve_lsn: u64) {
         self.lock().edge.log.storage.disk.set_limits(DiskLimits { new_lsn, old_lsn, reserve_lsn });
+    }
+
+    fn set_outcome_limits(&self, history_lsn: u64, waiting_lsn: u64, waiting_bytes: (u64, u64)) {
+        let log = &mut self.lock().edge.log;
+        (log.storage.disk.history_lsn, log.outcome_budget.end_lsn) = (history_lsn, waiting_lsn);
+        (log.outcome_budget.bytes_min, log.outcome_budget.bytes_max) = waiting_bytes;
+    }
+
+    fn dropped_outcomes(&self) -> (u64, u64, i64) {
+        let budget = &self.lock().edge.log.outcome_budget;
+        (
+            budget.dropped_count(Destination::History),
+            budget.dropped_count(Destination::Reply),
+            budget.dropped_ns,
+        )
     }
 
     fn take_start_offsets(&self, count_max: usize) -> Vec<(u64, u16, u64)> {

@@ -79,7 +79,8 @@ impl Subscription {
     }
 
     fn count_rejected_history(&self, pending: &PendingOutcomes, count: u64) {
-        self.lock().subscription.count_rejected_history(&pending.inner, count);
+        let mut engine = self.engine.get().lock();
+        self.lock().subscription.count_rejected_history(&mut engine.edge.log, &pending.inner, count);
     }
 
     fn resolve_outcomes(&self, page: Option<&Page>) -> (usize, Option<ReadRequest>) {

@@ -133,8 +133,12 @@ pub(super) fn write_progress<'a>(
     let mut write = ProgressWrite::default();
     for (subscription, all) in subscriptions {
         let state = &mut subscription.lock().subscription;
-        if subscription.revision > 0 || log.storage.disk.has_disk() {
+        let is_stored = subscription.revision > 0 || log.storage.disk.has_disk();
+        if is_stored {
             state.store_local_outcomes(log, now_ns);
+        }
+        state.limit_outcomes(log);
+        if is_stored {
             let states = state.take_states(log, all, subscription.consumers_settle);
             for (_, (_, topic_id, ..)) in &states {
                 log.note_progress(*topic_id);

@@ -32,12 +32,13 @@ from sprawl.broker.operations.requests.job_batches import (
     SubmitJobBatch,
 )
 from sprawl.broker.operations.router import OperationRouter
+from sprawl.broker.tiers import Tiers
 from sprawl.broker.transactions.served_slots import not_leader_error
 from sprawl.broker.transactions.service import Transactions
 from sprawl.delivery.push.endpoint import Spawn
 from sprawl.delivery.slot_state import SlotState
 from sprawl.errors import Conflict, NotAllowed, NotFound
-from sprawl.limits import JOB_BATCH_CHECK_INTERVAL_S
+from sprawl.limits import JOB_BATCH_CHECK_INTERVAL_S, JOB_BATCHES_ENDED_DISK_PERCENT
 from sprawl.security import rights
 from sprawl.security.principal import Principal
 from sprawl.system.clock import SECOND_NS
@@ -60,6 +61,7 @@ class JobBatches:
         transactions: Transactions,
         topics: AtomicPublisher,
         interests: Interests,
+        tiers: Tiers,
         spawn: Spawn,
     ) -> None:
         table, slots = state.job_batches.table, transactions.slots
@@ -67,6 +69,7 @@ class JobBatches:
         self._slots: Final = slots
         self._delivery: Final = state.subscriptions
         self._router: Final = router
+        self._tiers: Final = tiers
         self.runner: Final = JobBatchRunner(state.job_batches, transactions, router, spawn)
         self.members: Final = LocalMembers(slots, interests)
         self.reports: Final = MemberReports(slots, router)
@@ -104,7 +107,8 @@ class JobBatches:
         async def step() -> None:
             nonlocal expiry_ns
             await self._lost_members.check()
-            expiry_ns = self._table.delete_expired(self._slots.view.now_ns())
+            disk_bytes = self._tiers.disk_share_bytes(JOB_BATCHES_ENDED_DISK_PERCENT)
+            expiry_ns = self._table.delete_expired(self._slots.view.now_ns(), disk_bytes)
             self.runner.apply_changes()
             self.runner.changed.clear()
 

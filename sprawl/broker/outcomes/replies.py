@@ -13,6 +13,7 @@ from sprawl.broker.tiers import Tiers
 from sprawl.delivery.subscriptions.live import LiveSubscription
 from sprawl.delivery.subscriptions.manager import Subscriptions
 from sprawl.errors import RateLimited
+from sprawl.limits import REPLY_DISK_PERCENT
 
 
 class ReplyDestination:
@@ -68,6 +69,8 @@ class ReplyDestination:
 
     @property
     def is_durable(self) -> bool:
-        """Whether replies are written to the log. No quota bounds them, so a full disk prevents it."""
+        """Whether replies are written to the log. They get a share of a disk that is not full."""
         disk = self._tiers.disk
-        return disk is None or disk.state not in {"refusing", "full"}
+        if disk is not None and disk.state in {"refusing", "full"}:
+            return False
+        return self._store.unreceived_bytes <= self._tiers.disk_share_bytes(REPLY_DISK_PERCENT)

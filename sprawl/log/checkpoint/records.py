@@ -22,7 +22,7 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from itertools import islice
 from typing import Final, NamedTuple
 
-from sprawl._native import Engine, last_entries, last_sequences, state_entries
+from sprawl._native import Engine, last_entries, last_sequences, state_entries, without_lookup_ids
 from sprawl.limits import DEDUP_VALUES_PUT_MAX, STATES_PUT_MAX
 from sprawl.log.checkpoint.kinds import (
     BULK_KINDS,
@@ -321,11 +321,14 @@ def dedup_states(store: LogStore, window: Window) -> Iterator[dict[bytes, bytes]
     saved = set(store.state.names(dedup_state_prefix(window.first_lsn)))
     for section in DEDUP_SECTIONS:
         key_fields = window.first_lsn, window.newest_ns, section
+        values = store.index.values(window.first_lsn, section)
+        # Lookup ids do not count towards the capacity for keys, so nothing would bound them.
+        kept = map(without_lookup_ids, values) if section == Section.KEYS else values
         named = (
             (DEDUP_STATE + _DEDUP_KEY.pack(*key_fields, number), value)
-            for number, value in enumerate(store.index.values(window.first_lsn, section))
+            for number, value in enumerate(kept)
         )
-        missing = ((name, value) for name, value in named if name not in saved)
+        missing = ((name, value) for name, value in named if value and name not in saved)
         while some := dict(islice(missing, DEDUP_VALUES_PUT_MAX)):
             yield some
 

@@ -9,9 +9,12 @@ from sprawl.limits import (
     DISK_AHEAD_PERCENT,
     DISK_CLEAN_PERCENT,
     DISK_DROP_PERCENT,
+    DISK_HISTORY_PERCENT,
     DISK_REJECT_PERCENT,
     DISK_RESERVE_PERCENT,
     DISK_WARN_PERCENT,
+    HISTORY_DISK_PERCENT,
+    HISTORY_DISK_PERCENT_MIN,
 )
 from sprawl.log.open_log import OpenLog
 
@@ -30,6 +33,8 @@ class DiskLimit:
 
         Reaching a configured limit does not count, since other nodes have the same limit.
         """
+        self.percent = 0.0
+        """The usage that was left after the last attempt to free space."""
         # The size of the cloud catalogue beyond its share of the limit, at the last measurement.
         self._catalogue_excess_bytes = 0
         self.tier_name: Final = "memory" if log.store.is_volatile else "disk"
@@ -111,7 +116,7 @@ class DiskLimit:
         They also may with ``awaits_seal``, which means that no window could be tried yet.
         """
         reject_lsn, reject_all_lsn = self._rejection_lsns()
-        is_rejecting = percent >= DISK_REJECT_PERCENT
+        self.percent, is_rejecting = percent, percent >= DISK_REJECT_PERCENT
         self.is_out_of_space = is_rejecting and not can_discard and not self._configured_bytes
         if is_rejecting:
             self._set_rejection_lsns(0, reject_all_lsn if can_discard or awaits_seal else 0)
@@ -131,6 +136,7 @@ class DiskLimit:
         self._reject_lsn = reject_lsn
         reserve_lsn = self._lsn_at_usage_percent(DISK_RESERVE_PERCENT)
         self._engine.storage.set_disk_limit_lsns(reject_lsn, reject_all_lsn, reserve_lsn)
+        self._limit_outcomes()
         head_lsn = self._engine.head_lsn()
         checks = (
             *map(self._lsn_at_usage_percent, (DISK_WARN_PERCENT, DISK_CLEAN_PERCENT)),
@@ -138,6 +144,21 @@ class DiskLimit:
         )
         self.next_check_lsn = min((lsn for lsn in checks if lsn > head_lsn), default=sys.maxsize)
         """The position at which usage crosses its next threshold."""
+
+    def _limit_outcomes(self) -> None:
+        """Keep history records, and the outcomes that wait, from using the last space for publishes."""
+        least_bytes = self.bytes_max * HISTORY_DISK_PERCENT_MIN // 100
+        # A disk with `discard=old` topics stays nearly full, so each round admits some records.
+        history_lsn = max(
+            self._lsn_at_usage_percent(DISK_HISTORY_PERCENT),
+            self._engine.head_lsn() + least_bytes // 2,
+        )
+        waiting_lsn = self._lsn_at_usage_percent(DISK_DROP_PERCENT)
+        if self._log.store.is_volatile:
+            # Being full is normal for a memory-only log.
+            history_lsn = waiting_lsn = sys.maxsize
+        waiting_bytes = least_bytes, self.bytes_max * HISTORY_DISK_PERCENT // 100
+        self._engine.storage.set_outcome_limits(history_lsn, waiting_lsn, waiting_bytes)
 
     def _lsn_at_usage_percent(self, percent: int) -> int:
         """Return the log position at which usage reaches ``percent`` of the size limit."""

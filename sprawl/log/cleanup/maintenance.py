@@ -19,6 +19,7 @@ from sprawl.log.cleanup.cleaning import WindowCleaner
 from sprawl.log.cleanup.deletion import FindLostSpans, WindowDeleter
 from sprawl.log.cleanup.discard import BatchDiscarder
 from sprawl.log.cleanup.disk_limit import DiskLimit
+from sprawl.log.cleanup.history_share import HistoryShare
 from sprawl.log.cleanup.retention import RetentionPass
 from sprawl.log.cleanup.settled_uploads import SettledUploads
 from sprawl.log.index.windows import Window, reporting_index_corruption
@@ -47,6 +48,7 @@ class LogMaintenance:
     ) -> None:
         self.limit: Final = DiskLimit(log, bytes_max)
         self.retention: Final = RetentionPass(log)
+        self.history_share: Final = HistoryShare(log, self.limit)
         self.deleter: Final = WindowDeleter(log, self.limit)
         self.cleaner: Final = WindowCleaner(log, self.limit, sealer, pruning)
         self.make_room: MakeRoom | None = None
@@ -131,6 +133,7 @@ class LogMaintenance:
                 await log.checkpointer.trim_transactions()
             # A count or size limit must not count records that are gone.
             await self._settled_uploads.recount()
+            await self.history_share.apply()
             await self.retention.run_round(is_full=full_scan)
             self._seal_settled_early()
             deleted_bytes = 0
@@ -146,9 +149,8 @@ class LogMaintenance:
         """Keep windows small under a small size limit, because only sealed ones are cleaned."""
         engine = self._log.engine
         unsealed_bytes = engine.head_lsn() - self._sealer.sealed_lsn
-        if (
-            unsealed_bytes * _WINDOWS_ON_DISK_MIN >= self.limit.bytes_max
-            and engine.settled.version()
+        if unsealed_bytes * _WINDOWS_ON_DISK_MIN >= self.limit.bytes_max and (
+            engine.settled.version() or engine.stats()["counters"]["retired_messages"]
         ):
             self._sealer.seal_now()
 

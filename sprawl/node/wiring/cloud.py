@@ -89,6 +89,7 @@ def build_cloud_tier(
         cloud.recorder.ownership.lock_out("this node is a rehearsal, which only reads the bucket")
     pressure = DiskPressure(cloud, engine, disk.maintenance.limit)
     disk.use_cloud(cloud.reads.read, pressure.make_room)
+    disk.maintenance.history_share.is_bucket_down = lambda: cloud.fault()[0] not in {"", "blocked"}
     disk.sealer.on_checkpointed = cloud.receipts.track_changes
     disk.is_cloud_pending = lambda: (
         cloud.binding.awaits_rollout and not cloud.catalogue.segments_count

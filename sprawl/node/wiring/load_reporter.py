@@ -4,6 +4,7 @@ from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Final
 
 from sprawl import jobs
+from sprawl.broker.outcomes.losses import outcome_problems
 from sprawl.cluster.balance import Meter
 from sprawl.cluster.load import Load
 from sprawl.common.features import SUPPORTED_FEATURE_LEVEL
@@ -133,6 +134,7 @@ class LoadReporter:
         problems = {} if self._cloud is None else dict(self._cloud.problems())
         if self._storage is not None and (detail := self._storage.describe_large_catalogue()):
             problems["bucket_index_large"] = detail
+        problems |= outcome_problems(self._engine, self._view.now_ns())
         if detail := self.describe_kept_jobs():
             problems["finished_jobs_kept"] = detail
         if self.has_discarded_commit and self._view.uptime_s() < _DISCARDED_COMMIT_WARNING_S:

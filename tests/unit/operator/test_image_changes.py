@@ -123,7 +123,9 @@ async def test_a_finalized_cluster_takes_a_new_image(deploy):
     assert deployment.images == {_NEW}
 
 
-@pytest.mark.parametrize(("version", "level"), [(BASE_RELEASE, _UNFINALIZED), ("0.6.0", 12), ("0.5.0", None)])
+@pytest.mark.parametrize(
+    ("version", "level"), [(BASE_RELEASE, _UNFINALIZED), ("0.6.0", 12), ("0.5.0", None)]
+)
 async def test_an_older_cluster_keeps_its_image_and_reports_why(deploy, version, level):
     deployment = await deploy(version, level)
     ready = await deployment.reconcile(image=_NEW)

@@ -392,10 +392,10 @@ impl JobBatchTable {
     }
 
     /// Deletes some of the ended trees that are too old or too many. Returns when to call it again, if at all.
-    pub fn delete_expired(&mut self, now_ns: i64) -> Option<i64> {
+    pub fn delete_expired(&mut self, now_ns: i64, disk_bytes_max: usize) -> Option<i64> {
         for _ in 0..STEP_TREES_MAX {
             let &(ended_ns, run) = self.ended.first()?;
-            let is_full = self.ended_bytes > JOB_BATCHES_ENDED_BYTES_MAX;
+            let is_full = self.ended_bytes > JOB_BATCHES_ENDED_BYTES_MAX.min(disk_bytes_max);
             let due_ns =
                 ended_ns.saturating_add(if is_full { KEPT_NS_MIN } else { JOB_BATCH_KEPT_S * SECOND_NS });
             if due_ns > now_ns {

@@ -220,8 +220,9 @@ fn a_cancelled_job_batch_keeps_its_id_until_it_expires() {
     assert_eq!((compare(&node, &body), compare(&node, &other)), (Existing::Duplicate, Existing::Different));
     assert!(node.find("final").is_empty());
     assert!(!node.records().values().any(|value| value.windows(5).any(|it| it == b"final")));
-    let due_ns = node.table.delete_expired(2).unwrap();
-    assert_eq!(node.table.delete_expired(due_ns), None);
+    let due_ns = node.table.delete_expired(2, usize::MAX).unwrap();
+    assert!(node.table.delete_expired(2, 0).unwrap() < due_ns / 100);
+    assert_eq!(node.table.delete_expired(due_ns, usize::MAX), None);
     node.write();
     assert!(node.records().is_empty());
     assert_eq!((node.table.counts(), node.table.open_bytes("")), ((0, 0), (0, 0)));

@@ -109,6 +109,7 @@ pub use replication::subscription_records::WritePosition;
 pub use retention::Retention;
 pub use retention::compaction::CompactedPartition;
 pub use retention::cut::{Cut, EvictedData};
+pub use retention::history_share::HistoryShare;
 pub use retention::holds::delays::HoldCause;
 pub use retention::limits::{Limits, OverLimitPartition};
 pub use retention::record_time::TimestampCutoff;
@@ -139,6 +140,7 @@ pub use transactions::{
 };
 
 use crate::batch::Builder;
+use crate::delivery::outcomes::OutcomeBudget;
 use crate::limits;
 use crate::route_cache::{Route, RouteCache};
 use crate::slot_table::SlotTable;
@@ -167,6 +169,8 @@ pub struct Log {
     pub topic_defaults: TopicDefaults,
     /// The topics whose rights protect each dead-letter topic.
     pub dead_letters: DeadLetterSources,
+    /// The space for the outcomes that wait in the progress of subscriptions.
+    pub outcome_budget: OutcomeBudget,
     /// The topics that publishes have created, each with its user or an empty string, if the driver
     /// collects them for the audit log.
     pub auto_created: Option<Vec<(String, String)>>,
@@ -190,6 +194,7 @@ impl Log {
             routes: RouteCache::new(limits::ROUTES_COUNT_MAX),
             topic_defaults: TopicDefaults::default(),
             dead_letters: DeadLetterSources::default(),
+            outcome_budget: OutcomeBudget::default(),
             auto_created: None,
             pending: Vec::new(),
             spare: Vec::new(),

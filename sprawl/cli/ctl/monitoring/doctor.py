@@ -41,10 +41,11 @@ _CERTIFICATE_WARNING_S: Final = 14 * 86_400
 # ``bucket_index_large`` is harmless until the disk is reported as full.
 # ``commit_discarded`` is normal after a power failure.
 # ``corrupt_batch_omitted`` can last as long as its topic, and a restart waits for this command.
+# ``history_evicted`` and ``outcomes_dropped`` lose no message, and last for an hour.
 # ``transaction_discarded`` lasts until a restart.
 # ``finished_jobs_kept`` is a warning of the ``retention`` check.
 _ADVISORY_CODES: Final = TENANT_PROBLEMS.union(
-    ("transaction_discarded", _KEPT_JOBS_CODE),
+    ("transaction_discarded", _KEPT_JOBS_CODE, "history_evicted", "outcomes_dropped"),
     ("uploads_blocked", "disk_filling", "cloud_tier_pending", "auth_files_differ"),
     ("bucket_rule_harmful", "commit_discarded", "corrupt_batch_omitted", "bucket_index_large"),
 )

@@ -372,6 +372,20 @@ async def test_an_operation_waits_for_the_lookup_of_its_key(
     assert await storage.tier.stop()
 
 
+async def test_a_checkpoint_omits_lookup_ids(directory: Path) -> None:
+    storage = opened(directory, 1)
+    line = b'{"payload": "a", "idempotency_key": "k", "headers": {"sprawl-job-id": "job"}}'
+    storage.engine.publish_json("a", line, storage.now_ns)
+    await put(storage, "a", "other")
+    await storage.tier.evict_memory()
+    store, (window,) = storage.tier.store, storage.tier.windows.all
+    (indexed,) = store.index.values(window.first_lsn, Section.KEYS)
+    (saved,) = (value for states in dedup_states(store, window) for value in states.values())
+    entry_bytes = 56
+    assert len(saved) == len(indexed) - entry_bytes
+    assert await storage.tier.stop()
+
+
 async def test_corrupt_key_index_is_rebuilt_for_dedup(directory: Path) -> None:
     storage = opened(directory, 1)
     first = await put(storage, "a", "k")

@@ -5,15 +5,19 @@
 //! duplicates one. Dead letters follow the same rule, with the dead records as their queue.
 //!
 //! `outcome` and `job` define what is kept, and `history` the records of a history topic. `reader` finds
-//! a message in the log. `progress/outcome_queues.rs` stores the queues, `subscription/outcomes.rs` fills
-//! them, and `sprawl/broker/outcomes/` does the I/O. See `docs/design/outcomes.md`.
+//! a message in the log, and `budget` bounds the queues. `progress/outcome_queues.rs` stores them,
+//! `subscription/outcomes.rs` fills them, and `sprawl/broker/outcomes/` does the I/O.
+//! See `docs/design/outcomes.md`.
 
+mod budget;
 mod history;
 mod job;
 mod outcome;
 mod pending;
 pub(super) mod reader;
 
+pub use budget::OutcomeBudget;
+pub(super) use budget::{BOUNDED, Charge};
 pub(super) use history::HistoryEncoder;
 pub use history::{OUTCOME_HEADER, history_batches, is_history_topic};
 pub use job::Job;

@@ -7,7 +7,6 @@ use super::page_format::EntryId;
 use super::{Pages, Progress};
 use crate::delivery::outcomes::{Destination, Outcome};
 use crate::leb128;
-use crate::limits::HISTORY_PENDING_BYTES_MAX;
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
@@ -53,6 +52,8 @@ pub(crate) struct OutcomeQueues {
     pub(super) entries: BTreeMap<u64, Arc<[u8]>>,
     /// The size of each destination's entries.
     bytes: [usize; Destination::ALL.len()],
+    /// The size of the entries in the pages that were removed or replaced since the last checkpoint began.
+    pub(super) obsolete_bytes: usize,
     /// A lower bound for the offsets of the unresolved outcomes, if there are any.
     first_unresolved: u64,
     /// The encoded `Job` of each delivered record that has a destination, by offset. It is not stored.
@@ -100,7 +101,13 @@ impl OutcomeQueues {
         self.first_parts(destination).filter_map(|(_, part)| Some(Outcome::decode(part)?.offset))
     }
 
-    fn first_parts(&self, destination: Destination) -> impl Iterator<Item = (&u64, &Arc<[u8]>)> {
+    /// Returns the time of a queue's newest outcome, unless the queue is empty.
+    pub fn newest_ns(&self, destination: Destination) -> Option<i64> {
+        let (_, part) = self.first_parts(destination).next_back()?;
+        Some(Outcome::decode(part).map_or(0, |outcome| outcome.ended_ns))
+    }
+
+    fn first_parts(&self, destination: Destination) -> impl DoubleEndedIterator<Item = (&u64, &Arc<[u8]>)> {
         self.entries.range(ids_of(destination)).filter(|(id, _)| id.trailing_zeros() >= PART_BITS)
     }
 
@@ -110,8 +117,8 @@ impl OutcomeQueues {
         if self.bytes_for(Destination::Unresolved) == 0 { u64::MAX } else { self.first_unresolved }
     }
 
-    /// Sets or removes an entry.
-    pub(super) fn set(&mut self, id: u64, value: Option<&[u8]>) {
+    /// Sets or removes an entry, and returns its previous size.
+    pub(super) fn set(&mut self, id: u64, value: Option<&[u8]>) -> usize {
         let size = |value: Option<&[u8]>| value.map_or(0, |bytes| ENTRY_BYTES + bytes.len());
         let is_unresolved = ids_of(Destination::Unresolved).contains(&id) && id.trailing_zeros() >= PART_BITS;
         if let Some(outcome) = value.filter(|_| is_unresolved).and_then(Outcome::decode) {
@@ -124,13 +131,16 @@ impl OutcomeQueues {
         if let Some(bytes) = self.bytes.get_mut((id >> DESTINATION_SHIFT) as usize) {
             *bytes = *bytes + size(value) - size(before.as_deref());
         }
+        size(before.as_deref())
     }
 
     fn remove(&mut self, pages: &mut Pages, id: u64) {
         for part_id in parts_of(id) {
             let Some(length) = self.entries.get(&part_id).map(|part| part.len()) else { break };
-            self.set(part_id, None);
-            pages.note(EntryId::Outcome(part_id));
+            let size = self.set(part_id, None);
+            if pages.note_removed_outcome(part_id, length) {
+                self.obsolete_bytes += size;
+            }
             if length < PART_BYTES {
                 break;
             }
@@ -146,8 +156,8 @@ impl OutcomeQueues {
 }
 
 impl Progress {
-    /// Appends an encoded outcome to a queue. Returns the number of history records that it has displaced.
-    pub(crate) fn push_outcome(&mut self, destination: Destination, bytes: &[u8]) -> u64 {
+    /// Appends an encoded outcome to a queue.
+    pub(crate) fn push_outcome(&mut self, destination: Destination, bytes: &[u8]) {
         let (queues, ids) = (&mut self.outcomes, ids_of(destination));
         let last = queues.entries.range(ids.clone()).next_back();
         let first_id = last.map_or(ids.start, |(id, _)| ((id >> PART_BITS) + 1) << PART_BITS);
@@ -155,15 +165,15 @@ impl Progress {
             queues.set(id, Some(part));
             self.pages.note_outcome(id, part.len());
         }
-        let (mut dropped_count, may_overflow) =
-            (0, matches!(destination, Destination::History | Destination::Reply));
-        while may_overflow && queues.bytes_for(destination) > HISTORY_PENDING_BYTES_MAX {
-            let Some((&oldest, _)) = queues.first_parts(destination).next() else { break };
-            queues.remove(&mut self.pages, oldest);
-            dropped_count += u64::from(destination == Destination::History);
-        }
-        self.count_dropped_history(dropped_count);
-        dropped_count
+    }
+
+    /// Drops the newest outcome of a queue, and returns the number of bytes that this frees.
+    pub(crate) fn drop_newest_outcome(&mut self, destination: Destination) -> usize {
+        let bytes = self.outcomes.bytes_for(destination);
+        let Some((&newest, _)) = self.outcomes.first_parts(destination).next_back() else { return 0 };
+        self.outcomes.remove(&mut self.pages, newest);
+        self.count_dropped_history((destination == Destination::History).into());
+        bytes - self.outcomes.bytes_for(destination)
     }
 
     pub(crate) fn count_dropped_history(&mut self, count: u64) {

@@ -6,7 +6,7 @@
 //! latest changes until they fill a page. Pages are written before the record that names them and
 //! deleted after the one that drops them, so every prefix of the log is consistent.
 //!
-//! Once most stored entries are obsolete, a *checkpoint* copies a few live entries with each page.
+//! Once most stored entries or bytes are obsolete, a *checkpoint* copies a few live entries with each page.
 //! When it has copied all, the pages from before its start are deleted.
 
 use super::key_queues::{Backlog, Overflow};
@@ -23,7 +23,7 @@ const PAGE_ENTRIES_MAX: usize = 4_096;
 const ENTRY_TEXT_BYTES: usize = 32;
 /// Small pages of obsolete entries that are always tolerated, so that a small state is seldom copied.
 const SLACK_PAGES: usize = 32;
-/// Entries that a checkpoint copies for each change.
+/// Entries that a checkpoint copies for each change, with its text counted as for a page.
 const COPIES_PER_CHANGE: usize = 2;
 
 #[derive(Clone, Debug, Default)]
@@ -91,6 +91,15 @@ impl Pages {
     pub fn note_outcome(&mut self, id: u64, bytes: usize) {
         self.note(EntryId::Outcome(id));
         self.changed_text_bytes += bytes;
+    }
+
+    /// Notes that an outcome's entry was removed. Returns `true` if it is in a page.
+    pub fn note_removed_outcome(&mut self, id: u64, bytes: usize) -> bool {
+        let is_paged = !self.range.is_empty() && self.changed.insert(EntryId::Outcome(id));
+        if !is_paged {
+            self.changed_text_bytes = self.changed_text_bytes.saturating_sub(bytes);
+        }
+        is_paged
     }
 
     /// Returns a state without pages, which remembers to delete the current ones.
@@ -274,24 +283,35 @@ impl Progress {
             self.pages = self.pages.cleared();
             self.keys.queues.changed = None;
             self.open.take_changed();
-        } else if changed_count.is_none_or(|count| count > policy.listed_retries_max) {
-            added = self.add_pages(policy);
+            self.outcomes.obsolete_bytes = 0;
+        } else {
+            // An outcome's entry can be hundreds of times larger than the others.
+            let is_wasteful = self.pages.checkpoint.is_none()
+                && !self.pages.range.is_empty()
+                && text_weight(self.outcomes.obsolete_bytes) > 2 * others_count + PAGE_ENTRIES_MAX;
+            if is_wasteful || changed_count.is_none_or(|count| count > policy.listed_retries_max) {
+                added = self.add_pages(policy, is_wasteful);
+            }
         }
         PageWrites { added, deleted: std::mem::take(&mut self.pages.obsolete).into_iter().collect() }
     }
 
-    /// Pages the changes. A checkpoint starts once the obsolete entries outnumber the others enough.
-    fn add_pages(&mut self, policy: &Policy) -> Vec<(u64, Vec<u8>)> {
+    /// Pages the changes. A checkpoint starts once the obsolete entries outnumber the others enough, or
+    /// if `is_wasteful`.
+    fn add_pages(&mut self, policy: &Policy, is_wasteful: bool) -> Vec<(u64, Vec<u8>)> {
         let slack = SLACK_PAGES * policy.listed_retries_max;
         let paged = self.paged();
         let mut changes = paged.unpaged_changes();
         let Pages { ref range, entries_count, checkpoint, .. } = self.pages;
         let first = Checkpoint { first_page: range.end, entries_before: entries_count, next: EntryId::FIRST };
-        let checkpoint = checkpoint.or((entries_count > (2 * paged.count() + slack) as u64).then_some(first));
+        let is_due = is_wasteful || entries_count > (2 * paged.count() + slack) as u64;
+        let starts_checkpoint = checkpoint.is_none() && is_due;
+        let checkpoint = checkpoint.or(is_due.then_some(first));
         let mut next = None;
         if let Some(checkpoint) = checkpoint {
             let mut live = paged.entries_from(checkpoint.next);
-            changes.extend(live.by_ref().take(COPIES_PER_CHANGE * changes.len()));
+            let weight = changes.len() + self.pages.changed_text_bytes / ENTRY_TEXT_BYTES;
+            changes.extend(live.by_ref().take(COPIES_PER_CHANGE * weight));
             next = live.next().map(|change| Checkpoint { next: change.id(), ..checkpoint });
         }
         let finished = checkpoint.filter(|_| next.is_none());
@@ -299,6 +319,9 @@ impl Progress {
         let changes_count = changes.len() as u64;
         self.keys.queues.changed = Some(BTreeSet::new());
         self.open.take_changed();
+        if starts_checkpoint {
+            self.outcomes.obsolete_bytes = 0;
+        }
         let pages = &mut self.pages;
         pages.changed.clear();
         (pages.checkpoint, pages.changed_text_bytes) = (next, 0);
@@ -356,7 +379,7 @@ impl Progress {
             Change::Filtered(block, bits) => self.filtered.set_bits(block, bits),
             Change::Error(offset, Some(text)) => self.last_errors.insert(offset, text),
             Change::Error(offset, None) => _ = self.last_errors.remove(offset),
-            Change::Outcome(id, bytes) => self.outcomes.set(id, bytes),
+            Change::Outcome(id, bytes) => self.outcomes.obsolete_bytes += self.outcomes.set(id, bytes),
             Change::Settled(start, Some(range)) => _ = self.settlements.ranges.insert(start, range),
             Change::Settled(start, None) => _ = self.settlements.ranges.remove(&start),
             Change::SettledBacklog(id, Some(range)) => _ = self.settlements.backlogs.insert(id, range),

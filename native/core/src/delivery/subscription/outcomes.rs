@@ -5,13 +5,14 @@ use super::{PartitionId, Subscription};
 use crate::batch;
 use crate::delivery::outcomes::reader::{Location, locate};
 use crate::delivery::outcomes::{
-    Destination, HistoryEncoder, Job, JobSource, Outcome, OutcomeKind, PendingOutcomes,
+    BOUNDED, Charge, Destination, HistoryEncoder, Job, JobSource, Outcome, OutcomeKind, PendingOutcomes,
 };
 use crate::delivery::progress::{LatestAttempt, StoredOutcome, Timeout};
 use crate::delivery::ready_queue::ReadyQueue;
 use crate::log::page::{Page, Want};
 use crate::log::{Log, Options, name_hash};
 use crate::problem::Code;
+use std::collections::BinaryHeap;
 use std::sync::Arc;
 
 /// One step resolves outcomes until it has taken this many, or has decoded this many bytes.
@@ -35,6 +36,8 @@ pub(super) struct Outcomes {
     last_member_at: Option<u32>,
     /// History records that were dropped since the subscription was loaded.
     dropped_count: u64,
+    /// Its use of the node's budget, for each destination in `BOUNDED`.
+    charges: [Charge; BOUNDED.len()],
     pub scratch: Vec<u8>,
 }
 
@@ -150,7 +153,7 @@ impl Subscription {
         let (progress, state) = (&mut self.sources[at as usize].progress, &mut self.outcomes);
         state.scratch.clear();
         outcome.encode(&mut state.scratch);
-        state.dropped_count += progress.push_outcome(destination, &state.scratch);
+        progress.push_outcome(destination, &state.scratch);
         state.scratch.shrink_to(64 * 1024);
         state.partitions.push(at);
         state.is_urgent |= match destination {
@@ -237,8 +240,52 @@ impl Subscription {
         }
     }
 
+    /// Drops the history records and replies that exceed the subscription's part of the node's budget.
+    ///
+    /// Call it before the progress is written. The newest outcomes are dropped, so they never reach the disk.
+    #[inline]
+    pub fn limit_outcomes(&mut self, log: &mut Log) {
+        for (index, destination) in BOUNDED.into_iter().enumerate() {
+            self.outcomes.charges[index] = Charge::default();
+            let bytes_of = |at| self.sources[at as usize].progress.outcomes.bytes_for(destination);
+            let bytes: usize = self.outcomes.partitions.iter().map(bytes_of).sum();
+            if bytes > 0 {
+                let kept_bytes = self.drop_excess_outcomes(log, destination, bytes);
+                self.outcomes.charges[index] = log.outcome_budget.charge(destination, kept_bytes);
+            }
+        }
+    }
+
+    /// Shrinks the queues of a destination, whose size is `bytes`, and returns their new size.
+    fn drop_excess_outcomes(&mut self, log: &mut Log, destination: Destination, mut bytes: usize) -> usize {
+        let bytes_max = log.outcome_budget.allowance(destination, &log.storage);
+        if bytes <= bytes_max {
+            return bytes;
+        }
+        let newest_of = |sources: &[Source], at: u32| {
+            Some((sources[at as usize].progress.outcomes.newest_ns(destination)?, at))
+        };
+        let partitions = self.outcomes.partitions.iter();
+        let mut newest: BinaryHeap<_> = partitions.filter_map(|at| newest_of(&self.sources, at)).collect();
+        let mut count = 0;
+        while bytes > bytes_max
+            && let Some((_, at)) = newest.pop()
+        {
+            bytes -= self.sources[at as usize].progress.drop_newest_outcome(destination);
+            count += 1;
+            self.schedule(at, Unwritten::Delivered);
+            newest.extend(newest_of(&self.sources, at));
+        }
+        if destination == Destination::History {
+            self.outcomes.dropped_count += count;
+        }
+        log.outcome_budget.count_dropped(destination, count, log.storage.clock.now_ns());
+        bytes
+    }
+
     /// Counts `count` of these outcomes as dropped, because the history topic can never accept them.
-    pub fn count_rejected_history(&mut self, pending: &PendingOutcomes, count: u64) {
+    pub fn count_rejected_history(&mut self, log: &mut Log, pending: &PendingOutcomes, count: u64) {
+        log.outcome_budget.count_dropped(Destination::History, count, log.storage.clock.now_ns());
         if let Some(&at) = pending.stored.first().and_then(|(id, _)| self.by_partition_id.get(id)) {
             self.sources[at as usize].progress.count_dropped_history(count);
             self.outcomes.dropped_count += count;

@@ -205,11 +205,18 @@ pub struct DiskTier {
     /// Whether the log's file system keeps its files in memory, as tmpfs does. This changes the
     /// durability that the node offers and reports, but not how it writes.
     pub is_in_memory: bool,
+    /// History records are rejected from this LSN, so that a burst of them leaves space for publishes.
+    pub history_lsn: u64,
 }
 
 impl DiskTier {
     pub(super) fn new(first_lsn: Option<u64>) -> Self {
-        Self { commits: first_lsn.map(CommitProgress::new), is_volatile: false, is_in_memory: false }
+        Self {
+            commits: first_lsn.map(CommitProgress::new),
+            is_volatile: false,
+            is_in_memory: false,
+            history_lsn: u64::MAX,
+        }
     }
 
     /// Whether a power loss can remove what the log has committed.

@@ -13,13 +13,22 @@ pub(crate) struct Excess {
     pub records: u64,
     /// Whether `bytes` is the most to remove, instead of the least.
     pub is_bytes_maximum: bool,
+    /// Whether `bytes` applies to the newest batch too.
+    pub takes_newest: bool,
     /// Records from this offset must be kept, because they are held or not yet visible.
     pub end: u64,
 }
 
 impl Default for Excess {
     fn default() -> Self {
-        Self { before_ns: i64::MIN, bytes: 0, records: 0, is_bytes_maximum: false, end: u64::MAX }
+        Self {
+            before_ns: i64::MIN,
+            bytes: 0,
+            records: 0,
+            is_bytes_maximum: false,
+            takes_newest: false,
+            end: u64::MAX,
+        }
     }
 }
 
@@ -35,11 +44,13 @@ impl Excess {
         self.bytes = self.bytes.saturating_sub(removed.bytes);
     }
 
-    /// Returns whether to remove the whole oldest batch, whose readable size is `live`. The byte
-    /// limit never removes the newest batch.
+    /// Returns whether to remove the whole oldest batch, whose readable size is `live`. A topic's
+    /// byte limit never removes the newest batch.
     pub fn takes(&self, append_ns: i64, live: Expiring, is_newest: bool) -> bool {
         append_ns < self.before_ns
             || (self.records > 0 && live.records <= self.records)
-            || (self.bytes > 0 && !is_newest && (live.bytes <= self.bytes || !self.is_bytes_maximum))
+            || (self.bytes > 0
+                && (!is_newest || self.takes_newest)
+                && (live.bytes <= self.bytes || !self.is_bytes_maximum))
     }
 }

@@ -134,6 +134,7 @@ impl Retention {
         replication: &Replication,
     ) -> Vec<OverLimitPartition> {
         self.schedule.advance(now_ns);
+        self.history_share.topics(storage).for_each(|topic| self.schedule.due.set(topic, true));
         let (mut found, due_topics, from) = (Vec::new(), self.schedule.due.clone(), self.overdue_from);
         let partitions_of = |index: u32| {
             let handles = storage.topics.get(index).handles.as_slice().iter().enumerate();
@@ -187,7 +188,8 @@ impl Retention {
     }
 
     /// Returns what this replica may remove from a partition now: the records below a purge or a
-    /// committed start offset, and otherwise, without replication, those that exceed the limits.
+    /// committed start offset, then those beyond the histories' share of the disk, and otherwise, without
+    /// replication, those that exceed the limits.
     pub(super) fn excess(
         &self,
         handle: u32,
@@ -202,6 +204,8 @@ impl Retention {
         let end = partition.start_offset().max(purged.unwrap_or_default());
         if end > partition.retained_start {
             Excess { before_ns: i64::MAX, end, ..Excess::default() }
+        } else if let Some(excess) = self.history_share.excess(handle, storage) {
+            excess
         } else if replication.replicates_start(handle, &storage.partitions) {
             Excess::default()
         } else {

@@ -5,11 +5,13 @@
 //! the records once it commits. Start with `limits`.
 //!
 //! `limits` measures the excess, `plan` finds the offset that removes it, and `cut` runs both for
-//! previews. `acknowledged` applies a start offset from subscriptions.
+//! previews. `acknowledged` applies a start offset from subscriptions, and `history_share` bounds the job
+//! histories.
 
 mod acknowledged;
 pub(super) mod compaction;
 pub(super) mod cut;
+pub(super) mod history_share;
 pub(super) mod holds;
 pub(super) mod limits;
 pub(super) mod plan;
@@ -28,6 +30,7 @@ use super::replication::start_offsets::StartOffset;
 use super::storage::Storage;
 use super::topics::Topics;
 use hashbrown::HashMap;
+use history_share::HistoryShare;
 use holds::Holds;
 use holds::backfill::Backfill;
 use holds::delays::{DelayHolds, DelayRecord};
@@ -39,6 +42,8 @@ use schedule::RetentionSchedule;
 pub struct Retention {
     /// The topics that maintenance visits, because they may have records to remove.
     pub schedule: RetentionSchedule,
+    /// The limits of the job histories.
+    pub history_share: HistoryShare,
     holds: Holds,
     pub(super) delays: DelayHolds,
     backfill: Backfill,

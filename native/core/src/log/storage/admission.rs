@@ -142,6 +142,12 @@ impl Storage {
         if head_lsn >= room.new_lsn && !(uses_reserve && head_lsn < room.reserve_lsn) {
             self.check_discard_policy(topic, room)?;
         }
+        if head_lsn >= self.disk.history_lsn && self.topics.get(topic).is_history() {
+            return Err(Problem::new(
+                Code::StorageFull,
+                "the disk is nearly full: history records must wait",
+            ));
+        }
         if commits.is_full() && self.level_of(topic, replication) != Level::Memory {
             let detail = format!(
                 "the disk is full: publishes at level disk are rejected until space is freed; reads still work. {FREE_SPACE_ADVICE}"

@@ -20,7 +20,7 @@ const SHARED_SETTING: &str = "$shared_history";
 #[derive(Default)]
 pub struct Histories {
     /// The topics that are histories, including deleted ones that are not yet purged.
-    pub(super) indexes: BTreeSet<u32>,
+    pub(in crate::log) indexes: BTreeSet<u32>,
     /// The number of subscriptions that write to each topic name.
     owners: HashMap<Box<[u8]>, u32>,
 }
