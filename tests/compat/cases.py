@@ -68,6 +68,16 @@ class Case:
         """
         return self.has_queues and self.release != "0.4.0"
 
+    @property
+    def has_job_lifecycle(self):
+        """Whether the case has the state of feature level 13.
+
+        That is a paused schedule, and the state of ``history.py``, ``job_batches.py``,
+        ``job_controls.py`` and ``sqs_queues.py``.
+        """
+        is_recent = self.has_users and self.release not in ("0.5.0", "0.6.0")
+        return is_recent and self.id != "0.7.0/3-unfinalized"
+
     def settings(self, folder):
         settings = {"SPRAWL_ENABLE_AI": "false", "SPRAWL_ADVERTISE_ADDR": "127.0.0.1"}
         # A diskless node discards its log after a reboot, so all runs report the same boot id.
@@ -80,6 +90,8 @@ class Case:
             settings["SPRAWL_CLUSTER_SECRET"] = "s" * 32
             # The release stored its users, and then restarted without an auth file.
             settings["SPRAWL_DISABLE_AUTHENTICATION"] = "true"
+        if self.has_job_lifecycle:
+            settings["SPRAWL_SQS_PORT"] = str(free_port())
         if self.diskless:
             settings["SPRAWL_STORAGE_DISK_ENABLED"] = "false"
         return settings | (settings_of(folder / "objects") if self.cloud else {})
@@ -132,11 +144,18 @@ CASES = (
     Case("3-mid-finalization", 3, 8, killed=True, hook="finalization", release="0.6.0"),
     Case("4-clean-cloud", 4, 8, cloud=True, backup=True, release="0.6.0"),
     Case("4-killed", 4, 8, killed=True, release="0.6.0"),
+    Case("1-clean-cloud", 1, 8, cloud=True, backup=True, release="0.7.0"),
+    Case("1-killed", 1, 8, killed=True, release="0.7.0"),
+    Case("3-unfinalized", 3, 8, hook="unfinalized", release="0.7.0"),
+    Case("4-clean-cloud", 4, 8, cloud=True, backup=True, release="0.7.0"),
+    Case("4-killed", 4, 8, killed=True, release="0.7.0"),
 )
 
 
-JOURNAL_DIGESTS = FROZEN / "0.6.0/journals.json"
-"""The state that 0.6.0 computes from each Raft journal, by case and directory."""
+JOURNAL_DIGESTS = FROZEN / "0.7.0/journals.json"
+"""The state that 0.7.0 computes from each Raft journal, by case and directory."""
+OUTBOX = FROZEN / "0.7.0/outbox.tar.xz"
+"""A SQLite database, a dump of a PostgreSQL database, and the node of their relays."""
 LARGE_LOG = FROZEN / "0.2.0/large-log.tar.xz"
 """A killed node with several windows, entries that span fragments, and commits in its journal."""
 
@@ -194,3 +213,27 @@ def pull(node, count, subscription="work"):
         assert batch, f"only {len(messages)} of {count} messages were delivered"
         messages += batch
     return messages
+
+
+def enqueue(node, topic, payload, **fields):
+    """Publish a job with the fields of a JSON message, and return its id."""
+    path, headers = f"/v1/topics/{topic}/messages", {"Content-Type": "application/x-ndjson"}
+    return call(node, "POST", path, {"payload": payload, **fields}, headers=headers)["id"]
+
+
+def settle(node, subscription, verb, messages, **fields):
+    body = {"ack_ids": [message["ack_id"] for message in messages], **fields}
+    results = call(node, "POST", f"/v1/subscriptions/{subscription}:{verb}", body)["results"]
+    assert results == ["ok"] * len(messages)
+
+
+def run_jobs(node, subscription, count):
+    """Lease and acknowledge ``count`` jobs, and return their sorted payloads."""
+    messages = pull(node, count, subscription)
+    settle(node, subscription, "ack", messages)
+    return sorted(message["payload"] for message in messages)
+
+
+def assert_nothing_is_due(node, subscription):
+    path = f"/v1/subscriptions/{subscription}:pull"
+    assert call(node, "POST", path, {"wait_s": 1})["messages"] == []

@@ -2,8 +2,8 @@
 
     .venv/bin/python -m tests.compat.generate "$(scripts/older.sh a16181d2)" TARGET...
 
-A target is the name of a case, ``contexts``, ``keys``, ``scram``, ``journals`` or
-``large-log``.
+A target is the name of a case, ``contexts``, ``keys``, ``scram``, ``journals``,
+``large-log`` or ``outbox``.
 
 Each archive holds the data directories, the bucket and backup if any, and ``expected.json``, which records
 what the release served. Run this to add a case, never to make a failing test pass.
@@ -30,13 +30,25 @@ from sprawl.backup.log_archive import read_states
 from sprawl.cloud.store.layout import MERGED_BUILD_PREFIX
 from sprawl.log.store.log_store import FORMAT_STATE
 from sprawl.log.store.state_store import decode_counter, first_states
-from tests.compat import jobs, mirrors, queues, time_index, transactions, users
+from tests.compat import (
+    history,
+    job_batches,
+    job_controls,
+    jobs,
+    mirrors,
+    queues,
+    sqs_queues,
+    time_index,
+    transactions,
+    users,
+)
 from tests.compat.cases import (
     CASES,
     DEADLINE_S,
     FROZEN,
     JOURNAL_DIGESTS,
     LARGE_LOG,
+    OUTBOX,
     RELEASES,
     call,
     is_formed,
@@ -51,6 +63,7 @@ from tests.support.cloud.merging import merge_segments
 from tests.support.nodes.cluster import Nodes
 from tests.support.nodes.sharded import SETTLE_S, until_settled
 from tests.support.polling import until
+from tests.support.programs.postgresql import run_postgresql
 
 TOPICS = {"orders": 8, "audit.eu": 1}
 
@@ -72,7 +85,7 @@ def _start(case, nodes, folder, release):
 def _grow(case, nodes, folder, release, count, headers=None, **settings):
     """Start nodes of 0.2.0 or later until there are ``count``."""
     for number in range(len(nodes.all), count):
-        node = nodes.make(f"n{number}", *nodes.all[:1], **case.settings(folder), **settings)
+        node = nodes.make(f"n{number}", *nodes.all[:1], **case.settings(folder) | settings)
         # The release's own test program compacts recent messages, and can crash while it does.
         node.root, node.program = release, "release-compacting"
         if case.release != "0.2.0":
@@ -240,13 +253,13 @@ def _write_users(case, nodes, folder, release):
     auth_file = folder / "auth.conf"
     admin = _ctl(release, "token", "create", "ops", "--admin", "--file", auth_file)
     headers = {"Authorization": f"Bearer {admin}"}
-    first = _grow(
-        case, nodes, folder, release, case.nodes, headers, SPRAWL_AUTH_FILE=str(auth_file)
-    )
+    secured = {"SPRAWL_AUTH_FILE": str(auth_file), "SPRAWL_DISABLE_AUTHENTICATION": "false"}
+    first = _grow(case, nodes, folder, release, case.nodes, headers, **secured)
     expected = {"admin": admin, "users": users.write(first, admin)}
     _stop(replace(case, killed=False), nodes.all)
     for node in nodes.all:
         del node.settings["SPRAWL_AUTH_FILE"]
+        node.settings["SPRAWL_DISABLE_AUTHENTICATION"] = "true"
         if case.release == "0.6.0":
             node.settings["SPRAWL_STRICT_ACCESS"] = "false"
         node.spawn()
@@ -289,10 +302,16 @@ def _run_later_release(case, nodes, folder, release):
             _upload(nodes.all, expected["mirrors"]["messages"])
     expected["features"] = write_features(first)
     if case.has_deadlines:
-        expected |= {"jobs": jobs.write(first), "transactions": transactions.write_ended(nodes.all)}
+        expected["jobs"] = jobs.write(first, has_paused_schedule=case.has_job_lifecycle)
+        expected["transactions"] = transactions.write_ended(nodes.all)
     if case.has_queues:
         expected["queues"] = queues.write(first)
         _run(release, "-c", queues.CELERY_PRODUCER, first.url)
+    if case.has_job_lifecycle:
+        expected["history"] = history.write(first)
+        expected["job_batches"] = job_batches.write(first)
+        expected["job_controls"] = job_controls.write(first)
+        expected["sqs_queues"] = sqs_queues.write(first)
     expected |= _populate(case, nodes.all)
     if case.hook == "compaction":
         assert any(crash_during_compaction(node, 2) for node in nodes.all)
@@ -373,6 +392,26 @@ def freeze_journals(folder, release):
     JOURNAL_DIGESTS.write_text(json.dumps(digests, indent=1) + "\n")
 
 
+def freeze_outbox(nodes, folder, release):
+    """Freeze an outbox in each database, and the node to which some of its rows were published."""
+    node = nodes.make("n0", SPRAWL_ENABLE_AI="false")
+    node.root = release
+    node.start()
+    script = Path(__file__).with_name("outbox_rows.py")
+    with run_postgresql() as server:
+        urls = {"sqlite": f"sqlite:///{folder}/shop.db", "postgresql": server.url}
+        expected = {
+            name: json.loads(_run(release, "-P", script, url, node.url, name))
+            for name, url in urls.items()
+        }
+        server.query("DROP FUNCTION fail")
+        dump = subprocess.check_output([f"{server.programs}/pg_dump", "-O", server.url], text=True)
+    # Older versions of psql do not know these commands.
+    (folder / "shop.sql").write_text(re.sub(r"(?m)^\\(un)?restrict .*\n", "", dump))
+    assert node.stop() == 0
+    _pack(folder, expected, OUTBOX)
+
+
 def freeze_keys(folder, release, version):
     """Freeze an auth file, a rotated key pair and a payload encrypted before the rotation."""
 
@@ -451,6 +490,8 @@ def main(release, *names):
         with tempfile.TemporaryDirectory() as folder, closing(Nodes(Path(folder))) as nodes:
             if name == "large-log":
                 freeze_large_log(nodes, Path(folder), release)
+            elif name == "outbox":
+                freeze_outbox(nodes, Path(folder), release)
             elif name == "contexts":
                 freeze_contexts(Path(folder), release, version)
             elif name == "scram":

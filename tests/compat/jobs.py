@@ -7,7 +7,7 @@ from datetime import UTC, datetime, timedelta
 
 import httpx
 
-from tests.compat.cases import DEADLINE_S, call, pull, read
+from tests.compat.cases import DEADLINE_S, assert_nothing_is_due, call, pull, read, settle
 from tests.compat.deployment import assert_matches
 from tests.support.api.calls import retry_unavailable
 from tests.support.polling import until
@@ -30,22 +30,13 @@ def _publish(node, job, headers):
     return call(node, "POST", "/v1/topics/tasks/messages", content=job, headers=headers)
 
 
-def _settle(node, verb, messages):
-    body = {"ack_ids": [message["ack_id"] for message in messages]}
-    assert set(call(node, "POST", f"{_RUNNER}:{verb}", body)["results"]) == {"ok"}
-
-
-def _assert_nothing_is_due(node):
-    assert not call(node, "POST", f"{_RUNNER}:pull", {"wait_s": 1})["messages"]
-
-
 def _explain(node, receipt):
     (status,) = call(node, "GET", f"/v1/messages/{receipt['id']}:explain")["subscriptions"]
     return status
 
 
-def _write_schedules(node):
-    """Write a schedule that has already published, two that have not, and a deleted one."""
+def _write_schedules(node, has_paused):
+    """Write a schedule that has already published, others that have not, and a deleted one."""
     poll = {"topic": "ticks", "payload": "poll", "key": "feeds", "missed": "all"}
     call(node, "PUT", "/v1/schedules/poll", poll | {"every_s": 2})
     until(lambda: call(node, "GET", "/v1/schedules/poll")["published"])
@@ -57,13 +48,17 @@ def _write_schedules(node):
         "probe": periodic | {"base64": "/wA=", "missed": "skip"},
         "report": cron | {"json": {"pages": 3}, "headers": {"team": "billing"}},
     }
+    if has_paused:
+        schedules["suspended"] = periodic | {"payload": "suspended", "missed": "all"}
     for name, body in (schedules | {"deleted": periodic}).items():
         call(node, "PUT", f"/v1/schedules/{name}", body)
     call(node, "DELETE", "/v1/schedules/deleted")
+    if has_paused:
+        call(node, "POST", "/v1/schedules/suspended:pause")
     return {name: call(node, "GET", f"/v1/schedules/{name}") for name in schedules}
 
 
-def write(node):
+def write(node, *, has_paused_schedule):
     """Store the state and return what the checks expect."""
     topic = {"partitions": 4, "dedup_window_s": DEADLINE_S, "retention": {"acknowledged": True}}
     call(node, "PUT", "/v1/topics/tasks", topic)
@@ -80,9 +75,8 @@ def write(node):
     receipts = {job: _publish(node, job, headers[job]) for job in _STATES}
 
     leased = {message["payload"]: message for message in pull(node, 3, "runner")}
-    at_once = {"ack_ids": [leased.pop("retried-twice")["ack_id"]], "delay_s": 0}
-    call(node, "POST", f"{_RUNNER}:nack", at_once)
-    _settle(node, "nack", [*leased.values(), *pull(node, 1, "runner")])
+    settle(node, "runner", "nack", [leased.pop("retried-twice")], delay_s=0)
+    settle(node, "runner", "nack", [*leased.values(), *pull(node, 1, "runner")])
     for job, state in _STATES.items():
         if state == "cancelled":
             assert call(node, "POST", f"/v1/messages/{receipts[job]['id']}:cancel", {})["cancelled"]
@@ -91,7 +85,7 @@ def write(node):
         "receipts": receipts,
         "due": {job: _explain(node, one).get("until") for job, one in receipts.items()},
         "configs": {one: call(node, "GET", one)["config"] for one in (_RUNNER, "/v1/topics/tasks")},
-        "schedules": _write_schedules(node),
+        "schedules": _write_schedules(node, has_paused_schedule),
         "ticks": read(node, "ticks")[0],
     }
 
@@ -105,7 +99,7 @@ def check_pending(node, expected):
 
     # A pull makes the subscription reread its pending messages.
     def has_frozen_states():
-        _assert_nothing_is_due(node)
+        assert_nothing_is_due(node, "runner")
         return _states(node, expected) == _STATES
 
     until(has_frozen_states, lambda: _states(node, expected))
@@ -153,8 +147,8 @@ def check_due(node, expected, periods):
     ):
         messages = pull(node, len(attempts), "runner")
         assert {one["payload"]: one["attempt"] for one in messages} == attempts
-        _settle(node, "ack", messages)
-    _assert_nothing_is_due(node)
+        settle(node, "runner", "ack", messages)
+    assert_nothing_is_due(node, "runner")
     until(lambda: call(node, "GET", _RUNNER)["backlog"] == 0)
 
     poll = expected["schedules"]["poll"]
@@ -168,3 +162,9 @@ def check_due(node, expected, periods):
     assert [datetime.fromisoformat(one["headers"]["schedule-time"]) for one in ticks] == [
         first + timedelta(seconds=DEADLINE_S * number) for number in range(periods)
     ]
+    if "suspended" in expected["schedules"]:
+        path = "/v1/schedules/suspended"
+        assert_matches(call(node, "GET", path), expected["schedules"]["suspended"], path)
+        resumed = call(node, "POST", f"{path}:resume")
+        assert resumed["published"] == 0
+        assert datetime.fromisoformat(resumed["next_at"]) > first + timedelta(seconds=DEADLINE_S)

@@ -9,7 +9,7 @@ from contextlib import closing
 from kombu import Connection
 
 import sprawl.celery  # noqa: F401 - registers the URL scheme
-from tests.compat.cases import DEADLINE_S, call, pull
+from tests.compat.cases import DEADLINE_S, assert_nothing_is_due, call, pull, settle
 from tests.compat.deployment import assert_matches
 from tests.support.polling import until
 
@@ -40,13 +40,12 @@ def _publish(node, job, key, **headers):
 def _settle(node, verb, count):
     """Lease and settle ``count`` jobs, and return their attempts by payload."""
     messages = pull(node, count, _NAME)
-    body = {"ack_ids": [message["ack_id"] for message in messages]}
-    assert set(call(node, "POST", f"{_PATH}:{verb}", body)["results"]) == {"ok"}
+    settle(node, _NAME, verb, messages)
     return {message["payload"]: message["attempt"] for message in messages}
 
 
 def _assert_backlog_waits(node, count):
-    assert not call(node, "POST", f"{_PATH}:pull", {"wait_s": 1})["messages"]
+    assert_nothing_is_due(node, _NAME)
     until(lambda: call(node, "GET", _PATH)["backlog"] == count)
 
 

@@ -16,7 +16,7 @@ from sprawl.cluster.control.snapshot import load_snapshot
 from sprawl.cluster.control.state_machine import Machine
 from sprawl.cluster.control.wire import REGULAR
 
-# The fields of 0.6.0's state. Later ones must have their defaults after these commands.
+# The fields of 0.7.0's state. Later ones must have their defaults after these commands.
 _FIELDS_COUNT = 15
 
 

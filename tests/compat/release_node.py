@@ -82,6 +82,19 @@ def _drop_shared_commits(*keys):
     shared.SharedTransaction._commit = commit
 
 
+def _stall_outcomes():
+    """Leave the outcomes of the subscriptions named ``stalled…`` in their progress."""
+    owner = import_module("sprawl.broker.outcomes.writer").OutcomeWriter
+    original = owner._store
+
+    async def store(self, live, name):
+        if live.name.startswith("stalled"):
+            raise errors.Unavailable("outcomes stalled by hook")
+        return await original(self, live, name)
+
+    owner._store = store
+
+
 def _run_first_release():
     limits.REPLICA_STEP_TICKS = 1
     _report_feature_level()
@@ -106,6 +119,8 @@ if __name__ == "__main__":
     else:
         drop = _drop_http_commits if Path.cwd().name == "b15e5b0a" else _drop_shared_commits
         drop("http-aborted", "http-open")
+        if "SPRAWL_SQS_PORT" in os.environ:
+            _stall_outcomes()
         if os.environ["COMPAT_HOOK"] in ("unfinalized", "finalization"):
             import_module("tests.support.nodes.variants.upgrading").crash_at_step()
         runpy.run_module("tests.support.nodes.variants.compacting", run_name="__main__")

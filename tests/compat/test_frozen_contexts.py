@@ -10,7 +10,7 @@ from tests.compat.deployment import assert_matches, unpack
 from tests.support.nodes.cluster import Nodes
 
 
-@pytest.fixture(params=["0.3.0", "0.5.0", "0.6.0"])
+@pytest.fixture(params=["0.3.0", "0.5.0", "0.6.0", "0.7.0"])
 def expected(request, tmp_path):
     """Unpack the contexts into the configuration directory of the ``sprawlctl`` fixture."""
     return unpack(FROZEN / request.param / "contexts.tar.xz", tmp_path)

@@ -1,7 +1,6 @@
 """Directories and buckets written by the releases open with nothing lost."""
 
 import signal
-import time
 from contextlib import closing
 
 import pytest
@@ -9,8 +8,19 @@ import pytest
 from sprawl.common.features import BASE_FEATURE_LEVEL
 from sprawl.log.store.files.layout import ADOPTED_FILE_NUMBER, file_name
 from sprawl.node.data.restored import RESTORED_USERS_NAME
-from sprawl.system.clock import SECOND_NS, SystemClock
-from tests.compat import jobs, mirrors, queues, time_index, transactions, users
+from sprawl.system.clock import SECOND_NS
+from tests.compat import (
+    history,
+    job_batches,
+    job_controls,
+    jobs,
+    mirrors,
+    queues,
+    sqs_queues,
+    time_index,
+    transactions,
+    users,
+)
 from tests.compat.cases import CASES, DEADLINE_S, call, is_formed, local_messages, pull, read
 from tests.compat.deployment import (
     assert_matches,
@@ -18,9 +28,9 @@ from tests.compat.deployment import (
     pending_ids,
     spawn,
     start,
-    unpack,
 )
 from tests.compat.features import check_features, check_messages
+from tests.compat.frozen_fixtures import expected, named_cases, nodes, set_clock
 from tests.compat.isolated_node import START_STEPS
 from tests.compat.old_logs import file_contents
 from tests.support.api.backups import create_backup
@@ -29,9 +39,10 @@ from tests.support.api.upgrades import until_level
 from tests.support.cloud.merging import merge_segments
 from tests.support.cloud.queries import settings_of
 from tests.support.nodes.cluster import Nodes
-from tests.support.nodes.process import StartFailed
 from tests.support.nodes.sharded import SETTLE_S, until_settled
 from tests.support.polling import until
+
+__all__ = ["expected", "nodes"]
 
 
 def _is_short(case):
@@ -43,29 +54,6 @@ def _parameters(cases):
         pytest.param(case, id=case.id, marks=[] if _is_short(case) else [pytest.mark.long])
         for case in cases
     ]
-
-
-def _named(*ids):
-    return [pytest.param(next(case for case in CASES if case.id == one), id=one) for one in ids]
-
-
-@pytest.fixture
-def expected(case, tmp_path, monkeypatch):
-    """Unpack the case and return what the release served from it.
-
-    For a case with deadlines, the clock resumes when the release stopped, whatever today's date is.
-    """
-    served = unpack(case.archive, tmp_path)
-    if case.has_deadlines:
-        _set_clock(monkeypatch, served["stopped_ns"])
-    return served
-
-
-def _set_clock(monkeypatch, now_ns):
-    """Set the wall clock of the ``sprawlctl`` fixture, and of the nodes that start from now on."""
-    offset_ns = now_ns - time.time_ns()
-    monkeypatch.setenv("COMPAT_CLOCK_OFFSET_NS", str(offset_ns))
-    monkeypatch.setattr(SystemClock, "now_ns", staticmethod(lambda: time.time_ns() + offset_ns))
 
 
 @pytest.fixture
@@ -81,14 +69,6 @@ def run_offline(sprawlctl, monkeypatch):
         return result
 
     return run
-
-
-@pytest.fixture
-def nodes(case, tmp_path):
-    with closing(Nodes(tmp_path)) as cluster:
-        for number in range(case.nodes):
-            cluster.make(f"n{number}", **case.settings(tmp_path)).program = "isolated"
-        yield cluster.all
 
 
 def _is_uploaded(case, nodes, count):
@@ -122,6 +102,20 @@ def _check_users(nodes, expected, folder):
     for node in nodes:
         until(node.is_ready)
     users.check(nodes[-1], expected["admin"], expected["users"])
+
+
+def _check_finished_jobs(node, expected):
+    """Check the results and the job batches. This waits for the outcomes that were pending."""
+    history.check(node, expected["history"])
+    job_batches.check_states(node, expected["job_batches"])
+
+
+def _continue_jobs(node, expected):
+    history.check_continues(node)
+    job_batches.check_continues(node)
+    job_controls.check_key_overrides(node, expected["job_controls"])
+    job_controls.check_cancelled_attempt(node, expected["job_controls"])
+    sqs_queues.check(node, expected["sqs_queues"], has_lease=True)
 
 
 def _start_restored(node, case):
@@ -165,6 +159,8 @@ def test_directories_keep_messages_cursors_and_progress(case, expected, nodes, t
         mirrors.check_messages(node, expected["mirrors"])
         mirrors.check_writes_continue(node)
         time_index.check(nodes)
+    if case.has_job_lifecycle:
+        _check_finished_jobs(node, expected)
 
     ids = {message["id"] for messages in expected["messages"].values() for message in messages}
     if case.cloud:
@@ -180,6 +176,9 @@ def test_directories_keep_messages_cursors_and_progress(case, expected, nodes, t
     assert sorted(message["id"] for message in pull(node, len(pending))) == pending
     if "features" in expected:
         check_features(node, expected["features"])
+    if case.has_job_lifecycle:
+        job_controls.check_replacements(node, expected["job_controls"])
+        _continue_jobs(node, expected)
     if case.hook == "compaction":
         for each in nodes:
             compact(each)
@@ -198,30 +197,19 @@ def test_directories_keep_messages_cursors_and_progress(case, expected, nodes, t
 
 
 @pytest.mark.parametrize("case", _parameters(one for one in CASES if one.has_deadlines))
-def test_jobs_become_due_and_open_transactions_time_out(expected, nodes, monkeypatch):
-    _set_clock(monkeypatch, expected["stopped_ns"] + int(2.5 * DEADLINE_S) * SECOND_NS)
+def test_jobs_become_due_and_open_transactions_time_out(case, expected, nodes, monkeypatch):
+    set_clock(monkeypatch, expected["stopped_ns"] + int(2.5 * DEADLINE_S) * SECOND_NS)
     start(nodes)
     jobs.check_due(nodes[-1], expected["jobs"], periods=2)
     if "queues" in expected:
         queues.check_due(nodes[-1])
+    if case.has_job_lifecycle:
+        _check_finished_jobs(nodes[-1], expected)
+        job_controls.check_due(nodes[-1], expected["job_controls"])
+        sqs_queues.check(nodes[-1], expected["sqs_queues"], has_lease=False)
     transactions.check_open_are_hidden(nodes)
     transactions.check_open_cannot_commit(nodes, expected["transactions"])
     assert not [node.name for node in nodes if "Traceback" in node.log.read_text()]
-
-
-@pytest.mark.long
-@pytest.mark.parametrize("case", _named("0.5.0/1-killed", "0.5.0/1-clean-cloud"))
-def test_a_directory_with_users_needs_an_auth_file(expected, nodes, tmp_path):
-    (node,) = nodes
-    del node.settings["SPRAWL_DISABLE_AUTHENTICATION"]
-    spawn(nodes)
-    until(lambda: not node.is_running())
-    # The first start has converted the directory, which must not make the next one succeed.
-    with pytest.raises(StartFailed, match="an earlier release ran with -authFile"):
-        node.start()
-    node.settings["SPRAWL_AUTH_FILE"] = str(tmp_path / "auth.conf")
-    node.start()
-    users.check(node, expected["admin"], expected["users"])
 
 
 def _start_with_kills(nodes, points):
@@ -245,12 +233,13 @@ def _start_with_kills(nodes, points):
 @pytest.mark.long
 @pytest.mark.parametrize(
     "case",
-    _named(
+    named_cases(
         "0.1.0/3-killed-quorum",
         "0.2.0/1-clean",
         "0.5.0/1-killed",
         "0.5.0/4-killed",
         "0.6.0/3-mid-finalization",
+        "0.7.0/3-unfinalized",
     ),
 )
 def test_the_first_start_survives_a_kill_after_each_step(case, expected, nodes):
@@ -266,7 +255,7 @@ def test_the_first_start_survives_a_kill_after_each_step(case, expected, nodes):
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("case", _named("0.1.0/1-killed"))
+@pytest.mark.parametrize("case", named_cases("0.1.0/1-killed"))
 def test_a_seed_with_another_link_version_stops_the_first_start(expected, nodes, tmp_path):
     """Version 0.1.0 cannot be asked about its cluster."""
     (node,) = nodes
@@ -283,7 +272,7 @@ def test_a_seed_with_another_link_version_stops_the_first_start(expected, nodes,
 
 
 @pytest.mark.long
-@pytest.mark.parametrize("case", _named("0.2.0/3-killed", "0.6.0/3-unfinalized"))
+@pytest.mark.parametrize("case", named_cases("0.2.0/3-killed", "0.6.0/3-unfinalized"))
 def test_the_only_survivor_of_an_old_cluster_reuses_no_offset(expected, nodes, sprawlctl):
     survivor, *lost = nodes
     spawn([survivor])
@@ -346,6 +335,10 @@ def test_bucket_alone_restores_the_uploaded_messages(case, expected, nodes, tmp_
     if case.has_queues:
         queues.check_idempotency_keys(node, expected["queues"])
         queues.check_pending(node, expected["queues"])
+    if case.has_job_lifecycle:
+        # A replaced job that was uploaded can run after this restore, so those are not checked.
+        _check_finished_jobs(node, expected)
+        _continue_jobs(node, expected)
     if case.has_users:
         mirrors.check_messages(node, expected["mirrors"])
         time_index.check([node])
@@ -381,6 +374,10 @@ def test_backup_restores_messages_and_progress(case, expected, tmp_path, run_off
         if case.has_queues:
             queues.check_pending(node, expected["queues"])
             queues.check_idempotency_keys(node, expected["queues"])
+        if case.has_job_lifecycle:
+            _check_finished_jobs(node, expected)
+            job_controls.check_replacements(node, expected["job_controls"])
+            _continue_jobs(node, expected)
         _until_imported(tmp_path / "new")
         if case.has_users:
             mirrors.check_messages(node, expected["mirrors"])
