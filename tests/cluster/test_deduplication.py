@@ -9,7 +9,6 @@ import pytest
 
 from sprawl._native import may_be_generated_key
 from sprawl.client.sync import Client
-from tests.compat.builds import release, upgraded_from_level_11, with_release
 from tests.support.api.backups import create_backup, restore_and_start
 from tests.support.api.calls import ask, call, payloads, retry_unavailable
 from tests.support.api.jobs import assert_consecutive, cancel, occurrences
@@ -21,8 +20,6 @@ from tests.support.nodes.cluster import Nodes
 from tests.support.nodes.sharded import slot_rows, start_sharded
 from tests.support.nodes.sprawlctl import ctl_tier
 from tests.support.polling import until
-
-__all__ = ["release"]  # fixture
 
 KEYS = [f"key-{number}" for number in range(40)]
 # The keys that the Python and JavaScript clients generate.
@@ -280,19 +277,6 @@ def test_a_job_that_will_never_run_frees_its_id(cluster, end):
         call(node, "DELETE", f"subscriptions/{topic}")
         Queue(node, topic, topics=[topic], **{"from": "latest"})
     assert send(node, topic, "job", **ttl).status_code == 201
-
-
-@pytest.mark.long
-@pytest.mark.needs("older-revision")
-@with_release("0.6.0")
-def test_keys_from_before_an_upgrade_still_match_after_it(release, nodes):
-    with upgraded_from_level_11(nodes, release) as node:
-        Queue(node, "old")
-        first = send(node, "old", "k", traceparent=TRACES[0]).json()["id"]
-        assert send(node, "old", "k", traceparent=TRACES[1]).status_code == 409
-        to_disk(node, "old")
-    assert send(node, "old", "k", traceparent=TRACES[0]).json()["id"] == first
-    assert [send(node, "old", "new", traceparent=one).status_code for one in TRACES] == [201, 200]
 
 
 @pytest.mark.medium

@@ -1,9 +1,5 @@
-"""``sprawlctl cluster upgrade`` raises the feature level of every node, or says why it cannot.
+"""``sprawlctl cluster upgrade`` raises the feature level of every node, or says why it cannot."""
 
-The nodes support one more level than this version, so that there is always one to finalize.
-"""
-
-import asyncio
 import json
 import shutil
 from contextlib import suppress
@@ -12,10 +8,8 @@ import httpx
 import pytest
 from websockets.sync.client import connect
 
-from sprawl.client import Client
 from sprawl.common.features import BASE_FEATURE_LEVEL as OLD
 from sprawl.common.features import SUPPORTED_FEATURE_LEVEL as NEW
-from sprawl.errors import NotAvailable
 from tests.support.api.backups import create_backup, restore_and_start
 from tests.support.api.calls import ask, payloads, store
 from tests.support.api.queues import Queue
@@ -81,36 +75,15 @@ def test_a_standalone_node_keeps_its_level_until_an_admin_finalizes(nodes, setti
     assert ask(node, "/v1/cluster")["feature_level"] == NEW
 
 
-async def test_a_worker_needs_no_history_before_finalization(nodes):
+def test_history_and_results_need_no_finalization(nodes):
     node = _start(nodes, "alone")
-    async with Client(node.url) as client:
-        worker = client.worker("jobs", lambda job: job.text, topics=["jobs"], store_results=True)
-        running = asyncio.create_task(worker.run(handle_signals=False))
-        await client.publish("jobs", "plain")
-        assert await client.request("jobs", "before") == "before"
-        assert not (await client.subscriptions().get("jobs")).config.history
-        with pytest.raises(NotAvailable, match="history requires feature level"):
-            await client.subscriptions().edit("jobs", history=True)
-        await asyncio.to_thread(finalize, node)
-        assert await client.request("jobs", "after") == "after"
-        assert (await client.subscriptions().edit("jobs", history=True)).config.history
-        worker.stop()
-        await running
-
-
-def test_a_websocket_accepts_results_only_after_finalization(nodes):
-    node = _start(nodes, "alone")
-    queue = Queue(node, "jobs")
+    queue = Queue(node, "jobs", history=True)
     queue.publish("job")
     (message,) = queue.take(1)
-    ack = json.dumps({"ack": {"ack_ids": [message["ack_id"]], "outputs": [{"json": 1}]}})
     with connect(f"ws{node.url.removeprefix('http')}{queue.path}:pull") as socket:
-        socket.send(ack)
-        assert "outputs requires feature level" in socket.recv(30)
-        assert queue.stat("backlog") == 1
-        finalize(node)
-        socket.send(ack)
-        until(lambda: queue.stat("backlog") == 0)
+        socket.send(json.dumps({"ack": {"ack_ids": [message["ack_id"]], "outputs": [{"json": 1}]}}))
+        until(lambda: ask(node, f"/v1/messages/{message['id']}:status")["result"] == {"json": 1})
+    assert _stored_level(node) == OLD
 
 
 def test_a_restore_keeps_the_level_of_its_backup(nodes, tmp_path):
@@ -233,13 +206,3 @@ def test_repeating_the_command_completes_an_interrupted_finalization(nodes, vict
     until_level(cluster, NEW)
     store(killed, "t", "after")
     until(lambda: payloads(first, "t") == ["before", "after"])
-
-
-def test_a_job_can_be_replaced_only_after_the_upgrade_is_finalized(nodes):
-    node = _start(nodes, "alone")
-    url = f"{node.url}/v1/topics/jobs/messages"
-    headers = {"Idempotency-Key": "doc", "Sprawl-On-Duplicate": "replace"}
-    rejected = httpx.post(url, content="1", headers=headers, timeout=60)
-    assert (rejected.status_code, "finalized" in rejected.json()["detail"]) == (501, True)
-    _request(node).raise_for_status()
-    until(lambda: httpx.post(url, content="2", headers=headers, timeout=60).status_code == 201)

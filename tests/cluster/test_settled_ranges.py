@@ -4,7 +4,6 @@ import httpx
 import pytest
 from confluent_kafka import Consumer, TopicPartition
 
-from tests.compat.builds import release, upgraded_from_level_11, with_release
 from tests.support.api.backups import create_backup, restore_and_start, sprawlctl
 from tests.support.api.calls import ask, call
 from tests.support.api.jobs import publish
@@ -23,7 +22,7 @@ from tests.support.nodes.sharded import leader_first, partition_row, start_shard
 from tests.support.polling import until
 from tests.support.ports import free_port
 
-__all__ = ["cloud", "minio_place", "release"]  # fixtures
+__all__ = ["cloud", "minio_place"]  # fixtures
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(900)]
 
@@ -263,19 +262,6 @@ def test_a_topic_that_discards_old_messages_shares_its_windows_with_others(nodes
     assert [one["payload"] for one in orders["messages"]] == kept
     start_offset = partition(node, "events")["low_offset"]
     assert 60 <= message_count(node, "events") == 400 - start_offset < 130
-
-
-@pytest.mark.long
-@pytest.mark.needs("older-revision")
-@with_release("0.6.0")
-def test_jobs_that_were_settled_at_level_11_are_removed_after_the_upgrade(release, nodes):
-    with upgraded_from_level_11(nodes, release, **limits(DISK_MIB)) as node:
-        jobs = ScatteredJobs(node)
-        jobs.run(12 * MIB, pending_count=2)
-        assert len(jobs.read()) == jobs.published_bytes // JOB_BYTES
-
-    until(lambda: log_bytes(node) <= WINDOW_BYTES, "the finished jobs have left the log")
-    jobs.finish_pending()
 
 
 def test_a_kafka_consumer_reads_the_pending_jobs_across_the_gaps(nodes):

@@ -1,10 +1,11 @@
 """``sprawlctl backup create`` works between this version and the previous release."""
 
-import json
 from contextlib import closing
 
 import pytest
 
+from sprawl.common.features import BASE_FEATURE_LEVEL
+from sprawl.node.data.identity import read_identity
 from tests.compat.builds import with_release
 from tests.compat.cases import call, pull
 from tests.compat.versions import CURRENT, PREVIOUS, run_ctl_of
@@ -50,8 +51,7 @@ def test_either_sprawlctl_backs_up_either_version(release, tmp_path, versions):
             assert "is too new" in run_ctl_of(release, *restore, status=1).stderr
         else:
             run_ctl_of(release, *restore)
-            # The previous release applies its strict defaults only to a cluster created at level 12.
-            assert json.loads((downgraded / "node.json").read_text())["created_level"] == 12
+            assert read_identity(downgraded).created_level == BASE_FEATURE_LEVEL
 
         for name in ("by-new", "by-old"):
             restored = restore_and_start(nodes.make(f"from-{name}"), tmp_path / name)
