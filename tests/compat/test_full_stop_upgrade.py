@@ -10,8 +10,8 @@ from sprawl.common.features import BASE_FEATURE_LEVEL
 from sprawl.node.data.identity import read_identity
 from sprawl.security.auth_file import create_token
 from sprawl.security.principal import Principal
-from sprawl.system.clock import SystemClock
 from tests.compat.builds import with_release
+from tests.compat.job_traffic import JobTraffic
 from tests.compat.old_logs import file_contents
 from tests.compat.versions import (
     CURRENT,
@@ -104,13 +104,13 @@ def test_a_failed_check_leaves_the_directory_at_its_level(nodes, cluster, tmp_pa
         first.settings = settings | changed
         with pytest.raises(StartFailed, match=error):
             first.start()
-        assert read_identity(first.directory).feature_level == 11
+        assert read_identity(first.directory).feature_level == BASE_FEATURE_LEVEL - 1
 
     first.settings = settings
     record_expectation(first.directory, Expectation("127.0.0.1:1"))
     with pytest.raises(StartFailed, match="expects this node"):
         first.start()
-    assert read_identity(first.directory).feature_level == 11
+    assert read_identity(first.directory).feature_level == BASE_FEATURE_LEVEL - 1
 
 
 def test_a_node_that_an_interrupted_finalization_raised_exits_too(nodes):
@@ -140,6 +140,11 @@ def test_a_node_that_an_interrupted_finalization_raised_exits_too(nodes):
     until_healthy(cluster)
     until_level(cluster, BASE_FEATURE_LEVEL)
     assert payloads(crashed, "t") == ["old"]
+    # The features of the base level need no finalization.
+    traffic = JobTraffic(cluster)
+    traffic.set_up()
+    traffic.run_round()
+    traffic.finish()
 
 
 def test_an_old_node_that_was_left_running_gets_no_link(nodes, cluster):
@@ -167,21 +172,16 @@ def test_an_old_node_that_was_left_running_gets_no_link(nodes, cluster):
     joining.kill()
     described = ask(first, "/v1/cluster")
     assert described["upgrade"] == "in_progress"
-    assert [member["feature_level"] for member in described["members"]] == [12, 12, 11]
-
-    # The old node could still have appended messages without retention holds.
-    assert [read_identity(node.directory).holds_since_ns for node in upgraded] == [None, None]
+    levels = [member["feature_level"] for member in described["members"]]
+    assert levels == [BASE_FEATURE_LEVEL, BASE_FEATURE_LEVEL, BASE_FEATURE_LEVEL - 1]
 
     forgotten.kill()
-    stopped_ns = SystemClock().now_ns()
     assert not any(b"after the upgrade" in one for one in _contents(forgotten.directory))
     forgotten.root = CURRENT
     forgotten.start()
     until_healthy(cluster)
     until_level(cluster, BASE_FEATURE_LEVEL)
     assert payloads(forgotten, "t") == ["old", "written after the upgrade"]
-    for node in cluster:
-        until(lambda node=node: (read_identity(node.directory).holds_since_ns or 0) > stopped_ns)
     assert_understood(cluster)
 
 

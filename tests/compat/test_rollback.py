@@ -1,8 +1,4 @@
-"""Until an upgrade is finalized, every node can return to the previous release and lose nothing.
-
-The tests of finalization itself give this version one more feature level, so that it has one to
-finalize.
-"""
+"""Until an upgrade is finalized, every node can return to the previous release and lose nothing."""
 
 import json
 import random
@@ -23,6 +19,7 @@ from tests.celery_transport.deployment import Deployment as CeleryApp
 from tests.celery_transport.deployment import broker_url
 from tests.cluster.backup_workload import bucket_options
 from tests.compat.builds import with_release
+from tests.compat.job_traffic import JobTraffic
 from tests.compat.old_logs import file_contents
 from tests.compat.traffic import Traffic
 from tests.compat.versions import (
@@ -68,7 +65,7 @@ def _start(nodes, size, **settings):
     return cluster
 
 
-def _rolling_restart(root, size, *, is_first_killed=False):
+def _rolling_restart(root, size, work, *, is_first_killed=False):
     """Return the steps that move each node to a source tree, with some work after each one."""
 
     def restart(number):
@@ -83,7 +80,7 @@ def _rolling_restart(root, size, *, is_first_killed=False):
 
         return change_version
 
-    return [step for at in range(size) for step in (restart(at), op.publish, op.settle)]
+    return [step for at in range(size) for step in (restart(at), op.publish, op.settle, work)]
 
 
 def _finalize(context):
@@ -95,23 +92,33 @@ def _finalize(context):
 def test_rollback_accounts_for_every_message(release, nodes, tmp_path, size):
     """A new operation is included automatically, so that a write without a gate fails here."""
     every_operation = [operation for operation in op.OPERATIONS if operation not in _OMITTED]
+
+    def run_rounds(_):
+        """Use the job features that the model does not cover."""
+        for _ in range(3):
+            traffic.run_round()
+
     steps = [
-        *(*_JOBS, op.commit_transaction, op.move_to_cloud),
-        *_rolling_restart(CURRENT, size),
+        *(*_JOBS, run_rounds, op.commit_transaction, op.move_to_cloud),
+        *_rolling_restart(CURRENT, size, run_rounds),
         # The last jobs leave state in the journal, which the release must replay.
-        *(*every_operation, *_JOBS),
-        *_rolling_restart(release, size, is_first_killed=True),
+        *(*every_operation, *_JOBS, run_rounds),
+        *_rolling_restart(release, size, run_rounds, is_first_killed=True),
         *(*_JOBS, op.commit_transaction, op.merge),
-        *_rolling_restart(CURRENT, size),
-        *(*_JOBS, _finalize, *_JOBS, op.move_to_cloud, op.restart),
+        *_rolling_restart(CURRENT, size, run_rounds),
+        *(*_JOBS, _finalize, *_JOBS, run_rounds, op.move_to_cloud, op.restart),
     ]
     with closing(AccountedCluster(nodes, size, tmp_path / "bucket", seed=1)) as deployment:
         model = Model(is_cluster=size > 1, has_bucket=True)
         context = Context(deployment, random.Random(1), model)
+        # Some of the model's subscriptions read `*`.
+        traffic = JobTraffic(deployment.nodes, has_standard_queue=False)
+        traffic.set_up()
         try:
             Runner(context).run(steps)
         finally:
             print(*context.steps, sep="\n")  # noqa: T201 - for the report of a failure
+        traffic.finish()
     assert_understood(deployment.nodes)
     assert any("segments into" in node.log.read_text() for node in deployment.nodes)
 

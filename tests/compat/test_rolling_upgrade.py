@@ -1,7 +1,5 @@
 """A cluster of the previous release is upgraded one node at a time, as docs/upgrading.md says."""
 
-from contextlib import closing
-
 import pytest
 
 from sprawl.client.sync import Client
@@ -12,6 +10,7 @@ from tests.compat.traffic import Traffic
 from tests.compat.versions import (
     CURRENT,
     PREVIOUS,
+    ReleaseNodes,
     assert_understood,
     until_healthy,
 )
@@ -19,17 +18,15 @@ from tests.support.api.calls import ask, payloads, store
 from tests.support.api.transactions import commit
 from tests.support.api.upgrades import finalize, until_level
 from tests.support.cloud.queries import settings_of
-from tests.support.nodes.cluster import Nodes
+from tests.support.nodes.cluster import close_and_report
 from tests.support.polling import until
-from tests.support.ports import free_port
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(1_800), pytest.mark.needs("older-revision")]
 
 
 @pytest.fixture
-def nodes(tmp_path):
-    with closing(Nodes(tmp_path)) as made:
-        yield made
+def nodes(tmp_path, release):
+    yield from close_and_report(ReleaseNodes(tmp_path, release), tmp_path)
 
 
 def _administer(cluster, step, *, has_bucket):
@@ -87,13 +84,10 @@ def _uploaded_count(cluster):
     ("count", "has_bucket"),
     [pytest.param(3, False, id="three-nodes"), pytest.param(4, True, id="sharded-with-bucket")],
 )
-def test_rolling_upgrade_loses_and_duplicates_nothing(release, nodes, tmp_path, count, has_bucket):
+def test_rolling_upgrade_loses_and_duplicates_nothing(nodes, tmp_path, count, has_bucket):
     settings = settings_of(tmp_path / "objects") if has_bucket else {}
     for number in range(count):
-        port = str(free_port())
-        node = nodes.make(f"n{number}", *nodes.all[:1], SPRAWL_KAFKA_PORT=port, **settings)
-        node.root = release
-        node.spawn()
+        nodes.make(f"n{number}", *nodes.all[:1], **settings).spawn()
     cluster = nodes.all
     until_healthy(cluster)
     committed = {}

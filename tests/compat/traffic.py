@@ -10,11 +10,13 @@ import httpx
 from confluent_kafka import Consumer, KafkaException, Producer
 
 from tests.compat.cases import call, read
+from tests.compat.job_traffic import JobTraffic
 from tests.support.kafka.brokers import committed_offsets
 from tests.support.polling import until
 
 PARTITIONS = 8
 _PAUSE_S = 0.05
+_ROUND_PAUSE_S = 1
 _DEADLINE_S = 180
 # Errors after which a client repeats its request. Any other status fails the test.
 _RETRIED = {503, 504}
@@ -25,7 +27,7 @@ def _is_poison(payload):
 
 
 class Traffic:
-    """An HTTP publisher, a subscription worker, a Kafka producer and a Kafka consumer group.
+    """An HTTP publisher, a subscription worker, a Kafka producer and group, and ``JobTraffic``.
 
     Every client uses all nodes. The worker dead-letters every tenth message.
     """
@@ -34,7 +36,8 @@ class Traffic:
         self._nodes = nodes
         self._brokers = ",".join(f"127.0.0.1:{n.settings['SPRAWL_KAFKA_PORT']}" for n in nodes)
         self._stop_writing, self._stop = threading.Event(), threading.Event()
-        self._pool = ThreadPoolExecutor(4)
+        self._pool = ThreadPoolExecutor(5)
+        self._jobs = JobTraffic(nodes)
         # The id of each payload published over HTTP, and the position of each one sent to Kafka.
         self._published, self._produced = {}, {}
         self._delivered, self._settled, self._consumed = set(), set(), set()
@@ -46,7 +49,9 @@ class Traffic:
             call(first, "PUT", f"/v1/topics/{topic}", {"partitions": PARTITIONS})
         config = {"topics": ["jobs"], "from": "earliest", "lease_s": 5, "max_attempts": 0}
         call(first, "PUT", "/v1/subscriptions/work", config)
-        self._writers = [self._pool.submit(run) for run in (self._publish, self._produce)]
+        self._jobs.set_up()
+        writers = self._publish, self._produce, self._run_rounds
+        self._writers = [self._pool.submit(run) for run in writers]
         self._readers = [self._pool.submit(run) for run in (self._work, self._consume)]
         return self
 
@@ -59,7 +64,9 @@ class Traffic:
         """Wait until each client has handled ``count`` more messages, or raise its error."""
         records = (self._published, self._produced, self._settled, self._consumed)
         goals = [len(one) + count for one in records]
+        rounds = len(self._jobs.receipts)
         self._until(lambda: all(len(one) >= goal for one, goal in zip(records, goals, strict=True)))
+        self._until(lambda: len(self._jobs.receipts) >= rounds + 2)
 
     def finish(self):
         """Stop writing, and check that each acknowledged message is stored once and was consumed."""
@@ -83,6 +90,7 @@ class Traffic:
         poison = sorted(filter(_is_poison, self._published))
         self._until(lambda: len(read(node, "work.dead")[0]) >= len(poison))
         assert sorted(letter["payload"] for letter in read(node, "work.dead")[0]) == poison
+        self._jobs.finish()
 
     def _until(self, condition):
         def holds():
@@ -115,6 +123,10 @@ class Traffic:
                 receipt = self._post(http, node, path, content=payload, headers=headers)
                 if is_acknowledged := receipt is not None:
                     self._published[payload] = receipt["id"]
+
+    def _run_rounds(self):
+        while not self._stop_writing.wait(_ROUND_PAUSE_S):
+            self._jobs.run_round()
 
     def _work(self):
         with httpx.Client(timeout=30) as http:

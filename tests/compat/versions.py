@@ -10,6 +10,7 @@ from tests.support.api.calls import ask
 from tests.support.kafka.nodes import KafkaNodes
 from tests.support.nodes.sharded import SETTLE_S, until_settled
 from tests.support.polling import until
+from tests.support.ports import free_port
 
 CURRENT = Path(__file__).resolve().parents[2]
 """The source tree under test."""
@@ -25,7 +26,7 @@ _MISUNDERSTOOD = re.compile(
 
 
 class ReleaseNodes(KafkaNodes):
-    """Creates nodes that run the source tree ``root`` until a test changes theirs."""
+    """Creates nodes with all listeners, which run the source tree ``root`` until a test changes it."""
 
     def __init__(self, folder, root):
         super().__init__(folder)
@@ -33,6 +34,7 @@ class ReleaseNodes(KafkaNodes):
 
     def make(self, name, *seeds, **settings):
         node = super().make(name, *seeds, **settings)
+        node.settings["SPRAWL_SQS_PORT"] = str(free_port())
         node.root = self.root
         return node
 
