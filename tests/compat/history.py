@@ -51,11 +51,12 @@ def _outcomes(attempts):
 def _until_recorded(node, job_id, attempts):
     """Wait until a job's status has the history and the result of its attempts, and return it."""
 
-    def outcomes():
-        return [(one["outcome"], one["error"]) for one in status(node, job_id)["history"]]
+    def complete_status():
+        found = status(node, job_id)
+        outcomes = [(one["outcome"], one["error"]) for one in found["history"]]
+        return outcomes == _outcomes(attempts) and found
 
-    until(lambda: outcomes() == _outcomes(attempts), lambda: status(node, job_id))
-    found, last = status(node, job_id), attempts[-1]
+    found, last = until(complete_status, lambda: status(node, job_id)), attempts[-1]
     ending = ("dead_lettered", None) if isinstance(last, tuple) else ("acknowledged", last)
     assert (found["state"], found["result"]) == ending, job_id
     return found

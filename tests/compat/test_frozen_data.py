@@ -71,10 +71,14 @@ def run_offline(sprawlctl, monkeypatch):
     return run
 
 
-def _is_uploaded(case, nodes, count):
-    counts = [
-        [one["messages"] for one in call(node, "GET", "/v1/tiers")["tiers"]] for node in nodes
-    ]
+def _tier_counts(nodes):
+    return [[one["messages"] for one in call(node, "GET", "/v1/tiers")["tiers"]] for node in nodes]
+
+
+def _upload(case, nodes, count):
+    """Request an upload, and return whether it is complete. It covers no later append."""
+    call(nodes[-1], "POST", "/store/tiers", {"topic": "orders", "tier": "cloud"})
+    counts = _tier_counts(nodes)
     if case.release == "0.1.0":
         return max(in_cloud for *_, in_cloud in counts) == count
     return not any(in_memory + on_disk for in_memory, on_disk, _ in counts)
@@ -164,9 +168,8 @@ def test_directories_keep_messages_cursors_and_progress(case, expected, nodes, t
 
     ids = {message["id"] for messages in expected["messages"].values() for message in messages}
     if case.cloud:
-        call(node, "POST", "/store/tiers", {"topic": "orders", "tier": "cloud"})
         # Followers count an upload later than the node that commits it.
-        until(lambda: _is_uploaded(case, nodes, len(ids)))
+        until(lambda: _upload(case, nodes, len(ids)), lambda: _tier_counts(nodes), interval_s=1)
         assert_readable(node, expected)
         merge_segments(nodes)
         assert any("segments into" in one.log.read_text() for one in nodes)
