@@ -27,9 +27,10 @@ from tests.support.api.backups import (
 )
 from tests.support.api.calls import call, payloads, store
 from tests.support.api.compaction import send
-from tests.support.api.erasure import Removals, labels_in, tier_compact
+from tests.support.api.erasure import Removals, tier_compact
 from tests.support.cloud.queries import settings_of
 from tests.support.nodes.sharded import start_sharded, until_settled
+from tests.support.storage.markers import labels_in
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(900)]
 

@@ -21,12 +21,9 @@ from tests.support.api.backups import (
 from tests.support.api.calls import ask, call, payloads, store
 from tests.support.api.compaction import start, write
 from tests.support.api.erasure import (
-    MARKER,
     PURGED,
     REMOVED,
     Removals,
-    labels_in,
-    marker,
     messages,
     tier_compact,
 )
@@ -35,6 +32,7 @@ from tests.support.cloud.payloads import open_bucket, stored_payloads
 from tests.support.cloud.queries import settings_of
 from tests.support.nodes.sharded import start_sharded, until_settled
 from tests.support.polling import until
+from tests.support.storage.markers import labels_in, labels_in_bytes, marker
 
 SIZES = [pytest.param(1, marks=pytest.mark.medium), pytest.param(4, marks=pytest.mark.long)]
 
@@ -260,7 +258,7 @@ def test_backup_omits_purged_messages(nodes, tmp_path, size):
 
 def labels_in_bucket(settings):
     found = stored_payloads(open_bucket(settings), "data/")
-    return {label.decode() for label in MARKER.findall(b"".join(found))}
+    return labels_in_bytes(b" ".join(found))
 
 
 @pytest.mark.long

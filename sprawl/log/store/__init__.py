@@ -5,4 +5,5 @@ Start with ``log_store``, which opens the three parts: ``payloads``, ``index_sto
 ``journal`` first. Only this package imports lmdb or knows how payloads are laid out.
 
 ``log_writer`` passes commits to native code, and ``files`` implements ``payloads``.
+``unused_pages`` erases deleted values from LMDB's data file.
 """

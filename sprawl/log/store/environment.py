@@ -237,6 +237,14 @@ class Environment:
                 self._reading_since_ns.pop(token, None)
                 self._reopen_condition.notify_all()
 
+    def wait_for_active_reads(self) -> None:
+        """Wait until the read transactions that are open now have ended."""
+        with self._reopen_condition:
+            active = set(self._reading_since_ns.items())
+            self._reopen_condition.wait_for(
+                lambda: active.isdisjoint(self._reading_since_ns.items())
+            )
+
     def items(
         self, database: Database, prefix: bytes, skip_to: SkipTo | None = None
     ) -> Iterator[tuple[bytes, bytes]]:

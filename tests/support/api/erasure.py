@@ -1,33 +1,17 @@
-"""A workload that removes messages in every way, and a search for their bytes."""
+"""A workload that removes messages in every way."""
 
 import json
-import re
-import secrets
-from contextlib import suppress
 
 from sprawl._native import encode_batch
 from tests.support.api.backups import sprawlctl
 from tests.support.api.calls import ask, call
 from tests.support.api.compaction import send
 from tests.support.polling import until
+from tests.support.storage.markers import marker
 
-MARKER = re.compile(rb"<(\w+):[0-9a-f]{16}>")
 PURGED = {"purged", "deleted", "prefix"}
 REMOVED = PURGED | {"retention", "ttl", "replaced", "tombstoned"}
 _ONE_SECOND_TTL = [(b"\1", (1).to_bytes(4))]
-
-
-def marker(label):
-    return f"<{label}:{secrets.token_hex(8)}>"
-
-
-def labels_in(*directories):
-    """Return the labels of the markers in all files below the directories."""
-    found = set()
-    for path in (path for directory in directories for path in directory.rglob("*")):
-        with suppress(FileNotFoundError, IsADirectoryError):
-            found.update(label.decode() for label in MARKER.findall(path.read_bytes()))
-    return found
 
 
 def tier_compact(node, *more, status=0):

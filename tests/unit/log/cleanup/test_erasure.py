@@ -6,8 +6,8 @@ from hypothesis import strategies as st
 
 from sprawl._native import decode_batches, encode_batch, encode_envelope, erase_entry
 from sprawl.errors import LogDamaged
-from tests.support.api.erasure import labels_in, marker
 from tests.support.storage.local import open_store
+from tests.support.storage.markers import labels_in, marker
 
 ENVELOPE_BYTES = 64
 
