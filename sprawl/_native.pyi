@@ -1463,6 +1463,27 @@ class Engine:
     def topic_id_and_partitions(self, name: str) -> tuple[int, int] | None:
         """Return a topic's id and partition count in constant time, or None if it does not exist."""
 
+    def purged_below(self, partition_id: tuple[int, int]) -> int | None:
+        """Return the offset below which a partition is purged, or None if its topic is unknown."""
+
+    def history_topics(self) -> list[str]:
+        """Return the live topics that may have this cluster's history records."""
+
+    def find_purged_history(
+        self,
+        partition_id: tuple[int, int],
+        batches: bytes,
+        offsets: tuple[int, int],
+        gone_topic_ids: Sequence[int],
+        gone_before_ms: int,
+    ) -> tuple[list[tuple[int, int]], int | None, bool]:
+        """Search the ``offsets`` of a history's batches for the records of purged jobs.
+
+        Returns their ranges, the offset of the first other record, and whether a record names a
+        topic that is unknown, but may be new. An unknown topic counts as purged if it is in
+        ``gone_topic_ids``, or its record is older than ``gone_before_ms``.
+        """
+
     def led_slots(self) -> list[int]:
         """Return the slots that this node serves as leader, in ascending order."""
 
@@ -3554,6 +3575,13 @@ class Subscription:
 
     has_pending_progress: bool
     """Whether restored progress is waiting for topics that are not known here yet."""
+
+    def erase_purged(self, first: int) -> tuple[int | None, bool]:
+        """Forget the errors and queued history of purged jobs, from the partition index ``first`` on.
+
+        The next write of the progress replaces its pages. Returns the index at which to continue,
+        and whether a purged job still has an outcome for another destination.
+        """
 
     def drop_pending_progress(self) -> None:
         """Discard progress for unknown topics. The next progress write has the tombstones."""

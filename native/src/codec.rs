@@ -23,7 +23,7 @@ const ABRIDGED_HEADERS_MIN: usize = 2 * RECORD_HEADERS_COUNT_MAX;
 /// Encoded headers that precede a record's own, and the names among them to omit.
 type Inherited = (PyBackedBytes, Vec<PyBackedBytes>);
 
-fn batch_error(error: BatchError) -> PyErr {
+pub(crate) fn batch_error(error: BatchError) -> PyErr {
     to_py(error.into())
 }
 

@@ -3,6 +3,7 @@ mod acks;
 pub mod consumer_queues;
 pub mod consumer_requests;
 mod dead_letters;
+mod erasure;
 mod heartbeats;
 mod inspect;
 mod job_batches;

@@ -50,6 +50,7 @@ class LocalBroker(BrokerServices):
         self.job_batches.runner.stop()
         self.producers.transactions.stop()
         self.storage.compactions.stop()
+        self.storage.history_purge.stop()
         self.outcomes.writer.stop()
         for task in self._tasks:
             task.cancel()

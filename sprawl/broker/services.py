@@ -49,6 +49,8 @@ from sprawl.broker.schedules.publisher import SchedulePublisher
 from sprawl.broker.search.cloud_scan import CloudKeyScan
 from sprawl.broker.search.key_search import MessageSearch
 from sprawl.broker.storage.compaction import Compactions
+from sprawl.broker.storage.history_purge import HistoryPurge
+from sprawl.broker.storage.state_cleanup import StateCleanup
 from sprawl.broker.subscriptions.acks import Acks
 from sprawl.broker.subscriptions.colocation import Colocation
 from sprawl.broker.subscriptions.idempotent_pull import IdempotentPulls
@@ -194,8 +196,18 @@ class StorageServices:
         self.interests: Final = Interests(
             engine, delivery, broker.groups, waits, broker.authenticator
         )
+        self.history_purge: Final = HistoryPurge(
+            engine, view, waits, broker.operations, broker.spawn
+        )
         self.compactions: Final = Compactions(
-            view, broker.tiers, broker.peers, broker.operations, broker.spawn
+            view,
+            broker.tiers,
+            broker.peers,
+            broker.operations,
+            broker.spawn,
+            new_cleanup=lambda: StateCleanup(
+                engine, broker.slot_state, self.history_purge, broker.dead_letters.redrives.trim
+            ),
         )
         if broker.partitions is not None:
             broker.partitions.search_local = self.search.serve

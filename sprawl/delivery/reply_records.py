@@ -86,6 +86,10 @@ class ReplyRecords:
             self._records.write_all(slot, parts)
             stored[digest] = [key for key, _ in parts]
 
+    def list_stored(self) -> set[bytes]:
+        """Return an identifier for each stored reply."""
+        return set().union(*self._keys.values())
+
     def delete(self, topic: str, reply_id: str) -> None:
         """Delete a reply, if it is stored in a slot that this node serves."""
         self._delete(*_locate(topic, reply_id))

@@ -16,6 +16,7 @@ from sprawl.log.cleanup.erasure import WindowEraser
 from sprawl.log.cleanup.reclaim import stage_rewrite
 from sprawl.log.index.windows import IndexCorrupted, Window
 from sprawl.log.recovery.staged_log import QUARANTINE_NAME
+from sprawl.log.store.unused_pages import UnusedPageEraser
 from sprawl.log.tier import DiskTier
 from sprawl.system.clock import SECOND_NS
 
@@ -247,6 +248,16 @@ class FullCompaction:
         if not await disk.committer.erase_journal():
             raise _waiting_for("disk space")
         self.errors.extend(await disk.pool.run(disk.store.erase_unused_space))
+        await self._erase_unused_pages()
+
+    async def _erase_unused_pages(self) -> None:
+        """Overwrite the deleted state records and index values in LMDB."""
+        eraser = UnusedPageEraser(self._disk.store.environment)
+        while not eraser.is_done:
+            if not await self._disk.committer.execute_unless_full(eraser.step):
+                raise _waiting_for("disk space")
+        if eraser.error:
+            self.errors.append(eraser.error)
 
     async def _report_remaining_data(self) -> None:
         disk, directory = self._disk, self._disk.store.path.parent

@@ -58,8 +58,10 @@ def publish_task(client, topic, task_id):
 
 
 def remove_messages(client, http, topic, last_id):
-    client.topics().purge(topic)
+    """Remove messages by retention, because a purge also removes their history."""
+    client.topics().put(topic, retention_age_s=1)
     until(lambda: http.get(f"/v1/messages/{last_id}").status_code == 410)
+    http.put(f"/v1/topics/{topic}", json={"retention": {"age_s": None}}).raise_for_status()
 
 
 def wait_for_letters(client, name, count):

@@ -27,7 +27,11 @@ from sprawl.broker.operations.requests.messages import (
 )
 from sprawl.broker.operations.requests.mirrors import RememberPromotion
 from sprawl.broker.operations.requests.previews import Move, PartitionChange, PreviewChanges
-from sprawl.broker.operations.requests.topics import ExchangeStoredBytes, ReservePartitions
+from sprawl.broker.operations.requests.topics import (
+    ExchangeStoredBytes,
+    PurgeHistory,
+    ReservePartitions,
+)
 from sprawl.broker.operations.requests.users import (
     GetUsersVersion,
     UserWrite,
@@ -287,6 +291,7 @@ def _operations() -> dict[str, Mapping[str, bytes]]:
         PutReplies("orders", [("0" * 64, b'{"json":1}')], "shop"),
         PutReply("orders", "0" * 64, b'{"json":1}', "shop"),
         ListHistoryOfKey("ocr.history", 0, b"doc-7", 5, 100),
+        PurgeHistory("ocr.history", 0, 77),
         CheckCancelled(9, (77, 1), 5, 2),
     )
     bodies = (msgspec.msgpack.encode([one, None, 1]) for one in requests)

@@ -13,7 +13,7 @@ _STATE_BY_VERB: Final = {"ack": "acknowledged", "term": "dead_lettered", "cancel
 
 
 def removed_jobs_keep_their_status(nodes: SimulatedNodes, _: Path, *, count: int) -> None:
-    """The messages are purged, so only the history and the dead letters know the jobs."""
+    """Retention removes the messages, so only the history and the dead letters know the jobs."""
     deployment = Deployment(nodes, count, None, 0)
     call = deployment.call
     call("PUT", "/v1/topics/orders", {"partitions": 6})
@@ -29,7 +29,9 @@ def removed_jobs_keep_their_status(nodes: SimulatedNodes, _: Path, *, count: int
             (job,) = call("POST", f"{_SUBSCRIPTION}:pull", {"wait_s": 10})["messages"]
             call("POST", f"{_SUBSCRIPTION}:{verb}", {"ack_ids": [job["ack_id"]]})
     time.sleep(5)
-    call("POST", "/v1/topics/orders:purge")
+    call("PUT", "/v1/topics/orders", {"retention": {"age_s": 1}})
+    time.sleep(5)
+    assert call("GET", "/v1/topics/orders")["messages"] == 0
 
     def check() -> None:
         for node in deployment.running:
@@ -46,6 +48,10 @@ def removed_jobs_keep_their_status(nodes: SimulatedNodes, _: Path, *, count: int
             check()
         deployment.start_stopped()
     check()
+
+    call("POST", "/v1/topics/orders:purge")
+    assert call("GET", "/v1/topics/work.history")["messages"] == 0
+    assert call("GET", f"{_SUBSCRIPTION}/messages?key=key-0")["messages"] == []
 
 
 JOB_STATUS_SCENARIOS: Final = {

@@ -17,6 +17,7 @@ mod leadership;
 mod messages;
 mod mirrors;
 mod partitions;
+mod purged_jobs;
 mod recovery;
 mod requests;
 mod retention;

@@ -94,7 +94,7 @@ class DeadLetterProtection:
         await self._store_sources_and_payers(live, history_topic(live.name))
 
     async def _store_sources_and_payers(self, live: LiveSubscription, topic: str) -> None:
-        await self._store_missing(topic, live.config.topics, "any")
+        await store_missing_sources(self._engine, self._router, topic, live.config.topics, "any")
         charged = self._charged_topics(live)
         if charged and charged != self._engine.quotas.charged_topics(topic):
             await self._router.run(PutTopic(topic, {CHARGED_TOPICS: charged}, "update"))
@@ -125,17 +125,12 @@ class DeadLetterProtection:
             else:
                 self._engine.dead_letters.remove_sources(topic, config.topics)
 
-    async def _store_missing(self, topic: str, sources: Iterable[str], mode: PutMode) -> None:
-        stored = self._engine.dead_letters.stored_sources(topic)
-        if missing := [one for one in sources if not any(pattern_covers(it, one) for it in stored)]:
-            await self._router.run(PutTopic(topic, {DEAD_LETTER_SOURCES: missing}, mode))
-
     async def _store_sources_of_imports(self) -> list[SprawlError]:
         """Store the sources that rejected imports wait for. A retried import asks again."""
         errors: list[SprawlError] = []
         for topic, sources in self._engine.dead_letters.take_awaited_sources():
             with _collect_error(errors):
-                await self._store_missing(topic, sources, "update")
+                await store_missing_sources(self._engine, self._router, topic, sources, "update")
         return errors
 
     async def _backfill(self) -> list[SprawlError]:
@@ -186,6 +181,15 @@ class DeadLetterProtection:
                     break
                 await asyncio.sleep(_BACKFILL_PAUSE_S)
         return sources
+
+
+async def store_missing_sources(
+    engine: Engine, router: OperationRouter, topic: str, sources: Iterable[str], mode: PutMode
+) -> None:
+    """Add topics and patterns to the stored sources of a dead-letter topic or a history."""
+    stored = engine.dead_letters.stored_sources(topic)
+    if missing := [one for one in sources if not any(pattern_covers(it, one) for it in stored)]:
+        await router.run(PutTopic(topic, {DEAD_LETTER_SOURCES: missing}, mode))
 
 
 @contextmanager

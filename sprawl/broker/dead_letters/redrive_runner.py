@@ -123,6 +123,12 @@ class JobRunner:
                 await self._save_checkpoint(ledger)
             return unhandled + repeated
 
+    async def trim(self) -> None:
+        """Remove the redriven copies now, unless a job runs or a copy is unsettled."""
+        async with self._locked_ledger() as ledger:
+            if ledger.running is None:
+                await self._trim_if_settled(ledger)
+
     async def wait(self, timeout_s: float) -> None:
         """Wait up to ``timeout_s`` for the running job to end."""
         if (await self.ledger()).running:
@@ -173,12 +179,7 @@ class JobRunner:
     async def _run_next_step(self, ledger: Ledger) -> float | None:
         """Do a bounded amount of work. Return the pause in seconds, or None if there is no more."""
         if (job := ledger.running) is None:
-            if self._store.backlog:
-                return _RETRY_S
-            if await self._store.record_outcomes(ledger):
-                await self._save_checkpoint(ledger)
-            await self._store.trim()
-            return None
+            return None if await self._trim_if_settled(ledger) else _RETRY_S
         job.error = None
         try:
             if (found := job.next_span()) is not None:
@@ -195,6 +196,15 @@ class JobRunner:
                 raise
         await self._finish_job(ledger, job, "failed" if job.error else "done")
         return 0
+
+    async def _trim_if_settled(self, ledger: Ledger) -> bool:
+        """Remove the redriven copies. Return False if some are unsettled."""
+        if self._store.backlog:
+            return False
+        if await self._store.record_outcomes(ledger):
+            await self._save_checkpoint(ledger)
+        await self._store.trim()
+        return True
 
     async def _scan_page(self, ledger: Ledger, job: Job, scan: TopicScan, span: ScanRange) -> float:
         """Handle one page of the dead-letter topic, and return the pause that the rate needs."""

@@ -4,6 +4,7 @@ import logging
 from collections.abc import Mapping, Sequence
 from typing import Final
 
+from sprawl.broker.effects.histories import add_history_effects
 from sprawl.broker.effects.model import Count, Effect, Effects, Subject
 from sprawl.broker.effects.partitions import preview_changes, topic_partitions
 from sprawl.broker.effects.removals import Removals, describe_cause
@@ -67,6 +68,8 @@ async def preview_topic_purge(
     """Return the effects of purging each partition up to its offset in ``below``, or entirely."""
     effects = Effects()
     await _add_purged(Removals(broker, principal, effects), name, below, "the purge")
+    if below is None or any(below):
+        await add_history_effects(broker, principal, name, effects)
     return effects
 
 
@@ -96,7 +99,7 @@ async def preview_topic_delete(
 
 
 async def preview_deleted_topic_purge(
-    broker: BrokerServices, name: str, topic_id: str | None
+    broker: BrokerServices, principal: Principal | None, name: str, topic_id: str | None
 ) -> Effects:
     """Return the effects of purging the deleted topics called ``name``, or only ``topic_id``."""
     effects = Effects()
@@ -111,6 +114,8 @@ async def preview_deleted_topic_purge(
             count = Count(one["records"])
             text = f"the deleted topic {name} with {count.of('message')} can no longer be restored"
             effects.add(Subject("topic", name).effect("delete", text, count))
+    if effects:
+        await add_history_effects(broker, principal, name, effects)
     return effects
 
 

@@ -12,7 +12,12 @@ from sprawl.broker.operation_table.topics import BY_PARTITION
 from sprawl.broker.operations.requests.base import Operation
 from sprawl.broker.operations.router import OperationRouter
 from sprawl.broker.search.history_record import OUTCOME_HEADER, HistoryRecord, OutcomeName
-from sprawl.broker.search.job_records import JobRecord, decode_history, list_history_of_key
+from sprawl.broker.search.job_records import (
+    JobRecord,
+    decode_history,
+    is_purged,
+    list_history_of_key,
+)
 from sprawl.broker.services import BrokerServices
 from sprawl.delivery.state.config import history_topic
 from sprawl.errors import Expired
@@ -65,7 +70,8 @@ async def list_finished(
         else:
             request = ListHistoryOfKey(topic, partition, key, offset, left)
             values, end = await broker.operations.run(request)
-        found += [one for one in map(decode_history, values) if one and one.outcome in outcomes]
+        records = (one for one in map(decode_history, values) if one and one.outcome in outcomes)
+        found += (one for one in records if not is_purged(broker.engine, one))
         partition, offset = (partition + 1, 0) if end is None else (partition, end)
         await asyncio.sleep(0)
     return found, None

@@ -136,6 +136,8 @@ async def _purge(it: Execution, op: requests.PurgeTopic) -> None:
     if plan.blocked_count and not was_reported:
         it.warnings.append(blocked_purge_effect(op.topic).text)
     it.status = 200 if await it.broker.admin.topics.purge(op.topic, plan.offsets) else 202
+    if not await it.broker.storage.history_purge.purge(op.topic, it.warnings):
+        it.status = 202
 
 
 _removal: Final = partial(
@@ -195,6 +197,11 @@ ROWS: Final[tuple[Row[Any], ...]] = (
         preview=_preview_purge,
         audit=Audit("purge_topic", "POST", f"{_PATH}:purge"),
         audit_fields=lambda op: body_fields({"topic_id": op.topic_id, "below": op.below}),
+    ),
+    Row(
+        requests.PurgeHistory,
+        BY_PARTITION,
+        lambda it, op: it.broker.storage.history_purge.serve(op),
     ),
     Row(
         PreviewChanges,

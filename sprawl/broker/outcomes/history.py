@@ -6,10 +6,11 @@ from collections.abc import Awaitable, Callable
 from typing import Final
 
 from sprawl._native import Engine, PendingOutcomes
+from sprawl.broker.dead_letters.protection import store_missing_sources
 from sprawl.broker.operations.requests.messages import PublishRecords
 from sprawl.broker.operations.router import OperationRouter
 from sprawl.broker.topics.admin import ensure_topic
-from sprawl.broker.topics.config import HISTORY_CONFIG
+from sprawl.broker.topics.config import DEAD_LETTER_SOURCES, HISTORY_CONFIG
 from sprawl.delivery.state.config import history_topic
 from sprawl.delivery.subscriptions.live import LiveSubscription
 from sprawl.errors import Unavailable
@@ -35,7 +36,10 @@ class HistoryDestination:
         """Publish the records of outcomes, creating the topic if necessary."""
         topic, native = history_topic(live.name), live.native
         if self._engine.topic_id_and_partitions(topic) is None:
-            await ensure_topic(self._engine, self._router, topic, HISTORY_CONFIG)
+            config = {**HISTORY_CONFIG, DEAD_LETTER_SOURCES: list(live.config.topics)}
+            await ensure_topic(self._engine, self._router, topic, config)
+        # A purge of these topics must search the history.
+        await store_missing_sources(self._engine, self._router, topic, live.config.topics, "any")
         if self.prepare_topic is not None:
             await self.prepare_topic(live)
         batches = pending.history_batches(native, live.name, topic)

@@ -36,6 +36,7 @@ from sprawl.client.job_ids import (
 )
 from sprawl.client.timestamps import milliseconds
 from sprawl.common.engine_types import StoredMessage
+from sprawl.delivery.state.config import history_topic
 from sprawl.errors import Expired
 from sprawl.limits import JOB_HISTORY_SHOWN_MAX, KEY_MATCHES_MAX, KIB
 from sprawl.util.decoding import prepared
@@ -106,6 +107,17 @@ def decode_history(value: bytes) -> HistoryRecord | None:
         if all(0 <= milliseconds(one) * _MS_NS <= _TIME_NS_MAX for one in times):
             return record
     return None
+
+
+def is_purged(engine: Engine, record: HistoryRecord) -> bool:
+    """Return whether the message of a record's job was purged, or its topic no longer exists."""
+    if (position := parse_message_id(record.message_id)) is None:
+        return False
+    if (end := engine.purged_below(position[:2])) is not None:
+        return position[2] < end
+    # An imported record names a topic of another cluster.
+    history = engine.topics.get(history_topic(record.subscription))
+    return history is None or "mirror" not in history["config"]
 
 
 def publisher_id_of(found: FoundMessage) -> str | None:
@@ -195,7 +207,16 @@ async def _read_record(engine: Engine, disk: DiskWaits, position: Position) -> J
         found = await read_match(engine, disk, "", position, lambda _: True)
     except Expired:
         return None
-    return None if found is None else _describe(found)
+    if found is None or (record := _describe(found)) is None:
+        return None
+    if record.kind != "history":
+        return record
+    # A purge hides a record from here before its bytes are erased.
+    is_removed = engine.settled.count(position[:2], position[2], position[2] + 1)
+    history = decode_history(record.history)
+    # A redriven copy outlives a purge of its original, and can then add records.
+    is_hidden = history is None or (not history.redriven and is_purged(engine, history))
+    return None if is_removed or is_hidden else record
 
 
 def _describe(found: FoundMessage) -> JobRecord | None:

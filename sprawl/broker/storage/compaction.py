@@ -3,7 +3,7 @@
 import asyncio
 import secrets
 import time
-from collections.abc import Container
+from collections.abc import Callable, Container
 from contextlib import suppress
 from typing import Final, Literal
 
@@ -18,6 +18,7 @@ from sprawl.broker.storage.compaction_worker import (
     Phase,
     PhaseRequest,
 )
+from sprawl.broker.storage.state_cleanup import StateCleanup
 from sprawl.broker.tiers import Tiers
 from sprawl.cluster.view import MemberView
 from sprawl.delivery.push.endpoint import Spawn
@@ -80,8 +81,10 @@ class Compactions:
         peers: Peers | None,
         router: OperationRouter,
         spawn: Spawn,
+        *,
+        new_cleanup: Callable[[], StateCleanup],
     ) -> None:
-        self.worker: Final = CompactionWorker(tiers.new_compaction, peers)
+        self.worker: Final = CompactionWorker(tiers.new_compaction, new_cleanup, peers)
         self._view: Final = view
         self._tiers: Final = tiers
         self._peers: Final = peers
@@ -159,7 +162,8 @@ class Compactions:
         # These members keep their first error.
         failed = {node_id for node_id, node in nodes.items() if node.state == "incomplete"}
         while True:
-            request = PhaseRequest(job_id, Phase.RETENTION, self._awaits_followers(compaction))
+            awaits_followers = self._awaits_followers(compaction)
+            request = PhaseRequest(job_id, Phase.RETENTION, awaits_followers, is_repeat=True)
             results = await self._poll_all(request, unreachable)
             changed = {
                 node.node_id: node

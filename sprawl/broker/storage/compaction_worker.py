@@ -12,6 +12,7 @@ import msgspec
 
 from sprawl.broker.operations.requests.base import Operation
 from sprawl.broker.peers import Peers
+from sprawl.broker.storage.state_cleanup import StateCleanup
 from sprawl.errors import SprawlError, Unavailable
 from sprawl.rpc.channels import Channel
 from sprawl.rpc.request import Wire
@@ -50,11 +51,14 @@ class PhaseRequest(Operation[PhaseProgress | None], tag=1, frozen=True):
     phase: Phase
     awaits_followers: bool = False
     """Whether the first phase waits for all followers."""
+    is_repeat: bool = False
+    """Whether the first phase runs again only to seal the log."""
 
 
 @dataclass(slots=True)
 class _Job:
     log: FullCompaction
+    cleanup: StateCleanup | None
     completed_phase: int = 0
     is_retention_applied: bool = False
     detail: str = ""
@@ -68,8 +72,12 @@ class CompactionWorker:
     """
 
     def __init__(
-        self, new_compaction: Callable[[], FullCompaction] | None, peers: Peers | None
+        self,
+        new_compaction: Callable[[], FullCompaction] | None,
+        new_cleanup: Callable[[], StateCleanup],
+        peers: Peers | None,
     ) -> None:
+        self._new_cleanup: Final = new_cleanup
         self._new_compaction: Final = new_compaction
         self._peers: Final = peers
         self._jobs: Final[dict[str, _Job]] = {}
@@ -90,7 +98,8 @@ class CompactionWorker:
         if self._is_stopped:
             raise Unavailable("the node is shutting down", retry_after_s=1)
         key = request.compaction_id
-        job = self._jobs.pop(key) if key in self._jobs else _Job(self._new_compaction())
+        if (job := self._jobs.pop(key, None)) is None:
+            job = _Job(self._new_compaction(), None if request.is_repeat else self._new_cleanup())
         self._jobs[key] = job
         if len(self._jobs) > _JOBS_MAX:
             del self._jobs[next(iter(self._jobs))]
@@ -107,6 +116,10 @@ class CompactionWorker:
         async with self._lock:
             started_s, job.detail = time.monotonic(), ""
             try:
+                if job.cleanup is not None:
+                    await job.cleanup.run()
+                    job.log.errors.extend(job.cleanup.errors)
+                    job.cleanup = None
                 if not job.is_retention_applied:
                     await job.log.apply_retention()
                     if self._peers is not None:

@@ -7,7 +7,7 @@ trash. A pass stores no state: the next one finds what is left. See docs/design/
 import asyncio
 import logging
 import secrets
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 from typing import Annotated, Final
 
@@ -59,7 +59,7 @@ class _Pass:
 
 
 class Reclaimer:
-    """Schedules passes."""
+    """Schedules passes. ``upload_state`` replaces the subscription records in the bucket."""
 
     def __init__(
         self,
@@ -68,7 +68,9 @@ class Reclaimer:
         preparation: Preparation,
         *,
         peers: Callable[[], Peers | None],
+        upload_state: Callable[[int], Awaitable[None]],
     ) -> None:
+        self._upload_state: Final = upload_state
         self._recorder: Final = recorder
         self._revisions: Final = revisions
         self._preparation: Final = preparation
@@ -150,6 +152,7 @@ class Reclaimer:
                     omission = await self._prepare_leaders(epoch)
                     is_prepared = True
                 await self._rewrite_segments(current, epoch)
+                await self._upload_state(epoch)
             except SprawlError as error:
                 self._report_error(error)
                 await asyncio.sleep(_RETRY_S)

@@ -11,6 +11,7 @@ from sprawl.cloud.cleanup.reclaimer import Reclaimer
 from sprawl.cloud.cleanup.restorable_ends import RestorableEnds
 from sprawl.cloud.cleanup.revisions import Revisions
 from sprawl.cloud.cleanup.usage_meter import UsageMeter
+from sprawl.cloud.commit.slot_requests import GetState
 from sprawl.cloud.merge.committer import MergeCommitter
 from sprawl.cloud.merge.merger import Merger
 from sprawl.cloud.merge.read_repair import ReadRepair
@@ -52,6 +53,7 @@ class Maintenance:
             self.revisions,
             preparation,
             peers=membership.peers,
+            upload_state=self._upload_state,
         )
         self._merge_committer: Final = MergeCommitter(
             recorder,
@@ -97,6 +99,17 @@ class Maintenance:
             self.janitor.trash.run(),
             jobs.every("cloud.replacements", POLL_INTERVAL_S, self._finish_replacements),
         )
+
+    async def _upload_state(self, epoch: int) -> None:
+        """Replace both objects that have subscription records, whose old versions have user data."""
+        recorder = self._connection.recorder
+        if self._connection.epoch_if_may_write() != epoch:
+            raise Unavailable("the coordinator cannot write to the bucket", retry_after_s=1)
+        async with recorder.commit_lock:
+            await recorder.ownership.acquire()
+            report = await recorder.leaders.require(GetState(), epoch)
+            await recorder.subscriptions_object.upload(report.subscriptions, epoch)
+        await self._connection.metadata_writer.flush()
 
     async def _prepare_fork(self, target: Prefix, epoch: int | None) -> None:
         membership = self._connection.membership

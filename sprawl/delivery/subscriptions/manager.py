@@ -493,6 +493,8 @@ class Subscriptions:
         for topic in redrive_topics(slot, number):
             if self._engine.topics.get(topic) is not None:
                 self._engine.topics.delete(topic, self.now_ns())
+                # Nothing can undelete it, and its copies must not outlast an erasure.
+                self._engine.topics.purge_deleted(topic, None)
 
     def open_consumer(
         self,

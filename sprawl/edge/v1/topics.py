@@ -128,13 +128,17 @@ async def purge(call: Call) -> Response:
 
 
 async def _purge_deleted(call: Call, name: str, topic_id: str | None) -> Response:
-    effects = await preview_deleted_topic_purge(call.broker, check_topic_name(name), topic_id)
+    effects = await preview_deleted_topic_purge(
+        call.broker, call.principal, check_topic_name(name), topic_id
+    )
     if is_dry_run(call):
         if not effects:
             raise NotFound(f"there is no deleted topic {name!r} to purge", code="topic_not_found")
         return effects_response(call, effects)
-    details = _details(call, await call.broker.admin.topics.purge_deleted(name, topic_id))
-    is_done = await reclaim_space(call.broker.tiers.disk)
+    purged = await call.broker.admin.topics.purge_deleted(name, topic_id)
+    details = _details(call, purged)
+    is_done = await call.broker.storage.history_purge.purge(name, call.warnings, purged["topic_id"])
+    is_done &= await reclaim_space(call.broker.tiers.disk)
     details |= {"messages": 0, "bytes": 0, "partitions": []}
     return effects_response(call, effects, details, 200 if is_done else 202)
 

@@ -1,7 +1,8 @@
 """Rewrite a window without any of its removed records, however little space that frees."""
 
+from collections.abc import Iterator
 from dataclasses import dataclass, field
-from functools import partial
+from functools import cached_property, partial
 from operator import itemgetter
 from typing import Final, NamedTuple
 
@@ -12,7 +13,6 @@ from sprawl.log.cleanup.cleaning import Reclaimable, merge_adjacent, skip_expire
 from sprawl.log.cleanup.maintenance import LogMaintenance
 from sprawl.log.cleanup.settled import SettledBatch, find_settled_batches, shorten_batches
 from sprawl.log.index.windows import (
-    INTERNAL_ID_MAX,
     PartitionBatch,
     Window,
     reporting_index_corruption,
@@ -47,6 +47,10 @@ class WindowEraser:
         self.skipped: Final[set[PartitionBatch]] = set()
         self._log: Final = log
         self._maintenance: Final = maintenance
+
+    @cached_property
+    def _history_topics(self) -> frozenset[str]:
+        return frozenset(self._log.engine.history_topics())
 
     def may_have_removed_records(self, window: Window) -> bool:
         """Check a window's index, counting all records of compacted topics. Blocks."""
@@ -89,6 +93,22 @@ class WindowEraser:
         kept = merge_adjacent(one for one in contents.kept if one[0] not in replaced)
         return Reclaimable(window, kept, replaced, list(resized.values()))
 
+    def _find_last_purged_records(
+        self, window: Window, topic_ids: set[int]
+    ) -> Iterator[_PartlyRemoved]:
+        """Yield the highest settled record of each history, which cleaning never removes."""
+        engine = self._log.engine
+        for partition in engine.settled.partitions():
+            offset = partition.settled_end - 1
+            if partition.id[0] not in topic_ids or offset < partition.start_offset:
+                continue
+            ((_, name, _),) = engine.topics.for_segment([partition.id[0]])
+            if name in self._history_topics:
+                found = next(self._log.windows.batches_in(window, *partition.id, offset), None)
+                if found is not None and found.base <= offset:
+                    batch = *partition.id, found.base, found.records, found.lsn, found.length
+                    yield _PartlyRemoved(batch, 0, [(offset, offset + 1)])
+
     def _read_index(self, window: Window) -> _Contents:
         engine, windows, first_lsn = self._log.engine, self._log.windows, window.first_lsn
         contents = _Contents()
@@ -107,10 +127,10 @@ class WindowEraser:
                 kept = dict(ranges)
                 contents.kept += ((first_lsn + at, first_lsn + at + size) for at, size in ranges)
                 contents.topic_ids.update(map(itemgetter(0), entries))
-                contents.has_removed_entries |= any(
-                    entry[0] > INTERNAL_ID_MAX and entry[4] not in kept for entry in entries
-                )
+                # That includes subscription records, whose latest versions are checkpointed.
+                contents.has_removed_entries |= any(entry[4] not in kept for entry in entries)
                 unindexed_bytes -= size_bytes
+            contents.partly_removed += self._find_last_purged_records(window, contents.topic_ids)
             contents.settled = find_settled_batches(windows, engine, window)
             # Batches that are missing from a corrupt index would look removed.
             windows.verify_window_index(window)

@@ -9,6 +9,9 @@ from sprawl.errors import NotAllowed
 from sprawl.security.principal import Principal
 from tests.support.polling import until
 
+# It removes a message, and unlike a purge keeps its history.
+_SHORT_RETENTION = {"retention": {"age_s": 1}}
+
 
 def run_job(secured, verb, **fields):
     """Publish a job as the producer, and settle it. Return its subscription and its receipt."""
@@ -49,7 +52,7 @@ def test_a_publisher_gets_the_result_of_its_own_job_only(secured, has_own_id):
                 secured.call("outsider", "GET", f"/v1/messages/{job_id}:status").status_code == 404
             )
             assert secured.call("producer", "GET", f"{path}:explain").status_code == 403
-            secured.ok("admin", "POST", f"/v1/topics/{receipt.topic}:purge")
+            secured.ok("admin", "PUT", f"/v1/topics/{receipt.topic}", json=_SHORT_RETENTION)
             until(lambda: secured.call("admin", "GET", path).status_code == 410)
 
 
@@ -87,7 +90,7 @@ def test_an_imitated_dead_letter_does_not_prove_that_a_job_is_the_callers(secure
                 response = secured.call(forger, "GET", url)
                 assert response.json()["redacted"], response.text
                 assert "secret" not in response.text
-        secured.ok("admin", "POST", f"/v1/topics/{receipt.topic}:purge")
+        secured.ok("admin", "PUT", f"/v1/topics/{receipt.topic}", json=_SHORT_RETENTION)
         until(lambda: secured.call("admin", "GET", path).status_code == 410)
 
 

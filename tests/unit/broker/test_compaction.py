@@ -53,6 +53,7 @@ class Cluster:
             self,
             self,
             lambda _name, work: asyncio.create_task(work),
+            new_cleanup=lambda: SimpleNamespace(errors=[], run=lambda: asyncio.sleep(0)),
         )
         return member
 

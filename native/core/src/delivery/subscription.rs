@@ -14,6 +14,7 @@ mod assignment;
 mod batch_index;
 mod burst;
 mod crash_isolation;
+mod erasure;
 mod heartbeats;
 mod in_flight;
 mod inspect;
@@ -42,6 +43,7 @@ mod uncommitted;
 mod unlocated;
 
 pub use super::shard_scope::PartitionId;
+pub use erasure::ErasureStep;
 pub use heartbeats::JobStatus;
 pub use job_batch_members::CancelStep;
 pub use lag::Lag;

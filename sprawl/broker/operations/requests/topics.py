@@ -87,6 +87,17 @@ class PurgeTopic(Operation[None], tag=5, frozen=True):
     below: list[Annotated[int, Meta(ge=0)]] | None
 
 
+class PurgeHistory(Operation[bool], tag=144, frozen=True):
+    """Remove the records of purged jobs from a partition of a history. False means in progress.
+
+    ``gone_topic_id`` is a deleted topic that was purged, which the leader may have forgotten.
+    """
+
+    topic: str
+    partition: Annotated[int, Meta(ge=0, lt=PARTITIONS_MAX)]
+    gone_topic_id: Annotated[int, Meta(ge=0)] | None
+
+
 class ExchangeStoredBytes(Operation[_BytesByUser | None], tag=85, frozen=True):
     """Report the bytes that count against storage quotas on a node, and return those of the others.
 

@@ -14,7 +14,7 @@ use std::hash::Hasher;
 
 /// The header that marks a history record, and has the name of its outcome.
 pub const OUTCOME_HEADER: &[u8] = b"history-outcome";
-const ORIGIN_HEADER: &[u8] = b"history-origin";
+pub(super) const ORIGIN_HEADER: &[u8] = b"history-origin";
 const MS_NS: i64 = 1_000_000;
 
 /// Returns `true` if the topic with this index is a history.
@@ -129,7 +129,7 @@ fn begin_member<'a>(out: &'a mut Vec<u8>, name: &str) -> &'a mut Vec<u8> {
     out
 }
 
-/// Builds the records of outcomes, by the partition of the history topic `topic`.
+/// Builds the records of outcomes, by the partition of the history topic `topic`. Purged jobs get none.
 #[must_use]
 pub fn history_batches(
     log: &Log,
@@ -139,7 +139,7 @@ pub fn history_batches(
 ) -> BTreeMap<u16, Builder> {
     let target = log.topics().find(topic.as_bytes(), name_hash(topic.as_bytes()));
     let (mut encoder, mut batches) = (HistoryEncoder::new(subscription_id, subscription), BTreeMap::new());
-    for (partition_id, outcome) in pending.iter() {
+    for (partition_id, outcome) in pending.iter().filter(|(id, outcome)| !outcome.is_purged(log, *id)) {
         encoder.encode(log, partition_id, &outcome);
         encoder.with_record(&outcome, |new| {
             let handle =

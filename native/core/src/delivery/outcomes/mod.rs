@@ -5,15 +5,16 @@
 //! duplicates one. Dead letters follow the same rule, with the dead records as their queue.
 //!
 //! `outcome` and `job` define what is kept, and `history` the records of a history topic. `reader` finds
-//! a message in the log, and `budget` bounds the queues. `progress/outcome_queues.rs` stores them,
-//! `subscription/outcomes.rs` fills them, and `sprawl/broker/outcomes/` does the I/O.
-//! See `docs/design/outcomes.md`.
+//! a message in the log, `purged` the records of purged jobs, and `budget` bounds the queues.
+//! `progress/outcome_queues.rs` stores them, `subscription/outcomes.rs` fills them, and
+//! `sprawl/broker/outcomes/` does the I/O. See `docs/design/outcomes.md`.
 
 mod budget;
 mod history;
 mod job;
 mod outcome;
 mod pending;
+mod purged;
 pub(super) mod reader;
 
 pub use budget::OutcomeBudget;
@@ -25,6 +26,7 @@ pub(super) use job::JobSource;
 pub(super) use outcome::NOT_A_REPLY;
 pub use outcome::{Outcome, OutcomeKind, is_valid_output};
 pub use pending::PendingOutcomes;
+pub use purged::{HistorySearch, PurgedRecords, purged_below};
 
 /// The receiver of a queue of outcomes. Its number is stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

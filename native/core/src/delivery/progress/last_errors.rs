@@ -69,6 +69,13 @@ impl Progress {
         given.or(attempts.has_timed_out().then_some(LEASE_EXPIRED_REASON))
     }
 
+    /// Forgets the errors of the records below `end`. Returns `true` if there were any.
+    pub(crate) fn forget_errors_below(&mut self, end: u64) -> bool {
+        let bytes_before = self.last_errors.bytes;
+        self.last_errors.forget_range(&mut self.pages, 0..end);
+        self.last_errors.bytes < bytes_before
+    }
+
     /// Stores the reason for which a consumer failed an unsettled record.
     pub fn set_last_error(&mut self, offset: u64, text: &str) {
         if self.is_cancelled(offset) {

@@ -42,6 +42,8 @@ pub(super) struct Pages {
     pub obsolete: BTreeSet<u64>,
     /// Whether the cancellations are part of the paged state, and not listed in the progress record.
     pub has_cancellations: bool,
+    /// Whether the next write replaces all pages.
+    needs_rewrite: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -258,12 +260,23 @@ impl Progress {
         self.pages.range.clone().chain(self.pages.obsolete.iter().copied())
     }
 
+    /// Makes the next write replace all pages, so that none has an obsolete entry. Returns `false` without pages.
+    pub(crate) fn rewrite_pages(&mut self) -> bool {
+        self.pages.needs_rewrite = !self.pages.range.is_empty();
+        self.pages.needs_rewrite
+    }
+
     /// Moves the changes to pages if there are enough of them. The caller must write the result
     /// together with the next output of [`Progress::encode_record`].
     pub fn take_page_writes(&mut self, policy: &Policy) -> PageWrites {
         self.forget_old_cancellations();
         self.choose_record_storage(policy);
         self.forget_promotions();
+        if self.pages.needs_rewrite {
+            self.pages = self.pages.cleared();
+            self.keys.queues.changed = None;
+            self.outcomes.obsolete_bytes = 0;
+        }
         let has_many = self.cancelled.offsets().len() > policy.listed_cancellations_max();
         if has_many && !self.pages.has_cancellations {
             self.pages.has_cancellations = true;

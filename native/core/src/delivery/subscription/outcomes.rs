@@ -397,7 +397,9 @@ impl Subscription {
         log.storage.dedup.checks.begin_publish(Some(0));
         let options = Options { resend_age_s: u16::MAX, is_broker_record: true, ..Options::default() };
         let rejected = pending.stored.iter().position(|(partition_id, stored)| {
-            let Some(outcome) = stored.decode() else { return false };
+            let Some(outcome) = stored.decode().filter(|it| !it.is_purged(log, *partition_id)) else {
+                return false;
+            };
             encoder.encode(log, *partition_id, &outcome);
             let result = encoder.with_record(&outcome, |record| log.publish(topic, record, &options, now_ns));
             result.is_err_and(|problem| problem.code != Code::IdempotencyConflict)
