@@ -3320,9 +3320,12 @@ class Subscription:
         """Return a lower bound for a local partition's unsettled messages that have failed, if any."""
 
     def count_attempted(
-        self, partition_id: tuple[int, int], start: int, end: int
+        self, partition_id: tuple[int, int], start: int, end: int, attempts_max: int
     ) -> tuple[int, int, int]:
-        """Return the leases in a range of a local partition, and the bounds of its other failed messages."""
+        """Return the leases in a range of a local partition, and the bounds of its other failed messages.
+
+        Unless ``attempts_max`` is 0, those are only the ones that this limit would dead-letter.
+        """
 
     def promoted_count(self, partition_id: tuple[int, int], start: int) -> int:
         """Return an upper bound for a local partition's promoted messages from an offset on."""

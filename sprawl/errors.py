@@ -92,6 +92,7 @@ _RECORDS: Final = (
     Record("subscription_conflict", 409, False, "Subscription configuration conflict"),
     Record("job_batch_conflict", 409, False, "Job batch exists or has not ended"),
     Record("user_conflict", 409, False, "User already exists or is in the auth file"),
+    Record("preview_outdated", 409, False, "Change has outgrown its preview"),
     Record("ambiguous_message_id", 409, False, "Id matches several messages"),
     Record("ambiguous_subscription", 409, False, "Several subscriptions deliver the job"),
     Record("search_limit_exceeded", 409, False, "Search took too long"),

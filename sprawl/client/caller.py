@@ -11,6 +11,7 @@ import math
 import random
 from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
+from contextvars import ContextVar
 from dataclasses import replace
 from typing import Final
 
@@ -35,6 +36,9 @@ from sprawl.errors import BadAnswer, Closed, NotFound, SprawlError
 from sprawl.util.decoding import prepared
 
 _log: Final = get_logger(__name__)
+
+CONFIRMATION: Final[ContextVar[str | None]] = ContextVar("confirmation", default=None)
+"""Set by ``sprawlctl`` around a call that makes one change, to hold it to the confirmed preview."""
 
 
 class Caller:
@@ -221,6 +225,9 @@ class Caller:
         *,
         resend: Callable[[], Request] | None = None,
     ) -> Response:
+        if (confirmation := CONFIRMATION.get()) and request.method != "GET":
+            separator = "&" if "?" in request.target else "?"
+            request = replace(request, target=f"{request.target}{separator}confirm={confirmation}")
         retry = retry or self.retry
         answer_timeout_s = answer_timeout_s or self.answer_timeout_s
         # A long poll adds its wait to the usual timeout.

@@ -29,7 +29,9 @@ class Result(JsonRecord, frozen=True, kw_only=True):
     Attributes:
         dry_run: Whether this is the result of a dry run, which has changed nothing.
         effects: What the request did or would do.
+        confirmation: After a dry run, the value for the ``confirm`` parameter of the HTTP API.
     """
 
     dry_run: bool = False
     effects: list[Effect] = msgspec.field(default_factory=list)
+    confirmation: str | None = None

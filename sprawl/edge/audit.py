@@ -48,6 +48,9 @@ def _record(endpoint: Endpoint, call: Call, outcome: str, **result: object) -> N
     for parameter in endpoint.parameters:
         if parameter.where == "query" and parameter.name in call.query:
             fields[f"query.{parameter.name}"] = call.query[parameter.name]
+    if "query.confirm" in fields:
+        # The value is long, and means nothing to a reader.
+        fields["query.confirm"] = "true"
     # A rejected body may have a secret in the wrong field.
     if outcome != "failed":
         fields.update(audit.body_fields(body, descend=not endpoint.is_legacy))

@@ -27,7 +27,7 @@ def test_each_operation_on_one_node(nodes: Nodes, tmp_path: Path) -> None:
         *(op.cancel, op.remove_acknowledged, op.request),
         *(op.reject_transaction, op.abort_transaction, op.interrupt_transaction, op.settle),
         *(op.commit_transactions_together, op.promote, op.erase, op.back_up, op.restart),
-        op.exceed_limit,
+        *(op.confirm_outdated_preview, op.exceed_limit),
     ]
     run(nodes, 1, tmp_path / "bucket", 1, steps)
 
@@ -38,7 +38,7 @@ def test_failover_on_four_nodes(nodes: Nodes) -> None:
         *(op.undelete_topic, op.redrive, op.remove_acknowledged),
         *(op.edit, op.lower_retention, op.rejoin, op.seek, op.settle, op.purge_topic),
         *(op.request, op.commit_transaction, op.commit_transactions_together, op.promote),
-        op.exceed_limit,
+        *(op.confirm_outdated_preview, op.exceed_limit),
     ]
     run(nodes, 4, None, 1, steps)
 

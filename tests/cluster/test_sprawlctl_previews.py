@@ -223,3 +223,26 @@ def test_effects_on_an_unreachable_node_are_unknown_and_block_no_revocation(tmp_
         done = operator.run("token", "revoke", "leaked")
         assert (done.returncode, login_status(operator.node, token)) == (0, 401)
         assert "the effect on schedules is unknown" in done.stderr
+
+
+def test_a_change_that_outgrows_its_question_is_asked_about_again(operator):
+    operator.api("PUT", "topics/busy", partitions=4)
+    operator.api("PUT", "subscriptions/busy", topics=["busy"])
+
+    def confirm(command, *questions):
+        """Publish eight jobs while each question is open."""
+        with operator.on_terminal(*command) as terminal:
+            for question in questions:
+                terminal.read_until(question)
+                operator.add_jobs("busy", 8)
+                terminal.type_line("y")
+            assert terminal.wait() == 0, terminal.text
+        return terminal.text
+
+    operator.add_jobs("busy", 5)
+    confirm(("subscription", "seek", "busy", "latest"), "anyway?")
+    assert operator.api("GET", "subscriptions/busy")["backlog"] == 8
+    confirm(("topic", "purge", "busy"), "of busy?")
+    until(lambda: operator.api("GET", "subscriptions/busy")["backlog"] == 8)
+    text = confirm(("subscription", "delete", "busy"), "the messages?", "change anyway?")
+    assert "16 unread messages (up to 32 if" in text

@@ -1,26 +1,21 @@
 """Every route and command that destroys or stops something has a preview that changes nothing."""
 
-import json
-
 import click
-import httpx
 import pytest
-from confluent_kafka import Producer
 
 from sprawl.cli.ctl.app import root
 from sprawl.edge.access.origin import SAFE_METHODS
 from sprawl.edge.endpoints import ENDPOINTS
-from tests.support.api.imports import SOURCE
-from tests.support.kafka.nodes import address
+from tests.support.api.preview_world import World, bearer
 from tests.support.nodes.process import NodeProcess
-from tests.support.polling import TIMEOUT_S, until
+from tests.support.polling import until
 from tests.support.security.users import Admin
 
 # A new route or command fails the tests below until it has a preview, or is listed here.
 HARMLESS_ROUTES = {
     # They add or restore something.
     *("publish", "publish_transaction", "put_reply", "create_ticket", "create_user"),
-    *("import_users", "put_schedule", "undelete_topic", "redrive", "run_backup_step"),
+    *("import_users", "undelete_topic", "redrive", "run_backup_step"),
     "run_schedule",
     *("report_mirrors", "put_mirror_offsets", "fork_cloud_tier", "flush_cloud_tier"),
     *("forget_promotion", "update_copied_acls"),
@@ -48,7 +43,7 @@ HARMLESS_COMMANDS = {
     "key": "generate rotate show ls reset set",
     "message": "explain get promote result status",
     "mirror": "copy-back forget plan run status verify",
-    "schedule": "create ls pause resume run show",
+    "schedule": "ls pause resume run show",
     "secure": "add-node init remove-node renew",
     "subscription": "ls messages pause resume retry show workers",
     "tier": "accept-empty-bucket compact fork move query restore status verify",
@@ -77,98 +72,6 @@ def test_every_destructive_command_has_a_dry_run():
     assert {(path, name) for path, name, options in found if "dry_run" not in options} == harmless
     without_yes = {(path, name) for path, name, it in found if "dry_run" in it and "yes" not in it}
     assert without_yes == {("", "pub"), ("cluster", "rebalance")}
-
-
-class World(httpx.Client):
-    """An admin's client. ``name`` is that of the topic, subscription and so on of one test."""
-
-    def __init__(self, node, admin, name):
-        headers = {"Authorization": f"Bearer {admin.token}"}
-        super().__init__(base_url=f"{node.url}/v1", headers=headers, timeout=60, verify=False)
-        self.node, self.admin, self.name = node, admin, name
-
-    def ok(self, method, path, **body):
-        response = self.request(method, path.replace("NAME", self.name), json=body or None)
-        assert response.is_success, response.text
-        return response.json() if response.content else None
-
-    def add_queue(self):
-        """Create a topic with five messages, which a subscription and a group have not read."""
-        self.ok("PUT", "topics/NAME")
-        self.ok("PUT", "subscriptions/NAME", topics=[self.name])
-        for _ in range(5):
-            self.post(f"topics/{self.name}/messages", content="job").raise_for_status()
-        self.ok("POST", "consumer-groups/NAME/offsets:reset", to="earliest", topic=self.name)
-
-    def add_schedule(self):
-        """Create a user, and a schedule and a subscription of that user. Return its token."""
-        rights = {"publish": [self.name], "read": [self.name]}
-        token = self.admin.create(self.node, self.name, **rights)
-        for path, body in (
-            (f"schedules/{self.name}", {"topic": self.name, "cron": "0 0 29 2 *"}),
-            (f"subscriptions/{self.name}", {"topics": [self.name]}),
-        ):
-            self.put(path, json=body, headers=bearer(token)).raise_for_status()
-        return token
-
-    def add_job_batch(self, count=5):
-        self.ok("PUT", "subscriptions/NAME", topics=[self.name])
-        jobs = [{"topic": self.name, "payload": "job"}] * count
-        self.ok("PUT", "job-batches/NAME", subscription=self.name, jobs=jobs)
-
-    def add_dead_letters(self):
-        self.add_queue()
-        ids = [one["ack_id"] for one in self.ok("POST", "subscriptions/NAME:pull")["messages"]]
-        self.ok("POST", "subscriptions/NAME:term", ack_ids=ids)
-        until(lambda: self.ok("GET", "subscriptions/NAME")["dead_letter_depth"] == 5)
-
-    def add_message(self):
-        self.add_queue()
-        headers = {"Idempotency-Key": self.name}
-        self.post(f"topics/{self.name}/messages", content="job", headers=headers).raise_for_status()
-
-    def add_mirror(self):
-        self.ok("PUT", "topics/NAME", mirror=SOURCE)
-
-    def add_transaction(self):
-        self.ok("PUT", "topics/NAME")
-        login = {
-            "sasl.mechanism": "PLAIN",
-            "sasl.username": "ops",
-            "sasl.password": self.admin.token,
-        }
-        config = {"bootstrap.servers": address(self.node), "security.protocol": "sasl_plaintext"}
-        self.producer = Producer(config | login | {"transactional.id": self.name, "log_level": 0})
-        self.producer.init_transactions(TIMEOUT_S)
-        self.producer.begin_transaction()
-        self.producer.produce(self.name, "open")
-        assert self.producer.flush(TIMEOUT_S) == 0
-
-    def state(self):
-        """Return the stable fields of everything that has this test's name."""
-        fields = {
-            "topics/NAME": ("config", "messages"),
-            "subscriptions/NAME": ("config", "backlog", "dead_letter_depth"),
-            "subscriptions/NAME-new": ("config",),
-            "consumer-groups/NAME": ("lag",),
-            "schedules/NAME": ("topic",),
-            "job-batches/NAME": ("state",),
-            "users/NAME": ("publish", "token_id"),
-            "transactions/NAME": ("state",),
-        }
-        found = {path: self.get(path.replace("NAME", self.name)).json() for path in fields}
-        return {path: [found[path].get(one) for one in names] for path, names in fields.items()}
-
-    def audited(self):
-        lines = (self.admin.file.parent / "audit").read_text().splitlines()
-        # The creation of a topic by an earlier publish is recorded up to a second later.
-        records = (one for one in map(json.loads, lines) if one["action"] != "auto_create_topic")
-        # The node updates the dead-letter topics of earlier tests in the background.
-        return [one for one in records if one["user"] != "$node"]
-
-
-def bearer(token):
-    return {"Authorization": f"Bearer {token}"}
 
 
 UNREAD = [("delete", "consumer_group", 5), ("delete", "subscription", 5)]
@@ -208,6 +111,7 @@ CHANGES = {
         None,
         [("delete", "consumer_group", None), ("skip", "consumer_group", 5)],
     ),
+    "put_schedule": (World.add_schedule, {"topic": "other", "every_s": 86_400}, STOPPED[:1]),
     "delete_schedule": (World.add_schedule, None, STOPPED[:1]),
     "cancel_job_batch": (World.add_job_batch, None, [("skip", "job_batch", 5)]),
     "delete_job_batch": (lambda it: it.add_job_batch(0), None, [("delete", "job_batch", None)]),
@@ -254,14 +158,7 @@ def texts(response):
 @pytest.mark.medium
 @pytest.mark.parametrize("route", CHANGES)
 def test_a_dry_run_needs_the_rights_changes_nothing_and_predicts_the_effects(world, route):
-    (endpoint,) = (one for one in ENDPOINTS if one.name == route)
-    prepare, body, expected = CHANGES[route]
-    target = {
-        "put_subscription": f"{route}-new",
-        "remove_member": world.ok("GET", "node")["node_id"],
-    }
-    prefix, _, rest = endpoint.path.removeprefix("/v1").partition("{")
-    path = prefix + (rest and target.get(route, route) + rest.partition("}")[2].format(topic=route))
+    (endpoint, path), (prepare, body, expected) = world.route(route), CHANGES[route]
     if prepare is not None:
         prepare(world)
     observer = world.admin.create(world.node, f"{route}-observer", describe=[">"], monitor=True)

@@ -136,9 +136,18 @@ impl Subscription {
         (offset != u64::MAX).then_some(offset)
     }
 
-    fn count_attempted(&self, partition_id: (u64, u16), start: u64, end: u64) -> (u64, u64, u64) {
+    fn count_attempted(
+        &self,
+        partition_id: (u64, u16),
+        start: u64,
+        end: u64,
+        attempts_max: u16,
+    ) -> (u64, u64, u64) {
         let state = self.lock();
-        let found = state.subscription.progress_in(partition_id).map(|it| it.count_attempted(start..end));
+        let found = state
+            .subscription
+            .progress_in(partition_id)
+            .map(|it| it.count_attempted(start..end, attempts_max));
         let (leased, failed) = found.unwrap_or_default();
         (leased, failed.least, failed.most)
     }

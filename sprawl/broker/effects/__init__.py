@@ -4,5 +4,5 @@
 their subject. They count no messages themselves: ``partitions`` asks the leaders, which run
 ``sprawl.broker.removal``, and ``removals`` describes the result. A preview changes nothing, is limited
 in time, and reports what it could not compute as an ``unknown`` effect. The caller authorizes the
-change first.
+change first. ``confirmation`` rejects a change whose effects have outgrown its preview.
 """

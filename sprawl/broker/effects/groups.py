@@ -1,6 +1,6 @@
 """The effects of resetting and deleting a consumer group. They run on its coordinator."""
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 
 from sprawl._native import slot_of
 from sprawl.broker.effects.model import Count, Effects, Subject
@@ -24,7 +24,8 @@ async def preview_group_reset(
     new: _Offsets,
 ) -> Effects:
     """Return the effects of moving a group's offsets, which are keyed by (topic, partition)."""
-    effects, subject = Effects(), Subject("consumer_group", name)
+    effects = Effects(subject=_topic_ids(broker, (topic for topic, _ in new)))
+    subject = Subject("consumer_group", name)
     async with effects.computing("consumer_group", str(subject), name):
         moves = {
             at: Move("group", name, "seek", new[at], max(previous.get(at, 0), 0)) for at in new
@@ -73,6 +74,11 @@ async def preview_group_delete(
             effects.add(subject.effect("skip", text, count))
         await Removals(broker, principal, effects).add(outcomes)
     return effects
+
+
+def _topic_ids(broker: BrokerServices, topics: Iterable[str]) -> list[int]:
+    found = map(broker.engine.topic_id_and_partitions, set(topics))
+    return sorted(one[0] for one in found if one is not None)
 
 
 async def _preview(broker: BrokerServices, moves: Mapping[tuple[str, int], Move]) -> Outcomes:

@@ -6,6 +6,7 @@ from typing import Final
 
 from sprawl._native import slot_of
 from sprawl.broker.dead_letters.redrive_ledger import JobSpec, Selection
+from sprawl.broker.effects.confirmation import Confirmation
 from sprawl.broker.effects.model import Count, Effects, Subject
 from sprawl.broker.effects.partitions import preview_changes
 from sprawl.broker.effects.removals import Removals
@@ -45,9 +46,9 @@ async def predict_cancel(
     return results
 
 
-def cancel_effects(results: Mapping[str, CancelResult]) -> Effects:
+def cancel_effects(results: Mapping[str, CancelResult], message_id: str = "") -> Effects:
     """Return the effects of a cancellation with these results by subscription."""
-    effects = Effects()
+    effects = Effects(subject=message_id)
     for name, result in results.items():
         if (text := _CANCEL_EFFECT_TEXTS.get(result)) is not None:
             subject = Subject("subscription", name)
@@ -88,14 +89,21 @@ def preview_abort(transaction: TransactionDescription) -> Effects:
     text = (
         f"{subject} is aborted: its messages in {partitions} are discarded and its producer fails"
     )
-    return Effects([subject.effect("delete", text)])
+    identity = transaction.producer, transaction.started_ns
+    return Effects([subject.effect("delete", text)], subject=identity)
+
+
+def confirmed_dead_letters(live: LiveSubscription, confirmation: Confirmation) -> int:
+    """Return the number of dead letters that the preview of a purge has stated."""
+    effect = Subject("subscription", live.name).effect("delete", "", Count(0))
+    return confirmation.allowed_size(live.number, effect)
 
 
 async def preview_dead_letter_purge(
     broker: BrokerServices, live: LiveSubscription, spec: JobSpec, topics: Sequence[str]
 ) -> Effects:
     """Return the effects of purging a subscription's dead letters in ``topics``."""
-    effects, subject = Effects(), Subject("subscription", live.name)
+    effects, subject = Effects(subject=live.number), Subject("subscription", live.name)
     async with effects.computing("subscription", f"the dead letters of {subject}", live.name):
         count, is_exact = None, True
         if spec.filter != Selection() or len(topics) < len(live.dead_letter_topics):

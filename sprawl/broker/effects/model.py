@@ -10,6 +10,7 @@ from msgspec import Struct
 
 from sprawl.broker.operations.requests.previews import Bounds
 from sprawl.delivery.state.config import SubscriptionConfig
+from sprawl.delivery.subscriptions.positions import PartitionOffsets
 from sprawl.errors import SprawlError
 
 EffectKind = Literal["delete", "skip", "redeliver", "stop", "unknown"]
@@ -95,10 +96,19 @@ def subscription_subject(name: str | None, config: SubscriptionConfig) -> Subjec
 
 
 class Effects:
-    """The effects of one change. It is empty only if the change is known to have none."""
+    """The effects of one change. It is empty only if the change is known to have none.
 
-    def __init__(self, effects: Iterable[Effect] = ()) -> None:
+    Attributes:
+        subject: Distinguishes the changed resource from another one of the same name.
+        offsets: The offsets up to which the effects were counted, if the change can stop there.
+        checked: The effects that must not grow between a preview and its confirmed change.
+    """
+
+    def __init__(self, effects: Iterable[Effect] = (), *, subject: object = None) -> None:
+        self.subject = subject
+        self.offsets: PartitionOffsets | None = None
         self._effects: Final = list(effects)
+        self.checked: Final = list(self._effects)
         self._deadline: float | None = None
 
     def __iter__(self) -> Iterator[Effect]:
@@ -118,12 +128,26 @@ class Effects:
     def add(self, *effects: Effect) -> None:
         """Append effects."""
         self._effects.extend(effects)
+        self.checked.extend(effects)
+
+    def add_transient(self, *effects: Effect) -> None:
+        """Append effects that lose nothing and vary with every pull. A confirmation ignores them."""
+        self._effects.extend(effects)
+
+    def add_implied(self, effect: Effect) -> None:
+        """Make a confirmation cover an effect that is not listed, because another has its figure."""
+        self.checked.append(effect)
+
+    def extend(self, other: Effects) -> None:
+        """Append the effects of another preview."""
+        self._effects.extend(other._effects)
+        self.checked.extend(other.checked)
 
     def add_unknown(self, resource: Resource, subject: str, name: str | None = None) -> None:
         """Report once that the effect on ``subject``, a noun phrase, could not be computed."""
         effect = Effect("unknown", resource, f"the effect on {subject} is unknown", name)
         if effect not in self._effects:
-            self._effects.append(effect)
+            self.add(effect)
 
     @asynccontextmanager
     async def computing(

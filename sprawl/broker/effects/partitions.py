@@ -23,9 +23,9 @@ _PARTITIONS_PER_REQUEST: Final = 1_000
 
 
 class Outcomes(NamedTuple):
-    """The outcome of a change in each partition, with the id of its topic."""
+    """The outcome of a change in each partition."""
 
-    by_partition: list[tuple[int, PartitionOutcome]]
+    by_partition: list[tuple[TopicPartition, PartitionOutcome]]
 
     @property
     def moved(self) -> MoveOutcome:
@@ -60,12 +60,12 @@ async def preview_changes(
     for change, slot in zip(changes, slots, strict=True):
         by_leader.setdefault(slot.leader, []).append(change)
 
-    async def ask(led: list[PartitionChange]) -> list[tuple[int, PartitionOutcome]]:
+    async def ask(led: list[PartitionChange]) -> list[tuple[TopicPartition, PartitionOutcome]]:
         found: list[PartitionOutcome] = []
         for some in batched(led, _PARTITIONS_PER_REQUEST, strict=False):
             request = PreviewChanges([*some], dict(settings or {}), is_worst_case)
             found += await broker.operations.run(request)
-        return [(change.target.topic_id, one) for change, one in zip(led, found, strict=True)]
+        return [(change.target, one) for change, one in zip(led, found, strict=True)]
 
     responses = await asyncio.gather(*map(ask, by_leader.values()))
     return Outcomes([one for some in responses for one in some])

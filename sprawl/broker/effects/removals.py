@@ -1,7 +1,7 @@
 """Describe the messages that a change removes from topics, as one caller may see them."""
 
 from collections import defaultdict
-from collections.abc import Iterator, Mapping
+from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import NamedTuple, get_args
@@ -50,9 +50,9 @@ class Removals(NamedTuple):
         another change, and their texts say so.
         """
         by_topic: defaultdict[int, list[PartitionOutcome]] = defaultdict(list)
-        for topic_id, one in outcomes.by_partition:
+        for target, one in outcomes.by_partition:
             if one.removals or one.unknown:
-                by_topic[topic_id].append(one)
+                by_topic[target.topic_id].append(one)
         for topic_id, found in by_topic.items():
             name = topic_name(self.broker.engine, topic_id)
             if name is not None and (topic := self.broker.engine.topics.get(name)) is not None:
@@ -95,11 +95,10 @@ class Removals(NamedTuple):
             if kind == "group":
                 subjects[kind, group] = await self._group_subject(group)
         for (cause, stage), total in totals.items():
-            self.effects.add(*describer.describe(cause, stage, total, subjects))
+            describer.add(self.effects, cause, stage, total, subjects)
         for retrying in sorted({one for outcome in found for one in outcome.ended_retries}):
             if (subject := subjects.get(("subscription", retrying))) is not None:
-                text = f"{subject} dead-letters each message beyond the limit at its next failure"
-                self.effects.add(subject.effect("stop", text))
+                self.effects.add(ended_retries_effect(subject))
 
     async def _group_subject(self, name: str) -> Subject:
         """Ask the group's coordinator whether the caller may see it, which depends on all its topics."""
@@ -110,6 +109,12 @@ class Removals(NamedTuple):
                 page = await self.broker.operations.run(request, Caller(self.principal, ""))
                 is_visible = any(one.name == name for one in page.groups)
         return Subject("consumer_group", name if is_visible else None)
+
+
+def ended_retries_effect(subject: Subject) -> Effect:
+    """Describe a subscription without ``max_attempts`` whose messages exceed a retention limit."""
+    text = f"{subject} dead-letters each message beyond the limit at its next failure"
+    return subject.effect("stop", text)
 
 
 def describe_cause(cause: Cause, limits: Retention | None) -> str:
@@ -150,22 +155,24 @@ class _Describer(NamedTuple):
     is_edit: bool
     may_count: bool
 
-    def describe(
+    def add(
         self,
+        effects: Effects,
         cause: Cause,
         stage: Stage,
         total: _Total,
         subjects: Mapping[tuple[str, str], Subject],
-    ) -> Iterator[Effect]:
-        """Yield the effect on the topic, unless a consumer's has its figure, and those on consumers."""
+    ) -> None:
+        """Add the effects on the topic and on its consumers. One figure is not listed for both."""
         action, when = self._action(cause, total), self._when(cause, stage)
         is_repeated = cause != "request" and total.stored in total.unread.values()
-        if (count := Count.within(total.stored)) and not is_repeated:
+        if count := Count.within(total.stored):
             noun = "message" if cause == "request" else "stored message"
             messages = count.of(noun) if self.may_count else f"{noun}s"
             # Settled messages do not wait for a delay or a retry.
             text = f"{action} {messages} of {self.topic}{' now or' * (stage == 'postponed')}{when}"
-            yield self.topic.effect("delete", text, count if self.may_count else None)
+            add = effects.add_implied if is_repeated else effects.add
+            add(self.topic.effect("delete", text, count if self.may_count else None))
         is_direct = self.is_edit or bool(self.request)
         where = "" if is_direct else f" in {self.topic}"
         condition = " unless they are read first" if stage == "aged" else ""
@@ -177,7 +184,7 @@ class _Describer(NamedTuple):
                 unread = Count.within(bounds) if is_direct or subject.name else None
                 messages = "unread messages" if unread is None else unread.of("unread message")
                 text = f"{action} {messages} of {subject}{where}{when}{condition}"
-                yield subject.effect("delete", text, unread)
+                effects.add(subject.effect("delete", text, unread))
 
     def _action(self, cause: Cause, total: _Total) -> str:
         if cause == "request":

@@ -1,29 +1,35 @@
 """The effects of creating, editing, moving and deleting a subscription. They run on its owner."""
 
 from collections import defaultdict
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 from typing import Final
 
 from msgspec.structs import replace
 
-from sprawl._native import slot_of
+from sprawl.broker.effects.backlogs import complete_stats, find_backlog, preview_in
+from sprawl.broker.effects.confirmation import Confirmation, confirmed_offsets
 from sprawl.broker.effects.model import Count, Effect, Effects, Subject, subscription_subject
 from sprawl.broker.effects.partitions import Outcomes, preview_moves
 from sprawl.broker.effects.removals import Removals
+from sprawl.broker.effects.subscription_edits import add_edit_effects, may_discard
 from sprawl.broker.messages.lookup import existing_topic_name, topic_name
 from sprawl.broker.operations.requests.previews import Bounds, Move, MoveOutcome
 from sprawl.broker.pacing import paced
 from sprawl.broker.services import BrokerServices
 from sprawl.broker.topics.names import reads_topic, subscribed_names
-from sprawl.delivery.rpc.stats import PartitionSummary, SubscriptionStats
+from sprawl.delivery.rpc.stats import SubscriptionStats
 from sprawl.delivery.state.config import SubscriptionConfig
 from sprawl.delivery.state.redrive_topics import is_redrive_topic
 from sprawl.delivery.subscriptions.live import LiveSubscription
-from sprawl.delivery.subscriptions.positions import Offsets, Positions
+from sprawl.delivery.subscriptions.positions import (
+    Offsets,
+    PartitionOffsets,
+    Positions,
+    limit_positions,
+)
 from sprawl.delivery.transactions.records import TopicPartition
-from sprawl.errors import Expired, InvalidRequest, Unavailable
+from sprawl.errors import Expired, InvalidRequest
 from sprawl.security.principal import Principal
-from sprawl.util.units import format_seconds
 
 _TOPICS_COUNTED_MAX: Final = 100
 _INVALID_POSITION: Final = InvalidRequest, Expired
@@ -37,13 +43,15 @@ async def preview_subscription_put(
     *,
     replaces: bool,
     positions: Positions | None = None,
+    confirmation: Confirmation | None = None,
 ) -> Effects:
     """Return the effects of creating or reconfiguring a subscription.
 
     Added topics begin at ``positions``, if given, instead of ``config.start``.
     Raises InvalidRequest or Expired for an invalid start position, as the change does.
     """
-    effects, live = Effects(), broker.delivery.table.by_name.get(name)
+    live = broker.delivery.table.by_name.get(name)
+    effects = Effects(subject=live and live.number)
     old = None if live is None else live.config
     subject = subscription_subject(name, config)
     if old is not None and (old == config or not replaces):
@@ -51,15 +59,20 @@ async def preview_subscription_put(
     adds_topics = broker.delivery.adds_topics_at_start(name, config, replaces=replaces)
     if adds_topics and (config.start != "earliest" or positions is not None):
         async with effects.computing(subject.resource, str(subject), name, _INVALID_POSITION):
+            starts_at_end = config.start == "latest" or positions is not None
             if positions is None:
                 positions = await broker.delivery.positions.resolve_all(name, config, config.start)
+            if starts_at_end:
+                if (confirmed := confirmed_offsets(confirmation, effects.subject)) is not None:
+                    positions = limit_positions(positions, confirmed)
+                effects.offsets = {partition: offset for _, (partition, offset, _) in positions}
             await _add_start_effects(Removals(broker, principal, effects), subject, old, positions)
     if old is not None and old.push is not None and config.push is None:
         webhook = subscription_subject(name, old)
         effects.add(webhook.effect("stop", f"{webhook} stops sending messages to its URL"))
-    if live is not None and _may_discard(live.config, config):
+    if live is not None and may_discard(live.config, config):
         async with effects.computing(subject.resource, str(subject), name):
-            await _add_edit_effects(Removals(broker, principal, effects), live, config)
+            await add_edit_effects(Removals(broker, principal, effects), live, config)
     return effects
 
 
@@ -67,7 +80,8 @@ async def preview_subscription_delete(
     broker: BrokerServices, principal: Principal | None, name: str
 ) -> Effects:
     """Return the effects of deleting a subscription."""
-    effects, live = Effects(), broker.delivery.table.by_name.get(name)
+    live = broker.delivery.table.by_name.get(name)
+    effects = Effects(subject=live and live.number)
     if live is None:
         if broker.delivery.table.invalid.find(name) is not None:
             effects.add_unknown("subscription", f"subscription {name}", name)
@@ -75,8 +89,8 @@ async def preview_subscription_delete(
     subject = subscription_subject(name, live.config)
     async with effects.computing(subject.resource, f"the backlog of {subject}", name):
         move = Move("subscription", name, "leave", subscription_id=live.number)
-        partitions, unlisted = await _find_backlog(broker, live, subject, effects)
-        outcomes = await _preview_in(broker, partitions, move)
+        partitions, unlisted = await find_backlog(broker, live, subject, effects)
+        outcomes = await preview_in(broker, partitions, move)
         if count := Count.within(outcomes.moved.skipped + unlisted):
             text = f"{subject} never delivers its {count.of('unread message')}"
             effects.add(subject.effect("skip", text, count))
@@ -87,29 +101,72 @@ async def preview_subscription_delete(
 
 
 async def preview_subscription_seek(
-    broker: BrokerServices, principal: Principal | None, name: str, start: str | Offsets
+    broker: BrokerServices,
+    principal: Principal | None,
+    name: str,
+    start: str | Offsets,
+    confirmation: Confirmation | None,
 ) -> Effects:
     """Return the effects of a seek. Raises NotFound, InvalidRequest or Expired, as the seek does."""
-    effects, live = Effects(), broker.delivery.table.get(name)
-    subject = subscription_subject(name, live.config)
+    live = broker.delivery.table.get(name)
+    effects, subject = Effects(subject=live.number), subscription_subject(name, live.config)
     async with effects.computing(subject.resource, str(subject), name, _INVALID_POSITION):
-        stats = await _complete_stats(broker, live)
+        stats = await complete_stats(broker, live)
         positions = await broker.delivery.positions.resolve_all(name, live.config, start)
-        move = Move("subscription", name, "seek", subscription_id=live.number)
-        moves = [
-            (target, replace(move, offset=offset))
-            for target, offset in (await _find_offsets(broker, positions)).items()
+        offsets = await _find_offsets(broker, positions)
+        if start == "latest":
+            if (confirmed := confirmed_offsets(confirmation, effects.subject)) is not None:
+                offsets = await _limit_seek(broker, live, offsets, confirmed)
+            effects.offsets = {(one.topic_id, one.partition): at for one, at in offsets.items()}
+        moved = {
+            target: offset
+            for target, offset in offsets.items()
             # Only a seek to the end moves the redriven copies. A topic's deletion reported its backlog.
             if (topic := existing_topic_name(broker.engine, target.topic_id))
             and (start == "latest" or not is_redrive_topic(topic))
-        ]
-        outcomes = await preview_moves(broker, moves)
-        effects.add(*_seek_effects(subject, stats, outcomes.moved))
+        }
+        outcomes = await _preview_seek(broker, live, moved)
+        effects.add(*_position_effects(subject, stats, outcomes.moved))
+        effects.add_transient(*_attempt_effects(subject, outcomes.moved))
         await Removals(broker, principal, effects).add(outcomes)
     return effects
 
 
-def _seek_effects(
+async def _limit_seek(
+    broker: BrokerServices,
+    live: LiveSubscription,
+    ends: dict[TopicPartition, int],
+    confirmed: PartitionOffsets,
+) -> dict[TopicPartition, int]:
+    """Return the targets of a seek to the end that spares the messages after its preview.
+
+    A partition whose consumers have passed its previewed end does not move. If they have settled
+    later messages but not all earlier ones, it moves to its current end, which repeats nothing.
+    """
+    grown = {
+        one: previewed
+        for one, end in ends.items()
+        if (previewed := confirmed.get((one.topic_id, one.partition), 0)) < end
+        and existing_topic_name(broker.engine, one.topic_id)
+    }
+    targets = dict(ends)
+    for one, outcome in (await _preview_seek(broker, live, grown)).by_partition:
+        if not outcome.moved.skipped.most:
+            del targets[one]
+        elif not outcome.moved.repeated.most:
+            targets[one] = grown[one]
+    return targets
+
+
+async def _preview_seek(
+    broker: BrokerServices, live: LiveSubscription, offsets: dict[TopicPartition, int]
+) -> Outcomes:
+    move = Move("subscription", live.name, "seek", subscription_id=live.number)
+    moves = ((one, replace(move, offset=offset)) for one, offset in offsets.items())
+    return await preview_moves(broker, moves)
+
+
+def _position_effects(
     subject: Subject, stats: SubscriptionStats, moved: MoveOutcome
 ) -> Iterator[Effect]:
     if count := Count.within(moved.skipped):
@@ -123,6 +180,9 @@ def _seek_effects(
     if count := Count.within(moved.repeated):
         text = f"the seek delivers {count.of('earlier message')} to {subject} again"
         yield subject.effect("redeliver", text, count)
+
+
+def _attempt_effects(subject: Subject, moved: MoveOutcome) -> Iterator[Effect]:
     if count := Count.within(moved.leases):
         text = f"the seek ends {count.of('lease')} of {subject} and their acks become stale"
         yield subject.effect("stop", text, count)
@@ -166,7 +226,9 @@ async def _add_start_effects(
     added: dict[int, str] = {}
     async for number in paced(sorted({one.topic_id for one, offset in offsets.items() if offset})):
         topic = topic_name(broker.engine, number)
-        if topic and not (is_redrive_topic(topic) or (old and _reads(old, topic))):
+        if topic and not (
+            is_redrive_topic(topic) or (old and reads_topic(old, subscribed_names(topic)))
+        ):
             if len(added) == _TOPICS_COUNTED_MAX:
                 other = f"the other topics of {subject}"
                 removals.effects.add_unknown(subject.resource, other, subject.name)
@@ -178,8 +240,8 @@ async def _add_start_effects(
         if offset and one.topic_id in added
     )
     skipped: defaultdict[str, Bounds] = defaultdict(Bounds)
-    for number, outcome in (await preview_moves(broker, moves)).by_partition:
-        skipped[added[number]] += outcome.moved.skipped
+    for one, outcome in (await preview_moves(broker, moves)).by_partition:
+        skipped[added[one.topic_id]] += outcome.moved.skipped
     for topic in sorted(skipped):
         if count := Count.within(skipped[topic]):
             where = removals.topic_subject(topic, is_named=False)
@@ -188,106 +250,3 @@ async def _add_start_effects(
                 "start from earliest to receive them"
             )
             removals.effects.add(subject.effect("skip", text, count))
-
-
-async def _add_edit_effects(
-    removals: Removals, live: LiveSubscription, new: SubscriptionConfig
-) -> None:
-    """Add an effect for each changed setting that discards part of the backlog or releases it."""
-    broker, old, subject = removals.broker, live.config, subscription_subject(live.name, new)
-    partitions, unlisted = await _find_backlog(broker, live, subject, removals.effects)
-    kept = [one for one in partitions if is_redrive_topic(one.topic) or _reads(new, one.topic)]
-    move = Move("subscription", live.name, "leave", subscription_id=live.number)
-    left = await _preview_in(broker, set(partitions) - set(kept), move)
-    if _discards_unread(old, new):
-        backlogs = [
-            one.moved.skipped for _, one in (await _preview_in(broker, kept, move)).by_partition
-        ]
-        removals.effects.add(*_discard_effects(subject, old, new, [*backlogs, unlisted]))
-    if set(old.topics) - set(new.topics) and (count := Count.within(left.moved.skipped + unlisted)):
-        text = f"{subject} skips {count.of('unread message')} of the topics that it no longer reads"
-        removals.effects.add(subject.effect("skip", text, count))
-    await removals.add(left)
-    if _discards_unread(old, new) or old.hold_retention > new.hold_retention:
-        action = "discard" if _discards_unread(old, new) else "stay"
-        move = replace(move, action=action, ends_hold=not new.hold_retention)
-        await removals.add(await _preview_in(broker, kept, move))
-
-
-def _discard_effects(
-    subject: Subject, old: SubscriptionConfig, new: SubscriptionConfig, backlogs: list[Bounds]
-) -> Iterator[Effect]:
-    if not (count := Count.within(sum(backlogs, Bounds()))):
-        return
-    if _adds_filter(old, new):
-        filtered = Count(count.value, is_exact=False)
-        text = f"the new filter skips {filtered.of('unread message')} of {subject}"
-        yield subject.effect("skip", text, filtered)
-    if _expires_sooner(old, new):
-        text = (
-            f"idle_expiry_s deletes {subject} after {format_seconds(new.idle_expiry_s)} without "
-            f"a consumer even though it has {count.of('unread message')}"
-        )
-        yield subject.effect("stop", text, count)
-    excess = sum(max(one.most - _backlog_max(new), 0) for one in backlogs)
-    if _drops_more(old, new) and (dropped := Count(excess, is_exact=False)):
-        text = f"drop_oldest drops {dropped.of('unread message')} at the next pull"
-        yield subject.effect("skip", text, dropped)
-
-
-async def _preview_in(
-    broker: BrokerServices, partitions: Iterable[PartitionSummary], move: Move
-) -> Outcomes:
-    targets = (
-        TopicPartition(one.topic_id, one.partition, slot_of(one.topic, one.partition))
-        for one in sorted(partitions, key=lambda one: (one.topic, one.partition))
-    )
-    return await preview_moves(broker, ((one, move) for one in targets))
-
-
-async def _find_backlog(
-    broker: BrokerServices, live: LiveSubscription, subject: Subject, effects: Effects
-) -> tuple[list[PartitionSummary], Bounds]:
-    """Return the partitions that may have unread messages, and the backlog of any that are not listed."""
-    stats = await _complete_stats(broker, live)
-    if unlisted := stats.backlog - sum(one.backlog for one in stats.partitions):
-        effects.add_unknown(subject.resource, f"the other partitions of {subject}", live.name)
-    listed = [one for one in stats.partitions if one.backlog or not stats.is_counted]
-    return listed, Bounds(0, unlisted)
-
-
-async def _complete_stats(broker: BrokerServices, live: LiveSubscription) -> SubscriptionStats:
-    """Return the statistics of an owned subscription. Raises Unavailable."""
-    stats = await broker.delivery.stats(live)
-    if not stats.is_whole:
-        raise Unavailable("a partition leader does not respond", retry_after_s=1)
-    return stats
-
-
-def _may_discard(old: SubscriptionConfig, new: SubscriptionConfig) -> bool:
-    removes_topics = bool(set(old.topics) - set(new.topics))
-    return removes_topics or old.hold_retention > new.hold_retention or _discards_unread(old, new)
-
-
-def _discards_unread(old: SubscriptionConfig, new: SubscriptionConfig) -> bool:
-    return _adds_filter(old, new) or _expires_sooner(old, new) or _drops_more(old, new)
-
-
-def _adds_filter(old: SubscriptionConfig, new: SubscriptionConfig) -> bool:
-    return bool(set(new.headers) - set(old.headers))
-
-
-def _expires_sooner(old: SubscriptionConfig, new: SubscriptionConfig) -> bool:
-    return bool(new.idle_expiry_s) and not 0 < old.idle_expiry_s <= new.idle_expiry_s
-
-
-def _drops_more(old: SubscriptionConfig, new: SubscriptionConfig) -> bool:
-    return bool(_backlog_max(new)) and not 0 < _backlog_max(old) <= _backlog_max(new)
-
-
-def _reads(config: SubscriptionConfig, topic: str) -> bool:
-    return reads_topic(config, subscribed_names(topic))
-
-
-def _backlog_max(config: SubscriptionConfig) -> int:
-    return config.max_in_flight if config.on_full == "drop_oldest" else 0

@@ -23,11 +23,17 @@ from sprawl.security.principal import Principal
 _log: Final = logging.getLogger(__name__)
 
 
+def topic_identity(broker: BrokerServices, name: str) -> int | None:
+    """Return the id of a topic, which is the ``subject`` of its effects, or None if there is none."""
+    found = broker.engine.topic_id_and_partitions(name)
+    return None if found is None else found[0]
+
+
 async def preview_topic_edit(
     broker: BrokerServices, principal: Principal | None, name: str, changes: Mapping[str, object]
 ) -> Effects:
     """Return the effects of changing some settings of a topic, which may not exist."""
-    effects = Effects()
+    effects = Effects(subject=topic_identity(broker, name))
     if (topic := broker.engine.topics.get(name)) is None:
         return effects
     retention = Retention.of(topic["config"], changes)
@@ -63,12 +69,13 @@ async def find_removing_limit(
 
 
 async def preview_topic_purge(
-    broker: BrokerServices, principal: Principal | None, name: str, below: Sequence[int] | None
+    broker: BrokerServices, principal: Principal | None, name: str, below: Sequence[int]
 ) -> Effects:
-    """Return the effects of purging each partition up to its offset in ``below``, or entirely."""
-    effects = Effects()
+    """Return the effects of purging each partition up to its offset in ``below``."""
+    effects = Effects(subject=(topic_id := topic_identity(broker, name)))
+    effects.offsets = {(topic_id or 0, number): end for number, end in enumerate(below) if end}
     await _add_purged(Removals(broker, principal, effects), name, below, "the purge")
-    if below is None or any(below):
+    if any(below):
         await add_history_effects(broker, principal, name, effects)
     return effects
 
@@ -86,7 +93,7 @@ async def preview_topic_delete(
     broker: BrokerServices, principal: Principal | None, name: str
 ) -> Effects:
     """Return the effects of deleting a topic."""
-    effects = Effects()
+    effects = Effects(subject=topic_identity(broker, name))
     removals = Removals(broker, principal, effects)
     await _add_purged(removals, name, None, "the deletion")
     for one in await subscribers_of(broker.delivery, name):
@@ -106,6 +113,7 @@ async def preview_deleted_topic_purge(
     async with effects.computing("topic", f"the deleted topic {name}", name):
         page, after = broker.engine.topics.page(name, None, TOPICS_PAGE_MAX, deleted=True)
         found = [one for one in page if one["name"] == name and topic_id in (None, one["topic_id"])]
+        effects.subject = [one["topic_id"] for one in found]
         warnings: list[str] = []
         found = await refresh_summaries(broker.engine, broker.partitions, found, warnings)
         if warnings or after is not None:
@@ -121,10 +129,11 @@ async def preview_deleted_topic_purge(
 
 async def preview_topic_promote(broker: BrokerServices, name: str) -> Effects:
     """Return the effects of making a mirror writable."""
+    effects = Effects(subject=topic_identity(broker, name))
     if (topic := broker.engine.topics.get(name)) is None or not broker.engine.mirrors.get(name):
-        return Effects()
+        return effects
     text = f"topic {name} stops accepting records from its source permanently"
-    effects = Effects([Subject("topic", name).effect("stop", text)])
+    effects.add(Subject("topic", name).effect("stop", text))
     config = topic["config"]
     if config.get("time_basis") == "record" and (age_s := Retention.of(config).age_s):
         when = "after a grace period of up to seven days"

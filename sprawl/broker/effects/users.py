@@ -36,7 +36,7 @@ async def preview_user_change(
     broker: BrokerServices, caller: Principal | None, old: UserRecord, new: UserRecord
 ) -> Effects:
     """Return the effects of replacing a user's record. It also works after the change."""
-    effects, now_s = Effects(), broker.view.now_ns() / SECOND_NS
+    effects, now_s = Effects(subject=user_identity(old)), broker.view.now_ns() / SECOND_NS
     if not old.has_credential or (old.expires_at_s or math.inf) <= now_s:
         return effects
     _add_secret_effects(old, new, now_s, effects)
@@ -66,6 +66,11 @@ async def preview_user_change(
         if not change.when:
             await _add_transaction_effects(broker, change, effects)
     return effects
+
+
+def user_identity(record: UserRecord) -> object:
+    """Return what distinguishes a user from another one of the same name: its current secret."""
+    return record.sha256, record.verifiers
 
 
 async def created_subscriptions(delivery: Subscriptions, user: Principal) -> list[str]:

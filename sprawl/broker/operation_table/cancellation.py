@@ -6,6 +6,7 @@ partition. Every step can be repeated.
 
 from typing import Any, Final
 
+from sprawl.broker.effects.confirmation import Confirmation
 from sprawl.broker.effects.messages import cancel_effects, predict_cancel, preview_released_holds
 from sprawl.broker.effects.model import Effects
 from sprawl.broker.explain.message_state import find_requested, ordering_key, state_of
@@ -42,18 +43,26 @@ class CancelMessage(Operation[tuple[str, dict[str, CancelResult], Effects]], fro
 
     target: MessageTarget
     is_dry: bool
+    confirmation: Confirmation | None = None
 
 
 async def _cancel(it: Execution, op: CancelMessage) -> tuple[str, dict[str, CancelResult], Effects]:
     message_id, names, finished = await authorize_change(it, op.target, "cancel")
     released = await preview_released_holds(it.broker, it.principal, message_id, names)
+
+    def effects_of(results: dict[str, CancelResult]) -> Effects:
+        if effects := cancel_effects(results, message_id):
+            effects.extend(released)
+        return effects
+
     if op.is_dry:
         results = await predict_cancel(it.broker, message_id, names)
     else:
+        if op.confirmation is not None:
+            op.confirmation.check(effects_of(await predict_cancel(it.broker, message_id, names)))
         operations = {name: CancelDelivery(name, message_id) for name in names}
         results = await run_in_subscriptions(it.broker.operations, operations, "cancelled")
-    if effects := cancel_effects(results):
-        effects.add(*released)
+    effects = effects_of(results)
     for name, state in finished.items():
         results[name] = "cancelled" if state == "cancelled" else "settled"
     return message_id, results, effects

@@ -4,12 +4,14 @@ from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import KW_ONLY, dataclass, field
 from typing import Any, NamedTuple
 
+from sprawl.broker.effects.confirmation import Confirmation, replaced_error
 from sprawl.broker.effects.model import Effects
 from sprawl.broker.operation_table.permissions import Permission
 from sprawl.broker.operations.requests.base import Caller, Operation
 from sprawl.broker.operations.routing import Routing
 from sprawl.broker.peers import Peers
 from sprawl.broker.services import BrokerServices
+from sprawl.delivery.subscriptions.positions import PartitionOffsets
 from sprawl.errors import NotAvailable
 from sprawl.security.acls import AclOperation
 from sprawl.security.principal import Principal
@@ -29,6 +31,10 @@ class Execution:
     after_response: Callable[[], None] | None = None
     validated: object = None
     """The values that the preview has derived from the request, which the handler reuses."""
+    confirmation: Confirmation | None = None
+    """The earlier preview that the caller has confirmed, for the row's ``preview``."""
+    confirmed: Effects | None = None
+    """The current effects, once they are known to be within ``confirmation``, for the handler."""
 
     @property
     def principal(self) -> Principal | None:
@@ -41,6 +47,16 @@ class Execution:
         if self.broker.peers is None:
             raise NotAvailable("this node is not part of a cluster")
         return self.broker.peers
+
+    @property
+    def confirmed_offsets(self) -> PartitionOffsets | None:
+        """The offsets at which a confirmed change must stop."""
+        return None if self.confirmed is None else self.confirmed.offsets
+
+    def require_confirmed_subject(self, subject: object) -> None:
+        """Raise Unavailable if a confirmed change's subject was replaced after the check."""
+        if self.confirmed is not None and self.confirmed.subject != subject:
+            raise replaced_error()
 
 
 class Audit(NamedTuple):

@@ -32,7 +32,7 @@ from sprawl.delivery.state.config import SubscriptionConfig, check_name, read_co
 from sprawl.delivery.state.redrive_topics import reject_redrive_topic
 from sprawl.delivery.subscriptions.delegations import wait_until_in_effect
 from sprawl.delivery.subscriptions.live import LiveSubscription
-from sprawl.delivery.subscriptions.positions import Positions
+from sprawl.delivery.subscriptions.positions import Positions, limit_positions
 from sprawl.delivery.subscriptions.remote_shards import remote_shards_of
 from sprawl.errors import Conflict, SprawlError, Timeout, Unavailable
 from sprawl.limits import OUTCOME_FLUSH_S, SUBSCRIPTION_LEASES_DEFAULT
@@ -160,7 +160,13 @@ async def _preview_put(it: Execution, op: _Put) -> Effects:
         delivery.put(name, config)  # Raises the Conflict that names the differing settings.
     mixed = await _mixed_start(it, op, validated)
     return await preview_subscription_put(
-        it.broker, it.principal, name, config, replaces=op.replaces, positions=mixed
+        it.broker,
+        it.principal,
+        name,
+        config,
+        replaces=op.replaces,
+        positions=mixed,
+        confirmation=it.confirmation,
     )
 
 
@@ -178,6 +184,9 @@ async def _put(it: Execution, op: _Put) -> None:
     positions = mixed = await _mixed_start(it, op, validated)
     if mixed is None and delivery.adds_topics_at_start(name, config, replaces=replaces):
         positions = await delivery.positions.resolve(name, config, config.start)
+    if (ends := it.confirmed_offsets) is not None:
+        positions = positions or await delivery.positions.resolve_all(name, config, config.start)
+        positions = limit_positions(positions, ends)
     totals = await _remote_totals(it, name, config) if replaces else []
     if any(map(it.broker.engine.topic_id_and_partitions, validated.missing)):
         # The topic's record has just arrived, and `latest` would skip its first messages.
@@ -185,6 +194,7 @@ async def _put(it: Execution, op: _Put) -> None:
         await _put(it, op)
         return
     _require_put(it, op, config)
+    _require_confirmed_subject(it, name)
     creator = it.principal.name if it.principal else ""
     outcome = delivery.put(
         name,
@@ -198,6 +208,11 @@ async def _put(it: Execution, op: _Put) -> None:
     it.status = 201 if outcome == "created" else 200
     it.broker.consumers.push.sync_subscription(name)
     await _wait_until_in_effect(it, None if outcome == "same" else delivery.table.get(name))
+
+
+def _require_confirmed_subject(it: Execution, name: str) -> None:
+    live = it.broker.delivery.table.by_name.get(name)
+    it.require_confirmed_subject(live and live.number)
 
 
 async def _flush_outcomes(broker: BrokerServices, live: LiveSubscription) -> None:
@@ -263,6 +278,7 @@ async def _delete(it: Execution, op: requests.DeleteSubscription) -> None:
         # The subscription may have been replaced during the wait.
         access.require_own(it.principal, delivery, op.subscription)
         live = delivery.table.by_name.get(op.subscription)
+    _require_confirmed_subject(it, op.subscription)
     delivery.delete(op.subscription)
     it.status = 204
     it.broker.consumers.push.sync_subscription(op.subscription)
@@ -272,7 +288,9 @@ async def _delete(it: Execution, op: requests.DeleteSubscription) -> None:
 async def _preview_seek(it: Execution, op: requests.SeekSubscription) -> Effects:
     if isinstance(op.start, str) and op.subscription in it.broker.delivery:
         await _check_cursor(it.broker, op.start)
-    return await preview_subscription_seek(it.broker, it.principal, op.subscription, op.start)
+    return await preview_subscription_seek(
+        it.broker, it.principal, op.subscription, op.start, it.confirmation
+    )
 
 
 async def _seek(it: Execution, op: requests.SeekSubscription) -> None:
@@ -282,7 +300,8 @@ async def _seek(it: Execution, op: requests.SeekSubscription) -> None:
     await prepare_seek(it.broker, name, op.start)
     # The subscription may have been replaced during the waits.
     access.require_manage(it.principal, delivery, name)
-    await seek_subscription(delivery, name, op.start)
+    _require_confirmed_subject(it, name)
+    await seek_subscription(delivery, name, op.start, it.confirmed_offsets)
     await _wait_until_in_effect(it, delivery.table.by_name.get(name))
 
 

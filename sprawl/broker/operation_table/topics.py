@@ -7,6 +7,7 @@ from typing import Any, Final
 from msgspec.structs import replace
 
 from sprawl._native import Engine, slot_of
+from sprawl.broker.effects.confirmation import confirmed_offsets
 from sprawl.broker.effects.model import Effects
 from sprawl.broker.effects.topics import (
     blocked_purge_effect,
@@ -15,6 +16,7 @@ from sprawl.broker.effects.topics import (
     preview_topic_delete,
     preview_topic_edit,
     preview_topic_purge,
+    topic_identity,
 )
 from sprawl.broker.operation_table.row import Audit, Execution, Row
 from sprawl.broker.operations.requests import topics as requests
@@ -27,6 +29,7 @@ from sprawl.broker.topics.admin import PurgePlan
 from sprawl.broker.topics.lookup import describe_topic, find_topic, list_topics
 from sprawl.broker.topics.quota_charges import charge_growth
 from sprawl.common.engine_types import TopicInfo
+from sprawl.delivery.subscriptions.positions import PartitionOffsets
 from sprawl.errors import NotAllowed
 from sprawl.security import rights
 from sprawl.security.acls import AclOperation
@@ -82,6 +85,7 @@ async def require_host_for_removal(
 
 async def put_topic(it: Execution, op: requests.PutTopic, effects: Effects) -> TopicInfo:
     """Apply a request that was just authorized, and return the topic as the engine has it."""
+    it.require_confirmed_subject(topic_identity(it.broker, op.topic))
     config = charge_growth(it.broker.engine, it.principal, op.topic, op.config)
     topic, is_created = await it.broker.admin.topics.put(op.topic, config, _allowed_mode(it, op))
     log_effects(op.topic, effects)
@@ -101,7 +105,7 @@ async def _put(it: Execution, op: requests.PutTopic) -> requests.TopicDescriptio
 
 async def _preview_put(it: Execution, op: requests.PutTopic) -> Effects:
     if op.mode == "create":
-        return Effects()
+        return Effects(subject=topic_identity(it.broker, op.topic))
     return await preview_topic_edit(it.broker, it.principal, op.topic, op.config)
 
 
@@ -112,15 +116,27 @@ async def _preview_delete(it: Execution, op: requests.DeleteTopic) -> Effects:
 
 async def _preview_purge(it: Execution, op: requests.PurgeTopic) -> Effects:
     plan = await it.broker.admin.topics.plan_purge(op.topic, op.below, op.topic_id)
-    below = plan.offsets if plan.blocked_count else op.below
+    confirmed = confirmed_offsets(it.confirmation, topic_identity(it.broker, op.topic))
+    below = _limit_purge(it, op.topic, plan.offsets, confirmed)
     effects = await preview_topic_purge(it.broker, it.principal, op.topic, below)
     if plan.blocked_count:
-        effects.add(blocked_purge_effect(op.topic))
+        effects.add_transient(blocked_purge_effect(op.topic))
     it.validated = plan
     return effects
 
 
+def _limit_purge(
+    it: Execution, name: str, below: list[int], confirmed: PartitionOffsets | None
+) -> list[int]:
+    """Spare the messages that were published after a confirmed preview."""
+    if confirmed is None:
+        return below
+    topic_id = topic_identity(it.broker, name) or 0
+    return [min(end, confirmed.get((topic_id, number), 0)) for number, end in enumerate(below)]
+
+
 async def _delete(it: Execution, op: requests.DeleteTopic) -> str:
+    it.require_confirmed_subject(topic_identity(it.broker, op.topic))
     it.status = 204
     is_final = it.principal is not None and it.principal.admin
     credential = "" if it.principal is None else it.principal.name
@@ -135,7 +151,9 @@ async def _purge(it: Execution, op: requests.PurgeTopic) -> None:
     was_reported = isinstance(it.validated, PurgePlan) and it.validated.blocked_count
     if plan.blocked_count and not was_reported:
         it.warnings.append(blocked_purge_effect(op.topic).text)
-    it.status = 200 if await it.broker.admin.topics.purge(op.topic, plan.offsets) else 202
+    it.require_confirmed_subject(topic_identity(it.broker, op.topic))
+    below = _limit_purge(it, op.topic, plan.offsets, it.confirmed_offsets)
+    it.status = 200 if await it.broker.admin.topics.purge(op.topic, below) else 202
     if not await it.broker.storage.history_purge.purge(op.topic, it.warnings):
         it.status = 202
 

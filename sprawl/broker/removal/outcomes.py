@@ -169,22 +169,26 @@ async def _find_moved(interests: Interests, messages: Messages, move: Move) -> M
     backlog = Backlog.of_subscription(messages, live, (start, end))
     if move.action == "leave":
         return MoveOutcome(backlog.count(0, end))
-    return _count_seek(live, backlog, min(max(move.offset, start), end), end)
+    return _count_seek(live, backlog, min(max(move.offset, start), end), end, move.attempts_max)
 
 
-def _count_seek(live: LiveSubscription, backlog: Backlog, offset: int, end: int) -> MoveOutcome:
+def _count_seek(
+    live: LiveSubscription, backlog: Backlog, offset: int, end: int, attempts_max: int
+) -> MoveOutcome:
     native, partition, skipped = live.native, backlog.messages.partition, backlog.count(0, offset)
     unread = backlog.count(offset, end).least
     # An estimated backlog is at most the number of unsettled offsets, including removed ones.
     estimate, _ = native.backlog_in(partition) or (0, False)
     unsettled = max(estimate - max(offset - (native.kept_from(partition) or 0), 0), 0)
     repeated = min(backlog.messages.count((offset, end)).most - unread, end - offset - unsettled)
-    repeated_leases, *retries = native.count_attempted(partition, offset, max(offset, end))
+    repeated_leases, *retries = native.count_attempted(
+        partition, offset, max(offset, end), attempts_max
+    )
     return MoveOutcome(
         skipped=skipped,
         # A seek passes the cancelled and the released messages.
         repeated=Bounds(0, max(repeated, 0)),
-        leases=Bounds.exactly(native.count_attempted(partition, 0, offset)[0] + repeated_leases),
+        leases=Bounds.exactly(native.count_attempted(partition, 0, offset, 0)[0] + repeated_leases),
         repeated_leases=Bounds.exactly(repeated_leases),
         retries=Bounds(*retries),
         promotions=Bounds(0, native.promoted_count(partition, offset)),

@@ -7,6 +7,7 @@ contains the payload.
 
 import asyncio
 from collections.abc import Awaitable, Callable, Collection
+from hashlib import blake2b
 from heapq import nsmallest
 from operator import attrgetter
 from typing import Final
@@ -21,7 +22,6 @@ from sprawl.broker.operations.requests.base import Caller
 from sprawl.broker.operations.requests.schedules import (
     DescribeSchedule,
     ListSchedules,
-    PutSchedule,
     ScheduleStatus,
 )
 from sprawl.broker.operations.requests.topics import DescribeTopic
@@ -39,7 +39,7 @@ from sprawl.broker.topics.names import check_topic_name
 from sprawl.client.codec import headers_of
 from sprawl.delivery.schedules.config import ScheduleConfig
 from sprawl.delivery.schedules.recurrence import check_cron
-from sprawl.delivery.schedules.table import Schedule, ScheduleDefinition
+from sprawl.delivery.schedules.table import Schedule
 from sprawl.delivery.slot_state import SlotState
 from sprawl.delivery.state.redrive_topics import reject_redrive_topic
 from sprawl.delivery.subscriptions.consumer import not_leader_error
@@ -87,17 +87,14 @@ class ScheduleAdmin:
         self._wait_durable: Final = wait_durable
         self._run_quota: Final = ManualRunQuota()
 
-    async def put(
-        self, caller: Caller, name: str, config: ScheduleConfig
-    ) -> tuple[ScheduleStatus, bool]:
-        """Validate and store a schedule. Return it, and whether it was created."""
+    def check_put(self, principal: Principal | None, name: str, config: ScheduleConfig) -> None:
+        """Validate a schedule before ``PutSchedule`` is sent."""
         reject_redrive_topic(check_topic_name(config.topic, location="/topic"), location="/topic")
-        rights.require_publish(caller.principal, config.topic)
+        rights.require_publish(principal, config.topic)
         _check_message(name, config)
         if not config.every_s:
             check_cron(config, int(schedule_clock_s(self._node_view)))
         self._check_topic(config)
-        return await self._router.run(PutSchedule(name, config), caller)
 
     async def page(
         self, caller: Caller, prefix: str, after: str, limit: int
@@ -193,14 +190,14 @@ class ScheduleAdmin:
     async def serve_put(
         self, name: str, config: ScheduleConfig, principal: Principal | None
     ) -> tuple[ScheduleStatus, bool]:
-        """Durably store a schedule that ``put`` has validated."""
+        """Durably store a schedule that ``check_put`` has validated."""
         await self._wait_for_occurrence(name, config, principal)
         self._delivery.require_local_slot(name)
         rights.require_publish(principal, config.topic)
         _require_lasting_credential(principal, config.topic)
         if (known := self._table.by_name.get(name)) is not None:
             _require_author(principal, known)
-        if known is not None and self._keeps_author(known.definition, config, principal):
+        if known is not None and self.keeps_author(_status(known), config, principal):
             old = known.definition
             author = Principal(
                 old.author, jwt_conditions=old.jwt_conditions, jwt_claims=old.jwt_claims
@@ -216,11 +213,13 @@ class ScheduleAdmin:
         await self._wait_durable()
         return _status(schedule), known is None
 
-    def _keeps_author(
-        self, old: ScheduleDefinition, config: ScheduleConfig, writer: Principal | None
+    def keeps_author(
+        self, old: ScheduleStatus, config: ScheduleConfig, writer: Principal | None
     ) -> bool:
         """Return True if an admin writes the schedule of an author that may still publish it."""
         if self._authenticator is None or writer is None or old.author in ("", writer.name):
+            return False
+        if old.is_revoked:
             return False
         author = self._authenticator.current_rights(old.author, old.jwt_conditions, old.jwt_claims)
         return rights.may_publish(author, config.topic)
@@ -331,6 +330,9 @@ def _status(schedule: Schedule) -> ScheduleStatus:
         definition.author_name,
         definition.is_revoked,
         definition.is_paused,
+        blake2b(definition.secret, digest_size=8).hexdigest(),
+        definition.jwt_conditions,
+        definition.jwt_claims,
     )
 
 

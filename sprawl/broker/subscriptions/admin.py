@@ -12,7 +12,8 @@ from sprawl.delivery.rpc.messages import FlushDeadLetters, RejectedLetter
 from sprawl.delivery.subscriptions.consumer import changed_error
 from sprawl.delivery.subscriptions.live import LiveSubscription
 from sprawl.delivery.subscriptions.manager import Subscriptions
-from sprawl.delivery.subscriptions.positions import Offsets
+from sprawl.delivery.subscriptions.positions import Offsets, PartitionOffsets, limit_positions
+from sprawl.delivery.subscriptions.remote_shards import remote_shards_of
 from sprawl.errors import Conflict, Unavailable
 from sprawl.limits import SHARD_READ_WAIT_S
 
@@ -68,14 +69,24 @@ async def locate_delays(disk: DiskWaits, live: LiveSubscription) -> None:
                     page = await disk.page(want)
 
 
-async def seek_subscription(delivery: Subscriptions, name: str, start: str | Offsets) -> None:
+async def seek_subscription(
+    delivery: Subscriptions, name: str, start: str | Offsets, ends: PartitionOffsets | None = None
+) -> None:
     """Move a subscription to ``start`` on every node that serves it.
 
+    With ``ends``, a seek to ``latest`` moves only those partitions, and to those offsets.
     A seek discards pending dead letters, so call ``flush_dead_letters`` first.
     """
     live = delivery.table.get(name)
-    positions = await delivery.positions.resolve(name, live.config, start)
+    resolve = delivery.positions.resolve if ends is None else delivery.positions.resolve_all
+    positions = await resolve(name, live.config, start)
     if delivery.table.get(name) is not live:
         raise changed_error(name)
+    if ends is not None and positions is not None:
+        positions = limit_positions([one for one in positions if one[1][0] in ends], ends)
+        if remote_shards_of(live) is None:
+            live.native.seek_to([position for _, position in positions])
+            # The seek below then only stores the result.
+            start = ()
     if (remote := delivery.seek(name, start, positions)) is not None:
         await remote

@@ -3,7 +3,7 @@ import { Empty, Loaded, Notice } from "./components/feedback.js";
 import { Shell } from "./components/shell.js";
 import { get } from "./lib/api.js";
 import { html, render, useErrorBoundary, useEvent } from "./lib/preact.js";
-import { useResource } from "./lib/resource.js";
+import { ignoreRepeatedPresses, useResource } from "./lib/resource.js";
 import { Caller, useRights } from "./lib/rights.js";
 import { useRoute } from "./lib/router.js";
 import { Capacity } from "./views/capacity.js";
@@ -66,4 +66,5 @@ function App() {
     <//>`;
 }
 
+ignoreRepeatedPresses();
 render(html`<${App} />`, document.getElementById("app"));

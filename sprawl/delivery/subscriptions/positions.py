@@ -31,6 +31,9 @@ Offsets = Sequence[tuple[str, int, int]]
 Positions = list[tuple[int, Position]]
 """Resolved targets, each with the slot of its partition."""
 
+PartitionOffsets = dict[tuple[int, int], int]
+"""An offset for each (topic id, partition)."""
+
 _CURSOR_PREFIX: Final = "cursor:"
 
 _TargetForSlots = Callable[[Slots], str | Offsets]
@@ -186,6 +189,14 @@ class PositionResolver:
             raise Unavailable("the topic's metadata has not reached its leader", retry_after_s=1)
         seek_locally(native, start, self._now_ns())
         return native.seek_positions()
+
+
+def limit_positions(positions: Positions, offsets: PartitionOffsets) -> Positions:
+    """Move start positions back to ``offsets``. A partition that has none is newer than they are."""
+    return [
+        (slot, (partition, min(offset, offsets.get(partition, 0)), since_ns))
+        for slot, (partition, offset, since_ns) in positions
+    ]
 
 
 def cursor_entries(start: str) -> list[CursorEntry]:

@@ -23,6 +23,11 @@ class Parameter(Struct, frozen=True):
 
 
 _DRY_RUN: Final = Parameter("dry_run", bool, "Only return the `effects`, and change nothing.")
+_CONFIRM: Final = Parameter(
+    "confirm",
+    str,
+    "The `confirmation` of a dry run. The change fails if it has outgrown that preview.",
+)
 _PREFER: Final = Parameter(
     "Prefer", str, "`return=representation` returns the `effects` instead of 204.", "header"
 )
@@ -45,7 +50,7 @@ class Endpoint:
         guard: With authentication off, ``local`` allows only clients on the node's own host.
         ports: ``both`` also serves the endpoint on the health port.
         has_preview: The endpoint destroys or stops something, and its handler follows
-            ``sprawl.edge.request.previews``. This adds ``dry_run`` to ``parameters``.
+            ``sprawl.edge.request.previews``. This adds ``dry_run`` and ``confirm`` to ``parameters``.
     """
 
     method: str
@@ -71,9 +76,11 @@ class Endpoint:
 
     def __post_init__(self) -> None:
         if self.has_preview and _DRY_RUN not in self.parameters:
-            added = (_DRY_RUN, _PREFER) if 204 in self.responses else (_DRY_RUN,)
+            added = (_DRY_RUN, _CONFIRM, _PREFER) if 204 in self.responses else (_DRY_RUN, _CONFIRM)
             object.__setattr__(self, "parameters", (*self.parameters, *added))
             object.__setattr__(self, "responses", {200: Preview} | self.responses)
+            errors = dict.fromkeys((*self.errors, "invalid_parameter", "preview_outdated"))
+            object.__setattr__(self, "errors", tuple(errors))
 
     @property
     def is_legacy(self) -> bool:

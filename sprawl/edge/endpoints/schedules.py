@@ -4,6 +4,7 @@ from collections.abc import Iterator
 
 from sprawl.edge.endpoints.endpoint import PAGE, Endpoint, Parameter
 from sprawl.edge.endpoints.operations import operation_endpoint
+from sprawl.edge.schemas.effects import Preview
 from sprawl.edge.schemas.schedules import Schedule, SchedulePage, ScheduleRequest, ScheduleRun
 from sprawl.edge.v1 import schedules
 
@@ -26,7 +27,8 @@ def endpoints() -> Iterator[Endpoint]:
         summary="Create or replace a schedule, which publishes a message at recurring times.",
         handler=schedules.put,
         request=ScheduleRequest,
-        responses={200: Schedule, 201: Schedule},
+        responses={200: Schedule | Preview, 201: Schedule},
+        has_preview=True,
         errors=(
             "bad_json",
             "invalid_header",

@@ -11,6 +11,7 @@ from starlette.responses import Response
 
 from sprawl._hot.interfaces import Body, Guard
 from sprawl._native import Engine
+from sprawl.broker.effects.confirmation import Confirmation
 from sprawl.broker.effects.model import Effects
 from sprawl.broker.local_broker import LocalBroker
 from sprawl.broker.messages.lookup import FoundMessage, SearchScope, await_message, find_message
@@ -147,11 +148,30 @@ class Call(Struct, kw_only=True):
 
     async def change(self, operation: Operation[Any]) -> tuple[Effects, int]:
         """Preview a change and, unless this is a dry run, apply it. Return its effects and status."""
-        execution, is_dry_run = self.execution(), flag(self.query, "dry_run")
+        execution = self.execution()
+        execution.confirmation = self.confirmation
         effects = await preview(execution, operation)
-        if not is_dry_run:
+        if self.may_apply(effects):
+            execution.confirmed = None if execution.confirmation is None else effects
             await execute(execution, operation)
         return effects, execution.status
+
+    @property
+    def confirmation(self) -> Confirmation | None:
+        """The preview that the caller has confirmed, if any. Raises InvalidRequest."""
+        text = self.query.get("confirm")
+        return None if text is None or flag(self.query, "dry_run") else Confirmation.decode(text)
+
+    @property
+    def needs_preview(self) -> bool:
+        """Whether the effects must be known before the change: in a dry run, or to check them."""
+        return flag(self.query, "dry_run") or "confirm" in self.query
+
+    def may_apply(self, effects: Effects) -> bool:
+        """Return False for a dry run. Raises Conflict if the effects exceed the confirmed ones."""
+        if (confirmation := self.confirmation) is not None:
+            confirmation.check(effects)
+        return not flag(self.query, "dry_run")
 
     def take_body(self) -> bytes:
         """Return the body and release it. A handler that waits must not keep it in memory."""

@@ -1,7 +1,7 @@
 """Build the responses of the endpoints that have a preview.
 
 The handler of such an endpoint authorizes and validates the request, computes its ``Effects``, and
-applies the change unless ``is_dry_run``.
+applies the change if ``Call.may_apply`` allows it. ``Call.change`` does all that for an operation.
 """
 
 from collections.abc import Iterable, Mapping, Sequence
@@ -10,6 +10,7 @@ from typing import Final
 from msgspec import to_builtins
 from starlette.responses import Response
 
+from sprawl.broker.effects.confirmation import Confirmation
 from sprawl.broker.effects.model import Effect, Effects
 from sprawl.edge.request.call import Call
 from sprawl.edge.request.formats import json_response
@@ -45,6 +46,8 @@ def effects_response(
     if status == 204 and not (is_dry or wants_body):
         return Response(status_code=204)
     fields = {**(document or {}), "dry_run": is_dry, "effects": to_builtins(list(effects))}
+    if is_dry:
+        fields["confirmation"] = Confirmation.of(effects).encode()
     return json_response(fields, 200 if is_dry or status == 204 else status)
 
 

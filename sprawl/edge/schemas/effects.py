@@ -17,10 +17,11 @@ class Effect(TypedDict):
 
 
 class Preview(TypedDict):
-    """The effects of a change. With `dry_run`, the change was not applied."""
+    """The effects of a change. With `dry_run`, it was not applied, and `confirmation` is the value for `confirm`."""
 
     dry_run: bool
     effects: list[Effect]
+    confirmation: NotRequired[str]
 
 
 class WithEffects(TypedDict):
@@ -28,3 +29,4 @@ class WithEffects(TypedDict):
 
     dry_run: NotRequired[bool]
     effects: NotRequired[list[Effect]]
+    confirmation: NotRequired[str]

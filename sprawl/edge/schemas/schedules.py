@@ -6,6 +6,7 @@ from msgspec import UNSET, Meta, Struct, UnsetType
 
 from sprawl import limits
 from sprawl.delivery.schedules.config import MissedPolicy
+from sprawl.edge.schemas.effects import WithEffects
 from sprawl.edge.schemas.fields import Count, Time, TopicName
 
 _Text = Annotated[str, Meta(max_length=limits.COLD_BODY_BYTES_MAX)]
@@ -52,7 +53,7 @@ class ScheduleSummary(TypedDict):
     error: str | None
 
 
-class Schedule(ScheduleSummary):
+class Schedule(ScheduleSummary, WithEffects):
     """A schedule with its message."""
 
     payload: NotRequired[str]

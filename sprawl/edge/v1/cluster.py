@@ -16,7 +16,7 @@ from sprawl.common.model import start_of
 from sprawl.edge.request.call import Call
 from sprawl.edge.request.cluster_health import health_fields
 from sprawl.edge.request.formats import json_response, rfc3339
-from sprawl.edge.request.previews import effects_response, is_dry_run
+from sprawl.edge.request.previews import effects_response
 from sprawl.edge.request.query import flag
 from sprawl.errors import NotFound
 from sprawl.limits import SLOTS_COUNT, TOPIC_NAMES_LISTED_MAX
@@ -166,7 +166,7 @@ async def remove(call: Call) -> Response:
     node_id, is_forced = call.path["id"], flag(call.query, "force")
     cluster = call.view.cluster
     effects = preview_member_removal(node_id, cluster.slots(), is_forced=is_forced)
-    if is_dry_run(call):
+    if not call.may_apply(effects):
         if all(member.node_id != node_id for member in cluster.members):
             raise NotFound(f"{node_id} is not a member", code="member_not_found")
         return effects_response(call, effects, {"node_id": node_id, "status": "unchanged"})
@@ -199,9 +199,8 @@ async def decommission(call: Call) -> Response:
 
 async def accept_data_loss(call: Call) -> Response:
     """Let the slots that wait for corrupt logs continue from the replicas that remain."""
-    if is_dry_run(call):
-        slots = set(call.view.cluster.slots_by_leader().get(None, ()))
-    else:
+    slots = set(call.view.cluster.slots_by_leader().get(None, ()))
+    if call.may_apply(preview_data_loss(len(slots))):
         slots = await call.run(requests.AcceptDataLoss())
     topics = await topics_in_slots(call.engine, slots) if slots else []
     fields = {

@@ -11,7 +11,8 @@ from starlette.responses import Response
 
 from sprawl._native import Engine, cursor_decode
 from sprawl.broker.dead_letters.redrive_ledger import Action, JobSpec, Selection
-from sprawl.broker.effects.messages import preview_dead_letter_purge
+from sprawl.broker.effects.confirmation import replaced_error
+from sprawl.broker.effects.messages import confirmed_dead_letters, preview_dead_letter_purge
 from sprawl.broker.subscriptions.access import may_read_dead_letters, require_own
 from sprawl.broker.subscriptions.admin import flush_dead_letters
 from sprawl.client.http import Request
@@ -19,7 +20,7 @@ from sprawl.delivery.subscriptions.live import LiveSubscription
 from sprawl.edge.request.call import Call
 from sprawl.edge.request.formats import json_response, rfc3339, rfc3339_or_none
 from sprawl.edge.request.json_body import decode
-from sprawl.edge.request.previews import effects_response, is_dry_run
+from sprawl.edge.request.previews import effects_response
 from sprawl.edge.request.query import integer
 from sprawl.edge.schemas.dead_letters import DeadLetterRequest
 from sprawl.edge.transport.loopback import NO_CLIENT, Connect, request_once
@@ -53,17 +54,30 @@ async def page(call: Call) -> Response:
 
 async def redrive(call: Call) -> Response:
     """Start returning dead letters to their subscription."""
-    return json_response(await _start_job(call, *_read_job(call, "redrive")))
+    spec, job_id = _read_job(call, "redrive")
+    await flush_dead_letters(call.broker.delivery, _subscription(call).name)
+    return json_response(await _start_job(call, spec, job_id))
 
 
 async def purge(call: Call) -> Response:
     """Start discarding dead letters."""
     (spec, job_id), live = _read_job(call, "purge"), _subscription(call)
-    effects = await preview_dead_letter_purge(call.broker, live, spec, _readable_topics(call, live))
-    if is_dry_run(call):
+    topics, confirmation = _readable_topics(call, live), call.confirmation
+    count = None if confirmation is None else confirmed_dead_letters(live, confirmation)
+    if count:
+        # The oldest go first, so this spares those that have arrived since the preview.
+        spec = msgspec.structs.replace(spec, limit=min(count, spec.limit or count))
+    effects = await preview_dead_letter_purge(call.broker, live, spec, topics)
+    if not call.may_apply(effects):
         return effects_response(call, effects, requested=effects)
-    # The subscription may have been replaced during the wait.
+    if count == 0 and not effects:
+        # The job must not reach the dead letters that arrive before it starts.
+        spec = msgspec.structs.replace(spec, limit=0)
+    await flush_dead_letters(call.broker.delivery, live.name)
+    # The subscription may have been replaced during the waits.
     require_own(call.principal, call.broker.delivery, live.name)
+    if confirmation is not None and _subscription(call).number != live.number:
+        raise replaced_error()
     return effects_response(call, effects, await _start_job(call, spec, job_id), requested=effects)
 
 
@@ -108,7 +122,6 @@ def _read_job(call: Call, action: Action) -> tuple[JobSpec, str | None]:
 
 
 async def _start_job(call: Call, spec: JobSpec, job_id: str | None) -> dict[str, object]:
-    await flush_dead_letters(call.broker.delivery, _subscription(call).name)
     live = _subscription(call)
     runner = call.broker.dead_letters.redrives.runner(live)
     await runner.start(spec, job_id, _readable_topics(call, live))

@@ -7,7 +7,7 @@ from sprawl.broker.groups.access import require_delete_group
 from sprawl.delivery.groups.consumer_protocol import CONSUMER
 from sprawl.delivery.groups.names import group_not_found, group_subscription_name
 from sprawl.edge.request.call import Call
-from sprawl.edge.request.previews import effects_response, is_dry_run
+from sprawl.edge.request.previews import effects_response
 from sprawl.errors import Conflict, NotFound
 from sprawl.security import rights
 
@@ -17,7 +17,7 @@ async def delete(call: Call) -> Response:
     name, topic, broker = call.path["group"], call.path["topic"], call.broker
     _require_deletable(call, name, topic)
     effects = await preview_group_delete(broker, call.principal, name, topic)
-    if not is_dry_run(call):
+    if call.may_apply(effects):
         # During the wait, the group may have moved or changed.
         _require_deletable(call, name, topic)
         broker.groups.offsets.delete_in(name, topic)

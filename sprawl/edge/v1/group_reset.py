@@ -30,7 +30,7 @@ from sprawl.delivery.groups.names import group_not_found, group_subscription_nam
 from sprawl.delivery.groups.offsets import Commit
 from sprawl.edge.request.call import Call
 from sprawl.edge.request.json_body import decode
-from sprawl.edge.request.previews import effects_response, is_dry_run
+from sprawl.edge.request.previews import effects_response
 from sprawl.edge.schemas.groups import OffsetChange, OffsetReset
 from sprawl.errors import InvalidRequest, Unavailable
 from sprawl.limits import GROUP_NAME_LENGTH_MAX, OFFSET_MAX
@@ -52,7 +52,7 @@ class _Position(NamedTuple):
 async def reset(call: Call) -> Response:
     """Set a group's offsets, or only return the changes. Runs on the group's coordinator."""
     name, broker = call.path["group"], call.broker
-    request, is_dry = decode(call.body, OffsetReset), is_dry_run(call)
+    request = decode(call.body, OffsetReset)
     if is_name_too_long(name):
         detail = f"the group name exceeds {GROUP_NAME_LENGTH_MAX} bytes"
         raise InvalidRequest(detail, code="invalid_parameter")
@@ -70,7 +70,7 @@ async def reset(call: Call) -> Response:
     if call.principal is not None and call.principal.admin and owner == call.principal.name:
         text = "other credentials need a matching --subscription or an ACL to use this new group"
         effects.add(Effect("stop", "consumer_group", text, name))
-    if not is_dry:
+    if call.may_apply(effects):
         await seek_shared_subscription(
             call.principal, broker.delivery, broker.groups, name, commits
         )

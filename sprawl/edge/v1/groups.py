@@ -26,7 +26,7 @@ from sprawl.delivery.groups.names import group_not_found, group_subscription_nam
 from sprawl.edge.request.authorized_operations import authorized_operations
 from sprawl.edge.request.call import Call
 from sprawl.edge.request.formats import json_response, rfc3339
-from sprawl.edge.request.previews import effects_response, is_dry_run
+from sprawl.edge.request.previews import effects_response
 from sprawl.edge.request.query import flag, integer
 from sprawl.edge.schemas.authorization import WithAuthorizedOperations
 from sprawl.edge.schemas.groups import (
@@ -118,7 +118,7 @@ async def delete(call: Call) -> Response:
 
     check()
     effects = await preview_group_delete(broker, call.principal, name)
-    if not is_dry_run(call):
+    if call.may_apply(effects):
         # During the wait, the group may have moved or changed.
         check()
         broker.groups.delete(name, force=is_forced)

@@ -20,7 +20,7 @@ from sprawl.edge.request.authorized_operations import authorized_operations
 from sprawl.edge.request.call import Call
 from sprawl.edge.request.formats import json_response, rfc3339, rfc3339_or_none
 from sprawl.edge.request.json_body import decode
-from sprawl.edge.request.previews import effects_response, is_dry_run
+from sprawl.edge.request.previews import effects_response
 from sprawl.edge.request.query import integer
 from sprawl.edge.schemas.job_batches import JobBatchDetails, JobBatchSummary
 from sprawl.edge.schemas.requests import Nothing
@@ -56,9 +56,17 @@ async def cancel(call: Call) -> Response:
 
 async def cancel_job_batch(call: Call, batch_id: str) -> tuple[JobBatchStatus, Effects]:
     """Cancel a job batch unless this is a dry run, and return it with the effects."""
-    request = CancelJobBatch(batch_id, is_dry_run(call))
+    if call.needs_preview:
+        status, effects = await _run_cancellation(call, CancelJobBatch(batch_id, is_dry=True))
+        # One that has ended stays as it is, and the confirmation may be for its final job.
+        if not (effects and call.may_apply(effects)):
+            return status, effects
+    return await _run_cancellation(call, CancelJobBatch(batch_id))
+
+
+async def _run_cancellation(call: Call, request: CancelJobBatch) -> tuple[JobBatchStatus, Effects]:
     status, pending_count = await call.broker.job_batches.run(request, call.caller)
-    effects, subject = Effects(), Subject("job_batch", status.id)
+    effects, subject = Effects(subject=status.created_ns), Subject("job_batch", status.id)
     if pending_count is not None:
         count = Count(pending_count, is_exact=False)
         text = f"{subject} cancels {count.of('pending job')} and publishes no final job"
@@ -75,10 +83,14 @@ async def resume(call: Call) -> Response:
 
 async def delete(call: Call) -> Response:
     """Delete the record of a job batch that has ended, which frees its id."""
-    batch_id = call.path["batch"]
-    await call.broker.job_batches.run(DeleteJobBatch(batch_id, is_dry_run(call)), call.caller)
+    batch_id, run, created_ns = call.path["batch"], call.broker.job_batches.run, None
+    if call.needs_preview:
+        await run(DeleteJobBatch(batch_id, is_dry=True), call.caller)
+        created_ns = (await run(DescribeJobBatch(batch_id), call.caller)).created_ns
     subject = Subject("job_batch", batch_id)
-    effects = Effects([subject.effect("delete", f"{subject} loses its status and its id is free")])
+    effect = subject.effect("delete", f"{subject} loses its status and its id is free")
+    if call.may_apply(effects := Effects([effect], subject=created_ns)):
+        await run(DeleteJobBatch(batch_id), call.caller)
     return effects_response(call, effects, status=204, requested=effects)
 
 

@@ -233,7 +233,9 @@ async def cancel(call: Call) -> Response:
             cancellation = job_batch_ids.as_cancellation(batch)
             return effects_response(call, effects, cancellation, requested=effects)
         target = MessageTarget(batch.final_job_id, None, None)
-    message_id, results, effects = await call.run(CancelMessage(target, is_dry_run(call)))
+    message_id, results, effects = await call.run(
+        CancelMessage(target, is_dry_run(call), call.confirmation)
+    )
     document = describe_cancellation(message_id, results)
     return effects_response(call, effects, document, requested=cancel_effects(results))
 

@@ -12,7 +12,7 @@ from sprawl.broker.node_view import ClockState
 from sprawl.broker.storage.usage import TierReport, store_report
 from sprawl.edge.request.call import Call
 from sprawl.edge.request.formats import json_response, rfc3339
-from sprawl.edge.request.previews import effects_response, is_dry_run
+from sprawl.edge.request.previews import effects_response
 from sprawl.edge.request.query import choice, integer
 from sprawl.errors import InvalidRequest, NotAvailable, Unavailable
 from sprawl.metrics.registry import gauge
@@ -61,7 +61,7 @@ def get(call: Call) -> Response:
 async def accept_clock(call: Call) -> Response:
     """Make the node's message clock follow the wall clock, and return the new clock state."""
     effects = preview_clock_accept(call.view.clock_state())
-    if not is_dry_run(call):
+    if call.may_apply(effects):
         await call.view.accept_clock()
     return effects_response(call, effects, _clock(call.view.clock_state()))
 

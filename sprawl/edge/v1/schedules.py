@@ -3,17 +3,19 @@
 import secrets
 from base64 import b64decode, b64encode
 from codecs import BOM_UTF8
+from contextlib import suppress
 
 import msgspec
 import orjson
 from msgspec import UNSET
 from starlette.responses import Response
 
-from sprawl.broker.effects.schedules import preview_schedule_delete
+from sprawl.broker.effects.schedules import preview_schedule_delete, preview_schedule_put
 from sprawl.broker.operations.requests.schedules import (
     DeleteSchedule,
     DescribeSchedule,
     PauseSchedule,
+    PutSchedule,
     ResumeSchedule,
     RunSchedule,
     ScheduleStatus,
@@ -25,10 +27,10 @@ from sprawl.delivery.state.config import check_name
 from sprawl.edge.request.call import Call
 from sprawl.edge.request.formats import json_response
 from sprawl.edge.request.json_body import convert, parse
-from sprawl.edge.request.previews import effects_response, is_dry_run
+from sprawl.edge.request.previews import effects_response
 from sprawl.edge.request.query import integer
 from sprawl.edge.schemas.schedules import ScheduleRequest
-from sprawl.errors import InvalidRequest
+from sprawl.errors import InvalidRequest, NotFound
 from sprawl.limits import TOPICS_PAGE_MAX
 from sprawl.util.decoding import prepared
 
@@ -36,8 +38,16 @@ from sprawl.util.decoding import prepared
 async def put(call: Call) -> Response:
     """Create (201) or replace (200) a schedule."""
     name, config = _name(call), _read_config(call.body)
-    status, is_new = await call.broker.admin.schedules.put(call.caller, name, config)
-    return json_response(_details(status), 201 if is_new else 200)
+    schedules, known = call.broker.admin.schedules, None
+    schedules.check_put(call.principal, name, config)
+    if call.needs_preview or (call.principal is not None and call.principal.admin):
+        with suppress(NotFound):
+            known = await schedules.describe_own(call.caller, name)
+    effects = preview_schedule_put(call.broker, call.principal, known, config)
+    if not call.may_apply(effects):
+        return effects_response(call, effects)
+    status, is_new = await call.broker.operations.run(PutSchedule(name, config), call.caller)
+    return effects_response(call, effects, _details(status), 201 if is_new else 200)
 
 
 async def get(call: Call) -> Response:
@@ -50,9 +60,9 @@ async def delete(call: Call) -> Response:
     """Delete a schedule. The messages that it has published remain."""
     name, caller = _name(call), call.caller
     effects = await preview_schedule_delete(call.broker, name)
-    if is_dry_run(call):
+    if call.needs_preview:
         await call.broker.admin.schedules.describe_own(caller, name)
-    else:
+    if call.may_apply(effects):
         await call.broker.operations.run(DeleteSchedule(name), caller)
     return effects_response(call, effects, status=204)
 

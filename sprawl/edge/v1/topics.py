@@ -30,7 +30,7 @@ from sprawl.edge.request.call import Call
 from sprawl.edge.request.formats import json_response, rfc3339, rfc3339_or_none
 from sprawl.edge.request.ignored_input import ignored
 from sprawl.edge.request.json_body import decode, decode_fields
-from sprawl.edge.request.previews import effects_response, is_dry_run
+from sprawl.edge.request.previews import effects_response
 from sprawl.edge.request.query import choice, flag, integer
 from sprawl.edge.schemas.dead_letters import TopicPurge
 from sprawl.edge.schemas.requests import TopicConfig
@@ -51,7 +51,7 @@ async def put(call: Call) -> Response:
     config = decode_fields(call.body, TopicConfig)
     mode = cast("PutMode", choice(call.query, "mode", "any", get_args(PutMode)))
     name, execution = call.path["topic"], call.execution()
-    operation, is_dry = PutTopic(name, config, mode), is_dry_run(call)
+    operation = PutTopic(name, config, mode)
     effects = await preview(execution, operation)
     if call.principal is None:
         check_host = partial(check_local, call.peer, call.headers)
@@ -60,11 +60,12 @@ async def put(call: Call) -> Response:
         await reject_moved_compacted_keys(call.engine, call.broker.partitions, name, config)
     # The topic may have been created or deleted during the preview.
     authorize(execution, operation)
-    if is_dry:
+    if not call.may_apply(effects):
         charged = charge_growth(call.engine, call.principal, name, config)
         await call.broker.admin.topics.check_put(name, charged, mode)
         found = find_topic(call.engine, name)
     else:
+        execution.confirmed = None if call.confirmation is None else effects
         found = await put_topic(execution, operation, effects)
     is_memory_only = tuple(call.engine.levels) == ("memory",)
     if requests_compaction(config) and is_memory_only and call.broker.tiers.disk is None:
@@ -131,9 +132,9 @@ async def _purge_deleted(call: Call, name: str, topic_id: str | None) -> Respons
     effects = await preview_deleted_topic_purge(
         call.broker, call.principal, check_topic_name(name), topic_id
     )
-    if is_dry_run(call):
-        if not effects:
-            raise NotFound(f"there is no deleted topic {name!r} to purge", code="topic_not_found")
+    if call.needs_preview and not effects:
+        raise NotFound(f"there is no deleted topic {name!r} to purge", code="topic_not_found")
+    if not call.may_apply(effects):
         return effects_response(call, effects)
     purged = await call.broker.admin.topics.purge_deleted(name, topic_id)
     details = _details(call, purged)
@@ -162,7 +163,7 @@ async def promote(call: Call) -> Response:
     name = call.path["topic"]
     find_mirror(call.engine, name)
     effects = await preview_topic_promote(call.broker, name)
-    if not is_dry_run(call):
+    if call.may_apply(effects):
         broker = call.broker
         await promote_topic(
             call.engine, broker.admin.topics, broker.operations, name, broker.view.now_ns()

@@ -11,7 +11,7 @@ from sprawl.broker.transactions.access import may_describe_id
 from sprawl.edge.request.call import Call
 from sprawl.edge.request.formats import json_response, rfc3339_or_none
 from sprawl.edge.request.json_body import decode
-from sprawl.edge.request.previews import effects_response, is_dry_run
+from sprawl.edge.request.previews import effects_response
 from sprawl.edge.request.transaction_receipts import encode_receipts
 from sprawl.edge.schemas.requests import Nothing
 from sprawl.edge.schemas.transactions import State, Transaction, TransactionList
@@ -72,14 +72,17 @@ async def abort(call: Call) -> Response:
     """Abort an open transaction, and return it."""
     decode(call.body, Nothing)
     name, transactions = call.path["transactional_id"], call.broker.producers.transactions
-    if not is_dry_run(call):
-        found = await transactions.force_abort(name)
-        after = {**_describe(found, call.principal), "state": "aborted", "age_s": None}
-        return effects_response(call, preview_abort(found), after)
-    if not (effects := preview_abort(found := await transactions.describe(name))):
-        detail = f"transactional id {name[:256]!r} has no ongoing transaction; it is {found.state}"
-        raise Conflict(detail, code="transaction_not_open")
-    return effects_response(call, effects, _describe(found, call.principal))
+    if call.needs_preview:
+        if not (effects := preview_abort(found := await transactions.describe(name))):
+            detail = (
+                f"transactional id {name[:256]!r} has no ongoing transaction; it is {found.state}"
+            )
+            raise Conflict(detail, code="transaction_not_open")
+        if not call.may_apply(effects):
+            return effects_response(call, effects, _describe(found, call.principal))
+    found = await transactions.force_abort(name)
+    after = {**_describe(found, call.principal), "state": "aborted", "age_s": None}
+    return effects_response(call, preview_abort(found), after)
 
 
 def _reject_message_headers(call: Call) -> None:

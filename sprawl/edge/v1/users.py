@@ -3,13 +3,15 @@
 import asyncio
 import time
 from bisect import bisect_left
+from collections.abc import Awaitable
 from dataclasses import asdict
 
 from msgspec import UNSET, structs, to_builtins
 from starlette.responses import Response
 
+from sprawl.broker.effects.confirmation import replaced_error
 from sprawl.broker.effects.model import Effects
-from sprawl.broker.effects.users import created_subscriptions, preview_user_change
+from sprawl.broker.effects.users import created_subscriptions, preview_user_change, user_identity
 from sprawl.broker.pacing import paced
 from sprawl.broker.users.directory import UserDirectory, UserUpdate
 from sprawl.edge.request.call import Call
@@ -258,11 +260,27 @@ async def _prepare_secret(
 async def _apply(
     call: Call, users: UserDirectory, name: str, apply: Edit
 ) -> tuple[UserUpdate, Effects]:
-    """Change a user, unless this is a dry run. The effects come last, so they delay no revocation."""
+    """Change a user, unless this is a dry run."""
+
+    def preview(update: UserUpdate) -> Awaitable[Effects]:
+        before, after = update.before[name], update.after[name]
+        return preview_user_change(call.broker, call.principal, before, after)
+
     users.check_name(name)
-    update = await (users.plan(name, apply) if is_dry_run(call) else users.write([name], apply))
-    before, after = update.before[name], update.after[name]
-    return update, await preview_user_change(call.broker, call.principal, before, after)
+    if not call.needs_preview:
+        # The effects come last, so they delay no revocation.
+        update = await users.write([name], apply)
+        return update, await preview(update)
+    effects = await preview(plan := await users.plan(name, apply))
+    if not call.may_apply(effects):
+        return plan, effects
+
+    def apply_to_same_user(old: UserRecord) -> UserRecord:
+        if user_identity(old) != effects.subject:
+            raise replaced_error()
+        return apply(old)
+
+    return await users.write([name], apply_to_same_user), effects
 
 
 async def _change(

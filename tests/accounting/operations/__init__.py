@@ -55,7 +55,11 @@ from tests.accounting.operations.nodes import (
     join,
     replace_node,
 )
-from tests.accounting.operations.previews import preview_changes, seek_after_preview
+from tests.accounting.operations.previews import (
+    confirm_outdated_preview,
+    preview_changes,
+    seek_after_preview,
+)
 from tests.accounting.operations.publishing import (
     outwait_dedup_window,
     produce,

@@ -5,10 +5,11 @@ from dataclasses import dataclass, field
 
 from tests.accounting import visible_state
 from tests.accounting.announced import Effect
-from tests.accounting.context import Context
+from tests.accounting.context import Context, NotApplicable
 from tests.accounting.convergence import converge
 from tests.accounting.model import Delivery, Message, Subscription, Topic, Violation
 from tests.accounting.operations.registry import Uses, operation
+from tests.accounting.operations.retention import await_removal
 
 
 @dataclass(frozen=True)
@@ -50,6 +51,38 @@ def seek_after_preview(context: Context) -> None:
         raise Violation(f"a seek reported {actual}, and its dry run {predicted}", "preview")
     for one in subscription.deliveries.values():
         subscription.seek(one, is_skipped=True)
+
+
+@operation(2, Uses.USER | Uses.CLUSTER | Uses.CONVERGED, in_rollback_test=False)
+def confirm_outdated_preview(context: Context) -> None:
+    """Publish between a preview and its confirmation. The next check finds any new message that is lost."""
+    model = context.model
+    subscription, topic = context.choose(
+        [(one, it) for one in model.subscriptions for it in model.live_topics if one.reads(it)]
+    )
+    context.make_writable(topic)
+    change = context.choose(
+        [_Change("POST", f"{topic.path}:purge", {}), _Change("DELETE", subscription.path)]
+    )
+    found = context.admin.call(change.method, f"{change.path}?dry_run=true", change.body)
+    if any(map(_is_estimate, found["effects"])) or not _is_exact(context, subscription):
+        raise NotApplicable
+    previewed, active_count = list(topic.readable), len(subscription.active)
+    for _ in range(context.random.randint(1, 3)):
+        context.publish(topic)
+    has_grown = len(subscription.active) > active_count and _is_exact(context, subscription)
+    if change.method == "DELETE" and not has_grown:
+        return
+    query = {"confirm": found["confirmation"]}
+    response = context.admin.request(change.method, change.path, params=query, json=change.body)
+    context.log(f"{change.method} {change.path}: {response.status_code}")
+    if response.is_success and change.method == "POST":
+        for message in previewed:
+            message.removable_by = "purge"
+        await_removal(context, previewed)
+    elif response.is_success or response.json()["code"] != "preview_outdated":
+        detail = f"{change.path} was confirmed for {found['effects']}, and got {response.text}"
+        raise Violation(detail, "preview")
 
 
 def _possible_changes(context: Context) -> Iterator[_Change]:

@@ -35,7 +35,7 @@ def expire(context: Context) -> None:
     context.observe_removals()
     if time.monotonic() < began_s + _TTL_S and any(one.removed_by for one in messages):
         raise Violation("a message expired early", "G8")
-    _await_removal(context, [one for one in messages if one.removable_by])
+    await_removal(context, [one for one in messages if one.removable_by])
 
 
 @operation(1, Uses.USER | Uses.CONVERGED)
@@ -45,7 +45,7 @@ def purge_topic(context: Context) -> None:
     context.log(topic.name)
     for message in topic.readable:
         message.removable_by = "purge"
-    _await_removal(context, topic.readable)
+    await_removal(context, topic.readable)
 
 
 @operation(2, Uses.USER | Uses.CONVERGED | Uses.NODES)
@@ -90,7 +90,7 @@ def lower_retention(context: Context) -> None:
             if _is_pending(context, one) and any(one is it or one.follows(it) for it in failed)
         ]
         # Settled delays stop protecting later messages only once restored progress is read again.
-        _await_removal(
+        await_removal(
             context,
             [one for one in excess if not any(one is it or one.follows(it) for it in delayed)],
         )
@@ -143,7 +143,7 @@ def remove_acknowledged(context: Context) -> None:
     )
     if is_drained and not topic.has_had_group and not has_late_start:
         blocked = {one.partition for one in kept}
-        _await_removal(context, [one for one in released if one.partition not in blocked])
+        await_removal(context, [one for one in released if one.partition not in blocked])
     else:
         context.sleep(_ACKNOWLEDGED_RETENTION_S)
     context.configure_topic(topic, retention={"acknowledged": False})
@@ -280,7 +280,7 @@ def _reclaim(context: Context) -> None:
             raise Violation(f"POST /store/compact failed: {response.text}")
 
 
-def _await_removal(context: Context, messages: list[Message]) -> None:
+def await_removal(context: Context, messages: list[Message]) -> None:
     def are_removed() -> bool:
         context.observe_removals()
         return all(message.removed_by for message in messages)

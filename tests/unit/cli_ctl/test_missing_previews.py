@@ -15,7 +15,6 @@ from sprawl.errors import BadAnswer, InvalidRequest
         (AsyncMock(side_effect=InvalidRequest("unknown parameter")), InvalidRequest, "unknown"),
     ],
 )
-async def test_a_change_without_a_preview_is_not_confirmed(monkeypatch, dry_run, error, message):
-    monkeypatch.setattr(previews, "is_interactive", lambda: True)
+async def test_a_change_without_a_preview_is_not_confirmed(dry_run, error, message):
     with pytest.raises(error, match=message):
-        await previews.confirm_effects("Edit?", lambda: previews.effects_of(dry_run()), yes=False)
+        await previews.effects_of(dry_run())

@@ -56,6 +56,9 @@ class Move(Struct, frozen=True, array_like=True):
     - ``cancel``: it settles the message at ``offset``.
     - ``discard``: it may skip any part of its backlog.
     - ``stay``: only ``ends_hold`` applies, which turns ``hold_retention`` off.
+
+    With ``attempts_max``, the ``retries`` of a seek are only those that this limit dead-letters. A
+    leader that ignores the field returns all of them, which is an upper bound.
     """
 
     kind: Literal["subscription", "group"]
@@ -65,6 +68,7 @@ class Move(Struct, frozen=True, array_like=True):
     previous: int = 0
     subscription_id: int = 0
     ends_hold: bool = False
+    attempts_max: Annotated[int, Meta(ge=0, lt=1 << 16)] = 0
 
 
 class PartitionChange(Struct, array_like=True, frozen=True):

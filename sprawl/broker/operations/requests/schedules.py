@@ -7,6 +7,7 @@ from msgspec import Meta, Struct
 from sprawl.broker.operations.requests.base import Operation
 from sprawl.delivery.schedules.config import ScheduleConfig, ScheduleProgress
 from sprawl.limits import SLOTS_COUNT
+from sprawl.security.principal import ClaimValues
 
 
 class ScheduleStatus(Struct, array_like=True, frozen=True):
@@ -22,6 +23,10 @@ class ScheduleStatus(Struct, array_like=True, frozen=True):
     author: str = ""
     is_revoked: bool = False
     is_paused: bool = False
+    id: str = ""
+    """Differs from that of an earlier schedule with the same name."""
+    jwt_conditions: tuple[str, ...] | None = None
+    jwt_claims: ClaimValues = ()
 
 
 class PutSchedule(Operation[tuple[ScheduleStatus, bool]], tag=13, frozen=True):

@@ -11,9 +11,9 @@ import msgspec
 from sprawl.cli.ctl.admin.cluster_upgrade import upgrade
 from sprawl.cli.ctl.common import exits
 from sprawl.cli.ctl.common import output as out
+from sprawl.cli.ctl.common.confirmation import confirm_effects
 from sprawl.cli.ctl.common.options import nodes_option, output_option, yes_options
 from sprawl.cli.ctl.common.previews import (
-    confirm_effects,
     drop_preview_fields,
     preview,
     print_preview,
@@ -115,8 +115,8 @@ async def remove(
         _print_request_preview({"node_id": node_id}, await find_effects(), output)
         return
     question = f"Remove {node_id} from the cluster?"
-    await confirm_effects(question, find_effects, yes=yes, always_asks=True)
-    response = await client.post(path)
+    change = await confirm_effects(question, find_effects, yes=yes, always_asks=True)
+    response = await change.apply(partial(client.post, path))
     if not isinstance(response, dict):
         raise BadAnswer("the response is not a JSON object")
     drop_preview_fields(response, output)
@@ -157,8 +157,8 @@ async def accept_data_loss(client: Client, yes: bool, dry_run: bool, output: str
     if dry_run:
         _print_request_preview({}, await find_effects(), output)
         return
-    await confirm_effects("Accept the loss?", find_effects, yes=yes, always_asks=True)
-    row = read(await client.post(path), dict[str, object])
+    change = await confirm_effects("Accept the loss?", find_effects, yes=yes, always_asks=True)
+    row = read(await change.apply(partial(client.post, path)), dict[str, object])
     drop_preview_fields(row, output)
     out.record(row, output)
 

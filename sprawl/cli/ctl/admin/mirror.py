@@ -15,6 +15,7 @@ import click
 
 from sprawl.cli.ctl.common import exits
 from sprawl.cli.ctl.common import output as out
+from sprawl.cli.ctl.common.confirmation import ConfirmedChange, confirm_all
 from sprawl.cli.ctl.common.options import (
     Choice,
     Duration,
@@ -23,10 +24,10 @@ from sprawl.cli.ctl.common.options import (
     output_option,
     yes_options,
 )
-from sprawl.cli.ctl.common.previews import confirm_effects, preview, print_previews
+from sprawl.cli.ctl.common.previews import Preview, preview, print_previews
 from sprawl.cli.ctl.common.runner import run
 from sprawl.client import Client
-from sprawl.client.effects import Effect
+from sprawl.client.topics import TopicDetails
 from sprawl.client.urls import path_segment
 from sprawl.errors import InvalidRequest, NotFound
 from sprawl.mirror.problems import Problems
@@ -352,17 +353,18 @@ def promote(
             previews = [
                 (
                     {"topic": name, "status": "would be promoted"},
-                    await _preview_promotion(nodes, [name]),
+                    await _preview_promotion(nodes, name),
                 )
                 for name in pending
             ]
             print_previews(previews, output)
             return True
-        find_effects = partial(_preview_promotion, nodes, pending)
+        finders = [partial(_preview_promotion, nodes, name) for name in pending]
+        changes: list[ConfirmedChange] = []
         if pending and cluster:
             from sprawl.mirror.promotion import FinalCopy
 
-            await confirm_effects(f"Promote {', '.join(pending)}?", find_effects, yes=yes)
+            changes = await confirm_all(f"Promote {', '.join(pending)}?", finders, yes=yes)
             final_copy = FinalCopy(
                 source=cluster,
                 target=target,
@@ -380,10 +382,16 @@ def promote(
                 "may be copied only in part"
             )
             question = f"Promote {', '.join(pending)} without the source?"
-            await confirm_effects(question, find_effects, yes=yes, always_asks=True)
+            changes = await confirm_all(question, finders, yes=yes, always_asks=True)
+        change_by_name = dict(zip(pending, changes, strict=True))
+
+        def promote_one(name: str) -> Awaitable[TopicDetails]:
+            send = partial(target.promote, name)
+            return change_by_name[name].apply(send) if name in change_by_name else send()
+
         rows = [
             {"topic": topic.name, "partition": one.partition, "end_offset": one.high_offset}
-            for topic in await map_concurrently(target.promote, sorted(selected))
+            for topic in await map_concurrently(promote_one, sorted(selected))
             for one in topic.partitions
         ]
         out.rows(rows, output)
@@ -454,10 +462,11 @@ async def _list_unpromoted(
     return {one.name for one in topics} - set(omitted)
 
 
-async def _preview_promotion(nodes: tuple[str, ...], names: list[str]) -> list[Effect]:
-    paths = [f"/v1/topics/{path_segment(name, 'topic name')}:promote" for name in names]
+async def _preview_promotion(nodes: tuple[str, ...], name: str) -> Preview:
     async with Client(nodes) as client:
-        return [one for path in paths for one in await preview(client, "POST", path)]
+        return await preview(
+            client, "POST", f"/v1/topics/{path_segment(name, 'topic name')}:promote"
+        )
 
 
 async def _find_unpromoted(target: Target, names: list[str]) -> list[str]:

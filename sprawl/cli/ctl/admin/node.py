@@ -9,9 +9,9 @@ import click
 
 from sprawl.cli.ctl.common import exits
 from sprawl.cli.ctl.common import output as out
+from sprawl.cli.ctl.common.confirmation import confirm_effects
 from sprawl.cli.ctl.common.options import nodes_option, output_option, yes_options
 from sprawl.cli.ctl.common.previews import (
-    confirm_effects,
     drop_preview_fields,
     preview,
     print_previews,
@@ -83,10 +83,10 @@ def clock(accept: bool, yes: bool, dry_run: bool, nodes: tuple[str, ...], output
             if accept:
                 async with Client(url) as client:
                     question = f"Accept the wall clock of {url}?"
-                    await confirm_effects(
+                    change = await confirm_effects(
                         question, partial(preview, client, "POST", _ACCEPT_PATH), yes=yes
                     )
-                    found = await client.post(_ACCEPT_PATH)
+                    found = await change.apply(partial(client.post, _ACCEPT_PATH))
             else:
                 found = (await _get_object(url, "/v1/node")).get("clock")
             if not isinstance(found, dict):

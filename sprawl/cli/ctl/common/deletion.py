@@ -1,11 +1,12 @@
 """Confirmation and deletion logic shared by the topic and subscription commands."""
 
 from collections.abc import Callable, Coroutine, Sequence
+from functools import partial
 from typing import Any, Protocol
 
 from sprawl.cli.ctl.common import output as out
+from sprawl.cli.ctl.common.confirmation import confirm_all
 from sprawl.cli.ctl.common.previews import (
-    confirm_effects,
     preview,
     print_previews,
     print_warnings,
@@ -43,23 +44,19 @@ async def delete_all[Details](
     NotFound and click.Abort from the lookup and prompt are raised before anything is deleted.
     """
     counts = [messages(await resources.get(name)) for name in names]
-
-    async def preview_each() -> list[list[Effect]]:
-        paths = (f"/v1/{noun}s/{path_segment(name, f'{noun} name')}" for name in names)
-        return [await preview(client, "DELETE", path) for path in paths]
-
-    async def preview_all() -> list[Effect]:
-        return [one for effects in await preview_each() for one in effects]
-
+    paths = (f"/v1/{noun}s/{path_segment(name, f'{noun} name')}" for name in names)
+    finders = [partial(preview, client, "DELETE", path) for path in paths]
     if dry_run:
         pairs = zip(names, counts, strict=True)
         rows = ({noun: name, f"would_{fate}_messages": count} for name, count in pairs)
-        print_previews(list(zip(rows, await preview_each(), strict=True)), output)
+        print_previews(
+            [(row, await find()) for row, find in zip(rows, finders, strict=True)], output
+        )
         return
-    question = f"Delete {', '.join(names)} and {fate} {sum(counts)} messages?"
-    await confirm_effects(question, preview_all, yes=yes, always_asks=True)
-    for name in names:
-        effects = await resources.delete(name)
+    question = f"Delete {', '.join(names)} and {fate} the messages?"
+    changes = await confirm_all(question, finders, yes=yes, always_asks=True)
+    for name, change in zip(names, changes, strict=True):
+        effects = await change.apply(partial(resources.delete, name))
         if yes:
             print_warnings(effects or ())
     out.rows([{noun: name, "status": "deleted"} for name in names], output)

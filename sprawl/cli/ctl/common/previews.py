@@ -1,4 +1,4 @@
-"""Show what a command would destroy or stop, and ask before it does.
+"""Show what a command would destroy or stop.
 
 The node computes the effects. Without a terminal, the client prints those of the real response as
 warnings.
@@ -6,28 +6,43 @@ warnings.
 
 import logging
 import sys
-from collections.abc import Awaitable, Callable, Iterator, Sequence
+from collections.abc import Awaitable, Iterator, Sequence
 from contextlib import contextmanager
 from typing import Any, Final, Literal
 
-import click
 import msgspec
 
 from sprawl.cli.ctl.common import output as out
 from sprawl.cli.ctl.common.escapes import escape_line
-from sprawl.cli.ctl.common.options import confirm
 from sprawl.cli.ctl.common.responses import read
 from sprawl.client import Client
 from sprawl.client.effects import Effect
-from sprawl.errors import SprawlError
 
 _WARNING_PREFIX: Final = "Sprawl warning: "
 
 
-class _Preview(msgspec.Struct):
+class _DryRun(msgspec.Struct):
     dry_run: Literal[True]
     """Required, because a response without effects would make the change look harmless."""
-    effects: list[Effect] = []
+
+
+class Preview(list[Effect]):
+    """The effects of a change. ``confirmation`` holds the change to them, if the node has one."""
+
+    confirmation: str | None = None
+
+
+class _Confirmable(msgspec.Struct):
+    effects: list[Effect]
+    confirmation: str | None = None
+
+
+def read_preview(fields: object) -> Preview:
+    """Return the preview in the response to a dry run, or in a ``preview_outdated`` error."""
+    found = read(fields, _Confirmable)
+    effects = Preview(found.effects)
+    effects.confirmation = found.confirmation
+    return effects
 
 
 def unknown_effects(reason: str) -> list[Effect]:
@@ -35,18 +50,18 @@ def unknown_effects(reason: str) -> list[Effect]:
     return [Effect("unknown", "cluster", f"the effects are unknown: {reason}")]
 
 
-async def preview(client: Client, method: str, path: str, body: object = None) -> list[Effect]:
+async def preview(client: Client, method: str, path: str, body: object = None) -> Preview:
     """Send a request as a dry run, and return its effects."""
     target = f"{path}{'&' if '?' in path else '?'}dry_run=true"
     # The public API has no PATCH, and discards the response to a DELETE.
     return await effects_of(client._caller.call_json(method, target, body, object))  # noqa: SLF001
 
 
-async def effects_of(dry_run: Awaitable[object]) -> list[Effect]:
+async def effects_of(dry_run: Awaitable[object]) -> Preview:
     """Await a dry run and return its effects."""
     with _captured_warnings() as warnings:
-        response = read(msgspec.to_builtins(await dry_run), _Preview)
-    effects = response.effects
+        read(fields := msgspec.to_builtins(await dry_run), _DryRun)
+    effects = read_preview(fields)
     texts = {one.text for one in effects}
     for warning in warnings:
         if warning not in texts and not warning.endswith(" more effects"):
@@ -68,32 +83,6 @@ def _captured_warnings() -> Iterator[list[str]]:
         yield warnings
     finally:
         logger.removeFilter(capture)
-
-
-async def confirm_effects(
-    question: str,
-    find_effects: Callable[[], Awaitable[Sequence[Effect]]],
-    *,
-    yes: bool,
-    always_asks: bool = False,
-    asks_if_redirected: bool = False,
-) -> None:
-    """Print the effects and ask, if there are any and this is a terminal. Raise click.Abort on no.
-
-    With ``always_asks``, it also asks without effects, and a script needs ``--yes``. With
-    ``asks_if_redirected``, a terminal on stdin is enough.
-    """
-    if yes or not (always_asks or is_interactive() or (asks_if_redirected and sys.stdin.isatty())):
-        return
-    try:
-        effects = await find_effects()
-    except SprawlError as error:
-        if not error.retryable:
-            raise
-        effects = unknown_effects(error.detail)
-    print_warnings(effects)
-    if (effects or always_asks) and not confirm(question):
-        raise click.Abort
 
 
 def is_interactive() -> bool:

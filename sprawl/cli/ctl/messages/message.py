@@ -10,10 +10,10 @@ import msgspec
 
 from sprawl.cli.ctl.common import exits
 from sprawl.cli.ctl.common import output as out
+from sprawl.cli.ctl.common.confirmation import confirm_effects
 from sprawl.cli.ctl.common.encryption import MessageDecoder, decrypt_options
 from sprawl.cli.ctl.common.options import nodes_option, output_option, yes_options
 from sprawl.cli.ctl.common.previews import (
-    confirm_effects,
     preview,
     print_preview,
 )
@@ -121,8 +121,10 @@ async def cancel(
     if dry_run:
         print_preview({"id": name}, await find_effects(), output)
         return exits.OK
-    await confirm_effects(f"Cancel {name}?", find_effects, yes=yes)
-    response = await client.cancel(name, subscription=subscription, topic=topic)
+    change = await confirm_effects(f"Cancel {name}?", find_effects, yes=yes)
+    response = await change.apply(
+        partial(client.cancel, name, subscription=subscription, topic=topic)
+    )
     if wait:
         response = await _wait_until_stopped(client, response, subscription)
     results = response.subscriptions

@@ -10,10 +10,11 @@ import click
 import msgspec
 
 from sprawl.cli.ctl.common import output as out
+from sprawl.cli.ctl.common.confirmation import confirm_effects
 from sprawl.cli.ctl.common.documents import document_of
 from sprawl.cli.ctl.common.options import Choice, nodes_option, output_option, yes_options
 from sprawl.cli.ctl.common.previews import (
-    confirm_effects,
+    Preview,
     preview,
     print_preview,
 )
@@ -21,7 +22,6 @@ from sprawl.cli.ctl.common.runner import run_with, with_client
 from sprawl.cli.ctl.messages.pub import header
 from sprawl.client import Client
 from sprawl.client.dead_letters import DeadLetterJob, DeadLetters
-from sprawl.client.effects import Effect
 from sprawl.client.job_ids import ids_of_letter
 from sprawl.client.subscriptions import path_of
 from sprawl.errors import NotFound
@@ -126,9 +126,10 @@ def _run_job(
             return
         if action == "purge":
             question = f"Discard these dead letters of {subscription}?"
-            await confirm_effects(question, find_effects, yes=yes, always_asks=True)
-        start = letters.purge if action == "purge" else letters.redrive
-        job = await start(wait=False, **options)
+            change = await confirm_effects(question, find_effects, yes=yes, always_asks=True)
+            job = await change.apply(partial(letters.purge, wait=False, **options))
+        else:
+            job = await letters.redrive(wait=False, **options)
         job = job if no_wait else await _wait_for_job(letters, job)
         out.record(document_of(job), output)
         if job.state in {"failed", "cancelled"}:
@@ -141,9 +142,7 @@ def _run_job(
     run_with(nodes, work)
 
 
-async def _preview_purge(
-    client: Client, subscription: str, options: dict[str, Any]
-) -> list[Effect]:
+async def _preview_purge(client: Client, subscription: str, options: dict[str, Any]) -> Preview:
     selection = {name: value for name, value in options.items() if name not in ("limit", "rate")}
     body = {"filter": selection} | ({"limit": options["limit"]} if "limit" in options else {})
     return await preview(client, "POST", f"{path_of(subscription)}:purge-dead-letters", body)

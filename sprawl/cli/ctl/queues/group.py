@@ -6,6 +6,7 @@ from typing import Any, Final
 import click
 
 from sprawl.cli.ctl.common import output as out
+from sprawl.cli.ctl.common.confirmation import ConfirmedChange, confirm_effects
 from sprawl.cli.ctl.common.escapes import escape_line
 from sprawl.cli.ctl.common.options import (
     Range,
@@ -16,9 +17,9 @@ from sprawl.cli.ctl.common.options import (
     yes_options,
 )
 from sprawl.cli.ctl.common.previews import (
-    confirm_effects,
     preview,
     print_previews,
+    read_preview,
 )
 from sprawl.cli.ctl.common.responses import fetch_pages, list_field, read
 from sprawl.cli.ctl.common.runner import run_with, with_client
@@ -100,15 +101,13 @@ def reset(
         raise click.UsageError("give either TO or --shift-by")
 
     async def work(client: Client) -> None:
-        async def send(body: object, query: str = "") -> list[dict[str, object]]:
-            response = await client.post(f"{_path(name)}/offsets:reset{query}", body)
-            return list_field(response, "offsets")
-
+        path = f"{_path(name)}/offsets:reset"
         given = {"to": to, "shift_by": shift_by, "topic": topic, "partitions": partitions or None}
         body = {key: value for key, value in given.items() if value is not None}
         # The client repeats a request whose response is lost, which would shift twice.
         needs_preview = dry_run or not yes or shift_by is not None
-        changes = await send(body, "?dry_run=true" if needs_preview else "")
+        response = await client.post(path + "?dry_run=true" * needs_preview, body)
+        changes = list_field(response, "offsets")
         out.rows(changes, output)
         if dry_run or not needs_preview:
             return
@@ -116,7 +115,10 @@ def reset(
             raise click.Abort
         # By now, a relative position could resolve to other offsets than the preview showed.
         fields = ("topic", "partition", "offset")
-        await send({"offsets": [{key: one[key] for key in fields} for one in changes]})
+        exact = {"offsets": [{key: one[key] for key in fields} for one in changes]}
+        find_effects = partial(preview, client, "POST", path, exact)
+        change = ConfirmedChange(find_effects, None if yes else read_preview(response))
+        await change.apply(partial(client.post, path, exact))
         out.status_line("The offsets were reset.", output)
 
     run_with(nodes, work)
@@ -142,8 +144,8 @@ async def delete(
         return
     question = f"Delete {name} and its offsets in {count} partitions?"
     find_effects = partial(preview, client, "DELETE", path)
-    await confirm_effects(question, find_effects, yes=yes, always_asks=True)
-    await client.delete(path)
+    change = await confirm_effects(question, find_effects, yes=yes, always_asks=True)
+    await change.apply(partial(client.delete, path))
     out.rows([{"group": name, "status": "deleted"}], output)
 
 
@@ -163,8 +165,8 @@ async def delete_offsets(
         print_previews([(row, await find_effects())], output)
         return
     question = f"Delete the offsets of {name} in {topic}?"
-    await confirm_effects(question, find_effects, yes=yes, always_asks=True)
-    await client.delete(path)
+    change = await confirm_effects(question, find_effects, yes=yes, always_asks=True)
+    await change.apply(partial(client.delete, path))
     out.rows([row | {"status": "deleted"}], output)
 
 

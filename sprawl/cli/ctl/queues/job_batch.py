@@ -8,6 +8,7 @@ import click
 import msgspec
 
 from sprawl.cli.ctl.common import output as out
+from sprawl.cli.ctl.common.confirmation import confirm_effects
 from sprawl.cli.ctl.common.encryption import encrypt_option
 from sprawl.cli.ctl.common.exits import FAILED, CommandExit
 from sprawl.cli.ctl.common.options import (
@@ -16,7 +17,7 @@ from sprawl.cli.ctl.common.options import (
     output_option,
     yes_options,
 )
-from sprawl.cli.ctl.common.previews import confirm_effects, preview, print_previews
+from sprawl.cli.ctl.common.previews import preview, print_previews
 from sprawl.cli.ctl.common.responses import read
 from sprawl.cli.ctl.common.runner import with_client
 from sprawl.client import Client
@@ -117,8 +118,8 @@ async def cancel(client: Client, batch_id: str, yes: bool, dry_run: bool, output
         row = {"batch": batch_id, "status": "would cancel"}
         print_previews([(row, await find_effects())], output)
         return
-    await confirm_effects(f"Cancel job batch {batch_id}?", find_effects, yes=yes)
-    status = await client.job_batches().cancel(batch_id)
+    change = await confirm_effects(f"Cancel job batch {batch_id}?", find_effects, yes=yes)
+    status = await change.apply(partial(client.job_batches().cancel, batch_id))
     _print_status(status, output)
     if status.state == "completed":
         raise CommandExit(FAILED)
@@ -145,8 +146,8 @@ async def delete(client: Client, batch_id: str, yes: bool, dry_run: bool, output
         row = {"batch": batch_id, "status": "would delete"}
         print_previews([(row, await find_effects())], output)
         return
-    await confirm_effects(f"Delete job batch {batch_id}?", find_effects, yes=yes)
-    await client.job_batches().delete(batch_id)
+    change = await confirm_effects(f"Delete job batch {batch_id}?", find_effects, yes=yes)
+    await change.apply(partial(client.job_batches().delete, batch_id))
     out.rows([{"batch": batch_id, "status": "deleted"}], output)
 
 

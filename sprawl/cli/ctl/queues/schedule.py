@@ -8,6 +8,11 @@ import click
 import msgspec
 
 from sprawl.cli.ctl.common import output as out
+from sprawl.cli.ctl.common.confirmation import (
+    ConfirmedChange,
+    confirm_effects,
+    is_unknown_parameter,
+)
 from sprawl.cli.ctl.common.encryption import encrypt_option
 from sprawl.cli.ctl.common.options import (
     Choice,
@@ -17,7 +22,7 @@ from sprawl.cli.ctl.common.options import (
     yes_options,
 )
 from sprawl.cli.ctl.common.previews import (
-    confirm_effects,
+    drop_preview_fields,
     preview,
     print_previews,
 )
@@ -27,6 +32,7 @@ from sprawl.cli.ctl.messages.pub import header_option, read_payload, unique_head
 from sprawl.client import Client
 from sprawl.client.encryption import Encryption
 from sprawl.client.urls import path_segment
+from sprawl.errors import InvalidRequest
 from sprawl.util.decoding import prepared
 
 _PATH: Final = "/v1/schedules"
@@ -53,6 +59,7 @@ def schedule() -> None:
 @header_option
 @click.option("--json-payload", is_flag=True, help="Publish PAYLOAD as application/json.")
 @encrypt_option
+@yes_options
 @nodes_option
 @output_option
 def create(
@@ -63,9 +70,14 @@ def create(
     encryption: Encryption | None,
     nodes: tuple[str, ...],
     output: str,
+    yes: bool,
+    dry_run: bool,
     **fields: Any,
 ) -> None:
-    """Create or replace schedule NAME, which publishes PAYLOAD (- for stdin) to TOPIC."""
+    """Create or replace schedule NAME, which publishes PAYLOAD (- for stdin) to TOPIC.
+
+    On a terminal, it asks before an admin takes over the schedule of another user.
+    """
     if (fields["cron"] is None) == (fields["every_s"] is None):
         raise click.UsageError("give exactly one of --cron and --every")
     if fields["timezone"] is not None and fields["cron"] is None:
@@ -78,7 +90,22 @@ def create(
     body |= {"headers": unique_headers(headers), **value_field}
 
     async def work(client: Client) -> None:
-        _print_schedule(await client.put(_path(name), body), output)
+        find_effects = partial(preview, client, "PUT", _path(name), body)
+        if dry_run:
+            print_previews(
+                [({"schedule": name, "status": "would store"}, await find_effects())], output
+            )
+            return
+        try:
+            change = await confirm_effects(f"Replace {name} anyway?", find_effects, yes=yes)
+        except InvalidRequest as error:
+            if not is_unknown_parameter(error, "dry_run"):
+                raise
+            out.print_stderr(
+                "warning: the node runs release 0.7.0, which cannot preview this change"
+            )
+            change = ConfirmedChange(find_effects)
+        _print_schedule(await change.apply(partial(client.put, _path(name), body)), output)
 
     run_with(nodes, work)
 
@@ -149,13 +176,14 @@ async def delete(client: Client, name: str, yes: bool, dry_run: bool, output: st
         print_previews([(row, await find_effects())], output)
         return
     question = f"Delete schedule {name}, which publishes to {topic}?"
-    await confirm_effects(question, find_effects, yes=yes, always_asks=True)
-    await client.delete(_path(name))
+    change = await confirm_effects(question, find_effects, yes=yes, always_asks=True)
+    await change.apply(partial(client.delete, _path(name)))
     out.rows([{"schedule": name, "status": "deleted"}], output)
 
 
 def _print_schedule(response: object, output: str) -> None:
     fields = read(response, dict[str, Any])
+    drop_preview_fields(fields, output)
     if output == "table" and "json" in fields:
         # The payload is one value, however it is nested.
         fields["json"] = out.encoded(fields["json"])

@@ -9,6 +9,7 @@ import click
 import msgspec
 
 from sprawl.cli.ctl.common import output as out
+from sprawl.cli.ctl.common.confirmation import confirm_effects
 from sprawl.cli.ctl.common.deletion import delete_all
 from sprawl.cli.ctl.common.options import (
     Range,
@@ -17,7 +18,7 @@ from sprawl.cli.ctl.common.options import (
     output_option,
     yes_options,
 )
-from sprawl.cli.ctl.common.previews import confirm_effects, preview, print_preview
+from sprawl.cli.ctl.common.previews import Preview, preview, print_preview
 from sprawl.cli.ctl.common.runner import run_with, with_client
 from sprawl.cli.ctl.queues.subscription_config import (
     config_options,
@@ -31,7 +32,6 @@ from sprawl.cli.ctl.queues.subscription_keys import key_group
 from sprawl.cli.ctl.queues.subscription_progress import progress_rows
 from sprawl.cli.ctl.queues.subscription_table import print_subscription
 from sprawl.client import Client
-from sprawl.client.effects import Effect
 from sprawl.client.subscriptions import (
     PUSH_RESET,
     SubscriptionDetails,
@@ -54,7 +54,7 @@ def _change(
     output: str,
     *,
     question: str,
-    find_effects: Callable[[Client], Awaitable[list[Effect]]],
+    find_effects: Callable[[Client], Awaitable[Preview]],
     apply: Callable[[Subscriptions], Awaitable[SubscriptionDetails]],
     yes: bool,
     dry_run: bool,
@@ -66,10 +66,10 @@ def _change(
         if dry_run:
             print_preview({"subscription": name}, await find_effects(client), output)
             return
-        await confirm_effects(
+        change = await confirm_effects(
             question, partial(find_effects, client), yes=yes, asks_if_redirected=asks_if_redirected
         )
-        print_subscription(await apply(client.subscriptions()), output)
+        print_subscription(await change.apply(partial(apply, client.subscriptions())), output)
 
     run_with(nodes, work)
 
@@ -130,7 +130,7 @@ def create(
     options = given_options(given)
     require_push_url(options)
 
-    async def find_effects(client: Client) -> list[Effect]:
+    async def find_effects(client: Client) -> Preview:
         body = encode_options(cast("SubscriptionOptions", options))
         return await preview(client, "PUT", path_of(name) + "?replace=true" * replace, body)
 
@@ -196,7 +196,7 @@ def edit(
         if "push" in changes and (no_push or not (await subscriptions.get(name)).config.push):
             require_push_url(changes)
 
-    async def find_effects(client: Client) -> list[Effect]:
+    async def find_effects(client: Client) -> Preview:
         await check_push(client.subscriptions())
         return await preview(client, "PATCH", path_of(name), fields)
 

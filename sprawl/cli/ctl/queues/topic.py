@@ -8,6 +8,7 @@ import click
 import msgspec
 
 from sprawl.cli.ctl.common import output as out
+from sprawl.cli.ctl.common.confirmation import confirm_effects
 from sprawl.cli.ctl.common.deletion import delete_all
 from sprawl.cli.ctl.common.documents import document_of
 from sprawl.cli.ctl.common.options import (
@@ -17,7 +18,7 @@ from sprawl.cli.ctl.common.options import (
     yes_options,
 )
 from sprawl.cli.ctl.common.previews import (
-    confirm_effects,
+    Preview,
     effects_of,
     is_interactive,
     preview,
@@ -27,7 +28,6 @@ from sprawl.cli.ctl.common.quantities import with_unit
 from sprawl.cli.ctl.common.runner import run_with, with_client
 from sprawl.cli.ctl.queues.topic_config import config_options
 from sprawl.client import Client
-from sprawl.client.effects import Effect
 from sprawl.client.topics import TopicDetails, Topics
 from sprawl.client.urls import path_segment
 from sprawl.errors import NotAllowed, NotFound
@@ -122,14 +122,14 @@ async def _put(
 ) -> None:
     """Preview new settings, or confirm and apply them."""
 
-    async def find_effects() -> list[Effect]:
+    async def find_effects() -> Preview:
         try:
             # The lookup avoids an audit record for a new topic. An ACL may allow only the change.
             with suppress(NotAllowed):
                 await topics.get(name)
             return await effects_of(topics.put(name, dry_run=True, force=force, **config))
         except NotFound:
-            return []
+            return Preview()
 
     given = {field: value for field, value in config.items() if value is not None}
     changes = {
@@ -142,8 +142,8 @@ async def _put(
         return
     shown = ", ".join(f"{field} {value}" for field, value in changes.items())
     question = f"Change {name} ({shown}) anyway?"
-    await confirm_effects(question, find_effects, yes=yes, asks_if_redirected=True)
-    _print_topic(await topics.put(name, force=force, **config), output)
+    change = await confirm_effects(question, find_effects, yes=yes, asks_if_redirected=True)
+    _print_topic(await change.apply(partial(topics.put, name, force=force, **config)), output)
 
 
 def _print_topic(details: TopicDetails, output: str) -> None:
@@ -233,9 +233,11 @@ async def purge(
         print_preview(row, await find_effects(), output)
         return
     target = f"the deleted topic {name}" if is_deleted else name
-    question = f"Permanently remove {count} messages from {target}?"
-    await confirm_effects(question, find_effects, yes=yes, always_asks=True)
-    left = (await topics.purge(name, deleted=is_deleted, topic_id=topic_id)).messages
+    question = f"Permanently remove the messages of {target}?"
+    change = await confirm_effects(question, find_effects, yes=yes, always_asks=True)
+    left = (
+        await change.apply(partial(topics.purge, name, deleted=is_deleted, topic_id=topic_id))
+    ).messages
     out.record({"topic": name, "messages_before": count, "messages": left}, output)
 
 

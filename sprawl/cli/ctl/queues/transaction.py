@@ -6,9 +6,9 @@ from typing import Any, Final
 import click
 
 from sprawl.cli.ctl.common import output as out
+from sprawl.cli.ctl.common.confirmation import confirm_effects
 from sprawl.cli.ctl.common.options import output_option, yes_options
 from sprawl.cli.ctl.common.previews import (
-    confirm_effects,
     preview,
     print_previews,
 )
@@ -68,8 +68,8 @@ async def abort(
         print_previews([(row, await find_effects() if is_open else [])], output)
         return
     question = f"Abort {transactional_id} and discard its messages?"
-    await confirm_effects(question, find_effects, yes=yes or not is_open, always_asks=True)
-    await client.post(f"{path}:abort")
+    change = await confirm_effects(question, find_effects, yes=yes or not is_open, always_asks=True)
+    await change.apply(partial(client.post, f"{path}:abort"))
     out.rows([{"id": transactional_id, "status": "aborted"}], output)
 
 

@@ -13,6 +13,7 @@ from urllib.parse import quote
 import click
 
 from sprawl.cli.ctl.common import output as out
+from sprawl.cli.ctl.common.confirmation import confirm_effects
 from sprawl.cli.ctl.common.options import (
     WholeSeconds,
     confirm,
@@ -21,7 +22,6 @@ from sprawl.cli.ctl.common.options import (
     yes_options,
 )
 from sprawl.cli.ctl.common.previews import (
-    confirm_effects,
     drop_preview_fields,
     is_interactive,
     preview,
@@ -338,11 +338,11 @@ def _call(
     response: dict[str, Any] = {}
 
     async def work(client: Client) -> None:
-        if question is not None:
-            await confirm_effects(question, partial(preview, client, method, path, body), yes=False)
+        find_effects = partial(preview, client, method, path, body)
+        change = await confirm_effects(question or "", find_effects, yes=question is None)
         # The public API has no PATCH, and discards the response to a DELETE.
-        request = client._caller.call_json(method, path, body, dict[str, Any])  # noqa: SLF001
-        response.update(await request)
+        request = partial(client._caller.call_json, method, path, body, dict[str, Any])  # noqa: SLF001
+        response.update(await change.apply(request))
 
     run_with(nodes, work)
     if unconfirmed := response.get("unconfirmed_nodes"):

@@ -1,7 +1,8 @@
 // Modal dialogs. The native element traps the focus and closes on Escape.
+import { Unconfirmed } from "../lib/changes.js";
 import { html, useLayoutEffect, useRef, useState } from "../lib/preact.js";
 import { useAction } from "../lib/resource.js";
-import { FormEffects } from "./effects.js";
+import { useFormPreview } from "./effects.js";
 import { Failure } from "./feedback.js";
 import { Field, submit } from "./form.js";
 
@@ -28,30 +29,28 @@ export function useConfirmation(form, isArmed) {
     onKeyDown(event) {
       if (isArmed && event.key === "Enter" && event.target.matches("input, select")) event.preventDefault();
     },
-    onClick(event) {
-      if (isArmed && event.detail > 1 && event.target.matches(".primary")) event.preventDefault();
-    },
   };
 }
 
-function ActionForm({ label, danger, confirmName, dismissLabel = "Cancel", action, preview, children }) {
+function ActionForm({ label, danger, confirmName, dismissLabel = "Cancel", action, changes, onDone, intent, children }) {
   const form = useRef();
   const [typed, setTyped] = useState("");
-  const { run, busy, error } = useAction(async (values) => {
-    await action(values);
+  const preview = useFormPreview(form, changes);
+  const { run, busy, error } = useAction(async (values, key) => {
+    await (changes ? onDone(...await preview.apply()) : action(values, key));
     form.current?.closest("dialog").close();
-  });
-  const isBlocked = busy || (confirmName && typed.trim() !== confirmName);
-  const confirmation = useConfirmation(form, Boolean(preview) && !confirmName);
+  }, [preview.isLoading], intent);
+  const isBlocked = busy || preview.isLoading || (confirmName && typed.trim() !== confirmName);
+  const confirmation = useConfirmation(form, error instanceof Unconfirmed ? error : Boolean(changes) && !confirmName);
   return html`
     <form ref=${form} class="stack" onSubmit=${submit(run)} ...${confirmation}>
       ${children}
-      ${preview && html`<${FormEffects} form=${form} preview=${preview} />`}
+      ${preview.view}
       ${confirmName && html`
         <${Field} label=${html`Type <code>${confirmName}</code> to confirm`} name="confirm"
           onInput=${(event) => setTyped(event.target.value)} />`}
       <${Failure} error=${error} />
-      <div class="actions">
+      <div class="actions" tabindex="-1">
         <button type="button" onClick=${closeDialog}>${dismissLabel}</button>
         <button class="primary ${danger ? "danger" : ""}" disabled=${isBlocked}>${label}</button>
       </div>
@@ -59,16 +58,18 @@ function ActionForm({ label, danger, confirmName, dismissLabel = "Cancel", actio
 }
 
 /**
- * A button that asks before it calls `action(values)`. `confirmName` must be typed first.
- * `preview(values)` lists the action's requests, whose effects the dialog shows.
+ * A button that asks before it calls `action(values, idempotencyKey)`. `confirmName` must be typed first.
+ * A destructive one has `changes(values)` instead, which lists its requests. The dialog shows their
+ * effects, sends them, and passes their responses to `onDone`.
  */
 export function DialogButton(props) {
   const [isOpen, setOpen] = useState(false);
+  const intent = useRef();
   const kind = props.danger ? "danger" : props.primary ? "primary" : "";
   return html`
     <button class=${kind} onClick=${() => setOpen(true)}>${props.label}</button>
     ${isOpen && html`
       <${Dialog} title=${props.title ?? props.label} onClose=${() => setOpen(false)}>
-        <${ActionForm} ...${props} />
+        <${ActionForm} ...${props} intent=${intent} />
       <//>`}`;
 }

@@ -1,27 +1,18 @@
 // @ts-check
 // Shows what a change would destroy or stop, in the words of the node's dry run.
-import { request } from "../lib/api.js";
+import { Unconfirmed, applyChange, dryRun } from "../lib/changes.js";
 import { sentence } from "../lib/format.js";
-import { html, useEffect, useState } from "../lib/preact.js";
+import { html, useLayoutEffect, useRef, useState } from "../lib/preact.js";
 import { Notice } from "./feedback.js";
 
 /**
- * @typedef {{text: string}} Effect
- * @typedef {{method: string, path: string, body?: object}} Change
- * @typedef {(values: Record<string, string>) => Change[]} Preview The requests that a form would send.
+ * @import { Change, Effect, Preview } from "../lib/changes.js"
+ * @typedef {Record<string, string>} Values
+ * @typedef {{change: Change, preview: Preview}} Step
  */
 
 const DEBOUNCE_MS = 200;
 const EDIT_EVENTS = ["input", "change"];
-
-/**
- * Return the effects of a change without applying it.
- * @param {Change} change
- * @returns {Promise<Effect[]>}
- */
-export async function dryRun({ method, path, body }) {
-  return (await request(method, path, { query: { dry_run: true }, body })).effects;
-}
 
 /** @param {{effects: Effect[] | null}} props Null while they are loading. */
 export function Effects({ effects }) {
@@ -34,34 +25,51 @@ export function Effects({ effects }) {
 }
 
 /**
- * The effects of submitting a form, which follow its values. A failed preview does not block the form.
- * @param {{form: {current: HTMLFormElement}, preview: Preview}} props
+ * Preview a change. A failure does not block it, because the change may be the way out of an outage.
+ * @param {Change} change
+ * @returns {Promise<Step>}
  */
-export function FormEffects({ form, preview }) {
-  /** @type {[Effect[] | null | undefined, (effects: Effect[] | null | undefined) => void]} */
-  const [effects, setEffects] = useState(null);
-  useEffect(() => {
+async function previewStep(change) {
+  const preview = await dryRun(change).catch((/** @type {Error} */ { message }) =>
+    ({ effects: [{ text: `the effects are unknown: ${message}` }], isUnchecked: true }));
+  return { change, preview };
+}
+
+/**
+ * Preview the requests of a form whenever its values change. `apply()` sends exactly those requests,
+ * and returns their responses. If one has outgrown its preview, `view` then shows the new one.
+ * @param {{current: HTMLFormElement}} form
+ * @param {(values: Values) => Change[]} [changesOf] Without it, the form has no preview.
+ */
+export function useFormPreview(form, changesOf) {
+  // Null while they are loading, and an error if the values describe no request.
+  /** @type {[Step[] | Error | null | undefined, (steps: Step[] | Error | null | undefined) => void]} */
+  const [steps, setSteps] = useState(changesOf && null);
+  const currentChangesOf = useRef();
+  currentChangesOf.current = changesOf;
+  useLayoutEffect(() => {
+    if (!changesOf) return undefined;
     const element = form.current;
     let timer = 0;
     let latest = 0;
     /** @param {number} attempt */
     async function load(attempt) {
-      /** @type {Effect[] | undefined} */
+      /** @type {Step[] | Error | undefined} */
       let found;
       try {
-        const values = /** @type {Record<string, string>} */ (Object.fromEntries(new FormData(element)));
-        if (element.matches(":valid")) found = (await Promise.all(preview(values).map(dryRun))).flat();
+        const values = Object.fromEntries(new FormData(element));
+        if (element.matches(":valid")) found = await Promise.all(currentChangesOf.current(values).map(previewStep));
       } catch (error) {
-        found = [{ text: `the effects are unknown: ${/** @type {Error} */ (error).message}` }];
+        found = /** @type {Error} */ (error);
       }
-      if (attempt === latest) setEffects(found);
+      if (attempt === latest) setSteps(found);
     }
     /** @param {Event} event */
     function onInput(event) {
       const { name, tagName } = /** @type {HTMLInputElement} */ (event.target);
       // A text field has reported its change before it loses the focus.
       if (name === "confirm" || (event.type === "change" && tagName !== "SELECT")) return;
-      setEffects(null);
+      setSteps(null);
       clearTimeout(timer);
       timer = setTimeout(load, DEBOUNCE_MS, ++latest);
     }
@@ -73,5 +81,24 @@ export function FormEffects({ form, preview }) {
       for (const type of EDIT_EVENTS) element.removeEventListener(type, onInput);
     };
   }, []);
-  return effects !== undefined && html`<${Effects} effects=${effects} />`;
+
+  async function apply() {
+    if (!Array.isArray(steps)) throw steps ?? new Error("The effects have not been checked yet.");
+    const responses = [];
+    for (const step of steps) {
+      try {
+        responses.push(await applyChange(step.change, step.preview));
+      } catch (error) {
+        // The form's values may have changed meanwhile, so only the old list is updated.
+        if (error instanceof Unconfirmed) step.preview = error.preview;
+        throw error;
+      }
+    }
+    return responses;
+  }
+
+  const effects = steps instanceof Error
+    ? [{ text: `the effects are unknown: ${steps.message}` }]
+    : steps && steps.flatMap((step) => step.preview.effects);
+  return { apply, isLoading: steps === null, view: effects !== undefined && html`<${Effects} effects=${effects} />` };
 }

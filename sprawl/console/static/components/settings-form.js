@@ -1,5 +1,6 @@
 // @ts-check
 // A dialog that edits settings, and a list that shows them. Both are built from `Setting` tables.
+import { Unconfirmed, applyChange, dryRun } from "../lib/changes.js";
 import { NONE, sentence } from "../lib/format.js";
 import { html, useLayoutEffect, useRef, useState } from "../lib/preact.js";
 import { formatSetting, readChanges } from "../lib/settings.js";
@@ -8,14 +9,16 @@ import { Failure, Notice } from "./feedback.js";
 import { Facts } from "./page.js";
 
 /**
+ * @import { Change, Preview } from "../lib/changes.js"
  * @import { Changes, JsonObject, Setting, Texts } from "../lib/settings.js"
  * @import { RequestError } from "../lib/types.js"
+ *
+ * @typedef {(change: Change) => Promise<any>} Send Applies a change once the user has confirmed its effects.
  *
  * @typedef {object} FormProps
  * @property {Setting[]} settings
  * @property {JsonObject} [config] The current values. Without it, the form creates an object.
- * @property {(changes: Changes) => Promise<unknown>} save
- * @property {(changes: Changes) => Promise<string[]>} [check] Returns warnings that the user must confirm.
+ * @property {(changes: Changes, send: Send) => Promise<unknown>} save
  * @property {boolean} [savesUnchanged] Whether to call `save` even if no field was edited.
  */
 
@@ -75,7 +78,7 @@ function SettingField({ setting, text, error, onInput }) {
 }
 
 /** @param {FormProps & {submitLabel: string}} props */
-function SettingsForm({ settings, config = {}, save, check, savesUnchanged, submitLabel }) {
+function SettingsForm({ settings, config = {}, save, savesUnchanged, submitLabel }) {
   /** @type {{current: HTMLFormElement | undefined}} */
   const form = useRef();
   // Polling replaces `config`, so compare with the values that the form opened with.
@@ -85,7 +88,7 @@ function SettingsForm({ settings, config = {}, save, check, savesUnchanged, subm
   const [request, setRequest] = useState({});
   // A confirmation applies only to the values that were checked.
   const isWarned = request.checked === texts;
-  const confirmation = useConfirmation(form, isWarned);
+  const confirmation = useConfirmation(form, isWarned && request);
   const shown = settings.filter((one) => one.appliesTo?.(texts) ?? true);
 
   useLayoutEffect(() => {
@@ -94,6 +97,14 @@ function SettingsForm({ settings, config = {}, save, check, savesUnchanged, subm
     if (invalid instanceof HTMLElement) invalid.focus();
     else if (request.error || isWarned) form.current?.querySelector(".notice")?.scrollIntoView({ block: "center" });
   }, [request]);
+
+  /** @type {Send} */
+  async function send(change) {
+    /** @type {Preview} */
+    const preview = isWarned ? request.preview : await dryRun(change);
+    if (!isWarned && preview.effects.length) throw new Unconfirmed("", preview);
+    return applyChange(change, preview);
+  }
 
   /** @param {Event} event */
   async function onSubmit(event) {
@@ -105,14 +116,13 @@ function SettingsForm({ settings, config = {}, save, check, savesUnchanged, subm
     setRequest({ isBusy: isValid });
     if (!isValid) return;
     try {
-      const warnings = check && changes.size && !isWarned ? await check(changes) : [];
-      if (warnings.length) {
-        setRequest({ warnings, checked: texts });
-        return;
-      }
-      if (changes.size || savesUnchanged) await save(changes);
+      if (changes.size || savesUnchanged) await save(changes, send);
       form.current?.closest("dialog")?.close();
     } catch (error) {
+      if (error instanceof Unconfirmed) {
+        setRequest({ preview: error.preview, checked: texts, error: error.message ? error : null });
+        return;
+      }
       const rejected = fieldErrors(shown, /** @type {RequestError} */ (error));
       setErrors(rejected ?? {});
       setRequest({ error: rejected ? null : error });
@@ -136,7 +146,7 @@ function SettingsForm({ settings, config = {}, save, check, savesUnchanged, subm
       <div class="fields">${shown.filter((one) => !one.isAdvanced).map(field)}</div>
       ${advanced.length > 0 && html`
         <details><summary>More settings</summary><div class="fields">${advanced.map(field)}</div></details>`}
-      ${isWarned && request.warnings.map((/** @type {string} */ text) => html`<${Notice} tone="warn">${sentence(text)}<//>`)}
+      ${isWarned && request.preview.effects.map((/** @type {{text: string}} */ { text }) => html`<${Notice} tone="warn">${sentence(text)}<//>`)}
       <${Failure} error=${request.error} />
       <div class="actions" tabindex="-1">
         <button type="button" onClick=${closeDialog}>Cancel</button>

@@ -76,15 +76,16 @@ export async function loadSchedule(name, signal) {
  * Create or replace a schedule. An error about the value has the location "/value".
  * @param {string} name
  * @param {Partial<Schedule>} schedule
+ * @param {(change: import("./changes.js").Change) => Promise<unknown>} send
  */
-export async function putSchedule(name, schedule) {
+export async function putSchedule(name, schedule, send) {
   const { topic, key, headers, missed, repeat, cron, timezone, every_s, format, value = "" } = schedule;
   const invalid = format === "json" && syntaxError(value);
   if (invalid) throw new FieldError("/value", `The value is not valid JSON: ${invalid}`);
   const source = format === "json" ? value.trim() : stringify(format === "base64" ? value.replace(/\s/g, "") : value);
   const rest = stringify({ topic, key, headers, missed, ...(repeat === "cron" ? { cron, timezone } : { every_s }) });
   try {
-    await request("PUT", schedulePath(name), { body: `{"${format}":${source},${rest.slice(1)}` });
+    await send({ method: "PUT", path: schedulePath(name), body: `{"${format}":${source},${rest.slice(1)}` });
   } catch (cause) {
     const error = /** @type {RequestError} */ (cause);
     if (error.problem?.location !== `/${format}`) throw error;

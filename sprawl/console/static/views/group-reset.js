@@ -6,16 +6,17 @@ import { Failure } from "../components/feedback.js";
 import { Field, submit } from "../components/form.js";
 import { Position, positionOf } from "../components/position.js";
 import { Table } from "../components/table.js";
-import { post } from "../lib/api.js";
+import { Unconfirmed, applyChange, dryRun } from "../lib/changes.js";
 import { NONE, count } from "../lib/format.js";
 import { html, useRef, useState } from "../lib/preact.js";
 import { useAction } from "../lib/resource.js";
 
 /**
+ * @import { Preview } from "../lib/changes.js"
  * @import { Column } from "../lib/sorting.js"
  * @import { RequestError } from "../lib/types.js"
  * @typedef {{topic: string, partition: number, previous_offset: number | bigint | null, offset: number | bigint}} Change
- * @typedef {{offsets: Change[], effects?: {text: string}[]}} Plan
+ * @typedef {Preview & {offsets: Change[]}} Plan
  * @typedef {{start: string, topic: string, partition: string}} Values
  * @typedef {{path: string, topics: string[], onDone: () => void}} Props
  */
@@ -38,25 +39,32 @@ const COLUMNS = [
 
 /** @param {Props} props */
 function ResetForm({ path, topics, onDone }) {
+  const resetTo = (/** @type {object} */ body) => ({ method: "POST", path: `${path}/offsets:reset`, body });
+  const plan = (/** @type {object} */ body) => /** @type {Promise<Plan>} */ (dryRun(resetTo(body)));
   /** @type {[Plan | null, (plan: Plan | null) => void]} */
   const [preview, setPreview] = useState(null);
   /** @type {{run: (values: Values) => void, busy?: boolean, error?: RequestError}} */
   const { run, busy, error } = useAction(async (/** @type {Values} */ values) => {
     if (preview) {
       const offsets = preview.offsets.map(({ topic, partition, offset }) => ({ topic, partition, offset }));
-      await post(`${path}/offsets:reset`, { offsets });
+      try {
+        await applyChange(resetTo({ offsets }), preview);
+      } catch (cause) {
+        // The group's current offsets in the table have changed too.
+        if (cause instanceof Unconfirmed) setPreview({ ...await plan({ offsets }), confirmation: undefined, ...cause.preview });
+        throw cause;
+      }
       onDone();
       return;
     }
-    const response = await post(`${path}/offsets:reset?dry_run=true`, {
+    setPreview(await plan({
       to: positionOf(values),
       ...(values.topic && { topic: values.topic }),
       ...(values.partition && { partitions: [Number(values.partition)] }),
-    });
-    setPreview(response);
+    }));
   });
   const form = useRef();
-  const confirmation = useConfirmation(form, Boolean(preview));
+  const confirmation = useConfirmation(form, preview);
   const discard = () => setPreview(null);
   return html`
     <form ref=${form} class="stack" onSubmit=${submit(run)} onInput=${discard} onChange=${discard} ...${confirmation}>

@@ -4,7 +4,7 @@ import { Badge, Empty, Loaded } from "../components/feedback.js";
 import { GroupState } from "../components/group-state.js";
 import { Card, Header, Stats } from "../components/page.js";
 import { Table } from "../components/table.js";
-import { get, request } from "../lib/api.js";
+import { get } from "../lib/api.js";
 import { NONE, ago, count, duration } from "../lib/format.js";
 import { html } from "../lib/preact.js";
 import { POLL_MS, useResource } from "../lib/resource.js";
@@ -81,17 +81,13 @@ function GroupPage({ name }) {
   const path = `v1/consumer-groups/${encodeURIComponent(name)}`;
   const resource = useResource((signal) => get(path, {}, signal), [name], POLL_MS);
   const group = resource.data;
-  async function remove() {
-    await request("DELETE", path);
-    navigate(link("groups"));
-  }
   return html`
     <${Header} section="groups" title=${name} badge=${group && html`<${GroupState} group=${group} />`}>
       ${group?.topics.length > 0 && isAuthorized(group, "reset") && html`
         <${ResetOffsets} path=${path} topics=${group.topics} onDone=${resource.reload} />`}
       ${group?.state === "empty" && isAuthorized(group, "delete") && html`
-        <${DialogButton} danger label="Delete" title="Delete consumer group" confirmName=${name} action=${remove}
-          preview=${() => [{ method: "DELETE", path }]}>
+        <${DialogButton} danger label="Delete" title="Delete consumer group" confirmName=${name} onDone=${() => navigate(link("groups"))}
+          changes=${() => [{ method: "DELETE", path }]}>
           <p>This discards its committed offsets. The topics keep their messages.</p>
         <//>`}
     <//>

@@ -5,7 +5,7 @@ import { Badge, Empty, Loaded, Notice } from "../components/feedback.js";
 import { Search } from "../components/form.js";
 import { Card, Facts, Header, Stats } from "../components/page.js";
 import { Pager, Table } from "../components/table.js";
-import { get, post, request } from "../lib/api.js";
+import { get, post } from "../lib/api.js";
 import { ago, count, sentence, time } from "../lib/format.js";
 import { html } from "../lib/preact.js";
 import { POLL_MS, useResource } from "../lib/resource.js";
@@ -164,7 +164,6 @@ function details(batch) {
 /** @param {{batch: JobBatch, reload: () => void}} props */
 function Actions({ batch: { id, state, ended_at: endedAt }, reload }) {
   const path = pathOf(id);
-  const remove = () => request("DELETE", path).then(() => navigate(link("batches")));
   return html`
     ${state === "held" && html`
       <${DialogButton} label="Resume" title="Resume job batch" action=${() => post(`${path}:resume`).then(reload)}>
@@ -172,11 +171,12 @@ function Actions({ batch: { id, state, ended_at: endedAt }, reload }) {
       <//>`}
     ${!endedAt && state !== "cancelling" && html`
       <${DialogButton} danger label="Cancel job batch" dismissLabel="Keep job batch"
-        action=${() => post(`${path}:cancel`).then(reload)} preview=${() => [{ method: "POST", path: `${path}:cancel` }]}>
+        onDone=${reload} changes=${() => [{ method: "POST", path: `${path}:cancel` }]}>
         <p>This stops the members that have not finished.</p>
       <//>`}
     ${endedAt && !id.includes("~") && html`
-      <${DialogButton} danger label="Delete" title="Delete job batch" action=${remove} preview=${() => [{ method: "DELETE", path }]}>
+      <${DialogButton} danger label="Delete" title="Delete job batch" onDone=${() => navigate(link("batches"))}
+        changes=${() => [{ method: "DELETE", path }]}>
         <p>The topics keep its jobs. Submitting the same id again will run them again.</p>
       <//>`}`;
 }

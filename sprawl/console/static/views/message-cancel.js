@@ -3,7 +3,6 @@
 import { DialogButton } from "../components/dialog.js";
 import { Field, options } from "../components/form.js";
 import { Facts } from "../components/page.js";
-import { post } from "../lib/api.js";
 import { html } from "../lib/preact.js";
 
 /** @typedef {{subscription: string, state: string, stopping?: boolean}} Delivery */
@@ -23,26 +22,23 @@ const isCancellable = ({ state, stopping }) => CANCELLABLE_STATES.includes(state
  */
 export function CancelJob({ id, name: publisherId, facts, deliveries, reload }) {
   const names = deliveries.filter(isCancellable).map((one) => one.subscription);
-  /** @param {{subscription: string}} values */
-  async function cancel({ subscription }) {
-    if (!subscription && !names.length) throw new Error("Too late: the job is already finished or cancelled.");
-    // The caller may lack the rights for other subscriptions, so name each one.
-    /** @type {{subscriptions: {name: string, result: string, stopping?: boolean}[]}[]} */
-    const responses = await Promise.all((subscription ? [subscription] : names).map((name) =>
-      post(`v1/messages/${id}:cancel`, { subscription: name })));
+  /** @param {{subscriptions: {name: string, result: string, stopping?: boolean}[]}[]} responses */
+  function finish(...responses) {
+    if (!responses.length) throw new Error("Too late: the job is already finished or cancelled.");
     const late = responses.flatMap((one) => one.subscriptions).filter(({ result, stopping }) => result !== "cancelled" && !stopping);
     if (late.length) throw new Error(late.map(({ name, result }) => `Too late for ${name}: ${TOO_LATE[result]}.`).join(" "));
     reload();
   }
+  // The caller may lack the rights for other subscriptions, so name each one.
   /** @param {{subscription: string}} values */
-  const preview = ({ subscription }) => (subscription ? [subscription] : names).map((name) =>
+  const changes = ({ subscription }) => (subscription ? [subscription] : names).map((name) =>
     ({ method: "POST", path: `v1/messages/${id}:cancel`, body: { subscription: name } }));
   const choices = Object.fromEntries(names.map((name) => [name, name]));
   // The button is only hidden, so that an open dialog survives when the job finishes.
   return html`
     <span class=${names.length ? "" : "unavailable"}>
       <${DialogButton} danger label="Cancel job" title="Cancel job ${publisherId ?? id}" dismissLabel="Keep job"
-        action=${cancel} preview=${preview}>
+        changes=${changes} onDone=${finish}>
         <p>Message <code>${id}</code> will not start again. If it is running, its worker is told to stop. The topic keeps it.</p>
         ${facts && html`<${Facts} items=${facts} />`}
         <${Field} as="select" label="Subscription" name="subscription">

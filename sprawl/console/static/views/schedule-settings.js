@@ -9,6 +9,7 @@ import { DURATION, FieldError, HEADERS, TEXT, applyChanges, takeName } from "../
 import { parseDuration } from "../lib/units.js";
 
 /**
+ * @import { Send } from "../components/settings-form.js"
  * @import { Schedule } from "../lib/schedules.js"
  * @import { Changes, Setting, Texts } from "../lib/settings.js"
  */
@@ -45,12 +46,15 @@ export const SCHEDULE_SETTINGS = [
   },
 ];
 
-/** @param {Changes} fields */
-async function create(fields) {
+/**
+ * @param {Changes} fields
+ * @param {Send} send
+ */
+async function create(fields, send) {
   const [name, changes] = takeName(fields);
   // PUT would replace an existing schedule.
   if (await find(schedulePath(name))) throw new FieldError("/name", `Schedule ${name} already exists`);
-  await putSchedule(name, applyChanges({ repeat: "interval", format: "payload" }, changes));
+  await putSchedule(name, applyChanges({ repeat: "interval", format: "payload" }, changes), send);
   navigate(link("schedules", name));
 }
 
@@ -61,10 +65,13 @@ export function CreateSchedule() {
 
 /** @param {{schedule: Schedule, reload: () => void}} props */
 export function EditSchedule({ schedule, reload }) {
-  /** @param {Changes} changes */
-  async function save(changes) {
+  /**
+   * @param {Changes} changes
+   * @param {Send} send
+   */
+  async function save(changes, send) {
     // PUT replaces the whole schedule, so send the other fields as they are now.
-    await putSchedule(schedule.name, applyChanges(await loadSchedule(schedule.name), changes));
+    await putSchedule(schedule.name, applyChanges(await loadSchedule(schedule.name), changes), send);
     reload();
   }
   return html`

@@ -90,10 +90,11 @@ export function SchedulePage({ name }) {
   const resource = useResource((/** @type {AbortSignal} */ signal) => loadSchedule(name, signal), [name], POLL_MS);
   const { data: schedule, reload } = resource;
   const { admin, caller, publish } = useRights();
-  const remove = () => request("DELETE", schedulePath(name)).then(() => navigate(link("schedules")));
   const toggle = useAction(() => post(`${schedulePath(name)}:${schedule?.paused ? "resume" : "pause"}`).then(reload), [schedule?.paused]);
   const [runId, setRunId] = useState("");
-  const run = async () => setRunId((await post(`${schedulePath(name)}:run`)).id);
+  /** @type {(values: object, key: string) => Promise<void>} */
+  const run = async (_, key) =>
+    setRunId((await request("POST", `${schedulePath(name)}:run`, { headers: { "Idempotency-Key": key } })).id);
   return html`
     <${Header} section="schedules" title=${name} badge=${schedule && stateBadge(schedule)}>
       ${schedule && (admin || (schedule.owner === caller.name && publish(schedule.topic))) && html`
@@ -102,8 +103,8 @@ export function SchedulePage({ name }) {
         <${DialogButton} label="Run now" title="Run schedule" action=${run}>
           <p>This publishes the schedule's message to ${schedule.topic} once. The next occurrence does not change.</p>
         <//>
-        <${DialogButton} danger label="Delete" title="Delete schedule" confirmName=${name} action=${remove}
-          preview=${() => [{ method: "DELETE", path: schedulePath(name) }]}>
+        <${DialogButton} danger label="Delete" title="Delete schedule" confirmName=${name} onDone=${() => navigate(link("schedules"))}
+          changes=${() => [{ method: "DELETE", path: schedulePath(name) }]}>
           <p>This stops the schedule. The topic keeps the messages that it has published.</p>
         <//>`}
     <//>

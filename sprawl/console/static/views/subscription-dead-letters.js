@@ -8,7 +8,7 @@ import { find, get, post, request, subscriptionPath } from "../lib/api.js";
 import { ago, plural, sentence } from "../lib/format.js";
 import { fillPage, splitReason } from "../lib/messages.js";
 import { html } from "../lib/preact.js";
-import { POLL_MS, VERSION_CHECK_MS, useAction, useResource } from "../lib/resource.js";
+import { POLL_MS, VERSION_CHECK_MS, newIdempotencyKey, useAction, useResource } from "../lib/resource.js";
 import { link, queryString } from "../lib/router.js";
 
 const CAUSES = { "": "Any", max_attempts: "Out of attempts", terminated: "Rejected by a consumer" };
@@ -42,9 +42,10 @@ export function DeadLetters({ subscription, rights, query }) {
     VERSION_CHECK_MS,
     [subscription.dead_letter_depth, subscription.dead_letters, job.data?.id, job.data?.state],
   );
-  const start = (verb, body) => post(`${path}:${verb}`, body).then(job.reload);
+  const start = (body) => post(`${path}:redrive`, body).then(job.reload);
   const cancel = () => request("DELETE", `${path}:redrive`).then(job.reload);
-  const redrive = ({ cause, limit, rate }) => start("redrive", {
+  const redrive = ({ cause, limit, rate }, id) => start({
+    id,
     filter: cause ? { cause } : undefined,
     limit: Number(limit) || undefined,
     rate: Number(rate) || undefined,
@@ -54,15 +55,15 @@ export function DeadLetters({ subscription, rights, query }) {
       Explain
     </a>
     ${rights.manage && html`
-      <${DialogButton} label="Redrive message" action=${() => start("redrive", { filter: { ids: [letter.id] } })}>
+      <${DialogButton} label="Redrive message" action=${() => start({ filter: { ids: [letter.id] } })}>
         <p>This delivers the message to <strong>${name}</strong> again.</p>
       <//>`}`;
   const actions = html`
     <button onClick=${letters.reload}>Refresh</button>
     ${rights.own && html`
       <${DialogButton} danger label="Purge" title="Purge dead letters" confirmName=${name}
-        action=${() => start("purge-dead-letters")}
-        preview=${() => [{ method: "POST", path: `${path}:purge-dead-letters`, body: {} }]}>
+        onDone=${job.reload}
+        changes=${() => [{ method: "POST", path: `${path}:purge-dead-letters`, body: { id: newIdempotencyKey() } }]}>
         <p>This discards all dead letters of the subscription. They can no longer be redriven.</p>
       <//>`}
     ${rights.manage && html`

@@ -1,7 +1,7 @@
 import { DialogButton } from "../components/dialog.js";
 import { Field } from "../components/form.js";
 import { Position, offsetOf, positionOf } from "../components/position.js";
-import { post, subscriptionPath } from "../lib/api.js";
+import { subscriptionPath } from "../lib/api.js";
 import { html } from "../lib/preact.js";
 
 function targetOf(values) {
@@ -11,10 +11,9 @@ function targetOf(values) {
 }
 
 export function Seek({ subscription: { name, config }, onDone }) {
-  const seek = (values) => post(`${subscriptionPath(name)}:seek`, targetOf(values)).then(onDone);
   return html`
-    <${DialogButton} label="Seek" title="Seek subscription" confirmName=${name} action=${seek}
-      preview=${(values) => [{ method: "POST", path: `${subscriptionPath(name)}:seek`, body: targetOf(values) }]}>
+    <${DialogButton} label="Seek" title="Seek subscription" confirmName=${name} onDone=${onDone}
+      changes=${(values) => [{ method: "POST", path: `${subscriptionPath(name)}:seek`, body: targetOf(values) }]}>
       <p>Earlier messages are skipped, later ones are delivered again, and leases are cancelled.</p>
       <${Position} label="Move to" from="earliest" choices=${{ latest: "End (skip the backlog)" }}>
         <${Field} label="Topic" name="topic" required

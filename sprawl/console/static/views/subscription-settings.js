@@ -2,7 +2,8 @@
 // Shows, creates and edits the settings of a subscription.
 import { Card } from "../components/page.js";
 import { SettingsButton, SettingsList } from "../components/settings-form.js";
-import { request, subscriptionPath } from "../lib/api.js";
+import { subscriptionPath } from "../lib/api.js";
+import { dryRun } from "../lib/changes.js";
 import { html } from "../lib/preact.js";
 import { useRights } from "../lib/rights.js";
 import { link, navigate } from "../lib/router.js";
@@ -11,6 +12,8 @@ import {
 } from "../lib/settings.js";
 
 /**
+ * @import { Send } from "../components/settings-form.js"
+ * @import { Change } from "../lib/changes.js"
  * @import { Changes, JsonObject, Setting, Texts } from "../lib/settings.js"
  * @import { RequestError, Subscription } from "../lib/types.js"
  */
@@ -94,56 +97,35 @@ const ADMIN_SETTINGS = [
 /** @type {(isAdmin: boolean) => Setting[]} */
 const deliverySettings = (isAdmin) => [...DELIVERY_SETTINGS, ...(isAdmin ? ADMIN_SETTINGS : [])];
 
-/**
- * @param {string} name
- * @param {JsonObject} config
- * @param {Changes} changes
- * @param {{replace?: boolean, dry_run?: boolean}} query
- */
-function put(name, config, changes, query) {
+/** @type {(name: string, config: JsonObject, changes: Changes) => Change} */
+function put(name, config, changes) {
   const body = applyChanges(config, changes);
   if (changes.has("/push/url") && !changes.get("/push/url")) delete body.push;
-  return request("PUT", subscriptionPath(name), { query, body });
+  return { method: "PUT", path: subscriptionPath(name), body };
 }
 
-/**
- * @param {string} name
- * @param {Changes} changes
- * @param {{dry_run?: boolean}} query
- */
-function patch(name, changes, query) {
+/** @type {(name: string, changes: Changes) => Change} */
+function patch(name, changes) {
   const body = applyChanges({}, new Map([...changes].map(([path, value]) => [path, value ?? null])));
   if (changes.has("/push/url") && !changes.get("/push/url")) body.push = null;
   if (changes.has("/filter/headers") && !changes.get("/filter/headers")) body.filter = null;
-  return request("PATCH", subscriptionPath(name), { query, body });
+  return { method: "PATCH", path: subscriptionPath(name), body };
 }
 
-/** @param {Changes} fields */
-async function create(fields) {
+/** @type {(fields: Changes, send: Send) => Promise<void>} */
+async function create(fields, send) {
   const [name, changes] = takeName(fields);
   const exists = new FieldError("/name", `Subscription ${name} already exists`);
-  const send = (/** @type {{dry_run?: boolean}} */ query) =>
-    put(name, CREATION_DEFAULTS, changes, query).catch((/** @type {RequestError} */ error) => {
-      throw error.problem?.code === "subscription_conflict" && error.message.includes("replace") ? exists : error;
-    });
-  // A request that agrees with an existing subscription succeeds, and its dry run describes that.
-  if ((await send({ dry_run: true })).config) throw exists;
-  await send({});
+  const change = put(name, CREATION_DEFAULTS, changes);
+  try {
+    // A request that agrees with an existing subscription succeeds, and its dry run describes that.
+    if ("config" in await dryRun(change)) throw exists;
+    await send(change);
+  } catch (cause) {
+    const error = /** @type {RequestError} */ (cause);
+    throw error.problem?.code === "subscription_conflict" && error.message.includes("replace") ? exists : error;
+  }
   navigate(link("subscriptions", name));
-}
-
-/**
- * Return the stored messages that a new subscription skips. `create` reports an invalid request.
- * @param {Changes} fields
- */
-async function checkCreation(fields) {
-  const [name, changes] = takeName(fields);
-  const response = await put(name, CREATION_DEFAULTS, changes, { dry_run: true })
-    .catch((/** @type {RequestError} */ error) => {
-      if (error.isTransient) throw error;
-      return { effects: [] };
-    });
-  return response.effects.map((/** @type {{text: string}} */ { text }) => text);
 }
 
 /** @param {{topic?: string}} props The topic that the form starts with. */
@@ -154,23 +136,17 @@ export function CreateSubscription({ topic }) {
     START,
     ...deliverySettings(useRights().admin),
   ];
-  const save = (/** @type {Changes} */ changes) => create(new Map([["/topics", [topic]], ...changes]));
-  const check = (/** @type {Changes} */ changes) => checkCreation(new Map([["/topics", [topic]], ...changes]));
-  return html`<${SettingsButton} label="Create subscription" settings=${settings} save=${save} check=${check} />`;
+  const save = (/** @type {Changes} */ changes, /** @type {Send} */ send) =>
+    create(new Map([["/topics", [topic]], ...changes]), send);
+  return html`<${SettingsButton} label="Create subscription" settings=${settings} save=${save} />`;
 }
 
 /** @param {{subscription: Subscription, reload: () => void}} props */
 export function EditSubscription({ subscription: { name, config }, reload }) {
   const start = { ...START, label: "Start added topics at", hint: "The other topics keep their position" };
   const settings = [TOPICS, start, ...deliverySettings(useRights().admin)];
-  /** @param {Changes} changes */
-  async function save(changes) {
-    await patch(name, changes, {});
-    reload();
-  }
-  const check = (/** @type {Changes} */ changes) =>
-    patch(name, changes, { dry_run: true }).then(({ warnings }) => warnings);
-  return html`<${SettingsButton} label="Edit" title="Edit subscription" ...${{ settings, config, save, check }} />`;
+  const save = (/** @type {Changes} */ changes, /** @type {Send} */ send) => send(patch(name, changes)).then(reload);
+  return html`<${SettingsButton} label="Edit" title="Edit subscription" ...${{ settings, config, save }} />`;
 }
 
 /** @param {{subscription: Subscription}} props */

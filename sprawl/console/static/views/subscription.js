@@ -6,7 +6,7 @@ import { Card, Header, Stats, Tabs } from "../components/page.js";
 import { SubscriptionState, TopicLinks } from "../components/subscription-state.js";
 import { Table } from "../components/table.js";
 import { loadOptionalActivity } from "../lib/activity.js";
-import { post, request, subscriptionPath } from "../lib/api.js";
+import { post, subscriptionPath } from "../lib/api.js";
 import { bytes, count, duration, plural } from "../lib/format.js";
 import { html } from "../lib/preact.js";
 import { POLL_MS, useAction, useResource } from "../lib/resource.js";
@@ -112,7 +112,6 @@ export function Subscription({ name, tab, query }) {
   };
   const path = subscriptionPath(name);
   const toggle = useAction(() => post(`${path}:${subscription.paused ? "resume" : "pause"}`).then(reload), [subscription?.paused]);
-  const remove = () => request("DELETE", path).then(() => navigate(link("subscriptions")));
   const tabs = [
     ["backlog", "Backlog", Backlog],
     rights.consume && ["messages", "Messages", SubscriptionMessages],
@@ -129,8 +128,8 @@ export function Subscription({ name, tab, query }) {
         <button onClick=${toggle.run}>${subscription.paused ? "Resume" : "Pause"}</button>
         <${Seek} subscription=${subscription} onDone=${reload} />`}
       ${rights.own && html`
-        <${DialogButton} danger label="Delete" title="Delete subscription" confirmName=${name} action=${remove}
-          preview=${() => [{ method: "DELETE", path }]}>
+        <${DialogButton} danger label="Delete" title="Delete subscription" confirmName=${name} onDone=${() => navigate(link("subscriptions"))}
+          changes=${() => [{ method: "DELETE", path }]}>
           <p>This disconnects its consumers and discards its progress. The topics keep their messages.</p>
         <//>`}
     <//>

@@ -23,13 +23,13 @@ function encodeValue({ format, value }) {
 }
 
 /** Publish a batch of one, because HTTP headers cannot carry every key and message header. */
-async function publish(name, values) {
+async function publish(name, values, key) {
   const metadata = JSON.stringify({
     headers: parseHeaders(values.headers),
     key: values.key || undefined,
     ttl_s: parseDuration(values.ttl.trim() || "0") || undefined,
     delay_s: parseDuration(values.delay.trim() || "0") || undefined,
-    idempotency_key: values.id || undefined,
+    idempotency_key: values.id || (values.on_duplicate === "replace" ? undefined : key),
     on_duplicate: values.on_duplicate === "replace" ? "replace" : undefined,
     max_delay_s: parseDuration(values.max_delay.trim() || "0") || undefined,
   });
@@ -44,7 +44,7 @@ async function publish(name, values) {
 
 export function Publish({ title, topic, reload }) {
   const { read } = useRights();
-  const { run, busy, result, error } = useAction((values) => publish(topic.name, values).finally(reload));
+  const { run, busy, result, error } = useAction((values, key) => publish(topic.name, values, key).finally(reload));
   const draft = useDraft(`publish/${topic.name}`);
   function onKeyDown(event) {
     if (event.key === "Enter" && (event.ctrlKey || event.metaKey)) event.currentTarget.requestSubmit();

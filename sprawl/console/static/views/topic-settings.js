@@ -9,6 +9,7 @@ import { link, navigate } from "../lib/router.js";
 import { BOOLEAN, COUNT, DURATION, FieldError, SIZE, applyChanges, takeName } from "../lib/settings.js";
 
 /**
+ * @import { Send } from "../components/settings-form.js"
  * @import { Changes, Setting, Texts } from "../lib/settings.js"
  * @import { RequestError, Topic } from "../lib/types.js"
  */
@@ -97,12 +98,9 @@ export function CreateTopic() {
 /** @param {{topic: Topic, reload: () => void}} props */
 export function EditTopic({ topic: { name, config }, reload }) {
   // The node keeps the settings that a request omits.
-  const save = (/** @type {Changes} */ changes) =>
-    request("PUT", topicPath(name), { query: { mode: "update" }, body: applyChanges({}, changes) }).then(reload);
-  const check = (/** @type {Changes} */ changes) =>
-    request("PUT", topicPath(name), { query: { dry_run: true }, body: applyChanges({}, changes) })
-      .then((topic) => topic.warnings ?? []);
-  return html`<${SettingsButton} label="Edit" title="Edit topic" settings=${SETTINGS} config=${config} save=${save} check=${check} />`;
+  const save = (/** @type {Changes} */ changes, /** @type {Send} */ send) =>
+    send({ method: "PUT", path: topicPath(name), query: { mode: "update" }, body: applyChanges({}, changes) }).then(reload);
+  return html`<${SettingsButton} label="Edit" title="Edit topic" settings=${SETTINGS} config=${config} save=${save} />`;
 }
 
 /** @param {{topic: Topic}} props */

@@ -4,7 +4,7 @@ import { Card, Header, Stats, Tabs } from "../components/page.js";
 import { Table } from "../components/table.js";
 import { TIER_COLUMNS, storedBytes } from "../components/tiers.js";
 import { loadOptionalActivity } from "../lib/activity.js";
-import { get, post, request, topicPath } from "../lib/api.js";
+import { get, topicPath } from "../lib/api.js";
 import { bytes, compact, count, sum } from "../lib/format.js";
 import { html } from "../lib/preact.js";
 import { useResource } from "../lib/resource.js";
@@ -57,16 +57,14 @@ function Totals({ topic: { partitions, ...topic } }) {
   ]} />`;
 }
 
-function Actions({ topic: { name, topic_id }, reload }) {
-  const purge = () => post(`${topicPath(name)}:purge`, { topic_id }).then(reload);
-  const remove = () => request("DELETE", topicPath(name)).then(() => navigate(link("topics")));
+function Actions({ topic: { name }, reload }) {
   return html`
-    <${DialogButton} danger label="Purge" title="Purge topic" confirmName=${name} action=${purge}
-      preview=${() => [{ method: "POST", path: `${topicPath(name)}:purge`, body: { topic_id } }]}>
-      <p>This permanently removes all messages, even unacknowledged ones.</p>
+    <${DialogButton} danger label="Purge" title="Purge topic" confirmName=${name} onDone=${reload}
+      changes=${() => [{ method: "POST", path: `${topicPath(name)}:purge`, body: {} }]}>
+      <p>This permanently removes the current messages, even unacknowledged ones. Later messages stay.</p>
     <//>
-    <${DialogButton} danger label="Delete" title="Delete topic" confirmName=${name} action=${remove}
-      preview=${() => [{ method: "DELETE", path: topicPath(name) }]}>
+    <${DialogButton} danger label="Delete" title="Delete topic" confirmName=${name} onDone=${() => navigate(link("topics"))}
+      changes=${() => [{ method: "DELETE", path: topicPath(name) }]}>
       <p>For 24 hours, you can restore the topic and its messages from the list of deleted topics.</p>
     <//>`;
 }

@@ -1,16 +1,16 @@
 // @ts-check
 // Creates, edits and rotates users.
 import { Dialog, DialogButton, closeDialog } from "../components/dialog.js";
-import { dryRun } from "../components/effects.js";
 import { Notice } from "../components/feedback.js";
 import { Field } from "../components/form.js";
 import { SettingsButton } from "../components/settings-form.js";
-import { post, request } from "../lib/api.js";
+import { post } from "../lib/api.js";
 import { html } from "../lib/preact.js";
 import { BOOLEAN, COUNT, NAMES, SIZE, applyChanges } from "../lib/settings.js";
 import { parseDuration } from "../lib/units.js";
 
 /**
+ * @import { Send } from "../components/settings-form.js"
  * @import { Changes, Codec, Setting } from "../lib/settings.js"
  *
  * @typedef {object} UserFields
@@ -87,26 +87,20 @@ export function CreateUser({ onChange }) {
 
 /** @param {{user: User, onChange: OnChange}} props */
 export function EditUser({ user, onChange }) {
-  const save = (/** @type {Changes} */ changes) =>
-    request("PATCH", userPath(user.name), { body: applyChanges({}, changes) }).then(onChange);
-  const check = (/** @type {Changes} */ changes) =>
-    dryRun({ method: "PATCH", path: userPath(user.name), body: applyChanges({}, changes) })
-      .then((effects) => effects.map(({ text }) => text));
+  const save = (/** @type {Changes} */ changes, /** @type {Send} */ send) =>
+    send({ method: "PATCH", path: userPath(user.name), body: applyChanges({}, changes) }).then(onChange);
   return html`
-    <${SettingsButton} label="Edit" title="Edit user" settings=${USER_SETTINGS} config=${user} save=${save} check=${check} />`;
+    <${SettingsButton} label="Edit" title="Edit user" settings=${USER_SETTINGS} config=${user} save=${save} />`;
 }
 
 /** @param {{user: User, onChange: OnChange}} props */
 export function RotateUser({ user, onChange }) {
   const path = `${userPath(user.name)}:rotate`;
   const overlapOf = (/** @type {string} */ text) => ({ overlap_s: Math.ceil(parseDuration(text.trim() || "1h")) });
-  const preview = (/** @type {{overlap: string}} */ { overlap }) => [{ method: "POST", path, body: overlapOf(overlap) }];
-  /** @param {{overlap: string, password?: string}} values */
-  async function rotate({ overlap, password }) {
-    onChange(await post(path, { ...overlapOf(overlap), ...(password && { password }) }));
-  }
+  const changes = (/** @type {{overlap: string, password?: string}} */ { overlap, password }) =>
+    [{ method: "POST", path, body: overlapOf(overlap), secrets: password ? { password } : {} }];
   return html`
-    <${DialogButton} label="Rotate" title="Rotate ${user.kind}" action=${rotate} preview=${preview}>
+    <${DialogButton} label="Rotate" title="Rotate ${user.kind}" changes=${changes} onDone=${onChange}>
       <p>Both secrets work until the overlap ends. If the old one has leaked, enter 0.</p>
       <${Field} label="Overlap" name="overlap" placeholder="1h" />
       ${user.kind === "password" && html`

@@ -6,7 +6,7 @@ import { Search } from "../components/form.js";
 import { Card, Facts, Header } from "../components/page.js";
 import { SortedTable } from "../components/sorted-table.js";
 import { Table } from "../components/table.js";
-import { get, list, request } from "../lib/api.js";
+import { get, list } from "../lib/api.js";
 import { NONE, bytes, count, expiry, plural, sentence } from "../lib/format.js";
 import { html, useState } from "../lib/preact.js";
 import { useResource } from "../lib/resource.js";
@@ -159,14 +159,13 @@ export function UserPage({ name }) {
   const { data: user, reload } = resource;
   const [onChange, changeDialog] = useOutcome(reload);
   const [onRevoke, revokeDialog] = useOutcome(() => navigate(link("users")));
-  const revoke = () => request("DELETE", userPath(name)).then(onRevoke);
   return html`
     <${Header} section="users" title=${name} badge=${user && statusBadge(user)}>
       ${user?.source === "cluster" && html`
         <${EditUser} user=${user} onChange=${onChange} />
         ${["token", "password"].includes(user.kind) && html`<${RotateUser} user=${user} onChange=${onChange} />`}
-        <${DialogButton} danger label="Revoke" title="Revoke user" confirmName=${name} action=${revoke}
-          preview=${() => [{ method: "DELETE", path: userPath(name) }]}>
+        <${DialogButton} danger label="Revoke" title="Revoke user" confirmName=${name} onDone=${onRevoke}
+          changes=${() => [{ method: "DELETE", path: userPath(name) }]}>
           <p>This deletes the user with its ACLs and quotas, and closes its connections.</p>
         <//>`}
     <//>

@@ -81,8 +81,10 @@ impl Progress {
     }
 
     /// Counts the leased records in `offsets`, and the other unsettled ones that have failed.
+    ///
+    /// Unless `attempts_max` is 0, a failed record counts only if that limit would make it dead.
     #[must_use]
-    pub fn count_attempted(&self, offsets: Range<u64>) -> (u64, Bounds) {
+    pub fn count_attempted(&self, offsets: Range<u64>, attempts_max: u16) -> (u64, Bounds) {
         let early = self.keys.early.range(offsets.clone()).map(|(at, it)| (*at, it.status, it.attempts));
         let mut records = early.chain(self.statuses(offsets));
         let (mut leased, mut failed) = (0, 0);
@@ -91,7 +93,9 @@ impl Progress {
         for (_, status, attempts) in records.by_ref().take(unparked_max + PARKED_MAX) {
             let is_leased = matches!(status, Status::InFlight { .. });
             leased += u64::from(is_leased);
-            failed += u64::from(!is_leased && is_failed(status, attempts));
+            let would_die = attempts.count() >= attempts_max && !matches!(status, Status::Dead(_));
+            failed +=
+                u64::from(!is_leased && is_failed(status, attempts) && (attempts_max == 0 || would_die));
         }
         let unvisited = records.next().map_or(0, |_| self.parked.len());
         (leased, Bounds { least: failed, most: failed + unvisited as u64 })
