@@ -102,7 +102,7 @@ async def _run(arguments: argparse.Namespace) -> int:
             return await _print_status(table)
         if arguments.command == "init":
             for statement in schema_statements(database.dialect):
-                await database.query(statement)
+                await database.write(statement)
             return 0
         change = table.retry if arguments.command == "retry" else table.discard
         if not await change(arguments.row):

@@ -1,4 +1,4 @@
-"""The relay's own connection to PostgreSQL or SQLite. No error from here contains a password."""
+"""The relay's own connections to PostgreSQL or SQLite. No error from here contains a password."""
 
 import asyncio
 import fcntl
@@ -6,17 +6,27 @@ import os
 import re
 import sqlite3
 from collections.abc import AsyncIterator, Iterator, Sequence
-from contextlib import AbstractAsyncContextManager, ExitStack, asynccontextmanager, contextmanager
+from contextlib import (
+    AbstractAsyncContextManager,
+    AsyncExitStack,
+    ExitStack,
+    asynccontextmanager,
+    closing,
+    contextmanager,
+    suppress,
+)
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from sprawl.outbox._schema import Dialect
+from sprawl.outbox._sqlite_writer import SqliteWriter
 
 if TYPE_CHECKING:
     import psycopg
 
 SESSION_TIMEOUT_S: Final = 30
 """PostgreSQL ends a session that is silent for this long, which frees a frozen relay's lock."""
+PING_INTERVAL_S: Final = SESSION_TIMEOUT_S / 6
 
 # SQLAlchemy's URLs name their driver after a plus sign.
 _URL: Final = re.compile(r"(postgres(?:ql)?|sqlite)(?:\+\w+)?://(.*)", re.DOTALL)
@@ -29,7 +39,8 @@ _CONNECTION_DEFAULTS: Final = {
 }
 _SESSION_SETUP: Final = (
     f"SET idle_session_timeout = '{SESSION_TIMEOUT_S}s'",
-    f"SET idle_in_transaction_session_timeout = '{SESSION_TIMEOUT_S}s'",
+    # A session is not idle while it waits to write to a full socket.
+    f"SET tcp_user_timeout = '{SESSION_TIMEOUT_S}s'",
     # A crash must not undo the record of an attempt whose publish has succeeded.
     (
         "SELECT set_config('synchronous_commit', 'on', false)"
@@ -56,10 +67,10 @@ class Database(Protocol):
     dialect: Dialect
 
     async def query(self, statement: str, values: Sequence[object] = ()) -> list[Any]:
-        """Run a statement, and return its rows."""
+        """Run a statement that only reads, and return its rows."""
 
-    async def execute_many(self, statement: str, rows: Sequence[Sequence[object]]) -> None:
-        """Run a statement for each row of values, in one transaction."""
+    async def write(self, statement: str, values: Sequence[object] = ()) -> list[Any]:
+        """Run a statement that changes the database, and return its rows."""
 
     async def try_lock(self) -> bool:
         """Become the active relay until the connection closes, unless another one is."""
@@ -98,11 +109,8 @@ async def _connect_postgresql(address: str) -> AsyncIterator[Database]:
         raise SetupError("the port in the database URL is not a number")
     conninfo = psycopg.conninfo.make_conninfo("", **_CONNECTION_DEFAULTS | options)
     try:
-        async with await psycopg.AsyncConnection.connect(conninfo, autocommit=True) as connection:
-            database = _PostgreSql(connection)
-            for statement in _SESSION_SETUP:
-                await database.query(statement)
-            yield database
+        async with AsyncExitStack() as resources:
+            yield _PostgreSql(await _open_session(conninfo, resources), conninfo, resources)
     except psycopg.errors.UndefinedTable:
         raise SetupError(_NO_TABLE) from None
     except psycopg.Error as error:
@@ -110,40 +118,83 @@ async def _connect_postgresql(address: str) -> AsyncIterator[Database]:
         raise DatabaseError(" ".join((error.diag.message_primary or str(error)).split())) from None
 
 
+async def _open_session(conninfo: str, resources: AsyncExitStack) -> psycopg.AsyncConnection:
+    import psycopg
+
+    connection = await psycopg.AsyncConnection.connect(conninfo, autocommit=True)
+    resources.push_async_callback(connection.close)
+    for statement in _SESSION_SETUP:
+        await connection.execute(statement)
+    return connection
+
+
+async def _cancel(task: asyncio.Task[None]) -> None:
+    task.cancel()
+    await asyncio.gather(task, return_exceptions=True)
+
+
 class _PostgreSql:
+    """The session with the lock runs all statements, so a relay that has lost it changes nothing.
+
+    Notifications have their own session. They would fill a frozen relay's socket, and PostgreSQL
+    would then never find the session idle.
+    """
+
     dialect: Dialect = "postgresql"
 
-    def __init__(self, connection: psycopg.AsyncConnection) -> None:
+    def __init__(
+        self, connection: psycopg.AsyncConnection, conninfo: str, resources: AsyncExitStack
+    ) -> None:
         self._connection: Final = connection
+        self._conninfo: Final = conninfo
+        self._resources: Final = resources
+        self._notified: Final = asyncio.Event()
+        self._listener: asyncio.Task[None] | None = None
 
     async def query(self, statement: str, values: Sequence[object] = ()) -> list[Any]:
         # A prepared statement would keep the plan that it got while the table was empty.
         cursor = await self._connection.execute(statement.replace("?", "%s"), values, prepare=False)
         return await cursor.fetchall() if cursor.description else []
 
-    async def execute_many(self, statement: str, rows: Sequence[Sequence[object]]) -> None:
-        async with self._connection.transaction(), self._connection.cursor() as cursor:
-            await cursor.executemany(statement.replace("?", "%s"), rows)
+    async def write(self, statement: str, values: Sequence[object] = ()) -> list[Any]:
+        return await self.query(statement, values)
 
     async def try_lock(self) -> bool:
         if await self.query(_LOCK) != [(True,)]:
             return False
-        await self.query("LISTEN sprawl_outbox")
+        connection = await _open_session(self._conninfo, self._resources)
+        await connection.execute("LISTEN sprawl_outbox")
+        listener = self._listener = asyncio.create_task(self._listen(connection))
+        listener.add_done_callback(lambda _: self._notified.set())
+        self._resources.push_async_callback(_cancel, listener)
         return True
 
+    async def _listen(self, connection: psycopg.AsyncConnection) -> None:
+        """Read notifications also during a batch, and keep their session alive."""
+        while True:
+            # psycopg also yields the notifications that arrived during the ping.
+            async for _ in connection.notifies(timeout=PING_INTERVAL_S):
+                self._notified.set()
+            await connection.execute("SELECT 1")
+
     async def wait_for_commit(self, timeout_s: float) -> None:
-        # psycopg also yields the notifications that arrived during other statements.
-        async for _ in self._connection.notifies(timeout=timeout_s, stop_after=1):
-            pass
+        with suppress(TimeoutError):
+            async with asyncio.timeout(timeout_s):
+                await self._notified.wait()
+        self._notified.clear()
+        if self._listener is not None and self._listener.done():
+            self._listener.result()
 
 
 @asynccontextmanager
 async def _connect_sqlite(path: Path, creates_file: bool) -> AsyncIterator[Database]:
     if not creates_file and not await asyncio.to_thread(path.exists):
         raise SetupError(f"the database file {path} does not exist")
-    with _sqlite_errors(), ExitStack() as resources:
-        connection = sqlite3.connect(path, autocommit=True)
-        resources.callback(connection.close)
+    with (
+        _sqlite_errors(),
+        ExitStack() as resources,
+        closing(sqlite3.connect(path, autocommit=True)) as connection,
+    ):
         connection.execute("PRAGMA synchronous = FULL")
         yield _Sqlite(connection, path, resources)
 
@@ -167,16 +218,14 @@ class _Sqlite:
         self._connection: Final = connection
         self._lock_path: Final = f"{path}-outbox.lock"
         self._resources: Final = resources
+        self._writer: Final = SqliteWriter(connection, path, resources)
         self._version: list[Any] = []
 
     async def query(self, statement: str, values: Sequence[object] = ()) -> list[Any]:
         return self._connection.execute(statement, values).fetchall()
 
-    async def execute_many(self, statement: str, rows: Sequence[Sequence[object]]) -> None:
-        # After an error, the connection is closed, which rolls back.
-        self._connection.execute("BEGIN IMMEDIATE")
-        self._connection.executemany(statement, rows)
-        self._connection.execute("COMMIT")
+    async def write(self, statement: str, values: Sequence[object] = ()) -> list[Any]:
+        return await self._writer.write(statement, values)
 
     async def try_lock(self) -> bool:
         descriptor = os.open(self._lock_path, os.O_RDONLY | os.O_CREAT, 0o644)

@@ -5,7 +5,7 @@ import logging
 import time
 from typing import Final, NamedTuple
 
-from sprawl.outbox._database import SESSION_TIMEOUT_S, Database, DatabaseError, connect
+from sprawl.outbox._database import PING_INTERVAL_S, Database, DatabaseError, connect
 from sprawl.outbox._round import Round
 from sprawl.outbox._sender import Sender
 from sprawl.outbox._table import NEVER_S, Table
@@ -87,7 +87,7 @@ class Relay:
         """Keep the session alive during a slow round, and end the round if the lock is lost."""
         task = self._round = asyncio.create_task(batch.run())
         try:
-            while not (await asyncio.wait([task], timeout=SESSION_TIMEOUT_S / 6))[0]:
+            while not (await asyncio.wait([task], timeout=PING_INTERVAL_S))[0]:
                 await database.query("SELECT 1")
             task.result()
         finally:

@@ -95,24 +95,32 @@ class Table:
 
     async def set_attempts(self, attempts: Sequence[tuple[int, Attempt | None]]) -> None:
         """Durably set or clear the attempts of the rows with these ids."""
-        if attempts:
-            await self._database.execute_many(
-                "UPDATE sprawl_outbox SET attempt = ? WHERE id = ?",
-                [(one and json.encode(one).decode(), row_id) for row_id, one in attempts],
-            )
+        rows = [(row_id, one and json.encode(one).decode()) for row_id, one in attempts]
+        await self._update({"attempt": "text"}, rows)
 
     async def record_failures(self, failures: Sequence[Failure]) -> None:
         """Store the errors of rows."""
-        if failures:
-            await self._database.execute_many(
-                "UPDATE sprawl_outbox SET error = ?, retry_s = ? WHERE id = ?",
-                [(one.error, one.retry_s, one.row_id) for one in failures],
+        rows = [(one.row_id, one.error, one.retry_s) for one in failures]
+        await self._update({"error": "text", "retry_s": "float8"}, rows)
+
+    async def _update(self, types: dict[str, str], rows: Sequence[Sequence[object]]) -> None:
+        """Set the columns in ``types``. Each row has an id, and then a value for each column.
+
+        This is one statement, so a relay that freezes leaves no transaction open.
+        """
+        if rows:
+            markers = ", ".join([f"({_markers(rows[0])})"] * len(rows))
+            columns = ", ".join(f"{name} = CAST(new.{name} AS {types[name]})" for name in types)
+            await self._database.write(
+                f"""WITH new (id, {", ".join(types)}) AS (VALUES {markers})
+                UPDATE sprawl_outbox SET {columns} FROM new WHERE sprawl_outbox.id = new.id""",
+                [value for row in rows for value in row],
             )
 
     async def delete(self, ids: Sequence[int]) -> None:
         """Delete published rows."""
         if ids:
-            await self._database.query(
+            await self._database.write(
                 f"DELETE FROM sprawl_outbox WHERE id IN ({_markers(ids)})", ids
             )
 
@@ -137,7 +145,7 @@ class Table:
 
     async def retry(self, row_id: int) -> bool:
         """Make a failed row due, also if that may repeat its job. Return whether it exists."""
-        found = await self._database.query(
+        found = await self._database.write(
             """UPDATE sprawl_outbox SET error = NULL, retry_s = NULL,
                 attempt = CASE WHEN retry_s >= ? THEN NULL ELSE attempt END
             WHERE id = ? AND error IS NOT NULL RETURNING id""",
@@ -148,7 +156,7 @@ class Table:
     async def discard(self, row_id: int) -> bool:
         """Delete a failed row. Return whether it existed."""
         statement = "DELETE FROM sprawl_outbox WHERE id = ? AND error IS NOT NULL RETURNING id"
-        return bool(await self._database.query(statement, [row_id]))
+        return bool(await self._database.write(statement, [row_id]))
 
 
 def _markers(values: Collection[object]) -> str:

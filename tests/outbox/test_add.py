@@ -15,6 +15,7 @@ from sqlalchemy.orm import Session
 from sprawl import outbox
 from sprawl.errors import InvalidRequest, TooLarge
 from tests.outbox.application import payloads
+from tests.support.polling import until
 from tests.support.programs.child_process import Program
 
 _DJANGO = """
@@ -37,6 +38,25 @@ with transaction.atomic():
     with transaction.atomic():
         outbox.add(connection, topic, "rolled back")
         transaction.set_rollback(True)
+"""
+_DJANGO_READS_FIRST = """
+import sys, time
+
+import django
+from django.conf import settings
+from django.db import connection, transaction
+from sprawl import outbox
+
+path, topic, pause_s = sys.argv[1:]
+settings.configure(DATABASES={"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": path}})
+django.setup()
+for _ in range(200):
+    with transaction.atomic(), connection.cursor() as cursor:
+        (count,) = cursor.execute("SELECT count(*) FROM orders").fetchone()
+        time.sleep(0.005)
+        cursor.execute("INSERT INTO orders VALUES (%s)", [count])
+        outbox.add(connection, topic, str(count), key="k")
+    time.sleep(float(pause_s))
 """
 
 
@@ -88,6 +108,20 @@ def test_only_committed_rows_of_each_library_are_published(app, client, topic):
     assert (last.idempotency_key, last.ttl_s) == (job_id, 7200)
     assert last.content_type == "application/json"
     assert [one.state for one in client.explain(job_id).subscriptions] == ["delayed"]
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("pause_s", ["0", "0.005"])
+@pytest.mark.parametrize("app", ["sqlite"], indirect=True)
+def test_the_relay_fails_no_deferred_transaction(app, client, topic, pause_s):
+    app.query("CREATE TABLE orders (id integer PRIMARY KEY)")
+    relay = app.start_relay()
+    until(lambda: "is active" in relay.log, lambda: relay.log)
+    path = app.url.removeprefix("sqlite:///")
+    with Program(sys.executable, "-c", _DJANGO_READS_FIRST, path, topic, pause_s) as django:
+        django.finish()
+    app.wait_for_rows()
+    assert payloads(client, topic) == [b"%d" % number for number in range(200)]
 
 
 @pytest.mark.parametrize(

@@ -123,9 +123,17 @@ def test_a_frozen_relay_is_replaced(node, client, server, topic):
     with Application(server.url, node.url) as app:
         frozen = _active([app.start_relay()])
         frozen.process.send_signal(signal.SIGSTOP)
+        # These fill the frozen relay's socket, as some minutes of commits would.
+        app.query(
+            "SELECT pg_notify('sprawl_outbox', repeat('x', 7000) || n)"
+            " FROM generate_series(1, 3000) AS n"
+        )
         app.start_relay()
         app.add(topic, "job")
         app.wait_for_rows()
+        # A session that remained would make the server's notification queue fill, and commits fail.
+        listeners = "SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'ClientWrite'"
+        until(lambda: app.query(listeners) == [(0,)])
         frozen.process.send_signal(signal.SIGCONT)
         until(lambda: "standing by" in frozen.log, lambda: frozen.log)
         assert payloads(client, topic) == [b"job"]

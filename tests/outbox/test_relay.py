@@ -48,6 +48,31 @@ def test_a_commit_wakes_an_idle_relay(app, client, topic):
         assert time.monotonic() - began_s < 20
 
 
+@postgresql_only
+def test_a_relay_reconnects_if_only_its_notifications_end(app, client, topic):
+    wait_for_log(relay := app.start_relay(), "is active")
+    assert app.query(
+        """SELECT pg_terminate_backend(pid) FROM pg_stat_activity
+        WHERE application_name = 'sprawl-outbox'
+        AND pid NOT IN (SELECT pid FROM pg_locks WHERE locktype = 'advisory')"""
+    )
+    until(lambda: relay.log.count("is active") == 2, lambda: relay.log)
+    app.add(topic, "job")
+    app.wait_for_rows()
+    assert payloads(client, topic) == [b"job"] and "Traceback" not in relay.log
+
+
+@sqlite_only
+def test_a_database_in_wal_mode_is_relayed_while_it_is_open(app, client, topic):
+    with closing(app.connect()) as connection:
+        connection.execute("PRAGMA journal_mode = WAL")
+        outbox.add(connection, topic, "job")
+        connection.commit()
+        app.start_relay()
+        app.wait_for_rows()
+    assert payloads(client, topic) == [b"job"]
+
+
 def test_a_second_relay_stands_by_and_takes_over(app, client, topic):
     wait_for_log(first := app.start_relay(), "is active")
     wait_for_log(second := app.start_relay(), "standing by")
