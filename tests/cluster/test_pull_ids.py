@@ -70,6 +70,29 @@ def test_repeat_at_any_node_returns_the_leases_that_are_still_valid(cluster):
     assert [one["key"] for one in pull(cluster[-1], queue, "one", wait_s=20)["messages"]] == ["z"]
 
 
+@pytest.mark.parametrize("removal", ["ttl", "purge", "delete", "cancel"])
+def test_repeat_returns_no_removed_message(cluster, removal):
+    topic, kept = f"removed-{removal}", f"kept-{removal}"
+    call(cluster[0], "PUT", f"topics/{topic}", partitions=8, ttl_s=3 if removal == "ttl" else 600)
+    call(cluster[0], "PUT", f"topics/{kept}")
+    queue = Queue(cluster[0], f"{topic}-workers", topics=[topic, kept], lease_s=600, order="none")
+    publish_lines(cluster[0], kept, [{"payload": "kept"}])
+    publish(queue, KEYS)
+    first = pull(cluster[0], queue, "one")["messages"]
+    assert len(pull(cluster[-1], queue, "one")["messages"]) == len(first) == len(KEYS) + 1
+    if removal == "ttl":
+        time.sleep(4)  # The guarantee allows a second after the TTL.
+    elif removal == "purge":
+        call(cluster[0], "POST", f"topics/{topic}:purge")
+    elif removal == "delete":
+        call(cluster[0], "DELETE", f"topics/{topic}")
+    else:
+        for message in (one for one in first if one["topic"] == topic):
+            call(cluster[0], "POST", f"messages/{message['id']}:cancel")
+    for node in cluster:
+        assert [one["payload"] for one in pull(node, queue, "one")["messages"]] == ["kept"]
+
+
 def test_repeat_of_a_pull_with_acks_leases_nothing_more(cluster):
     queue = make_queue(cluster, "acking")
     publish(queue, "aab")

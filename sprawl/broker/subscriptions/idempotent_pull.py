@@ -21,6 +21,9 @@ from sprawl.errors import InvalidRequest, SprawlError
 from sprawl.security.principal import Principal
 from sprawl.system.clock import SECOND_NS
 
+# With this reason, a partition's leader extends no lease of a message that has been removed.
+_REPEATED_PULL: Final = "the pull was repeated"
+
 
 class _Delivered(msgspec.Struct):
     ack_id: str
@@ -126,14 +129,16 @@ class IdempotentPulls:
     async def _renew(
         self, live: LiveSubscription, options: PullOptions, batch: PulledBatch
     ) -> PulledBatch | None:
-        """Restart the leases of a batch, and return the messages whose leases are still valid."""
+        """Restart the leases of a batch, and return the messages that may still be delivered."""
         array = b"[%b]" % batch.data
         leases = _decode_leases(array)
         until = datetime.fromtimestamp((live.now_ns() + options.lease_ns) / SECOND_NS, UTC)
         renewed = _lease_field(until.isoformat(timespec="milliseconds").replace("+00:00", "Z"))
         ack_ids, lease_s = [lease.ack_id for lease in leases], options.lease_ns / SECOND_NS
         # Taking back an expired lease is a delivery, which a pause forbids.
-        extend = AckCommand("extend", ack_ids, lease_s, accepts_late=not live.is_paused)
+        extend = AckCommand(
+            "extend", ack_ids, lease_s, _REPEATED_PULL, accepts_late=not live.is_paused
+        )
         results = await self._acks.execute(live.name, extend)
         valid = [
             bytes(message).replace(_lease_field(lease.lease_until), renewed)

@@ -7,6 +7,10 @@ use crate::delivery::subscription::{AckAction, AckError};
 /// The result for one ack id.
 pub type AckResult = Result<(), AckError>;
 
+/// The reason of an extension for a repeated pull, which delivers the message again. A consumer cannot give a
+/// reason for an extension. `sprawl/broker/subscriptions/idempotent_pull.py` has the same text.
+const REPEATED_PULL: &str = "the pull was repeated";
+
 /// An action on leased messages.
 #[derive(Clone, Copy, Debug)]
 pub struct AckCommand<'a> {
@@ -46,15 +50,21 @@ impl<S: SharedSubscription> ConsumerQueues<S> {
             return (ack_ids.map(|_| Err(AckError::Elsewhere)).collect(), false);
         };
         let mut subscription = queue.subscription.lock();
-        let apply =
-            |id| subscription.apply_action(context.keys, id, action, accepts_late, reason, context.now_ns);
+        let is_extension = matches!(action, AckAction::Extend(_) | AckAction::Start(_));
+        let is_delivery = is_extension && reason == REPEATED_PULL;
+        let reason = if is_delivery { "" } else { reason };
+        let apply = |id| {
+            if is_delivery && subscription.is_withdrawn(&context.edge.log, context.keys, id, context.now_ns) {
+                return Err(AckError::Stale);
+            }
+            subscription.apply_action(context.keys, id, action, accepts_late, reason, context.now_ns)
+        };
         let results: Vec<_> = ack_ids.map(apply).collect();
         let (has_freed, is_urgent) =
             (subscription.take_freed(), subscription.take_urgent_outcomes(&context.edge.log));
         let replies_count = subscription.take_new_replies_count();
         drop(subscription);
         self.events.push(Event::Used(queue_id, true));
-        let is_extension = matches!(action, AckAction::Extend(_) | AckAction::Start(_));
         if results.iter().any(Result::is_ok) {
             if queue.settings.stores_progress {
                 self.mark_dirty(queue_id, is_extension);

@@ -34,6 +34,11 @@ impl Progress {
         }
     }
 
+    /// Returns when the TTL of a record ends, or [`i64::MAX`] for never, if its delivery has recorded that.
+    pub(crate) fn delivered_expiry_ns(&self, offset: u64) -> Option<i64> {
+        self.open.get(offset).filter(|_| self.was_delivered_here(offset)).map(|open| open.expiry_ns)
+    }
+
     /// Returns when the last lease ends, including leases from before a restart; 0 if there is none.
     #[must_use]
     pub fn leased_until_ns(&self) -> i64 {

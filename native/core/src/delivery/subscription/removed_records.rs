@@ -6,7 +6,7 @@ use super::Subscription;
 use super::local_partition::{Source, Unwritten};
 use super::pull::{DRY_RUN, Pass, ScanKind};
 use super::scan::widen;
-use crate::delivery::ack_id::AckKeys;
+use crate::delivery::ack_id::{AckId, AckKeys};
 use crate::delivery::progress::Totals;
 use crate::edge::read::encode_cache::EncodeCache;
 use crate::log::{LOST_TAIL_OFFSETS, Log};
@@ -38,6 +38,34 @@ impl Source {
 }
 
 impl Subscription {
+    /// Returns `true` if a pull's cached copy of a record must not be delivered, because the record was
+    /// removed or cancelled. That includes a record for which only a disk read could tell.
+    pub(crate) fn is_withdrawn(&self, log: &Log, keys: &AckKeys, ack_id: &[u8], now_ns: i64) -> bool {
+        let Ok((AckId { offset, .. }, at)) = self.open_ack_id(keys, ack_id) else { return false };
+        let source = &self.sources[at as usize];
+        if log.topics().is_deleted(source.topic, source.topic_id) {
+            return true;
+        }
+        let (partition, progress) = (log.partition(source.handle), &source.progress);
+        let is_in_memory = offset >= partition.memory_start();
+        let is_unexpired_in_memory = || {
+            let mut batches = log.partitions().committed_batches(source.handle, offset, &log.storage.memory);
+            batches
+                .next()
+                .is_some_and(|it| it.base <= offset && !(1..=now_ns).contains(&it.envelope.expiry_ns))
+        };
+        let may_have_expired = match progress.delivered_expiry_ns(offset) {
+            Some(expiry_ns) => expiry_ns <= now_ns,
+            None => !(is_in_memory && is_unexpired_in_memory()),
+        };
+        may_have_expired
+            || offset < partition.start_offset()
+            || log.purged_until(source.handle, offset).is_some()
+            || !is_in_memory && log.topics().may_have_compacted(source.topic)
+            || progress.is_cancelled(offset)
+            || !progress.is_leased(offset) && source.is_replaced(log, offset)
+    }
+
     /// Settles a partition's records below its log start offset. Returns `true` if there were any.
     /// Hidden offsets are passed first, because their removal is not a gap.
     #[inline]
