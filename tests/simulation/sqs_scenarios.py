@@ -162,6 +162,28 @@ def sqs_fifo_survives_failovers(nodes: SimulatedNodes, _: Path) -> None:
     assert list(received.items()) == list(sent.items())
 
 
+def sqs_old_handles_delete_after_a_failover(nodes: SimulatedNodes, _: Path) -> None:
+    """The first handles delete their messages at a new leader, before and after its first receive."""
+    sqs = _Sqs(nodes, 4)
+    _fill_queue(sqs, batches_count=1, receive_count_max=100)
+    entries = [
+        {"Id": str(number), "ReceiptHandle": message["ReceiptHandle"]}
+        for number, message in enumerate(sqs.receive("q"))
+    ]
+    time.sleep(2)
+    sqs.require("ReceiveMessage", QueueUrl="q", MaxNumberOfMessages=3, VisibilityTimeout=600)
+    time.sleep(2)
+    sqs.deployment.stop(sqs.leader("q"), is_graceful=False)
+    assert not sqs.require("DeleteMessageBatch", QueueUrl="q", Entries=entries[::2])["Failed"]
+    counts = sqs.counts("q")
+    assert sum(counts) == 5, counts
+    assert sqs.receive("q")
+    assert not sqs.require("DeleteMessageBatch", QueueUrl="q", Entries=entries[1::2])["Failed"]
+    sqs.restart()
+    time.sleep(5)
+    assert (sqs.counts("q"), sqs.receive("q")) == ([0, 0], [])
+
+
 def sqs_timeouts_do_not_wait_for_each_other(nodes: SimulatedNodes, _: Path) -> None:
     """Messages that always time out become dead letters together, instead of one per timeout."""
     sqs = _Sqs(nodes, 3)
@@ -206,6 +228,7 @@ SQS_SCENARIOS: Final = {
         sqs_deduplication_lasts_five_minutes,
         sqs_retries_complete_interrupted_changes,
         sqs_fifo_survives_failovers,
+        sqs_old_handles_delete_after_a_failover,
         sqs_timeouts_do_not_wait_for_each_other,
         sqs_move_task_survives_a_failover,
     )

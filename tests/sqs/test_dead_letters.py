@@ -55,6 +55,27 @@ def test_a_dead_letter_keeps_its_id_and_attributes(sqs):
     queue.until_counts(0, 0, 0)
 
 
+@pytest.mark.parametrize("scope", ["queue", "messageGroup"])
+def test_a_fifo_dead_letter_can_be_sent_back_with_its_ids(sqs, scope):
+    dead = Queue(sqs, fifo=True)
+    queue = Queue(sqs, fifo=True, DeduplicationScope=scope, RedrivePolicy=dead.policy(1))
+    sent = queue.send("x", MessageGroupId="a", MessageDeduplicationId="first")
+    for _ in range(2):
+        fail_all(queue, 1)
+        (letter,) = dead.take()
+        ids = {
+            one: letter["Attributes"][one] for one in ("MessageGroupId", "MessageDeduplicationId")
+        }
+        assert ids["MessageDeduplicationId"] == letter["MessageId"] == sent["MessageId"]
+        sent = queue.send(letter["Body"], **ids)
+        dead.delete(letter)
+    fail_all(queue, 1)
+    dead.until_counts(1, 0, 0)
+    sqs.start_message_move_task(SourceArn=dead.arn)
+    (moved,) = queue.take()
+    assert moved["Attributes"]["MessageDeduplicationId"] == sent["MessageId"] != moved["MessageId"]
+
+
 def test_without_a_redrive_policy_a_message_is_delivered_indefinitely(sqs):
     queue = Queue(sqs, RedrivePolicy=Queue(sqs).policy(1))
     sqs.set_queue_attributes(QueueUrl=queue.url, Attributes={"RedrivePolicy": ""})

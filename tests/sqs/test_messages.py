@@ -6,6 +6,8 @@ import time
 import uuid
 from concurrent.futures import ThreadPoolExecutor
 
+import pytest
+
 from tests.sqs.support import Queue, bodies, fails_with
 from tests.support.api.calls import call, store
 
@@ -89,7 +91,7 @@ def test_each_entry_of_a_batch_has_its_own_visibility_timeout(sqs):
     assert queue.receive() == []
 
 
-def test_an_expired_handle_works_until_the_next_receive(sqs):
+def test_any_handle_deletes_a_message_of_a_standard_queue(sqs):
     queue = Queue(sqs)
     queue.send("late")
     (message,) = queue.take(VisibilityTimeout=0)
@@ -101,6 +103,29 @@ def test_an_expired_handle_works_until_the_next_receive(sqs):
     with fails_with("MessageNotInflight"):
         queue.set_visibility(first, 60)
     queue.delete(first)
+    assert queue.counts() == (0, 0, 0)
+
+
+def test_a_batch_of_old_handles_deletes_visible_and_received_messages(sqs):
+    queue = Queue(sqs)
+    queue.send_all(list("abc"))
+    queue.send_all(list("def"), MessageGroupId="tenant")
+    old = queue.take(6)
+    for message in old:
+        queue.set_visibility(message, 0)
+    queue.set_visibility(queue.take(3)[0], 0)
+    entries = [{"Id": one["Body"], "ReceiptHandle": one["ReceiptHandle"]} for one in old]
+    for _ in range(2):
+        assert not sqs.delete_message_batch(QueueUrl=queue.url, Entries=entries)["Failed"]
+        assert (queue.counts(), queue.receive()) == ((0, 0, 0), [])
+
+
+def test_an_old_handle_does_not_delete_a_message_of_a_fifo_queue(sqs):
+    queue = Queue(sqs, fifo=True, ContentBasedDeduplication="true")
+    queue.send("x", MessageGroupId="a")
+    (first,), _ = queue.take(VisibilityTimeout=0), queue.take()
+    with fails_with("InvalidParameterValue", "expired"):
+        queue.delete(first)
     assert queue.counts() == (0, 1, 0)
 
 
@@ -163,6 +188,18 @@ def test_a_repeated_receive_attempt_returns_the_same_messages(sqs):
     queue.send("x", MessageGroupId="a")
     first, second = (queue.receive(ReceiveRequestAttemptId="try", WaitTimeSeconds=20) for _ in "12")
     assert [m["ReceiptHandle"] for m in second] == [first[0]["ReceiptHandle"]]
+
+
+@pytest.mark.parametrize("removal", ["PurgeQueue", "topic purge"])
+def test_a_repeated_receive_attempt_returns_no_removed_message(sqs, servers, removal):
+    queue = Queue(sqs, fifo=True, ContentBasedDeduplication="true")
+    queue.send("x", MessageGroupId="a")
+    assert queue.receive(ReceiveRequestAttemptId="try", WaitTimeSeconds=20)
+    if removal == "PurgeQueue":
+        sqs.purge_queue(QueueUrl=queue.url)
+    else:
+        call(servers[0], "POST", f"topics/{queue.name}:purge")
+    assert queue.receive(ReceiveRequestAttemptId="try") == []
 
 
 def test_a_tenant_s_backlog_does_not_delay_another_tenant(sqs):

@@ -1,6 +1,6 @@
 //! Accepts late actions on leases that have expired.
 
-use super::{Policy, Progress, RESTORED_CONSUMER, Status};
+use super::{Policy, Progress, RESTORED_CONSUMER, Stale, Status};
 
 impl Progress {
     /// Restores an expired lease for the action that follows, unless the record was delivered again or is
@@ -50,6 +50,20 @@ impl Progress {
             self.settle(offset);
         }
         is_latest
+    }
+
+    /// Acknowledges a record for any of its deliveries, whichever consumer has it now, unless it is dead.
+    pub(crate) fn ack_any_delivery(&mut self, offset: u64, now_ns: i64) -> Result<(), Stale> {
+        match self.status_of(offset) {
+            Some((Status::Dead(_), _)) => Err(Stale),
+            None if self.is_cancelled(offset) => Err(Stale),
+            Some(_) if offset < self.next || self.parked.get(offset).is_some() => {
+                self.ack_leased(offset);
+                Ok(())
+            }
+            // The replay has not reached it. Restored progress accepts a lease that is newer than its own.
+            _ => self.ack(offset, u16::MAX, i64::MAX, now_ns),
+        }
     }
 
     /// Returns the key of an open or parked record, unless the record already counts as active for it.

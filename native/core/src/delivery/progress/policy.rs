@@ -61,6 +61,11 @@ impl Default for Policy {
 }
 
 impl Policy {
+    /// Returns `true` for a standard SQS queue, in which every receipt handle of a message deletes it.
+    pub(crate) fn accepts_any_ack_id(&self) -> bool {
+        self.is_sqs_queue && !self.by_key
+    }
+
     /// Returns the due time up to which delayed records are released. A pull postpones early ones.
     pub(super) fn release_until_ns(&self, now_ns: i64) -> i64 {
         now_ns.saturating_add(self.clock_lag_ns)

@@ -87,9 +87,12 @@ impl Subscription {
             AckAction::Defer(_) => None,
         };
         let leased_ns = kind.map_or(0, |_| progress.leases().start_ns(offset));
-        let ending = kind.and_then(|_| self.ending_of(at, offset, true));
+        let acks_any = action == AckAction::Ack && accepts_late && self.policy.accepts_any_ack_id();
+        let is_leased = !acks_any || progress.is_leased(offset);
+        let ending = kind.and_then(|_| self.ending_of(at, offset, is_leased));
         let progress = &mut self.sources[at as usize].progress;
         let done = match action {
+            AckAction::Ack if acks_any => progress.ack_any_delivery(offset, now_ns),
             AckAction::Ack if accepts_late && progress.ack_parked(offset, attempt) => Ok(()),
             AckAction::Ack => {
                 let until_ns = (id.until_ms as i64).saturating_mul(MS_NS);

@@ -240,7 +240,14 @@ pub(super) fn write_uuid(out: &mut Vec<u8>, number: u128) {
     }
 }
 
-/// Appends `MessageId` as the first field of an object. It is a hash of the message's Sprawl id.
+/// Returns the `MessageId` of a message, which is a hash of its Sprawl id.
+pub(super) fn message_id(id: &str) -> String {
+    let mut text = Vec::with_capacity(36);
+    write_uuid(&mut text, xxh3_128(id.as_bytes()));
+    String::from_utf8(text).expect("a UUID is ASCII")
+}
+
+/// Appends [`message_id`] as the first field of an object, without an allocation.
 pub(super) fn write_message_id(out: &mut Vec<u8>, id: &str) {
     out.extend_from_slice(b"\"MessageId\":\"");
     write_uuid(out, xxh3_128(id.as_bytes()));

@@ -1,5 +1,6 @@
 //! Converts pulled dead letters to the publishes of a move task.
 
+use super::attributes::DEDUPLICATION_HEADER;
 use super::fields::{begin_element, is_queue_name, write_field};
 use super::receive::{HeaderValue, Pull, Pulled};
 use super::send::write_idempotency_key;
@@ -59,7 +60,8 @@ fn write_message(message: &Pulled<'_>, out: &mut Vec<u8>) {
     write_idempotency_key(out, [" moved", message.id]);
     out.extend_from_slice(b",\"headers\":{");
     for (name, HeaderValue::Text(text) | HeaderValue::Binary { base64: text }) in message.own_headers() {
-        write_field(out, name, text);
+        let replacement = (&**name == DEDUPLICATION_HEADER).then(|| message.deduplication_id()).flatten();
+        write_field(out, name, replacement.as_deref().unwrap_or(text));
     }
     out.extend_from_slice(b"}}");
 }

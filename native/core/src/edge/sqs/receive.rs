@@ -4,8 +4,8 @@ use super::ACCOUNT;
 use super::attributes::{self, Attribute, DEDUPLICATION_HEADER, TRACE_HEADER, TYPES_HEADER, is_valid_name};
 use super::error::{Error, invalid, unexpected};
 use super::fields::{
-    ITEMS_MAX, List, Map, Text, VISIBILITY_S_MAX, begin_element, in_range, md5, sequence_number, token,
-    write_digest, write_field, write_hex, write_message_id, write_name,
+    ITEMS_MAX, List, Map, Text, VISIBILITY_S_MAX, begin_element, in_range, md5, message_id, sequence_number,
+    token, write_digest, write_field, write_hex, write_message_id, write_name,
 };
 use super::gateway::Queue;
 use crate::delivery::LEASE_S_MIN;
@@ -13,6 +13,7 @@ use crate::http::response::write_number;
 use crate::limits::{RECORD_HEADERS_SHOWN_MAX, SQS_MESSAGE_BYTES_MAX};
 use crate::time_format::parse_rfc3339;
 use serde::Deserialize;
+use std::borrow::Cow;
 
 const WAIT_S_MAX: u32 = 20;
 const NAMES_MAX: usize = 100;
@@ -157,6 +158,23 @@ impl<'a> Pulled<'a> {
     fn dead_letter_header(&self, name: &str) -> Option<&str> {
         self.source_queue().and_then(|_| self.header(name))
     }
+
+    /// Returns the Sprawl id of the message that was sent, which its dead letters keep.
+    fn sent_id(&self) -> &str {
+        let origin = self.dead_letter_header("dead-letter-root");
+        origin.or_else(|| self.dead_letter_header("dead-letter-origin")).unwrap_or(self.id)
+    }
+
+    /// Returns the deduplication id in a FIFO queue.
+    ///
+    /// That of a dead letter is its `MessageId`. With the sender's id, its source queue would drop it as
+    /// a duplicate if it were sent back.
+    pub fn deduplication_id(&self) -> Option<Cow<'_, str>> {
+        match self.source_queue() {
+            Some(_) => Some(message_id(self.sent_id()).into()),
+            None => self.header(DEDUPLICATION_HEADER).map(Cow::from),
+        }
+    }
 }
 
 impl Selection {
@@ -170,10 +188,9 @@ impl Selection {
         }
         out.extend_from_slice(b"{\"Messages\":[");
         for message in &messages {
-            let root = ["dead-letter-root", "dead-letter-origin"].map(|it| message.dead_letter_header(it));
             let body = message.payload.as_deref().or(message.base64.as_deref()).unwrap_or_default();
             begin_element(out);
-            write_message_id(out, root[0].or(root[1]).unwrap_or(message.id));
+            write_message_id(out, message.sent_id());
             write_field(out, "ReceiptHandle", message.ack_id);
             write_digest(out, "MD5OfBody", &md5(body.as_bytes()));
             write_field(out, "Body", body);
@@ -208,7 +225,10 @@ impl Selection {
         write("ApproximateReceiveCount", Some(digits.format(message.attempt + earlier.map_or(0, u64::from))));
         write("ApproximateFirstReceiveTimestamp", Some(digits.format(now_ms)));
         write("MessageGroupId", message.key.as_deref());
-        write("MessageDeduplicationId", message.header(DEDUPLICATION_HEADER));
+        write(
+            "MessageDeduplicationId",
+            self.is_fifo.then(|| message.deduplication_id()).flatten().as_deref(),
+        );
         write("SequenceNumber", self.is_fifo.then(|| sequence_number(message.offset)).as_deref());
         write("AWSTraceHeader", message.header(TRACE_HEADER));
         write("DeadLetterQueueSourceArn", source.as_deref());
