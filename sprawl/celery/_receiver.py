@@ -10,6 +10,7 @@ after the thread id and abandons its consumer, which would take the results of a
 
 import asyncio
 import itertools
+import time
 from collections.abc import Callable, Coroutine, Mapping
 from functools import partial
 from typing import Any, Final
@@ -91,7 +92,9 @@ class Receiver:
             may_start = self.session.loop.call(delivery.subscription.confirm(delivery.message))
         else:
             lease.is_started = True  # The event loop must not recall it after the next check.
-            may_start = lease.is_started = not lease.is_lost
+            # After a pause of the process, this thread can run before the loop finds the lease lost.
+            has_expired = not lease.is_settled and lease.until_s <= time.monotonic()
+            may_start = lease.is_started = not (lease.is_lost or has_expired)
         if not may_start:
             self.settle(tag, RELEASE)
         elif in_pool:

@@ -142,13 +142,7 @@ class Source(PullSource):
         """Nack a message, or dead-letter it if ``is_final``. Return None if it is already settled."""
         if message.lease.is_settled:
             return None
-        delay_s = None
-        if message.lease.is_in_thread:
-            _leave_to_expire_if_cancelled(message)
-            # The worker is stopping, and the next attempt must not overlap this one.
-            scheduled_s = self._config.retry[: message.attempt][-1:]
-            delay_s = max([remaining_s(message), *scheduled_s])
-        result = message.term(reason) if is_final else message.nack(delay_s, reason=reason)
+        result = message.term(reason) if is_final else message.nack(reason=reason)
         return self.track(message, result)
 
     def _ack_late(
@@ -216,17 +210,13 @@ def release(message: LeasedMessage, *, is_running: bool = False) -> asyncio.Futu
     """
     delay_s = None
     if is_running or message.lease.is_in_thread:
-        _leave_to_expire_if_cancelled(message)
+        # A nack would settle a cancelled job at once, and unblock its key while its handler runs.
+        message.lease.is_settled |= message.lease.stop_reason == "cancelled"
         delay_s = remaining_s(message)
     # Closing the subscription waits for this request. If it fails, the lease expires.
     result = message.nack(delay_s, untried=True)
     result.add_done_callback(asyncio.Future.exception)
     return result
-
-
-def _leave_to_expire_if_cancelled(message: LeasedMessage) -> None:
-    """Keep the key of a job whose handler still runs. A nack would settle a cancelled one at once."""
-    message.lease.is_settled |= message.lease.stop_reason == "cancelled"
 
 
 def remaining_s(message: LeasedMessage) -> float:

@@ -41,12 +41,10 @@ class HandlerThreads:
 
     Attributes:
         busy_count: Number of calls that have not returned, including those no longer awaited.
-        on_late_return: Called on the loop when a call returns that is no longer awaited.
     """
 
     def __init__(self, handler: Callable[[BlockingMessage], object]) -> None:
         self.busy_count = 0
-        self.on_late_return: Callable[[LeasedMessage], None] = lambda _: None
         self._handler = handler
         self._loop = asyncio.get_running_loop()
         self._calls: SimpleQueue[_Call | None] | GreenletQueue[_Call | None] = SimpleQueue()
@@ -135,9 +133,7 @@ class HandlerThreads:
             (_, message, future), outcome = self._outcomes.popleft()
             self.busy_count -= 1
             message.lease.is_in_thread = False
-            if future.done():
-                self.on_late_return(message)
-            else:
+            if not future.done():
                 future.set_result(outcome)
 
     def _run_queued_calls(self) -> None:

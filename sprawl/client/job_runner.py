@@ -94,7 +94,7 @@ class JobRunner:
         A failure is only logged, because the handler must not run again for it.
         """
         lease = message.lease
-        is_settled_next = not (lease.is_settled or lease.is_in_thread or lease.is_lost)
+        is_settled_next = not (lease.is_settled or lease.is_lost)
         if lease.replies_in_ack and is_settled_next and find_output_problem(reply) is None:
             lease.output = reply
             return
@@ -115,9 +115,7 @@ class JobRunner:
         assert task is not None
 
         def expire() -> None:
-            message.lease.is_overdue = True
-            if message.lease.stop_reason != "cancelled":
-                message.lease.stop_reason = "timeout"
+            message.lease.mark_overdue()
             task.cancel()
 
         timer = asyncio.get_running_loop().call_later(timeout_s, expire)

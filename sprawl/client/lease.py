@@ -27,19 +27,20 @@ class Lease:
     """A consumer's exclusive claim on one message. Times use the event loop's clock.
 
     Attributes:
-        is_lost: A node has reported that the lease has expired, or it was recalled.
+        is_lost: The lease has expired and could not be restored, or it was recalled.
         is_confidential: The message was end-to-end encrypted.
         is_started: The application has begun to process the message. Any thread may set this.
         is_prefetched: The node knows of no start, so it refunds the attempt if the lease expires.
         requires_start_confirmation: The node has to confirm the start before processing.
         is_interrupted: A stopping worker has cancelled the message's handler.
-        is_overdue: A worker has cancelled the handler at its timeout.
-        is_in_thread: A plain handler has not returned yet.
+        is_overdue: The handler has timed out.
+        is_in_thread: A plain handler has neither returned nor timed out.
         seeks: The subscription's ``SeekCounter`` at delivery.
         failure_reason: Set after a term, or a nack that counts the attempt.
         term_reason: Set if the message was dead-lettered.
         result: That of a worker's last ack, nack or term.
         checked_s: When a pull or a heartbeat last showed whether the job was cancelled.
+        expired_checks_count: Consecutive checks that have found ``until_s`` in the past.
         stop_reason: Set once the handler should stop.
         handler_task: The task to cancel with the job, while it awaits the handler.
         progress: The progress value that no heartbeat has carried yet, as JSON.
@@ -54,6 +55,7 @@ class Lease:
         "_acks",
         "ack_id",
         "checked_s",
+        "expired_checks_count",
         "failure_reason",
         "handler_task",
         "has_invalid_progress",
@@ -108,6 +110,7 @@ class Lease:
         self.result: asyncio.Future[Effect] | None = None
         self.seeks = 0
         self.checked_s = since_s
+        self.expired_checks_count = 0
         self.stop_reason: StopReason | None = None
         self.handler_task: asyncio.Task[Any] | None = None
         self.progress: bytes | None = None
@@ -140,6 +143,22 @@ class Lease:
         """Keep a cancelled job from starting, or tell its handler to stop."""
         self.stop_reason = "cancelled"
         self.recall()
+        self._cancel_handler()
+
+    def mark_lost(self) -> None:
+        """Keep a job that another consumer may have from starting, or tell its handler to stop."""
+        self.is_lost = True
+        if self.is_started and not self.is_settled and self.stop_reason in (None, "shutdown"):
+            self.stop_reason = "lease_lost"
+            self._cancel_handler()
+
+    def mark_overdue(self) -> None:
+        """Record the handler's timeout. The attempt no longer waits for a thread."""
+        self.is_overdue, self.is_in_thread = True, False
+        if self.stop_reason != "cancelled":
+            self.stop_reason = "timeout"
+
+    def _cancel_handler(self) -> None:
         # A thread cannot be cancelled, and keeps its share of the worker's concurrency.
         if self.handler_task is not None and not self.is_in_thread and not self.is_settled:
             task, self.handler_task = self.handler_task, None
@@ -155,7 +174,7 @@ class Lease:
 
     def is_stopped_by(self, error: BaseException | None) -> bool:
         """Return whether a handler's exception ends the attempt without failing it."""
-        return self.stop_reason == "cancelled" or (
+        return self.stop_reason in ("cancelled", "lease_lost") or (
             self.stop_reason == "shutdown" and is_stop(error)
         )
 
@@ -216,7 +235,7 @@ class Lease:
             self.until_s = until_s
             self.is_prefetched = self.is_prefetched and not starts
         else:
-            self.is_lost = True
+            self.mark_lost()
 
 
 def rejection_of(result: asyncio.Future[Effect]) -> SprawlError | None:
@@ -314,7 +333,7 @@ class LeasedMessage(Message, frozen=True, gc=False, kw_only=True):
 
     @property
     def stop_reason(self) -> StopReason | None:
-        """``cancelled``, ``shutdown`` or ``timeout`` once the handler should stop."""
+        """``cancelled``, ``lease_lost``, ``shutdown`` or ``timeout`` once the handler should stop."""
         return self.lease.stop_reason
 
     def raise_if_stopping(self) -> None:
@@ -411,10 +430,10 @@ class LeasedMessage(Message, frozen=True, gc=False, kw_only=True):
     ) -> None:
         if self.lease.is_settled or (error is not None and self.lease.is_foreign):
             return
+        if self.lease.is_overdue:
+            return  # The worker reports the timeout.
         if error is None:
             await self.ack()
-        elif self.lease.is_overdue:
-            return  # The worker reports the timeout.
         elif self.lease.is_interrupted or self.lease.is_stopped_by(error):
             self.nack(untried=True)
         elif is_failure(error):

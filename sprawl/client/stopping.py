@@ -2,8 +2,8 @@
 
 from typing import Literal
 
-StopReason = Literal["cancelled", "shutdown", "timeout"]
-"""The job was cancelled, its worker is shutting down, or the worker's ``timeout_s`` has passed."""
+StopReason = Literal["cancelled", "lease_lost", "shutdown", "timeout"]
+"""The job was cancelled, its lease has ended, its worker is shutting down, or ``timeout_s`` has passed."""
 
 
 class JobStopped(BaseException):

@@ -4,7 +4,7 @@ A lease is extended while its message is buffered or referenced by the applicati
 redelivers a message that is still held, the existing lease continues and the application does not
 see the message twice. Prefetched messages are released when their leases may have been revoked:
 after a seek by this client, or when a node reports a stale ack id. ``heartbeats`` recalls them
-after a cancellation or a pause.
+after a cancellation or a pause, and tells the application about a lost lease.
 
 A prefetched message uses no attempt until the node learns that it has started, usually from the
 next extension. If the node cannot afford to learn that late, it asks for a confirmed start.
@@ -139,7 +139,7 @@ class Subscription:
         self._acks.loop = asyncio.get_running_loop()
         self._caller.state.resources.add(self)
         if self._is_explicit:
-            self.heartbeats.open()
+            self.heartbeats.open(self._lease_s)
             self._extend_task = asyncio.get_running_loop().create_task(
                 self._extend_leases(), name=f"leases of {self.name}"
             )

@@ -40,7 +40,7 @@ class LeasedMessage(Message, frozen=True, gc=False, kw_only=True):
 
     @property
     def stop_reason(self) -> StopReason | None:
-        """``cancelled``, ``shutdown`` or ``timeout`` once the handler should stop."""
+        """``cancelled``, ``lease_lost``, ``shutdown`` or ``timeout`` once the handler should stop."""
         return self.leased.lease.stop_reason
 
     def raise_if_stopping(self) -> None:
@@ -109,7 +109,8 @@ class LeasedMessage(Message, frozen=True, gc=False, kw_only=True):
 
     def _call(self, operation: Callable[[], asyncio.Future[Effect]]) -> Effect:
         async def run() -> Effect:
-            return await operation()
+            # The worker fails an attempt that has timed out, whatever its thread does afterwards.
+            return not self.leased.lease.is_overdue and await operation()
 
         return self.loop.call(run())
 

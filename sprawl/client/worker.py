@@ -21,7 +21,7 @@ from sprawl.client._worker_source import Source, release, remaining_s
 from sprawl.client.ack_batcher import Effect
 from sprawl.client.final_failure import FinalFailures, JobRejected, with_traceback
 from sprawl.client.job_runner import AsyncHandler, JobRunner
-from sprawl.client.lease import Lease, LeasedMessage
+from sprawl.client.lease import LeasedMessage
 from sprawl.client.replies import reply_id_of
 from sprawl.client.stop_signals import is_raised_by_signal, on_stop_signal
 from sprawl.client.stopping import is_stop
@@ -107,8 +107,6 @@ class Worker:
         self._running: dict[asyncio.Task[None], LeasedMessage] = {}
         # Jobs that were returned with a delay, because their threads were still blocked.
         self._abandoned: list[AbandonedJob] = []
-        # Attempts that have timed out in a thread that still runs, each with the call that fails it.
-        self._overdue: dict[Lease, Callable[[], object]] = {}
         self._changed = asyncio.Event()
         self._puller = Puller(self._free_count)
         # Tasks that wait for a node before they start handlers. No other message starts meanwhile.
@@ -168,7 +166,6 @@ class Worker:
                     from sprawl.client.handler_threads import HandlerThreads
 
                     threads = self._threads = HandlerThreads(handler)
-                    threads.on_late_return = self._on_late_return
                     stack.callback(threads.close)
                     handler = threads.handle
                 await self._consume(configs, handler)
@@ -238,7 +235,7 @@ class Worker:
             for task in (requests := puller.tasks | self._confirming):
                 task.add_done_callback(lambda _: self._changed.set())
             await asyncio.gather(
-                self._drain(lambda: not self._running and not self._overdue, self._drain_timeout_s),
+                self._drain(lambda: not self._running, self._drain_timeout_s),
                 self._drain(lambda: all(task.done() for task in requests), bounds.DRAIN_S_MAX),
             )
             has_drained = self._signals_count < 2
@@ -279,8 +276,6 @@ class Worker:
             # A handler may not have started, or may ignore its cancellation.
             for task, message in unfinished.items():
                 release(message, is_running=not task.done())
-            while self._overdue:
-                self._overdue.popitem()[1]()
 
     def _release_stopped(self, source: Source, message: LeasedMessage) -> None:
         """Return the job of a handler that was asked to stop, without using an attempt."""
@@ -290,6 +285,8 @@ class Worker:
         release(message)
         if is_cancelled:
             _log.info("Worker %s: message %s was cancelled", name, message.id)
+        elif lease.stop_reason == "lease_lost":
+            _log.warning("Worker %s: stopped message %s, whose lease was lost", name, message.id)
         elif thread is not None and not was_settled:
             from sprawl.client.abandoned_jobs import AbandonedJob
 
@@ -409,6 +406,8 @@ class Worker:
                     )
             finally:
                 lease.handler_task = None
+                if lease.is_overdue:
+                    self._check_stuck_threads()
         except BaseException as error:
             if asyncio.current_task(loop) is not task:
                 raise  # The garbage collector is closing this coroutine.
@@ -429,8 +428,6 @@ class Worker:
             raised = None if self._final_failures is None else error
             if runner is not None and reply_id is not None and not lease.is_nacked:
                 reply = runner.encode_failure(message, error)
-        if lease.is_overdue:
-            self._check_stuck_threads()
         if runner is not None and reply_id is not None and reply is not None:
             await runner.reply(message, reply_id, reply)
         if self._final_failures is not None and lease.stop_reason != "cancelled":
@@ -472,11 +469,7 @@ class Worker:
             await asyncio.wait([source.track(message, message.ack())])
             return
         # A requester has been told of the failure, so a retry must not succeed unnoticed.
-        fail = partial(source.fail, message, failure, is_final=is_request)
-        if lease.is_in_thread:
-            # The next attempt, and the next message with this key, must wait for the thread.
-            self._overdue[lease] = fail
-        elif (result := fail()) is not None:
+        if (result := source.fail(message, failure, is_final=is_request)) is not None:
             await asyncio.wait([result])
 
     def _defer_ack(self, source: Source, message: LeasedMessage) -> bool:
@@ -490,12 +483,6 @@ class Worker:
         self._acks_before_start.add(result)
         result.add_done_callback(self._acks_before_start.discard)
         return True
-
-    def _on_late_return(self, message: LeasedMessage) -> None:
-        """Fail a timed-out attempt whose thread has ended."""
-        if (fail := self._overdue.pop(message.lease, None)) is not None:
-            fail()
-            self._changed.set()
 
     def _check_stuck_threads(self) -> None:
         """Stop the worker before handlers that never return exhaust the process."""

@@ -76,7 +76,7 @@ class _Recorder:
     def report(self, lease: Lease, value: bytes) -> None:
         self.calls.progress.append(stdlib_json.loads(value))
         if len(self.calls.progress) == self._stop_after_progress:
-            lease.stop_reason = self._stop_reason
+            _stop(lease, self._stop_reason)
 
     def call[T](self, work: Coroutine[Any, Any, T]) -> T:
         """Run an operation of a blocking job. None of them suspends."""
@@ -96,7 +96,7 @@ class AsyncFakeJob(LeasedMessage, frozen=True, gc=False, kw_only=True):
 
     def stop(self, reason: StopReason = "cancelled") -> None:
         """Set ``is_stopping``. To cancel the handler as a worker would, also cancel its task."""
-        self.lease.stop_reason = reason
+        _stop(self.lease, reason)
 
 
 class FakeJob(sync_subscription.LeasedMessage, frozen=True, gc=False, kw_only=True):
@@ -105,8 +105,14 @@ class FakeJob(sync_subscription.LeasedMessage, frozen=True, gc=False, kw_only=Tr
     calls: JobCalls
 
     def stop(self, reason: StopReason = "cancelled") -> None:
-        """Set ``is_stopping``."""
-        self.leased.lease.stop_reason = reason
+        """Set ``is_stopping``. After a ``timeout``, the handler can no longer settle the job."""
+        _stop(self.leased.lease, reason)
+
+
+def _stop(lease: Lease, reason: StopReason) -> None:
+    lease.stop_reason = reason
+    if reason == "timeout":
+        lease.mark_overdue()
 
 
 def make_job(data: bytes | str | None = None, **fields: Unpack[JobFields]) -> FakeJob:
@@ -141,10 +147,8 @@ def _build(data: bytes | str | None, fields: JobFields) -> tuple[AsyncFakeJob, _
     acks = cast("AckBatcher", recorder)
     lease = Lease(acks, "", 0, _LEASE_S, recorder.report, is_settled=False)
     lease.is_started = True
-    if stop_after_progress is None:
-        lease.stop_reason = fields.get("stop_reason")
-    elif stop_after_progress == 0:
-        lease.stop_reason = fields.get("stop_reason", "cancelled")
+    if stop_after_progress == 0 or (stop_after_progress is None and fields.get("stop_reason")):
+        _stop(lease, fields.get("stop_reason", "cancelled"))
     headers = fields.get("headers", {}).items()
     job = AsyncFakeJob(
         topic=fields.get("topic", "jobs"),

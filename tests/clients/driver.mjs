@@ -188,6 +188,15 @@ export class Driver {
         });
       }
       if (action === "hang") await this.hangsEnd;
+      if (job.text === "hang term") {
+        job.term("too late");
+        this.log.push(["stop", job.stopReason]);
+      }
+      if (action === "watch") {
+        await new Promise((resolve) => (job.signal.onabort = resolve));
+        this.log.push(["stop", job.stopReason]);
+        job.throwIfStopping();
+      }
       if (action === "block") {
         for (const endMs = performance.now() + argument * 1000; performance.now() < endMs; );
       }

@@ -7,6 +7,7 @@ import json
 import logging
 import subprocess
 import threading
+import time
 from contextlib import contextmanager
 from functools import partial
 from http.server import SimpleHTTPRequestHandler, ThreadingHTTPServer
@@ -76,7 +77,8 @@ class PythonDriver:
     that time, ``nack S`` asks for a retry after S seconds, and ``throw KIND`` and ``return KIND``
     produce a value that is difficult to encode. ``identify`` logs the idempotency key before a
     ``term``. With the option ``may_hang``, ``hang`` ignores its
-    timeout and runs until ``end_hangs``.
+    timeout and runs until ``end_hangs``, and ``hang term`` then calls ``term``. ``watch`` runs until
+    it is stopped, and logs the reason.
     """
 
     async def execute(self, method, arguments):
@@ -196,6 +198,11 @@ class PythonDriver:
                 await message.term("bad input")
             if action == "sleep":
                 await asyncio.sleep(float(argument))
+            if action == "watch":
+                try:
+                    await asyncio.Event().wait()
+                finally:
+                    self.log.append(["stop", message.stop_reason])
             if action == "block":
                 ctypes.PyDLL(None).usleep(round(float(argument) * 1e6))  # Holds the GIL.
             if action == "nack":
@@ -206,8 +213,16 @@ class PythonDriver:
 
         def handle_in_thread(message):
             self.log.append(["start", message.text, message.attempt])
-            if message.text == "hang":
+            if message.text.startswith("hang"):
                 self.hangs_end.wait(120)
+            if message.text == "hang term":
+                message.term("too late")
+                self.log.append(["stop", message.stop_reason])
+            if message.text == "watch":
+                while not message.is_stopping:
+                    time.sleep(0.02)
+                self.log.append(["stop", message.stop_reason])
+                message.raise_if_stopping()
 
         async def run():
             try:

@@ -66,9 +66,8 @@ test("a cancelled handler that ignores its signal still times out", async (conte
   const hung = Promise.withResolvers();
   queue.start((job) => job.id === id && queue.client.cancel(id).then(() => hung.promise), { timeoutMs: 2_500 });
   await until(async () => (await queue.state(next)).state === "acknowledged");
-  assert.equal((await queue.state(id)).stopping, true);
-  hung.resolve();
   await until(async () => (await queue.state(id)).state === "cancelled");
+  hung.resolve();
 });
 
 test("invalid progress is reported once, and the job runs once", async (context) => {

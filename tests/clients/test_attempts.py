@@ -125,12 +125,16 @@ class Queue:
         assert process.returncode == -signal.SIGKILL
 
 
+def interpreter(request, kind):
+    """Return the command that runs a program's text, and its directory."""
+    if kind == "node":
+        return ["node", "--input-type=module", "-e"], request.getfixturevalue("compiled_client")
+    return [sys.executable, "-c"], None
+
+
 @pytest.fixture(params=["worker", "iterator", pytest.param("node", marks=JAVASCRIPT)])
 def queue(request, url, relay, tmp_path):
-    command, folder = [sys.executable, "-c"], None
-    if request.param == "node":
-        command = ["node", "--input-type=module", "-e"]
-        folder = request.getfixturevalue("compiled_client")
+    command, folder = interpreter(request, request.param)
     with Client(url) as admin:
         yield Queue(admin, [*command, PROGRAMS[request.param], relay.url], folder, tmp_path / "log")
 
@@ -155,6 +159,51 @@ def test_only_a_job_that_always_crashes_becomes_a_dead_letter(queue, max_attempt
     assert wait_for(lambda: queue.dead_letters, "a dead letter") == ["60"]
     assert len(queue.runs) == 120 and queue.runs["60"] >= max_attempts
     assert max(queue.runs.values()) <= runs_max
+
+
+# Each handler logs its start, runs until it is stopped, and logs the reason.
+WATCHERS = {
+    "worker": """
+import os, sys, time
+from sprawl.client.sync import Client
+
+def handle(job):
+    os.write(1, b"start ")
+    while not job.is_stopping:
+        time.sleep(0.02)
+    os.write(1, f"{job.stop_reason} ".encode())
+    job.raise_if_stopping()
+
+Client(sys.argv[1]).worker(sys.argv[2], handle).run()
+""",
+    "node": """
+import { writeSync } from "node:fs";
+import { Client } from "./dist/node.js";
+
+await new Client(process.argv[1]).worker(process.argv[2], async (job) => {
+  writeSync(1, "start ");
+  await new Promise((resolve) => (job.signal.onabort = resolve));
+  writeSync(1, `${job.stopReason} `);
+  job.throwIfStopping();
+}).run();
+""",
+}
+
+
+@pytest.mark.parametrize("kind", ["worker", pytest.param("node", marks=JAVASCRIPT)])
+def test_a_paused_worker_stops_the_handler_of_a_job_that_another_has(request, url, tmp_path, kind):
+    command, folder = interpreter(request, kind)
+    with Client(url) as admin:
+        queue = Queue(admin, [*command, WATCHERS[kind], url], folder, tmp_path / "log")
+        queue.create(1, lease_s=2)
+        with queue.consumer() as paused, admin.subscription(queue.name) as jobs:
+            wait_for(lambda: queue.runs, "the job")
+            paused.send_signal(signal.SIGSTOP)
+            (job,) = jobs.fetch(1, 30)
+            paused.send_signal(signal.SIGCONT)
+            wait_for(lambda: len(queue.runs) > 1, "the stop")
+            assert queue.runs == {"start": 1, "lease_lost": 1}
+            assert job.ack()
 
 
 @pytest.mark.parametrize("lease_s", [2, 600])

@@ -247,20 +247,58 @@ def wait_for_extensions(admin, name):
     wait_for(is_extended, "two lease extensions")
 
 
-@pytest.mark.long
-def test_a_handler_that_ignores_its_timeout_keeps_its_job_and_its_key(client, admin, name):
-    for text, key in (("hang", "a"), ("same key", "a"), ("other key", "b")):
-        admin.publish(name, text, key=key)
-    client.start_worker(name, {"may_hang": True, "timeout_s": 0.5, "lease_s": 3, "max_attempts": 1})
-    wait_for(lambda: started(client)[1:], "the other key")
-    wait_for(lambda: admin.subscriptions().get(name).backlog == 2, "its ack")
-    wait_for_extensions(admin, name)
-    assert started(client) == [["hang", 1], ["other key", 1]]
-    client.end_hangs()
+@pytest.mark.medium
+@pytest.mark.parametrize("limit", [{}, {"fair": True, "max_in_flight_per_key": 1}])
+def test_a_handler_that_ignores_its_timeout_fails_and_frees_its_key(client, admin, name, limit):
+    for text in ("hang", "same key"):
+        admin.publish(name, text, key="a")
+    client.start_worker(name, {"may_hang": True, "timeout_s": 0.5, "max_attempts": 1, **limit})
     wait_until_settled(admin, name)
     (letter,) = admin.dead_letters(name).list()
     assert letter.headers["dead-letter-reason"].startswith("TimeoutError")
-    assert started(client)[2:] == [["same key", 1]]
+    assert started(client) == [["hang", 1], ["same key", 1]]
+
+
+@pytest.mark.medium
+def test_a_handler_cannot_settle_its_job_after_its_timeout(client, admin, name):
+    job = admin.publish(name, "hang term").id
+    client.start_worker(name, {"may_hang": True, "timeout_s": 0.2, "retry": [600]})
+    wait_for(lambda: started(client) and admin.subscriptions().get(name).delayed, "the failure")
+    client.end_hangs()
+    wait_for(lambda: ["stop", "timeout"] in client.events(), "the handler's end")
+    client.stop_worker()
+    (retry,) = admin.subscriptions().messages(name)
+    assert (retry.id, retry.state, retry.attempts) == (job, "delayed", 1)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("is_plain", [False, True])
+def test_a_handler_is_stopped_when_a_node_reports_its_lease_lost(client, admin, name, is_plain):
+    admin.publish(name, "watch")
+    client.start_worker(name, {"may_hang": is_plain, "lease_s": 600})
+    wait_for(lambda: started(client), "the job")
+    admin.subscriptions().seek(name, "latest")
+    assert wait_for(lambda: client.events()[1:], "the stop") == [["stop", "lease_lost"]]
+    admin.publish(name, "next")
+    wait_for(lambda: started(client)[1:], "the next job")
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("fault", ["is_down", "is_frozen"])
+def test_a_handler_is_stopped_when_its_lease_runs_out_during_an_outage(
+    driver, relay, admin, security, name, fault
+):
+    with connected(driver, [relay.url], [security[1]]):
+        admin.publish(name, "watch")
+        driver.start_worker(name, {"lease_s": 2})
+        wait_for(driver.events, "the job")
+        setattr(relay, fault, True)
+        with admin.subscription(name) as jobs:
+            (job,) = jobs.fetch(1, 30)
+            assert wait_for(lambda: driver.events()[1:], "the stop") == [["stop", "lease_lost"]]
+            setattr(relay, fault, False)
+            driver.stop_worker()
+            assert job.ack()
 
 
 @pytest.mark.medium
@@ -314,19 +352,15 @@ def test_the_drain_timeout_releases_jobs_without_using_an_attempt(client, admin,
 
 
 @pytest.mark.medium
-@pytest.mark.parametrize(("options", "attempt"), [({}, 1), ({"timeout_s": 0.05, "retry": [0]}, 2)])
-def test_a_job_that_outlives_the_drain_timeout_is_not_redelivered_at_once(
-    client, admin, name, options, attempt
-):
+def test_a_job_that_outlives_the_drain_timeout_is_not_redelivered_at_once(client, admin, name):
     job = admin.publish(name, "hang").id
-    options = {"may_hang": True, "drain_timeout_s": 0.5, "lease_s": 600, **options}
-    client.start_worker(name, options)
+    client.start_worker(name, {"may_hang": True, "drain_timeout_s": 0.5, "lease_s": 600})
     wait_for(lambda: started(client), "the job")
     client.stop_worker()
     with admin.subscription(name) as jobs:
         assert jobs.fetch(1, 0) == []
         admin.post(f"/v1/messages/{job}:promote", {})
-        assert [message.attempt for message in jobs.fetch(1, 5)] == [attempt]
+        assert [message.attempt for message in jobs.fetch(1, 5)] == [1]
 
 
 @pytest.mark.long

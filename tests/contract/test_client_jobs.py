@@ -114,6 +114,31 @@ async def test_a_timed_out_attempt_follows_the_retry_schedule(client, name, capl
     assert "did not return within 0.05 s" in caplog.text
 
 
+async def test_a_thread_that_ends_during_the_failure_hook_settles_nothing(client, name):
+    resume, effects = threading.Event(), []
+
+    def handle(message):
+        resume.wait(60)
+        with message:
+            effects.append(message.ack())
+        effects.append("left the block")
+
+    async def hook(*_):
+        resume.set()
+        await async_until(lambda: len(effects) == 2, "the thread's end")
+        worker.stop()
+
+    await client.publish(name, "job")
+    options = {"timeout_s": 0.05, "max_attempts": 1, "on_final_failure": hook}
+    await (worker := client.worker(name, handle, topics=[name], **options)).run()
+    assert effects[0] is False
+    async with client.subscription(
+        f"{name}-dead", topics=[f"{name}.dead"], from_="earliest"
+    ) as dead:
+        (letter,) = await dead.fetch(1, 60)
+    assert letter.headers["dead-letter-reason"].startswith("TimeoutError")
+
+
 async def test_stuck_threads_are_replaced_up_to_a_limit(client, name, monkeypatch):
     monkeypatch.setattr(bounds, "STUCK_THREADS_MAX", 2)
     await client.publish_batch(name, ["job"] * 10)

@@ -42,6 +42,13 @@ def test_only_the_first_settlement_counts(has_loop):
     assert (job.calls.settlement, job.calls.reason, job.calls.delay_s) == ("nack", "busy", 2)
 
 
+@pytest.mark.parametrize(("reason", "settlement"), [("lease_lost", "ack"), ("timeout", None)])
+def test_only_a_timeout_keeps_a_handler_from_settling_its_job(reason, settlement):
+    job = make_job("text", stop_reason=reason)
+    assert job.ack() == bool(settlement)
+    assert (job.stop_reason, job.calls.settlement) == (reason, settlement)
+
+
 def test_an_async_job_can_be_stopped_and_terminated():
     async def handle():
         await job.progress(0.5)

@@ -110,8 +110,11 @@ export class Consumer {
     this.#maxAttempts = config.max_attempts;
     this.#path = subscriptionPath(name);
     this.#name = name;
-    const recall = (leases: Lease[]) => void this.release(leases);
-    this.heartbeats = new Heartbeats(context.caller, this.#path, this.#leases, recall, this.#closed.signal);
+    const actions = {
+      recall: (leases: Lease[]) => void this.release(leases),
+      restore: (leases: Lease[]) => void this.#extendAll(leases),
+    };
+    this.heartbeats = new Heartbeats(context.caller, this.#path, this.#leases, actions, this.#closed.signal);
     this.progress = { report: (...report) => this.heartbeats.report(...report), reject: (error) => context.report(error) };
     this.#headers = { "Worker-Name": context.workerName };
     const extend = () => this.#extensionsCount || void this.extendLeases();
@@ -261,16 +264,20 @@ export class Consumer {
 
   /** Sends the pending acks, extends the other leases, and reports which of them have started. */
   async extendLeases(): Promise<void> {
-    const leases = [...this.#leases.values()];
-    const isNewStart = (lease: Lease) => lease.isStarted && lease.isPrefetched;
     this.ack(this.state.acks.splice(0));
     this.#extensionsCount++;
+    await this.#extendAll([...this.#leases.values()]);
+    this.#extensionsCount--;
+  }
+
+  /** Never rejects. */
+  async #extendAll(leases: Lease[]): Promise<void> {
+    const isNewStart = (lease: Lease) => lease.isStarted && lease.isPrefetched;
     // The next round retries a failure, and the pull reports an outage.
     await Promise.allSettled([
       this.#extend(leases.filter(isNewStart), true),
       this.#extend(leases.filter((lease) => !isNewStart(lease)), undefined),
     ]);
-    this.#extensionsCount--;
   }
 
   /** @param started Whether to report that these prefetched leases have started. */
@@ -287,12 +294,13 @@ export class Consumer {
         lease.untilMs = untilMs;
         if (started) lease.isPrefetched = false;
       });
-      return batch.filter((_, index) => results?.[index] === "stale");
+      return batch.filter((lease, index) => results?.[index] === "stale" && lease.ackId === body.ack_ids[index]);
     };
     while (leases.length) {
       const stale = await send(leases.splice(0, REQUEST_MESSAGES_MAX));
       // A failure must not keep the other leases from being extended.
-      if (stale.length) await send(stale, true).catch(() => {});
+      const lost = stale.length ? await send(stale, true).catch(() => []) : [];
+      for (const lease of lost) lease.markLost();
     }
   }
 
@@ -317,22 +325,13 @@ export class Consumer {
   close(isExiting: boolean): void {
     clearInterval(this.#extender);
     this.#closed.abort();
-    const { lease_s, retry = [] } = this.config;
-    for (const lease of [...this.#leases.values()]) {
+    const { lease_s } = this.config;
+    const isDelayed = (lease: Lease) => lease.isStarted && !lease.hasEnded && !isExiting;
+    for (const lease of this.#leases.values()) {
       // A nack would settle a cancelled job at once, and unblock its key while its handler runs.
-      const isRunning = lease.isStarted && (!lease.hasEnded || lease.overdueSettlement);
-      if (lease.stopReason === "cancelled" && isRunning && !isExiting) {
-        this.#leases.delete(lease.wire.id);
-        continue;
-      }
-      // A timeout uses an attempt, or a job that always hangs would never become a dead letter.
-      if (!lease.overdueSettlement) continue;
-      const { verb, fields } = lease.overdueSettlement;
-      const delay_s = Math.max(lease_s, fields?.delay_s ?? retry.slice(0, lease.wire.attempt).pop() ?? 0);
-      this.finish(lease, { verb, fields: verb === "nack" ? { ...fields, delay_s } : fields });
+      if (lease.stopReason === "cancelled" && isDelayed(lease)) this.#leases.delete(lease.wire.id);
     }
     const unfinished = [...this.#leases.values()];
-    const isDelayed = (lease: Lease) => lease.isStarted && !lease.hasEnded && !isExiting;
     void this.release(unfinished.filter((lease) => !isDelayed(lease)));
     const delayed = this.release(unfinished.filter(isDelayed), { verb: "nack", fields: { untried: true, delay_s: lease_s } });
     const untilMs = performance.now() + lease_s * 1000;

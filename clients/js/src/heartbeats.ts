@@ -2,7 +2,11 @@
  * Sends a consumer's heartbeats, which carry progress values and return cancellations.
  *
  * One request covers all leases of a subscription. It is due once a lease has gone unchecked for a
- * second, so short jobs and idle workers send none. `sprawl/client/heartbeats.py` has the same rules.
+ * second, so short jobs and idle workers send none.
+ *
+ * A lease that a heartbeat finds stale is extended at once, which either restores it or shows that it
+ * is lost. So is a lease that has run out by the local clock, and that one is also lost if no node
+ * responds. `sprawl/client/heartbeats.py` has the same rules.
  */
 import type { Caller } from "./caller.js";
 import { SprawlError } from "./errors.js";
@@ -11,40 +15,49 @@ import { warnOnce } from "./reporting.js";
 
 const INTERVAL_MS = 1_000;
 const PROGRESS_INTERVAL_MS = 500;
+// Counting checks instead of time lets a process that was paused reach a node before it gives up.
+const EXPIRED_CHECKS_MAX = 2;
 // The pause after a rejection, such as that of a cluster whose upgrade is not finalized.
 const REJECTED_PAUSE_MS = 10_000;
 const TIMEOUT_MS = 5_000;
 // With a progress value each, these fit in a request body.
 const LEASES_MAX = 800;
 
+interface LeaseActions {
+  /** Releases buffered messages. */
+  recall(leases: Lease[]): void;
+  /** Extends leases that may have expired, and marks those that are lost. */
+  restore(leases: Lease[]): void;
+}
+
 export class Heartbeats {
   readonly #caller: Caller;
   readonly #path: string;
   readonly #leases: Map<string, Lease>;
-  readonly #recall: (leases: Lease[]) => void;
+  readonly #actions: LeaseActions;
   readonly #closed: AbortSignal;
   #timer?: ReturnType<typeof setTimeout>;
+  #expiryTimer?: ReturnType<typeof setTimeout>;
   #isSending = false;
   #hasProgress = false;
   #sentMs = -Infinity;
   #rejectedUntilMs = -Infinity;
 
-  /**
-   * @param leases The buffered and running messages.
-   * @param recall Releases buffered messages.
-   */
-  constructor(caller: Caller, path: string, leases: Map<string, Lease>, recall: (leases: Lease[]) => void, closed: AbortSignal) {
+  /** @param leases The buffered and running messages. */
+  constructor(caller: Caller, path: string, leases: Map<string, Lease>, actions: LeaseActions, closed: AbortSignal) {
     this.#caller = caller;
     this.#path = `${path}:heartbeat`;
     this.#leases = leases;
-    this.#recall = recall;
+    this.#actions = actions;
     this.#closed = closed;
-    closed.addEventListener("abort", () => clearTimeout(this.#timer));
+    closed.addEventListener("abort", () => [this.#timer, this.#expiryTimer].forEach((timer) => clearTimeout(timer)));
   }
 
   /** Notes that a pull has returned leases. */
   watch(): void {
-    if (!this.#isSending && !this.#closed.aborted) this.#timer ??= setTimeout(this.#advance, INTERVAL_MS);
+    if (this.#closed.aborted) return;
+    if (!this.#isSending) this.#timer ??= setTimeout(this.#advance, INTERVAL_MS);
+    this.#expiryTimer ??= setTimeout(this.#checkExpiry, INTERVAL_MS);
   }
 
   /** Queues a job's progress value, in place of an unsent one. */
@@ -75,6 +88,17 @@ export class Heartbeats {
     // A timer can fire a millisecond early.
     if (waitMs > 2) this.#timer = setTimeout(this.#advance, waitMs);
     else void this.#beat();
+  };
+
+  /** Finds the running jobs whose leases have run out. This does not wait for any request. */
+  readonly #checkExpiry = (): void => {
+    const [leases, nowMs] = [[...this.#leases.values()], performance.now()];
+    this.#expiryTimer = leases.length ? setTimeout(this.#checkExpiry, INTERVAL_MS) : undefined;
+    for (const lease of leases) {
+      lease.expiredChecksCount = lease.isStarted && lease.untilMs <= nowMs ? lease.expiredChecksCount + 1 : 0;
+      if (lease.expiredChecksCount > EXPIRED_CHECKS_MAX) lease.markLost();
+    }
+    this.#actions.restore(leases.filter((lease) => lease.expiredChecksCount === 1));
   };
 
   async #beat(): Promise<void> {
@@ -117,6 +141,9 @@ export class Heartbeats {
       if (result === "cancelled") lease.stop("cancelled");
       return (result === "cancelled" || response.paused) && !lease.isStarted && !lease.isReleased;
     });
-    if (recalled.length) this.#recall(recalled);
+    if (recalled.length) this.#actions.recall(recalled);
+    // A job that has finished during the request is stale too.
+    const isHeld = (lease: Lease) => this.#leases.get(lease.wire.id) === lease && lease.stopReason !== "lease_lost";
+    this.#actions.restore(leases.filter((lease, index) => response.results?.[index] === "stale" && isHeld(lease)));
   }
 }

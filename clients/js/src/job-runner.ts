@@ -50,7 +50,7 @@ export class JobRunner {
       const isStopped = isStop(error) && lease.stopReason !== undefined && !lease.handlerEnd;
       if (!lease.isReleased && !isStopped) this.report(error, job);
       lease.hasEnded = true;
-      if (isStopped || lease.stopReason === "cancelled") return lease.choice ?? RELEASE;
+      if (isStopped || lease.stopReason === "cancelled" || lease.stopReason === "lease_lost") return lease.choice ?? RELEASE;
       thrown = { error };
       failure = describeError(error);
       // The text can quote a decrypted payload, and a reason is stored unencrypted.
@@ -89,8 +89,7 @@ export class JobRunner {
   async #reply(lease: Lease, replyId: string, reply: Reply): Promise<void> {
     const sealed = await encryptReply(this.caller.encryption, reply);
     const output = toOutput(sealed);
-    // After a timeout, the term waits for the handler to end.
-    const isSettledNext = lease.wire.reply_in_ack && !lease.handlerEnd;
+    const isSettledNext = lease.wire.reply_in_ack && lease.stopReason !== "lease_lost";
     if (isSettledNext && output.size <= REPLY_BYTES_MAX && !findOutputProblem(sealed)) lease.output = output;
     else await sendReply(this.caller, lease.topic, replyId, sealed);
   }

@@ -9,6 +9,12 @@ import type { StopReason } from "./stopping.js";
 
 const DELAY_MS_MAX = 366 * 86_400_000;
 const PROGRESS_BYTES_MAX = 1_024;
+const STOP_TEXTS: Record<StopReason, string> = {
+  cancelled: "the job was cancelled",
+  lease_lost: "the job's lease was lost",
+  shutdown: "the worker has stopped",
+  timeout: "the handler has timed out",
+};
 
 export interface WireJob extends WireMessage {
   attempt: number;
@@ -49,14 +55,14 @@ export class Lease {
   hasEnded = false;
   /** Set at the handler's timeout, and resolved when the handler ends. */
   handlerEnd?: Promise<unknown>;
-  /** The result of an attempt that has timed out, which is sent when the handler ends. */
-  overdueSettlement?: Settlement;
   /** Whether the worker has given the message up before its handler could end. */
   isReleased = false;
   /** When the lease ends unless it is extended. */
   untilMs = 0;
   /** When a pull or a heartbeat last showed whether the job was cancelled. */
   checkedMs = 0;
+  /** Consecutive checks that have found `untilMs` in the past. */
+  expiredChecksCount = 0;
   /** Set once the handler should stop. */
   stopReason?: StopReason;
   /** The progress value that no heartbeat has carried yet, as JSON. */
@@ -86,8 +92,14 @@ export class Lease {
   /** Tells the handler to stop, and aborts its signal. A cancellation overrides other reasons. */
   stop(reason: StopReason, error?: Error): void {
     if (this.stopReason !== "cancelled") this.stopReason = reason;
-    const text = reason === "cancelled" ? "the job was cancelled" : "the worker has stopped";
-    this.controller.abort(error ?? new JobStopped(text));
+    this.controller.abort(error ?? new JobStopped(STOP_TEXTS[reason]));
+  }
+
+  /** Keeps a job that another worker may have from starting, or tells its handler to stop. */
+  markLost(): void {
+    this.untilMs = 0;
+    const isRunning = this.isStarted && !this.hasEnded && !this.isReleased;
+    if (isRunning && (this.stopReason ?? "shutdown") === "shutdown") this.stop("lease_lost");
   }
 }
 
@@ -107,7 +119,7 @@ export class Job extends Message {
     this.#sink = sink;
   }
 
-  /** Aborted by a cancellation, and at the worker's `timeoutMs` or `drainTimeoutMs`. Pass it to `fetch` and the like. */
+  /** Aborted by a cancellation or a lost lease, and at the worker's `timeoutMs` or `drainTimeoutMs`. Pass it to `fetch` and the like. */
   get signal(): AbortSignal {
     return this.#lease.controller.signal;
   }

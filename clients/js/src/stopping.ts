@@ -1,7 +1,7 @@
 /** How a running job is asked to stop. */
 
-/** The job was cancelled, its worker is shutting down, or the worker's `timeoutMs` has passed. */
-export type StopReason = "cancelled" | "shutdown" | "timeout";
+/** The job was cancelled, its lease has ended, its worker is shutting down, or `timeoutMs` has passed. */
+export type StopReason = "cancelled" | "lease_lost" | "shutdown" | "timeout";
 
 /** Ends a handler that was asked to stop, without marking its job as done or as failed. */
 export class JobStopped extends Error {

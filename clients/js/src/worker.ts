@@ -5,7 +5,7 @@ import { Consumer } from "./consumer.js";
 import type { ConsumerContext } from "./consumer.js";
 import { checkRange, invalid, SprawlError } from "./errors.js";
 import type { FailureHook } from "./final-failure.js";
-import type { Job, Lease, Settlement } from "./job.js";
+import type { Job, Lease } from "./job.js";
 import { JobRunner } from "./job-runner.js";
 import type { Handler } from "./job-runner.js";
 import { checkCallback, checkOptions, typeName } from "./options.js";
@@ -23,7 +23,7 @@ export interface WorkerOptions extends Omit<SubscriptionSetup, "topics"> {
   concurrency?: number;
   /** Maximum number of further messages to lease per subscription, for quick handlers. The default is 512. */
   maxPrefetch?: number;
-  /** Time after which a running handler fails its attempt. The job stays leased until the handler ends. */
+  /** Time after which a running handler fails its attempt. One that ignores `job.signal` can overlap the next attempt. */
   timeoutMs?: number;
   /** Time that running handlers get to finish after `stop`. The default is 25,000. */
   drainTimeoutMs?: number;
@@ -49,7 +49,7 @@ const OPTIONS =
 const SHUTDOWN_MS = 5_000;
 // The time that handlers get to end after the drain timeout has aborted their signals.
 const ABORT_WAIT_MS = 1_000;
-// Handlers that may outlive their timeout before the worker stops. Each holds a lease.
+// Handlers that may outlive their timeout before the worker stops.
 const OVERDUE_HANDLERS_MAX = 100;
 
 /** Calls a handler for each message of its subscriptions. Create one with `Client.worker`. */
@@ -167,7 +167,7 @@ export class Worker {
     this.#puller.wake();
     await this.#changed.waitFor(() => signal.aborted);
     for (const consumer of consumers) consumer.announceShutdown();
-    await this.#changed.waitFor(() => !this.#runningCount && !this.#overdueCount, this.#drainTimeoutMs);
+    await this.#changed.waitFor(() => !this.#runningCount, this.#drainTimeoutMs);
     for (const consumer of consumers) consumer.interrupt();
     await this.#changed.waitFor(() => !this.#runningCount, ABORT_WAIT_MS);
     for (const consumer of consumers) consumer.close(this.#isExiting);
@@ -181,23 +181,21 @@ export class Worker {
     const settlement = await this.#runner.run(lease, consumer);
     consumer.state.window.recordJob(performance.now() - beganMs);
     this.#runningCount--;
-    if (lease.handlerEnd) await this.#waitForOverdue(lease, settlement);
+    if (lease.handlerEnd) void this.#countOverdue(lease.handlerEnd);
     if (lease.isReleased) void lease.endDelay?.();
     else consumer.finish(lease, settlement);
     this.#puller!.wake();
     if (!this.#runningCount) this.#changed.notify();
   }
 
-  /** Keeps the lease of a handler that has timed out, so that neither its job nor its key runs twice at once. */
-  async #waitForOverdue(lease: Lease, settlement: Settlement): Promise<void> {
-    lease.overdueSettlement = settlement;
+  /** Stops the worker before handlers that never end exhaust the process. */
+  async #countOverdue(handlerEnd: Promise<unknown>): Promise<void> {
     if (++this.#overdueCount > this.#concurrency + OVERDUE_HANDLERS_MAX) {
       const cause = `more than ${OVERDUE_HANDLERS_MAX} handlers are still running after their timeout`;
       const detail = `worker ${this.name} stopped, because ${cause}; make them end when job.signal is aborted`;
       this.#track(Promise.reject(new SprawlError({ code: "timeout", detail })));
     }
-    this.#puller!.wake();
-    await lease.handlerEnd;
+    await handlerEnd;
     this.#overdueCount--;
   }
 
