@@ -11,10 +11,12 @@ process, so the writer's own connection is not blocked, and releases them when i
 
 import asyncio
 import fcntl
+import logging
 import os
 import sqlite3
-import time
+import threading
 from collections.abc import Sequence
+from concurrent.futures import Future
 from contextlib import ExitStack
 from functools import cached_property
 from pathlib import Path
@@ -23,8 +25,9 @@ from typing import Any, Final
 # The lock-byte page of the file format.
 _LOCK_BYTES_OFFSET: Final = 2**30
 _LOCK_BYTES_COUNT: Final = 512
-_RETRY_S: Final = 0.002
-_WAIT_S_MAX: Final = 10
+_WARNING_S: Final = 10
+
+_log: Final = logging.getLogger("sprawl.outbox")
 
 
 class SqliteWriter:
@@ -41,11 +44,8 @@ class SqliteWriter:
 
     async def write(self, statement: str, values: Sequence[object]) -> list[Any]:
         """Commit a statement, and return its rows. After an error, close the connection."""
-        deadline_s = time.monotonic() + _WAIT_S_MAX
         while not self._try_begin():
-            if time.monotonic() > deadline_s:
-                raise TimeoutError(f"other transactions have held the database for {_WAIT_S_MAX} s")
-            await asyncio.sleep(_RETRY_S)
+            await self._wait_for_turn()
         rows = self._connection.execute(statement, values).fetchall()
         self._connection.execute("COMMIT")
         return rows
@@ -61,16 +61,44 @@ class SqliteWriter:
             connection.execute("ROLLBACK")
             connection.execute("BEGIN IMMEDIATE")
             return True
-        descriptor, flags = self._descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB
+        descriptor = self._descriptor
         try:
-            fcntl.lockf(descriptor, flags, _LOCK_BYTES_COUNT, _LOCK_BYTES_OFFSET)
+            _lock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError, PermissionError:
             connection.execute("ROLLBACK")
             return False
         return True
+
+    async def _wait_for_turn(self) -> None:
+        """Wait until no other process has a transaction.
+
+        Polling would miss the short gaps of a busy application. Holding the lock for a moment makes
+        its next transaction sleep in SQLite's busy handler, so that the writer can go first.
+        """
+        descriptor, locked = self._descriptor, Future[None]()
+
+        def lock() -> None:
+            try:
+                _lock(descriptor, fcntl.LOCK_EX)
+            except OSError as error:
+                locked.set_exception(error)
+            else:
+                locked.set_result(None)
+
+        # A thread of the default executor would keep the process from exiting.
+        threading.Thread(target=lock, daemon=True).start()
+        waiting = asyncio.wrap_future(locked)
+        if not (await asyncio.wait([waiting], timeout=_WARNING_S))[0]:
+            _log.warning("Jobs are delayed until the application's open transactions end")
+        await waiting
+        _lock(descriptor, fcntl.LOCK_UN)
 
     @cached_property
     def _descriptor(self) -> int:
         descriptor = os.open(self._path, os.O_RDWR)
         self._resources.callback(os.close, descriptor)
         return descriptor
+
+
+def _lock(descriptor: int, operation: int) -> None:
+    fcntl.lockf(descriptor, operation, _LOCK_BYTES_COUNT, _LOCK_BYTES_OFFSET)
