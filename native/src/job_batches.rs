@@ -63,10 +63,16 @@ pub struct JobBatchSubmission {
 #[pymethods]
 impl JobBatchSubmission {
     #[new]
-    fn new(batch_id: &str, run: u64, author: &str, body: &[u8], now_ns: i64) -> PyResult<Self> {
-        Ok(Self {
-            inner: Mutex::new(core::Submission::parse(batch_id, run, author, body, now_ns).map_err(to_py)?),
-        })
+    fn new(
+        py: Python<'_>,
+        batch_id: &str,
+        run: u64,
+        author: &str,
+        body: &[u8],
+        now_ns: i64,
+    ) -> PyResult<Self> {
+        let submission = py.detach(|| core::Submission::parse(batch_id, run, author, body, now_ns));
+        Ok(Self { inner: Mutex::new(submission.map_err(to_py)?) })
     }
 
     #[getter]

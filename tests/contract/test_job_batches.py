@@ -31,6 +31,23 @@ def test_scenario(client, scenario):
     scenario(client)
 
 
+def test_the_deepest_large_submission_is_stored_and_a_deeper_one_is_not_read(client, http):
+    queue, depth = Queue(client), limits.JOB_BATCH_DEPTH_MAX
+    path, value = f"/v1/job-batches/{queue.name}", {"jobs": [0] * 50_000}
+    body = {"topic": queue.name, "json": value}
+    for _ in range(depth):
+        body = {"jobs": [body], "subscription": queue.name}
+    # The limits apply before the syntax error at the end of these bodies.
+    for start, location in [
+        (b'{"jobs":[' * (depth + 1), "/jobs/0" * depth),
+        (b'{"jobs":[' * 2 + b"{}," * limits.JOB_BATCH_MEMBERS_MAX, "/jobs/0/jobs"),
+    ]:
+        problem = http.put(path, content=start, headers={"Content-Type": "application/json"}).json()
+        assert (problem["code"], problem["location"]) == ("too_large", location)
+    assert http.put(path, json=body).status_code == 201
+    assert [json.loads(job.data) for job in client.read(queue.name, follow=False)] == [value]
+
+
 def test_an_invalid_submission_stores_nothing(client, http):
     queue = Queue(client)
     client.topics().put(queue.name, max_message_bytes=1024)
@@ -43,6 +60,8 @@ def test_an_invalid_submission_stores_nothing(client, http):
         ({"jobs": [valid, valid | {"partition": 5}]}, "invalid_member", "/jobs/1/partition"),
         ({"jobs": [valid | {"idempotency_key": "a"}]}, "invalid_member", "/jobs/0/idempotency_key"),
         ({"jobs": [valid, valid | {"topic": "unread"}]}, "invalid_member", "/subscription"),
+        ({"jobs": [valid, {"jobs": 1}]}, "invalid_member", "/jobs/1/jobs"),
+        ({"jobs": [valid, 1]}, "bad_json", "/jobs/1"),
         ({"on_failure": "retry"}, "invalid_member", "/on_failure"),
         ({"subscription": "missing"}, "subscription_not_found", None),
     ]:

@@ -12,21 +12,31 @@ use sprawl_core::problem::{Code, Problem};
 /// A message's topic, partition, key, content hash, raw JSON, and content hash with trace headers.
 type ParsedMessage<'py> = (String, Option<u32>, Option<Bound<'py, PyBytes>>, u64, Bound<'py, PyBytes>, u64);
 
+/// A smaller body is parsed on the event loop, which could wait longer to get the GIL back.
+const DETACHED_BYTES_MIN: usize = 64 * 1024;
+
 #[pymethods]
 impl LogTransactions {
     #[staticmethod]
     fn parse<'py>(py: Python<'py>, body: &[u8]) -> PyResult<Vec<ParsedMessage<'py>>> {
-        let mut parsed = Vec::new();
-        for (index, text) in split_messages(body).map_err(to_py)?.into_iter().enumerate() {
-            let message = Message::parse(index, text).map_err(to_py)?;
-            let key = message.key().map(|key| PyBytes::new(py, key));
-            // A Python string can need four bytes per character, and a UTF-8 copy as well.
-            let text = PyBytes::new(py, text.as_bytes());
+        let parse_one = |(index, text)| {
+            let message = Message::parse(index, text)?;
             let hash = message.content_hash(true);
             let full_hash = if message.item.headers.is_empty() { hash } else { message.content_hash(false) };
-            parsed.push((message.topic.into_owned(), message.partition, key, hash, text, full_hash));
-        }
-        Ok(parsed)
+            let key = message.key().map(<[u8]>::to_vec);
+            Ok((message.topic.into_owned(), message.partition, key, hash, text, full_hash))
+        };
+        let parse_all = || -> Result<Vec<_>, Problem> {
+            split_messages(body)?.into_iter().enumerate().map(parse_one).collect()
+        };
+        let parsed = if body.len() > DETACHED_BYTES_MIN { py.detach(parse_all) } else { parse_all() };
+        let converted =
+            parsed.map_err(to_py)?.into_iter().map(|(topic, partition, key, hash, text, full_hash)| {
+                // A Python string can need four bytes per character, and a UTF-8 copy as well.
+                let (key, text) = (key.map(|key| PyBytes::new(py, &key)), PyBytes::new(py, text.as_bytes()));
+                (topic, partition, key, hash, text, full_hash)
+            });
+        Ok(converted.collect())
     }
 
     fn check_messages(

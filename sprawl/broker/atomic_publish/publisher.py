@@ -8,6 +8,7 @@ import asyncio
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import replace
+from functools import partial
 from typing import Final
 
 from sprawl._native import Engine
@@ -27,6 +28,7 @@ from sprawl.broker.operations.requests.base import Caller
 from sprawl.broker.operations.requests.topics import DescribeTopic, PutTopic, TopicDescription
 from sprawl.broker.operations.requests.transactions import FindReceipts
 from sprawl.broker.operations.router import OperationRouter
+from sprawl.broker.pacing import offload_if_large
 from sprawl.broker.peers import Peers
 from sprawl.broker.topics.lookup import describe_topic, reject_deleted_queue
 from sprawl.broker.transactions.receipts import TransactionResult
@@ -70,13 +72,34 @@ class AtomicPublisher:
         the transaction, which would block readers.
         """
         self._require_memory(len(body))
-        messages = list(map(Message._make, self._engine.transactions.parse(body)))
+        return self._start(self._parse(body), len(body), idempotency_key, caller, prefer)
+
+    async def publish(
+        self, body: bytes, idempotency_key: str | None, caller: Caller, prefer: str
+    ) -> TransactionResult:
+        """Like ``submit``, but parse a large body on a thread, and wait for the result."""
+        with self.reserving_memory(size_bytes := len(body)):
+            messages = await offload_if_large(size_bytes, partial(self._parse, body))
+        del body
+        return await self._start(messages, size_bytes, idempotency_key, caller, prefer)
+
+    def _parse(self, body: bytes) -> list[Message]:
+        return list(map(Message._make, self._engine.transactions.parse(body)))
+
+    def _start(
+        self,
+        messages: list[Message],
+        size_bytes: int,
+        idempotency_key: str | None,
+        caller: Caller,
+        prefer: str,
+    ) -> asyncio.Future[TransactionResult]:
         by_topic = group_by_topic(messages)
         for name, indexed in by_topic.items():
             if not rights.may_publish(caller.principal, name):
                 with locate_errors(indexed[0][0], "topic"):
                     rights.require_publish(caller.principal, name)
-        request = TransactionRequest(messages, len(body), idempotency_key, caller, self._release)
+        request = TransactionRequest(messages, size_bytes, idempotency_key, caller, self._release)
         if prefer:
             request.apply_preferences(prefer, self._node_view.now_ns())
         self._require_memory(request.memory_bytes)

@@ -15,6 +15,7 @@ from sprawl.broker.operations.requests.base import Caller
 from sprawl.broker.operations.requests.job_batches import ResolveSubscription
 from sprawl.broker.operations.requests.topics import DescribeTopic, TopicDescription
 from sprawl.broker.operations.router import OperationRouter
+from sprawl.broker.pacing import offload_if_large
 from sprawl.broker.transactions.served_slots import ServedSlots
 from sprawl.errors import Conflict, InvalidRequest, NotFound, SprawlError, error_for
 from sprawl.limits import JOB_BATCHES_BYTES_MAX
@@ -43,7 +44,9 @@ class Submitter:
     async def submit(self, batch_id: str, body: bytes, caller: Caller) -> bool:
         """Durably store a job batch and its members, or nothing. Return False for a duplicate."""
         run, author = secrets.randbits(64), _author_of(caller)
-        submission = JobBatchSubmission(batch_id, run, author, body, self._now_ns())
+        parse = partial(JobBatchSubmission, batch_id, run, author, body, self._now_ns())
+        submission = await offload_if_large(len(body), parse)
+        self._slots.require(JobBatchTable.slot_of(batch_id))
         for topic in submission.topics:
             rights.require_publish(caller.principal, topic)
         store = partial(self._store, batch_id, submission, caller)

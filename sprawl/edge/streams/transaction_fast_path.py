@@ -1,7 +1,7 @@
 """Serve plain ``POST /v1/transactions`` requests without ASGI or a task.
 
 This module only decodes requests and writes responses; ``sprawl.broker.atomic_publish`` runs them.
-An unusual, denied or malformed request is passed to the ASGI application before any state changes.
+A large, unusual, denied or malformed request is passed to the ASGI application before any state changes.
 """
 
 import asyncio
@@ -13,6 +13,7 @@ from typing import Final
 from sprawl._hot.interfaces import Connection, ParsedRequest
 from sprawl.broker.atomic_publish.publisher import AtomicPublisher
 from sprawl.broker.operations.requests.base import Caller
+from sprawl.broker.pacing import INLINE_BYTES_MAX
 from sprawl.broker.transactions.receipts import TransactionResult
 from sprawl.edge.request.transaction_receipts import encode_receipts
 from sprawl.edge.transport.response_headers import DateCache
@@ -53,6 +54,8 @@ class TransactionFastPath:
     def handle(self, connection: Connection, request: ParsedRequest) -> bool:
         """Take responsibility for a request. Return False if the application must handle it."""
         if request.path != _PATH or request.method != "POST" or request.query:
+            return False
+        if len(request.body) > INLINE_BYTES_MAX:
             return False
         guard = connection.guard
         if not request.keep_alive or request.http_version != "1.1" or (guard and guard.error):

@@ -34,7 +34,7 @@ _IN_PROGRESS: Final = ("open", "committing", "aborting")
 async def publish(call: Call) -> Response:
     """Store all messages (201), or return the receipts of an earlier attempt (200)."""
     _reject_message_headers(call)
-    result = await call.broker.producers.atomic_publisher.submit(
+    result = await call.broker.producers.atomic_publisher.publish(
         call.take_body(),
         _idempotency_key(call),
         call.caller,

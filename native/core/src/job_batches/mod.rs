@@ -7,13 +7,14 @@
 //! |---|---|
 //! | `tree` | The state machine of one tree. Start here |
 //! | `table` | The trees of the slots that a node serves |
-//! | `submission` | Parses a submission |
+//! | `outline`, `submission` | Split a submission into its members, and validate them |
 //! | `publication` | The jobs that one transaction publishes |
 //! | `report` | Carries the members' outcomes to their tree's slot |
 //! | `watch` | Finds members by their offsets |
 //! | `format`, `status` | The stored records, and the description of a job batch |
 
 mod format;
+mod outline;
 mod publication;
 pub mod report;
 mod status;

@@ -3,7 +3,7 @@
 use super::report::{MEMBER_HEADER, member_header_value};
 use super::tree::{Counts, MemberState, Position, Tree};
 use crate::ids;
-use crate::json::transaction::{Message, with_headers};
+use crate::json::transaction::{Message, RawFields};
 use crate::partitioner::Partitioner;
 use crate::problem::{Code, Problem};
 use std::collections::BTreeMap;
@@ -32,8 +32,8 @@ pub(super) struct ParsedJob {
 
 impl ParsedJob {
     /// Adds the broker's headers to the JSON of a job, and validates it. Errors point to `/messages/NUMBER`.
-    pub fn new(number: u32, text: &str, headers: &[(String, String)]) -> Result<Self, Problem> {
-        let text = with_headers(number as usize, text, headers)?;
+    pub fn new(number: u32, fields: &RawFields<'_>, headers: &[(String, String)]) -> Result<Self, Problem> {
+        let text = fields.to_json_with_headers(headers);
         let mut message = Message::parse(number as usize, &text).map_err(|mut problem| {
             if problem.location.ends_with("/idempotency_key") {
                 problem.detail =
@@ -59,7 +59,7 @@ impl ParsedJob {
         let states = MemberState::ALL.into_iter().rev().filter(|state| *state != MemberState::Pending);
         headers.extend(states.map(|state| header(state.name(), counts[state as usize].to_string())));
         headers.extend(tree.batch(at).as_member.map(|member| member_header(tree, member)));
-        Self::new(at, text, &headers)
+        Self::new(at, &RawFields::parse(at as usize, text)?, &headers)
     }
 }
 

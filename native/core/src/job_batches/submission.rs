@@ -1,19 +1,17 @@
 //! Parses the body of `PUT /v1/job-batches/{id}` into a tree and its jobs.
 
+use super::outline::{Outline, too_large};
 use super::publication::{Job, ParsedJob, Publication, member_header};
 use super::tree::{Batch, BatchState, MemberState, OnFailure, Tree};
 use crate::json::strip_bom;
-use crate::json::transaction::object_fields;
+use crate::json::transaction::RawFields;
 use crate::limits::{
-    JOB_BATCH_DEPTH_MAX, JOB_BATCH_FINAL_BYTES_MAX, JOB_BATCH_ID_BYTES_MAX, JOB_BATCH_MEMBERS_MAX,
-    JOB_BATCH_TOPICS_MAX, TOPIC_BYTES_MAX,
+    JOB_BATCH_FINAL_BYTES_MAX, JOB_BATCH_ID_BYTES_MAX, JOB_BATCH_MEMBERS_MAX, JOB_BATCH_TOPICS_MAX,
+    TOPIC_BYTES_MAX,
 };
 use crate::problem::{Code, Problem};
 use serde::Deserialize;
-use serde::de::{DeserializeSeed, Deserializer, IgnoredAny, MapAccess, SeqAccess, Visitor};
-use serde_json::value::RawValue;
 use std::collections::{BTreeSet, HashSet};
-use std::fmt;
 use xxhash_rust::xxh3::Xxh3;
 
 /// A valid submission that is not stored yet.
@@ -28,14 +26,13 @@ pub struct Submission {
     sources: BTreeSet<(u32, u32)>,
 }
 
-/// The fields of one job batch.
+/// The fields of one job batch, other than `jobs`.
 #[derive(Default)]
 struct Fields<'a> {
     id: Option<String>,
     subscription: Option<String>,
     on_failure: OnFailure,
-    jobs: Vec<&'a RawValue>,
-    then: Option<&'a RawValue>,
+    then: Option<&'a str>,
 }
 
 #[derive(Default)]
@@ -60,7 +57,7 @@ impl Submission {
             .map_err(|error| Problem::new(Code::BadJson, format!("the body is not UTF-8: {error}")))?;
         let tree = Tree { id: id.into(), run, author: author.into(), created_ns: now_ns, ..Tree::default() };
         let mut parser = Parser { tree, ..Parser::default() };
-        parser.add_batch(text, "", None)?;
+        parser.add_batch(&Outline::parse(text)?, "", None)?;
         let Parser { mut tree, jobs, final_jobs, sources, fingerprint, .. } = parser;
         tree.fingerprint = fingerprint.digest();
         let (members, final_jobs) = (Publication::new(&tree, jobs), Publication::new(&tree, final_jobs));
@@ -123,11 +120,6 @@ fn relocate(problem: Problem, pointer: &str) -> Problem {
     problem.at(location)
 }
 
-fn too_large(what: &str, limit_name: &str, limit: usize, pointer: &str) -> Problem {
-    let detail = format!("the job batch has more {what} than {limit_name} {limit}; nothing was stored");
-    Problem::new(Code::TooLarge, detail).at(pointer)
-}
-
 fn check_name(name: &str) -> Result<(), String> {
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"_-.".contains(&byte);
     if name.len() <= JOB_BATCH_ID_BYTES_MAX && name.bytes().all(is_allowed) && name.contains(|it| it != '.') {
@@ -141,17 +133,18 @@ fn check_name(name: &str) -> Result<(), String> {
 
 impl Parser {
     /// Adds a job batch and its members. A nested one is the member `as_member` of an earlier one.
-    fn add_batch(&mut self, text: &str, pointer: &str, as_member: Option<u32>) -> Result<(), Problem> {
-        if pointer.matches("/jobs/").count() >= JOB_BATCH_DEPTH_MAX {
-            return Err(too_large("levels", "job_batch_depth_max", JOB_BATCH_DEPTH_MAX, pointer));
-        }
-        let fields = Fields::parse(text, pointer)?;
+    fn add_batch(
+        &mut self,
+        outline: &Outline<'_>,
+        pointer: &str,
+        as_member: Option<u32>,
+    ) -> Result<(), Problem> {
+        let fields = Fields::parse(&outline.fields, pointer)?;
+        let Some(jobs) = &outline.jobs else {
+            return Err(Problem::new(Code::MissingMember, "jobs is missing").at(format!("{pointer}/jobs")));
+        };
         let (at, first) = (self.tree.batches.len() as u32, self.tree.members.len() as u32);
-        let end = first as usize + fields.jobs.len();
-        if end > JOB_BATCH_MEMBERS_MAX {
-            let jobs = format!("{pointer}/jobs");
-            return Err(too_large("members", "job_batch_members_max", JOB_BATCH_MEMBERS_MAX, &jobs));
-        }
+        let end = first as usize + jobs.len();
         let enclosing = as_member.map(|member| self.tree.batch(self.tree.batch_of(member)).subscription);
         let subscription = self.subscription(fields.subscription, enclosing, pointer)?;
         let name = self.name(fields.id, at, pointer)?;
@@ -161,35 +154,28 @@ impl Parser {
         let state = BatchState { on_failure: fields.on_failure, ..BatchState::default() };
         let members = first..end as u32;
         self.tree.batches.push(Batch { name, subscription, members, as_member, state, ..Batch::default() });
-        for (job, member) in fields.jobs.iter().zip(first..) {
-            self.add_member(job.get(), member, subscription, || {
-                format!("{pointer}/jobs/{}", member - first)
-            })?;
+        for (job, member) in jobs.iter().zip(first..) {
+            self.add_member(job, member, subscription, || format!("{pointer}/jobs/{}", member - first))?;
         }
         self.tree.batches[at as usize].subtree_end = self.tree.batches.len() as u32;
         match fields.then {
-            Some(job) => self.add_final_job(job.get(), at, enclosing, &format!("{pointer}/then")),
+            Some(job) => self.add_final_job(job, at, enclosing, &format!("{pointer}/then")),
             None => Ok(()),
         }
     }
 
     fn add_member(
         &mut self,
-        text: &str,
+        outline: &Outline<'_>,
         member: u32,
         subscription: u32,
         pointer: impl Fn() -> String,
     ) -> Result<(), Problem> {
-        let parsed = match ParsedJob::new(member, text, &[member_header(&self.tree, member)]) {
-            Ok(parsed) => parsed,
-            // No job has this field, so only a member that is not a valid job needs the check.
-            Err(_)
-                if object_fields(text).is_ok_and(|fields| fields.iter().any(|(name, _)| name == "jobs")) =>
-            {
-                return self.add_batch(text, &pointer(), Some(member));
-            }
-            Err(problem) => return Err(relocate(problem, &pointer())),
-        };
+        if outline.jobs.is_some() {
+            return self.add_batch(outline, &pointer(), Some(member));
+        }
+        let parsed = ParsedJob::new(member, &outline.fields, &[member_header(&self.tree, member)])
+            .map_err(|problem| relocate(problem, &pointer()))?;
         let job = self.accept(parsed, Some(subscription)).map_err(|problem| problem.at(pointer()))?;
         self.jobs.push(job);
         Ok(())
@@ -288,27 +274,18 @@ impl Parser {
 }
 
 impl<'a> Fields<'a> {
-    fn parse(text: &'a str, pointer: &str) -> Result<Self, Problem> {
-        let (mut raw, mut document) = (RawFields::default(), serde_json::Deserializer::from_str(text));
-        document.deserialize_map(&mut raw).and_then(|()| document.end()).map_err(|error| {
-            if raw.is_in_jobs && error.is_data() {
-                Problem::new(Code::InvalidMember, "jobs must be an array of jobs and job batches")
-                    .at(format!("{pointer}/jobs"))
-            } else {
-                Problem::new(Code::BadJson, format!("malformed JSON: {error}")).at(pointer)
-            }
-        })?;
-        let (mut fields, mut seen) = (Self { jobs: raw.jobs, ..Self::default() }, HashSet::new());
-        for (name, value) in raw.fields {
+    fn parse(raw: &RawFields<'a>, pointer: &str) -> Result<Self, Problem> {
+        let (mut fields, mut seen) = (Self::default(), HashSet::new());
+        for (name, value) in raw.iter() {
             let shown: String = name.chars().take(64).filter(|it| !"/~".contains(*it)).collect();
             let invalid = |detail: &str| {
                 Problem::new(Code::InvalidMember, format!("{shown} {detail}"))
                     .at(format!("{pointer}/{shown}"))
             };
-            if !seen.insert(name.clone()) {
+            if !seen.insert(name) {
                 return Err(invalid("is given more than once"));
             }
-            match &*name {
+            match name {
                 "id" => fields.id = convert(value).ok_or_else(|| invalid("must be a string"))?,
                 "subscription" => {
                     fields.subscription = convert(value).ok_or_else(|| invalid("must be a string"))?;
@@ -319,7 +296,7 @@ impl<'a> Fields<'a> {
                     fields.on_failure = policy.unwrap_or_default();
                 }
                 "jobs" => {}
-                "then" => fields.then = Some(value).filter(|value| value.get() != "null"),
+                "then" => fields.then = Some(value).filter(|value| *value != "null"),
                 _ => {
                     return Err(invalid(
                         "is not a field of a job batch; use id, subscription, jobs, then and on_failure",
@@ -327,80 +304,10 @@ impl<'a> Fields<'a> {
                 }
             }
         }
-        if !seen.contains("jobs") {
-            return Err(Problem::new(Code::MissingMember, "jobs is missing").at(format!("{pointer}/jobs")));
-        }
         Ok(fields)
     }
 }
 
-fn convert<'a, T: Deserialize<'a>>(value: &'a RawValue) -> Option<T> {
-    serde_json::from_str(value.get()).ok()
-}
-
-/// Splits a job batch into its fields and its members in one pass.
-#[derive(Default)]
-struct RawFields<'a> {
-    /// The first fields. The value of `jobs` is null here.
-    fields: Vec<(String, &'a RawValue)>,
-    jobs: Vec<&'a RawValue>,
-    is_in_jobs: bool,
-}
-
-/// More fields than this include an unknown or repeated one, so the rest need not be kept.
-const FIELDS_MAX: usize = 8;
-
-impl<'de> Visitor<'de> for &mut RawFields<'de> {
-    type Value = ();
-
-    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("an object")
-    }
-
-    fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<(), A::Error> {
-        while let Some(name) = map.next_key::<String>()? {
-            self.is_in_jobs = name == "jobs";
-            let value = if self.is_in_jobs {
-                self.jobs = map.next_value_seed(Members)?;
-                RawValue::NULL
-            } else {
-                map.next_value()?
-            };
-            if self.fields.len() < FIELDS_MAX {
-                self.fields.push((name, value));
-            }
-        }
-        Ok(())
-    }
-}
-
-/// Reads the elements of an array, up to the first one above the limit on members.
-struct Members;
-
-impl<'de> DeserializeSeed<'de> for Members {
-    type Value = Vec<&'de RawValue>;
-
-    fn deserialize<D: Deserializer<'de>>(self, deserializer: D) -> Result<Self::Value, D::Error> {
-        deserializer.deserialize_seq(self)
-    }
-}
-
-impl<'de> Visitor<'de> for Members {
-    type Value = Vec<&'de RawValue>;
-
-    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("an array")
-    }
-
-    fn visit_seq<A: SeqAccess<'de>>(self, mut elements: A) -> Result<Self::Value, A::Error> {
-        let mut members = Vec::new();
-        while let Some(member) = elements.next_element()? {
-            members.push(member);
-            if members.len() > JOB_BATCH_MEMBERS_MAX {
-                while elements.next_element::<IgnoredAny>()?.is_some() {}
-                break;
-            }
-        }
-        Ok(members)
-    }
+fn convert<'a, T: Deserialize<'a>>(value: &'a str) -> Option<T> {
+    serde_json::from_str(value).ok()
 }

@@ -134,7 +134,14 @@ fn skip_string(mut rest: &[u8]) -> &[u8] {
         if rest[at] == b'"' {
             return &rest[at + 1..];
         }
-        rest = rest.get(at + 2..).unwrap_or_default();
+        rest = &rest[at..];
+        // A search costs more than a run of escapes.
+        while let [b'\\', _, after @ ..] = rest {
+            rest = after;
+        }
+        if rest == b"\\" {
+            break;
+        }
     }
     &[]
 }

@@ -93,57 +93,81 @@ impl<'a> Message<'a> {
     }
 }
 
-/// Returns the name and the raw value of an object's fields, up to a count that no valid object reaches.
-pub(crate) fn object_fields(text: &str) -> serde_json::Result<Vec<(Cow<'_, str>, &RawValue)>> {
-    let mut deserializer = serde_json::Deserializer::from_str(text);
-    let fields = deserializer.deserialize_map(Fields)?;
-    deserializer.end()?;
-    Ok(fields.into_iter().map(|(Name(name), value)| (name, value)).collect())
-}
+/// The name and the JSON of an object's fields, up to a count that no valid object reaches.
+#[derive(Default)]
+pub(crate) struct RawFields<'a>(Vec<(Cow<'a, str>, &'a str)>);
 
-/// Returns the JSON of message `index` with more headers. It leaves invalid fields for [`Message`] to reject.
-pub(crate) fn with_headers(index: usize, text: &str, added: &[(String, String)]) -> Result<String, Problem> {
-    let (mut out, mut own_headers) = (Vec::with_capacity(text.len() + 96), None);
-    if let Some(fields) = fields_without_headers(text) {
-        out.extend_from_slice(fields.as_bytes());
-        out.push(b',');
-    } else {
+/// More fields than this include an unknown or repeated one, so the rest need not be kept.
+const FIELDS_MAX: usize = 32;
+
+impl<'a> RawFields<'a> {
+    /// Splits message `index` into its fields.
+    pub fn parse(index: usize, text: &'a str) -> Result<Self, Problem> {
+        let mut document = serde_json::Deserializer::from_str(text);
+        let fields = document.deserialize_map(Self::default());
+        fields.and_then(|fields| document.end().map(|()| fields)).map_err(|error| {
+            Problem::new(Code::BadJson, format!("malformed JSON: {error}")).at(format!("/messages/{index}"))
+        })
+    }
+
+    /// Reads the name of an object's next field.
+    pub fn next_name<A: MapAccess<'a>>(map: &mut A) -> Result<Option<Cow<'a, str>>, A::Error> {
+        Ok(map.next_key()?.map(|Name(name)| name))
+    }
+
+    pub fn push(&mut self, name: Cow<'a, str>, value: &'a RawValue) {
+        if self.0.len() < FIELDS_MAX {
+            self.0.push((name, value.get()));
+        }
+    }
+
+    pub fn iter(&self) -> impl Iterator<Item = (&str, &'a str)> {
+        self.0.iter().map(|(name, value)| (&**name, *value))
+    }
+
+    /// Returns the JSON of a message with more headers. It leaves invalid fields for [`Message`] to reject.
+    pub fn to_json_with_headers(&self, added: &[(String, String)]) -> String {
+        let size: usize = self.iter().map(|(name, value)| name.len() + value.len() + 4).sum();
+        let (mut out, mut own_headers) = (Vec::with_capacity(size + 96), None);
         out.push(b'{');
-        for (name, value) in object_fields(text).map_err(|error| malformed(index, &error))? {
-            let value = value.get();
+        for (name, value) in self.iter() {
             if name == "headers" && own_headers.is_none() && (value == "null" || value.starts_with('{')) {
                 own_headers = Some(value.strip_prefix('{').unwrap_or("}").trim_start());
             } else {
-                write_string(&mut out, &name);
+                write_string(&mut out, name);
                 out.push(b':');
                 out.extend_from_slice(value.as_bytes());
                 out.push(b',');
             }
         }
+        out.extend_from_slice(b"\"headers\":{");
+        for (name, value) in added {
+            write_string(&mut out, name);
+            out.push(b':');
+            write_string(&mut out, value);
+            out.push(b',');
+        }
+        let rest = own_headers.unwrap_or("}");
+        out.pop_if(|last| *last == b',' && rest == "}");
+        out.extend_from_slice(rest.as_bytes());
+        out.push(b'}');
+        String::from_utf8(out).expect("the pieces are UTF-8")
     }
-    out.extend_from_slice(b"\"headers\":{");
-    for (name, value) in added {
-        write_string(&mut out, name);
-        out.push(b':');
-        write_string(&mut out, value);
-        out.push(b',');
-    }
-    let rest = own_headers.unwrap_or("}");
-    out.pop_if(|last| *last == b',' && rest == "}");
-    out.extend_from_slice(rest.as_bytes());
-    out.push(b'}');
-    Ok(String::from_utf8(out).expect("the pieces are UTF-8"))
 }
 
-/// Returns a JSON object up to its closing brace, if a search shows that it has fields, but not `headers`.
-fn fields_without_headers(text: &str) -> Option<&str> {
-    // Only an escape of this form can hide a letter of the name.
-    let may_have_headers = text.contains("headers") || text.contains("\\u");
-    text.strip_suffix('}').filter(|fields| !may_have_headers && fields.contains(':'))
-}
+impl<'de> Visitor<'de> for RawFields<'de> {
+    type Value = Self;
 
-fn malformed(index: usize, error: &serde_json::Error) -> Problem {
-    Problem::new(Code::BadJson, format!("malformed JSON: {error}")).at(format!("/messages/{index}"))
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("an object")
+    }
+
+    fn visit_map<A: MapAccess<'de>>(mut self, mut map: A) -> Result<Self, A::Error> {
+        while let Some(name) = Self::next_name(&mut map)? {
+            self.push(name, map.next_value()?);
+        }
+        Ok(self)
+    }
 }
 
 fn parse_topic(value: Scalar<'_>) -> Result<Cow<'_, str>, Problem> {
@@ -190,30 +214,6 @@ fn parse_binary_key(value: &Scalar<'_>) -> Result<Option<Vec<u8>>, String> {
     })
 }
 
-/// Reads the first fields of an object without parsing their values.
-struct Fields;
-
-/// More fields than this include an unknown or repeated one, so the rest need not be kept.
-const FIELDS_MAX: usize = 32;
-
-impl<'de> Visitor<'de> for Fields {
-    type Value = Vec<(Name<'de>, &'de RawValue)>;
-
-    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("an object")
-    }
-
-    fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<Self::Value, A::Error> {
-        let mut fields = Vec::new();
-        while let Some(field) = map.next_entry()? {
-            if fields.len() < FIELDS_MAX {
-                fields.push(field);
-            }
-        }
-        Ok(fields)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -221,6 +221,7 @@ mod tests {
     #[test]
     fn added_headers_join_those_of_the_message() {
         let added = [("added".to_owned(), "1".to_owned())];
+        let with_header = |text: &str| RawFields::parse(0, text).unwrap().to_json_with_headers(&added);
         for (fields, count) in [
             ("", 1),
             (r#","json":{"headers":{"a":"b"}} "#, 1),
@@ -229,11 +230,11 @@ mod tests {
             (r#","\u0068eaders":{"a":"b"}"#, 2),
         ] {
             let content = if fields.contains("json") { "" } else { r#","payload":"x""# };
-            let text = with_headers(0, &format!(r#"{{"topic":"t"{content}{fields}}}"#), &added).unwrap();
+            let text = with_header(&format!(r#"{{"topic":"t"{content}{fields}}}"#));
             let headers = Message::parse(0, &text).unwrap().item.headers;
             assert_eq!((headers.len(), &*headers[0].0), (count, "added"), "{text}");
         }
-        let empty = with_headers(3, "{ }", &added).unwrap();
+        let empty = with_header("{ }");
         assert_eq!(Message::parse(3, &empty).unwrap_err().location, "/messages/3/topic");
     }
 
