@@ -154,6 +154,9 @@ class Connection(Protocol):
         that never reads.
         """
 
+    def data_received(self, data: bytes) -> None:
+        """Process input as if it came from the socket."""
+
     def set_backpressure(self, is_backpressured: bool) -> None:
         """Pause reading from the client if ``is_backpressured`` is true, else resume it."""
 

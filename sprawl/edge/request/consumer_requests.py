@@ -3,19 +3,30 @@
 The HTTP handlers and the subscription WebSocket share these functions.
 """
 
+from codecs import BOM_UTF8
 from collections.abc import Iterable
+from contextlib import suppress
 from typing import Final
 
-from msgspec import UNSET, json, to_builtins
+from msgspec import UNSET, DecodeError, Raw, defstruct, json, structs, to_builtins
 
 from sprawl._native import Credit, is_valid_output
 from sprawl.broker.operations.requests.subscriptions import AckCommand, WorkerIdentity
 from sprawl.broker.subscriptions.pull import Consumer, Pulls, pull_bytes_max
 from sprawl.delivery.rpc.messages import Form, Verb
-from sprawl.edge.request.json_body import convert, parse
-from sprawl.edge.schemas.requests import Ack, CreditGrant, Extend, LeaseAction, Nack, Pull, Term
+from sprawl.edge.request.json_body import decode, parse
+from sprawl.edge.schemas.requests import (
+    ACK_REQUESTS,
+    Ack,
+    CreditGrant,
+    Extend,
+    LeaseAction,
+    Nack,
+    Pull,
+    Term,
+)
 from sprawl.errors import InvalidRequest, TooLarge
-from sprawl.limits import RESULT_BYTES_MAX
+from sprawl.limits import ACK_BODY_BYTES_MAX, COLD_BODY_BYTES_MAX, RESULT_BYTES_MAX
 from sprawl.security.principal import Principal
 
 ACK_RESULTS_HEADER: Final = b"forwarded-ack-results"
@@ -24,6 +35,13 @@ ACK_RESULTS_HEADER: Final = b"forwarded-ack-results"
 _ACK_ID_BYTES: Final = 64
 # See `native/core/src/delivery/outcomes/outcome.rs`.
 _NOT_A_REPLY: Final = "!"
+_COMMAND_DECODER: Final = json.Decoder(
+    defstruct(
+        "Command",
+        [(name, Raw, UNSET) for name in ("publish", "credit", *ACK_REQUESTS)],
+        forbid_unknown_fields=True,
+    )
+)
 
 
 def identify_worker(headers: Iterable[tuple[bytes, bytes]], address: str) -> WorkerIdentity:
@@ -125,21 +143,34 @@ def ack_command(
     return AckCommand("ack", ack_ids, accepts_late=request.late)
 
 
-def parse_command(message: bytes, names: str) -> tuple[str, object]:
-    """Return the name and value of a WebSocket command. The error lists the valid ``names``."""
-    command = parse(message)
-    if not isinstance(command, dict) or len(command) != 1:
+def parse_command(message: bytes, names: str) -> tuple[str, bytes]:
+    """Return the name and the JSON of a WebSocket command. The error lists the valid ``names``."""
+    fields: object = None
+    with suppress(DecodeError, RecursionError):
+        known = structs.asdict(_COMMAND_DECODER.decode(message.removeprefix(BOM_UTF8)))
+        fields = {name: value for name, value in known.items() if value is not UNSET}
+    if fields is None and len(message) <= COLD_BODY_BYTES_MAX:
+        # This finds the syntax error or the unknown name.
+        fields = parse(message)
+    if not isinstance(fields, dict) or len(fields) != 1:
         detail = f"a command must be an object with exactly one field: {names}"
         raise InvalidRequest(detail, code="invalid_member")
-    return command.popitem()
+    name, value = fields.popitem()
+    text = json.encode(value)
+    if name != "publish" and len(text) > ACK_BODY_BYTES_MAX:
+        raise TooLarge(
+            f"the command has {len(text)} bytes, which exceeds ack_body_bytes_max "
+            f"{ACK_BODY_BYTES_MAX}; split it into several commands"
+        )
+    return name, text
 
 
-def grant_credit(credit: Credit, value: object) -> None:
+def grant_credit(credit: Credit, value: bytes) -> None:
     """Add the messages and bytes in a WebSocket client's command to its flow-control ``credit``.
 
     Raises InvalidRequest, changing nothing, if ``value`` is not a valid ``credit`` command.
     """
-    amounts = to_builtins(convert(value, CreditGrant, "/credit"))
+    amounts = to_builtins(decode(value, CreditGrant, "/credit"))
     if not amounts:
         raise InvalidRequest(
             "credit must have messages or bytes", code="missing_member", location="/credit"

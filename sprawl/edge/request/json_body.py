@@ -5,15 +5,17 @@ or ``invalid_member`` with the JSON pointer (RFC 6901) of the field, its constra
 """
 
 from codecs import BOM_UTF8, BOM_UTF16_BE, BOM_UTF16_LE
-from collections.abc import Iterator, Sized, ValuesView
-from typing import Annotated, Any, Final, TypeGuard, get_args, get_origin
+from collections.abc import Iterable, Iterator, Sized
+from functools import cache
+from itertools import batched, chain
+from typing import Annotated, Any, Final, TypeGuard, Union, get_args, get_origin
 
 import msgspec
 import orjson
 from msgspec import UnsetType, inspect, structs
 
 from sprawl.errors import InvalidRequest
-from sprawl.limits import JSON_DEPTH_MAX
+from sprawl.limits import COLD_BODY_BYTES_MAX, JSON_DEPTH_MAX
 from sprawl.util.decoding import prepared
 
 _TYPE_DESCRIPTIONS: Final[dict[type[inspect.Type], str]] = {
@@ -26,11 +28,20 @@ _TYPE_DESCRIPTIONS: Final[dict[type[inspect.Type], str]] = {
     inspect.DictType: "an object of at most {0.max_length} fields",
     inspect.StructType: "an object",
 }
+# Building this many arrays and objects takes about 20 ms.
+_BUILT_CONTAINERS_MAX: Final = 100_000
+# Items that are validated together in the search for an invalid one.
+_SEARCH_STEP: Final = 256
 
 
-def decode[T](body: bytes, model: type[T]) -> T:
-    """Decode a JSON body as ``model``. An empty body counts as ``{}``. Raises InvalidRequest."""
-    return _validate(_parse_optional(body), model)[1]
+def decode[T](body: bytes, model: type[T], pointer: str = "") -> T:
+    """Decode a JSON body as ``model``. An empty body counts as ``{}``. Raises InvalidRequest.
+
+    Above ``COLD_BODY_BYTES_MAX``, fields of type ``Any`` may be ``msgspec.Raw``.
+    """
+    if len(body) > COLD_BODY_BYTES_MAX and _count_brackets(body) > _BUILT_CONTAINERS_MAX:
+        return _decode_without_building(body, model, pointer)
+    return _validate(_parse_optional(body), model, pointer)[1]
 
 
 def decode_fields(body: bytes, model: type[msgspec.Struct]) -> dict[str, object]:
@@ -69,7 +80,7 @@ def parse(body: bytes) -> object:
         if body.startswith((BOM_UTF16_LE, BOM_UTF16_BE)):
             raise InvalidRequest("the body is UTF-16; save it as UTF-8", code="bad_json") from error
         raise InvalidRequest(f"the body is not JSON: {error}", code="bad_json") from error
-    if body.count(b"[") + body.count(b"{") > JSON_DEPTH_MAX:
+    if _count_brackets(body) > JSON_DEPTH_MAX:
         # orjson parses deeper documents than it can encode, or than an error message can show.
         try:
             orjson.dumps(document)
@@ -81,10 +92,13 @@ def parse(body: bytes) -> object:
 
 def nesting_depth(value: object) -> int:
     """Return the number of levels of arrays and objects in a parsed document."""
-    children = value.values() if isinstance(value, dict) else value
-    if not isinstance(children, list | ValuesView):
-        return 0
-    return 1 + max(map(nesting_depth, children), default=0)
+    depth, level = 0, [value]
+    while containers := [one for one in level if isinstance(one, (dict, list))]:
+        children = (
+            one.values() if isinstance(one, dict) else one for one in filter(None, containers)
+        )
+        depth, level = depth + 1, list(chain.from_iterable(children))
+    return depth
 
 
 def unknown_field(name: str, allowed: list[str], pointer: str = "") -> InvalidRequest:
@@ -93,13 +107,48 @@ def unknown_field(name: str, allowed: list[str], pointer: str = "") -> InvalidRe
     return InvalidRequest(detail, code="invalid_member", location=_join_json_pointer(pointer, name))
 
 
-def _validate[T](document: object, model: type[T]) -> tuple[object, T]:
+def _count_brackets(body: bytes) -> int:
+    """Return an upper bound on the number of arrays and objects in a body."""
+    return body.count(b"[") + body.count(b"{")
+
+
+def _decode_without_building[T](body: bytes, model: type[T], pointer: str) -> T:
+    """Decode a body but for its free-form values. It stops at the first error, in msgspec's words."""
+    raw_model: type[T] = prepared(_with_raw_values(model))  # type: ignore[arg-type]
+    try:
+        return msgspec.json.decode(body.removeprefix(BOM_UTF8), type=raw_model)
+    except msgspec.ValidationError as error:
+        detail = f"{pointer or 'the body'} is invalid: {str(error)[:256]}"
+        raise InvalidRequest(detail, code="invalid_member", location=pointer) from error
+    except (msgspec.DecodeError, UnicodeDecodeError, RecursionError) as error:
+        raise InvalidRequest(f"the body is not JSON: {error}", code="bad_json") from error
+
+
+@cache
+def _with_raw_values(model: Any) -> Any:
+    """Return a type with ``msgspec.Raw`` in place of each ``Any``. A struct becomes a subclass."""
+    origin, arguments = get_origin(model), get_args(model)
+    if origin is Annotated:
+        return Annotated[_with_raw_values(arguments[0]), *arguments[1:]]
+    if origin in {list, Union}:
+        return origin[*map(_with_raw_values, arguments)]
+    if inspect.is_struct_type(model):
+        changed = [
+            (field.name, raw, field.default)
+            for field in structs.fields(model)
+            if (raw := _with_raw_values(field.type)) != field.type
+        ]
+        return msgspec.defstruct(model.__name__, changed, bases=(model,)) if changed else model
+    return msgspec.Raw if model is Any else model
+
+
+def _validate[T](document: object, model: type[T], pointer: str = "") -> tuple[object, T]:
     """Return the document and its conversion. Like JSON Schema, accept 3600.0 as an integer."""
     try:
         return document, msgspec.convert(document, prepared(model))
     except msgspec.ValidationError:
         document = _whole_floats_to_integers(document, inspect.type_info(model))
-    return document, convert(document, model)
+    return document, convert(document, model, pointer)
 
 
 def _whole_floats_to_integers(value: object, info: inspect.Type) -> object:
@@ -134,12 +183,15 @@ def _unwrap_type(model: Any) -> Any:
 
 
 def _children(value: object, model: Any, pointer: str) -> Iterator[tuple[object, Any, str]]:
-    """Yield the value, type and pointer of each item. Raises InvalidRequest at an unknown field."""
+    """Yield the value, type and pointer of each item that may be invalid.
+
+    Raises InvalidRequest at an unknown field.
+    """
     if isinstance(value, list) and get_origin(model) is list:
-        for index, item in enumerate(value):
+        for index, item in _suspects(enumerate(value), get_args(model)[0]):
             yield item, get_args(model)[0], f"{pointer}/{index}"
     elif isinstance(value, dict) and get_origin(model) is dict:
-        for name, item in value.items():
+        for name, item in _suspects(value.items(), get_args(model)[1]):
             yield item, get_args(model)[1], _join_json_pointer(pointer, name)
     elif isinstance(value, dict) and inspect.is_struct_type(model):
         types = {field.encode_name: field.type for field in structs.fields(model)}
@@ -147,6 +199,15 @@ def _children(value: object, model: Any, pointer: str) -> Iterator[tuple[object,
             if name not in types:
                 raise unknown_field(name, list(types), pointer)
             yield item, types[name], _join_json_pointer(pointer, name)
+
+
+def _suspects[Key](items: Iterable[tuple[Key, object]], model: Any) -> Iterator[tuple[Key, object]]:
+    """Skip the runs of valid items, which is much faster than converting each."""
+    for run in batched(items, _SEARCH_STEP, strict=False):
+        try:
+            msgspec.convert([item for _, item in run], prepared(list[model]))
+        except msgspec.ValidationError:
+            yield from run
 
 
 def _join_json_pointer(pointer: str, name: str) -> str:

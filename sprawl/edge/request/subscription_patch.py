@@ -10,7 +10,7 @@ import orjson
 from msgspec import Struct, structs
 
 from sprawl.delivery.state.config import SubscriptionConfig
-from sprawl.edge.request.json_body import decode_fields, parse
+from sprawl.edge.request.json_body import decode_fields, parse, unknown_field
 from sprawl.edge.schemas import requests
 from sprawl.errors import InvalidRequest
 
@@ -30,11 +30,16 @@ def apply_patch(config: SubscriptionConfig, changes: dict[str, Any]) -> dict[str
         del current["from"]  # Added topics get their default start position.
     fields = _without_nulls(current | changes, requests.SubscriptionConfig)
     if isinstance(push := changes.get("push"), dict):
-        fields["push"] = _without_nulls(current.get("push", {}) | push, requests.Push)
+        fields["push"] = _without_nulls(current.get("push", {}) | push, requests.Push, "/push")
     return decode_fields(orjson.dumps(fields), requests.SubscriptionConfig)
 
 
-def _without_nulls(fields: dict[str, Any], model: type[Struct]) -> dict[str, Any]:
-    # An unknown field stays, so that validation rejects it.
-    known = {field.encode_name for field in structs.fields(model)}
-    return {name: value for name, value in fields.items() if value is not None or name not in known}
+def _without_nulls(
+    fields: dict[str, Any], model: type[Struct], pointer: str = ""
+) -> dict[str, Any]:
+    """Remove the fields that are null. Raises InvalidRequest if one is unknown."""
+    known = [field.encode_name for field in structs.fields(model)]
+    for name in fields:
+        if name not in known:
+            raise unknown_field(name, known, pointer)
+    return {name: value for name, value in fields.items() if value is not None}

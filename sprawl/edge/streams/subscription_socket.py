@@ -27,7 +27,7 @@ from sprawl.edge.request.consumer_requests import (
     has_outputs,
     parse_command,
 )
-from sprawl.edge.request.json_body import convert, unknown_field
+from sprawl.edge.request.json_body import decode, unknown_field
 from sprawl.edge.schemas.requests import ACK_REQUESTS
 from sprawl.edge.transport.websocket import WebSocket
 from sprawl.errors import InvalidRequest, SprawlError, Unavailable
@@ -186,7 +186,7 @@ class SubscriptionSocket:
             return None
         if name not in ACK_REQUESTS:
             raise unknown_field(name[:64], ["credit", *ACK_REQUESTS])
-        request = convert(value, ACK_REQUESTS[name], f"/{name}")
+        request = decode(value, ACK_REQUESTS[name], f"/{name}")
         lease_s = self._live.config.lease_s
         may_reply = has_outputs(request) and self.check_outputs(self._live)
         command = ack_command(request, lease_s, f"/{name}", may_reply=may_reply)

@@ -15,6 +15,7 @@ from functools import partial
 from typing import Final
 from urllib.parse import quote
 
+import msgspec
 import orjson
 
 from sprawl._hot.interfaces import Guard
@@ -155,10 +156,10 @@ class TopicSocket:
         else:
             raise unknown_field(name[:64], ["credit", "publish"])
 
-    def _publish(self, value: object) -> None:
+    def _publish(self, value: bytes) -> None:
         principal = None if self._guard is None else self._guard.principal
         require_publish(principal, self._topic)
-        line = orjson.dumps(value)
+        line = msgspec.json.format(value, indent=-1)
         engine = self._engine
         if self._is_forwarding or engine.is_throttling or not engine.leads_topic(self._topic):
             self._enqueue(line)

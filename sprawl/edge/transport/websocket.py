@@ -10,8 +10,10 @@ uncompressed.
 The incomplete messages of a port's connections share a memory budget, and must keep growing.
 """
 
+import asyncio
 import codecs
 import logging
+import time
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Final, Protocol
@@ -44,6 +46,10 @@ COMPRESSED_BYTES_MIN: Final = KIB
 """Smaller outgoing messages are not worth compressing."""
 
 _RATIO_LIMIT_EXEMPT_BYTES: Final = MIB
+_TIME_SLICE_S: Final = 0.005
+# Input between two checks of the time. A compressed KiB may inflate to a MiB.
+_STEP_BYTES: Final = 16 * KIB
+_COMPRESSED_STEP_BYTES: Final = KIB
 _HANDSHAKE_HEADERS: Final = frozenset(
     {
         b"host",
@@ -105,6 +111,9 @@ class WebSocket:
         self._received_bytes = 0
         self._was_buffering = False
         self._is_backpressured = False
+        # Input that waits for the next iteration of the event loop.
+        self._unparsed = b""
+        self._is_parsing_deferred = False
         self._connection = connection
         self._application = application
         self._on_closed = on_closed
@@ -161,23 +170,50 @@ class WebSocket:
         self._application.opened(self)
 
     def feed(self, data: bytes) -> None:
-        """Process bytes from the client and send all resulting output in one write."""
+        """Process bytes from the client and send all resulting output in one write.
+
+        After a time slice, reading pauses and the rest is processed in the next iteration.
+        """
         if self._is_input_discarded:
             return
+        if self._unparsed:
+            data = self._unparsed + data
+            if self._is_parsing_deferred:
+                self._unparsed = data
+                return
         # Keep reading while closing: the client's close frame completes the handshake.
         self._has_received = True
         self._is_processing_input = True
-        self._protocol.receive_data(data)
-        self._protocol.events_received()
+        rest, due_s = memoryview(data), time.monotonic() + _TIME_SLICE_S
+        step = _COMPRESSED_STEP_BYTES if self._protocol.extensions else _STEP_BYTES
+        while rest:
+            self._protocol.receive_data(bytes(rest[:step]))
+            self._protocol.events_received()
+            rest = rest[step:]
+            if time.monotonic() >= due_s:
+                break
         self._is_processing_input = False
+        self._unparsed = bytes(rest)
+        if rest:
+            self._is_parsing_deferred = True
+            self._connection.set_backpressure(True)
+            asyncio.get_running_loop().call_soon(self._resume_parsing)
         self._flush()
-        self._received_bytes += len(data)
-        self._update_input_budget(len(self._message) + len(self._protocol.reader.buffer))
+        self._received_bytes += len(data) - len(rest)
+        buffers = self._message, self._protocol.reader.buffer, self._unparsed
+        self._update_input_budget(sum(map(len, buffers)))
         if self._input_budget.left_bytes < 0 and self._buffered_bytes > PENDING_INPUT_BYTES_MAX:
             self._protocol.fail(
                 CloseCode.TRY_AGAIN_LATER, "incomplete messages exceed buffered_bytes_max"
             )
             self._flush()
+
+    def _resume_parsing(self) -> None:
+        self._is_parsing_deferred = False
+        # The connection calls ``feed``, and then schedules the commit of what was published.
+        self._connection.data_received(b"")
+        if not self._is_parsing_deferred:
+            self._connection.set_backpressure(self._is_backpressured)
 
     def closed(self) -> None:
         """Notify the application and ``on_closed`` that the connection is lost."""
@@ -218,7 +254,7 @@ class WebSocket:
     def set_backpressure(self, is_backpressured: bool) -> None:
         """Pause reading from the client if ``is_backpressured`` is true, else resume it."""
         self._is_backpressured = is_backpressured
-        self._connection.set_backpressure(is_backpressured)
+        self._connection.set_backpressure(is_backpressured or self._is_parsing_deferred)
 
     def keep_alive(self) -> None:
         """Ping an idle client, or disconnect an unresponsive one. Call this periodically.
@@ -300,7 +336,7 @@ class WebSocket:
 
     def _discard_input(self) -> None:
         self._is_input_discarded = True
-        self._message = bytearray()
+        self._message, self._unparsed = bytearray(), b""
         self._protocol.reader.discard()
         self._update_input_budget(0)
 

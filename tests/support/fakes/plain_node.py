@@ -136,6 +136,10 @@ class PlainConnection:
     def take_over(self, handler: UpgradeHandler) -> None:
         self.handler = handler
 
+    def data_received(self, data: bytes) -> None:
+        assert self.handler is not None
+        self.handler.feed(data)
+
     def set_backpressure(self, is_backpressured: bool) -> None:
         self.is_backpressured = is_backpressured
 

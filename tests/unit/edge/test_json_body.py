@@ -2,12 +2,13 @@
 
 import json
 
+import msgspec
 import pytest
 
-from sprawl.edge.request.json_body import decode, decode_fields
-from sprawl.edge.schemas.requests import Pull, Seek, SubscriptionConfig, TopicConfig
+from sprawl.edge.request.json_body import decode, decode_fields, nesting_depth
+from sprawl.edge.schemas.requests import Ack, Pull, Seek, SubscriptionConfig, TopicConfig
 from sprawl.errors import InvalidRequest
-from sprawl.limits import PULL_MESSAGES_MAX
+from sprawl.limits import COLD_BODY_BYTES_MAX, PULL_MESSAGES_MAX
 
 
 @pytest.mark.parametrize(
@@ -47,3 +48,28 @@ def test_empty_body_byte_order_mark_and_duplicate_fields_are_accepted(body):
 
 def test_decode_fields_adds_no_defaults_and_keeps_integers():
     assert repr(decode_fields(b'{"lease_s":5}', SubscriptionConfig)) == "{'lease_s': 5}"
+
+
+def test_an_invalid_item_is_found_among_many():
+    with pytest.raises(InvalidRequest) as caught:
+        decode(json.dumps({"ack_ids": ["a"] * 700 + [1, "a", 2]}).encode(), Pull)
+    assert caught.value.location == "/ack_ids/700"
+
+
+def test_the_values_of_large_results_are_not_built():
+    value = b"[%b[]]" % (b"[]," * (COLD_BODY_BYTES_MAX // 3))
+    request = decode(b'{"ack_ids":["a","b"],"outputs":[null,{"json":%b}]}' % value, Ack)
+    assert isinstance(request, Ack)
+    assert isinstance(request.outputs[1].json, msgspec.Raw)
+    assert msgspec.json.encode(request.outputs) == b'[null,{"json":%b}]' % value
+    for body, code in [
+        (b'{"ack_ids":%b}', "invalid_member"),
+        (b'{"outputs":[{"json":%b', "bad_json"),
+    ]:
+        with pytest.raises(InvalidRequest) as caught:
+            decode(body % value, Ack)
+        assert caught.value.code == code
+
+
+def test_nesting_depth():
+    assert [nesting_depth(one) for one in (1, [], [1, {}], {"a": [[], [{}]]})] == [0, 1, 2, 4]

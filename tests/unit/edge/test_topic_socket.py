@@ -12,6 +12,7 @@ from sprawl._native import Engine
 from sprawl.edge.streams import topic_socket
 from sprawl.edge.streams.topic_socket import TopicSocket
 from sprawl.edge.transport.websocket import WebSocket
+from sprawl.limits import ACK_BODY_BYTES_MAX
 from tests.support.fakes.plain_node import PlainConnection, PlainRequest, PlainWatcher
 from tests.unit.edge.local_log import LocalLog
 
@@ -62,6 +63,12 @@ class Session:
         self.client.send_text(json.dumps(message).encode())
         self.socket.feed(b"".join(self.client.data_to_send()))
         return self.received()
+
+
+@pytest.fixture(autouse=True)
+def _no_time_slice(monkeypatch):
+    """Process all input at once, because these tests have no event loop."""
+    monkeypatch.setattr("sprawl.edge.transport.websocket._TIME_SLICE_S", 3_600)
 
 
 @pytest.fixture
@@ -261,3 +268,21 @@ def test_lost_connection_is_not_watched(session: Session, watcher: PlainWatcher)
     assert len(watcher.watched) == 1
     session.socket.closed()
     assert watcher.watched == {}
+
+
+def test_a_published_value_loses_only_its_white_space(session: Session) -> None:
+    session.client.send_text(b'{"publish": {\n"json": [1.10,\r\n 123456789012345678901]}}')
+    session.socket.feed(b"".join(session.client.data_to_send()))
+    session.received()
+    session.client.send_text(b'{"credit":{"messages":9}}')
+    session.socket.feed(b"".join(session.client.data_to_send()))
+    while session.soon:
+        session.soon.pop()()
+    assert b"[1.10,123456789012345678901]" in session.connection.written
+
+
+def test_only_a_publish_may_exceed_the_limit_of_an_ack(session: Session) -> None:
+    (response,) = session.send({"credit": "a" * ACK_BODY_BYTES_MAX})
+    assert response["problem"]["code"] == "too_large"
+    (response,) = session.send({"publish": {"payload": "a" * ACK_BODY_BYTES_MAX}})
+    assert "receipt" in response

@@ -1,5 +1,6 @@
 """The WebSocket protocol of one connection, against the client side of the websockets package."""
 
+import asyncio
 import zlib
 from typing import Any
 from unittest.mock import patch
@@ -14,6 +15,12 @@ from sprawl.edge.transport.websocket import InputBudget, WebSocket
 from sprawl.errors import InvalidRequest
 from sprawl.limits import PAYLOAD_BYTES_MAX
 from tests.support.fakes.plain_node import PlainConnection, PlainRequest
+
+
+@pytest.fixture(autouse=True)
+def _no_time_slice(monkeypatch):
+    """Process all input at once, because these tests have no event loop."""
+    monkeypatch.setattr("sprawl.edge.transport.websocket._TIME_SLICE_S", 3_600)
 
 
 class Echo:
@@ -97,6 +104,18 @@ def masked(opcode: int, data: bytes, *, fin: bool = True, rsv1: bool = False) ->
     else:
         head += b"\xff" + size.to_bytes(8, "big")
     return head + bytes(4) + data
+
+
+async def test_many_frames_take_turns_with_other_connections(monkeypatch) -> None:
+    monkeypatch.setattr("sprawl.edge.transport.websocket._TIME_SLICE_S", 0)
+    pair, texts = Pair(), [b"%100d" % number for number in range(1_000)]
+    frames = pair.raw(b"".join(masked(1, text) for text in texts[:-1]))
+    assert 0 < len(frames) < 500
+    pair.socket.set_backpressure(False)
+    frames += pair.raw(masked(1, texts[-1]))
+    while pair.connection.is_backpressured:
+        await asyncio.sleep(0)
+    assert [frame.data for frame in frames + pair.responses()] == texts
 
 
 def test_text_and_binary_are_echoed() -> None:

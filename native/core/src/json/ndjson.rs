@@ -52,8 +52,13 @@ pub fn split_lines(body: &[u8]) -> impl Iterator<Item = &[u8]> {
 /// Counts the lines of a complete body, including blank ones.
 #[must_use]
 pub fn count_lines(body: &[u8]) -> usize {
-    let is_crlf = |at: usize| body[at..].starts_with(b"\r\n");
-    let line_ends = memchr::memchr2_iter(b'\n', b'\r', body).filter(|at| !is_crlf(*at)).count();
+    let count = |byte| memchr::memchr_iter(byte, body).count();
+    let mut line_ends = count(b'\n');
+    if count(b'\r') > 0 {
+        let is_bare_cr = |(byte, next): &(&u8, &u8)| **byte == b'\r' && **next != b'\n';
+        line_ends +=
+            body.iter().zip(&body[1..]).filter(is_bare_cr).count() + usize::from(body.ends_with(b"\r"));
+    }
     line_ends + usize::from(!matches!(body.last(), None | Some(b'\n' | b'\r')))
 }
 

@@ -138,7 +138,8 @@ impl Edge {
                 let whole = std::mem::take(&mut lines.partial);
                 self.line(lines, &whole, address, now_ns, &mut results);
             }
-            rest = &rest[end + 1..];
+            // This also skips blank lines, which would cost a search each.
+            rest = rest[end + 1..].trim_ascii_start();
         }
         lines.partial.extend_from_slice(rest);
         if done {
