@@ -46,6 +46,16 @@ cdef bytes NULL_UUID = bytes(16)
 cdef object UNIX_EPOCH = datetime.fromtimestamp(0, UTC)
 cdef object MILLISECOND = timedelta(milliseconds=1)
 cdef object new_instance = object.__new__
+cdef int VALUES_PER_GIL_HOLD = 512
+
+
+cdef inline void share_gil(int* values_count) noexcept:
+    """Count a value, and regularly let the event loop run if this is another thread."""
+    values_count[0] += 1
+    if values_count[0] == VALUES_PER_GIL_HOLD:
+        values_count[0] = 0
+        with nogil:
+            pass
 
 
 @cython.final
@@ -116,6 +126,7 @@ cdef class Reader:
     cdef bytes frame
     cdef Py_ssize_t position
     cdef int64_t items_count, items_max
+    cdef int values_count
 
     def __cinit__(self, bytes frame not None, int64_t items_max):
         self.frame = frame
@@ -172,6 +183,7 @@ cdef class Reader:
 
     cdef object read_value(self, FieldLayout field, bint is_nullable):
         cdef int64_t length
+        share_gil(&self.values_count)
         if field.kind == STRUCT:
             return None if is_nullable and self.read_integer(1) < 0 else self.read_struct(field.nested)
         if field.kind == ID:
@@ -269,6 +281,7 @@ cdef class Writer:
 
     cdef char* data
     cdef Py_ssize_t size, capacity
+    cdef int values_count
 
     def __dealloc__(self):
         PyMem_Free(self.data)
@@ -332,6 +345,7 @@ cdef class Writer:
                 self.write_varint(0)
 
     cdef int write_value(self, FieldLayout field, object value, bint is_nullable) except -1:
+        share_gil(&self.values_count)
         if field.kind == STRUCT:
             if is_nullable:
                 self.write_integer(field, -1 if value is None else 1, 1)

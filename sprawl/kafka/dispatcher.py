@@ -7,6 +7,7 @@ from functools import partial
 from typing import Final
 
 from sprawl.broker.local_broker import LocalBroker
+from sprawl.broker.pacing import INLINE_BYTES_MAX, offload_if_large
 from sprawl.common.native_types import OversizedRequest
 from sprawl.kafka.api import Api, Call, Fields
 from sprawl.kafka.brokers import Brokers
@@ -45,6 +46,8 @@ class Dispatcher:
         api = self._apis.get(int.from_bytes(frame[:2]))
         if api is None or api.fast_path is None or login.is_required or login.sasl is not None:
             return None
+        if len(frame) > INLINE_BYTES_MAX:
+            return None
         try:
             decoder = Decoder(frame)
             key, version, correlation_id, client_id = decoder.header
@@ -79,8 +82,12 @@ class Dispatcher:
                 "api_keys": self._versions(),
             }
             return encode_response(key, 0, correlation_id, fields)
+        size = len(frame)
         try:
-            request = decoder.body() if api.decode is None else api.decode(frame)
+            if api.decode is None:
+                request = await offload_if_large(size, decoder.body)
+            else:
+                request = api.decode(frame)
         except TooManyItems as error:
             return await self.reject(
                 OversizedRequest(key, version, correlation_id, str(error)), login
@@ -91,12 +98,13 @@ class Dispatcher:
         del frame, decoder
         call = Call(request, version, client_id, login, self._node, self._brokers)
         try:
-            return encode_response(key, version, correlation_id, await api.handler(call))
+            encode = partial(encode_response, key, version, correlation_id, await api.handler(call))
+            return await offload_if_large(size, encode)
         except ProtocolError:
             raise
         except Exception as error:  # noqa: BLE001 # logged and reported to the client
             login.has_failed |= api.is_public
-            request = request if unread is None else unread.body()
+            request = request if unread is None else await offload_if_large(size, unread.body)
             return await failure_response(request, correlation_id, error)
 
     async def reject(self, request: OversizedRequest, login: Login) -> bytes:

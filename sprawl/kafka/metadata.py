@@ -112,7 +112,7 @@ async def _find_requested(call: Call) -> Sequence[Lookup]:
         # As in Kafka, the names in such a request are ignored.
         return await find_by_id(call, uuids)
     code = ErrorCode.invalid_request
-    return [FailedLookup(code, one.name or "", one.topic_id) for one in requested]
+    return [FailedLookup(code, one.name or "", one.topic_id) async for one in paced(requested)]
 
 
 async def _wait_until_joined(call: Call) -> None:

@@ -78,7 +78,7 @@ async def find_by_id(call: Call, uuids: Iterable[UUID]) -> list[Lookup]:
     listed = [] if _knows_topics(call) else await find_all(call)
     names = {topic_uuid(topic.topic_id): topic.name async for topic in paced(listed)}
     results: list[Lookup] = []
-    async for uuid in paced(dict.fromkeys(uuids)):
+    async for uuid in paced({one: None async for one in paced(uuids)}):
         result: Lookup = FailedLookup(ErrorCode.unknown_topic_id, None, uuid)
         try:
             if name := names.get(uuid) or topic_name_of(call.node.engine, uuid):

@@ -73,7 +73,7 @@ async def describe_configs(call: Call) -> Fields:
     """Return the configuration of topics and groups, and the fixed defaults and limits of brokers."""
     # Clients look results up by resource, so a repeated one is described once.
     keys: dict[_Resource, set[str] | None] = {}
-    for one in call.request.resources:
+    async for one in paced(call.request.resources):
         known = keys.setdefault(resource := _resource(one), set())
         if known is not None and one.configuration_keys:
             known.update(one.configuration_keys)
@@ -90,7 +90,10 @@ async def describe_configs(call: Call) -> Fields:
 
 async def alter_configs(call: Call, *, is_incremental: bool) -> Fields:
     """Change topics and groups. Unless ``is_incremental``, omitted values are reset."""
-    counts = Counter(map(_resource, call.request.resources))
+    counts, requests = Counter[_Resource](), dict[_Resource, Any]()
+    async for one in paced(call.request.resources):
+        counts[resource := _resource(one)] += 1
+        requests[resource] = one
 
     async def alter(request: Any) -> Fields | None:
         if counts[_resource(request)] > 1:
@@ -116,7 +119,6 @@ async def alter_configs(call: Call, *, is_incremental: bool) -> Fields:
             raise Rejected(ErrorCode.invalid_request, detail)
         return None
 
-    requests = {_resource(one): one for one in call.request.resources}
     deadline_s = retry_deadline_s(call)
     results = [
         resource._asdict() | await retried_outcome(partial(alter, one), deadline_s)

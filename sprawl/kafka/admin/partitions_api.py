@@ -62,7 +62,7 @@ async def describe_log_dirs(call: Call) -> Fields:
     """Report the size of this broker's replicas, without what only the cloud tier stores."""
     if denial := cluster_denial(call, "describe log directories", AclOperation.DESCRIBE):
         return denial
-    wanted = _by_topic(call.request.topics)
+    wanted = await _by_topic(call.request.topics)
     topics = []
     async for topic in paced(await describe_topics(call, wanted)):
         if "partitions" not in topic or not (local := call.node.engine.topics.get(topic["name"])):
@@ -107,7 +107,7 @@ async def alter_replica_log_dirs(call: Call) -> Fields:
             "topic_name": topic.name,
             "partitions": [
                 {"partition_index": at, "error_code": code_of(path, topic.name, at)}
-                for at in topic.partitions
+                async for at in paced(topic.partitions)
             ],
         }
         async for path, topic in paced(moves)
@@ -121,13 +121,13 @@ async def elect_leaders(call: Call) -> Fields:
     error = cluster_denial(call, "elect leaders", AclOperation.ALTER)
     if error is None and kind not in (_PREFERRED_ELECTION, _UNCLEAN_ELECTION):
         error = error_fields(ErrorCode.invalid_request, f"unknown election type {kind}")
-    wanted = _by_topic(call.request.topic_partitions)
+    wanted = await _by_topic(call.request.topic_partitions)
     placed = {} if error else await _partitions(call, wanted)
     every = {name: range(len(partitions)) for name, partitions in placed.items()}
     results = []
     async for name, numbers in paced((every if wanted is None else wanted).items()):
         outcomes = []
-        for number in numbers:
+        async for number in paced(numbers):
             result = error or _check(placed, name, number, _election_result, kind)
             # Like Kafka, a request for all partitions reports only those that need an election.
             if wanted is not None or result["error_code"] != ErrorCode.election_not_needed:
@@ -155,7 +155,7 @@ async def alter_partition_reassignments(call: Call) -> Fields:
                 resized
                 or _check(placed, topic.name, one.partition_index, _move_result, one.replicas)
             )
-            for one in topic.partitions
+            async for one in paced(topic.partitions)
         ]
         responses.append({"name": topic.name, "partitions": partitions})
     return {"responses": responses, "allow_replication_factor_change": may_resize}
@@ -185,12 +185,12 @@ async def list_partition_reassignments(call: Call) -> Fields:
     return denial or {"error_code": ErrorCode.none, "topics": []}
 
 
-def _by_topic(topics: Iterable[Any] | None) -> dict[str, dict[int, None]] | None:
+async def _by_topic(topics: Iterable[Any] | None) -> dict[str, dict[int, None]] | None:
     """Return the distinct partitions that a request names for each topic, or None for all."""
     if topics is None:
         return None
     wanted: dict[str, dict[int, None]] = {}
-    for one in topics:
+    async for one in paced(topics):
         wanted.setdefault(one.topic, {}).update(dict.fromkeys(one.partitions))
     return wanted
 

@@ -65,9 +65,9 @@ async def describe_scram_credentials(call: Call) -> Fields:
 async def alter_scram_credentials(call: Call) -> Fields:
     """Set and delete verifiers. The changes of one user are applied together or not at all."""
     items = (*call.request.deletions, *call.request.upsertions)
-    changes: dict[str, _Changes] = {one.name: {} for one in items}
+    changes: dict[str, _Changes] = {one.name: {} async for one in paced(items)}
     if denial := cluster_denial(call, "change credentials", AclOperation.ALTER):
-        return {"results": [{"user": user} | denial for user in changes]}
+        return {"results": [{"user": user} | denial async for user in paced(changes)]}
     results: dict[str, Fields] = {}
     async for item in paced(items):
         try:
@@ -84,7 +84,7 @@ async def alter_scram_credentials(call: Call) -> Fields:
 
     valid = [user for user in changes if user not in results]
     results |= await change_users(call, valid, edit, "alter_scram_credential", details_of)
-    return {"results": [{"user": user} | results[user] for user in changes]}
+    return {"results": [{"user": user} | results[user] async for user in paced(changes)]}
 
 
 def _add_change(call: Call, item: Any, changes: _Changes) -> None:

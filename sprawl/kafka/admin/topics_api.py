@@ -53,7 +53,8 @@ async def delete_topics(call: Call) -> Fields:
     """Delete topics by name or id. The HTTP API can restore them during the grace period."""
     counts: Counter[tuple[str | None, UUID | None]] = Counter()
     counts.update((name, None) for name in getattr(call.request, "topic_names", ()))
-    counts.update((one.name, one.topic_id) for one in getattr(call.request, "topics", ()))
+    async for one in paced(getattr(call.request, "topics", ())):
+        counts[one.name, one.topic_id] += 1
     listed = await describe_topics(call, None) if any(uuid for _, uuid in counts) else []
     names = {topic["topic_id"]: topic["name"] for topic in listed}
     # As in Kafka, Delete on the cluster overrides the ACLs of topics, but only in this API.
@@ -102,7 +103,7 @@ async def delete_records(call: Call) -> Fields:
     """Remove the records below an offset in each named partition."""
     results = await _for_each_topic(call, AclOperation.DELETE, _delete_records)
     requests = {topic.name: topic for topic in call.request.topics}
-    for result in results:
+    async for result in paced(results):
         partitions = requests[result["name"]].partitions
         failed = [
             _delete_records_result(one.partition_index, result["error_code"]) for one in partitions

@@ -2,6 +2,7 @@
 
 import time
 from collections.abc import Iterable
+from functools import partial
 from typing import Any, Final
 from uuid import UUID
 
@@ -44,6 +45,8 @@ _Errors = dict[tuple[str, int], ErrorCode]
 _Commits = dict[str, dict[int, Commit]]
 _Topics = list[tuple[str, Any]]
 """The topics of a request with their names. The name for an unknown topic id is empty."""
+_Wanted = dict[tuple[str, UUID | None], list[int]]
+"""Partitions by topic name and id."""
 
 RESULT_FIELDS: Final = ("partition_index", "error_code")
 _OFFSET_FIELDS: Final = (*RESULT_FIELDS, "committed_offset", "committed_leader_epoch", "metadata")
@@ -61,13 +64,15 @@ _IMPLICIT_ADD_VERSION: Final = 5
 async def offset_commit(coordinator: GroupCoordinator, call: Call) -> Fields:
     """Store offsets, and respond once they are synced on a majority."""
     request, name = call.request, call.request.group_id
-    topics = _topics_with_names(call, request.topics)
+    topics = await _topics_with_names(call, request.topics)
     errors: _Errors = {}
 
     async def commit() -> None:
         require_usable(coordinator, call, name)
         identity = identity_of(request, request.generation_id_or_member_epoch)
-        errors.update(_partition_errors(call, topics))
+        denied = await _denied_topics(call, topics)
+        coordinator.require_serving(name)
+        errors.update(_partition_errors(call, topics, denied))
         check_sender(coordinator, call, identity)
         if identity.generation >= 0 and call.version < TOPIC_ID_VERSION:
             _reject_stale_commits(coordinator, call, topics, errors)
@@ -96,18 +101,18 @@ async def offset_commit(coordinator: GroupCoordinator, call: Call) -> Fields:
             await coordinator.wait_durable()
 
     result = await group_outcome(call, commit())
-    return {"topics": _partition_results(topics, errors, result["error_code"])}
+    return {"topics": await _partition_results(topics, errors, result["error_code"])}
 
 
 async def txn_offset_commit(coordinator: GroupCoordinator, call: Call) -> Fields:
     """Store offsets that take effect when the producer's transaction commits."""
     request, name = call.request, call.request.group_id
-    topics = _topics_with_names(call, request.topics)
+    topics = await _topics_with_names(call, request.topics)
     errors: _Errors = {}
 
-    def validate() -> _Commits:
+    def validate(denied: set[str]) -> _Commits:
         coordinator.require_serving(name)
-        errors.update(_partition_errors(call, topics))
+        errors.update(_partition_errors(call, topics, denied))
         if hasattr(request, "member_id"):
             identity = identity_of(request, request.generation_id_or_member_epoch)
             if identity.generation >= 0 and not call.node.groups.exists(name):
@@ -127,12 +132,11 @@ async def txn_offset_commit(coordinator: GroupCoordinator, call: Call) -> Fields
         require_valid_id(request.transactional_id)
         require_usable(coordinator, call, name)
         # As in Kafka, a topic that ACLs forbid is reported even if the verification fails.
-        errors.update(
-            ((topic, one.partition_index), ErrorCode.topic_authorization_failed)
-            for topic, fields in topics
-            if rights.acls_deny(call.principal, ResourceType.TOPIC, topic, AclOperation.READ)
-            for one in fields.partitions
-        )
+        async for topic, fields in paced(topics):
+            if rights.acls_deny(call.principal, ResourceType.TOPIC, topic, AclOperation.READ):
+                for one in fields.partitions:
+                    errors[topic, one.partition_index] = ErrorCode.topic_authorization_failed
+        denied = await _denied_topics(call, topics)
         verification = VerifyParticipants(
             Producer(request.producer_id, request.producer_epoch),
             Participants(groups=(name,)),
@@ -142,7 +146,7 @@ async def txn_offset_commit(coordinator: GroupCoordinator, call: Call) -> Fields
         )
         try:
             await call.node.producers.transactions.participant.commit_offsets(
-                verification, validate
+                verification, partial(validate, denied)
             )
         except TransactionRejected as error:
             if error.reason == "transactional_id_authorization_failed":
@@ -154,7 +158,7 @@ async def txn_offset_commit(coordinator: GroupCoordinator, call: Call) -> Fields
             ) from None
 
     result = await group_outcome(call, commit())
-    return {"topics": _partition_results(topics, errors, result["error_code"])}
+    return {"topics": await _partition_results(topics, errors, result["error_code"])}
 
 
 async def offset_fetch(coordinator: GroupCoordinator, call: Call) -> Fields:
@@ -174,13 +178,15 @@ async def offset_delete(coordinator: GroupCoordinator, call: Call) -> Fields:
 
     async def delete() -> Fields:
         require_usable(coordinator, call, name, operation=AclOperation.DELETE)
+        topics = await _topics_with_names(call, request.topics)
+        denied = await _denied_topics(call, topics)
+        coordinator.require_serving(name)
         if not groups.exists(name):
             raise group_not_found(name)
         membership = groups.memberships.current(name)
         if membership.protocol_type != CONSUMER:
             groups.require_no_members(name)
-        topics = _topics_with_names(call, request.topics)
-        errors, subscribed, deleted = _partition_errors(call, topics), membership.topics, []
+        errors, subscribed, deleted = _partition_errors(call, topics, denied), membership.topics, []
         for topic in request.topics:
             for place in ((topic.name, one.partition_index) for one in topic.partitions):
                 if topic.name in subscribed:
@@ -193,15 +199,26 @@ async def offset_delete(coordinator: GroupCoordinator, call: Call) -> Fields:
             coordinator.create_if_missing(name)
             details = {"partitions": ",".join(deleted)}
             await wait_and_audit(coordinator, call, "delete_offsets", name, details)
-        return {"topics": _partition_results(topics, errors, ErrorCode.none)}
+        return {"topics": await _partition_results(topics, errors, ErrorCode.none)}
 
     return await group_outcome(call, delete())
 
 
-def _topics_with_names(call: Call, topics: Iterable[Any]) -> _Topics:
+async def _topics_with_names(call: Call, topics: Iterable[Any]) -> _Topics:
     if call.version < TOPIC_ID_VERSION:
         return [(one.name, one) for one in topics]
-    return [(topic_name_of(call.node.engine, one.topic_id) or "", one) for one in topics]
+    engine = call.node.engine
+    return [(topic_name_of(engine, one.topic_id) or "", one) async for one in paced(topics)]
+
+
+async def _denied_topics(call: Call, topics: _Topics) -> set[str]:
+    """Return the topics that the caller may not read, and audit each."""
+    denied = set()
+    async for name in paced({name: None for name, _ in topics}):
+        if (name or call.version < TOPIC_ID_VERSION) and not rights.may_read(call.principal, name):
+            call.deny(rights.forbidden(call.principal, f"read {name[:256]!r}").detail)
+            denied.add(name)
+    return denied
 
 
 def check_sender(coordinator: GroupCoordinator, call: Call, identity: Identity) -> None:
@@ -212,17 +229,16 @@ def check_sender(coordinator: GroupCoordinator, call: Call, identity: Identity) 
     coordinator.check_commit(name, identity, has_member_epoch=has_member_epoch)
 
 
-def _partition_errors(call: Call, topics: _Topics) -> _Errors:
+def _partition_errors(call: Call, topics: _Topics, denied: set[str]) -> _Errors:
     """Find the partitions of a request that do not exist or that the caller may not read."""
     errors: _Errors = {}
     for name, topic in topics:
         code, count = ErrorCode.unknown_topic_or_partition, 0
         if not name and call.version >= TOPIC_ID_VERSION:
             code = ErrorCode.unknown_topic_id
-        elif not rights.may_read(call.principal, name):
-            call.deny(rights.forbidden(call.principal, f"read {name[:256]!r}").detail)
+        elif name in denied:
             code = ErrorCode.topic_authorization_failed
-        elif found := call.node.engine.topic_id_and_partitions(name):
+        elif topic.partitions and (found := call.node.engine.topic_id_and_partitions(name)):
             _, count = found
         for one in topic.partitions:
             if not 0 <= one.partition_index < count:
@@ -292,9 +308,9 @@ def _describe_changes(call: Call, name: str, commits: _Commits) -> str:
     return ",".join(changes)
 
 
-def _partition_results(topics: _Topics, errors: _Errors, default: ErrorCode) -> list[Fields]:
+async def _partition_results(topics: _Topics, errors: _Errors, default: ErrorCode) -> list[Fields]:
     results = []
-    for name, topic in topics:
+    async for name, topic in paced(topics):
         rows = [(one.partition_index, default) for one in topic.partitions]
         if errors:
             rows = [(at, errors.get((name, at), default)) for at, _ in rows]
@@ -310,6 +326,7 @@ async def _fetch_group(
 
     async def read() -> Fields:
         apply_acls(call, name, AclOperation.DESCRIBE)
+        wanted = None if request.topics is None else await _wanted_partitions(call, request)
         await coordinator.require_current(name, received_s)
         if not may_use(call, name):
             require_visible(coordinator, call, name)
@@ -317,7 +334,7 @@ async def _fetch_group(
             request.member_id or request.member_epoch >= 0
         ):
             coordinator.check_fetch(name, Identity(request.member_id, None, request.member_epoch))
-        topics = _read_offsets(call, request)
+        topics = await _read_offsets(call, name, wanted)
         # A commit that is still in flight could be lost in a failover.
         if not coordinator.is_durable:
             await coordinator.wait_durable()
@@ -325,19 +342,31 @@ async def _fetch_group(
 
     result = await group_outcome(call, read())
     if result["error_code"] and call.version < _GROUP_ERROR_VERSION:
-        result["topics"] = _read_offsets(call, request, result["error_code"])
+        wanted = await _wanted_partitions(call, request)
+        result["topics"] = await _read_offsets(call, name, wanted, result["error_code"])
     return result | {"group_id": name}
 
 
-def _read_offsets(call: Call, request: Any, group_code: ErrorCode = ErrorCode.none) -> list[Fields]:
-    """Return the topics of an OffsetFetch response for one group."""
-    name, groups = request.group_id, call.node.groups
+async def _read_offsets(
+    call: Call, name: str, wanted: _Wanted | None, group_code: ErrorCode = ErrorCode.none
+) -> list[Fields]:
+    """Return the topics of an OffsetFetch response for one group. None asks for all its offsets.
+
+    It reads all state before it first yields.
+    """
+    groups = call.node.groups
+    wanted = _stored_partitions(call, name) if wanted is None else wanted
     pending = (
         groups.pending.of_group(name) if getattr(call.request, "require_stable", False) else ()
     )
     unstable = {(one.topic, one.partition) for one in pending}
+    stored = {
+        topic: groups.offsets.in_topic(name, topic, numbers)
+        for (topic, _), numbers in wanted.items()
+        if topic
+    }
     topics = []
-    for (topic, uuid), numbers in _wanted_partitions(call, request).items():
+    async for (topic, uuid), numbers in paced(wanted.items()):
         code = group_code
         if not topic and call.version >= TOPIC_ID_VERSION:
             code = ErrorCode.unknown_topic_id
@@ -345,7 +374,7 @@ def _read_offsets(call: Call, request: Any, group_code: ErrorCode = ErrorCode.no
             call.principal, topic
         ):
             code = ErrorCode.topic_authorization_failed
-        offsets = {} if code else groups.offsets.in_topic(name, topic, numbers)
+        offsets = {} if code else stored.get(topic, {})
         rows = [
             (at, ErrorCode.unstable_offset_commit, *_NO_OFFSET)
             if unstable and not code and (topic, at) in unstable
@@ -358,15 +387,19 @@ def _read_offsets(call: Call, request: Any, group_code: ErrorCode = ErrorCode.no
     return topics
 
 
-def _wanted_partitions(call: Call, request: Any) -> dict[tuple[str, UUID | None], list[int]]:
-    """Return the partitions that an OffsetFetch asks for, by topic name and id."""
-    wanted: dict[tuple[str, UUID | None], list[int]] = {}
-    if request.topics is not None:
-        for name, topic in _topics_with_names(call, request.topics):
-            key = name, getattr(topic, "topic_id", None)
-            wanted.setdefault(key, []).extend(topic.partition_indexes)
-        return wanted
-    stored = call.node.groups.offsets.of_group(request.group_id)
+async def _wanted_partitions(call: Call, request: Any) -> _Wanted:
+    """Return the partitions that an OffsetFetch lists."""
+    wanted: _Wanted = {}
+    async for name, topic in paced(await _topics_with_names(call, request.topics)):
+        key = name, getattr(topic, "topic_id", None)
+        wanted.setdefault(key, []).extend(topic.partition_indexes)
+    return wanted
+
+
+def _stored_partitions(call: Call, group: str) -> _Wanted:
+    """Return the partitions in which a group has an offset that the caller may see."""
+    wanted: _Wanted = {}
+    stored = call.node.groups.offsets.of_group(group)
     for name in rights.visible_topics(call.principal, stored):
         if call.version < TOPIC_ID_VERSION:
             wanted[name, None] = list(stored[name])

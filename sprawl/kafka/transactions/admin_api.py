@@ -2,6 +2,7 @@
 
 from collections.abc import Iterator
 from datetime import UTC, datetime, timedelta
+from functools import cache, partial
 from typing import Any, Final, get_args
 
 from sprawl._native import topic_id_parse
@@ -75,7 +76,7 @@ def _matching_records(call: Call) -> Iterator[TransactionRecord | None]:
 async def describe_transactions(call: Call) -> Fields:
     """Describe transactional ids that this broker coordinates."""
     states = []
-    for name in dict.fromkeys(call.request.transactional_ids):
+    async for name in paced(dict.fromkeys(call.request.transactional_ids)):
         result = await coordinator_outcome(call, _describe(call, name))
         states.append({"transactional_id": name, "transaction_start_time": _UNIX_EPOCH} | result)
     return {"transaction_states": states}
@@ -111,10 +112,10 @@ async def _describe(call: Call, name: str) -> Fields:
 async def describe_producers(call: Call) -> Fields:
     """List the producers of partitions that this broker leads."""
     wanted: dict[str, dict[int, None]] = {}
-    for topic in call.request.topics:
+    async for topic in paced(call.request.topics):
         wanted.setdefault(topic.name, {}).update(dict.fromkeys(topic.partition_indexes))
     topics = []
-    for name, numbers in wanted.items():
+    async for name, numbers in paced(wanted.items()):
         partitions = _partitions_of(call, name)
         results = [
             {"partition_index": at} | _producers_of(call, name, partitions.get(at))
@@ -154,11 +155,12 @@ async def write_txn_markers(call: Call) -> Fields:
     denial = None
     if not rights.may_use_cluster(call.principal, AclOperation.CLUSTER_ACTION):
         denial = cluster_denial(call, "abort a transaction", AclOperation.ALTER)
-    markers = []
-    for marker in call.request.markers:
+    # A request can repeat a topic.
+    markers, partitions_of = [], cache(partial(_partitions_of, call))
+    async for marker in paced(call.request.markers):
         topics = []
-        for topic in marker.topics:
-            partitions, results = _partitions_of(call, topic.name), []
+        async for topic in paced(marker.topics):
+            partitions, results = partitions_of(topic.name), []
             async for at in paced(topic.partition_indexes):
                 result = denial or await outcome(
                     _abort(call, marker, topic.name, partitions.get(at)),

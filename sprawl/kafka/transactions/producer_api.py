@@ -8,6 +8,7 @@ from typing import Final
 from sprawl._native import KafkaConnection, topic_id_parse
 from sprawl.broker.local_broker import LocalBroker
 from sprawl.broker.operations.requests.transactions import Participants, VerifyParticipants
+from sprawl.broker.pacing import paced
 from sprawl.common.native_types import ProduceVerification
 from sprawl.delivery.groups.names import is_name_too_long
 from sprawl.delivery.transactions.records import HTTP_ID_PREFIX, Producer, TopicPartition
@@ -68,13 +69,13 @@ async def add_partitions_to_txn(call: Call) -> Fields:
     request, name = call.request, call.request.v3_and_below_transactional_id
     producer = Producer(request.v3_and_below_producer_id, request.v3_and_below_producer_epoch)
     wanted: dict[str, dict[int, None]] = {}
-    for topic in request.v3_and_below_topics:
+    async for topic in paced(request.v3_and_below_topics):
         wanted.setdefault(topic.name, {}).update(dict.fromkeys(topic.partitions))
     errors: dict[tuple[str, int], ErrorCode] = {}
 
     async def add() -> None:
         _require_usable(call, name)
-        added = Participants(tuple(_resolve_partitions(call, wanted, errors)))
+        added = Participants(tuple(await _resolve_partitions(call, wanted, errors)))
         if errors:
             raise Rejected(ErrorCode.operation_not_attempted)
         coordinator = call.node.producers.transactions.coordinator
@@ -88,10 +89,10 @@ async def add_partitions_to_txn(call: Call) -> Fields:
             "name": topic,
             "results_by_partition": [
                 {"partition_index": at, "partition_error_code": errors.get((topic, at), code)}
-                for at in numbers
+                async for at in paced(numbers)
             ],
         }
-        for topic, numbers in wanted.items()
+        async for topic, numbers in paced(wanted.items())
     ]
     return {"results_by_topic_v3_and_below": results}
 
@@ -189,12 +190,12 @@ def _require_valid_timeout(node: LocalBroker, transactional_id: str, timeout_ms:
         raise Rejected(ErrorCode.invalid_transaction_timeout)
 
 
-def _resolve_partitions(
+async def _resolve_partitions(
     call: Call, wanted: dict[str, dict[int, None]], errors: dict[tuple[str, int], ErrorCode]
 ) -> list[TopicPartition]:
     """Return the partitions that exist and that the caller may write. Add the rest to ``errors``."""
     found = []
-    for name, numbers in wanted.items():
+    async for name, numbers in paced(wanted.items()):
         topic, code = None, ErrorCode.unknown_topic_or_partition
         if rights.may_publish(call.principal, name):
             topic = call.node.engine.topics.get(name)

@@ -5,6 +5,7 @@ import random
 
 import pytest
 from aiokafka import AIOKafkaProducer
+from aiokafka.record.default_records import DefaultRecordBatchBuilder
 
 from sprawl.kafka.errors import ErrorCode
 from sprawl.limits import (
@@ -93,6 +94,15 @@ def test_a_produce_request_may_have_the_maximum_size(client, acks):
         if acks:
             assert not error_codes(wire.receive(PRODUCE, 9, 0))
         assert wire.produce(client.name, batch(b"y")).base_offset == 1
+
+
+def test_a_batch_has_a_limited_number_of_headers(client):
+    with client.connect_to_leader() as wire:
+        for count, code in ((21, ErrorCode.message_too_large), (2, ErrorCode.none)):
+            builder = DefaultRecordBatchBuilder(2, 1, 0, -1, -1, -1, 64 * MIB)
+            for offset in range(count):
+                builder.append(offset, None, None, b"", [("h", None)] * 100_000)
+            assert wire.produce(client.name, bytes(builder.build())).error_code == code
 
 
 def test_the_retry_of_an_interrupted_request_is_deduplicated(client):

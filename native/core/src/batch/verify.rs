@@ -5,10 +5,14 @@ use super::record::{Parts, parts, walk_headers};
 use super::varint::Reader;
 use super::{BatchError, Codec, HEADER_LEN, Header, Reserved};
 use crate::delay::is_delay_header;
-use crate::limits::{BATCH_BYTES_MAX, KEY_BYTES_MAX, PAYLOAD_BYTES_MAX};
+use crate::limits::{BATCH_BYTES_MAX, INFLATED_BYTES_MAX, KEY_BYTES_MAX, PAYLOAD_BYTES_MAX};
 use crate::problem::Code;
 
 const CODEC_MASK: i16 = 0x07;
+/// Verifying a record or a header takes about as long as decompressing this many bytes.
+const ITEM_COST_BYTES: usize = 32;
+/// Records plus headers in a batch from a Kafka producer. Stored batches may have more.
+const ITEMS_MAX: usize = INFLATED_BYTES_MAX / ITEM_COST_BYTES;
 /// Bytes of a decompressed record. Readers re-encode it in a batch of its own, with other deltas.
 pub(crate) const RECORD_BYTES_MAX: usize = BATCH_BYTES_MAX - 1024;
 
@@ -39,6 +43,8 @@ pub struct Verified {
     pub max_timestamp_ms: i64,
     /// Whether the records are compressed.
     pub is_compressed: bool,
+    /// What the batch counts towards a body's limit on decompressed bytes: 0 unless it is compressed.
+    pub inflated_cost_bytes: usize,
 }
 
 impl Verified {
@@ -68,7 +74,8 @@ pub fn verify_extended(bytes: &[u8], scratch: &mut Vec<u8>) -> Result<Option<Ver
     verify_batch(bytes, scratch, Rules::Extended)
 }
 
-/// Like [`verify_extended`], but also allows the transactional bit on a batch with a producer id.
+/// Like [`verify_extended`], but also allows the transactional bit on a batch with a producer id,
+/// and limits the number of records plus headers.
 pub fn verify_transactional(bytes: &[u8], scratch: &mut Vec<u8>) -> Result<Option<Verified>, BatchError> {
     verify_batch(bytes, scratch, Rules::Transactional)
 }
@@ -107,6 +114,8 @@ fn verify_contents(
         Summary { may_extend: rules != Rules::Http, timestamp_delta_max: i64::MIN, ..Summary::default() };
     summary.exceeds(check_count(header.records_count.max(0) as usize, 57))?;
     check_fields(&header, rules)?;
+    summary.limits_items = rules == Rules::Transactional;
+    summary.count_items(header.records_count as usize, 57)?;
     let body = &batch[HEADER_LEN..];
     let codec = header.codec()?;
     let summary = match codec {
@@ -128,6 +137,10 @@ fn verify_contents(
         value_bytes_max: summary.value_bytes_max,
         max_timestamp_ms: header.base_timestamp_ms.saturating_add(summary.timestamp_delta_max),
         is_compressed: codec != Codec::None,
+        inflated_cost_bytes: match codec {
+            Codec::None => 0,
+            _ => scratch.len().max(summary.items_count * ITEM_COST_BYTES),
+        },
     })
 }
 
@@ -176,6 +189,8 @@ fn check_fields(header: &Header, rules: Rules) -> Result<(), BatchError> {
 #[allow(clippy::struct_excessive_bools, reason = "independent properties of the records")]
 struct Summary {
     may_extend: bool,
+    limits_items: bool,
+    items_count: usize,
     ttl_s_min: Option<u32>,
     ttl_count: u32,
     value_bytes_max: usize,
@@ -187,6 +202,17 @@ struct Summary {
 }
 
 impl Summary {
+    /// Counts records or headers before they are read.
+    #[inline(always)]
+    fn count_items(&mut self, count: usize, at: usize) -> Result<(), BatchError> {
+        self.items_count += count;
+        if self.items_count > ITEMS_MAX && self.limits_items {
+            let thing = "record and header count";
+            return Err(BatchError::above(at, thing, self.items_count, "the limit per batch of", ITEMS_MAX));
+        }
+        Ok(())
+    }
+
     /// Takes the result of checking an HTTP limit, and passes an error on unless it is allowed.
     #[inline(always)]
     fn exceeds(&mut self, checked: Result<(), BatchError>) -> Result<(), BatchError> {
@@ -233,6 +259,7 @@ impl Summary {
     /// Checks the key and headers of the record of `length` bytes at `start`.
     fn add_metadata(&mut self, parts: &Parts<'_>, start: usize, length: usize) -> Result<(), BatchError> {
         self.exceeds(check_key(parts.key, start))?;
+        self.count_items(parts.headers_count, start)?;
         let mut usage = HeaderUsage::default();
         let reserved = walk_headers(parts, |name, value, at| {
             self.has_delays |= is_delay_header(name, value.unwrap_or_default());

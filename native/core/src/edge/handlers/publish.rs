@@ -558,9 +558,7 @@ impl Edge {
         } else {
             batch::verify_with(bytes, &mut self.inflated)?
         };
-        if verified.as_ref().is_some_and(|batch| batch.is_compressed) {
-            *inflated += self.inflated.len();
-        }
+        *inflated += verified.as_ref().map_or(0, |batch| batch.inflated_cost_bytes);
         if *inflated <= limits::BODY_INFLATED_BYTES_MAX {
             return Ok(verified);
         }
