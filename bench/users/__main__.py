@@ -139,7 +139,7 @@ def change(folder: Path) -> dict[str, float]:
     """Make each kind of change 20 times, while 500 other users are connected."""
     admin, port, stalls = Admin(folder), free_port(), folder / "stalls"
     launch = sprawl_disk(sys.executable, folder, port)
-    command = [sys.executable, "-m", "bench.users.timed_node", *launch.command[1:]]
+    command = [sys.executable, "-m", "bench.timed_node", *launch.command[1:]]
     env = {**launch.env, **admin.settings, "STALLS_FILE": str(stalls), "PYTHONPATH": str(ROOT)}
     with ExitStack() as stack:
         stack.enter_context(Server(replace(launch, command=command, env=env), folder, 0))

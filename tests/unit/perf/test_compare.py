@@ -185,6 +185,7 @@ def test_every_budget_names_a_row_and_a_system_that_are_measured(
     from bench.keys.__main__ import figures as key_figures
     from bench.mirror import figures as mirror_figures
     from bench.overload import FIGURES as OVERLOAD_FIGURES
+    from bench.parsers.__main__ import ROW as PARSERS_ROW
     from bench.peers.rows import ROWS
     from bench.predictor import FIGURES as PREDICTOR_FIGURES
     from bench.queues.__main__ import rows_of as queue_rows_of
@@ -204,6 +205,7 @@ def test_every_budget_names_a_row_and_a_system_that_are_measured(
     figures |= WEBHOOK_FIGURES | queue_rows_of(Workload()) | queue_rows_of(Workload(scale=10))
     figures |= DEAD_LETTER_FIGURES | TRANSACTION_FIGURES | key_figures(60)
     figures |= CLOUD_READ_FIGURES | SQS_FIGURES
+    figures[PARSERS_ROW["row"]] = PARSERS_ROW["title"], PARSERS_ROW["unit"], None
     budgets, _ = compare.read_budgets((ROOT / "perf" / "budgets.toml").read_text())
     # These compare unlike work, or are limited by the hardware.
     without_target = {"synced-single", "http-publish-synced", "cloud-producer"}
