@@ -2,8 +2,8 @@
 
 from collections.abc import Iterable
 
+from sprawl.broker.operation_table.routing_loops import reads_own_history
 from sprawl.broker.services import BrokerServices
-from sprawl.broker.subscriptions.routing_loops import reads_own_history
 from sprawl.delivery.state.config import history_topic
 from sprawl.errors import SprawlError
 from sprawl.limits import TOPIC_BYTES_MAX

@@ -14,6 +14,7 @@ from sprawl.broker.effects.subscriptions import (
     preview_subscription_seek,
 )
 from sprawl.broker.operation_table.history_setting import require_history
+from sprawl.broker.operation_table.routing_loops import reject_routing_loops
 from sprawl.broker.operation_table.row import Audit, Execution, Row
 from sprawl.broker.operation_table.seek_check import prepare_seek
 from sprawl.broker.operations.requests import subscriptions as requests
@@ -25,7 +26,6 @@ from sprawl.broker.subscriptions.cursor_check import reject_diverged_cursor
 from sprawl.broker.subscriptions.default_start import default_start_of_put, mixed_start_positions
 from sprawl.broker.subscriptions.first_consumer import find_unconsumed_topics
 from sprawl.broker.subscriptions.redeclaration import with_tuned_settings
-from sprawl.broker.subscriptions.routing_loops import reject_routing_loops
 from sprawl.broker.topics.names import check_topic_name, is_pattern
 from sprawl.delivery.rpc.messages import PartitionTotals
 from sprawl.delivery.state.config import SubscriptionConfig, check_name, read_config
