@@ -1,6 +1,6 @@
 """Retry the job batches whose work has failed, with one timer for each cause.
 
-Job batches that failed in the same way take turns. The others follow once one of them succeeds.
+Job batches that failed in the same way take turns, and each success starts a few more of them.
 """
 
 import asyncio
@@ -13,6 +13,8 @@ from sprawl.system.clock import backoff
 
 _RETRY_S_MIN: Final = 0.1
 _RETRY_S_MAX: Final = 5.0
+# A success does not prove that the cause is gone: a full topic may have room for only one job.
+_RETRIES_PER_SUCCESS: Final = 16
 
 
 @dataclass(slots=True)
@@ -45,11 +47,10 @@ class SharedRetries:
         return is_new
 
     def record_success(self, batch_id: str) -> None:
-        """Retry all job batches that had the same cause as this one."""
+        """Retry the next job batches that had the same cause as this one."""
         if (waiters := self._remove(batch_id)) is not None:
-            for other_id in list(waiters.ids):
-                self._remove(other_id)
-                self._retry(other_id)
+            for _ in range(min(len(waiters.ids), _RETRIES_PER_SUCCESS)):
+                self._retry_next(waiters)
 
     def forget(self, batch_id: str) -> None:
         """Pass on the turn of a job batch that has no work left, as it was cancelled or has moved."""
