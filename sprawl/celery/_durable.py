@@ -92,7 +92,7 @@ class DurableQueues:
 
     async def sync_sources(self, queue: str, *, refresh: bool = False) -> list[Source]:
         """Apply the state of step 0 to the other steps, and return all, highest priority first."""
-        if self._step_topics is None:
+        if is_first := self._step_topics is None:
             topics = self._client.topics().list(f"{self._namespace}.priority.")
             try:
                 self._step_topics = {topic.name async for topic in topics}
@@ -101,6 +101,11 @@ class DurableQueues:
                     raise
                 self._step_topics = set()
         first, *others = await self.find_sources(queue, refresh=refresh)
+        if is_first and not self._may_read_steps:
+            _log.error(
+                "Cannot consume tasks with a priority above 0. Let this worker read %s.priority.>",
+                self._namespace,
+            )
         if others:
             details = await self._describe(queue)
             for source in others:
@@ -176,7 +181,6 @@ class DurableQueues:
                 if error.code != "forbidden":
                     raise
                 self._may_read_steps = False
-                _log.error("Cannot consume tasks with a priority above 0: %s", error)
         topics = self._step_topics if self._step_topics and self._may_read_steps else ()
         return [
             self._source(queue, step)

@@ -161,6 +161,26 @@ def test_a_task_that_step_0_rejects_becomes_a_dead_letter(queue, connection, cli
     assert "its topic rejects this task" in letter.headers["dead-letter-reason"]
 
 
+@pytest.mark.medium
+def test_only_a_consumer_reports_that_it_may_not_read_the_steps(tmp_path, nodes, caplog):
+    auth, topics = tmp_path / "auth.conf", ("celery.>",)
+    token = create_token(auth, Principal(name="admin", admin=True))
+    readable = ("celery.bindings", "celery.queue.>", "celery.delayed.>")
+    rights = {"describe": topics, "publish": topics, "subscriptions": ("celery.*",)}
+    restricted = create_token(auth, Principal(name="restricted", read=readable, **rights))
+    node = nodes.start("n0", SPRAWL_AUTH_FILE=str(auth))
+    url, restricted_url = (
+        node.url.replace("http://", f"sprawl://:{one}@") for one in (token, restricted)
+    )
+    with Connection(url) as connection, Connection(restricted_url) as other:
+        declare(connection)
+        queue = declare(other)
+        publish(other, "task")
+        assert "Cannot consume" not in caplog.text
+        assert receive(other, consume(other, queue)).payload == "task"
+        assert caplog.text.count("Let this worker read celery.priority.>") == 1
+
+
 @pytest.mark.long
 def test_a_worker_that_may_not_publish_to_step_0_leaves_the_other_steps(tmp_path, nodes, caplog):
     auth, topics = tmp_path / "auth.conf", ("celery.>",)
