@@ -104,10 +104,11 @@ async def _apply(
 def subscription_patch(resource: Json) -> Json:
     """Return a patch that resets what the spec omits, except for the settings of newer versions."""
     wanted = api_config(resource["spec"])
-    patch = (
-        dict.fromkeys([*read_config(_name(resource), wanted).document(), *_OPTIONAL_FIELDS])
-        | wanted
-    )
+    config = read_config(_name(resource), wanted)
+    patch = dict.fromkeys([*config.document(), *_OPTIONAL_FIELDS]) | wanted
+    if config.order == "key":
+        # With a rate per key, a node of 0.7.0 has another default, which would never match.
+        patch["order"] = "key"
     if "push" in wanted:
         patch["push"] = dict.fromkeys(one.name for one in fields(PushConfig)) | wanted["push"]
     return patch

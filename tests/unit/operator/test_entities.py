@@ -41,6 +41,15 @@ def test_the_patch_resets_what_the_spec_omits():
             assert patched == read_config("jobs", api_config(after["spec"]))
 
 
+@pytest.mark.parametrize(
+    ("limit", "order"), [("maxRatePerKey", "key"), ("maxInFlightPerKey", None)]
+)
+def test_a_spec_without_an_order_requests_key_order_and_never_ends_it(limit, order):
+    resource = _resource(**{limit: 2})
+    del resource["spec"]["order"]
+    assert subscription_patch(resource)["order"] == order
+
+
 @pytest.mark.parametrize("default", [1_000, 20_000])
 def test_either_default_of_max_in_flight_is_no_drift(default):
     live = read_config("jobs", api_config(_resource(maxInFlight=default)["spec"])).document()
