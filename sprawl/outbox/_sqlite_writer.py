@@ -11,21 +11,25 @@ process, so the writer's own connection is not blocked, and releases them when i
 
 import asyncio
 import fcntl
+import itertools
 import logging
 import os
 import sqlite3
 import threading
 from collections.abc import Sequence
 from concurrent.futures import Future
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from functools import cached_property
 from pathlib import Path
 from typing import Any, Final
 
-# The lock-byte page of the file format.
+# The lock-byte page of the file format. A lock on its first byte keeps transactions from beginning.
 _LOCK_BYTES_OFFSET: Final = 2**30
 _LOCK_BYTES_COUNT: Final = 512
-_WARNING_S: Final = 10
+# While the writer waits, it holds back new transactions for a part of each round.
+_YIELD_S: Final = 0.75
+_HOLD_S: Final = 0.25
+_WARNING_ROUND: Final = 10
 
 _log: Final = logging.getLogger("sprawl.outbox")
 
@@ -88,8 +92,16 @@ class SqliteWriter:
         # A thread of the default executor would keep the process from exiting.
         threading.Thread(target=lock, daemon=True).start()
         waiting = asyncio.wrap_future(locked)
-        if not (await asyncio.wait([waiting], timeout=_WARNING_S))[0]:
-            _log.warning("Jobs are delayed until the application's open transactions end")
+        for round_number in itertools.count():
+            if (await asyncio.wait([waiting], timeout=_YIELD_S))[0]:
+                break
+            if round_number == _WARNING_ROUND:
+                _log.warning("Jobs are delayed until the application's open transactions end")
+            # Overlapping readers leave no gap. The hold is brief, because it also delays commits.
+            with suppress(BlockingIOError, PermissionError):
+                _lock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB, count=1)
+            await asyncio.wait([waiting], timeout=_HOLD_S)
+            _lock(descriptor, fcntl.LOCK_UN, count=1)
         await waiting
         _lock(descriptor, fcntl.LOCK_UN)
 
@@ -100,5 +112,5 @@ class SqliteWriter:
         return descriptor
 
 
-def _lock(descriptor: int, operation: int) -> None:
-    fcntl.lockf(descriptor, operation, _LOCK_BYTES_COUNT, _LOCK_BYTES_OFFSET)
+def _lock(descriptor: int, operation: int, count: int = _LOCK_BYTES_COUNT) -> None:
+    fcntl.lockf(descriptor, operation, count, _LOCK_BYTES_OFFSET)

@@ -1,6 +1,7 @@
 """The relay: order, repeated rows, rejected rows, the lock and its logs."""
 
 import sqlite3
+import sys
 import time
 from contextlib import closing
 
@@ -11,12 +12,25 @@ from sprawl.client.sync import Client
 from sprawl.testing import Node
 from tests.outbox.application import Application, payloads, run_command, start_relay
 from tests.support.polling import until
+from tests.support.programs.child_process import Program
 from tests.support.security.encryption import key_pair
 
 postgresql_only = pytest.mark.parametrize(
     "app", [pytest.param("postgresql", marks=pytest.mark.needs("postgresql"))], indirect=True
 )
 sqlite_only = pytest.mark.parametrize("app", ["sqlite"], indirect=True)
+
+_READER = """
+import sqlite3, sys, time
+
+connection = sqlite3.connect(sys.argv[1], autocommit=True)
+while True:
+    connection.execute("BEGIN")
+    connection.execute("SELECT count(*) FROM sprawl_outbox").fetchall()
+    print("reading")
+    time.sleep(float(sys.argv[2]))
+    connection.execute("COMMIT")
+"""
 
 
 def wait_for_log(relay, text):
@@ -71,6 +85,22 @@ def test_a_database_in_wal_mode_is_relayed_while_it_is_open(app, client, topic):
         app.start_relay()
         app.wait_for_rows()
     assert payloads(client, topic) == [b"job"]
+
+
+@pytest.mark.medium
+@sqlite_only
+def test_overlapping_readers_do_not_starve_the_relay(app, client, topic):
+    app.add(topic, "job")
+    path = app.url.removeprefix("sqlite:///")
+    readers = [
+        app.enter_context(Program(sys.executable, "-c", _READER, path, read_s))
+        for read_s in (0.037, 0.053, 0.071, 0.089)
+    ]
+    until(lambda: all(reader.lines() for reader in readers))
+    app.start_relay()
+    app.wait_for_rows()
+    assert payloads(client, topic) == [b"job"]
+    assert [reader.process.poll() for reader in readers] == [None] * 4
 
 
 def test_a_second_relay_stands_by_and_takes_over(app, client, topic):
