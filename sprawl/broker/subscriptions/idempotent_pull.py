@@ -13,16 +13,13 @@ from sprawl._hot.consumers import QueueDriver
 from sprawl._native import Completion, is_valid_pull_id
 from sprawl.broker.operations.requests.subscriptions import AckCommand
 from sprawl.broker.subscriptions.acks import Acks
-from sprawl.delivery.rpc.messages import GetLeasedBatch, ReservePullId
+from sprawl.delivery.rpc.messages import REPEATED_PULL, GetLeasedBatch, ReservePullId
 from sprawl.delivery.subscriptions.consumer import PulledBatch, PullKey, PullOptions
 from sprawl.delivery.subscriptions.live import LiveSubscription
 from sprawl.delivery.subscriptions.remote_shards import RemoteShards
 from sprawl.errors import InvalidRequest, SprawlError
 from sprawl.security.principal import Principal
 from sprawl.system.clock import SECOND_NS
-
-# With this reason, a partition's leader extends no lease of a message that has been removed.
-_REPEATED_PULL: Final = "the pull was repeated"
 
 
 class _Delivered(msgspec.Struct):
@@ -137,7 +134,7 @@ class IdempotentPulls:
         ack_ids, lease_s = [lease.ack_id for lease in leases], options.lease_ns / SECOND_NS
         # Taking back an expired lease is a delivery, which a pause forbids.
         extend = AckCommand(
-            "extend", ack_ids, lease_s, _REPEATED_PULL, accepts_late=not live.is_paused
+            "extend", ack_ids, lease_s, REPEATED_PULL, accepts_late=not live.is_paused
         )
         results = await self._acks.execute(live.name, extend)
         valid = [

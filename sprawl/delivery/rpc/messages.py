@@ -35,6 +35,9 @@ extension that makes a prefetched lease count as one.
 
 EXTENDING_VERBS: Final = frozenset({"extend", "start"})
 
+REPEATED_PULL: Final = "the pull was repeated"
+"""With this reason, the engine extends no lease of a message that has been removed."""
+
 Form = Literal["json", "ndjson", "sse", "ws-json"]
 """Output formats: JSON array elements, JSON lines, server-sent events or WebSocket frames."""
 
@@ -129,7 +132,16 @@ class Pull(_Request, tag=1):
     lease_ns: _I63
 
 
-class Acknowledge(_Request, tag=2):
+class _AckFlags(_Request, kw_only=True):
+    """Keyword-only fields, which are encoded after those of every subclass.
+
+    ``is_repeated_pull`` stands for the reason ``REPEATED_PULL``, which 0.7.0 would store as an error.
+    """
+
+    is_repeated_pull: bool = False
+
+
+class Acknowledge(_AckFlags, tag=2):
     """Apply an ack, nack or other action to leased messages."""
 
     verb: Verb

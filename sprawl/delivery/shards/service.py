@@ -16,6 +16,7 @@ from typing import Any, Final, Protocol, cast
 from sprawl.common.model import Slots, slot_bits
 from sprawl.delivery.rpc.coordination import follow_directive, report_withheld
 from sprawl.delivery.rpc.messages import (
+    REPEATED_PULL,
     Acknowledge,
     AcknowledgeAsFollower,
     AcknowledgeLate,
@@ -351,7 +352,7 @@ class LocalShards:
             request.verb,
             request.ack_ids,
             request.seconds,
-            request.reason,
+            REPEATED_PULL if request.is_repeated_pull else request.reason,
             accepts_late=accepts_late,
         )
         # Dead letters may be stored during the commit, which unblocks messages too.

@@ -7,6 +7,8 @@ from typing import Final
 from sprawl._native import ForwardedAcks
 from sprawl.common.model import Slots, slot_bits
 from sprawl.delivery.rpc.messages import (
+    EXTENDING_VERBS,
+    REPEATED_PULL,
     Acknowledge,
     AcknowledgeAsFollower,
     AcknowledgeLate,
@@ -58,16 +60,18 @@ class AckForwarder:
         ``outcome`` is replaced with the results before it completes.
         """
         done, commits = AcksCommitted(), self._router.follower_commits
+        is_repeated_pull = verb in EXTENDING_VERBS and reason == REPEATED_PULL
 
         async def forward_to(node_id: str | None, led: Slots) -> None:
             bits = slot_bits(led)
-            fields = verb, acks.ids_in(bits), seconds, reason
+            fields = verb, acks.ids_in(bits), seconds, "" if is_repeated_pull else reason
             if node_id != self._router.node_id and commits.can_confirm(led):
                 request: Acknowledge = AcknowledgeAsFollower(*fields, accepts_late)
             elif accepts_late:
                 request = AcknowledgeLate(*fields)
             else:
                 request = Acknowledge(*fields)
+            request.is_repeated_pull = is_repeated_pull
             response = await self._request(node_id, led, request)
             await commits.confirm(response.unconfirmed)
             acks.complete(bits, response.outcome)

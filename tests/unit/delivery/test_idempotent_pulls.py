@@ -2,12 +2,13 @@
 
 import asyncio
 
+import msgspec
 import pytest
 
 from sprawl.broker.disk_waits import DiskWaits
 from sprawl.broker.subscriptions.acks import Acks
 from sprawl.broker.subscriptions.idempotent_pull import IdempotentPulls
-from sprawl.delivery.rpc.messages import CommitLeases
+from sprawl.delivery.rpc.messages import Acknowledge, CommitLeases
 from sprawl.delivery.subscriptions.consumer import PullKey
 from sprawl.errors import Timeout
 from tests.unit.delivery.shard_calls import filled
@@ -53,6 +54,17 @@ async def test_repeat_returns_the_leases_after_an_unconfirmed_commit(log):
     with pytest.raises(Timeout):
         await log.done(pull())
     assert texts(messages_of(await log.done(pull()))) == ["b1"]
+
+
+async def test_repeat_sends_no_reason_that_an_older_leader_would_store_as_an_error(log):
+    await filled(log, "b1")
+    pull = repeatable_pull(log)
+    await log.done(pull())
+    assert texts(messages_of(await log.done(pull()))) == ["b1"]
+    (sent,) = [one for _, one in log.requests if isinstance(one, Acknowledge)]
+    _, verb, _, _, reason, *flags = msgspec.to_builtins(sent)
+    assert (verb, reason, flags[-1]) == ("extend", "", True)
+    assert sent.__struct_fields__[-1] == "is_repeated_pull"
 
 
 async def test_leases_survive_an_immediate_failover_of_their_shard(log):
