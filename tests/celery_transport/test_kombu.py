@@ -2,17 +2,20 @@
 
 import cProfile
 import json
+import math
 import pstats
 import subprocess
 import sys
 from contextlib import suppress
 from datetime import UTC, datetime, timedelta
+from types import SimpleNamespace
 
 import httpx
 import pytest
 from kombu import Connection, Exchange
 from kombu.exceptions import ChannelError, ContentDisallowed, OperationalError
 
+from sprawl.celery import _receiver
 from sprawl.client.sync import Client
 from sprawl.errors import InvalidRequest, Timeout
 from sprawl.limits import LEASE_S_MAX
@@ -49,6 +52,19 @@ def test_only_an_envelope_with_typed_values_runs_the_type_hook(connection):
         called = pstats.Stats(profile).get_stats_profile().func_profiles
         assert ("object_hook" in called) == (value is now)
         assert (message.headers["value"], message.payload) == (value, {"at": now})
+
+
+def test_a_prefetched_message_whose_lease_has_run_out_does_not_start(connection, monkeypatch):
+    """After a pause of the process, the pool can be ready before the client's loop has run."""
+    received = consume(connection, declare(connection))
+    publish(connection, {})
+    message = receive(connection, received)
+    with monkeypatch.context() as patch:
+        patch.setattr(_receiver, "time", SimpleNamespace(monotonic=lambda: math.inf))
+        assert not message.channel.start_task(message.delivery_tag)
+    again = receive(connection, received)
+    assert again.delivery_tag != message.delivery_tag
+    assert again.channel.start_task(again.delivery_tag)
 
 
 def test_a_consumer_decodes_only_accepted_content_types(connection):
