@@ -6,7 +6,6 @@ settled the message or its lease expired.
 """
 
 import asyncio
-from contextlib import suppress
 from typing import Final, NamedTuple
 
 import msgspec
@@ -124,8 +123,13 @@ class AckBatcher:
             return [error] * len(sent)
         if self.is_for_worker and "stale" in results:
             stale = [index for index, result in enumerate(results) if result == "stale"]
-            with suppress(SprawlError):  # If this fails too, the results remain "stale".
+            try:
                 late, _ = await self._post(verb, [sent[i] for i in stale], dict(members, late=True))
+            except SprawlError as error:
+                # "stale" would stop a handler whose lease the next extension may still restore.
+                if verb == "extend":
+                    return [result == "ok" or error for result in results]
+            else:
                 for index, result in zip(stale, late, strict=True):
                     results[index] = result
         # Extending never settles a message, so "stale" always means that the lease expired.

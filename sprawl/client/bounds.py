@@ -78,7 +78,7 @@ WORKER_DRAIN_S: Final = 25.0
 WORKER_PREFETCH_MAX: Final = 512
 # Messages that a worker starts from its first subscription before the second gets a turn.
 PRIORITY_RATIO: Final = 10
-# Handler threads that may outlive their timeout before the worker stops.
+# Handlers, in threads or tasks, that may outlive their timeout before the worker stops.
 STUCK_THREADS_MAX: Final = 100
 # Duration of one wait for a reply. A short one follows a change of leader quickly.
 REPLY_POLL_S: Final = 2.0

@@ -562,8 +562,8 @@ class Client:
             concurrency: Maximum number of messages that are handled at once.
             max_prefetch: Maximum number of further messages to lease from each subscription. The
                 worker prefetches only what it expects to start within three round trips.
-            timeout_s: Time after which a running handler fails its attempt. A plain handler keeps
-                running, possibly beside the next attempt, but can no longer settle its message.
+            timeout_s: Time after which a running handler fails its attempt. One that keeps running
+                can overlap the next attempt, but can no longer settle its message.
             drain_timeout_s: Time that running handlers get to finish when the worker stops.
             update: Apply ``topics`` and ``options`` to an existing subscription if they differ.
                 Otherwise the worker logs the difference and uses the stored settings.

@@ -4,8 +4,7 @@ One request covers all leases of a subscription. It is due once a lease has gone
 second, so short jobs and idle workers send none.
 
 A lease that a heartbeat finds stale is extended at once, which either restores it or shows that it
-is lost. So is a lease that has run out by the local clock, and that one is also lost if no node
-responds.
+is lost. The local clock cannot show that, because a lease can outlast an outage of any length.
 """
 
 import asyncio
@@ -28,10 +27,6 @@ _log: Final = get_logger("sprawl.client.worker")
 
 _INTERVAL_S: Final = 1.0
 _PROGRESS_INTERVAL_S: Final = 0.5
-# Counting checks instead of time lets a process that was paused reach a node before it gives up.
-_EXPIRED_CHECKS_MAX: Final = 2
-# The pause after a rejection, such as that of a cluster whose upgrade is not finalized.
-_REJECTED_PAUSE_S: Final = 10.0
 # With a progress value each, these fit in a request body.
 _LEASES_MAX: Final = 800
 # The next heartbeat is the retry.
@@ -56,11 +51,10 @@ class Heartbeats:
         self._leases = leases
         self._loop: asyncio.AbstractEventLoop | None = None
         self._timer: asyncio.TimerHandle | None = None
-        self._expiry_timer: asyncio.TimerHandle | None = None
         self._task: asyncio.Task[None] | None = None
         self._lease_s = 0.0
         self._has_progress = self._has_warned = False
-        self._sent_s = self._rejected_until_s = -math.inf
+        self._sent_s = -math.inf
 
     def open(self, lease_s: float) -> None:
         """Allow heartbeats on the running loop. A restored lease lasts for ``lease_s``."""
@@ -68,17 +62,15 @@ class Heartbeats:
 
     def close(self) -> None:
         """Stop sending heartbeats."""
-        for pending in (self._timer, self._expiry_timer, self._task):
+        for pending in (self._timer, self._task):
             if pending is not None:
                 pending.cancel()
-        self._loop = self._timer = self._expiry_timer = self._task = None
+        self._loop = self._timer = self._task = None
 
     def watch(self) -> None:
         """Note that a pull has returned leases."""
         if self._timer is None and self._task is None and self._loop is not None:
             self._timer = self._loop.call_later(_INTERVAL_S, self._advance)
-        if self._expiry_timer is None and self._loop is not None:
-            self._expiry_timer = self._loop.call_later(_INTERVAL_S, self._check_expiry)
 
     def report(self, lease: Lease, value: bytes) -> None:
         """Queue a job's progress value, in place of an unsent one. Any thread may call this."""
@@ -90,8 +82,7 @@ class Heartbeats:
 
     async def check(self) -> None:
         """Find the cancelled jobs now. A failure has no effect."""
-        if asyncio.get_running_loop().time() >= self._rejected_until_s:
-            await self._send_all(with_progress=False)
+        await self._send_all(with_progress=False)
 
     def _advance(self) -> None:
         """Send a heartbeat if one is due, or else wait for that."""
@@ -107,7 +98,7 @@ class Heartbeats:
             self._has_progress |= lease.progress is not None
         if due_s == math.inf:
             return
-        earliest_s = max(self._sent_s + _PROGRESS_INTERVAL_S, self._rejected_until_s)
+        earliest_s = self._sent_s + _PROGRESS_INTERVAL_S
         due_s = earliest_s if self._has_progress else max(due_s, earliest_s)
         # uvloop rounds its timers to milliseconds.
         if due_s > loop.time() + 0.002:
@@ -115,19 +106,6 @@ class Heartbeats:
         else:
             self._sent_s = loop.time()
             self._task = loop.create_task(self._beat(), name=f"heartbeat of {self._path}")
-
-    def _check_expiry(self) -> None:
-        """Find the running jobs whose leases have run out. This does not wait for any request."""
-        loop, leases = asyncio.get_running_loop(), self._unsettled()
-        self._expiry_timer = loop.call_later(_INTERVAL_S, self._check_expiry) if leases else None
-        now_s = loop.time()
-        for lease in leases:
-            is_expired = lease.is_started and lease.until_s <= now_s
-            lease.expired_checks_count = lease.expired_checks_count + 1 if is_expired else 0
-            if lease.expired_checks_count == 1:
-                lease.extend(self._lease_s)
-            elif lease.expired_checks_count > _EXPIRED_CHECKS_MAX:
-                lease.mark_lost()
 
     async def _beat(self) -> None:
         await self._send_all(with_progress=True)
@@ -157,9 +135,7 @@ class Heartbeats:
         except (SprawlError, msgspec.DecodeError) as error:
             if isinstance(error, SprawlError) and self._caller.is_transient(error):
                 return
-            if not any(values):
-                self._rejected_until_s = now() + _REJECTED_PAUSE_S
-            elif not self._has_warned:
+            if any(values) and not self._has_warned:
                 self._has_warned = True
                 _log.warning("Cannot report the progress of jobs to %s: %s", self._path, error)
             found = _Results(["rejected"] * len(leases))

@@ -17,6 +17,9 @@ AsyncHandler = Callable[[LeasedMessage], Awaitable[object]]
 
 _log: Final = get_logger("sprawl.client.worker")
 
+# The time in which an ``async`` handler can run its ``finally`` blocks after its timeout.
+_UNWIND_S: Final = 2.0
+
 
 class JobRunner:
     """Calls a handler. The worker settles the message afterwards."""
@@ -46,13 +49,17 @@ class JobRunner:
         *,
         is_request: bool,
         has_history: bool,
+        on_stuck: Callable[[TimeoutError], None],
     ) -> bytes | None:
-        """Call the handler, and return the encoded reply if one is due. Raise what it raises."""
+        """Call the handler, and return the encoded reply if one is due. Raise what it raises.
+
+        ``on_stuck`` is called if the cancellation at the timeout does not end the handler.
+        """
         if (spans := self._tracing.spans) is None:
-            result = await self._call(handler, message)
+            result = await self._call(handler, message, on_stuck)
         else:
             with spans.process(subscription, message):
-                result = await self._call(handler, message)
+                result = await self._call(handler, message, on_stuck)
         if isinstance(result, (GeneratorType, AsyncGeneratorType)):
             # A decorator can hide a generator function, whose work has not started.
             raise TypeError("handler must not return a generator")
@@ -103,32 +110,48 @@ class JobRunner:
         except SprawlError as error:
             _log.warning("Cannot reply to message %s: %r", message.id, error)
 
-    def _call(self, handler: AsyncHandler, message: LeasedMessage) -> Awaitable[object]:
+    def _call(
+        self,
+        handler: AsyncHandler,
+        message: LeasedMessage,
+        on_stuck: Callable[[TimeoutError], None],
+    ) -> Awaitable[object]:
         if self._timeout_s is None:
             return handler(message)
-        return self._call_with_timeout(handler, message, self._timeout_s)
+        return self._call_with_timeout(handler, message, self._timeout_s, on_stuck)
 
     async def _call_with_timeout(
-        self, handler: AsyncHandler, message: LeasedMessage, timeout_s: float
+        self,
+        handler: AsyncHandler,
+        message: LeasedMessage,
+        timeout_s: float,
+        on_stuck: Callable[[TimeoutError], None],
     ) -> object:
-        task = asyncio.current_task()
+        loop, task = asyncio.get_running_loop(), asyncio.current_task()
         assert task is not None
+        timer: asyncio.TimerHandle
 
         def expire() -> None:
+            nonlocal timer
             message.lease.mark_overdue()
             task.cancel()
+            timer = loop.call_later(_UNWIND_S, on_stuck, _timeout_error(timeout_s))
 
-        timer = asyncio.get_running_loop().call_later(timeout_s, expire)
+        timer = loop.call_later(timeout_s, expire)
         try:
             return await handler(message)
         except asyncio.CancelledError as error:
             if not message.lease.is_overdue or task.cancelling() > 1:
                 raise
-            raise TimeoutError(f"the handler did not return within {timeout_s:g} s") from error
+            raise _timeout_error(timeout_s) from error
         finally:
             timer.cancel()
             if message.lease.is_overdue:
                 task.uncancel()
+
+
+def _timeout_error(timeout_s: float) -> TimeoutError:
+    return TimeoutError(f"the handler did not return within {timeout_s:g} s")
 
 
 async def _raise_if_rejected(result: asyncio.Future[Effect]) -> None:

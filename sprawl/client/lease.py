@@ -40,7 +40,6 @@ class Lease:
         term_reason: Set if the message was dead-lettered.
         result: That of a worker's last ack, nack or term.
         checked_s: When a pull or a heartbeat last showed whether the job was cancelled.
-        expired_checks_count: Consecutive checks that have found ``until_s`` in the past.
         stop_reason: Set once the handler should stop.
         handler_task: The task to cancel with the job, while it awaits the handler.
         progress: The progress value that no heartbeat has carried yet, as JSON.
@@ -55,7 +54,6 @@ class Lease:
         "_acks",
         "ack_id",
         "checked_s",
-        "expired_checks_count",
         "failure_reason",
         "handler_task",
         "has_invalid_progress",
@@ -110,7 +108,6 @@ class Lease:
         self.result: asyncio.Future[Effect] | None = None
         self.seeks = 0
         self.checked_s = since_s
-        self.expired_checks_count = 0
         self.stop_reason: StopReason | None = None
         self.handler_task: asyncio.Task[Any] | None = None
         self.progress: bytes | None = None

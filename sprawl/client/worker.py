@@ -105,6 +105,8 @@ class Worker:
         self._loop: asyncio.AbstractEventLoop | None = None
         self._run_task: asyncio.Task[Any] | None = None
         self._running: dict[asyncio.Task[None], LeasedMessage] = {}
+        # The tasks of handlers that have outlived their timeout despite their cancellation.
+        self._stuck: set[asyncio.Task[None]] = set()
         # Jobs that were returned with a delay, because their threads were still blocked.
         self._abandoned: list[AbandonedJob] = []
         self._changed = asyncio.Event()
@@ -131,7 +133,7 @@ class Worker:
 
         Raises:
             NotFound: The subscription does not exist or was deleted.
-            Timeout: Too many threads are stuck in handlers that have timed out.
+            Timeout: Too many handlers are still running after their timeout.
             ConnectionFailed: No node was reachable for ``outage_timeout_s``.
             InvalidRequest: The worker is already running, or the ack mode is not ``explicit``.
         """
@@ -379,8 +381,24 @@ class Worker:
                 self._running[task] = message
                 task.add_done_callback(on_done)
 
-    def _on_task_done(self, source: Source, began_s: float, task: asyncio.Task[None]) -> None:
+    def _abandon(self, source: Source, task: asyncio.Task[None], error: TimeoutError) -> None:
+        """Leave a stuck ``async`` handler to itself, and fail its attempt in another task."""
+
+        async def fail(_: LeasedMessage) -> None:
+            raise error
+
+        message = self._running[task]
+        if message.lease.is_interrupted:
+            return  # The stopping worker releases the job.
+        self._stuck.add(task)
         del self._running[task]
+        failing = asyncio.create_task(self._process(fail, source, message))
+        self._running[failing] = message
+        failing.add_done_callback(partial(self._on_task_done, source, time.monotonic()))
+
+    def _on_task_done(self, source: Source, began_s: float, task: asyncio.Task[None]) -> None:
+        self._running.pop(task, None)
+        self._stuck.discard(task)
         source.window.record_job(time.monotonic() - began_s)
         self._puller.wake()
         if not self._running and self._is_ending:
@@ -391,6 +409,7 @@ class Worker:
         reply_id = None if runner is None else reply_id_of(message)
         failure = reply = raised = None
         loop, task = asyncio.get_running_loop(), asyncio.current_task()
+        assert task is not None
         try:
             lease.handler_task = task
             try:
@@ -403,17 +422,22 @@ class Worker:
                         message,
                         is_request=reply_id is not None,
                         has_history=source.has_history,
+                        on_stuck=partial(self._abandon, source, task),
                     )
             finally:
                 lease.handler_task = None
                 if lease.is_overdue:
-                    self._check_stuck_threads()
+                    self._check_stuck_handlers()
+            if task in self._stuck:
+                return
         except BaseException as error:
             if asyncio.current_task(loop) is not task:
                 raise  # The garbage collector is closing this coroutine.
             if is_raised_by_signal(error):
                 release(message)
                 raise
+            if task in self._stuck:
+                return
             # A handler can also get CancelledError from something that it awaits.
             if lease.is_interrupted or lease.is_stopped_by(error) or self._is_cancelled(error):
                 if not (is_stop(error) or isinstance(error, asyncio.CancelledError)):
@@ -484,13 +508,10 @@ class Worker:
         result.add_done_callback(self._acks_before_start.discard)
         return True
 
-    def _check_stuck_threads(self) -> None:
+    def _check_stuck_handlers(self) -> None:
         """Stop the worker before handlers that never return exhaust the process."""
-        threads = self._threads
-        if (
-            threads is not None
-            and threads.busy_count > self._concurrency + bounds.STUCK_THREADS_MAX
-        ):
+        busy_count = len(self._running) if self._threads is None else self._threads.busy_count
+        if busy_count + len(self._stuck) > self._concurrency + bounds.STUCK_THREADS_MAX:
             self._fatal_error = Timeout(
                 f"worker {self.name} stopped, because more than {bounds.STUCK_THREADS_MAX} handlers "
                 "are still running after their timeout; restart the process"

@@ -70,6 +70,13 @@ test("a cancelled handler that ignores its signal still times out", async (conte
   hung.resolve();
 });
 
+test("an abort listener cannot settle a job that has timed out", async (context) => {
+  const queue = await createQueue(context);
+  const id = await queue.publish("job");
+  queue.start((job) => job.attempt > 1 || new Promise(() => (job.signal.onabort = () => job.term("too late"))), { timeoutMs: 50 });
+  await until(async () => (await queue.state(id)).state === "acknowledged");
+});
+
 test("invalid progress is reported once, and the job runs once", async (context) => {
   const queue = await createQueue(context);
   const ids = [await queue.publish("big"), await queue.publish("bigint")];

@@ -285,7 +285,7 @@ def test_a_handler_is_stopped_when_a_node_reports_its_lease_lost(client, admin, 
 
 @pytest.mark.long
 @pytest.mark.parametrize("fault", ["is_down", "is_frozen"])
-def test_a_handler_is_stopped_when_its_lease_runs_out_during_an_outage(
+def test_a_handler_is_stopped_after_an_outage_in_which_another_took_its_job(
     driver, relay, admin, security, name, fault
 ):
     with connected(driver, [relay.url], [security[1]]):
@@ -295,10 +295,23 @@ def test_a_handler_is_stopped_when_its_lease_runs_out_during_an_outage(
         setattr(relay, fault, True)
         with admin.subscription(name) as jobs:
             (job,) = jobs.fetch(1, 30)
-            assert wait_for(lambda: driver.events()[1:], "the stop") == [["stop", "lease_lost"]]
             setattr(relay, fault, False)
+            assert wait_for(lambda: driver.events()[1:], "the stop") == [["stop", "lease_lost"]]
             driver.stop_worker()
             assert job.ack()
+
+
+@pytest.mark.long
+def test_an_outage_alone_stops_no_handler(driver, relay, admin, security, name):
+    with connected(driver, [relay.url], [security[1]]):
+        admin.publish(name, "sleep 9")
+        driver.start_worker(name, {"lease_s": 2})
+        wait_for(driver.events, "the job")
+        relay.is_down = True
+        time.sleep(6)
+        relay.is_down = False
+        wait_until_settled(admin, name)
+        assert started(driver) == [["sleep 9", 1]]
 
 
 @pytest.mark.medium

@@ -8,7 +8,7 @@ import threading
 import time
 import uuid
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from datetime import UTC, datetime, timedelta
 
 import httpx
@@ -154,6 +154,33 @@ async def test_stuck_threads_are_replaced_up_to_a_limit(client, name, monkeypatc
         ).run()
     release.set()
     await async_until(lambda: sorted(handled) == [0, 1, 2, 3], "four handlers")
+
+
+async def test_tasks_that_suppress_their_timeout_fail_up_to_a_limit(client, name, monkeypatch):
+    monkeypatch.setattr(bounds, "STUCK_THREADS_MAX", 2)
+    monkeypatch.setattr("sprawl.client.job_runner._UNWIND_S", 0.01)
+    await client.publish_batch(name, ["job"] * 10)
+    release, effects, errors = asyncio.Event(), [], []
+
+    async def handle(message):
+        with suppress(asyncio.CancelledError):
+            await release.wait()
+        await release.wait()
+        effects.append(await message.ack())
+        if message.offset:
+            raise ValueError("too late")
+
+    async def hook(_, error):
+        errors.append(type(error))
+
+    options = {"timeout_s": 0.05, "max_attempts": 1, "on_final_failure": hook}
+    with pytest.raises(Timeout, match="still running"):
+        await client.worker(name, handle, topics=[name], **options).run()
+    release.set()
+    await async_until(lambda: len(effects) == 3, "three handlers")
+    assert (effects, errors) == ([False] * 3, [TimeoutError] * 3)
+    subscription = await client.subscriptions().get(name)
+    assert subscription.in_flight == 0
 
 
 async def test_edit_keeps_the_other_settings_and_the_position(client, name):

@@ -5,8 +5,8 @@
  * second, so short jobs and idle workers send none.
  *
  * A lease that a heartbeat finds stale is extended at once, which either restores it or shows that it
- * is lost. So is a lease that has run out by the local clock, and that one is also lost if no node
- * responds. `sprawl/client/heartbeats.py` has the same rules.
+ * is lost. The local clock cannot show that, because a lease can outlast an outage of any length.
+ * `sprawl/client/heartbeats.py` has the same rules.
  */
 import type { Caller } from "./caller.js";
 import { SprawlError } from "./errors.js";
@@ -15,10 +15,6 @@ import { warnOnce } from "./reporting.js";
 
 const INTERVAL_MS = 1_000;
 const PROGRESS_INTERVAL_MS = 500;
-// Counting checks instead of time lets a process that was paused reach a node before it gives up.
-const EXPIRED_CHECKS_MAX = 2;
-// The pause after a rejection, such as that of a cluster whose upgrade is not finalized.
-const REJECTED_PAUSE_MS = 10_000;
 const TIMEOUT_MS = 5_000;
 // With a progress value each, these fit in a request body.
 const LEASES_MAX = 800;
@@ -37,11 +33,9 @@ export class Heartbeats {
   readonly #actions: LeaseActions;
   readonly #closed: AbortSignal;
   #timer?: ReturnType<typeof setTimeout>;
-  #expiryTimer?: ReturnType<typeof setTimeout>;
   #isSending = false;
   #hasProgress = false;
   #sentMs = -Infinity;
-  #rejectedUntilMs = -Infinity;
 
   /** @param leases The buffered and running messages. */
   constructor(caller: Caller, path: string, leases: Map<string, Lease>, actions: LeaseActions, closed: AbortSignal) {
@@ -50,14 +44,12 @@ export class Heartbeats {
     this.#leases = leases;
     this.#actions = actions;
     this.#closed = closed;
-    closed.addEventListener("abort", () => [this.#timer, this.#expiryTimer].forEach((timer) => clearTimeout(timer)));
+    closed.addEventListener("abort", () => clearTimeout(this.#timer));
   }
 
   /** Notes that a pull has returned leases. */
   watch(): void {
-    if (this.#closed.aborted) return;
-    if (!this.#isSending) this.#timer ??= setTimeout(this.#advance, INTERVAL_MS);
-    this.#expiryTimer ??= setTimeout(this.#checkExpiry, INTERVAL_MS);
+    if (!this.#isSending && !this.#closed.aborted) this.#timer ??= setTimeout(this.#advance, INTERVAL_MS);
   }
 
   /** Queues a job's progress value, in place of an unsent one. */
@@ -68,7 +60,7 @@ export class Heartbeats {
 
   /** Finds the cancelled jobs now. Never rejects. */
   async check(): Promise<void> {
-    if (performance.now() >= this.#rejectedUntilMs) await this.#sendAll(false);
+    await this.#sendAll(false);
   }
 
   /** Sends a heartbeat if one is due, or else waits for that. */
@@ -83,22 +75,11 @@ export class Heartbeats {
       this.#hasProgress ||= lease.progress !== undefined;
     }
     if (dueMs === Infinity) return;
-    const earliestMs = Math.max(this.#sentMs + PROGRESS_INTERVAL_MS, this.#rejectedUntilMs);
+    const earliestMs = this.#sentMs + PROGRESS_INTERVAL_MS;
     const waitMs = (this.#hasProgress ? earliestMs : Math.max(dueMs, earliestMs)) - performance.now();
     // A timer can fire a millisecond early.
     if (waitMs > 2) this.#timer = setTimeout(this.#advance, waitMs);
     else void this.#beat();
-  };
-
-  /** Finds the running jobs whose leases have run out. This does not wait for any request. */
-  readonly #checkExpiry = (): void => {
-    const [leases, nowMs] = [[...this.#leases.values()], performance.now()];
-    this.#expiryTimer = leases.length ? setTimeout(this.#checkExpiry, INTERVAL_MS) : undefined;
-    for (const lease of leases) {
-      lease.expiredChecksCount = lease.isStarted && lease.untilMs <= nowMs ? lease.expiredChecksCount + 1 : 0;
-      if (lease.expiredChecksCount > EXPIRED_CHECKS_MAX) lease.markLost();
-    }
-    this.#actions.restore(leases.filter((lease) => lease.expiredChecksCount === 1));
   };
 
   async #beat(): Promise<void> {
@@ -133,7 +114,6 @@ export class Heartbeats {
     } catch (error) {
       if (!(error instanceof SprawlError) || error.retryable || error.code === "closed") return;
       if (progress) warnOnce(`cannot report the progress of jobs to ${this.#path}: ${error.message}`);
-      else this.#rejectedUntilMs = performance.now() + REJECTED_PAUSE_MS;
     }
     const recalled = leases.filter((lease, index) => {
       const result = response.results?.[index];

@@ -115,6 +115,8 @@ export class JobRunner {
       lease.timeout = setTimeout(() => {
         const error = new Error(`the handler did not return within ${timeoutMs} ms`);
         lease.handlerEnd = ended;
+        // An abort listener runs before the rejection is handled, and must not settle the job.
+        lease.hasEnded = true;
         reject(Object.assign(error, { name: "TimeoutError" }));
         lease.stop("timeout", error);
       }, timeoutMs);

@@ -61,8 +61,6 @@ export class Lease {
   untilMs = 0;
   /** When a pull or a heartbeat last showed whether the job was cancelled. */
   checkedMs = 0;
-  /** Consecutive checks that have found `untilMs` in the past. */
-  expiredChecksCount = 0;
   /** Set once the handler should stop. */
   stopReason?: StopReason;
   /** The progress value that no heartbeat has carried yet, as JSON. */
