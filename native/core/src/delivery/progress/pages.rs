@@ -23,7 +23,7 @@ const PAGE_ENTRIES_MAX: usize = 4_096;
 const ENTRY_TEXT_BYTES: usize = 32;
 /// Small pages of obsolete entries that are always tolerated, so that a small state is seldom copied.
 const SLACK_PAGES: usize = 32;
-/// Entries that a checkpoint copies for each change, with its text counted as for a page.
+/// How much a checkpoint copies for each change, both in entries and in [`weight_of`].
 const COPIES_PER_CHANGE: usize = 2;
 
 #[derive(Clone, Debug, Default)]
@@ -233,6 +233,11 @@ fn merge<'a, T: 'a>(
     })
 }
 
+/// Returns the number of small entries that a change counts as.
+fn weight_of(change: &Change<'_>) -> usize {
+    1 + change.text_bytes() / ENTRY_TEXT_BYTES
+}
+
 /// Encodes changes as pages of bounded size.
 fn encode_pages(mut changes: &[Change<'_>]) -> Vec<Vec<u8>> {
     let mut pages = Vec::new();
@@ -240,7 +245,7 @@ fn encode_pages(mut changes: &[Change<'_>]) -> Vec<Vec<u8>> {
         let mut weight = 0;
         let fits = |change: &&Change<'_>| {
             let has_room = weight < PAGE_ENTRIES_MAX;
-            weight += 1 + change.text_bytes() / ENTRY_TEXT_BYTES;
+            weight += weight_of(change);
             has_room
         };
         let (page, rest) = changes.split_at(changes.iter().take_while(fits).count());
@@ -323,8 +328,14 @@ impl Progress {
         let mut next = None;
         if let Some(checkpoint) = checkpoint {
             let mut live = paged.entries_from(checkpoint.next);
-            let weight = changes.len() + self.pages.changed_text_bytes / ENTRY_TEXT_BYTES;
-            changes.extend(live.by_ref().take(COPIES_PER_CHANGE * weight));
+            let mut count = COPIES_PER_CHANGE * changes.len();
+            let mut weight = COPIES_PER_CHANGE * changes.iter().map(weight_of).sum::<usize>();
+            while (count > 0 || weight > 0)
+                && let Some(copy) = live.next()
+            {
+                (count, weight) = (count.saturating_sub(1), weight.saturating_sub(weight_of(&copy)));
+                changes.push(copy);
+            }
             next = live.next().map(|change| Checkpoint { next: change.id(), ..checkpoint });
         }
         let finished = checkpoint.filter(|_| next.is_none());
@@ -447,5 +458,30 @@ impl Progress {
                 queue.overflow = kept.map(|rest| Overflow { last: end - 1, ..rest });
             });
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Policy, Progress};
+    use crate::delivery::outcomes::Destination;
+
+    #[test]
+    fn a_checkpoint_copies_large_outcomes_in_proportion_to_each_write() {
+        let (mut progress, policy, outcome) = (Progress::new(0), Policy::default(), vec![1_u8; 16_000]);
+        for _ in 0..100 {
+            progress.push_outcome(Destination::History, &outcome);
+        }
+        assert!(!progress.take_page_writes(&policy).added.is_empty());
+        progress.outcomes.obsolete_bytes = 1_000 * outcome.len();
+        let mut deleted_count = 0;
+        for _ in 0..110 {
+            progress.push_outcome(Destination::History, &outcome);
+            let writes = progress.take_page_writes(&policy);
+            let bytes: usize = writes.added.iter().map(|(_, page)| page.len()).sum();
+            assert!(bytes < 4 * outcome.len(), "{bytes} bytes in one write");
+            deleted_count += writes.deleted.len();
+        }
+        assert!(deleted_count > 0, "the checkpoint has not finished");
     }
 }
