@@ -2100,8 +2100,8 @@ class LogWindows:
     def may_discard(self, value: _Buffer) -> bool:
         """Return whether every batch in an index value can be dropped to free space."""
 
-    def has_only_history(self, value: _Buffer) -> bool:
-        """Return whether every retained batch in an index value belongs to a job history."""
+    def has_only_local_history(self, value: _Buffer) -> bool:
+        """Return whether an index value retains only job histories without uploaded records."""
 
     def discardable_ranges(
         self, value: _Buffer

@@ -200,13 +200,12 @@ def queue_never_fills_the_disk(nodes: SimulatedNodes, _: Path, *, count: int) ->
 
 
 def history_yields_while_the_bucket_is_down(nodes: SimulatedNodes, folder: Path) -> None:
-    """No window can be uploaded, so the oldest history records must leave the disk."""
+    """No window was or can be uploaded, so the oldest history records must leave the disk."""
     (bucket := folder / "bucket").mkdir(exist_ok=True)
     queue = _Queue(nodes, 1, bucket)
-    queue.keep_up((_plain_jobs,), 60)
-    assert "history_evicted" not in queue.problems()
+    queue.keep_up((_plain_jobs,), 5)
     queue.deployment.set_bucket_error_rate(2)
-    queue.keep_up((_plain_jobs,), 100)
+    queue.keep_up((_plain_jobs,), 70)
     queue.check_result()
     assert "history_evicted" in queue.problems()
 
@@ -216,8 +215,31 @@ def history_yields_while_the_bucket_is_down(nodes: SimulatedNodes, folder: Path)
     assert not queue.problems() - {"history_evicted", "outcomes_dropped", "disk_nearly_full"}
 
 
+def uploaded_history_survives_a_bucket_outage(nodes: SimulatedNodes, folder: Path) -> None:
+    """Evicting the history's records on disk would also remove those in the bucket."""
+    (bucket := folder / "bucket").mkdir(exist_ok=True)
+    queue = _Queue(nodes, 1, bucket)
+    (node,), first_id = queue.deployment.nodes, queue.publish()
+    while not metric(node, "sprawl_cold_messages"):
+        queue.keep_up((_plain_jobs,), 1)
+    queue.deployment.set_bucket_error_rate(2)
+    publish = partial(queue.deployment.request, "POST", _PUBLISH, content="done")
+    while all(publish().status_code != 507 for _ in range(8)):
+        queue.drain()
+        time.sleep(1)
+        assert not metric(node, "sprawl_history_evicted_records_total")
+    time.sleep(5)
+
+    queue.deployment.set_bucket_error_rate(0)
+    time.sleep(120)
+    queue.check_result()
+    status = queue.call("GET", f"/v1/messages/{first_id}:status")
+    assert len(json.dumps(status)) > _RESULT_BYTES, status
+
+
 DISK_LIMIT_SCENARIOS: Final = {
     "queue_never_fills_one_disk": partial(queue_never_fills_the_disk, count=1),
     "queue_never_fills_four_disks": partial(queue_never_fills_the_disk, count=4),
     "history_yields_while_the_bucket_is_down": history_yields_while_the_bucket_is_down,
+    "uploaded_history_survives_a_bucket_outage": uploaded_history_survives_a_bucket_outage,
 }

@@ -70,11 +70,11 @@ impl LogWindows {
         Ok((0..entries.len()).all(|at| may(entries.get(at))))
     }
 
-    fn has_only_history(&self, value: View) -> PyResult<bool> {
+    fn has_only_local_history(&self, value: View) -> PyResult<bool> {
         let entries = PartitionEntries::open(&value).map_err(corrupt)?;
         let storage = &self.lock().edge.log.storage;
         let mut all = (0..entries.len()).map(|at| entries.get(at));
-        Ok(all.all(|entry| storage.is_removed_or_history(entry.topic_id, entry.partition, entry.end())))
+        Ok(all.all(|entry| storage.is_removed_or_local_history(entry.topic_id, entry.partition, entry.end())))
     }
 
     fn discardable_ranges(&self, value: View) -> PyResult<(Vec<PyOffsets>, u64)> {

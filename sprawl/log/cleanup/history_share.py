@@ -49,15 +49,15 @@ class HistoryShare:
     def _eviction_time_ns(self) -> int:
         """Return the append time before which histories must be evicted to free the oldest windows.
 
-        With a cloud tier, only deleting the oldest window frees space. Return 0 if other topics
-        prevent that. Blocks, and raises IndexCorrupted.
+        With a cloud tier, only deleting the oldest window frees space. Return 0 if other topics,
+        or histories with uploaded records, prevent that. Blocks, and raises IndexCorrupted.
         """
         log = self._log
         if not (windows := list(log.windows.all)):
             return 0
         with reporting_index_corruption(windows[0]):
             values = log.windows.partition_values(windows[0])
-            if not all(map(log.engine.windows.has_only_history, values)):
+            if not all(map(log.engine.windows.has_only_local_history, values)):
                 return 0
         needed_percent = DISK_REJECT_PERCENT - DISK_CLEAN_PERCENT
         end_lsn = windows[0].first_lsn + self._disk_limit.bytes_max * needed_percent // 100

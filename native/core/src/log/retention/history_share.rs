@@ -2,6 +2,8 @@
 //!
 //! The largest partitions lose their oldest records, so a busy history does not shorten a quiet one. Each
 //! replica decides for itself, as for any eviction at the disk limit, and retention holds do not apply.
+//!
+//! A partition with uploaded records is exempt, because its start offset would have to pass all of them.
 
 use crate::log::Log;
 use crate::log::partitions::partition::Partition;
@@ -58,13 +60,14 @@ impl HistoryShare {
         let bytes = local_bytes(partition).saturating_sub(self.partition_bytes_max);
         let is_old = partition.on_disk.records > 0 && partition.on_disk.oldest_ns < self.before_ns;
         let end = partition.last_stable_offset();
-        ((bytes > 0 || is_old) && end > partition.retained_start).then(|| Excess {
-            before_ns: if is_old { self.before_ns } else { i64::MIN },
-            // The start offset must pass the uploaded records before it reaches the local ones.
-            bytes: if bytes > 0 { bytes + partition.in_cloud().bytes } else { 0 },
-            takes_newest: true,
-            end,
-            ..Excess::default()
+        ((bytes > 0 || is_old) && partition.cloud.is_none() && end > partition.retained_start).then(|| {
+            Excess {
+                before_ns: if is_old { self.before_ns } else { i64::MIN },
+                bytes,
+                takes_newest: true,
+                end,
+                ..Excess::default()
+            }
         })
     }
 
@@ -101,6 +104,9 @@ impl Log {
         } else {
             u64::MAX
         };
+        if share.partition_bytes_max == u64::MAX && before_ns == 0 {
+            return;
+        }
         let mut topics = Vec::new();
         for partition in partitions() {
             if share.excess_of(partition).is_some() {

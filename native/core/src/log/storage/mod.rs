@@ -222,12 +222,14 @@ impl Storage {
             || (end <= partition.memory_start() && !self.disk.discards_new(partition.topic, &self.topics))
     }
 
-    /// Returns whether a batch that ends at offset `end` is already removed, or belongs to a history.
+    /// Returns whether a batch that ends at offset `end` is already removed, or belongs to a history
+    /// partition without uploaded records.
     #[must_use]
-    pub fn is_removed_or_history(&self, topic_id: u64, number: u16, end: u64) -> bool {
+    pub fn is_removed_or_local_history(&self, topic_id: u64, number: u16, end: u64) -> bool {
         let Some(handle) = self.topics.find_partition(topic_id, number) else { return true };
         let partition = &self.partitions[handle];
-        end <= partition.retained_start || self.topics.get(partition.topic).is_history()
+        end <= partition.retained_start
+            || (partition.cloud.is_none() && self.topics.get(partition.topic).is_history())
     }
 
     /// Returns the log start offset of a batch's partition, if the batch is retained and can be dropped
