@@ -5,16 +5,15 @@ The HTTP handlers and the subscription WebSocket share these functions.
 
 from codecs import BOM_UTF8
 from collections.abc import Iterable
-from contextlib import suppress
 from typing import Final
 
-from msgspec import UNSET, DecodeError, Raw, defstruct, json, structs, to_builtins
+from msgspec import UNSET, DecodeError, Raw, ValidationError, defstruct, json, structs, to_builtins
 
 from sprawl._native import Credit, is_valid_output
 from sprawl.broker.operations.requests.subscriptions import AckCommand, WorkerIdentity
 from sprawl.broker.subscriptions.pull import Consumer, Pulls, pull_bytes_max
 from sprawl.delivery.rpc.messages import Form, Verb
-from sprawl.edge.request.json_body import decode, parse
+from sprawl.edge.request.json_body import decode, parse, too_deep
 from sprawl.edge.schemas.requests import (
     ACK_REQUESTS,
     Ack,
@@ -146,12 +145,17 @@ def ack_command(
 def parse_command(message: bytes, names: str) -> tuple[str, bytes]:
     """Return the name and the JSON of a WebSocket command. The error lists the valid ``names``."""
     fields: object = None
-    with suppress(DecodeError, RecursionError):
+    try:
         known = structs.asdict(_COMMAND_DECODER.decode(message.removeprefix(BOM_UTF8)))
         fields = {name: value for name, value in known.items() if value is not UNSET}
-    if fields is None and len(message) <= COLD_BODY_BYTES_MAX:
-        # This finds the syntax error or the unknown name.
-        fields = parse(message)
+    except RecursionError as error:
+        raise too_deep() from error
+    except DecodeError as error:
+        if len(message) <= COLD_BODY_BYTES_MAX:
+            # This finds the syntax error or the unknown name.
+            fields = parse(message)
+        elif not isinstance(error, ValidationError):
+            raise InvalidRequest(f"the command is not JSON: {error}", code="bad_json") from error
     if not isinstance(fields, dict) or len(fields) != 1:
         detail = f"a command must be an object with exactly one field: {names}"
         raise InvalidRequest(detail, code="invalid_member")

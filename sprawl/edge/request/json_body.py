@@ -85,8 +85,7 @@ def parse(body: bytes) -> object:
         try:
             orjson.dumps(document)
         except orjson.JSONEncodeError as error:
-            detail = f"the body is nested deeper than json_depth_max {JSON_DEPTH_MAX}"
-            raise InvalidRequest(detail, code="bad_json") from error
+            raise too_deep() from error
     return document
 
 
@@ -99,6 +98,12 @@ def nesting_depth(value: object) -> int:
         )
         depth, level = depth + 1, list(chain.from_iterable(children))
     return depth
+
+
+def too_deep() -> InvalidRequest:
+    """Return the error for a document with too many levels to parse."""
+    detail = f"the body is nested deeper than json_depth_max {JSON_DEPTH_MAX}"
+    return InvalidRequest(detail, code="bad_json")
 
 
 def unknown_field(name: str, allowed: list[str], pointer: str = "") -> InvalidRequest:

@@ -23,7 +23,7 @@ from sprawl._hot.listener import Listener
 from sprawl._native import Credit, Engine, Reader
 from sprawl.client.http import Connection, Request, Response
 from sprawl.edge.request.consumer_requests import grant_credit, parse_command
-from sprawl.edge.request.json_body import unknown_field
+from sprawl.edge.request.json_body import too_deep, unknown_field
 from sprawl.edge.transport.loopback import Connect
 from sprawl.edge.transport.websocket import WebSocket
 from sprawl.errors import InvalidRequest, NotAllowed, NotAvailable, SprawlError
@@ -159,7 +159,10 @@ class TopicSocket:
     def _publish(self, value: bytes) -> None:
         principal = None if self._guard is None else self._guard.principal
         require_publish(principal, self._topic)
-        line = msgspec.json.format(value, indent=-1)
+        try:
+            line = msgspec.json.format(value, indent=-1)
+        except RecursionError as error:
+            raise too_deep() from error
         engine = self._engine
         if self._is_forwarding or engine.is_throttling or not engine.leads_topic(self._topic):
             self._enqueue(line)

@@ -281,6 +281,17 @@ def test_a_published_value_loses_only_its_white_space(session: Session) -> None:
     assert b"[1.10,123456789012345678901]" in session.connection.written
 
 
+def test_a_deep_or_malformed_publish_gets_an_error_and_keeps_its_connection(session: Session):
+    # Each step of the parsing overflows the stack at another depth.
+    values = [b"[" * 2**power + b"]" * 2**power for power in range(10, 21)]
+    for value in (*values, b"1 " * ACK_BODY_BYTES_MAX):
+        session.client.send_text(b'{"publish":{"json":%b}}' % value)
+        session.socket.feed(b"".join(session.client.data_to_send()))
+        (response,) = session.received()
+        assert response["problem"]["status"] == 400
+    assert response["problem"]["code"] == "bad_json"
+
+
 def test_only_a_publish_may_exceed_the_limit_of_an_ack(session: Session) -> None:
     (response,) = session.send({"credit": "a" * ACK_BODY_BYTES_MAX})
     assert response["problem"]["code"] == "too_large"
