@@ -103,14 +103,14 @@ PUBLIC_LIMITS = {
     "Messages and batches": """
         payload_bytes_max key_bytes_max record_headers_count_max record_headers_bytes_max
         idempotency_key_bytes_max content_type_bytes_max ttl_s_max delay_s_max batch_bytes_max
-        batch_records_max inflated_bytes_max inflated_ratio_max""",
+        batch_records_max batch_items_max inflated_bytes_max inflated_ratio_max""",
     "Requests": """
-        body_bytes_max body_inflated_bytes_max cold_body_bytes_max active_request_bytes_max
-        lines_count_max head_bytes_max
+        body_bytes_max body_inflated_bytes_max inflated_item_bytes_min cold_body_bytes_max
+        active_request_bytes_max lines_count_max head_bytes_max
         request_line_bytes_max headers_count_max json_depth_max publish_timeout_s read_limit_max
         read_bytes_max read_wait_s_max read_topics_max read_partitions_max
-        kafka_request_bytes_max kafka_request_items_max sqs_message_bytes_max
-        sqs_body_bytes_max""",
+        kafka_request_bytes_max kafka_request_items_max kafka_create_topics_max
+        sqs_message_bytes_max sqs_body_bytes_max""",
     "Connections": """
         connections_max connections_per_address_max first_request_timeout_s head_timeout_s
         body_idle_timeout_s body_progress_bytes_min write_stall_timeout_s write_progress_bytes_min

@@ -20,6 +20,8 @@ BATCH_BYTES_MAX: Final = 16 * MIB
 BODY_BYTES_MAX: Final = 16 * MIB
 # Records of one batch, messages of one JSON batch.
 BATCH_RECORDS_MAX: Final = 10_000
+# Records plus headers of one batch from a Kafka producer, or with `Prefer: extended-records`.
+BATCH_ITEMS_MAX: Final = 1 << 21
 # Records of one import into a mirror topic.
 IMPORT_RECORDS_MAX: Final = 100_000
 # Offsets that one import covers, including gaps.
@@ -36,6 +38,8 @@ INFLATED_BYTES_MAX: Final = 64 * MIB
 INFLATED_RATIO_MAX: Final = 100
 # Total decompressed bytes of one request body. Decompression blocks the event loop.
 BODY_INFLATED_BYTES_MAX: Final = 128 * MIB
+# A compressed batch counts as at least this many decompressed bytes per record and header.
+INFLATED_ITEM_BYTES_MIN: Final = 32
 # Lines of one buffered NDJSON body. Each line's result takes up to 250 bytes.
 LINES_COUNT_MAX: Final = 100_000
 # Bytes of a request head (request line and headers); more is 431 `head_too_large`.
@@ -217,6 +221,8 @@ FORWARDED_REQUESTS_MAX: Final = 1_024
 KAFKA_REQUEST_BYTES_MAX: Final = 100 * MIB
 # Array items, such as topics and partitions, in one Kafka request.
 KAFKA_REQUEST_ITEMS_MAX: Final = 131_072
+# Topics of one CreateTopics request; with more, each gets `POLICY_VIOLATION`.
+KAFKA_CREATE_TOPICS_MAX: Final = 10_000
 # Memory for the Kafka fetch sessions of a node, and separately for its last fetch positions.
 KAFKA_FETCH_STATE_BYTES_MAX: Final = 32 * MIB
 # Record bytes in a Kafka Fetch response, or appended for one connection before others are served.

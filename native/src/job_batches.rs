@@ -1,4 +1,5 @@
 //! Binds the table of job batches, and the jobs that its transactions publish.
+use crate::codec::released;
 use crate::errors::to_py;
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
@@ -71,7 +72,8 @@ impl JobBatchSubmission {
         body: &[u8],
         now_ns: i64,
     ) -> PyResult<Self> {
-        let submission = py.detach(|| core::Submission::parse(batch_id, run, author, body, now_ns));
+        let submission =
+            released(py, body.len(), || core::Submission::parse(batch_id, run, author, body, now_ns));
         Ok(Self { inner: Mutex::new(submission.map_err(to_py)?) })
     }
 

@@ -46,7 +46,9 @@ cdef bytes NULL_UUID = bytes(16)
 cdef object UNIX_EPOCH = datetime.fromtimestamp(0, UTC)
 cdef object MILLISECOND = timedelta(milliseconds=1)
 cdef object new_instance = object.__new__
-cdef int VALUES_PER_GIL_HOLD = 512
+# A waiting thread asks for the GIL only after a whole switch interval without a release, so a hold
+# must outlast that interval. After a shorter one, this thread can take the GIL straight back.
+cdef int VALUES_PER_GIL_HOLD = 4_096
 
 
 cdef inline void share_gil(int* values_count) noexcept:

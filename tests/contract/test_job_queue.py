@@ -116,6 +116,8 @@ def test_a_message_without_subscriptions_is_not_cancelled(broker):
         ({"payload": "a", "json": 1}, 400, "only one of"),
         ({"base64": "é"}, 400, "not valid base64"),
         ({"payload": "x" * 40_000}, 413, "limit is 32768"),
+        # The size is checked before the document is parsed, and so before its other fields.
+        ({"json": [[]] * 20_000, "cron": 1}, 413, "limit is 32768"),
         ({"headers": {"schedule-time": "x"}}, 400, "reserved"),
         ({"headers": {"": "sprawl-delay=5"}}, 400, "reserved"),
         ({"headers": {"a": "x" * 100_000}}, 413, "exceed"),

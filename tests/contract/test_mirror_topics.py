@@ -83,6 +83,8 @@ def test_invalid_imports_store_nothing(http, path):
         (import_body(0, [record(0)], codec=9), "codec 9"),
         (import_body(0, [record(0), (4, 0, 1.5, b"", None)]), "offset 4: key"),
         (import_body(0, [(4, 0, None, None, [("\x01", b"")])]), "offset 4: header name 0x01"),
+        (import_body(0, [(4, 0, None, None, [("a", None), (None, b"")])]), "offset 4: a header at"),
+        (import_body(0, [(4, 0, None, None, [("a", None, None)])]), "offset 4: a header at"),
         (msgpack.encode({}), "an array of 5"),
         (valid + b"x", "1 bytes follow"),
         *((valid[:length], "MessagePack") for length in range(len(valid))),

@@ -7,12 +7,18 @@ from functools import partial
 
 import httpx
 import pytest
+from aiokafka.record.default_records import DefaultRecordBatchBuilder
 
 from sprawl._native import encode_batch
 from sprawl.cli.ctl.messages.line_splitter import LineSplitter
 from sprawl.client.codec import RepeatedHeaders
 from sprawl.client.sync import Client
-from sprawl.limits import KEY_BYTES_MAX, PAYLOAD_BYTES_MAX, RECORD_HEADERS_SHOWN_MAX
+from sprawl.limits import (
+    INFLATED_BYTES_MAX,
+    KEY_BYTES_MAX,
+    PAYLOAD_BYTES_MAX,
+    RECORD_HEADERS_SHOWN_MAX,
+)
 from tests.support.programs.in_process_ctl import sprawlctl
 from tests.support.programs.terminal import sprawlctl_on_terminal
 
@@ -83,6 +89,26 @@ def test_kafka_records_beyond_the_limits_of_http_are_copied_in_order(ctl, client
         assert done.status == 0, done.err
     assert len(contents(client, topic)) == len(records)
     assert contents(client, f"{topic}.copy") == contents(client, topic)
+
+
+@pytest.mark.long
+def test_records_and_headers_count_towards_the_limits_of_compressed_batches(node, topic):
+    def post(count, copies):
+        builder = DefaultRecordBatchBuilder(2, 1, 0, -1, -1, -1, INFLATED_BYTES_MAX)
+        for offset in range(count):
+            builder.append(offset, None, None, b"", [("h", None)] * 100_000)
+        return httpx.post(
+            f"{node.url}/v1/topics/{topic}/messages",
+            content=bytes(builder.build()) * copies,
+            headers={"Content-Type": "application/x-sprawl-batch", "Prefer": "extended-records"},
+            timeout=60,
+        )
+
+    # These decompress to 6 and 13 MB.
+    for count, copies, limit in (21, 1, "batch_items_max"), (1, 42, "body_inflated_bytes_max"):
+        response = post(count, copies)
+        assert (response.status_code, limit in response.text) == (413, True)
+    assert post(1, 2).status_code == 200
 
 
 def test_an_extended_record_keeps_its_delay_and_the_size_limit_of_its_topic(ctl, client, topic):

@@ -9,6 +9,8 @@ pub const BATCH_BYTES_MAX: usize = 16 * 1024 * 1024;
 pub const BODY_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// Records in one batch or messages in one JSON batch.
 pub const BATCH_RECORDS_MAX: usize = 10_000;
+/// Records plus headers in one batch from a client. Stored batches may have more.
+pub const BATCH_ITEMS_MAX: usize = 2 * 1024 * 1024;
 /// Records in one import into a mirror topic.
 pub const IMPORT_RECORDS_MAX: usize = 100_000;
 /// Offsets that one import covers, including gaps.
@@ -19,6 +21,8 @@ pub const INFLATED_BYTES_MAX: usize = 64 * 1024 * 1024;
 pub const INFLATED_RATIO_MAX: usize = 100;
 /// Decompressed bytes of all batches in one request body. Decompression blocks the event loop.
 pub const BODY_INFLATED_BYTES_MAX: usize = 128 * 1024 * 1024;
+/// Bytes that each record and header of a compressed batch counts towards that limit, at least.
+pub const INFLATED_ITEM_BYTES_MIN: usize = 32;
 /// Lines in one fully buffered body. Each adds up to 250 bytes to the response.
 pub const LINES_COUNT_MAX: usize = 100_000;
 /// Bytes of a request head (request line and headers).

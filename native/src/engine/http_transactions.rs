@@ -1,6 +1,7 @@
 //! Parses, validates and appends the messages of `POST /v1/transactions`.
 use super::LogTransactions;
 use super::transactions::{PyGuard, from_py_guard};
+use crate::codec::released;
 use crate::errors::to_py;
 use pyo3::prelude::*;
 use pyo3::types::PyBytes;
@@ -11,9 +12,6 @@ use sprawl_core::problem::{Code, Problem};
 
 /// A message's topic, partition, key, content hash, raw JSON, and content hash with trace headers.
 type ParsedMessage<'py> = (String, Option<u32>, Option<Bound<'py, PyBytes>>, u64, Bound<'py, PyBytes>, u64);
-
-/// A smaller body is parsed on the event loop, which could wait longer to get the GIL back.
-const DETACHED_BYTES_MIN: usize = 64 * 1024;
 
 #[pymethods]
 impl LogTransactions {
@@ -29,7 +27,7 @@ impl LogTransactions {
         let parse_all = || -> Result<Vec<_>, Problem> {
             split_messages(body)?.into_iter().enumerate().map(parse_one).collect()
         };
-        let parsed = if body.len() > DETACHED_BYTES_MIN { py.detach(parse_all) } else { parse_all() };
+        let parsed = released(py, body.len(), parse_all);
         let converted =
             parsed.map_err(to_py)?.into_iter().map(|(topic, partition, key, hash, text, full_hash)| {
                 // A Python string can need four bytes per character, and a UTF-8 copy as well.

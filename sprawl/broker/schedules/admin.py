@@ -306,14 +306,19 @@ class ScheduleAdmin:
             raise InvalidRequest(detail, code="missing_member", location="/key")
 
 
-def _check_message(name: str, config: ScheduleConfig) -> None:
-    """Apply the limits of an HTTP publish, which the broker's own records bypass."""
+def check_sizes(payload_bytes: int, key_bytes: int = 0) -> None:
+    """Raise TooLarge if a schedule's payload or key exceeds its limit."""
     for what, size, limit in (
-        ("payload", len(config.value), SCHEDULE_PAYLOAD_BYTES_MAX),
-        ("key", len((config.key or "").encode()), KEY_BYTES_MAX),
+        ("payload", payload_bytes, SCHEDULE_PAYLOAD_BYTES_MAX),
+        ("key", key_bytes, KEY_BYTES_MAX),
     ):
         if size > limit:
             raise TooLarge(f"the schedule's {what} has {size} bytes, but the limit is {limit}")
+
+
+def _check_message(name: str, config: ScheduleConfig) -> None:
+    """Apply the limits of an HTTP publish, which the broker's own records bypass."""
+    check_sizes(len(config.value), len((config.key or "").encode()))
     for header in config.headers.keys() & {"", NAME_HEADER, TIME_HEADER}:
         detail = f"header name {header!r} is reserved"
         raise InvalidRequest(detail, code="invalid_member", location="/headers")

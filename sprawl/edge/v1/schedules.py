@@ -20,6 +20,7 @@ from sprawl.broker.operations.requests.schedules import (
     RunSchedule,
     ScheduleStatus,
 )
+from sprawl.broker.schedules.admin import check_sizes
 from sprawl.broker.schedules.message import format_occurrence
 from sprawl.delivery.schedules.config import ScheduleConfig, ValueField
 from sprawl.delivery.schedules.recurrence import find_timezone
@@ -102,6 +103,9 @@ def _name(call: Call) -> str:
 
 
 def _read_config(body: bytes) -> ScheduleConfig:
+    # Building the values of an oversized document could block the event loop. `parse` reports errors.
+    with suppress(msgspec.DecodeError, UnicodeDecodeError, RecursionError):
+        check_sizes(len(_json_text(body)))
     fields = parse(body or b"{}")
     # Many libraries give a duration as a float, such as 60.0.
     if isinstance(fields, dict) and isinstance(every_s := fields.get("every_s"), float):
@@ -128,16 +132,19 @@ def _read_config(body: bytes) -> ScheduleConfig:
     )
 
 
+def _json_text(body: bytes) -> bytes:
+    """Return the text of a body's ``json`` field, which is empty if it has none."""
+    fields = msgspec.json.decode(body.removeprefix(BOM_UTF8), type=prepared(dict[str, msgspec.Raw]))
+    return bytes(fields.get("json", b""))
+
+
 def _read_value(request: ScheduleRequest, body: bytes) -> tuple[bytes, ValueField]:
     if sum(one is not UNSET for one in (request.payload, request.json, request.base64)) > 1:
         detail = "set only one of payload, json and base64"
         raise InvalidRequest(detail, code="invalid_member", location="/payload")
     if request.json is not UNSET:
         # Encoding the parsed value again would round large numbers.
-        fields = msgspec.json.decode(
-            body.removeprefix(BOM_UTF8), type=prepared(dict[str, msgspec.Raw])
-        )
-        return bytes(fields["json"]), "json"
+        return _json_text(body), "json"
     if not isinstance(encoded := request.base64, str):
         return (request.payload or "").encode(), "payload"
     try:

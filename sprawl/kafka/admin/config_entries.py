@@ -1,6 +1,7 @@
 """Build the entries that describe the configs of a topic, a group or a broker."""
 
 from collections.abc import Mapping
+from functools import lru_cache
 from typing import Final
 
 import msgspec
@@ -58,22 +59,34 @@ def _resource_entries(
     source: int,
 ) -> list[Fields]:
     """Describe the configs of one resource. Synonyms are in order of precedence."""
-    entries = []
-    for name, definition in definitions.items():
-        own = [(name, overrides[name], source)] if name in overrides else []
-        inherited = _broker_synonyms(name, definition, configured)
-        if own or inherited:
-            entry = _entry(name, definition.type, (own + inherited)[0])
-            synonyms = _synonyms(own + inherited if definition.synonym else own)
-            entries.append(entry | {"read_only": False, "synonyms": synonyms})
-    return entries
+    entries = (
+        _resource_entry(name, definition, configured.get(name), overrides.get(name), source)
+        for name, definition in definitions.items()
+    )
+    return list(filter(None, entries))
 
 
-def _broker_synonyms(
-    name: str, definition: Definition, configured: Mapping[str, str]
-) -> list[_Synonym]:
+@lru_cache(maxsize=256)
+def _resource_entry(
+    name: str, definition: Definition, configured: str | None, override: str | None, source: int
+) -> Fields | None:
+    """Describe one config, unless it has no value. The caller must not change the result.
+
+    Resources share their entries, because the garbage collector would block the event loop while it
+    scans those of thousands of topics.
+    """
+    own = [] if override is None else [(name, override, source)]
+    inherited = _broker_synonyms(name, definition, configured)
+    if not (own or inherited):
+        return None
+    entry = _entry(name, definition.type, (own + inherited)[0])
+    synonyms = _synonyms(own + inherited if definition.synonym else own)
+    return entry | {"read_only": False, "synonyms": synonyms}
+
+
+def _broker_synonyms(name: str, definition: Definition, configured: str | None) -> list[_Synonym]:
     """Return the broker's values for a config, in order of precedence."""
-    values = (configured.get(name), _STATIC_BROKER_SOURCE), (definition.default, _DEFAULT_SOURCE)
+    values = (configured, _STATIC_BROKER_SOURCE), (definition.default, _DEFAULT_SOURCE)
     synonym = definition.synonym or name
     return [(synonym, value, source) for value, source in values if value is not None]
 
@@ -112,7 +125,8 @@ def broker_entries(call: Call, broker: Broker) -> list[Fields]:
     ]
     defaults = configured_defaults(call)
     for name, definition in (_topic_definitions(replicas) | GROUP_DEFINITIONS).items():
-        if definition.synonym and (synonyms := _broker_synonyms(name, definition, defaults)):
+        synonyms = _broker_synonyms(name, definition, defaults.get(name))
+        if definition.synonym and synonyms:
             entry = _entry(definition.synonym, definition.type, synonyms[0])
             entries.append(entry | {"synonyms": _synonyms(synonyms)})
     return sorted(entries, key=lambda entry: entry["name"])

@@ -29,7 +29,7 @@ from sprawl.kafka.rejection import Rejected
 from sprawl.kafka.replication_factor import factor_hints
 from sprawl.kafka.topic_client import TopicClient
 from sprawl.kafka.topic_ids import topic_id_of, topic_name_of, topic_uuid
-from sprawl.limits import PARTITIONS_MAX
+from sprawl.limits import KAFKA_CREATE_TOPICS_MAX, PARTITIONS_MAX
 from sprawl.security import rights
 from sprawl.security.acls import CLUSTER_NAME, AclOperation, ResourceType
 
@@ -41,6 +41,10 @@ _CONCURRENT_TOPICS_MAX: Final = 32
 
 async def create_topics(call: Call) -> Fields:
     """Create topics. They use Kafka's partitioner, so that HTTP publishes place keys alike."""
+    # Kafka rejects these too, by its limit on the partitions of a request.
+    if (count := len(call.request.topics)) > KAFKA_CREATE_TOPICS_MAX:
+        detail = f"{count} topics exceed kafka_create_topics_max {KAFKA_CREATE_TOPICS_MAX}"
+        raise Rejected(ErrorCode.policy_violation, f"{detail}; use several requests")
     return {"topics": await _for_each_topic(call, AclOperation.CREATE, _create, TopicClient)}
 
 

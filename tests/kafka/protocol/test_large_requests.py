@@ -10,6 +10,7 @@ from aiokafka.record.default_records import DefaultRecordBatchBuilder
 from sprawl.kafka.errors import ErrorCode
 from sprawl.limits import (
     BATCH_BYTES_MAX,
+    KAFKA_CREATE_TOPICS_MAX,
     KAFKA_REQUEST_BYTES_MAX,
     KAFKA_REQUEST_ITEMS_MAX,
     KIB,
@@ -103,6 +104,14 @@ def test_a_batch_has_a_limited_number_of_headers(client):
             for offset in range(count):
                 builder.append(offset, None, None, b"", [("h", None)] * 100_000)
             assert wire.produce(client.name, bytes(builder.build())).error_code == code
+
+
+def test_create_topics_has_a_limited_number_of_topics(client):
+    topics = [{"name": f"{client.name}-{at}"} for at in range(KAFKA_CREATE_TOPICS_MAX + 1)]
+    with client.connect_to_leader() as wire:
+        response = wire.call(API_KEYS["create_topics"], 7, {"topics": topics})
+    expected = [(one["name"], ErrorCode.policy_violation) for one in topics]
+    assert [(one.name, one.error_code) for one in response.topics] == expected
 
 
 def test_the_retry_of_an_interrupted_request_is_deduplicated(client):

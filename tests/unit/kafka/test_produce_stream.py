@@ -16,10 +16,10 @@ NOW_NS = 1_800_000_000 * 10**9
 PADDING = bytes(KAFKA_TURN_BYTES_MAX)
 
 
-def respond(*chunks):
-    """Return a new engine's response to the request in ``chunks``, or None if it disconnects."""
+def connect():
+    """Return a connection to a new engine."""
     engine = Engine(
-        memory_bytes_max=4 * MIB,
+        memory_bytes_max=16 * MIB,
         chunk_bytes=1 << 16,
         dedup_keys_max=10,
         topics_max=10,
@@ -29,6 +29,12 @@ def respond(*chunks):
     engine.topics.put("t", {"partitions": 2})
     connection = KafkaConnection(engine, "127.0.0.1")
     Login(None, connection, "127.0.0.1", Mock())
+    return connection
+
+
+def respond(*chunks):
+    """Return a new engine's response to the request in ``chunks``, or None if it disconnects."""
+    connection = connect()
     for chunk in (sum(map(len, chunks)).to_bytes(4), *chunks):
         response, *_, step = connection.receive(chunk, len(chunk), NOW_NS)
         while isinstance(step, int):
@@ -37,6 +43,15 @@ def respond(*chunks):
             return None
     assert not connection.buffered and not connection.is_streaming
     return response
+
+
+def test_a_request_with_many_small_batches_takes_several_turns():
+    fields = produce_batches("t", [(0, batch(b""))] * 20_000) | {"acks": 0}
+    request = encode_frame(load_request_schema(PRODUCE, 9), {"request_api_version": 9}, fields)
+    assert len(request) < KAFKA_TURN_BYTES_MAX / 2
+    connection = connect()
+    steps = [connection.receive(data, len(data), NOW_NS)[-1] for data in (request, b"")]
+    assert steps == [0, None]
 
 
 @pytest.mark.long

@@ -49,4 +49,7 @@ pub use reserved::{
 };
 pub use timestamps::{mark_append_time, with_timestamp};
 pub(crate) use verify::RECORD_BYTES_MAX;
-pub use verify::{Verified, verify, verify_extended, verify_records, verify_transactional, verify_with};
+pub use verify::{
+    Verified, verify, verify_extended, verify_extended_publish, verify_records, verify_transactional,
+    verify_with,
+};

@@ -5,14 +5,12 @@ use super::record::{Parts, parts, walk_headers};
 use super::varint::Reader;
 use super::{BatchError, Codec, HEADER_LEN, Header, Reserved};
 use crate::delay::is_delay_header;
-use crate::limits::{BATCH_BYTES_MAX, INFLATED_BYTES_MAX, KEY_BYTES_MAX, PAYLOAD_BYTES_MAX};
+use crate::limits::{
+    BATCH_BYTES_MAX, BATCH_ITEMS_MAX, INFLATED_ITEM_BYTES_MIN, KEY_BYTES_MAX, PAYLOAD_BYTES_MAX,
+};
 use crate::problem::Code;
 
 const CODEC_MASK: i16 = 0x07;
-/// Verifying a record or a header takes about as long as decompressing this many bytes.
-const ITEM_COST_BYTES: usize = 32;
-/// Records plus headers in a batch from a Kafka producer. Stored batches may have more.
-const ITEMS_MAX: usize = INFLATED_BYTES_MAX / ITEM_COST_BYTES;
 /// Bytes of a decompressed record. Readers re-encode it in a batch of its own, with other deltas.
 pub(crate) const RECORD_BYTES_MAX: usize = BATCH_BYTES_MAX - 1024;
 
@@ -71,21 +69,27 @@ pub fn verify_with(bytes: &[u8], scratch: &mut Vec<u8>) -> Result<Option<Verifie
 
 /// Like [`verify_with`], but allows any number of records, and any keys and headers that fit.
 pub fn verify_extended(bytes: &[u8], scratch: &mut Vec<u8>) -> Result<Option<Verified>, BatchError> {
+    verify_batch(bytes, scratch, Rules::Stored)
+}
+
+/// Like [`verify_extended`], but stops at the first record beyond `BATCH_ITEMS_MAX`.
+pub fn verify_extended_publish(bytes: &[u8], scratch: &mut Vec<u8>) -> Result<Option<Verified>, BatchError> {
     verify_batch(bytes, scratch, Rules::Extended)
 }
 
-/// Like [`verify_extended`], but also allows the transactional bit on a batch with a producer id,
-/// and limits the number of records plus headers.
+/// Like [`verify_extended_publish`], but also allows the transactional bit on a batch with a producer id.
 pub fn verify_transactional(bytes: &[u8], scratch: &mut Vec<u8>) -> Result<Option<Verified>, BatchError> {
     verify_batch(bytes, scratch, Rules::Transactional)
 }
 
-/// The features that a batch may use. Each variant allows more than the previous one.
+/// The features that a batch may use. Each variant but `Stored` allows more than the previous one.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Rules {
     Http,
     Extended,
     Transactional,
+    /// Like `Extended`, with any number of records and headers.
+    Stored,
 }
 
 fn verify_batch(bytes: &[u8], scratch: &mut Vec<u8>, rules: Rules) -> Result<Option<Verified>, BatchError> {
@@ -101,7 +105,7 @@ fn verify_batch(bytes: &[u8], scratch: &mut Vec<u8>, rules: Rules) -> Result<Opt
 
 /// Verifies a stored batch except for its CRC, for bytes that a log entry's checksum covers.
 pub fn verify_records(header: Header, batch: &[u8], scratch: &mut Vec<u8>) -> Result<Verified, BatchError> {
-    verify_contents(header, batch, scratch, Rules::Extended)
+    verify_contents(header, batch, scratch, Rules::Stored)
 }
 
 fn verify_contents(
@@ -114,7 +118,7 @@ fn verify_contents(
         Summary { may_extend: rules != Rules::Http, timestamp_delta_max: i64::MIN, ..Summary::default() };
     summary.exceeds(check_count(header.records_count.max(0) as usize, 57))?;
     check_fields(&header, rules)?;
-    summary.limits_items = rules == Rules::Transactional;
+    summary.limits_items = rules != Rules::Stored;
     summary.count_items(header.records_count as usize, 57)?;
     let body = &batch[HEADER_LEN..];
     let codec = header.codec()?;
@@ -139,7 +143,7 @@ fn verify_contents(
         is_compressed: codec != Codec::None,
         inflated_cost_bytes: match codec {
             Codec::None => 0,
-            _ => scratch.len().max(summary.items_count * ITEM_COST_BYTES),
+            _ => scratch.len().max(summary.items_count * INFLATED_ITEM_BYTES_MIN),
         },
     })
 }
@@ -206,9 +210,9 @@ impl Summary {
     #[inline(always)]
     fn count_items(&mut self, count: usize, at: usize) -> Result<(), BatchError> {
         self.items_count += count;
-        if self.items_count > ITEMS_MAX && self.limits_items {
+        if self.items_count > BATCH_ITEMS_MAX && self.limits_items {
             let thing = "record and header count";
-            return Err(BatchError::above(at, thing, self.items_count, "the limit per batch of", ITEMS_MAX));
+            return Err(BatchError::above(at, thing, self.items_count, "batch_items_max", BATCH_ITEMS_MAX));
         }
         Ok(())
     }

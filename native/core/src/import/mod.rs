@@ -109,10 +109,10 @@ fn copy_record(
         ..Record::default()
     };
     let count = if reader.skip_nil() { 0 } else { reader.array("headers")? };
-    let mut validated = reader.clone();
+    let own_headers = reader.clone().valid_headers(count);
     let (mut times, mut subscription, mut source, mut has_outcome) = (None, None, None, false);
     for index in 0..count {
-        let (name, value) = read_header(reader)?;
+        let (name, value) = reader.header()?;
         if index == 0 {
             times = Times::parse(name, value);
         }
@@ -132,12 +132,7 @@ fn copy_record(
         record.ttl_s = times.and_then(|times| times.ttl_s(now_ns, config.ttl_s > 0));
     }
     let delay = times.and_then(Times::delay_value);
-    let others = (0..count).map_while(move |_| read_header(&mut validated).ok()).skip(times.is_some().into());
+    let others = own_headers.skip(times.is_some().into());
     let headers = delay.as_deref().map(|value| (&b""[..], Some(value))).into_iter().chain(others);
     writer.push(offset, &record, headers).map_err(|error| Problem::new(error.code, error.reason))
-}
-
-fn read_header<'a>(reader: &mut Reader<'a>) -> Result<(&'a [u8], Option<&'a [u8]>), Problem> {
-    reader.tuple(2, "a header")?;
-    Ok((reader.bytes("a header name")?, reader.nullable_bytes("a header value")?))
 }

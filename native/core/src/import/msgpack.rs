@@ -4,6 +4,8 @@ use crate::problem::{Code, Problem};
 
 const NIL: u8 = 0xc0;
 
+type Header<'a> = (&'a [u8], Option<&'a [u8]>);
+
 /// A position in a MessagePack document. Each method takes the field's name, for its error.
 #[derive(Clone)]
 pub(super) struct Reader<'a> {
@@ -47,15 +49,18 @@ impl<'a> Reader<'a> {
 
     /// Reads a binary value or a string.
     pub fn bytes(&mut self, name: &str) -> Result<&'a [u8], Problem> {
-        self.read(name, "a complete binary value or string", |reader, tag| {
-            let length = match tag {
-                0xa0..=0xbf => u64::from(tag - 0xa0),
-                0xc4..=0xc6 => reader.big_endian(1 << (tag - 0xc4))?,
-                0xd9..=0xdb => reader.big_endian(1 << (tag - 0xd9))?,
-                _ => return None,
-            };
-            reader.take(length as usize)
-        })
+        self.read(name, "a complete binary value or string", Self::binary)
+    }
+
+    /// Reads a record header, which is an array of a name and a nullable value.
+    pub fn header(&mut self) -> Result<Header<'a>, Problem> {
+        let expected = "an array of a complete name and a complete or nil value";
+        self.read("a header", expected, Self::header_fields)
+    }
+
+    /// Returns the next `count` headers, which [`Reader::header`] has accepted.
+    pub fn valid_headers(mut self, count: usize) -> impl Iterator<Item = Header<'a>> + Clone {
+        (0..count).map_while(move |_| self.tag().and_then(|tag| self.header_fields(tag)))
     }
 
     /// Like [`Reader::bytes`], but also accepts nil.
@@ -85,12 +90,42 @@ impl<'a> Reader<'a> {
         decode: impl FnOnce(&mut Self, u8) -> Option<T>,
     ) -> Result<T, Problem> {
         let at = self.at;
-        self.take(1).and_then(|tag| decode(self, tag[0])).ok_or_else(|| {
+        self.tag().and_then(|tag| decode(self, tag)).ok_or_else(|| {
             let detail = format!("{name} at byte {at} of the MessagePack body is not {expected}");
             Problem::new(Code::InvalidBatch, detail)
         })
     }
 
+    #[inline]
+    fn header_fields(&mut self, tag: u8) -> Option<Header<'a>> {
+        self.array_length(tag).filter(|length| *length == 2)?;
+        let name = self.tag().and_then(|tag| self.binary(tag))?;
+        let value = match self.tag()? {
+            NIL => None,
+            tag => Some(self.binary(tag)?),
+        };
+        Some((name, value))
+    }
+
+    #[inline]
+    fn binary(&mut self, tag: u8) -> Option<&'a [u8]> {
+        let length = match tag {
+            0xa0..=0xbf => u64::from(tag - 0xa0),
+            0xc4..=0xc6 => self.big_endian(1 << (tag - 0xc4))?,
+            0xd9..=0xdb => self.big_endian(1 << (tag - 0xd9))?,
+            _ => return None,
+        };
+        self.take(length as usize)
+    }
+
+    #[inline]
+    fn tag(&mut self) -> Option<u8> {
+        let tag = *self.data.get(self.at)?;
+        self.at += 1;
+        Some(tag)
+    }
+
+    #[inline]
     fn array_length(&mut self, tag: u8) -> Option<usize> {
         match tag {
             0x90..=0x9f => Some(usize::from(tag - 0x90)),
@@ -103,6 +138,7 @@ impl<'a> Reader<'a> {
         Some(self.take(length)?.iter().fold(0, |value, byte| (value << 8) | u64::from(*byte)))
     }
 
+    #[inline]
     fn take(&mut self, length: usize) -> Option<&'a [u8]> {
         let bytes = self.data[self.at..].get(..length)?;
         self.at += length;

@@ -554,7 +554,7 @@ impl Edge {
         inflated: &mut usize,
     ) -> Result<Option<Verified>, BatchError> {
         let verified = if allows_extended {
-            batch::verify_extended(bytes, &mut self.inflated)?
+            batch::verify_extended_publish(bytes, &mut self.inflated)?
         } else {
             batch::verify_with(bytes, &mut self.inflated)?
         };
@@ -563,8 +563,10 @@ impl Edge {
             return Ok(verified);
         }
         let reason = format!(
-            "the batches of this body inflate to more than body_inflated_bytes_max {} bytes: send fewer at once",
-            limits::BODY_INFLATED_BYTES_MAX
+            "the batches of this body inflate to more than body_inflated_bytes_max {} bytes, where each \
+             record and header counts as at least {}: send fewer at once",
+            limits::BODY_INFLATED_BYTES_MAX,
+            limits::INFLATED_ITEM_BYTES_MIN
         );
         Err(BatchError::new(Code::TooLarge, batch::HEADER_LEN, reason))
     }

@@ -22,6 +22,8 @@ use xxhash_rust::xxh3::xxh3_64;
 pub(super) const FIRST_FLEXIBLE_VERSION: i16 = 9;
 /// The rejected batches that one connection tracks.
 const REJECTED_BATCHES_MAX: usize = 16_384;
+/// What the fixed work for one batch counts towards `KAFKA_TURN_BYTES_MAX`.
+const BATCH_COST_BYTES: usize = 256;
 const MILLISECOND_NS: i64 = 1_000_000;
 /// The longest time that backpressure delays a request before its batches are rejected.
 const BACKPRESSURE_MS_MAX: i32 = 5_000;
@@ -208,6 +210,7 @@ impl Producer {
                 wait = Some(Wait::Pause(0));
                 break;
             }
+            edge.scanned += BATCH_COST_BYTES;
             let outcome = if !may_use_id {
                 Err(ErrorCode::TransactionalIdAuthorizationFailed.into())
             } else if topic.is_unresolved() {
@@ -492,7 +495,9 @@ fn verify(edge: &mut Edge, bytes: &[u8]) -> Result<Verified, Rejection> {
     edge.inflated.clear();
     let verified = batch::verify_transactional(bytes, &mut edge.inflated);
     // A failed decompression may have done any amount of work.
-    edge.scanned += if verified.is_ok() { bytes.len() + edge.inflated.len() } else { KAFKA_TURN_BYTES_MAX };
+    edge.scanned += verified.as_ref().map_or(KAFKA_TURN_BYTES_MAX, |batch| {
+        bytes.len() + batch.as_ref().map_or(0, |batch| batch.inflated_cost_bytes)
+    });
     verified?.filter(|batch| batch.length == bytes.len()).ok_or_else(|| {
         Problem::new(Code::InvalidBatch, "expected exactly one complete record batch per partition").into()
     })
