@@ -14,7 +14,7 @@ from kio.index import load_request_schema
 
 from bench.parsers.documents import MARGIN_BYTES
 from bench.parsers.messages import dense_batch
-from bench.parsers.target import ACCEPTED, CLOSED, TIMEOUT_S, Case, Target
+from bench.parsers.target import ACCEPTED, CLOSED, SAMPLE_RATIO, TIMEOUT_S, Case, Target
 from sprawl import limits
 from sprawl.kafka.codec import Field, encode_struct, fields_of
 from sprawl.kafka.topic_ids import topic_uuid
@@ -53,15 +53,26 @@ def cases(target: Target) -> Iterator[Case]:
         paths = list(_array_paths(schema))
         for path in paths:
             for shape, is_distinct in (("distinct", True), ("repeated", False)):
-                send = partial(_send_array, schema, path, _COUNT, is_distinct)
-                yield Case(f"{name}/{'.'.join(path)}/{shape}", send, ACCEPTED)
+                yield _array_case(f"{name}/{'.'.join(path)}/{shape}", schema, path, is_distinct)
             if len(path) == 1:
-                send = partial(_send_array, schema, path, _COUNT, True, is_guest=True)
-                yield Case(f"{name}/{path[0]}/denied", send, ACCEPTED)
+                yield _array_case(f"{name}/{path[0]}/denied", schema, path, True, is_guest=True)
         if paths:
             send = partial(_send_array, schema, paths[0], 2 * _COUNT, False)
             yield Case(f"{name}/too-many-items", send, (*ACCEPTED, CLOSED))
+        if name == "kafka/CreateTopics":
+            send = partial(_send_array, schema, paths[0], limits.KAFKA_CREATE_TOPICS_MAX, True)
+            yield Case(f"{name}/most-topics", send, ACCEPTED)
     yield from _produce_cases()
+
+
+def _array_case(
+    name: str, schema: Any, path: tuple[str, ...], is_distinct: bool, *, is_guest: bool = False
+) -> Case:
+    send, send_sample = (
+        partial(_send_array, schema, path, count, is_distinct, is_guest=is_guest)
+        for count in (_COUNT, _COUNT // SAMPLE_RATIO)
+    )
+    return Case(name, send, ACCEPTED, send_sample)
 
 
 def _array_paths(struct: Any) -> Iterator[tuple[str, ...]]:
@@ -118,7 +129,7 @@ def _fill(
 
 def _exchange(target: Target, build: Callable[[UUID], bytes], *, is_guest: bool = False) -> int:
     """Send the frame that ``build`` makes from the id of the topic ``wide``, and skip its response."""
-    request = build(topic_uuid(target.call("GET", "/v1/topics/wide")["topic_id"]))
+    request = build(topic_uuid(target.wide_topic_id))
     with Wire(target.kafka_port) as wire:
         wire.socket.settimeout(TIMEOUT_S)
         assert not wire.login(target.guest_token if is_guest else target.token).error_code

@@ -17,6 +17,7 @@ _SIZE: Final = limits.BODY_BYTES_MAX - 4 * MARGIN_BYTES
 _COUNT: Final = limits.BATCH_RECORDS_MAX
 _MESSAGES: Final = "/v1/topics/wide/messages"
 _BATCH: Final = "application/vnd.sprawl.messages+json"
+_BINARY: Final = "application/x-sprawl-batch"
 _ZSTD: Final = 4
 _NDJSON: Final = "application/x-ndjson"
 
@@ -133,8 +134,7 @@ def dense_batch(codec: int, count: int, headers_count: int, value_bytes: int = 0
 
 def _binary_batches() -> Iterator[Case]:
     def case(name: str, build: Callable[[], bytes], copies: int, expected: Any) -> Case:
-        kind = "application/x-sprawl-batch"
-        return _post(f"binary/{name}", _MESSAGES, lambda: build() * copies, kind, expected)
+        return _post(f"binary/{name}", _MESSAGES, lambda: build() * copies, _BINARY, expected)
 
     headers = partial(dense_batch, _ZSTD, _COUNT, limits.RECORD_HEADERS_COUNT_MAX)
     yield case("most-headers", headers, 6, ACCEPTED)
@@ -143,6 +143,13 @@ def _binary_batches() -> Iterator[Case]:
     yield case("most-bytes", large, 2, ACCEPTED)
     yield case("too-many-bytes", large, 100, (413,))
     yield case("most-batches", partial(dense_batch, 0, 1, 0), _COUNT, ACCEPTED)
+
+    def extended(count: int, target: Target) -> int:
+        headers = {"Content-Type": _BINARY, "Prefer": "extended-records"}
+        return target.send("POST", _MESSAGES, dense_batch(_ZSTD, count, 100_000) * 2, headers)
+
+    yield Case("binary/extended/most-headers", partial(extended, 20), ACCEPTED)
+    yield Case("binary/extended/too-many-headers", partial(extended, 160), (413,))
 
 
 def _imports() -> Iterator[Case]:

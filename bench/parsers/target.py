@@ -2,6 +2,7 @@
 
 import http.client
 import json
+import shutil
 import sys
 import time
 from collections.abc import Callable, Container, Mapping
@@ -25,18 +26,24 @@ REJECTED: Final = range(400, 500)
 EITHER: Final = (*ACCEPTED, *REJECTED)
 # The status of a request after which the node closed the connection without a response.
 CLOSED: Final = 0
-_TIMED_OUT: Final = -1
-TIMEOUT_S: Final = 300
+# The status of a case that timed out or raised an exception.
+FAILED: Final = -1
+TIMEOUT_S: Final = 60
+SAMPLE_RATIO: Final = 8
 # Work that follows a response within this time counts for its request.
 _SETTLE_S: Final = 0.03
 
 
 class Case(NamedTuple):
-    """One request. ``send`` builds it, sends it and returns its status."""
+    """One request. ``send`` builds it, sends it and returns its status.
+
+    A slow case has ``send_sample``, which sends it with one in ``SAMPLE_RATIO`` of its items.
+    """
 
     name: str
     send: Callable[[Target], int]
     expected: Container[int]
+    send_sample: Callable[[Target], int] | None = None
 
 
 class Target:
@@ -55,6 +62,7 @@ class Target:
         """Replace the node with one that has an empty directory."""
         self.close()
         (folder := self._folder / self.unique_name()).mkdir()
+        self._stack.callback(shutil.rmtree, folder)
         self.port, self.kafka_port, self.sqs_port = free_port(), free_port(), free_port()
         self.token = create_token(folder / "auth.conf", Principal("ops", admin=True))
         self.guest_token = create_token(folder / "auth.conf", Principal("guest", read=("other",)))
@@ -70,20 +78,22 @@ class Target:
             "SPRAWL_KAFKA_PORT": str(self.kafka_port),
             "SPRAWL_SQS_PORT": str(self.sqs_port),
             "STALLS_FILE": str(self._stalls),
+            "STALLS_ALL_THREADS": "1",
             "PYTHONPATH": str(ROOT),
         }
         command = [sys.executable, "-m", "bench.timed_node", *launch.command[1:]]
-        self._stack.enter_context(Server(replace(launch, command=command, env=env), folder, 0))
+        self._stack.callback(Server(replace(launch, command=command, env=env), folder, 0).kill)
         self.prepare()
 
     def close(self) -> None:
-        """Stop the node."""
+        """Kill the node, and delete its directory."""
         self._stack.close()
 
     def prepare(self) -> None:
         """Create what the cases refer to, which an earlier case may have deleted."""
         self.call("PUT", "/v1/topics/t", {})
-        self.call("PUT", "/v1/topics/wide", {"partitions": PARTITIONS_MAX})
+        wide = self.call("PUT", "/v1/topics/wide", {"partitions": PARTITIONS_MAX})
+        self.wide_topic_id: str = wide["topic_id"]
         self.call("PUT", "/v1/subscriptions/t", {"topics": ["t"], "history": True})
 
     def unique_name(self) -> str:
@@ -121,15 +131,15 @@ class Target:
         self.response = b""
         self._stalls.write_text("")
         try:
-            status = case.send(self)
-        except ConnectionError:
             status = CLOSED
-        except TimeoutError:
-            status = _TIMED_OUT
-        response = self.response
-        time.sleep(_SETTLE_S)
-        # The timer has run, and recorded the last stall, between these two responses.
-        for _ in range(2):
-            self.send("GET", "/status")
+            with suppress(ConnectionError):
+                status = case.send(self)
+            response = self.response
+            time.sleep(_SETTLE_S)
+            # The timer has run, and recorded the last stall, between these two responses.
+            for _ in range(2):
+                self.send("GET", "/status")
+        except Exception as error:  # noqa: BLE001 # reported, and the other cases still run
+            status, response = FAILED, repr(error).encode()
         self.response = response
         return status, max(map(float, self._stalls.read_text().split()), default=0) / 1000
