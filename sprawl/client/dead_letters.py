@@ -126,9 +126,10 @@ class DeadLetters:
         if not dry_run:
             return await self._start_job("purge-dead-letters", options, wait=wait)
         request = self._job_request("purge-dead-letters?dry_run=true", options)
-        effects = (await self._call(request, Result)).effects
-        messages = sum(effect.messages or 0 for effect in effects)
-        return DeadLetterJob("", "purge", "done", messages, 0, 0, "", dry_run=True, effects=effects)
+        preview = await self._call(request, Result)
+        messages = sum(effect.messages or 0 for effect in preview.effects)
+        fields = msgspec.structs.asdict(preview)
+        return DeadLetterJob("", "purge", "done", messages, 0, 0, "", **fields)
 
     async def status(self) -> DeadLetterJob:
         """Return the latest redrive or purge. Raises ``NotFound`` if there was none."""

@@ -245,12 +245,10 @@ class Subscriptions:
         target = f"{path_of(name)}?replace=true" if replace else path_of(name)
         response = await self._call(Request("PUT", with_dry_run(target, dry_run), headers, body))
         if dry_run and "config" not in decode_result(response, dict, "subscription"):
-            effects = decode_result(response, Result, "subscription").effects
+            preview = msgspec.structs.asdict(decode_result(response, Result, "subscription"))
             config = SubscriptionConfig([], "", "", 0, 0, [], 0, "", "")
             states = StateCounts(0, 0, 0, 0, 0, 0, exact=True)
-            return SubscriptionDetails(
-                name, False, config, 0, 0, 0, 0, [], states, 0, dry_run=True, effects=effects
-            )
+            return SubscriptionDetails(name, False, config, 0, 0, 0, 0, [], states, 0, **preview)
         return _decode_details(response)
 
     async def edit(

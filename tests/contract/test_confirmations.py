@@ -8,6 +8,7 @@ from typing import NamedTuple
 import pytest
 
 from sprawl.broker.operation_table.rows import OPERATIONS
+from sprawl.client.sync import Client
 from sprawl.edge.endpoints import ENDPOINTS
 from tests.support.api.preview_world import World, bearer
 from tests.support.nodes.process import NodeProcess
@@ -303,6 +304,18 @@ def test_a_repeated_purge_of_dead_letters_removes_no_more(world):
     add_dead_letters(world)
     request.apply(preview)
     assert world.ok("GET", "subscriptions/NAME")["dead_letter_depth"] == 3
+
+
+@pytest.mark.medium
+def test_the_python_client_returns_the_confirmation_of_a_dry_run(world):
+    world.add_dead_letters()
+    with Client(world.node.url, token=world.admin.token) as client:
+        purge = client.dead_letters(world.name).purge(dry_run=True)
+        creation = client.subscriptions().put(
+            f"{world.name}-new", topics=[world.name], dry_run=True
+        )
+    for route, result in (("purge_dead_letters", purge), ("put_subscription", creation)):
+        assert result.confirmation == Request(world, route).preview()["confirmation"]
 
 
 @pytest.mark.medium

@@ -107,22 +107,39 @@ class Confirmation(Struct, array_like=True, frozen=True):
         return set(map(_key, named)) - self.figures.keys()
 
     def _with_headroom(self, effects: Effects) -> tuple[list[Effect], Confirmation]:
-        """Return a preview that states room for growth, so that a change of a busy topic can pass."""
+        """Return a preview that states room for growth, so that a change of a busy topic can pass.
+
+        It also allows what this confirmation does. Otherwise, backlogs that rise and fall would take
+        turns at exceeding their latest figures.
+        """
         exact, shown = Confirmation.of(effects), list(effects)
         figures = dict(exact.figures)
         counted = {_key(one): one for one in effects.checked if one.messages is not None}
         for key, effect in counted.items():
-            first = self.figures.get(key, _Figure()).first
-            if key not in figures or (size := figures[key].allowed) <= first:
+            if key not in figures:
                 continue
-            headroom = _HEADROOM_FACTOR * (size - first)
-            figures[key] = _Figure(first, size + headroom)
-            most = (effect.messages or 0) + headroom
+            size, earlier = figures[key].allowed, self.figures.get(key, _Figure())
+            allowed = max(size + _HEADROOM_FACTOR * max(size - earlier.first, 0), earlier.allowed)
+            figures[key] = _Figure(earlier.first, allowed)
+            if allowed == size:
+                continue
+            most = (effect.messages or 0) + allowed - size
             text = f"{effect.text} (up to {most} if the number keeps growing)"
             if effect not in shown:
                 shown.append(effect)
             shown[shown.index(effect)] = replace(effect, text=text, messages=most)
-        if spare_count := _HEADROOM_FACTOR * len(self._added_resources(effects)):
+        sizes = _sum_sizes(effects.checked)
+        absent = [
+            key
+            for key, figure in self.figures.items()
+            if key not in counted and sizes[key] < figure.allowed
+        ]
+        if absent := absent[: EFFECTS_LISTED_MAX - len(figures)]:
+            figures |= {key: self.figures[key] for key in absent}
+            text = "the other effects that you have already confirmed can still occur"
+            shown.append(Effect("unknown", "cluster", text))
+        added_count = len(self._added_resources(effects))
+        if spare_count := max(_HEADROOM_FACTOR * added_count, self.spare_count):
             text = f"up to {spare_count} more resources also stop if they appear before the change"
             shown.append(Effect("unknown", "cluster", text))
         return shown, replace(exact, figures=figures, spare_count=spare_count)

@@ -27,6 +27,10 @@ _UNCHECKED: Final = Effect(
     "node",
     "the node runs release 0.7.0 and cannot stop these effects from growing before you confirm",
 )
+_MAY_BE_APPLIED: Final = (
+    "the change may have been applied: its response was lost, and the retry found that the preview "
+    "is outdated; check the current state before you confirm again"
+)
 
 
 @dataclass(slots=True)
@@ -51,7 +55,7 @@ class ConfirmedChange:
             except SprawlError as error:
                 if error.code == "preview_outdated":
                     self.seen = read_preview(error.members)
-                    _ask_again(error.detail, self.seen)
+                    _ask_again(_MAY_BE_APPLIED if error.may_be_done else error.detail, self.seen)
                 elif self.seen is not None and is_unknown_parameter(error, "confirm"):
                     # During a rolling upgrade, the leader has changed to an older node.
                     self.seen.confirmation = None
