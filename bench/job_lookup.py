@@ -3,7 +3,7 @@
     python -m bench.job_lookup --records 10000000
 
 The history is published directly, in the format that the broker writes, because running that many jobs
-would take hours. Their messages are purged, as by acknowledged retention. It needs about 1 GB of disk
+would take hours. Retention removes their messages. It needs about 1 GB of disk
 for each million records, and a tenth of the disk limit must hold their index.
 
 Both histories are moved to disk and then to the bucket, so that each row compares lookups in one tier.
@@ -31,6 +31,7 @@ from tests.support.cloud.queries import settings_of
 from tests.support.cloud.tier import to_cloud
 from tests.support.nodes.cluster import Nodes
 from tests.support.nodes.process import NodeProcess
+from tests.support.polling import until
 
 SHORT_COUNT: Final = 10_000
 BATCH_RECORDS: Final = 1_000
@@ -55,7 +56,9 @@ class History:
         for start in range(0, count, BATCH_RECORDS):
             self._publish(name, jobs)
             self._publish(f"{name}.history", self._encode_records(start))
-        self._call("POST", f"/v1/topics/{name}:purge")
+        # A purge would remove the history too.
+        self._call("PUT", f"/v1/topics/{name}", json={"retention": {"age_s": 1}})
+        until(lambda: not self._call("GET", f"/v1/topics/{name}").json()["messages"])
         self._call("PUT", f"/v1/subscriptions/{name}", json={"topics": [name], "history": True})
 
     def by_publisher_id(self, number: int) -> None:

@@ -10,7 +10,7 @@ use sprawl_core::edge::read::encode::Form;
 use sprawl_core::edge::read::reader::Pulled;
 use sprawl_core::edge::{Edge, PendingRead, Progress};
 use sprawl_core::http::response;
-use sprawl_core::log::Partition;
+use sprawl_core::log::Log;
 use sprawl_core::log::page::{self, Want};
 use sprawl_core::problem::{Code, Problem};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -330,8 +330,9 @@ pub fn export_page<'py>(py: Python<'py>, page: &page::Page) -> PyPage<'py> {
 }
 
 impl Page {
-    pub fn committed(&self, partition: &Partition) -> Self {
-        Self { inner: Arc::clone(&self.inner).committed(partition), is_cold: self.is_cold }
+    pub fn readable(&self, log: &Log, handle: u32) -> Self {
+        let committed = Arc::clone(&self.inner).committed(log.partition(handle));
+        Self { inner: committed.without_skipped_records(&log.storage, handle), is_cold: self.is_cold }
     }
 
     pub fn from_disk(page: impl Into<Arc<page::Page>>) -> Self {

@@ -215,17 +215,18 @@ impl RemoteReads {
                 bytes_max,
                 &log.storage.memory,
             );
-            if !local.has_transactions() {
+            if !local.has_transactions() && log.storage.skipped_records(handle, offset..end).is_none() {
                 return Some(Stored::Page((PyBytes::new(py, &bytes), end, Vec::new())));
             }
             let want = Want { topic_id: key.0, partition: key.1, offset, since_ns: 0, end, records };
             let page = Page::new(&want, end, bytes, Vec::new()).expect("stored batches were verified");
-            Some(Stored::Page(export_page(py, &Arc::new(page).committed(local))))
+            let page = Arc::new(page).committed(local).without_skipped_records(&log.storage, handle);
+            Some(Stored::Page(export_page(py, &page)))
         })
     }
 
     fn committed(&self, page: &reader::Page) -> Option<reader::Page> {
-        self.with_log(|log| Some(page.committed(log.partition(local(log, page.inner.partition_id())?))))
+        self.with_log(|log| Some(page.readable(log, local(log, page.inner.partition_id())?)))
     }
 
     fn count_committed(&self, key: Key, offset: u64) -> Option<u64> {

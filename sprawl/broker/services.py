@@ -196,6 +196,7 @@ class StorageServices:
         self.interests: Final = Interests(
             engine, delivery, broker.groups, waits, broker.authenticator
         )
+        self._retention: Final = AcknowledgedRetention(engine, self.interests)
         self.history_purge: Final = HistoryPurge(
             engine, view, waits, broker.operations, broker.spawn
         )
@@ -206,7 +207,11 @@ class StorageServices:
             broker.operations,
             broker.spawn,
             new_cleanup=lambda: StateCleanup(
-                engine, broker.slot_state, self.history_purge, broker.dead_letters.redrives.trim
+                engine,
+                broker.slot_state,
+                self.history_purge,
+                self._retention,
+                broker.dead_letters.redrives.erase,
             ),
         )
         if broker.partitions is not None:
@@ -219,9 +224,8 @@ class StorageServices:
         group_expiry = GroupExpiry(
             engine, broker.groups, subscriptions, interests.waits_for_groups, broker.view.now_ns
         )
-        retention = AcknowledgedRetention(engine, interests)
         broker.start_task("broker.group-expiry", group_expiry.run())
-        broker.start_task("broker.acknowledged-retention", retention.run())
+        broker.start_task("broker.acknowledged-retention", self._retention.run())
         broker.start_task("broker.unsettled-offsets", interests.locator.run())
         broker.start_task("broker.delay-holds", DelayHolds(engine, interests).run())
         broker.start_task(

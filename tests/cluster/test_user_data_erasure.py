@@ -7,6 +7,7 @@ from base64 import b64encode, urlsafe_b64encode
 from compression import zstd
 
 import pytest
+from confluent_kafka import Consumer, KafkaError, TopicPartition
 
 from sprawl._native import encode_batch
 from sprawl.log.checkpoint.kinds import KINDS
@@ -19,6 +20,7 @@ from tests.support.api.user_data import WORKLOADS, User
 from tests.support.cloud.queries import settings_of
 from tests.support.nodes.sharded import until_settled
 from tests.support.polling import until
+from tests.support.ports import free_port
 from tests.support.storage.markers import labels_in, labels_in_bytes, locate_labels, marker
 
 # These have only numbers, hashes, and the names and settings of resources.
@@ -32,7 +34,7 @@ KINDS_WITHOUT_USER_DATA = {
     *("ACK_KEYS", "SLOTTED_MARKER", "SHARDED_MARKER", "COPIED_MARKER", "METADATA_VERSION"),
 }
 # The audit log names what an administrative request has changed.
-AUDITED = {"job_batch_id", "paused_key", "schedule_key"}
+AUDITED = {"job_batch_id", "paused_key", "schedule_key", "filter_id", "filter_key"}
 
 
 def test_each_record_kind_has_a_workload_or_no_user_data():
@@ -122,6 +124,30 @@ def test_erasure_leaves_no_byte(nodes, tmp_path, monkeypatch, size, has_bucket):
     for node in cluster:
         for line in node.log.read_bytes().splitlines():
             assert labels_in_bytes(line) <= (AUDITED if b" audit " in line else set()), line
+
+
+@pytest.mark.medium
+def test_kafka_consumer_skips_the_history_of_purged_jobs(nodes):
+    port = free_port()
+    user = User(nodes.start("a", SPRAWL_KAFKA_PORT=str(port)))
+    user.subscribe("shared", "kept", "purged")
+    for topic in ("kept", "purged") * 2:
+        user.run_job("shared", topic, topic)
+
+    def offsets():
+        settings = {"group.id": "reader", "enable.partition.eof": True}
+        consumer, found = Consumer({"bootstrap.servers": f"127.0.0.1:{port}", **settings}), []
+        consumer.assign([TopicPartition("shared.history", 0, 0)])
+        while not (message := consumer.poll(60)).error():
+            found.append(message.offset())
+        consumer.close()
+        assert message.error().code() == KafkaError._PARTITION_EOF
+        return found
+
+    user.purge("purged")
+    assert offsets() == [0, 1, 4, 5]
+    tier_compact(user.node)
+    assert offsets() == [0, 1, 4, 5]
 
 
 @pytest.mark.medium

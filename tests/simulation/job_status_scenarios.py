@@ -54,7 +54,41 @@ def removed_jobs_keep_their_status(nodes: SimulatedNodes, _: Path, *, count: int
     assert call("GET", f"{_SUBSCRIPTION}/messages?key=key-0")["messages"] == []
 
 
+def reads_skip_the_history_of_purged_jobs(nodes: SimulatedNodes, _: Path) -> None:
+    """One of the four nodes has no replica of the history, and gets its pages from the leader."""
+    deployment = Deployment(nodes, 4, None, 0)
+    call = deployment.call
+    call("PUT", _SUBSCRIPTION, {"topics": ["kept", "purged"], "from": "earliest", "history": True})
+    # Jobs of one partition that finish together share a batch of the history.
+    for topic, count in (("kept", 1), ("purged", 3), ("kept", 1), ("purged", 1)):
+        ack_ids = []
+        for _number in range(count):
+            call("POST", f"/v1/topics/{topic}/messages", content="job")
+            (job,) = call("POST", f"{_SUBSCRIPTION}:pull", {"wait_s": 10})["messages"]
+            ack_ids.append(job["ack_id"])
+        call("POST", f"{_SUBSCRIPTION}:ack", {"ack_ids": ack_ids})
+        time.sleep(3)
+    path = "/v1/topics/work.history/messages"
+    assert len(deployment.read_all(path)) == 6
+
+    def check(*offsets: int) -> None:
+        time.sleep(1)
+        for node in deployment.running:
+            found = deployment.read_all(path, node=node)
+            assert tuple(one["offset"] for one in found) == offsets, found
+
+    call("POST", "/v1/topics/purged:purge", {"below": [2]})
+    check(0, 3, 4, 5)
+    call("POST", "/v1/topics/purged:purge")
+    check(0, 4)
+    deployment.sprawlctl("-n", deployment.nodes[0].url, "tier", "compact")
+    check(0, 4)
+    call("POST", "/v1/topics/kept:purge")
+    assert call("GET", "/v1/topics/work.history")["messages"] == 0
+
+
 JOB_STATUS_SCENARIOS: Final = {
+    "reads_skip_the_history_of_purged_jobs": reads_skip_the_history_of_purged_jobs,
     "job_status_survives_crashes": partial(removed_jobs_keep_their_status, count=1),
     "job_status_survives_failovers": partial(removed_jobs_keep_their_status, count=4),
 }

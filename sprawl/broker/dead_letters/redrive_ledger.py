@@ -1,8 +1,11 @@
 """A subscription's latest job, and the dead letters that its jobs have handled. No I/O."""
 
+import hashlib
+import re
 from typing import Final, Literal
 
 from msgspec import Struct
+from msgspec.structs import replace
 
 from sprawl.broker.dead_letters.offset_set import OffsetSet
 from sprawl.client._header_names import header_values
@@ -17,6 +20,7 @@ LATE_ACK: Final = "late_ack"
 
 # Ranges per outcome and partition. Beyond that, the outcomes in between become unknown.
 _OUTCOME_RANGES_MAX: Final = 1_024
+_HASH: Final = re.compile(r"sha256:[0-9a-f]{64}")
 
 
 class Selection(Struct, frozen=True, omit_defaults=True):
@@ -50,6 +54,21 @@ class JobSpec(Struct, frozen=True):
     filter: Selection = Selection()
     limit: int | None = None
     rate: float | None = None
+
+    def hashed(self) -> JobSpec:
+        """Return a copy that has hashes in place of the ids, the key and the headers."""
+        ids, key, headers = self.filter.ids, self.filter.key, self.filter.headers
+        selection = replace(
+            self.filter,
+            ids=None if ids is None else frozenset(map(_hash_once, ids)),
+            key=None if key is None else _hash_once(key),
+            headers={_hash_once(name): _hash_once(value) for name, value in headers.items()},
+        )
+        return replace(self, filter=selection)
+
+
+def _hash_once(text: str) -> str:
+    return text if _HASH.fullmatch(text) else f"sha256:{hashlib.sha256(text.encode()).hexdigest()}"
 
 
 class ScanRange(Struct, array_like=True):

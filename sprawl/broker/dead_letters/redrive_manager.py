@@ -71,11 +71,11 @@ class RedriveManager:
         """Return the ledger of an owned subscription. It is empty before the first job."""
         return await self.runner(live).ledger() if self._has_ledger(live) else Ledger()
 
-    async def trim(self) -> None:
-        """Remove the finished redriven copies of all owned subscriptions. Raises SprawlError."""
+    async def erase(self) -> None:
+        """Remove the user data of all owned subscriptions' finished jobs. Raises SprawlError."""
         for live, (runner, _) in list(self._runners.items()):
             if not live.is_closed:
-                await runner.trim()
+                await runner.erase()
 
     def _has_ledger(self, live: LiveSubscription) -> bool:
         topic = redrive_topics(live.slot, live.number).checkpoints

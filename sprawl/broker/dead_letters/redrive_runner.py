@@ -79,7 +79,7 @@ class JobRunner:
         """
         async with self._locked_ledger() as ledger:
             if (last := ledger.job) is not None and (ledger.running or last.id == job_id):
-                if last.spec == spec:
+                if last.spec in (spec, spec.hashed()):
                     return
                 advice = "wait for it or cancel it" if ledger.running else "use another id"
                 raise Conflict(
@@ -123,11 +123,19 @@ class JobRunner:
                 await self._save_checkpoint(ledger)
             return unhandled + repeated
 
-    async def trim(self) -> None:
-        """Remove the redriven copies now, unless a job runs or a copy is unsettled."""
+    async def erase(self) -> None:
+        """Remove the user data that finished jobs have left, unless a job runs.
+
+        That is the last job's filter and, if all are settled, the redriven copies.
+        """
         async with self._locked_ledger() as ledger:
-            if ledger.running is None:
-                await self._trim_if_settled(ledger)
+            if ledger.running is not None:
+                return
+            await self._trim_if_settled(ledger)
+            if (job := ledger.job) is not None and (hashed := job.spec.hashed()) != job.spec:
+                job.spec = hashed
+                await self._save_checkpoint(ledger)
+            await self._store.purge_earlier_checkpoints()
 
     async def wait(self, timeout_s: float) -> None:
         """Wait up to ``timeout_s`` for the running job to end."""

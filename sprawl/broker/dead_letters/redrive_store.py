@@ -106,6 +106,15 @@ class RedriveStore:
             self._engine.topics.purge(topic, [first_offset])
             self._has_parts = is_split
 
+    async def purge_earlier_checkpoints(self) -> None:
+        """Keep only the last checkpoint. ``save`` does that itself if the checkpoint is split."""
+        topic = self._redrive_topics.checkpoints
+        # A crash can have skipped offsets, so the end offset does not locate the last checkpoint.
+        records = [one async for one in self._read(topic, 0)]
+        if len(records) > 1 and _PART_HEADER not in records[-1].headers:
+            self._check_owner()
+            self._engine.topics.purge(topic, [records[-1].offset])
+
     def copy(self, letter: Message, encoded_headers: bytes | None) -> None:
         """Append a copy of a dead letter for delivery. Raises SprawlError if it is rejected."""
         self._check_owner()

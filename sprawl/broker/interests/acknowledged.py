@@ -55,15 +55,33 @@ class AcknowledgedRetention:
     def __init__(self, engine: Engine, interests: Interests) -> None:
         self._engine: Final = engine
         self._interests: Final = interests
+        self.finished_round = 0
+        """The number of the last round that has ended, even if it failed."""
         self._round = 0
         self._sweeps: dict[Partition, _Sweep] = {}
 
     async def run(self) -> None:
         """Remove settled messages about once a second, until cancelled."""
-        await jobs.every("broker.acknowledged-retention", _INTERVAL_S, self._remove_settled)
+        await jobs.every("broker.acknowledged-retention", _INTERVAL_S, self._run_round)
+
+    def request_removal(self) -> int:
+        """Resume all paused sweeps. Return the round that removes the messages settled so far."""
+        if not self._engine.settled.has_acknowledged_topic(">"):
+            return 0
+        for (topic_id, _), sweep in self._sweeps.items():
+            sweep.idle_factor, sweep.due_round = 0, self._round
+            self._engine.settled.revisit_acknowledged(topic_id)
+        # The next round may begin before the latest progress is written.
+        return self._round + 2
+
+    async def _run_round(self) -> None:
+        self._begin_round()
+        try:
+            await self._remove_settled()
+        finally:
+            self.finished_round = self._round
 
     async def _remove_settled(self) -> None:
-        self._begin_round()
         candidates, causes = await self._find_candidates(
             (topic_id, number)
             for topic_id, name, partitions in self._engine.settled.acknowledged_partitions()

@@ -111,7 +111,8 @@ def decode_history(value: bytes) -> HistoryRecord | None:
 
 def is_purged(engine: Engine, record: HistoryRecord) -> bool:
     """Return whether the message of a record's job was purged, or its topic no longer exists."""
-    if (position := parse_message_id(record.message_id)) is None:
+    # A redriven copy outlives a purge of its original, and can then add records.
+    if record.redriven or (position := parse_message_id(record.message_id)) is None:
         return False
     if (end := engine.purged_below(position[:2])) is not None:
         return position[2] < end
@@ -211,12 +212,8 @@ async def _read_record(engine: Engine, disk: DiskWaits, position: Position) -> J
         return None
     if record.kind != "history":
         return record
-    # A purge hides a record from here before its bytes are erased.
-    is_removed = engine.settled.count(position[:2], position[2], position[2] + 1)
     history = decode_history(record.history)
-    # A redriven copy outlives a purge of its original, and can then add records.
-    is_hidden = history is None or (not history.redriven and is_purged(engine, history))
-    return None if is_removed or is_hidden else record
+    return None if history is None or is_purged(engine, history) else record
 
 
 def _describe(found: FoundMessage) -> JobRecord | None:

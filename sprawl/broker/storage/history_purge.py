@@ -147,9 +147,9 @@ class HistoryPurge:
         if partition >= count:
             raise NotFound(f"topic {topic} has no partition {partition}", code="topic_not_found")
         stored = find_topic(engine, topic)["partitions"][partition]
-        offset, end = stored["low_offset"], stored["high_offset"]
+        start, end = stored["low_offset"], stored["high_offset"]
         gone_before_ms = now_ns() // _MS_NS - UNKNOWN_TOPIC_GRACE_S * 1000
-        prefix_end, has_kept, is_decided = 0, False, True
+        offset, prefix_end, has_kept, is_decided = start, start, False, True
         ranges: list[_Range] = []
         while offset < end:
             request = ReadPartition(topic, partition, f"offset:{offset}", {})
@@ -176,7 +176,11 @@ class HistoryPurge:
                 await self._remove_ranges(topic, (topic_id, partition), ranges)
                 ranges = []
             await asyncio.sleep(0)
-        if prefix_end:
+        # The reads have skipped the records that earlier searches removed.
+        removed = engine.settled.ranges((topic_id, partition), prefix_end, max(prefix_end, end))
+        if removed and removed[0][0] == prefix_end:
+            prefix_end = removed[0][1]
+        if prefix_end > start:
             below = [0] * partition + [prefix_end]
             await self._router.run(PurgeTopic(topic, topic_id_text(topic_id), below))
         await self._remove_ranges(topic, (topic_id, partition), ranges)

@@ -8,6 +8,7 @@ from collections.abc import Awaitable, Callable
 from typing import Final
 
 from sprawl._native import Engine, slot_of
+from sprawl.broker.interests.acknowledged import AcknowledgedRetention
 from sprawl.broker.storage.history_purge import HistoryPurge, list_histories
 from sprawl.delivery.slot_state import SlotState
 from sprawl.delivery.subscriptions.live import LiveSubscription, write_progress
@@ -15,21 +16,25 @@ from sprawl.errors import Conflict, LogDamaged, NotFound, SprawlError, Unavailab
 
 
 class StateCleanup:
-    """The cleanup for one full compaction. ``trim_redrives`` purges finished redriven copies."""
+    """The cleanup for one full compaction. ``erase_redrives`` cleans up finished redrives."""
 
     def __init__(
         self,
         engine: Engine,
         state: SlotState,
         histories: HistoryPurge,
-        trim_redrives: Callable[[], Awaitable[None]],
+        retention: AcknowledgedRetention,
+        erase_redrives: Callable[[], Awaitable[None]],
     ) -> None:
         self.errors: Final[list[str]] = []
         """The places that may still have the data of purged jobs."""
         self._engine: Final = engine
         self._state: Final = state
         self._histories: Final = histories
-        self._trim_redrives: Final = trim_redrives
+        self._retention: Final = retention
+        self._awaited_round: Final = retention.request_removal()
+        self._erase_redrives: Final = erase_redrives
+        self._are_redrives_cleaned = False
         self._earlier_replies = state.replies.list_stored()
         self._cleaned: Final[set[LiveSubscription]] = set()
         self._searched: Final[set[tuple[str, int]]] = set()
@@ -43,11 +48,16 @@ class StateCleanup:
             raise Unavailable(error.detail, retry_after_s=1) from error
 
     async def _clean_all(self) -> None:
+        # SQS and Celery purge a queue with a seek, which leaves the removal to this retention.
+        if self._retention.finished_round < self._awaited_round:
+            raise _waiting_for("acknowledged retention to remove the settled messages")
         for live in list(self._state.subscriptions.table.loaded_subscriptions):
             if live not in self._cleaned:
                 await self._clean_progress(live)
                 self._cleaned.add(live)
-        await self._trim_redrives()
+        if not self._are_redrives_cleaned:
+            await self._clean_redrives()
+            self._are_redrives_cleaned = True
         for topic in list_histories(self._engine):
             _, count = self._engine.topic_id_and_partitions(topic) or (0, 0)
             for partition in range(count):
@@ -70,6 +80,15 @@ class StateCleanup:
                 raise _waiting_for(f"subscription {live.name} to deliver its outcomes")
             write_progress([live], with_leases=True)
             await asyncio.sleep(0)
+
+    async def _clean_redrives(self) -> None:
+        try:
+            await self._erase_redrives()
+        except SprawlError as error:
+            if error.retryable:
+                raise
+            # The disk may be full, or a checkpoint corrupt. The rest of the log can still be erased.
+            self.errors.append(f"cannot erase the data of finished redrives: {error.detail}")
 
     async def _clean_history(self, topic: str, partition: int) -> None:
         try:

@@ -2,7 +2,7 @@
 
 from collections.abc import Iterator
 from dataclasses import dataclass, field
-from functools import cached_property, partial
+from functools import partial
 from operator import itemgetter
 from typing import Final, NamedTuple
 
@@ -22,7 +22,10 @@ from sprawl.log.store.payloads import Range
 
 
 class _PartlyRemoved(NamedTuple):
-    """A batch that must stay, but has records below ``start_offset`` or ``expired`` ones."""
+    """A batch that must stay, but has records below ``start_offset`` or ``expired`` ones.
+
+    Settled records count as expired.
+    """
 
     batch: PartitionBatch
     start_offset: int
@@ -47,10 +50,6 @@ class WindowEraser:
         self.skipped: Final[set[PartitionBatch]] = set()
         self._log: Final = log
         self._maintenance: Final = maintenance
-
-    @cached_property
-    def _history_topics(self) -> frozenset[str]:
-        return frozenset(self._log.engine.history_topics())
 
     def may_have_removed_records(self, window: Window) -> bool:
         """Check a window's index, counting all records of compacted topics. Blocks."""
@@ -93,17 +92,19 @@ class WindowEraser:
         kept = merge_adjacent(one for one in contents.kept if one[0] not in replaced)
         return Reclaimable(window, kept, replaced, list(resized.values()))
 
-    def _find_last_purged_records(
-        self, window: Window, topic_ids: set[int]
+    def _find_kept_settled_records(
+        self, window: Window, contents: _Contents
     ) -> Iterator[_PartlyRemoved]:
-        """Yield the highest settled record of each history, which cleaning never removes."""
-        engine = self._log.engine
-        for partition in engine.settled.partitions():
+        """Yield the settled records that cleaning may keep.
+
+        These are the one with its batch's smallest TTL, and the highest of each partition.
+        """
+        for lsn, size, offsets in contents.settled:
+            if size.new_length:
+                yield _PartlyRemoved((*size[:4], lsn, size.length), 0, offsets)
+        for partition in self._log.engine.settled.partitions():
             offset = partition.settled_end - 1
-            if partition.id[0] not in topic_ids or offset < partition.start_offset:
-                continue
-            ((_, name, _),) = engine.topics.for_segment([partition.id[0]])
-            if name in self._history_topics:
+            if partition.id[0] in contents.topic_ids and offset >= partition.start_offset:
                 found = next(self._log.windows.batches_in(window, *partition.id, offset), None)
                 if found is not None and found.base <= offset:
                     batch = *partition.id, found.base, found.records, found.lsn, found.length
@@ -130,8 +131,8 @@ class WindowEraser:
                 # That includes subscription records, whose latest versions are checkpointed.
                 contents.has_removed_entries |= any(entry[4] not in kept for entry in entries)
                 unindexed_bytes -= size_bytes
-            contents.partly_removed += self._find_last_purged_records(window, contents.topic_ids)
             contents.settled = find_settled_batches(windows, engine, window)
+            contents.partly_removed += self._find_kept_settled_records(window, contents)
             # Batches that are missing from a corrupt index would look removed.
             windows.verify_window_index(window)
         # These are truncated entries and those of dropped slots, unless they await a repair.

@@ -13,7 +13,7 @@ import httpx
 
 from sprawl._native import encode_batch
 from tests.sqs.support import connect
-from tests.support.api.calls import ask, call, retry_unavailable, store
+from tests.support.api.calls import ask, call, payloads, retry_unavailable, store
 from tests.support.api.compaction import send
 from tests.support.api.imports import SOURCE
 from tests.support.polling import until
@@ -141,10 +141,62 @@ def history_of_several_topics(user):
             assert found.status_code in {404, 410}, found.text
         listed = ask(user.node, "/v1/subscriptions/shared/messages?state=acknowledged")["messages"]
         assert [one["publisher_id"] for one in listed] == kept
+        stored = ask(user.node, "/v1/topics/shared.history/messages?from=earliest")["messages"]
+        assert [one["headers"]["sprawl-job-id"] for one in stored] == [kept[0]] * 2 + [kept[1]] * 2
 
     check()
     yield
     check()
+
+
+@workload()
+def topic_that_a_subscription_has_gained(user):
+    user.subscribe("growing", "older")
+    kept = user.run_job("growing", "older", "live")
+    user.call("PATCH", "subscriptions/growing", topics=["older", "newer"])
+    user.run_job("growing", "newer", "added_topic")
+    yield
+    user.purge("newer")
+    assert len(payloads(user.node, "growing.history")) == 2
+    yield
+    assert user.result(kept)
+
+
+@workload()
+def finished_jobs_behind_a_waiting_one(user):
+    """Cleaning keeps the record with a batch's smallest TTL, and a partition's last settled one."""
+    user.call("PUT", "topics/queue", retention={"acknowledged": True})
+    user.subscribe("queue", "queue", history=False, order="none")
+    waiting, ttl = user.mark("live"), [(b"\1", (86_400).to_bytes(4))]
+    records = [
+        (None, waiting.encode(), None, 1),
+        (None, user.mark("smallest_ttl").encode(), ttl, 1),
+    ]
+    send(user.node, "queue", encode_batch(records), 0)
+    user.publish("queue", "last_settled")
+    first, *finished = user.pull("queue", 3)
+    user.settle("queue", "nack", [first], delay_s=3600)
+    yield
+    user.settle("queue", "ack", finished)
+    yield
+    assert payloads(user.node, "queue") == [waiting]
+    last = f"{user.node.url}/v1/messages/{ask(user.node, '/v1/topics/queue')['topic_id']}-0-2"
+    assert retry_unavailable(lambda: httpx.get(last)).status_code in {404, 410}
+
+
+@workload()
+def filter_of_a_dead_letter_purge(user):
+    user.subscribe("filtered", "filtered")
+    selection = {
+        "ids": [user.mark("filter_id")],
+        "key": user.mark("filter_key"),
+        "headers": {user.mark("filter_header_name"): user.mark("filter_header")},
+    }
+    path = "subscriptions/filtered:purge-dead-letters"
+    job = user.call("POST", path, id="once", filter=selection)
+    yield
+    yield
+    assert user.call("POST", path, id="once", filter=selection)["started"] == job["started"]
 
 
 @workload()

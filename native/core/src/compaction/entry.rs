@@ -47,7 +47,7 @@ pub fn erase_entry(
     expired: &[Range<u64>],
 ) -> Result<Option<Vec<u8>>, Problem> {
     let (envelope, length) = verify_all(entry)?;
-    if envelope.is_control() && envelope.is_imported() {
+    if envelope.is_control() {
         return Ok(None);
     }
     let batch = batch::erase_records(&entry[ENVELOPE_LEN..length], start_offset, expired)

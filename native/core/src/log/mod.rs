@@ -116,6 +116,7 @@ pub use retention::record_time::TimestampCutoff;
 pub use settled::SettledRanges;
 pub use settled::batches::SettledPart;
 pub use settled::replaced::{Replaced, ReplacedRanges};
+pub use settled::skipped::SkippedRecords;
 pub use setup::Setup;
 pub use storage::Storage;
 pub use topic_admin::PutOutcome;

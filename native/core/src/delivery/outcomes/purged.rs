@@ -42,7 +42,7 @@ pub struct HistorySearch<'a> {
 /// The result of [`HistorySearch::find`].
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct PurgedRecords {
-    /// The offsets of the purged jobs' records and of those that are already removed, in ascending order.
+    /// The offsets of the purged jobs' records, in ascending order.
     pub ranges: Vec<Range<u64>>,
     /// The offset of the first other record.
     pub first_kept: Option<u64>,
@@ -61,7 +61,6 @@ impl HistorySearch<'_> {
         mut batches: &[u8],
         offsets: Range<u64>,
     ) -> Result<PurgedRecords, BatchError> {
-        let removed = log.storage.settled.of(self.partition_id.0, self.partition_id.1);
         let (mut found, mut inflated) = (PurgedRecords::default(), Vec::new());
         while !batches.is_empty() {
             let records = batch::records(batches, &mut inflated)?;
@@ -72,8 +71,7 @@ impl HistorySearch<'_> {
                 if !offsets.contains(&offset) {
                     continue;
                 }
-                let is_purged =
-                    if removed.contains(offset) { Some(true) } else { self.is_purged(log, &record) };
+                let is_purged = self.is_purged(log, &record);
                 found.has_undecided |= is_purged.is_none();
                 match found.ranges.last_mut() {
                     _ if is_purged != Some(true) => _ = found.first_kept.get_or_insert(offset),

@@ -124,6 +124,10 @@ impl Edge {
                 .and_then(|batch| log.topics().record_in_batch(partition.topic, &batch, offset, now_ns))
         };
         if let Some(record) = found {
+            let skipped = log.storage.skipped_records(handle, offset..offset + 1);
+            if skipped.is_some_and(|it| it.contains_offset(offset, record.key.as_deref(), &record.value)) {
+                return Err(gone("is no longer retained"));
+            }
             let hidden_by = HidingTransaction::of(partition, offset, &record);
             return Ok(Lookup::Found(record, hidden_by));
         }

@@ -1,8 +1,8 @@
 //! Writes the record batches of one partition to a Fetch response.
 //!
 //! Most batches are sent as they are stored. The reader of binary HTTP reads handles the rest: gaps,
-//! expired records and batches that must lose their first records. Stored markers are never sent, and
-//! `read_committed` consumers get no aborted batches, so they need no list of aborted transactions.
+//! expired or skipped records, and batches that must lose their first records. Stored markers are never
+//! sent, and `read_committed` consumers get no aborted batches, so they need no list of aborted transactions.
 
 use super::epochs::Epochs;
 use super::error::ErrorCode;
@@ -18,7 +18,7 @@ use crate::envelope::ENVELOPE_LEN;
 use crate::import::times::needs_times;
 use crate::limits::KAFKA_TURN_BYTES_MAX;
 use crate::log::page::Page;
-use crate::log::{Batch, Isolation, Start};
+use crate::log::{Batch, Isolation, Log, Start};
 use std::ops::{ControlFlow, Range};
 use std::sync::Arc;
 
@@ -140,7 +140,7 @@ impl RecordsWriter<'_> {
                 if isolation.skips(partition, &batch) {
                     self.skip(&batch)?;
                 } else {
-                    self.write_whole(&batch, || memory.lease(&batch))?;
+                    self.write_whole(log, &batch, || memory.lease(&batch))?;
                 }
             }
             self.next = isolation.end(partition);
@@ -157,7 +157,7 @@ impl RecordsWriter<'_> {
             if self.next < batch.base {
                 self.next = page.hidden().skip(self.next).min(batch.base);
             }
-            self.write_whole(&batch, || Some(bytes.clone()))
+            self.write_whole(log, &batch, || Some(bytes.clone()))
         })
     }
 
@@ -172,14 +172,20 @@ impl RecordsWriter<'_> {
         }
     }
 
-    fn write_whole(&mut self, batch: &Batch<'_>, share: impl FnOnce() -> Option<Slice>) -> ControlFlow<Stop> {
+    fn write_whole(
+        &mut self,
+        log: &Log,
+        batch: &Batch<'_>,
+        share: impl FnOnce() -> Option<Slice>,
+    ) -> ControlFlow<Stop> {
         let header = Header::parse(batch.bytes).ok().flatten().expect("stored batches were verified");
         let starts_earlier = self.next == self.skipped_by_client.end
             && self.skipped_by_client.contains(&batch.base)
             && !header.is_compacted();
         let has_expired = batch.envelope.expiry_ns != 0 && batch.envelope.expiry_ns <= self.request.now_ns;
         let adds_times = self.mirrored_ttl_s.is_some_and(|ttl_s| needs_times(&batch.envelope, ttl_s));
-        if has_expired || adds_times || !(batch.base == self.next || starts_earlier) {
+        let skipped = log.storage.skipped_records(self.request.position.handle, batch.base..batch.end());
+        if has_expired || adds_times || skipped.is_some() || !(batch.base == self.next || starts_earlier) {
             return ControlFlow::Break(Stop::NeedsReader);
         }
         if !self.push(&header, batch.bytes, batch.envelope.is_plain(), share) {

@@ -20,7 +20,7 @@ use crate::import::times::{needs_times, push_with_times};
 use crate::limits::{READ_GAPS_MAX, READ_SCAN_BYTES_MAX};
 use crate::log::Extent;
 use crate::log::page::{Page, Want};
-use crate::log::{Batch, Isolation, Log};
+use crate::log::{Batch, Isolation, Log, SkippedRecords};
 use crate::log::{expiry_ns, given_ttl_s};
 use crate::time_format::Clock;
 use crate::trie::pattern_matches;
@@ -619,6 +619,7 @@ impl Reader {
             || Self::is_evicted(log, &position)
             || position.check != Check::Valid
             || self.needs_recheck(log)
+            || log.storage.skipped_records(position.handle, batch.base..batch.end()).is_some()
         {
             return None;
         }
@@ -832,7 +833,9 @@ impl Pull<'_, '_> {
         }
         self.scanned += ENVELOPE_LEN + batch.bytes.len();
         let expires = batch.envelope.expiry_ns != 0 && batch.envelope.expiry_ns <= self.now_ns;
-        let filtered = !self.reader.filter.is_empty();
+        let skipped =
+            log.storage.skipped_records(self.reader.positions[self.at].handle, batch.base..batch.end());
+        let filtered = !self.reader.filter.is_empty() || skipped.is_some();
         let count = u64::from(batch.envelope.stored_count(batch.bytes));
         let adds_times = self.reader.mirrored_ttl_s.is_some_and(|ttl_s| needs_times(&batch.envelope, ttl_s));
         let whole = !expires
@@ -851,7 +854,7 @@ impl Pull<'_, '_> {
             let topic = self.reader.positions[self.at].topic;
             let of_topic = || log.topics().ttl_s(topic, batch.envelope.append_ns);
             let ttl = (expires || adds_times).then(|| given_ttl_s(&batch.envelope, batch.bytes, of_topic));
-            if !self.records(batch, origin, ttl, scratch, out, pulled) {
+            if !self.records(batch, origin, (ttl, skipped), scratch, out, pulled) {
                 return false;
             }
         }
@@ -874,7 +877,7 @@ impl Pull<'_, '_> {
         &mut self,
         batch: &Batch<'_>,
         origin: &Origin<'_>,
-        expires: Option<u64>,
+        (expires, skipped): (Option<u64>, Option<SkippedRecords<'_>>),
         scratch: &mut Vec<u8>,
         out: &mut Vec<u8>,
         pulled: &mut Pulled,
@@ -907,7 +910,7 @@ impl Pull<'_, '_> {
                     continue;
                 }
             }
-            if !self.reader.filter.takes(&record) {
+            if !self.reader.filter.takes(&record) || skipped.is_some_and(|it| it.contains(&record)) {
                 continue;
             }
             pulled.messages += 1;

@@ -7,7 +7,7 @@ use crate::arena::Slice;
 use crate::batch;
 use crate::disk::KeyQuery;
 use crate::envelope::{ENVELOPE_LEN, Envelope, FLAG_PLAIN, KIND_BATCH};
-use crate::log::{Batch, Partition};
+use crate::log::{Batch, Partition, Storage};
 use hidden_ranges::{HiddenRanges, entry_offsets, write_placeholders};
 use std::borrow::Cow;
 use std::ops::Range;
@@ -70,7 +70,7 @@ pub struct Page {
     removed: HiddenRanges,
     /// Whether `stored` has a marker, as opposed to only placeholders.
     has_markers: bool,
-    /// Whether [`Page::committed`] has filtered `entries`, which then differ from `stored`.
+    /// Whether `entries` are filtered, and so differ from `stored`. [`Page::committed`] must filter first.
     is_filtered: bool,
     /// The base offset and the LSN of each entry, if they were read from this node's log files.
     lsns: Arc<[(u64, u64)]>,
@@ -275,19 +275,38 @@ impl Page {
         // Cleaning and compaction remove hidden batches from the disk.
         hidden.extend(holes.into_iter().filter(|hole| partition.may_be_hidden(hole.clone())));
         let gaps = self.gaps.iter().filter(|(from, _)| *from < end).map(|&(from, to)| (from, to.min(end)));
-        let (stored, gaps, hidden) = (self.stored.clone(), gaps.collect(), hidden.into());
-        Arc::new(Self {
-            end,
-            stored,
+        Arc::new(Self { end, gaps: gaps.collect(), ..self.filtered(entries, hidden) })
+    }
+
+    /// Returns the page without the records that plain reads skip, for a node that lacks the settled ranges.
+    #[must_use]
+    pub fn without_skipped_records(self: Arc<Self>, storage: &Storage, handle: u32) -> Arc<Self> {
+        let Some(skipped) = storage.skipped_records(handle, self.first..self.end) else { return self };
+        let (mut entries, mut hidden, mut is_changed) = (Vec::new(), self.hidden.after(0).to_vec(), false);
+        for entry in &self.entries {
+            let shortened = batch::remove_records(&entry.bytes, |it| skipped.contains(it)).ok().flatten();
+            is_changed |= shortened.is_some();
+            match shortened {
+                Some(bytes) if bytes.is_empty() => hidden.push(entry.base..entry.batch().end()),
+                Some(bytes) => entries.push(Entry { bytes: bytes.into(), ..*entry }),
+                None => entries.push(entry.clone()),
+            }
+        }
+        if is_changed { Arc::new(self.filtered(entries, hidden)) } else { self }
+    }
+
+    fn filtered(&self, entries: Vec<Entry>, hidden: Vec<Range<u64>>) -> Self {
+        Self {
+            stored: self.stored.clone(),
             entries,
-            gaps,
-            hidden,
+            gaps: self.gaps.clone(),
+            hidden: hidden.into(),
             is_filtered: true,
             lsns: self.lsns.clone(),
             padding: self.padding.clone(),
             removed: self.removed.clone(),
             ..*self
-        })
+        }
     }
 
     /// Returns the log entries from which another node can build the same page.

@@ -2,13 +2,14 @@
 //!
 //! A partition's leader appends them to its slot in `pages`, and every replica applies them once they
 //! commit. An offset never leaves the set. Subscriptions skip it at once, and cleaning and uploads
-//! remove its record later (`batches`). `replaced` stores a second set of offsets in the same way.
-//! See `docs/design/storage.md`.
+//! remove its record later (`batches`). Plain reads skip only some (`skipped`). `replaced` stores a
+//! second set of offsets in the same way. See `docs/design/storage.md`.
 
 pub(super) mod batches;
 pub(super) mod pages;
 mod records;
 pub(super) mod replaced;
+pub(super) mod skipped;
 #[cfg(test)]
 mod tests;
 
