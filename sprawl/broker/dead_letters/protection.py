@@ -12,11 +12,10 @@ from typing import Final
 
 from sprawl import jobs
 from sprawl._native import Engine, has_outcome_suffix, pattern_covers
+from sprawl.broker.messages.history_record import OUTCOME_HEADER, decode_history
 from sprawl.broker.messages.read import read_partition
 from sprawl.broker.operations.requests.topics import PutMode, PutTopic
 from sprawl.broker.operations.router import OperationRouter
-from sprawl.broker.search.history_record import OUTCOME_HEADER
-from sprawl.broker.search.job_records import decode_history
 from sprawl.broker.topics.config import CHARGED_TOPICS, DEAD_LETTER_SOURCES
 from sprawl.broker.topics.names import check_topic_name, subscribed_names
 from sprawl.broker.topics.stats import leader_offsets

@@ -5,19 +5,19 @@ from typing import Annotated, Any, Final, NamedTuple
 
 from msgspec import Meta
 
+from sprawl.broker.messages.history_record import (
+    OUTCOME_HEADER,
+    HistoryRecord,
+    OutcomeName,
+    decode_history,
+)
 from sprawl.broker.messages.lookup import parse_message_id
 from sprawl.broker.messages.read import read_partition
 from sprawl.broker.operation_table.row import Execution, Row
 from sprawl.broker.operation_table.topics import BY_PARTITION
 from sprawl.broker.operations.requests.base import Operation
 from sprawl.broker.operations.router import OperationRouter
-from sprawl.broker.search.history_record import OUTCOME_HEADER, HistoryRecord, OutcomeName
-from sprawl.broker.search.job_records import (
-    JobRecord,
-    decode_history,
-    is_purged,
-    list_history_of_key,
-)
+from sprawl.broker.search.job_records import JobRecord, is_purged, list_history_of_key
 from sprawl.broker.services import BrokerServices
 from sprawl.delivery.state.config import history_topic
 from sprawl.errors import Expired

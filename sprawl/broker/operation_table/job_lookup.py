@@ -15,6 +15,7 @@ from msgspec.structs import replace
 from sprawl._native import may_be_generated_key
 from sprawl.broker.dead_letters.headers import origin_of
 from sprawl.broker.explain.message import find_subscription
+from sprawl.broker.messages.history_record import HistoryRecord, decode_history
 from sprawl.broker.messages.lookup import (
     FoundMessage,
     SearchScope,
@@ -32,14 +33,7 @@ from sprawl.broker.operations.requests.subscriptions import (
     JobEvidence,
 )
 from sprawl.broker.search.cloud_scan import CLOCK_SKEW_NS
-from sprawl.broker.search.history_record import HistoryRecord
-from sprawl.broker.search.job_records import (
-    JobRecord,
-    JobRecords,
-    decode_history,
-    origin_topic,
-    publisher_id_of,
-)
+from sprawl.broker.search.job_records import JobRecord, JobRecords, origin_topic, publisher_id_of
 from sprawl.broker.topics.lookup import find_topic
 from sprawl.broker.topics.names import check_topic_name, reads_topic, subscribed_names
 from sprawl.broker.topics.subscribers import subscribers_of

@@ -7,7 +7,7 @@ Anyone can publish a message with the headers of such a record, so what a record
 import heapq
 from collections import Counter
 from collections.abc import AsyncGenerator, Sequence
-from contextlib import aclosing, suppress
+from contextlib import aclosing
 from typing import Any, Final, Literal, cast
 
 import msgspec
@@ -16,6 +16,7 @@ from msgspec.structs import replace
 
 from sprawl._native import Engine, KeyQuery
 from sprawl.broker.disk_waits import DiskWaits
+from sprawl.broker.messages.history_record import HistoryRecord, decode_history
 from sprawl.broker.messages.lookup import (
     FoundMessage,
     Position,
@@ -26,7 +27,6 @@ from sprawl.broker.messages.lookup import (
     search_index,
 )
 from sprawl.broker.search.cloud_scan import CloudKeyScan
-from sprawl.broker.search.history_record import HistoryRecord
 from sprawl.client.job_ids import (
     HISTORY_ORIGIN_HEADER,
     IDEMPOTENCY_KEY_HEADER,
@@ -39,13 +39,11 @@ from sprawl.common.engine_types import StoredMessage
 from sprawl.delivery.state.config import history_topic
 from sprawl.errors import Expired
 from sprawl.limits import JOB_HISTORY_SHOWN_MAX, KEY_MATCHES_MAX, KIB
-from sprawl.util.decoding import prepared
 
 # A larger result is read only on request, so that a response to a peer stays small.
 _INLINE_RESULT_BYTES_MAX: Final = 4 * KIB
 _READS_MAX: Final = 1_024
 _MS_NS: Final = 1_000_000
-_TIME_NS_MAX: Final = (1 << 63) - 1
 
 
 class JobRecord(Struct, frozen=True, array_like=True):
@@ -97,16 +95,6 @@ class JobRecords(Struct, frozen=True, array_like=True):
     is_complete: bool = True
     is_current: bool = True
     unindexed_until_ns: int = 0
-
-
-def decode_history(value: bytes) -> HistoryRecord | None:
-    """Decode the value of a history record, or return None if another message imitates one."""
-    with suppress(msgspec.DecodeError, ValueError, RecursionError):
-        record = msgspec.json.decode(value, type=prepared(HistoryRecord))
-        times = record.ended_at, record.published_at or record.ended_at
-        if all(0 <= milliseconds(one) * _MS_NS <= _TIME_NS_MAX for one in times):
-            return record
-    return None
 
 
 def is_purged(engine: Engine, record: HistoryRecord) -> bool:

@@ -5,11 +5,11 @@ from typing import Annotated, Any, Literal, NotRequired, TypedDict
 from msgspec import UNSET, Meta, Struct, UnsetType
 
 from sprawl.broker.explain.message import ExpiryCause
+from sprawl.broker.messages.history_record import OutcomeName
 from sprawl.broker.operations.requests.subscriptions import (
     DeliveryState,
     PromoteResult,
 )
-from sprawl.broker.search.history_record import OutcomeName
 from sprawl.common.engine_types import HiddenBy
 from sprawl.delivery.rpc.states import UnsettledState
 from sprawl.edge.schemas.authorization import WithAuthorizedOperations

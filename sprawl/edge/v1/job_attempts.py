@@ -3,8 +3,8 @@
 from collections.abc import Iterable
 from typing import Final
 
+from sprawl.broker.messages.history_record import HistoryRecord, OutcomeName
 from sprawl.broker.messages.lookup import parse_message_id
-from sprawl.broker.search.history_record import HistoryRecord, OutcomeName
 from sprawl.edge.schemas.explain import Attempt, FinishedState, UnsettledMessage
 
 FINISHED_STATES: Final[dict[OutcomeName, FinishedState]] = {

@@ -8,7 +8,7 @@ use crate::delivery::subscription::{AckAction, AckError};
 pub type AckResult = Result<(), AckError>;
 
 /// The reason of an extension for a repeated pull, which delivers the message again. A consumer cannot give a
-/// reason for an extension. `sprawl/broker/subscriptions/idempotent_pull.py` has the same text.
+/// reason for an extension. `sprawl/delivery/rpc/messages.py` has the same text.
 const REPEATED_PULL: &str = "the pull was repeated";
 
 /// An action on leased messages.
