@@ -17,12 +17,6 @@ pub const OUTCOME_HEADER: &[u8] = b"history-outcome";
 pub(super) const ORIGIN_HEADER: &[u8] = b"history-origin";
 const MS_NS: i64 = 1_000_000;
 
-/// Returns `true` if the topic with this index is a history.
-#[must_use]
-pub fn is_history_topic(log: &Log, topic: u32) -> bool {
-    log.topics().get(topic).is_history()
-}
-
 /// Encodes the history records of one subscription.
 pub(crate) struct HistoryEncoder<'a> {
     subscription_id: u64,

@@ -20,7 +20,7 @@ pub(super) mod reader;
 pub use budget::OutcomeBudget;
 pub(super) use budget::{BOUNDED, Charge};
 pub(super) use history::HistoryEncoder;
-pub use history::{OUTCOME_HEADER, history_batches, is_history_topic};
+pub use history::{OUTCOME_HEADER, history_batches};
 pub use job::Job;
 pub(super) use job::JobSource;
 pub(super) use outcome::NOT_A_REPLY;
