@@ -307,6 +307,19 @@ def test_a_repeated_purge_of_dead_letters_removes_no_more(world):
 
 
 @pytest.mark.medium
+def test_later_dead_letters_do_not_take_the_place_of_the_previewed_ones(world):
+    world.add_dead_letters()
+    request = Request(world, "purge_dead_letters")
+    preview = request.preview()
+    world.ok("POST", "subscriptions/NAME:purge-dead-letters", limit=2)
+    add_dead_letters(world)
+    for _ in range(2):
+        request.apply(preview)
+        until(lambda: world.ok("GET", "subscriptions/NAME:redrive")["state"] == "done")
+        assert world.ok("GET", "subscriptions/NAME")["dead_letter_depth"] == 3
+
+
+@pytest.mark.medium
 def test_the_python_client_returns_the_confirmation_of_a_dry_run(world):
     world.add_dead_letters()
     with Client(world.node.url, token=world.admin.token) as client:

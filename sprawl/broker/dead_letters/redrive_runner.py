@@ -10,7 +10,7 @@ from itertools import product, starmap
 from typing import Final
 
 from sprawl import jobs
-from sprawl._native import pattern_covers
+from sprawl._native import pattern_covers, topic_id_parse
 from sprawl.broker.dead_letters.redrive_ledger import (
     LATE_ACK,
     HandledOffsets,
@@ -30,6 +30,7 @@ from sprawl.broker.topics.names import subscribed_names
 from sprawl.broker.topics.stats import leader_offsets
 from sprawl.client.message import Message
 from sprawl.delivery.subscriptions.live import LiveSubscription
+from sprawl.delivery.subscriptions.positions import PartitionOffsets
 from sprawl.errors import Conflict, NotFound, SprawlError
 from sprawl.limits import REDRIVE_RANGES_MAX
 from sprawl.system.clock import SECOND_NS
@@ -72,9 +73,16 @@ class JobRunner:
         async with self._locked_ledger() as ledger:
             return ledger
 
-    async def start(self, spec: JobSpec, job_id: str | None, topics: Sequence[str]) -> None:
+    async def start(
+        self,
+        spec: JobSpec,
+        job_id: str | None,
+        topics: Sequence[str],
+        ends: PartitionOffsets | None = None,
+    ) -> None:
         """Durably start a job over dead-letter ``topics``, unless it repeats the latest one.
 
+        With ``ends``, the job stops at those offsets, and skips the partitions that have none.
         Raises Conflict if a different job is running or has this id.
         """
         async with self._locked_ledger() as ledger:
@@ -87,7 +95,7 @@ class JobRunner:
                     f"{last.state} and has other parameters; {advice}",
                     code="subscription_conflict",
                 )
-            *former, current = [await self._plan_topic_scan(ledger, topic) for topic in topics]
+            *former, current = [await self._plan_topic_scan(ledger, one, ends) for one in topics]
             ledger.job = Job(
                 current.topic,
                 current.topic_id,
@@ -170,18 +178,21 @@ class JobRunner:
                 self._ledger = await self._store.load()
             yield self._ledger
 
-    async def _plan_topic_scan(self, ledger: Ledger, topic: str) -> TopicScan:
+    async def _plan_topic_scan(
+        self, ledger: Ledger, topic: str, ends: PartitionOffsets | None
+    ) -> TopicScan:
         """Fix the offsets to scan, so that a message that fails again is left for the next job."""
         try:
             found = await leader_offsets(self._router, topic)
         except NotFound:
             return TopicScan(topic, "", [])
-        spans = []
+        spans, number = [], topic_id_parse(found.topic_id) or 0
         for one in found.partitions:
             ledger.marks(found.topic_id, one.partition).add("purge", 0, one.start_offset)
-            spans.append(
-                ScanRange(one.partition, one.start_offset, one.start_offset, one.end_offset)
-            )
+            end = one.end_offset
+            if ends is not None:
+                end = max(one.start_offset, min(end, ends.get((number, one.partition), 0)))
+            spans.append(ScanRange(one.partition, one.start_offset, one.start_offset, end))
         return TopicScan(topic, found.topic_id, spans)
 
     async def _run_next_step(self, ledger: Ledger) -> float | None:

@@ -4,7 +4,7 @@ import asyncio
 from collections.abc import Mapping, Sequence
 from typing import Final
 
-from sprawl._native import slot_of
+from sprawl._native import slot_of, topic_id_parse
 from sprawl.broker.dead_letters.redrive_ledger import JobSpec, Selection
 from sprawl.broker.effects.confirmation import Confirmation
 from sprawl.broker.effects.model import Count, Effects, Subject
@@ -19,6 +19,7 @@ from sprawl.broker.services import BrokerServices
 from sprawl.broker.topics.retention import Retention
 from sprawl.broker.topics.stats import current_topic
 from sprawl.delivery.subscriptions.live import LiveSubscription
+from sprawl.delivery.subscriptions.positions import PartitionOffsets
 from sprawl.delivery.transactions.records import TopicPartition
 from sprawl.errors import Unavailable
 from sprawl.security.principal import Principal
@@ -114,6 +115,14 @@ async def preview_dead_letter_purge(
         if purged := Count(min(count, spec.limit or count), is_exact):
             text = f"the purge removes {purged.of('dead letter')} of {subject}"
             effects.add(subject.effect("delete", text, purged))
+        offsets: PartitionOffsets = {}
+        for name in topics:
+            if (topic := await current_topic(broker.engine, broker.partitions, name)) is not None:
+                number = topic_id_parse(topic["topic_id"]) or 0
+                offsets |= {
+                    (number, it["partition"]): it["high_offset"] for it in topic["partitions"]
+                }
+        effects.offsets = offsets
     return effects
 
 

@@ -11,12 +11,13 @@ from starlette.responses import Response
 
 from sprawl._native import Engine, cursor_decode
 from sprawl.broker.dead_letters.redrive_ledger import Action, JobSpec, Selection
-from sprawl.broker.effects.confirmation import replaced_error
+from sprawl.broker.effects.confirmation import confirmed_offsets, replaced_error
 from sprawl.broker.effects.messages import confirmed_dead_letters, preview_dead_letter_purge
 from sprawl.broker.subscriptions.access import may_read_dead_letters, require_own
 from sprawl.broker.subscriptions.admin import flush_dead_letters
 from sprawl.client.http import Request
 from sprawl.delivery.subscriptions.live import LiveSubscription
+from sprawl.delivery.subscriptions.positions import PartitionOffsets
 from sprawl.edge.request.call import Call
 from sprawl.edge.request.formats import json_response, rfc3339, rfc3339_or_none
 from sprawl.edge.request.json_body import decode
@@ -65,20 +66,21 @@ async def purge(call: Call) -> Response:
     topics, confirmation = _readable_topics(call, live), call.confirmation
     count = None if confirmation is None else confirmed_dead_letters(live, confirmation)
     if count:
-        # The oldest go first, so this spares those that have arrived since the preview.
+        # The job spares later dead letters, so the check does not count them.
         spec = msgspec.structs.replace(spec, limit=min(count, spec.limit or count))
     effects = await preview_dead_letter_purge(call.broker, live, spec, topics)
     if not call.may_apply(effects):
         return effects_response(call, effects, requested=effects)
-    if count == 0 and not effects:
-        # The job must not reach the dead letters that arrive before it starts.
-        spec = msgspec.structs.replace(spec, limit=0)
+    ends = confirmed_offsets(confirmation, live.number)
+    if confirmation is not None and ends is None:
+        ends = effects.offsets
     await flush_dead_letters(call.broker.delivery, live.name)
     # The subscription may have been replaced during the waits.
     require_own(call.principal, call.broker.delivery, live.name)
     if confirmation is not None and _subscription(call).number != live.number:
         raise replaced_error()
-    return effects_response(call, effects, await _start_job(call, spec, job_id), requested=effects)
+    job = await _start_job(call, spec, job_id, ends)
+    return effects_response(call, effects, job, requested=effects)
 
 
 async def cancel(call: Call) -> Response:
@@ -121,10 +123,12 @@ def _read_job(call: Call, action: Action) -> tuple[JobSpec, str | None]:
     ), request.id or None
 
 
-async def _start_job(call: Call, spec: JobSpec, job_id: str | None) -> dict[str, object]:
+async def _start_job(
+    call: Call, spec: JobSpec, job_id: str | None, ends: PartitionOffsets | None = None
+) -> dict[str, object]:
     live = _subscription(call)
     runner = call.broker.dead_letters.redrives.runner(live)
-    await runner.start(spec, job_id, _readable_topics(call, live))
+    await runner.start(spec, job_id, _readable_topics(call, live), ends)
     try:
         await runner.wait(_JOB_WAIT_S)
         return await _describe_job(call)
