@@ -173,3 +173,7 @@ def test_purge_reports_the_histories_that_lose_records(nodes):
     assert affected(deleted=True) == ["billing.history"]
     user.purge("billing", deleted=True)
     assert (user.count("billing.history"), user.count("other.history")) == (0, 2)
+    # A waiting job can get a record before the purge is confirmed.
+    user.call("PUT", "topics/billing")
+    user.call("POST", "topics/billing/messages", job="waiting")
+    assert affected() == ["billing.history"]
