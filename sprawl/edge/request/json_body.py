@@ -119,9 +119,9 @@ def _count_brackets(body: bytes) -> int:
 
 def _decode_without_building[T](body: bytes, model: type[T], pointer: str) -> T:
     """Decode a body but for its free-form values. It stops at the first error, in msgspec's words."""
-    raw_model: type[T] = prepared(_with_raw_values(model))  # type: ignore[arg-type]
+    raw_model: type[T] = _with_raw_values(model)  # type: ignore[arg-type]
     try:
-        return msgspec.json.decode(body.removeprefix(BOM_UTF8), type=raw_model)
+        return msgspec.json.decode(body.removeprefix(BOM_UTF8), type=prepared(raw_model))
     except msgspec.ValidationError as error:
         detail = f"{pointer or 'the body'} is invalid: {str(error)[:256]}"
         raise InvalidRequest(detail, code="invalid_member", location=pointer) from error

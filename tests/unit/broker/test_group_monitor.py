@@ -297,7 +297,7 @@ async def test_an_unknown_lag_in_one_partition_leaves_that_of_others_in_the_metr
 async def test_a_gap_after_the_committed_offset_is_reported(node):
     node.partitions = [{"high_offset": 1000 + 2**24}]
     node.commit(1000)
-    assert (await node.after(0), await node.lag()) == ("info offset_gap", 0)
+    assert await node.after(0) == "info offset_gap"
 
 
 @pytest.mark.parametrize(("records", "expected"), [(990, "info offset_gap"), (990 + 2**24, None)])

@@ -68,4 +68,5 @@ async def test_requests_keep_their_released_layout(log: ShardedLog) -> None:
     assert (len(leases.oldest), results) == (2, ["ok"])
     sent = [one for _, one in log.requests if isinstance(one, Acknowledge | GetStats)]
     lengths_by_tag = {fields[0]: len(fields) for fields in msgspec.to_builtins(sent)}
-    assert lengths_by_tag == {21: 6, 20: 2}
+    # An ack ends with `is_repeated_pull`, which 0.7.0 ignores.
+    assert lengths_by_tag == {21: 6 + 1, 20: 2}
