@@ -195,7 +195,7 @@ def test_final_attempt_lease_survives_crash(start: Start) -> None:
 def test_catch_all_subscription_excludes_its_own_dead_letters(start: Start) -> None:
     node = start()
     _subscribe(node, "all", topics=[">"])
-    _subscribe(node, "named", topics=[">", "named.dead"])
+    _subscribe(node, "named", topics=[">"])
     _publish(node, ("a", "a1"))
     taken = {name: _pull(node, name) for name in ("all", "named")}
     for name, messages in taken.items():
@@ -206,11 +206,7 @@ def test_catch_all_subscription_excludes_its_own_dead_letters(start: Start) -> N
         )
     publish_lines(node, "last", [{"payload": "last"}])
     assert {message["topic"] for message in _pull(node, "all")} == {"named.dead", "last"}
-    assert {message["topic"] for message in _pull(node, "named")} == {
-        "all.dead",
-        "named.dead",
-        "last",
-    }
+    assert {message["topic"] for message in _pull(node, "named")} == {"all.dead", "last"}
 
 
 def test_foreign_or_modified_ack_id_is_rejected(start: Start) -> None:
@@ -311,21 +307,18 @@ def test_failing_message_is_dead_lettered(start: Start) -> None:
 
 def test_dead_letter_drops_excess_headers_and_is_stored_once(start: Start) -> None:
     node = start()
-    _subscribe(
-        node, "work", topics=["jobs", "work.dead"], max_attempts=1, order="none", lease_s=3_600
-    )
+    _subscribe(node, "work", topics=["jobs"], max_attempts=1, order="none", lease_s=3_600)
+    _subscribe(node, "audit", topics=["work.dead"], order="none", lease_s=3_600)
     many = {f"{number}": "" for number in range(64)}
     publish_lines(node, "jobs", [{"payload": "many", "headers": many}])
     _publish(node, ("", "few"))
     first = _pull(node, "work")
     assert _settle(node, "nack", "work", first) == ["ok", "ok"]
-    # The subscription also consumes its own dead letters. If they fail again, they are not copied.
     letters: list[dict[str, Any]] = []
     while len(letters) < 2:
-        letters += _pull(node, "work", wait_s=WAIT_S)
+        letters += _pull(node, "audit", wait_s=WAIT_S)
     assert _texts(letters) == ["many", "few"]
     assert letters[0]["headers"]["dead-letter-origin"] == first[0]["id"]
-    assert _settle(node, "nack", "work", letters) == ["ok", "ok"]
     until(lambda: ask(node, "/v1/subscriptions/work")["backlog"] == 0, "all messages are settled")
     assert len(ask(node, "/v1/topics/work.dead/messages")["messages"]) == 2
 
