@@ -72,7 +72,7 @@ def test_offsets_above_2_to_the_53_are_exact(page, node, api):
         const [original, offset] = [fetch, arguments[0]];
         window.bodies = [];
         window.fetch = async (url, init) => {
-          bodies.push(init.body);
+          if (!url.includes("dry_run")) bodies.push(init.body);
           const response = await original(url, init);
           const text = await response.text();
           return new Response(text.replace('"offset":0', `"offset":${offset}`), response);
@@ -82,7 +82,8 @@ def test_offsets_above_2_to_the_53_are_exact(page, node, api):
     )
     page.click("Seek")
     page.click("Offset")
-    page.fill(offset=offset, confirm="huge" + ENTER)
+    page.fill(offset=offset, confirm="huge")
+    page.click(None, "button.primary:enabled")
     page.wait(lambda: f'"offset":{offset}' in page.script("return bodies.join()"))
     page.open(node, "topics/huge")
     page.expect(offset, "td.number")

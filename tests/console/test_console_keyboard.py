@@ -55,7 +55,10 @@ def test_a_queue_is_created_repaired_and_deleted_with_the_keyboard(page, node, a
 
     activate(page, "Delete")
     page.tab_to("confirm")
-    page.press("typed" + ENTER)
+    page.press("typed")
+    # Enter has no effect until the preview has loaded.
+    page.find("button.primary:enabled")
+    page.press(ENTER)
     page.expect("No subscriptions yet")
 
 
