@@ -77,6 +77,13 @@ def confirm_outdated_preview(context: Context) -> None:
     response = context.admin.request(change.method, change.path, params=query, json=change.body)
     context.log(f"{change.method} {change.path}: {response.status_code}")
     if response.is_success and change.method == "POST":
+        # `request` records no effects, so the removal would count against an earlier change.
+        context.announcements.record(
+            f"POST {change.path} {change.body}",
+            response.json()["effects"],
+            context.models,
+            is_complete=not context.admin.was_retried,
+        )
         for message in previewed:
             message.removable_by = "purge"
         await_removal(context, previewed)
