@@ -44,12 +44,14 @@ def repeat_pull(context: Context) -> None:
     repeated = {one["ack_id"]: one for one in found["messages"]}
     is_same_process = context.model.crashes == crashes
     is_certain = first and not any(one.message.removable_by for one in leased)
-    if (
-        is_certain
-        and repeated.keys() != first.keys()
-        and context.model.epoch == epoch
-        and is_same_process
-    ):
+    # A repeat omits a compacted topic's message that has left memory (docs/reference/subscriptions.md).
+    required = {
+        at for at, one in first.items() if one.is_copy or not one.message.topic.is_compacted
+    }
+    # If it omits all messages, it is an ordinary pull.
+    is_ordinary = not required and repeated.keys().isdisjoint(first)
+    is_correct = is_ordinary or required <= repeated.keys() <= first.keys()
+    if is_certain and not is_correct and context.model.epoch == epoch and is_same_process:
         raise Violation(f"the repeat of a pull got {found}, and the first got {leased}", "Q1")
     for ack_id in repeated.keys() - first.keys():
         leased.append(context.record_lease(subscription, repeated[ack_id], is_durable=True))
