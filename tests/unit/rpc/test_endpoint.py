@@ -52,7 +52,8 @@ TABLE = [
     (slot_copies._PauseRepairs(), encode([4]), True, encode(True)),
     (
         PhaseRequest("c", Phase.ERASURE),
-        b"compaction" + encode([1, "c", 2, False]),
+        # 0.7.0 ignores the last field.
+        b"compaction" + encode([1, "c", 2, False, False]),
         PhaseProgress(),
         encode([False, 0, "", [], []]),
     ),
