@@ -38,7 +38,7 @@ class _Figure(Struct, array_like=True, frozen=True):
 
 
 class Confirmation(Struct, array_like=True, frozen=True):
-    """What a preview has said.
+    """The effects that a preview has reported.
 
     Attributes:
         subject: A digest of ``Effects.subject``.

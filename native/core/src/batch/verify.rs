@@ -41,7 +41,7 @@ pub struct Verified {
     pub max_timestamp_ms: i64,
     /// Whether the records are compressed.
     pub is_compressed: bool,
-    /// What the batch counts towards a body's limit on decompressed bytes: 0 unless it is compressed.
+    /// The bytes that the batch adds to a body's limit on decompressed bytes: 0 unless it is compressed.
     pub inflated_cost_bytes: usize,
 }
 

@@ -30,7 +30,7 @@ pub struct Import {
     pub end_offset: u64,
     /// The entries, which cover every offset from `expected_end` to `end_offset`.
     pub entries: Vec<ImportEntry>,
-    /// What the dead letters and history records among its records say about their origin.
+    /// The origins that its dead letters and history records name.
     pub origins: Origins,
 }
 

@@ -22,7 +22,7 @@ use xxhash_rust::xxh3::xxh3_64;
 pub(super) const FIRST_FLEXIBLE_VERSION: i16 = 9;
 /// The rejected batches that one connection tracks.
 const REJECTED_BATCHES_MAX: usize = 16_384;
-/// What the fixed work for one batch counts towards `KAFKA_TURN_BYTES_MAX`.
+/// The cost of the fixed work for one batch, in the bytes of `KAFKA_TURN_BYTES_MAX`.
 const BATCH_COST_BYTES: usize = 256;
 const MILLISECOND_NS: i64 = 1_000_000;
 /// The longest time that backpressure delays a request before its batches are rejected.
