@@ -36,6 +36,10 @@ from sprawl.security import rights
 
 async def put(call: Call) -> Response:
     """Create or replace the consumer group named by the path or by ``group_id``."""
+    if len(call.body) > GROUP_METADATA_BYTES_MAX:
+        raise _invalid_field(
+            "the body", f"at most {GROUP_METADATA_BYTES_MAX} bytes", len(call.body)
+        )
     fields = parse_fields(call, OriginalPutGroup.__annotations__)
     name = _group_name(call, fields)
     if name is None:
@@ -52,10 +56,6 @@ async def put(call: Call) -> Response:
     rights.require_read(call.principal, *topics)
     consumers = _string_list_field(fields, "members", GROUP_MEMBERS_MAX)
     metadata = fields.get("metadata")
-    if len(call.body) > GROUP_METADATA_BYTES_MAX:
-        raise _invalid_field(
-            "the body", f"at most {GROUP_METADATA_BYTES_MAX} bytes", len(call.body)
-        )
     # A number such as 1e15 is stored in a longer form.
     if (size := len(orjson.dumps(metadata))) > GROUP_METADATA_BYTES_MAX:
         raise _invalid_field("metadata", f"at most {GROUP_METADATA_BYTES_MAX} bytes", size)
