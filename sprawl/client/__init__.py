@@ -26,7 +26,7 @@ A ``worker`` leases messages as ``_scheduler`` decides, and handles each in ``jo
 | Silently dropped connections | ``_stale_connection`` |
 | Workers | ``worker``, ``worker_setup``, ``_worker_source``, ``_worker_name``, ``stop_signals`` |
 | Scheduling, also for Celery | ``_scheduler``, ``_prefetch``, ``_puller`` |
-| Handlers | ``job_runner``, ``handler_threads``, ``final_failure`` |
+| Handlers | ``job_runner``, ``handler_threads``, ``router``, ``final_failure`` |
 | Progress and stopping | ``heartbeats``, ``stopping``, ``abandoned_jobs`` |
 | Administration | ``topics``, ``subscriptions``, ``schedules``, ``dead_letters``, ``admin_requests`` |
 | Following a job | ``job_status``, ``job_ids`` |

@@ -137,12 +137,12 @@ class Source(PullSource):
         return result
 
     def fail(
-        self, message: LeasedMessage, reason: str, *, is_final: bool
+        self, message: LeasedMessage, reason: str, delay_s: float | None, *, is_final: bool
     ) -> asyncio.Future[Effect] | None:
         """Nack a message, or dead-letter it if ``is_final``. Return None if it is already settled."""
         if message.lease.is_settled:
             return None
-        result = message.term(reason) if is_final else message.nack(reason=reason)
+        result = message.term(reason) if is_final else message.nack(delay_s, reason=reason)
         return self.track(message, result)
 
     def _ack_late(

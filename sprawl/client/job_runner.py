@@ -49,20 +49,22 @@ class JobRunner:
         *,
         is_request: bool,
         has_history: bool,
+        timeout_s: float | None,
         on_stuck: Callable[[TimeoutError], None],
     ) -> bytes | None:
         """Call the handler, and return the encoded reply if one is due. Raise what it raises.
 
-        ``on_stuck`` is called if the cancellation at the timeout does not end the handler.
+        ``timeout_s`` overrides the worker's timeout. ``on_stuck`` is called if the cancellation at
+        the timeout does not end the handler.
         """
         stores_result = self.stores_results and has_history and not is_request
         if stores_result:
             message.lease.encode_error = self._encode_error
         if (spans := self._tracing.spans) is None:
-            result = await self._call(handler, message, on_stuck)
+            result = await self._call(handler, message, timeout_s, on_stuck)
         else:
             with spans.process(subscription, message):
-                result = await self._call(handler, message, on_stuck)
+                result = await self._call(handler, message, timeout_s, on_stuck)
         if isinstance(result, (GeneratorType, AsyncGeneratorType)):
             # A decorator can hide a generator function, whose work has not started.
             raise TypeError("handler must not return a generator")
@@ -119,11 +121,12 @@ class JobRunner:
         self,
         handler: AsyncHandler,
         message: LeasedMessage,
+        timeout_s: float | None,
         on_stuck: Callable[[TimeoutError], None],
     ) -> Awaitable[object]:
-        if self._timeout_s is None:
+        if (timeout_s := timeout_s or self._timeout_s) is None:
             return handler(message)
-        return self._call_with_timeout(handler, message, self._timeout_s, on_stuck)
+        return self._call_with_timeout(handler, message, timeout_s, on_stuck)
 
     async def _call_with_timeout(
         self,
@@ -140,7 +143,7 @@ class JobRunner:
             nonlocal timer
             message.lease.mark_overdue()
             task.cancel()
-            timer = loop.call_later(_UNWIND_S, on_stuck, _timeout_error(timeout_s))
+            timer = loop.call_later(_UNWIND_S, on_stuck, timeout_error(timeout_s))
 
         timer = loop.call_later(timeout_s, expire)
         try:
@@ -148,14 +151,15 @@ class JobRunner:
         except asyncio.CancelledError as error:
             if not message.lease.is_overdue or task.cancelling() > 1:
                 raise
-            raise _timeout_error(timeout_s) from error
+            raise timeout_error(timeout_s) from error
         finally:
             timer.cancel()
             if message.lease.is_overdue:
                 task.uncancel()
 
 
-def _timeout_error(timeout_s: float) -> TimeoutError:
+def timeout_error(timeout_s: float) -> TimeoutError:
+    """Return the error of an attempt that has timed out."""
     return TimeoutError(f"the handler did not return within {timeout_s:g} s")
 
 

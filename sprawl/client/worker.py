@@ -23,6 +23,7 @@ from sprawl.client.final_failure import FinalFailures, JobRejected, with_traceba
 from sprawl.client.job_runner import AsyncHandler, JobRunner
 from sprawl.client.lease import LeasedMessage
 from sprawl.client.replies import reply_id_of
+from sprawl.client.router import Router
 from sprawl.client.stop_signals import is_raised_by_signal, on_stop_signal
 from sprawl.client.stopping import is_stop
 from sprawl.client.subscription import Subscription
@@ -97,6 +98,7 @@ class Worker:
         self._runner = runner
         self._final_failures = final_failures
         self._handler = handler
+        self._router = handler if isinstance(handler, Router) else None
         self._update = update
         self._options = options
         self._concurrency = concurrency
@@ -170,6 +172,8 @@ class Worker:
                     threads = self._threads = HandlerThreads(handler)
                     stack.callback(threads.close)
                     handler = threads.handle
+                    if self._router is not None:
+                        handler = partial(self._router.route, handler)
                 await self._consume(configs, handler)
         finally:
             self._loop = self._run_task = None
@@ -204,6 +208,9 @@ class Worker:
         return None if connecting.cancelled() else connecting.result()
 
     async def _ensure_subscriptions(self) -> list[SubscriptionConfig]:
+        if self._router is not None:
+            for one in self._subscriptions:
+                await self._router.declare(one.name, self._admin.with_retry(one.outage_retry))
         return [
             await ensure_subscription(
                 self._admin.with_retry(one.outage_retry),
@@ -422,6 +429,7 @@ class Worker:
                         message,
                         is_request=reply_id is not None,
                         has_history=source.has_history,
+                        timeout_s=self._router and self._router.timeout_s(message),
                         on_stuck=partial(self._abandon, source, task),
                     )
             finally:
@@ -473,7 +481,8 @@ class Worker:
         elif error is None:
             return None
         else:
-            is_terminated = self._runner is not None and reply_id_of(message) is not None
+            is_request = self._runner is not None and reply_id_of(message) is not None
+            is_terminated = is_request or self._is_last_attempt(message)
         if not (is_terminated or await failures.is_last_attempt(name, message)):
             return None
         await failures.call_hook(name, message, error)
@@ -494,8 +503,13 @@ class Worker:
             await asyncio.wait([source.track(message, message.ack())])
             return
         # A requester has been told of the failure, so a retry must not succeed unnoticed.
-        if (result := source.fail(message, failure, is_final=is_request)) is not None:
+        is_final = is_request or self._is_last_attempt(message)
+        delay_s = self._router and self._router.retry_delay_s(message)
+        if (result := source.fail(message, failure, delay_s, is_final=is_final)) is not None:
             await asyncio.wait([result])
+
+    def _is_last_attempt(self, message: LeasedMessage) -> bool:
+        return self._router is not None and self._router.is_last_attempt(message)
 
     def _defer_ack(self, source: Source, message: LeasedMessage) -> bool:
         """Acknowledge a message in the background. Return False if the caller has to do it."""

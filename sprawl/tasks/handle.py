@@ -1,0 +1,114 @@
+"""Follow a job that has been enqueued."""
+
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from typing import Final, cast
+
+from sprawl.client import bounds
+from sprawl.client.cancellation import Cancellation
+from sprawl.client.durations import Seconds, to_seconds
+from sprawl.client.job_status import JobStatus
+from sprawl.errors import Conflict, NotFound
+from sprawl.tasks.broker import Broker, JobRef
+
+
+class JobHandle[R]:
+    """A job whose result has the type ``R``. Each method has a form for ``async`` callers.
+
+    Attributes:
+        id: The job's id, with which ``App.job`` and ``Task.job`` find it in any process.
+    """
+
+    __slots__ = ("_broker", "_decode", "_in_outbox", "_queues", "_ref", "id")
+
+    def __init__(
+        self,
+        broker: Broker,
+        queues: Sequence[str],
+        job_id: str,
+        *,
+        ref: JobRef | None = None,
+        decode: Callable[[object], R] | None = None,
+        in_outbox: bool = False,
+    ) -> None:
+        self.id: Final = job_id
+        self._broker = broker
+        self._queues = queues
+        self._ref = ref or job_id
+        self._decode = decode
+        self._in_outbox = in_outbox
+
+    def __repr__(self) -> str:
+        return f"<JobHandle {self.id}>"
+
+    def result(self, timeout_s: Seconds = bounds.CALL_TIMEOUT_S) -> R:
+        """Wait for the job to finish, and return what its function has returned.
+
+        Args:
+            timeout_s: Time to wait, including the job's delay and retries.
+
+        Raises:
+            HandlerFailed: The job has failed for the last time, or was cancelled.
+            Timeout: It has not finished in time. It may still do so.
+            NotFound: The job does not exist.
+            Expired: No record of the job is left.
+            TypeError: The result does not fit the function's return type.
+        """
+        return self._convert(self._broker.call(self._fetch_result(timeout_s)))
+
+    async def result_async(self, timeout_s: Seconds = bounds.CALL_TIMEOUT_S) -> R:
+        """Wait for the job's result. See ``result``."""
+        return self._convert(await self._fetch_result(timeout_s))
+
+    def status(self) -> JobStatus:
+        """Return the job's state, attempts, error and progress.
+
+        Raises:
+            NotFound: The job does not exist, or is still in the outbox.
+            Expired: No record of the job is left.
+        """
+        return self._broker.call(self.status_async())
+
+    async def status_async(self) -> JobStatus:
+        """Return the job's status. See ``status``."""
+        return await self._broker.status(await self._find_queue(), self._ref)
+
+    def cancel(self) -> Cancellation:
+        """Cancel a waiting job, or ask a running one to stop.
+
+        Returns:
+            A result that is true if the job was cancelled. ``stopping`` is set if it is running.
+
+        Raises:
+            NotFound: The job does not exist, or is still in the outbox.
+        """
+        return self._broker.call(self.cancel_async())
+
+    async def cancel_async(self) -> Cancellation:
+        """Cancel the job. See ``cancel``."""
+        return await self._broker.cancel(await self._find_queue(), self._ref)
+
+    async def _fetch_result(self, timeout_s: Seconds) -> object:
+        queue, seconds = await self._find_queue(), to_seconds(timeout_s)
+        return await self._broker.result(queue, self._ref, seconds, in_outbox=self._in_outbox)
+
+    def _convert(self, value: object) -> R:
+        return cast("R", value) if self._decode is None else self._decode(value)
+
+    async def _find_queue(self) -> str:
+        """Return the queue that has the job. Another application may use the same id."""
+        if len(self._queues) == 1:
+            return self._queues[0]
+        found = []
+        for queue in self._queues:
+            with suppress(NotFound):
+                await self._broker.status(queue, self._ref)
+                found.append(queue)
+        if not found:
+            detail = f"job {self.id} is in none of the queues {', '.join(self._queues)}"
+            raise NotFound(detail, code="message_not_found")
+        if len(found) > 1:
+            detail = f"{' and '.join(found)} have a job {self.id}; name its queue"
+            raise Conflict(detail, code="ambiguous_message_id")
+        self._queues = found
+        return found[0]

@@ -1,0 +1,106 @@
+"""Convert the arguments and the result of a task to and from JSON, as its annotations describe."""
+
+import annotationlib
+import inspect
+from collections.abc import Callable, Mapping, Sequence
+from functools import cached_property
+from typing import Any, Final, get_type_hints
+
+import msgspec
+
+from sprawl.client.validation import encode_json
+
+
+class InvalidArguments(TypeError):
+    """The arguments of a task do not fit its signature. The message names the parameter."""
+
+
+class Signature:
+    """The parameters and the return type of a task's function.
+
+    The annotations are evaluated on first use, so they can name classes that are defined later.
+    """
+
+    def __init__(self, task: str, function: Callable[..., object]) -> None:
+        self._task: Final = task
+        self._function: Final = function
+        self._signature: Final = inspect.signature(
+            function, annotation_format=annotationlib.Format.FORWARDREF
+        )
+        for parameter in self._signature.parameters.values():
+            if parameter.kind not in (parameter.POSITIONAL_OR_KEYWORD, parameter.KEYWORD_ONLY):
+                raise TypeError(
+                    f"task {task} has the {parameter.kind.description} parameter {parameter.name}; "
+                    "arguments are sent by name, so use ordinary or keyword-only parameters"
+                )
+
+    def check(self) -> None:
+        """Raise ``TypeError`` if an annotation cannot be evaluated or decoded."""
+        _ = self._decoders
+
+    def encode_arguments(self, args: Sequence[object], kwargs: Mapping[str, object]) -> bytes:
+        """Return the payload of a call. Omitted arguments get their defaults in the worker.
+
+        Raises:
+            InvalidArguments: A worker with this signature would reject the payload.
+        """
+        try:
+            arguments = self._signature.bind(*args, **kwargs).arguments
+        except TypeError as error:
+            raise InvalidArguments(f"{self._task}: {error}") from None
+        payload = encode_json({name: self._encode(name, one) for name, one in arguments.items()})
+        self.decode_arguments(payload)
+        return payload
+
+    def decode_arguments(self, payload: bytes) -> dict[str, Any]:
+        """Return the keyword arguments in a payload, or raise ``InvalidArguments``."""
+        decoder = self._decoders[0]
+        try:
+            fields = msgspec.structs.asdict(decoder.decode(payload))
+        except (ValueError, RecursionError) as error:
+            raise InvalidArguments(f"{self._task}: {error}") from None
+        return {name: value for name, value in fields.items() if value is not msgspec.UNSET}
+
+    def decode_result(self, value: object) -> Any:
+        """Convert a JSON value to the return type, or raise ``TypeError``."""
+        try:
+            return self._decoders[1].decode(encode_json(value))
+        except ValueError as error:
+            detail = f"the result of task {self._task} does not fit its return type: {error}"
+            raise TypeError(detail) from None
+
+    def _encode(self, name: str, value: object) -> msgspec.Raw:
+        try:
+            return msgspec.Raw(encode_json(value))
+        except (TypeError, ValueError, RecursionError) as error:
+            raise InvalidArguments(f"{self._task}: {error} - at `$.{name}`") from None
+
+    @cached_property
+    def _decoders(self) -> tuple[msgspec.json.Decoder[Any], msgspec.json.Decoder[Any]]:
+        try:
+            hints = get_type_hints(self._function, include_extras=True)
+            fields = [
+                (name, hints.get(name, Any), _default_of(parameter))
+                for name, parameter in self._signature.parameters.items()
+            ]
+            arguments = msgspec.defstruct(
+                "Arguments", fields, kw_only=True, forbid_unknown_fields=True
+            )
+            return (
+                msgspec.json.Decoder(arguments, dec_hook=_decode_model),
+                msgspec.json.Decoder(hints.get("return", Any), dec_hook=_decode_model),
+            )
+        except (NameError, TypeError) as error:
+            raise TypeError(f"task {self._task} has an unsupported annotation: {error}") from error
+
+
+def _default_of(parameter: inspect.Parameter) -> object:
+    return msgspec.NODEFAULT if parameter.default is parameter.empty else msgspec.UNSET
+
+
+def _decode_model(kind: type, value: object) -> object:
+    if kind is object:
+        return value
+    if not hasattr(kind, "model_validate_json"):
+        raise TypeError(f"cannot decode the type {kind.__name__} from JSON")
+    return kind.model_validate_json(encode_json(value))

@@ -1,0 +1,71 @@
+"""Connect an application's tasks to the client's worker."""
+
+from collections.abc import Mapping
+from contextvars import ContextVar
+from typing import Final, override
+
+from sprawl.client._logging import get_logger
+from sprawl.client.job_runner import AsyncHandler
+from sprawl.client.lease import LeasedMessage
+from sprawl.client.router import Router
+from sprawl.client.subscriptions import Subscriptions
+from sprawl.tasks.broker import ClientBroker
+from sprawl.tasks.execution import Attempt, Postponed, Rejected, prepare_attempt, task_name_of
+from sprawl.tasks.task import AnyTask
+
+_log: Final = get_logger("sprawl.tasks")
+
+# A handler's thread gets a copy of the context.
+_ATTEMPT: Final[ContextVar[Attempt]] = ContextVar("sprawl.tasks.attempt")
+
+
+class TaskRouter(Router):
+    """Runs ``async`` tasks on the worker's loop, and plain ones in its threads."""
+
+    def __init__(self, tasks: Mapping[str, AnyTask], broker: ClientBroker) -> None:
+        self._tasks = tasks
+        self._broker = broker
+
+    @override
+    async def declare(self, subscription: str, admin: Subscriptions) -> None:
+        await self._broker.declare(subscription, admin)
+
+    @override
+    async def route(self, in_thread: AsyncHandler, message: LeasedMessage) -> object:
+        outcome: object = prepare_attempt(self._tasks, message)
+        if isinstance(outcome, Attempt):
+            if outcome.task.is_async:
+                outcome = await outcome.run_async()
+            else:
+                _ATTEMPT.set(outcome)
+                outcome = await in_thread(message)
+        if isinstance(outcome, Postponed):
+            message.nack(outcome.delay_s, reason=outcome.reason, untried=True)
+        elif isinstance(outcome, Rejected):
+            _log.error("Message %s is a dead letter: %s", message.id, outcome.reason)
+            message.term(outcome.reason)
+        else:
+            return outcome
+        return None
+
+    @override
+    def __call__(self, message: object) -> object:
+        return _ATTEMPT.get().run()
+
+    @override
+    def timeout_s(self, message: LeasedMessage) -> float | None:
+        task = self._task_of(message)
+        return None if task is None else task.timeout_s
+
+    @override
+    def is_last_attempt(self, message: LeasedMessage) -> bool:
+        task = self._task_of(message)
+        return task is not None and task.is_last_attempt(message.attempt)
+
+    @override
+    def retry_delay_s(self, message: LeasedMessage) -> float | None:
+        task = self._task_of(message)
+        return None if task is None else task.retry_delay_s(message.attempt)
+
+    def _task_of(self, message: LeasedMessage) -> AnyTask | None:
+        return self._tasks.get(task_name_of(message) or "")
