@@ -6,13 +6,13 @@ import inspect
 import random
 import re
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Any, Final, NamedTuple, Self, TypedDict, Unpack
+from typing import Any, Final, NamedTuple, Protocol, Self, TypedDict, Unpack
 
 from sprawl.client._values import TextLike, plain_text
 from sprawl.client.durations import Seconds, to_seconds
 from sprawl.errors import invalid_parameter
 from sprawl.limits import DELAY_S_MAX
-from sprawl.tasks.broker import JobRef
+from sprawl.tasks.broker import Broker, JobRef
 from sprawl.tasks.handle import JobHandle
 from sprawl.tasks.signature import Signature
 from sprawl.tasks.submission import (
@@ -23,9 +23,6 @@ from sprawl.tasks.submission import (
     check_priority,
     task_headers,
 )
-
-if TYPE_CHECKING:
-    from sprawl.tasks.app import App
 
 DEFAULT_QUEUE: Final = "default"
 _MAX_ATTEMPTS: Final = 10
@@ -54,6 +51,19 @@ class TaskOptions(TypedDict, total=False):
     priority: int
 
 
+class Application(Protocol):
+    """The part of ``App`` that its tasks use."""
+
+    @property
+    def name(self) -> str: ...
+
+    @property
+    def broker(self) -> Broker: ...
+
+    def subscription_of(self, queue: str) -> str:
+        """Return the name of a queue's topic and subscription."""
+
+
 class Task[**P, R, Returned]:
     """A function that workers can run. Create one with ``App.task``.
 
@@ -61,7 +71,9 @@ class Task[**P, R, Returned]:
     coroutine for an ``async`` function. The attributes are those of ``TaskOptions``.
     """
 
-    def __init__(self, app: App, function: Callable[P, Returned], options: TaskOptions) -> None:
+    def __init__(
+        self, app: Application, function: Callable[P, Returned], options: TaskOptions
+    ) -> None:
         if unknown := options.keys() - TaskOptions.__optional_keys__:
             raise TypeError(f"unknown option {min(unknown)!r}; see sprawl.tasks.TaskOptions")
         if not callable(function):
