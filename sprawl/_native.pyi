@@ -3686,8 +3686,9 @@ class Subscription:
         Its name is ``unread``, ``full`` (unread, and the partition is at its limit), ``ready``,
         ``leased``, ``delayed``, ``retry``, ``held``, ``fenced``, ``suspect``, ``dead``, ``settled``,
         ``cancelled``, ``stopping`` (cancelled and still leased), ``retry_limit`` (unread, behind too
-        many retries), ``invalid_progress``, or with fair delivery ``turn``, ``key_limit``, ``key_rate``
-        or ``key_paused``.
+        many retries), ``checking`` (for a replacement in another partition), ``predecessor``,
+        ``invalid_progress``, or with fair delivery ``turn``, ``key_limit``, ``key_rate`` or
+        ``key_paused``.
 
         The list has the earlier offsets that may block it, whose keys are unknown after a restore.
         """

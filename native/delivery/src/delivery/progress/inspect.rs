@@ -130,7 +130,14 @@ impl Progress {
                 let name = if self.cancelled.contains(offset) { "stopping" } else { "leased" };
                 (name, until_ns, self.leases().info(offset).leased_ns)
             }
-            Status::Waiting { until_ns } if until_ns > now_ns => ("retry", until_ns, 0),
+            Status::Waiting { until_ns } if until_ns > now_ns => {
+                let wait = self.replacements.remote_waits.get(&offset);
+                if wait.is_some_and(|it| it.postponed_until_ns == until_ns) {
+                    ("checking", 0, 0)
+                } else {
+                    ("retry", until_ns, 0)
+                }
+            }
             Status::Ready | Status::Waiting { .. } => ("ready", 0, 0),
             Status::Fenced => ("fenced", 0, 0),
             Status::Suspect => ("suspect", 0, 0),

@@ -29,6 +29,8 @@ pub(crate) struct RemoteWait {
     pub cleared_count: u8,
     /// Until this time, a pull waits for the responses even if it would otherwise return at once.
     pub extends_pulls_until_ns: i64,
+    /// The time until which it was last postponed. A record that waits until another time was nacked.
+    pub postponed_until_ns: i64,
 }
 
 #[derive(Clone, Debug, Default)]

@@ -142,12 +142,15 @@ impl Partitions {
                 ..RecordState::default()
             };
         }
-        let is_postponed = state.name == "retry" && state.attempts == 0;
+        let is_postponed = matches!(state.name, "retry" | "checking") && state.attempts == 0;
         let mut running =
             progress.replacements.leased.range(..offset).filter(|(at, _)| progress.is_leased(**at));
         let awaits_remote = !source.is_redrive && progress.replacements.remote_waits.contains_key(&offset);
         if is_postponed && (awaits_remote || running.next().is_some()) {
             return RecordState { name: "predecessor", ..RecordState::default() };
+        }
+        if state.name == "retry" && !progress.was_delivered(offset) {
+            return RecordState { name: "delayed", ..state };
         }
         state
     }

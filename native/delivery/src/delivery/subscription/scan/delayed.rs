@@ -119,11 +119,12 @@ impl Scan<'_> {
                 let offset = u64::try_from(record.offset).unwrap_or_default();
                 let due_ns = delay::due_ns(record.headers, batch.envelope.append_ns);
                 self.follow_marker(&record);
-                let Some(due_ns) = due_ns.filter(|_| range.contains(&offset) && !self.is_replaced(offset))
-                else {
-                    continue;
-                };
-                if self.filter.takes(&record) {
+                let Some(due_ns) = due_ns.filter(|_| range.contains(&offset)) else { continue };
+                if self.is_replaced(offset) {
+                    if self.source.progress.is_delayed(offset, due_ns) {
+                        self.source.progress.record_replaced(offset);
+                    }
+                } else if self.filter.takes(&record) {
                     self.source.progress.delays.load(&self.source.progress.cancelled, offset, due_ns);
                     count += 1;
                 } else if self.source.progress.delays.is_pending(offset, due_ns) {

@@ -123,11 +123,12 @@ impl Scan<'_> {
         };
         let waiter = Some(Waiter { subscription: self.subscription, position, step });
         replacements.remote_requests.push(RemoteRequest { waiter, ..request });
-        let first = RemoteWait { cleared_count: 0, extends_pulls_until_ns: self.now_ns + RESPONSE_WAIT_NS };
-        replacements.remote_waits.entry(offset).or_insert(first);
-        // The response ends the wait. A remote owner, however, polls only at the time that it was told.
-        let wait_ns = if cleared.is_some() { LEASE_RECHECK_NS } else { COMMIT_RECHECK_NS };
-        self.source.progress.postpone(offset, self.now_ns + wait_ns);
+        // The response ends the wait. A remote owner, however, polls only at the deadline that it has received.
+        let until_ns = self.now_ns + if cleared.is_some() { LEASE_RECHECK_NS } else { COMMIT_RECHECK_NS };
+        let extends_pulls_until_ns = self.now_ns + RESPONSE_WAIT_NS;
+        let first = RemoteWait { cleared_count: 0, extends_pulls_until_ns, postponed_until_ns: until_ns };
+        replacements.remote_waits.entry(offset).or_insert(first).postponed_until_ns = until_ns;
+        self.source.progress.postpone(offset, until_ns);
         true
     }
 

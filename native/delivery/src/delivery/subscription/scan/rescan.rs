@@ -65,9 +65,13 @@ impl Scan<'_> {
                     count += usize::from(self.source.progress.offer_rescanned(self.policy, offset, key));
                     continue;
                 }
-                if !is_removed && self.source.progress.keys.is_in_overflow(offset, key) {
-                    // The filter may have changed while the record was held.
-                    self.note_filtered(offset);
+                if self.source.progress.keys.is_in_overflow(offset, key) {
+                    if self.is_replaced(offset) {
+                        self.source.progress.record_replaced(offset);
+                    } else if !is_removed {
+                        // The filter may have changed while the record was held.
+                        self.note_filtered(offset);
+                    }
                 }
                 self.source.progress.keys.skip_rescanned(offset, key);
             }
