@@ -440,6 +440,10 @@ class _Run:
         self.deployment.sprawlctl("backup", "create", backup, "-n", node.url)
         kept = deepcopy(self.model)
         self.take_step(self.job_steps)
+        for job, later in zip(kept.jobs, self.model.jobs, strict=False):
+            if job.delivery.is_redriven and job.state in UNSETTLED:
+                # A receive may have shown the SQS id of a copy that is in the backup.
+                job.ids = later.ids
         kept.lost_ids += [one for one in self.model.ids() if one not in kept.ids()]
         self.model = kept
         self.log.append("(the restore)")

@@ -89,6 +89,10 @@ def test_every_interface_agrees_with_the_model_of_jobs(tmp_path, first, count):
         pytest.param(3114, id="a-job-is-redriven-twice"),
         pytest.param(4064, id="a-wait-begins-during-a-removal"),
         pytest.param(4066, id="a-repeated-job-is-cancelled-by-its-copy"),
+        pytest.param(4110, id="a-delayed-job-is-replaced-after-a-restart"),
+        pytest.param(5057, id="a-dead-letter-is-read-before-its-copy-is-settled"),
+        pytest.param(5065, id="a-copy-fails-during-a-lookup"),
+        pytest.param(5125, id="a-job-is-deleted-after-an-sqs-move"),
     ],
 )
 def test_the_model_of_jobs_holds_in_rare_cases(tmp_path, seed):

@@ -62,6 +62,7 @@ _STATE_EXPLANATIONS: Final[dict[str, tuple[DeliveryState, str]]] = {
     "earlier_transaction": ("waiting", "an earlier transaction in its partition is still open"),
     "aborted_transaction": ("skipped", "its transaction was aborted"),
     "ready": ("waiting", "it is ready for the next pull"),
+    "checking": ("waiting", "the broker is checking whether a later publish has replaced it"),
     "suspect": ("waiting", "its lease timed out, and its last attempt has to run in isolation"),
     "delayed": ("delayed", "it is not due yet"),
     "retry": ("delayed", "it was nacked and waits for its next attempt"),
@@ -91,6 +92,7 @@ _CAUSE_EXPLANATIONS: Final[dict[str, tuple[DeliveryState, str]]] = {
     "dead_lettered": ("dead_lettered", "it failed, and its dead letter has been removed"),
 }
 _ACKNOWLEDGED: Final = DeliveryStatus(*_CAUSE_EXPLANATIONS["acknowledged"], has_stored_history=True)
+_LETTER_REMOVED: Final = DeliveryStatus(*_CAUSE_EXPLANATIONS["dead_lettered"])
 _CAUSES_WITHOUT_LETTER: Final = _CAUSE_EXPLANATIONS.keys() - {"dead_lettered"}
 _PASSED_OVER_CAUSES: Final = {"skipped", "dropped", "replaced"}
 _RECORDED_STATES: Final = {"acknowledged": "settled", "cancelled": "cancelled"}
@@ -203,6 +205,9 @@ class DeliveryExplainer(Struct, frozen=True):
                 "settled", origin=message_id, append_ns=evidence.published_ns, cause="dead_lettered"
             )
         )
+        if found is _LETTER_REMOVED and not evidence.outcome:
+            # The job's last record has been removed since the search found it.
+            return None
         if found.dead_letter is None and evidence.outcome in {"failed", "expired"}:
             # A partition forgets the causes before its first message.
             reason = "it was skipped, replaced or lost after a failed attempt, and has been removed"
@@ -228,8 +233,20 @@ class DeliveryExplainer(Struct, frozen=True):
 
     async def _explain_settled(self, state: MessageState) -> DeliveryStatus:
         """Explain a settled message by its dead letters and copies. A seek can leave several."""
-        live = self.live
-        known, topics = await self._find_copies(state), live.dead_letter_topics
+        known = await self._find_copies(state)
+        while True:
+            found = await self._explain_by_copies(state, known)
+            if not (found.redriven or found is _LETTER_REMOVED):
+                return found
+            # A copy can fail, and a dead letter can be redriven, after the search for them.
+            seen, known = {one.record_id for one in known}, await self._find_copies(state)
+            if all(one.record_id in seen for one in known):
+                return found
+
+    async def _explain_by_copies(
+        self, state: MessageState, known: Sequence[JobRecord]
+    ) -> DeliveryStatus:
+        live, topics = self.live, self.live.dead_letter_topics
         indexed = [one for one in known if one.subscription == live.name and one.topic in topics]
         if indexed or state.cause in _CAUSES_WITHOUT_LETTER:
             letters = await self._read_newest(indexed)
@@ -241,13 +258,21 @@ class DeliveryExplainer(Struct, frozen=True):
             if ledger.action_taken_on(letter.id) is None and not self._is_superseded(letter, state):
                 if DEAD_LETTER_ID_HEADER in letter.headers and live.config.history:
                     # The record of a copy's end follows its dead letter.
-                    await self._await_history_of_copy(known)
+                    copy = await self._inspect_newest_copy(known)
+                    if copy is not None and copy.name == "dead":
+                        return self._describe_copy(copy, letter.id)
                 return _describe_letter(letter, is_purged=False)
         # A copy can outlive its dead letter.
         if pending := await self._explain_pending_copy(state, known):
             return pending
-        if state.cause in _CAUSE_EXPLANATIONS and (state.cause != "dead_lettered" or not letters):
+        if state.cause in _CAUSES_WITHOUT_LETTER:
             return describe_state(live, state)
+        if state.cause == "dead_lettered" and not letters:
+            # An SQS move deletes the dead letter.
+            copy = await self._inspect_newest_copy(known)
+            if copy is None or copy.name != "settled" or copy.cause == "dead_lettered":
+                return _LETTER_REMOVED
+            return self._describe_copy(copy, None)
         if not letters:
             found = describe_state(self.live, state)
             if found.state == "skipped" or await self._has_all_dead_letters():
@@ -271,11 +296,13 @@ class DeliveryExplainer(Struct, frozen=True):
         )
         return self._describe_copy(state, letters[0].id)
 
-    async def _await_history_of_copy(self, known: Sequence[JobRecord]) -> None:
+    async def _inspect_newest_copy(self, known: Sequence[JobRecord]) -> MessageState | None:
+        """Return the state of a job's last redriven copy, once its history is stored."""
         topic = redrive_topics(self.live.slot, self.live.number).copies
-        if copies := [one for one in known if one.topic == topic]:
-            newest = max(copies, key=attrgetter("append_ns"))
-            await self.inspect_message(newest.record_id, awaits_history=True)
+        if not (copies := [one for one in known if one.topic == topic]):
+            return None
+        newest = max(copies, key=attrgetter("append_ns"))
+        return await self.inspect_message(newest.record_id, awaits_history=self.live.config.history)
 
     def _is_superseded(self, letter: Copy, state: MessageState) -> bool:
         """Return True if a seek has repeated a dead job, which has then ended in another way."""
@@ -293,7 +320,7 @@ class DeliveryExplainer(Struct, frozen=True):
         found = await self.find_pending_copy(original, known)
         return found and self._describe_copy(found[1], found[0].headers[DEAD_LETTER_ID_HEADER])
 
-    def _describe_copy(self, state: MessageState, letter_id: str) -> DeliveryStatus:
+    def _describe_copy(self, state: MessageState, letter_id: str | None) -> DeliveryStatus:
         found = describe_state(self.live, state)
         reason = f"after a redrive, {found.reason}"
         return replace(found, reason=reason, dead_letter=letter_id, redriven=True)

@@ -179,6 +179,9 @@ async def explain_message(
         name = row["subscription"]
         check = partial(may_change_messages, call.principal, name, configs[name])
         deliveries.append({**row, **authorized_operations(call, change_messages=check)})
+    if any(one["state"] == "unknown" for one in deliveries):
+        # This raises Expired if the job's last record has been removed since the search.
+        await resolve_job(it, target.id, search_scope(it, target))
     _, partition, offset = parse_message_id(job.id) or (0, 0, 0)
     document: Explanation = {
         "id": job.id,
