@@ -34,7 +34,8 @@ A ``worker`` leases messages as ``_scheduler`` decides, and handles each in ``jo
 | Encryption | ``encryption``, ``keys``, ``envelope``, ``decrypting`` |
 | Tracing | ``tracing``, ``spans`` |
 | Blocking client | ``sync``, ``sync_*``, ``background``, ``blocking_http``, ``_threads``, ``_gevent`` |
-| Event loops and processes | ``loop_state``, ``forking``, ``exit_flush``, ``_logging`` |
+| Event loops and processes | ``loop_state``, ``forking``, ``exit_flush``, ``exit_suspension`` |
+| Logging | ``_logging`` |
 """
 
 from importlib import import_module

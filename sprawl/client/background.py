@@ -12,6 +12,7 @@ from sprawl.client import forking
 from sprawl.client._logging import get_logger
 from sprawl.client._threads import Latch, is_gevent_patched, native_lock, submit
 from sprawl.client.exit_flush import InlineExecutor
+from sprawl.client.exit_suspension import suspend_at_exit
 from sprawl.errors import Closed
 
 try:
@@ -78,6 +79,7 @@ class BackgroundLoop:
                 target=_run, args=(loop, self._keep_alive), name="sprawl client", daemon=True
             )
             thread.start()
+            suspend_at_exit(thread, loop)
             self._join_thread = thread.join
         self._finalizer = weakref.finalize(self, loop.call_soon_threadsafe, loop.stop)
         self._finalizer.atexit = False  # The flush at exit needs the loop.

@@ -113,6 +113,32 @@ def test_multiprocessing_children_flush_at_exit(program, method):
     assert program.stored() == ["buffered"] * 2 + ["single"] * 2
 
 
+@pytest.mark.medium
+@pytest.mark.parametrize("is_dropped", [False, True])
+def test_background_thread_does_not_run_after_the_interpreter_has_ended(program, is_dropped):
+    """uvloop would crash in ``PyGILState_Ensure``. An earlier exit handler can still publish."""
+    program.write(f"""
+        import ctypes
+        client = sync.Client(URL)
+        async def set_timer():
+            # libc calls its own exit handlers after Python has ended.
+            libc = ctypes.CDLL(None)
+            libc.__cxa_atexit(libc.usleep, ctypes.c_void_p(1_200_000), None)
+            asyncio.get_running_loop().call_later(1, print)
+        def publish():
+            global client
+            client.publish(T, "at exit")
+            client._loop.call(set_timer())
+            if {is_dropped}:
+                del client
+    """)
+    first = "import atexit; atexit.register(lambda: publish())\n"
+    program.path.write_text(first + program.path.read_text())
+    done = subprocess.run([sys.executable, program.path], capture_output=True, check=False)
+    assert (done.returncode, done.stderr) == (0, b"")
+    assert program.stored() == ["at exit"]
+
+
 def test_background_thread_imports_nothing(program):
     """A child forked during such an import would deadlock on the module's lock."""
     assert not program.run("""
