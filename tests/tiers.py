@@ -27,6 +27,9 @@ SHORT: Final = (
     "contract/test_*",
     "compat/test_public_names.py",
     "outbox/test_add.py",
+    "tasks/test_definitions.py",
+    "tasks/test_harness.py",
+    "tasks/test_behaviour.py",
     "cluster/test_replicas.py",
     "kafka/clients/test_client_matrix.py",
 )

@@ -18,7 +18,7 @@ from setuptools.command.sdist import sdist
 HERE = Path(__file__).resolve().parent
 IS_SDIST = (HERE / "PKG-INFO").exists()
 SOURCE = (HERE if IS_SDIST else HERE.parent.parent) / "sprawl"
-PACKAGES = ("celery", "client", "outbox", "tasks", "util")
+PACKAGES = ("celery", "client", "outbox", "tasks", "testing", "util")
 SHARED_FILES = ("__init__.py", "errors.py", "limits.py", "py.typed")
 PRIVATE_DIRECTORY = "_sprawl_client"
 

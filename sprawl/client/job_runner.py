@@ -73,14 +73,14 @@ class JobRunner:
         ):
             await _raise_if_rejected(message.lease.result)
         if stores_result and not message.lease.is_settled:
-            message.lease.output = self._encode_stored_result(message, result)
+            message.lease.output = self.encode_stored_result(message, result)
         if not is_request or message.lease.is_nacked:  # After a nack, a later attempt replies.
             return None
         if (reason := message.lease.term_reason) is not None:
             return self._replies.encode_error("Terminated", reason)
         return self._replies.encode_result(result)
 
-    def _encode_stored_result(self, message: LeasedMessage, result: object) -> bytes | None:
+    def encode_stored_result(self, message: LeasedMessage, result: object) -> bytes | None:
         """Encode a result, or else its error. The job has run, so it must still be acknowledged."""
         try:
             output = self._replies.encode_result(result, "result")

@@ -123,22 +123,7 @@ class JobQuery:
     async def result(self, timeout_s: float, decode: Callable[[dict[str, Any]], Any]) -> Any:
         """Wait for the job to end, and return its decoded result. See ``Client.result``."""
         found = await self._wait(timeout_s, "has no result")
-        if _is_job_batch(found) and found.state == "unknown":
-            detail = f"job batch {found.id} has no result: {found.reason}"
-            raise NotFound(detail, code="message_not_found")
-        members = {"id": found.id, "state": found.state}
-        is_held = found.batch is not None and found.batch.state == "held"
-        if is_held or (found.final and found.state != "acknowledged"):
-            detail = f"job {found.id} is {found.state}: {found.error or found.reason}"
-            raise HandlerFailed(detail, members=members | {"error_message": found.error})
-        if _is_job_batch(found):
-            return None
-        if found.result is None:
-            raise _no_result_error(found, lacks_key=self._lacks_key)
-        try:
-            return decode(found.result)
-        except HandlerFailed as error:
-            raise HandlerFailed(error.detail, members={**error.members, **members}) from None
+        return result_of(found, decode, lacks_key=self._lacks_key)
 
     async def _wait(self, timeout_s: float, complaint: str) -> JobStatus:
         if not timeout_s > 0:
@@ -209,6 +194,28 @@ class JobQuery:
             return None
         finally:
             waiter.lookups_count -= 1
+
+
+def result_of(
+    found: JobStatus, decode: Callable[[dict[str, Any]], Any], *, lacks_key: bool = False
+) -> Any:
+    """Return the decoded result in a job's last status, or raise the error of ``Client.result``."""
+    if _is_job_batch(found) and found.state == "unknown":
+        detail = f"job batch {found.id} has no result: {found.reason}"
+        raise NotFound(detail, code="message_not_found")
+    members = {"id": found.id, "state": found.state}
+    is_held = found.batch is not None and found.batch.state == "held"
+    if is_held or (found.final and found.state != "acknowledged"):
+        detail = f"job {found.id} is {found.state}: {found.error or found.reason}"
+        raise HandlerFailed(detail, members=members | {"error_message": found.error})
+    if _is_job_batch(found):
+        return None
+    if found.result is None:
+        raise _no_result_error(found, lacks_key=lacks_key)
+    try:
+        return decode(found.result)
+    except HandlerFailed as error:
+        raise HandlerFailed(error.detail, members={**error.members, **members}) from None
 
 
 def _is_job_batch(found: JobStatus) -> bool:

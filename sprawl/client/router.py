@@ -16,6 +16,10 @@ class Router(ABC):
         """Create a subscription unless it exists. ``admin`` retries during an outage."""
 
     @abstractmethod
+    async def maintain(self) -> None:
+        """Do periodic work, from the worker's connection until this call is cancelled."""
+
+    @abstractmethod
     async def route(self, in_thread: AsyncHandler, message: LeasedMessage) -> object:
         """Handle a message on the worker's loop. ``in_thread`` runs ``__call__`` in a thread."""
 

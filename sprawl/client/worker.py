@@ -236,6 +236,8 @@ class Worker:
             )
             puller.add(source)
             watchers.append(asyncio.create_task(source.watch_config(self._admin)))
+        if self._router is not None:
+            watchers.append(asyncio.create_task(self._router.maintain()))
         self._is_connected, has_drained = True, False
         try:
             await self._wait_until(lambda: self._is_ending)

@@ -6,6 +6,7 @@ and a subscription with the same name. The broker has no logic for tasks.
 | Subject | Modules |
 |---|---|
 | Definition | ``app``, ``task``, ``signature`` |
+| Schedules | ``recurrence``, ``schedules`` |
 | Enqueueing and following a job | ``submission``, ``handle``, ``broker`` |
 | Running | ``execution``, ``context``, ``worker`` |
 """

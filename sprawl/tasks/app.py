@@ -37,13 +37,14 @@ class App:
 
     Attributes:
         tasks: Its tasks by name.
+        test_broker: Set while a ``sprawl.testing.TaskHarness`` replaces the connection.
     """
 
     def __init__(self, name: str, **client_options: Any) -> None:
         self.name: Final = _checked_name("application", name)
         self.tasks: Final[dict[str, AnyTask]] = {}
         self._client_options = client_options
-        self._test_broker: Broker | None = None
+        self.test_broker: Broker | None = None
 
     def __repr__(self) -> str:
         return f"<App {self.name}>"
@@ -96,7 +97,7 @@ class App:
     @property
     def broker(self) -> Broker:
         """Where jobs go: the connection, or the harness of a test."""
-        return self._test_broker or self.connection
+        return self.test_broker or self.connection
 
     def job(self, job_id: TextLike, *, queue: str | None = None) -> JobHandle[Any]:
         """Return the handle of an earlier job. Its result is plain JSON, unlike that of ``Task.job``.
@@ -159,7 +160,7 @@ class App:
         for task in self.tasks.values():
             task.signature.check()
         names = [self.subscription_of(one) for one in (self.queues if queues is None else queues)]
-        router = TaskRouter(self.tasks, self.connection)
+        router = TaskRouter(self.name, self.tasks, self.connection)
         return self.connection.async_client.worker(names, router, store_results=True, **options)
 
     def close(self) -> None:

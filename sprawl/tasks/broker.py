@@ -1,8 +1,7 @@
 """The operations that tasks need from a broker, and their implementation with a client."""
 
 from collections.abc import Coroutine, Sequence
-from contextlib import suppress
-from typing import Any, Final, Protocol
+from typing import Any, Final, Protocol, TypedDict
 
 from sprawl import outbox
 from sprawl.client.cancellation import Cancellation
@@ -11,7 +10,7 @@ from sprawl.client.message import Outgoing, Receipt
 from sprawl.client.subscriptions import SubscriptionOptions, Subscriptions
 from sprawl.client.sync import Client
 from sprawl.client.worker_setup import ensure_subscription
-from sprawl.errors import NotAllowed, NotFound
+from sprawl.errors import Conflict, NotAllowed, NotFound
 from sprawl.tasks.submission import Submission
 
 QUEUE_OPTIONS: Final[SubscriptionOptions] = {
@@ -24,6 +23,11 @@ QUEUE_OPTIONS: Final[SubscriptionOptions] = {
 
 JobRef = Receipt | str
 """A job's receipt, or its id, which means the newest job with that id."""
+
+
+class _Scope(TypedDict, total=False):
+    topic: str
+    subscription: str
 
 
 class Broker(Protocol):
@@ -44,7 +48,9 @@ class Broker(Protocol):
     async def status(self, queue: str, job: JobRef) -> JobStatus:
         """Return a job's status."""
 
-    async def result(self, queue: str, job: JobRef, timeout_s: float, *, in_outbox: bool) -> Any:
+    async def result(
+        self, queue: str | None, job: JobRef, timeout_s: float, *, in_outbox: bool
+    ) -> Any:
         """Wait for a job's result. With ``in_outbox``, also wait for the job to exist."""
 
     async def cancel(self, queue: str, job: JobRef) -> Cancellation:
@@ -58,7 +64,7 @@ class ClientBroker:
         self.client: Final = Client.from_env(**options)
         self.async_client: Final = self.client._client  # noqa: SLF001
         self._encryption = options.get("encryption")
-        self._declared: set[str] = set()
+        self._scopes: dict[str, _Scope] = {}
 
     def call[T](self, work: Coroutine[Any, Any, T]) -> T:
         """Run a coroutine on the loop of the blocking client."""
@@ -69,7 +75,7 @@ class ClientBroker:
         queue, options = submission.queue, submission.to_publish_options()
         if submission.using is not None:
             return outbox.add(submission.using, queue, encryption=self._encryption, **options)
-        if queue not in self._declared:
+        if queue not in self._scopes:
             self.call(self._declare_once(queue))
         return self.client.publish(queue, **options)
 
@@ -88,34 +94,45 @@ class ClientBroker:
 
     async def status(self, queue: str, job: JobRef) -> JobStatus:
         """Return a job's status."""
-        await self._declare_once(queue)
-        return await self.async_client.status(job, subscription=queue)
+        return await self.async_client.status(job, **await self._declare_once(queue))
 
-    async def result(self, queue: str, job: JobRef, timeout_s: float, *, in_outbox: bool) -> Any:
+    async def result(
+        self, queue: str | None, job: JobRef, timeout_s: float, *, in_outbox: bool
+    ) -> Any:
         """Wait for a job's result."""
-        await self._declare_once(queue)
+        scope = {} if queue is None else await self._declare_once(queue)
         return await self.async_client.result(
-            job, timeout_s=timeout_s, subscription=queue, wait_for_publish=in_outbox or None
+            job, timeout_s=timeout_s, wait_for_publish=in_outbox or None, **scope
         )
 
     async def cancel(self, queue: str, job: JobRef) -> Cancellation:
         """Cancel a job."""
-        await self._declare_once(queue)
-        return await self.async_client.cancel(job, subscription=queue)
+        return await self.async_client.cancel(job, **await self._declare_once(queue))
 
     async def declare(self, queue: str, admin: Subscriptions) -> None:
         """Create a queue unless it exists, so that an operator's edits survive."""
         try:
-            await admin.get(queue)
+            topics = (await admin.get(queue)).config.topics
         except NotFound:
             await self.async_client.topics().put(queue, retention_acknowledged=True)
             await ensure_subscription(admin, queue, [queue], QUEUE_OPTIONS, update=False)
-        self._declared.add(queue)
+            return
+        if queue not in topics:
+            raise Conflict(
+                f"subscription {queue} reads {', '.join(topics)}, so it cannot be a task queue; "
+                "choose another name for the application or the queue",
+                code="subscription_conflict",
+            )
 
-    async def _declare_once(self, queue: str) -> None:
-        if queue not in self._declared:
-            # A caller may only have the right to publish. A worker then creates the subscription,
-            # which starts at the first message.
-            with suppress(NotAllowed):
+    async def _declare_once(self, queue: str) -> _Scope:
+        """Create a queue on its first use, and return how a request about a job names it."""
+        if queue not in self._scopes:
+            try:
                 await self.declare(queue, self.async_client.subscriptions())
-            self._declared.add(queue)
+            except NotAllowed:
+                # The caller may only publish. A worker creates the subscription, which starts at
+                # the first message.
+                self._scopes[queue] = {"topic": queue}
+            else:
+                self._scopes[queue] = {"subscription": queue}
+        return self._scopes[queue]

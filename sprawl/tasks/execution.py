@@ -9,6 +9,7 @@ import msgspec
 from sprawl.client.lease import LeasedMessage, reason_of
 from sprawl.client.validation import encode_json
 from sprawl.tasks.context import CURRENT_JOB, RetryAfter, RunningJob
+from sprawl.tasks.schedules import schedule_of
 from sprawl.tasks.signature import InvalidArguments
 from sprawl.tasks.submission import TASK_HEADER
 from sprawl.tasks.task import AnyTask
@@ -88,6 +89,8 @@ def prepare_attempt(
         return Rejected(f"NotATask: the message has no header {TASK_HEADER}")
     if (task := tasks.get(name)) is None:
         return Postponed(UNKNOWN_TASK_DELAY_S, f"unknown task: {name}")
+    if task.recurrence is None and (schedule := schedule_of(message)) is not None:
+        return Postponed(UNKNOWN_TASK_DELAY_S, f"unknown schedule: {schedule}")
     if task.is_last_attempt(message.attempt - 1):
         return Rejected(
             f"AttemptsExhausted: all {task.max_attempts} attempts were used; "

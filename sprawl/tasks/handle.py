@@ -1,14 +1,14 @@
 """Follow a job that has been enqueued."""
 
 from collections.abc import Callable, Sequence
-from contextlib import suppress
 from typing import Final, cast
 
 from sprawl.client import bounds
 from sprawl.client.cancellation import Cancellation
 from sprawl.client.durations import Seconds, to_seconds
+from sprawl.client.job_ids import OUTBOX_ID_PREFIX
 from sprawl.client.job_status import JobStatus
-from sprawl.errors import Conflict, NotFound
+from sprawl.errors import Conflict, Expired, NotFound, invalid_parameter
 from sprawl.tasks.broker import Broker, JobRef
 
 
@@ -89,7 +89,11 @@ class JobHandle[R]:
         return await self._broker.cancel(await self._find_queue(), self._ref)
 
     async def _fetch_result(self, timeout_s: Seconds) -> object:
-        queue, seconds = await self._find_queue(), to_seconds(timeout_s)
+        if not (seconds := to_seconds(timeout_s)) > 0:
+            raise invalid_parameter(f"timeout_s must be greater than 0, not {seconds}")
+        # The outbox's ids are unique, and their jobs may not be in any queue yet.
+        is_unique = len(self._queues) > 1 and self.id.startswith(OUTBOX_ID_PREFIX)
+        queue = None if is_unique else await self._find_queue()
         return await self._broker.result(queue, self._ref, seconds, in_outbox=self._in_outbox)
 
     def _convert(self, value: object) -> R:
@@ -99,12 +103,17 @@ class JobHandle[R]:
         """Return the queue that has the job. Another application may use the same id."""
         if len(self._queues) == 1:
             return self._queues[0]
-        found = []
+        found, expired = [], []
         for queue in self._queues:
-            with suppress(NotFound):
+            try:
                 await self._broker.status(queue, self._ref)
+            except NotFound:
+                continue
+            except Expired:
+                expired.append(queue)
+            else:
                 found.append(queue)
-        if not found:
+        if not (found := found or expired[:1]):
             detail = f"job {self.id} is in none of the queues {', '.join(self._queues)}"
             raise NotFound(detail, code="message_not_found")
         if len(found) > 1:

@@ -2,13 +2,17 @@
 
 import annotationlib
 import inspect
+import json
 from collections.abc import Callable, Mapping, Sequence
 from functools import cached_property
+from pathlib import PurePath
 from typing import Any, Final, get_type_hints
 
 import msgspec
 
 from sprawl.client.validation import encode_json
+
+_MASKED_SECRET: Final = b"**********"
 
 
 class InvalidArguments(TypeError):
@@ -38,16 +42,20 @@ class Signature:
         """Raise ``TypeError`` if an annotation cannot be evaluated or decoded."""
         _ = self._decoders
 
+    def bind(self, args: Sequence[object], kwargs: Mapping[str, object]) -> dict[str, object]:
+        """Return the arguments of a call by parameter name, or raise ``InvalidArguments``."""
+        try:
+            return self._signature.bind(*args, **kwargs).arguments
+        except TypeError as error:
+            raise InvalidArguments(f"{self._task}: {error}") from None
+
     def encode_arguments(self, args: Sequence[object], kwargs: Mapping[str, object]) -> bytes:
         """Return the payload of a call. Omitted arguments get their defaults in the worker.
 
         Raises:
             InvalidArguments: A worker with this signature would reject the payload.
         """
-        try:
-            arguments = self._signature.bind(*args, **kwargs).arguments
-        except TypeError as error:
-            raise InvalidArguments(f"{self._task}: {error}") from None
+        arguments = self.bind(args, kwargs)
         payload = encode_json({name: self._encode(name, one) for name, one in arguments.items()})
         self.decode_arguments(payload)
         return payload
@@ -71,9 +79,12 @@ class Signature:
 
     def _encode(self, name: str, value: object) -> msgspec.Raw:
         try:
-            return msgspec.Raw(encode_json(value))
+            encoded = encode_json(value)
+            if value is not None and (b"null" in encoded or _MASKED_SECRET in encoded):
+                _reject_lost_values(value)
         except (TypeError, ValueError, RecursionError) as error:
             raise InvalidArguments(f"{self._task}: {error} - at `$.{name}`") from None
+        return msgspec.Raw(encoded)
 
     @cached_property
     def _decoders(self) -> tuple[msgspec.json.Decoder[Any], msgspec.json.Decoder[Any]]:
@@ -87,8 +98,8 @@ class Signature:
                 "Arguments", fields, kw_only=True, forbid_unknown_fields=True
             )
             return (
-                msgspec.json.Decoder(arguments, dec_hook=_decode_model),
-                msgspec.json.Decoder(hints.get("return", Any), dec_hook=_decode_model),
+                msgspec.json.Decoder(arguments, dec_hook=_decode_custom),
+                msgspec.json.Decoder(hints.get("return", Any), dec_hook=_decode_custom),
             )
         except (NameError, TypeError) as error:
             raise TypeError(f"task {self._task} has an unsupported annotation: {error}") from error
@@ -98,9 +109,25 @@ def _default_of(parameter: inspect.Parameter) -> object:
     return msgspec.NODEFAULT if parameter.default is parameter.empty else msgspec.UNSET
 
 
-def _decode_model(kind: type, value: object) -> object:
+def _decode_custom(kind: type, value: object) -> object:
+    """Decode a type that msgspec does not know."""
     if kind is object:
         return value
-    if not hasattr(kind, "model_validate_json"):
-        raise TypeError(f"cannot decode the type {kind.__name__} from JSON")
-    return kind.model_validate_json(encode_json(value))
+    if hasattr(kind, "model_validate_json"):
+        return kind.model_validate_json(encode_json(value), by_name=True)
+    if issubclass(kind, PurePath):
+        return kind(msgspec.convert(value, str))
+    raise TypeError(f"cannot decode the type {kind.__name__} from JSON")
+
+
+def _reject_lost_values(value: object) -> None:
+    """Raise an error for NaN and infinity, which would become null, and for masked secrets."""
+
+    def expand(custom: Any) -> object:
+        if hasattr(custom, "get_secret_value"):
+            raise TypeError(f"Pydantic sends a {type(custom).__name__} as asterisks; pass its id")
+        if hasattr(custom, "model_dump"):
+            return custom.model_dump()
+        return dict(custom) if isinstance(custom, Mapping) else ""
+
+    json.dumps(msgspec.to_builtins(value, str_keys=True, enc_hook=expand), allow_nan=False)

@@ -7,6 +7,7 @@ from typing import Any, Final, NamedTuple, TypedDict
 from sprawl.client._values import TextLike, plain_text
 from sprawl.client.durations import Seconds
 from sprawl.client.message import Outgoing
+from sprawl.client.validation import metadata_size, to_bytes
 from sprawl.errors import invalid_parameter
 
 TASK_HEADER: Final = "sprawl-task"
@@ -17,8 +18,8 @@ class EnqueueOptions(TypedDict, total=False):
     """The options of ``Task.options``. None is the same as omitting one.
 
     Attributes:
-        id: The job's id. Another enqueue with it adds no job while the first one waits, and for
-            ten minutes after the first enqueue. A unique id is generated if it is omitted.
+        id: The job's id. While the job waits, and for ten minutes after its enqueue, the same
+            call adds no job and a different one raises ``Conflict``. The default is a unique id.
         key: The tenant. Tenants take turns, and the queue's limits per key apply to each.
         delay_s: Time until the job may start.
         at: When it may start instead: a datetime with a time zone, or RFC 3339 text.
@@ -88,6 +89,8 @@ def check_options(options: EnqueueOptions) -> None:
             raise TypeError(f"id must be str, not {type(job_id).__name__}")
         if not job_id:
             raise invalid_parameter("id must not be empty")
+    if (key := options.get("key")) is not None:
+        metadata_size(to_bytes(key, "key"), None)
     if (priority := options.get("priority")) is not None:
         check_priority(priority)
 

@@ -6,14 +6,17 @@ import inspect
 import random
 import re
 from collections.abc import Callable, Sequence
-from typing import Any, Final, NamedTuple, Protocol, Self, TypedDict, Unpack
+from dataclasses import dataclass
+from datetime import tzinfo
+from typing import Any, Final, Protocol, Self, TypedDict, Unpack
 
 from sprawl.client._values import TextLike, plain_text
-from sprawl.client.durations import Seconds, to_seconds
+from sprawl.client.durations import Seconds, WholeSeconds, to_seconds
 from sprawl.errors import invalid_parameter
 from sprawl.limits import DELAY_S_MAX
 from sprawl.tasks.broker import Broker, JobRef
 from sprawl.tasks.handle import JobHandle
+from sprawl.tasks.recurrence import parse_recurrence
 from sprawl.tasks.signature import Signature
 from sprawl.tasks.submission import (
     EnqueueOptions,
@@ -23,6 +26,7 @@ from sprawl.tasks.submission import (
     check_priority,
     task_headers,
 )
+from sprawl.util.topic_names import TOPIC_NAME_REGEX
 
 DEFAULT_QUEUE: Final = "default"
 _MAX_ATTEMPTS: Final = 10
@@ -41,6 +45,9 @@ class TaskOptions(TypedDict, total=False):
             random by up to half. The default is [1, 5, 30, 120].
         timeout_s: Time after which an attempt fails.
         priority: From 0, which is the default and runs first, to 9.
+        cron: Also run it at these times, such as ``0 9 * * MON-FRI``, without arguments.
+        timezone: The IANA time zone of ``cron``. The default is UTC.
+        every_s: A fixed interval, instead of ``cron``.
     """
 
     name: str
@@ -49,6 +56,9 @@ class TaskOptions(TypedDict, total=False):
     retry: Sequence[Seconds]
     timeout_s: Seconds | None
     priority: int
+    cron: str
+    timezone: str | tzinfo
+    every_s: WholeSeconds
 
 
 class Application(Protocol):
@@ -91,6 +101,9 @@ class Task[**P, R, Returned]:
         self.timeout_s: Final = to_seconds(options.get("timeout_s"))
         self.priority: Final = options.get("priority", 0)
         self.signature: Final = Signature(self.name, function)
+        self.recurrence: Final = parse_recurrence(
+            options.get("cron"), options.get("timezone"), options.get("every_s")
+        )
         self._options: EnqueueOptions = {}
         self._check()
 
@@ -107,6 +120,12 @@ class Task[**P, R, Returned]:
             raise invalid_parameter(f"timeout_s must be greater than 0, not {self.timeout_s!r}")
         check_priority(self.priority)
         self.app.subscription_of(self.queue)
+        if self.recurrence is not None:
+            self.signature.bind((), {})
+            if not TOPIC_NAME_REGEX.fullmatch(self.name):
+                raise invalid_parameter(
+                    f'the name {self.name!r} of a scheduled task must be ASCII, without ":"'
+                )
 
     def __repr__(self) -> str:
         return f"<Task {self.name} of {self.app.name}>"
@@ -158,9 +177,13 @@ class Task[**P, R, Returned]:
         """Return whether a job gets no attempt after this one."""
         return 0 < self.max_attempts <= attempt
 
+    def max_retry_delay_s(self, attempt: int) -> float:
+        """Return the delay after a failed attempt, before jitter shortens it."""
+        return self.retry[min(attempt, len(self.retry)) - 1]
+
     def retry_delay_s(self, attempt: int) -> float:
         """Return the delay after a failed attempt, with jitter."""
-        delay_s = self.retry[min(attempt, len(self.retry)) - 1]
+        delay_s = self.max_retry_delay_s(attempt)
         return random.uniform(delay_s / 2, delay_s)  # noqa: S311 - it only spreads retries
 
     @property
@@ -171,10 +194,11 @@ class Task[**P, R, Returned]:
 AnyTask = Task[..., Any, Any]
 
 
-class Call[R](NamedTuple):
+@dataclass(frozen=True, slots=True)
+class Call[R]:
     """A task with checked arguments and options, returned by ``Task.call``."""
 
-    task: Task[..., R, Any]
+    task: AnyTask
     submission: Submission
 
     def to_handle(self, ref: JobRef) -> JobHandle[R]:

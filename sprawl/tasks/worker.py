@@ -11,6 +11,7 @@ from sprawl.client.router import Router
 from sprawl.client.subscriptions import Subscriptions
 from sprawl.tasks.broker import ClientBroker
 from sprawl.tasks.execution import Attempt, Postponed, Rejected, prepare_attempt, task_name_of
+from sprawl.tasks.schedules import ScheduleSync
 from sprawl.tasks.task import AnyTask
 
 _log: Final = get_logger("sprawl.tasks")
@@ -22,13 +23,18 @@ _ATTEMPT: Final[ContextVar[Attempt]] = ContextVar("sprawl.tasks.attempt")
 class TaskRouter(Router):
     """Runs ``async`` tasks on the worker's loop, and plain ones in its threads."""
 
-    def __init__(self, tasks: Mapping[str, AnyTask], broker: ClientBroker) -> None:
+    def __init__(self, app_name: str, tasks: Mapping[str, AnyTask], broker: ClientBroker) -> None:
         self._tasks = tasks
         self._broker = broker
+        self._schedules = ScheduleSync(app_name, tasks, broker.async_client)
 
     @override
     async def declare(self, subscription: str, admin: Subscriptions) -> None:
         await self._broker.declare(subscription, admin)
+
+    @override
+    async def maintain(self) -> None:
+        await self._schedules.run()
 
     @override
     async def route(self, in_thread: AsyncHandler, message: LeasedMessage) -> object:
@@ -39,6 +45,8 @@ class TaskRouter(Router):
             else:
                 _ATTEMPT.set(outcome)
                 outcome = await in_thread(message)
+        elif isinstance(outcome, Postponed):
+            await self._schedules.cancel_if_removed(message)
         if isinstance(outcome, Postponed):
             message.nack(outcome.delay_s, reason=outcome.reason, untried=True)
         elif isinstance(outcome, Rejected):

@@ -6,6 +6,7 @@ import sys
 import time
 from contextlib import ExitStack, closing
 from http.client import HTTPConnection, HTTPException
+from importlib.util import find_spec
 from pathlib import Path
 from typing import Any, Final, Self
 
@@ -31,6 +32,7 @@ class Node:
     """
 
     def __init__(self, directory: str | Path, *, secure: bool = False, **settings: object) -> None:
+        _require_node_package()
         if secure and "authFile" in settings:
             raise ValueError("secure=True writes its own auth file, so it takes no authFile")
         self._directory = Path(directory).resolve()
@@ -172,6 +174,7 @@ class Cluster:
     ) -> None:
         if nodes < 1:
             raise ValueError(f"nodes must be at least 1, not {nodes}")
+        _require_node_package()
         if secure and "authFile" in settings:
             raise ValueError("secure=True writes its own auth file, so it takes no authFile")
         self.token: str | None = None
@@ -211,6 +214,11 @@ class Cluster:
         """Kill the nodes and release their ports."""
         for node in self.nodes:
             node.close()
+
+
+def _require_node_package() -> None:
+    if find_spec("sprawl.cli") is None:
+        raise RuntimeError("starting a node needs the package sprawl-node; install it")
 
 
 def _create_admin(directory: Path) -> tuple[str, dict[str, object]]:

@@ -156,8 +156,9 @@ def test_client_imports_only_what_its_wheel_provides():
     shared = re.findall(r"(\w+)\.py", re.search(r"SHARED_FILES = \([^)]+", setup)[0])
     allowed = {*sys.stdlib_module_names, *(name.replace("-", "_") for name in DEPENDENCIES)}
     allowed |= {"cryptography", "opentelemetry", "sprawl.__version__"}
-    allowed |= {f"sprawl.{name}" for name in ("client", "util", *shared)}
+    allowed |= {f"sprawl.{name}" for name in ("client", "outbox", "tasks", "util", *shared)}
     modules = [*ROOT.glob("sprawl/client/**/*.py"), *ROOT.glob("sprawl/util/*.py")]
+    modules += ROOT.glob("sprawl/tasks/*.py")
     others = set()
     for path in (*modules, *(ROOT / f"sprawl/{name}.py" for name in shared)):
         for statement in ast.walk(ast.parse(path.read_text())):
@@ -202,6 +203,11 @@ Client("http://localhost:{node.port}").producer(linger_ms=60_000).publish({topic
     client_only.python("-c", program)
     with Client(node.url) as client:
         assert [message.text for message in client.read(topic, follow=False)] == ["kept"]
+
+
+def test_the_client_has_tasks_and_the_test_helpers(node, client_only):
+    program = shutil.copy(ROOT / "tests/tasks/standalone.py", client_only.path)
+    assert client_only.python("-Werror", program, SPRAWL_URL=node.url) == "ok"
 
 
 def test_the_client_has_the_outbox_commands(client_only, tmp_path):

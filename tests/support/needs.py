@@ -218,6 +218,11 @@ def javascript_client() -> str | None:
     return str(client) if (client / "node_modules/.bin/tsc").exists() and nodejs() else None
 
 
+def pyright() -> str | None:
+    """Path of the pyright package, if Node.js can run it."""
+    return _importable("pyright") if nodejs() else None
+
+
 def selenium() -> str | None:
     """Path of the selenium package."""
     return _importable("selenium")
@@ -633,6 +638,7 @@ FINDERS: dict[str, tuple[Callable[[], str | None], str]] = {
     ),
     "openapi-typescript": (openapi_typescript, "no openapi-typescript (scripts/typescript.sh)"),
     "javascript-client": (javascript_client, "no JavaScript client (scripts/javascript.sh)"),
+    "pyright": (pyright, "no pyright with Node.js (pip install -e '.[lint]')"),
     "selenium": (selenium, "no selenium (pip install -e '.[e2e]')"),
     "schemathesis": (schemathesis, "no schemathesis (pip install -e '.[fuzz]')"),
     "duckdb": (duckdb, "no duckdb with fsspec and pytz (pip install -e '.[sql]')"),

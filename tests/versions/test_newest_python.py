@@ -18,13 +18,14 @@ pytestmark = [pytest.mark.needs("python3.15"), pytest.mark.timeout(1_800)]
 
 CLIENT = tomllib.loads((ROOT / "clients/python/pyproject.toml").read_text())["project"]
 TEST_PACKAGES = """pytest-asyncio pytest-timeout hypothesis httpx psutil lmdb pyhpke gevent gunicorn
-django opentelemetry-sdk""".split()
+django opentelemetry-sdk pydantic""".split()
 # The other files of these directories import the node's extensions, which 3.15 cannot load.
 SUITES = {
     "unit/client/test_": """client credentials encryption gap header_names prefetch_window producer
         publish_encoder reader routing sync sync_signatures""",
     "contract/test_client_": """dry_runs handler_outcomes integrity json lifecycle publish queue
         schedules subscription_changes values""",
+    "tasks/test_": "behaviour definitions harness",
     "celery_transport/test_": "full_reserve kombu",
 }
 
@@ -60,6 +61,13 @@ def test_installed_client_and_celery_worker(python, tmp_path):
     with NodeProcess(tmp_path / "data", tmp_path / "node.log") as node:
         node.start()
         run(python, "-m", "pytest", "-q", "-Werror", application, cwd=tmp_path, NODE_URL=node.url)
+
+
+def test_installed_tasks_and_test_helpers(python, tmp_path):
+    program = shutil.copy(ROOT / "tests/tasks/standalone.py", tmp_path)
+    with NodeProcess(tmp_path / "data", tmp_path / "node.log") as node:
+        node.start()
+        run(python, "-Werror", program, cwd=tmp_path, SPRAWL_URL=node.url)
 
 
 @pytest.mark.long

@@ -41,7 +41,6 @@ from sprawl.broker.schedules.quotas import ManualRunQuota, check_schedule_quotas
 from sprawl.broker.topics.names import check_topic_name
 from sprawl.client.codec import headers_of
 from sprawl.delivery.schedules.config import ScheduleConfig
-from sprawl.delivery.schedules.recurrence import check_cron
 from sprawl.delivery.schedules.table import Schedule
 from sprawl.delivery.slot_state import SlotState
 from sprawl.delivery.state.config import check_name
@@ -66,6 +65,7 @@ from sprawl.security import rights
 from sprawl.security.authenticator import RuleAuthenticator
 from sprawl.security.claims import JWT_PREFIX
 from sprawl.security.principal import Principal
+from sprawl.util.cron import check_cron
 
 _OCCURRENCE_WAIT_S: Final = 5.0
 
@@ -97,7 +97,7 @@ class ScheduleAdmin:
         rights.require_publish(principal, config.topic)
         _check_message(name, config)
         if not config.every_s:
-            check_cron(config, int(schedule_clock_s(self._node_view)))
+            check_cron(config.cron, config.timezone, int(schedule_clock_s(self._node_view)))
         self._check_topic(config)
 
     async def page(

@@ -22,7 +22,6 @@ from sprawl.broker.schedules.admin import check_sizes
 from sprawl.broker.schedules.message import format_occurrence
 from sprawl.common.api_types import Limit, PageToken, Prefix
 from sprawl.delivery.schedules.config import ScheduleConfig, ValueField
-from sprawl.delivery.schedules.recurrence import find_timezone
 from sprawl.delivery.state.config import check_name
 from sprawl.edge.request.call import Call, Changed
 from sprawl.edge.request.derivation import endpoint
@@ -30,6 +29,7 @@ from sprawl.edge.request.json_body import convert, parse
 from sprawl.edge.schemas.schedules import Schedule, SchedulePage, ScheduleRequest, ScheduleSummary
 from sprawl.errors import InvalidRequest, NotFound
 from sprawl.limits import TOPICS_PAGE_MAX
+from sprawl.util.cron import find_timezone
 from sprawl.util.decoding import prepared
 
 _LOOKUP_ERRORS: Final = ("invalid_parameter", "schedule_not_found")

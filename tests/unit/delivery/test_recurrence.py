@@ -8,11 +8,11 @@ from unittest.mock import Mock
 
 import pytest
 
-from sprawl.delivery.schedules import recurrence
 from sprawl.delivery.schedules.config import ScheduleConfig, ScheduleProgress
 from sprawl.delivery.schedules.recurrence import occurrence_after, resumed_progress, skip_missed
 from sprawl.delivery.schedules.table import ScheduleTable
 from sprawl.errors import InvalidRequest, NotAvailable
+from sprawl.util.cron import _load_zone, check_cron
 from tests.models.cron import DAY_S, distinct_transitions, occurrences
 
 
@@ -64,7 +64,7 @@ def test_cron_range_wraps_around(cron, equivalent):
 )
 def test_invalid_cron_range_is_rejected(cron):
     with pytest.raises(InvalidRequest, match="is invalid: bad"):
-        recurrence.check_cron(ScheduleConfig("t", cron=cron), 0)
+        check_cron(cron, "UTC", 0)
 
 
 @pytest.mark.parametrize("times", [{"every_s": 600}, {"cron": "*/10 * * * *"}])
@@ -129,7 +129,7 @@ def test_cron_that_matches_only_skipped_times_never_occurs():
 def test_the_zone_files_of_the_host_are_ignored(tmp_path):
     for name in ("Japan", "Atlantis"):
         (tmp_path / name).write_bytes(files("tzdata").joinpath("zoneinfo/UTC").read_bytes())
-    recurrence._load_zone.cache_clear()
+    _load_zone.cache_clear()
     zoneinfo.reset_tzpath([tmp_path])
     try:
         assert occurrence_after(ScheduleConfig("t", cron="@daily", timezone="Japan"), 0) == 54_000
