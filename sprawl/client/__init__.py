@@ -28,6 +28,7 @@ A ``worker`` leases messages as ``_scheduler`` decides, and handles each in ``jo
 | Scheduling, also for Celery | ``_scheduler``, ``_prefetch``, ``_puller`` |
 | Handlers | ``job_runner``, ``handler_threads``, ``router``, ``final_failure`` |
 | Progress and stopping | ``heartbeats``, ``stopping``, ``abandoned_jobs`` |
+| The worker command's hooks | ``worker_monitor``, ``supervision`` |
 | Administration | ``topics``, ``subscriptions``, ``schedules``, ``dead_letters``, ``admin_requests`` |
 | Following a job | ``job_status``, ``job_ids`` |
 | Result types | ``explain``, ``cancellation``, ``effects``, ``_jobs``, ``_record`` |

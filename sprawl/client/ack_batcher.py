@@ -84,6 +84,10 @@ class AckBatcher:
             self._send_task = loop.create_task(self._send(), name=f"acks for {self._path}")
         return future
 
+    def pending_ack_ids(self) -> list[str]:
+        """Return the ack ids of the operations that have no response yet."""
+        return [one.ack_id for waiting in self._queued.values() for one in waiting]
+
     async def flush(self, timeout_s: float) -> None:
         """Wait up to ``timeout_s`` for all queued operations to complete."""
         if self._send_task is not None:

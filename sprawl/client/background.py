@@ -20,6 +20,8 @@ try:
 except ModuleNotFoundError:  # sprawl-client does not depend on uvloop, because of its size.
     from asyncio import new_event_loop  # type: ignore[assignment]
 
+__all__ = ["BackgroundLoop", "LoopCaller", "new_event_loop"]
+
 
 class _ResolverExecutor(concurrent.futures.ThreadPoolExecutor):
     """Resolves host names for an asyncio loop, also during the flush at interpreter exit."""

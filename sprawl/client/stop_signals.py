@@ -9,12 +9,12 @@ from contextlib import contextmanager
 from types import FrameType
 from typing import Any, Final
 
-_callbacks: Final[list[Callable[[], None]]] = []
+_callbacks: Final[list[Callable[[], object]]] = []
 _previous_handlers: Final[dict[int, Any]] = {}
 
 
 @contextmanager
-def on_stop_signal(callback: Callable[[], None]) -> Iterator[None]:
+def on_stop_signal(callback: Callable[[], object]) -> Iterator[None]:
     """Call ``callback`` on each stop signal. Has no effect outside the main thread.
 
     Blocks may overlap in any order. The last one to end restores the previous signal handlers.

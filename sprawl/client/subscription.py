@@ -38,6 +38,7 @@ from sprawl.client.subscriptions import (
     Subscriptions,
     path_of,
 )
+from sprawl.client.worker_monitor import WorkerMonitor
 from sprawl.client.worker_setup import declare_subscription
 from sprawl.errors import BadAnswer, Closed, InvalidRequest
 
@@ -107,6 +108,7 @@ class Subscription:
         self._page: deque[LeasedMessage] = deque()
         self._pull_task: asyncio.Task[list[LeasedMessage]] | None = None
         self._extend_task: asyncio.Task[None] | None = None
+        self._monitor: WorkerMonitor | None = None
         self._is_open = False
 
     async def __aenter__(self) -> Self:
@@ -376,16 +378,24 @@ class Subscription:
         prefetch: bool,
         stop: asyncio.Future[None] | None = None,
     ) -> Page:
-        headers = self._acks.headers
+        headers, pull_id = self._acks.headers, self._caller.state.next_idempotency_key()
         if self._is_explicit:
             # A resent pull gets the leases of the first attempt, whose response may be lost.
-            headers += (("Pull-Id", self._caller.state.next_idempotency_key()),)
+            headers += (("Pull-Id", pull_id),)
             if prefetch:
                 headers += (("Prefetch", "true"),)
         # Without explicit acks, the messages in an abandoned response are never redelivered.
         template = Request("POST", f"{self._path}:pull", headers, is_idempotent=self._is_explicit)
         request = PullRequest(self._caller, template, self.outage_retry, self._lease_s)
-        return await request.send(count, wait_s, acked, stop)
+        if (monitor := self._monitor) is None:
+            return await request.send(count, wait_s, acked, stop)
+        monitor.on_pull(self.name, pull_id, self._lease_s, [lease.ack_id for lease in acked])
+        page = Page([])
+        try:
+            page = await request.send(count, wait_s, acked, stop)
+        finally:
+            monitor.on_pull_end(self.name, pull_id, [message.ack_id for message in page.messages])
+        return page
 
     def _lease_messages(self, page: Page, *, is_started: bool) -> list[LeasedMessage]:
         try:

@@ -28,6 +28,7 @@ from sprawl.client.stop_signals import is_raised_by_signal, on_stop_signal
 from sprawl.client.stopping import is_stop
 from sprawl.client.subscription import Subscription
 from sprawl.client.subscriptions import SubscriptionConfig, SubscriptionOptions, Subscriptions
+from sprawl.client.worker_monitor import WorkerMonitor
 from sprawl.client.worker_setup import ensure_subscription
 from sprawl.errors import Timeout, invalid_parameter
 
@@ -101,7 +102,8 @@ class Worker:
         self._router = handler if isinstance(handler, Router) else None
         self._update = update
         self._options = options
-        self._concurrency = concurrency
+        self._concurrency = self._concurrency_limit = concurrency
+        self._monitor: WorkerMonitor | None = None
         self._max_prefetch = max_prefetch
         self._drain_timeout_s = drain_timeout_s
         self._loop: asyncio.AbstractEventLoop | None = None
@@ -334,7 +336,9 @@ class Worker:
             await self._changed.wait()
 
     def _free_count(self) -> int:
-        return 0 if self._is_ending or self._confirming else self._concurrency - len(self._running)
+        if self._is_ending or self._confirming:
+            return 0
+        return self._concurrency_limit - len(self._running)
 
     def _start(self, handler: AsyncHandler, source: Source, messages: list[LeasedMessage]) -> None:
         assert self._loop is not None
@@ -425,15 +429,19 @@ class Worker:
                 if runner is None:
                     await handler(message)
                 else:
-                    reply = await runner.run(
+                    timeout_s = self._router and self._router.timeout_s(message)
+                    attempt = runner.run(
                         handler,
                         name,
                         message,
                         is_request=reply_id is not None,
                         has_history=source.has_history,
-                        timeout_s=self._router and self._router.timeout_s(message),
+                        timeout_s=timeout_s,
                         on_stuck=partial(self._abandon, source, task),
                     )
+                    if self._monitor is not None:
+                        attempt = self._monitor.run(name, message, timeout_s, attempt)
+                    reply = await attempt
             finally:
                 lease.handler_task = None
                 if lease.is_overdue:

@@ -216,6 +216,21 @@ def test_the_client_has_the_outbox_commands(client_only, tmp_path):
     assert "rows: 0" in client_only.python("-m", "sprawl.outbox", "status", database)
 
 
+@pytest.mark.medium
+def test_the_client_has_the_worker_command(node, client_only):
+    (client_only.path / "shop.py").write_text(f"""
+import os, signal
+from sprawl.tasks import App
+app = App("a{uuid.uuid4().hex}", urls={node.url!r})
+@app.task
+def stop():
+    print("ran")
+    os.kill(os.getppid(), signal.SIGTERM)
+""")
+    client_only.python("-c", "import shop; shop.stop.enqueue()")
+    assert run(client_only.path / "bin/sprawl-worker", "shop:app", cwd=client_only.path) == "ran"
+
+
 @pytest.mark.long
 def test_celery_finds_the_transport_of_the_client(tmp_path, node, client_wheel):
     environment = Environment(tmp_path, [name for name in EVERYTHING if name != "uvloop"])

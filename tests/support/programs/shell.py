@@ -15,6 +15,7 @@ import re
 import shutil
 import signal
 import subprocess
+import sys
 import sysconfig
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
@@ -194,12 +195,15 @@ class Workspace:
 
     @staticmethod
     def link_programs(folder: Path) -> None:
-        """Create symlinks to the installed ``sprawl`` and ``sprawlctl``."""
+        """Create symlinks to the installed ``sprawl`` and ``sprawlctl``, and the client's command."""
         folder.mkdir(parents=True, exist_ok=True)
         for name in ("sprawl", "sprawlctl"):
             program = Path(sysconfig.get_path("scripts")) / name
             assert program.exists(), f"{program} is not installed"
             (folder / name).symlink_to(program)
+        worker = folder / "sprawl-worker"
+        worker.write_text(f'#!/bin/sh\nexec "{sys.executable}" -m sprawl.tasks "$@"\n')
+        worker.chmod(0o755)
 
     def substituted(self, command: str) -> str:
         """Apply the substitutions described in the module docstring."""

@@ -1,0 +1,107 @@
+"""Decide which tasks are to blame for the end of a process, and settle all of its leases."""
+
+import asyncio
+from collections.abc import Callable
+from functools import cache, partial
+from typing import Final
+
+from sprawl.client._logging import get_logger
+from sprawl.client.job_runner import timeout_error
+from sprawl.client.supervision import OrphanedLeases
+from sprawl.tasks.app import App
+from sprawl.tasks.supervisor.channel import Cleared, Suspect
+from sprawl.tasks.supervisor.journal import Holdings, Started
+from sprawl.tasks.supervisor.process import Ending
+
+_log: Final = get_logger("sprawl.tasks")
+
+# Each crash divides the number of tasks that run beside a suspect by this.
+_DIVISOR: Final = 4
+_SUSPECTS_MAX: Final = 10_000
+
+
+class WorkerCrashed(Exception):
+    """The error of an attempt that has ended its process."""
+
+
+class Recovery:
+    """Acts for the processes of one supervisor.
+
+    Args:
+        app: The application, for its connection and the retry policies.
+        concurrency: The number of tasks that a process runs at once.
+        broadcast: Sends a message to every process.
+
+    Attributes:
+        suspects: The jobs that were running in a crash and have not run to an end since.
+    """
+
+    def __init__(
+        self, app: App, concurrency: int, broadcast: Callable[[Suspect | Cleared], None]
+    ) -> None:
+        self.suspects: Final[dict[tuple[str, str], Suspect]] = {}
+        self._app = app
+        self._concurrency = concurrency
+        self._broadcast = broadcast
+        self._leases_of = cache(partial(OrphanedLeases, app.connection.async_client))
+
+    def clear(self, message: Cleared) -> None:
+        """Forget a suspect."""
+        if self.suspects.pop((message.subscription, message.message_id), None):
+            self._broadcast(message)
+
+    async def extend(self, holdings: Holdings, lease_s: dict[str, float]) -> None:
+        """Extend the leases of a process whose event loop is blocked."""
+        await asyncio.gather(
+            *(
+                self._leases_of(name).extend(holdings.ack_ids[name], s)
+                for name, s in lease_s.items()
+            )
+        )
+
+    async def settle(self, holdings: Holdings, ending: Ending | None) -> None:
+        """Fail the attempts that have caused ``ending``, and release all other leases."""
+        work = []
+        culprits = [] if ending is None else self._blame(list(holdings.running.values()), ending)
+        for run, error in culprits:
+            _log.error(
+                "Task %s (message %s) failed on attempt %d: %s",
+                *(run.task, run.message_id, run.attempt, error),
+            )
+            holdings.ack_ids[run.subscription].discard(run.ack_id)
+            work.append(
+                self._leases_of(run.subscription).fail(run.ack_id, error, self._delay_s(run))
+            )
+        work += [self._leases_of(name).release(ids) for name, ids in holdings.ack_ids.items()]
+        for pull in holdings.pulls.values():
+            work.append(self._leases_of(pull.subscription).release_pull(pull.pull_id, pull.lease_s))
+        await asyncio.gather(*work)
+
+    def _blame(self, running: list[Started], ending: Ending) -> list[tuple[Started, Exception]]:
+        """Return the runs that use an attempt. If the cause is unknown, make all of them suspects."""
+        overdue = [run for run in running if run.number in ending.overdue]
+        if ending.overdue and not ending.is_blocked:
+            return [(run, timeout_error(run.timeout_s or 0)) for run in overdue]
+        is_first = [(run.subscription, run.message_id) not in self.suspects for run in running]
+        for run, is_new in zip(running, is_first, strict=True):
+            # A single kill from outside must not reduce the capacity.
+            is_unlimited = ending.is_external and is_new
+            limit = self._concurrency if is_unlimited else max(len(running) // _DIVISOR, 1)
+            self._add(Suspect(run.subscription, run.message_id, limit))
+        if len(running) != 1 or (ending.is_external and is_first[0]):
+            return []
+        if overdue:
+            return [(overdue[0], timeout_error(overdue[0].timeout_s or 0))]
+        return [(running[0], WorkerCrashed(f"the worker process {ending.description}"))]
+
+    def _add(self, suspect: Suspect) -> None:
+        self.suspects[suspect.subscription, suspect.message_id] = suspect
+        self._broadcast(suspect)
+        if len(self.suspects) > _SUSPECTS_MAX:
+            self.clear(Cleared(*next(iter(self.suspects))))
+
+    def _delay_s(self, run: Started) -> float | None:
+        """Return the delay before the next attempt, or None after the last."""
+        if (task := self._app.tasks.get(run.task or "")) is None:
+            return 0  # The process had imported newer code. The next one applies the limit.
+        return None if task.is_last_attempt(run.attempt) else task.retry_delay_s(run.attempt)
