@@ -177,12 +177,8 @@ def _certificate(
     cluster: Cluster, data: Mapping[str, str], authority: KeyPair, now: datetime
 ) -> KeyPair:
     tls = cluster.spec["tls"]
-    internal = [cluster.host, f"*.{cluster.peer_domain}"]
     hosts = [
-        *internal,
-        *(f"{host}.cluster.local" for host in internal),
-        f"{cluster.name}.{cluster.namespace}",
-        cluster.name,
+        *cluster.dns_names,
         "localhost",
         *tls.get("dnsNames", []),
         *(name for listener in listeners(cluster) for name in listener.dns_names),

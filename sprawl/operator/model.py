@@ -77,6 +77,17 @@ class Cluster:
         return f"{self.peer_service}.{self.namespace}.svc"
 
     @property
+    def dns_names(self) -> list[str]:
+        """The names of the client service and of the pods."""
+        internal = [self.host, f"*.{self.peer_domain}"]
+        return [
+            *internal,
+            *(f"{host}.cluster.local" for host in internal),
+            f"{self.name}.{self.namespace}",
+            self.name,
+        ]
+
+    @property
     def config_map(self) -> str:
         return f"{self.name}-config"
 

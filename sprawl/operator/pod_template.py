@@ -227,6 +227,8 @@ def _environment_variables(cluster: Cluster) -> list[Json]:
         values["SPRAWL_KAFKA_ADVERTISE_ADDR"] = f"$(POD).{cluster.peer_domain}"
     if sqs_port := client_ports(cluster).get("sqs"):
         values["SPRAWL_SQS_PORT"] = sqs_port
+        if cluster.has_authentication and not cluster.has_tls:
+            values["SPRAWL_SQS_PLAIN_HOSTS"] = ",".join(cluster.dns_names)
     if "caSecretName" in spec:
         values["SSL_CERT_FILE"] = f"{_SECRETS_PATH}/{CA_BUNDLE}"
     values |= listener_variables(cluster) | cloud_variables(cluster)

@@ -108,6 +108,13 @@ class Settings:
         low=0,
         rehearsal="used",
     )
+    sqs_plain_hosts: tuple[str, ...] = _option(
+        (),
+        "domains",
+        "hosts at which SQS clients send their token without TLS, as NAME,*.DOMAIN,... or *",
+        "SPRAWL_SQS_PLAIN_HOSTS",
+        rehearsal="used",
+    )
     kafka_port: int = _port(
         0,
         "Kafka protocol port on the HTTP bind address; 0 disables it",

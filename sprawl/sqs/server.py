@@ -7,12 +7,11 @@ responses. The other actions run as tasks.
 
 import asyncio
 import logging
-import re
 import secrets
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from socket import socket
-from typing import Any, Final, cast
+from typing import Any, Final, NamedTuple, cast
 
 import msgspec
 import orjson
@@ -32,6 +31,7 @@ from sprawl.security.rights import require_local_host
 from sprawl.sqs import move_tasks, queues
 from sprawl.sqs.attributes import native_queue
 from sprawl.sqs.call import ACCOUNT, Call, Result, SqsError, invalid
+from sprawl.sqs.url_scheme import is_plain_host, is_proxied_https
 from sprawl.util.decoding import prepared
 
 _ACTIONS: Final[dict[str, tuple[type, Callable[[Call, Any], Awaitable[Result]]]]] = {
@@ -66,12 +66,15 @@ _CALLER_IDENTITY: Final = (
     f"<Arn>arn:aws:iam::{ACCOUNT}:root</Arn></GetCallerIdentityResult></GetCallerIdentityResponse>"
 ).encode()
 _UNKNOWN_ADDRESS: Final = "0.0.0.0"
-_HTTPS_BY_PROXY_HEADER: Final = {
-    b"x-forwarded-proto": re.compile(rb"\bhttps\b", re.IGNORECASE),
-    b"forwarded": re.compile(rb'\bproto="?https\b', re.IGNORECASE),
-}
 
 _log: Final = logging.getLogger("sprawl.sqs")
+
+
+class _Client(NamedTuple):
+    """A connection's gateway, and the address at which the node has accepted it."""
+
+    gateway: SqsGateway
+    local: tuple[str, int]
 
 
 class _GatewayLayer(Layer):
@@ -85,10 +88,11 @@ class _GatewayLayer(Layer):
 
     def on_admitted(self, native: NativeConnection) -> None:
         self._gateway = SqsGateway(native, self._server.secret_host, secrets.randbits(128))
-        self._server.gateways[self._protocol] = self._gateway
+        local = self._transport.get_extra_info("sockname") or (_UNKNOWN_ADDRESS, 0)
+        self._server.clients[self._protocol] = _Client(self._gateway, local[:2])
 
     def connection_lost(self, exc: Exception | None) -> None:
-        self._server.gateways.pop(self._protocol, None)
+        self._server.clients.pop(self._protocol, None)
         super().connection_lost(exc)
 
     def write(self, data: bytes) -> None:
@@ -111,12 +115,13 @@ class SqsServer:
         self._owned: Final = self._broker.delivery.table.by_name
         self._registry: Final = self._broker.delivery.registry
         self._has_tls: Final = services.certificate is not None
+        self._plain_hosts: Final = self._broker.view.settings.sqs_plain_hosts
         self._dates: Final = DateCache()
         self._is_resuming = False
         self.now_ns: Final = self._broker.view.now_ns
         # A name without dots passes the check of the Host header.
         self.secret_host: Final = f"sqs-{secrets.token_hex(16)}"
-        self.gateways: Final[dict[object, SqsGateway]] = {}
+        self.clients: Final[dict[object, _Client]] = {}
 
     async def start(self, sockets: Sequence[socket]) -> None:
         """Start accepting connections."""
@@ -134,15 +139,15 @@ class SqsServer:
         return native_queue(name, attributes, has_reversible_ids=is_supported)
 
     def _handle(self, connection: Connection, request: Request) -> None:
-        if (gateway := self.gateways.get(connection)) is None:
+        if (client := self.clients.get(connection)) is None:
             return
         if self._is_resuming:
             # Resuming parses the next pipelined request, which would lead back here without limit.
             asyncio.get_running_loop().call_soon(self._handle, connection, request)
             return
-        result = gateway.translate(request, self._find_queue, self.now_ns())
+        result = client.gateway.translate(request, self._find_queue, self.now_ns())
         if result is not True:
-            self._broker.spawn("sqs.request", self._serve(connection, gateway, request, result))
+            self._broker.spawn("sqs.request", self._serve(connection, client, request, result))
             return
         self._is_resuming = True
         try:
@@ -153,15 +158,20 @@ class SqsServer:
     async def _serve(
         self,
         connection: Connection,
-        gateway: SqsGateway,
+        client: _Client,
         request: Request,
         rejection: tuple[str, bytes] | bool,
     ) -> None:
         """Respond to a request that the gateway has not replaced."""
-        headers = dict(request.headers)
+        gateway, headers = client.gateway, dict(request.headers)
         host = headers.get(b"host", b"localhost").decode("latin-1")
-        scheme = "https" if self._has_tls or _is_proxied_https(request) else "http"
         principal = None if connection.guard is None else connection.guard.principal
+        is_plain = principal is None or is_plain_host(host, client.local, self._plain_hosts)
+        scheme = (
+            "https"
+            if self._has_tls or is_proxied_https(request.headers) or not is_plain
+            else "http"
+        )
         address = connection.peer[0]
         if principal is None and _is_falsely_local(address, headers):
             address = _UNKNOWN_ADDRESS
@@ -219,18 +229,6 @@ class SqsServer:
     def _encode(self, status: int, content_type: bytes, body: bytes) -> bytes:
         headers = [(b"Content-Type", content_type), (b"Content-Length", b"%d" % len(body))]
         return head(status, headers, self._dates.at(self.now_ns())) + body
-
-
-def _is_proxied_https(request: Request) -> bool:
-    """Return whether a proxy reports that it has received the request over TLS.
-
-    SDKs send their token to a queue's URL, so that must never downgrade to HTTP. The proxy need not
-    be trusted, because a false report affects only the response to its own request.
-    """
-    return any(
-        name in _HTTPS_BY_PROXY_HEADER and _HTTPS_BY_PROXY_HEADER[name].search(value)
-        for name, value in request.headers
-    )
 
 
 def _is_falsely_local(address: str, headers: dict[bytes, bytes]) -> bool:

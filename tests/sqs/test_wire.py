@@ -9,6 +9,7 @@ from tests.sqs.support import Queue, bodies, connect, sqs_port, with_sqs_port
 from tests.support.api.calls import ask
 from tests.support.api.raw_socket import Wire
 from tests.support.polling import until
+from tests.support.security.users import Admin
 
 
 @pytest.fixture
@@ -86,6 +87,33 @@ def test_queue_urls_have_the_scheme_that_a_proxy_reports(node, queue, scheme, he
     ):
         response = exchange(node, encode(action, body, "Host: sqs.test", *headers))
         assert json.loads(response.body) == expected
+
+
+@pytest.mark.medium
+def test_a_client_with_a_token_gets_plain_urls_only_for_hosts_without_tls(nodes, tmp_path):
+    admin = Admin(tmp_path)
+    settings = with_sqs_port(SPRAWL_SQS_PLAIN_HOSTS="sprawl,*.Plain.test", **admin.settings())
+    node = nodes.start("secured", **settings)
+    port, token = sqs_port(node), f"X-Amz-Security-Token: {admin.token}"
+    for scheme, host, *headers in (
+        ("http", f"127.0.0.1:{port}"),
+        ("http", f"localhost:{port}"),
+        ("http", f"[::1]:{port}"),
+        ("http", "sprawl:19324"),
+        ("http", "a.plain.TEST."),
+        # Each of these can be a TCP load balancer that terminates TLS.
+        ("https", "sqs.test"),
+        ("https", f"sqs.test:{port}"),
+        ("https", f"balancer:{port}"),
+        ("https", f"192.0.2.1:{port}"),
+        ("https", f"localhost:{port + 1}"),
+        ("https", "sprawl.test"),
+        ("https", "sqs.test", "X-Forwarded-Proto: http"),
+        ("https", "sprawl", "X-Forwarded-Proto: https"),
+    ):
+        request = encode("CreateQueue", {"QueueName": "jobs"}, f"Host: {host}", token, *headers)
+        url = json.loads(exchange(node, request).body)["QueueUrl"]
+        assert url == f"{scheme}://{host}/000000000000/jobs"
 
 
 def test_pipelined_requests_get_their_responses_in_order(node, queue):

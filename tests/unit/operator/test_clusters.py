@@ -97,3 +97,12 @@ def test_the_sqs_port_is_on_the_pods_and_the_client_service():
         "ports"
     ]
     assert "SQS" not in str(pod_template(_CLUSTER, ""))
+
+
+@pytest.mark.parametrize("has_tls", [False, True])
+def test_without_tls_the_services_names_get_plain_queue_urls(has_tls):
+    spec = _SPEC | {"sqs": {"enabled": True, "port": 9324}, "authentication": {"enabled": True}}
+    cluster = Cluster(**_METADATA, spec=spec | {"tls": {"enabled": has_tls}})
+    (node,) = pod_template(cluster, "")["spec"]["containers"]
+    values = {one["name"]: one.get("value") for one in node["env"]}
+    assert (cluster.host in values.get("SPRAWL_SQS_PLAIN_HOSTS", "").split(",")) != has_tls
