@@ -15,7 +15,7 @@ unavailable() {
 verb=${1:-}
 name=${2:-}
 pom=requirements/java/$name.xml
-[[ $verb =~ ^(install|find)$ && -f $pom ]] || die "usage: scripts/jars.sh install|find kafka|kafka-streams|mirror-maker|flink|spark|debezium|aws-sqs|elasticmq"
+[[ $verb =~ ^(install|find)$ && -f $pom ]] || die "usage: scripts/jars.sh install|find kafka|kafka-streams|mirror-maker|flink|spark|debezium|aws-sqs|spring-sqs|elasticmq"
 directory=${XDG_CACHE_HOME:-$HOME/.cache}/sprawl/$name-$(cksum <"$pom" | cut -d ' ' -f 1)
 
 if [ ! -d "$directory/lib" ]; then

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Installs the AWS SDKs and job frameworks of tests/sqs/test_sdks.py into build/sqs-clients.
+# Installs the AWS SDKs and job frameworks of tests/sqs into build/sqs-clients.
 set -euo pipefail
 . "$(dirname "$0")/lib.sh"
 
@@ -17,6 +17,8 @@ mkdir -p "$target"
   --upgrade --target "$target/dramatiq" -r "$source/dramatiq.txt"
 cp "$source"/js/{package.json,package-lock.json} "$target"
 (cd "$target" && npm ci --ignore-scripts --no-audit --no-fund)
-cp "$source/js/worker.mjs" "$target"
+cp "$source"/js/*.mjs "$target"
 go build -C "$source/go" -buildvcs=false -o "$target/go-worker"
+go build -C "$source/go" -buildvcs=false -o "$target/watermill" ./watermill
 scripts/jars.sh install aws-sqs >/dev/null
+scripts/jars.sh install spring-sqs >/dev/null

@@ -4,6 +4,7 @@ import json
 import os
 import uuid
 from contextlib import contextmanager
+from pathlib import Path
 
 import boto3
 import pytest
@@ -14,6 +15,7 @@ from tests.support.nodes.sharded import until_settled
 from tests.support.polling import until
 from tests.support.ports import free_port
 
+SOURCES = Path(__file__).with_name("sdks")
 SDK_ENVIRONMENT = {
     "AWS_EC2_METADATA_DISABLED": "true",
     "AWS_CONFIG_FILE": os.devnull,

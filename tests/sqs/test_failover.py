@@ -1,6 +1,6 @@
 """Kill the leader of a standard and of a FIFO queue under load.
 
-``SPRAWL_SQS_JOBS`` sets the number of jobs.
+``SPRAWL_SQS_JOBS`` sets the number of jobs that boto3 sends.
 """
 
 import itertools
@@ -14,10 +14,13 @@ import pytest
 from botocore.exceptions import BotoCoreError, ClientError
 
 from sprawl._native import slot_of
-from tests.sqs.support import Queue, connect, start_cluster
+from tests.sqs.support import SOURCES, Queue, connect, endpoint, start_cluster
+from tests.support import needs
 from tests.support.nodes.cluster import until_all_vote
 from tests.support.nodes.sharded import slot_rows
 from tests.support.polling import until
+from tests.support.programs.child_process import Program, wait_for
+from tests.support.programs.nginx import nginx_proxy
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(1_200)]
 
@@ -77,22 +80,27 @@ class Workload:
                 self._call("delete_message_batch", Entries=entries)
 
 
-def test_no_confirmed_send_is_lost_and_groups_keep_their_order(nodes):
-    cluster = start_cluster(nodes, 3)
-    until_all_vote(cluster)
+@pytest.fixture
+def cluster(nodes):
+    started = start_cluster(nodes, 3)
+    until_all_vote(started)
+    return started
+
+
+def led_name(leader, suffix):
+    """Return the name of a queue that ``leader`` will lead."""
+    rows, names = slot_rows(leader), (f"jobs{number}{suffix}" for number in itertools.count())
+    return next(name for name in names if rows[slot_of(name, 0)]["leader"] == leader.name)
+
+
+def test_no_confirmed_send_is_lost_and_groups_keep_their_order(cluster):
     leader, *survivors = cluster
-    rows = slot_rows(leader)
-
-    def led_name(suffix):
-        names = (f"jobs{number}{suffix}" for number in itertools.count())
-        return next(name for name in names if rows[slot_of(name, 0)]["leader"] == leader.name)
-
     with ExitStack() as stack:
         clients = [stack.enter_context(closing(connect(node, attempts=1))) for node in cluster]
         admin = stack.enter_context(closing(connect(survivors[0], attempts=10)))
         fifo = {"fifo": True, "ContentBasedDeduplication": "true"}
         loads = [
-            Workload(Queue(admin, led_name(suffix), VisibilityTimeout=5, **more), clients)
+            Workload(Queue(admin, led_name(leader, suffix), VisibilityTimeout=5, **more), clients)
             for suffix, more in (("", {}), (".fifo", fifo))
         ]
         pool = stack.enter_context(ThreadPoolExecutor(2 * (PRODUCERS + CONSUMERS)))
@@ -119,3 +127,66 @@ def test_no_confirmed_send_is_lost_and_groups_keep_their_order(nodes):
     assert all(list(numbers) == list(range(ROUNDS)) for numbers in ordered.received.values())
     # A resend within the deduplication window stores nothing.
     assert all(len(ids) == 1 for ids in ordered.ids.values())
+
+
+class Traffic:
+    """The output of a framework's program, which sends to three groups of each queue.
+
+    It prints ``sent QUEUE GROUP NUMBER`` for a confirmed send, and repeats a failed one. Its handler
+    prints ``ran`` and the same fields. Each producer prints ``stopped`` once standard input has ended.
+    """
+
+    def __init__(self, program, queues):
+        self._program = program
+        self.groups = [(queue.name, group) for queue in queues for group in "abc"]
+
+    def numbers(self, verb, queue, group):
+        prefix = f"{verb} {queue} {group} ".encode()
+        lines = self._program.lines()
+        return [int(line.removeprefix(prefix)) for line in lines if line.startswith(prefix)]
+
+    def wait_for_more(self, count):
+        """Wait until each group has run a job that is ``count`` after the last one sent."""
+        goals = {one: len(self.numbers("sent", *one)) + count for one in self.groups}
+        wait_for(lambda: all(goal in self.numbers("ran", *one) for one, goal in goals.items()))
+
+    def stop_producers(self):
+        self._program.process.stdin.close()
+        wait_for(lambda: self._program.lines().count(b"stopped") == len(self.groups))
+
+
+_FRAMEWORKS = {
+    "sqs-javascript": lambda: ["node", f"{needs.sqs_javascript()}/traffic.mjs"],
+    "sqs-spring": lambda: [
+        *("java", "-XX:TieredStopAtLevel=1", "-cp", f"{needs.sqs_spring()}/*"),
+        SOURCES / "SpringTraffic.java",
+    ],
+    "sqs-watermill": lambda: [needs.sqs_watermill()],
+}
+
+
+@pytest.mark.needs("nginx")
+@pytest.mark.parametrize(
+    "framework", [pytest.param(one, marks=pytest.mark.needs(one)) for one in _FRAMEWORKS]
+)
+def test_a_framework_loses_no_job_and_keeps_the_order_of_groups(cluster, framework):
+    leader, survivor, _ = cluster
+    with (
+        closing(connect(survivor, attempts=10)) as admin,
+        nginx_proxy([endpoint(node) for node in cluster]) as url,
+    ):
+        standard = Queue(admin, led_name(leader, ""), VisibilityTimeout=5)
+        fifo = Queue(admin, led_name(leader, ".fifo"), fifo=True, VisibilityTimeout=5)
+        with Program(*_FRAMEWORKS[framework](), url, standard.name, fifo.name) as program:
+            traffic = Traffic(program, [standard, fifo])
+            traffic.wait_for_more(30)
+            leader.kill()
+            traffic.wait_for_more(30)
+            traffic.stop_producers()
+            for queue in (standard, fifo):
+                queue.until_counts(0, 0, 0)
+            for name, group in traffic.groups:
+                sent, ran = (traffic.numbers(verb, name, group) for verb in ("sent", "ran"))
+                first_runs = list(dict.fromkeys(ran)) if name == fifo.name else sorted(set(ran))
+                # The last send may have been stored without a confirmation.
+                assert first_runs in (sent, [*sent, len(sent)])

@@ -2,19 +2,16 @@
 
 import sys
 from contextlib import closing
-from pathlib import Path
 
 import pytest
 
-from tests.sqs.support import Queue, bodies, connect, endpoint, with_sqs_port
+from tests.sqs.support import SOURCES, Queue, bodies, connect, endpoint, with_sqs_port
 from tests.support import needs
 from tests.support.programs.child_process import Program, wait_for
 from tests.support.security.tls import TlsNode
 from tests.support.security.users import Admin
 
 pytestmark = pytest.mark.long
-
-SOURCES = Path(__file__).with_name("sdks")
 
 
 @pytest.fixture
@@ -28,7 +25,9 @@ def test_sqs_consumer_extends_retries_and_dead_letters(node, client):
     dead = Queue(client)
     queue = Queue(client, RedrivePolicy=dead.policy(2))
     queue.send_all(["slow", "flaky", "poison"])
-    with Program("node", needs.sqs_javascript(), endpoint(node), queue.url) as worker:
+    with Program(
+        "node", f"{needs.sqs_javascript()}/worker.mjs", endpoint(node), queue.url
+    ) as worker:
         wait_for(lambda: worker.lines() and queue.counts() == (0, 0, 0))
         assert sorted(worker.lines()) == [
             b"flaky 1",

@@ -162,13 +162,24 @@ def _sqs_client(name: str) -> str | None:
 
 
 def sqs_javascript() -> str | None:
-    """Path of the sqs-consumer worker."""
-    return _sqs_client("worker.mjs")
+    """Directory of the programs that use sqs-consumer."""
+    path = _sqs_client("traffic.mjs")
+    return path and str(Path(path).parent)
 
 
 def sqs_go() -> str | None:
     """Path of the worker that uses the AWS SDK for Go."""
     return _sqs_client("go-worker")
+
+
+def sqs_watermill() -> str | None:
+    """Path of the program that uses Watermill."""
+    return _sqs_client("watermill")
+
+
+def sqs_spring() -> str | None:
+    """Directory of the jars of Spring Boot and Spring Cloud AWS."""
+    return _jars("spring-sqs") if java() else None
 
 
 def sqs_dramatiq() -> str | None:
@@ -623,6 +634,8 @@ FINDERS: dict[str, tuple[Callable[[], str | None], str]] = {
     "sqs-go": (sqs_go, "no worker with the AWS SDK for Go (scripts/sqs-clients.sh)"),
     "sqs-dramatiq": (sqs_dramatiq, "no dramatiq-sqs (scripts/sqs-clients.sh)"),
     "sqs-java": (sqs_java, "no AWS SDK for Java (scripts/sqs-clients.sh)"),
+    "sqs-spring": (sqs_spring, "no Spring Cloud AWS (scripts/sqs-clients.sh)"),
+    "sqs-watermill": (sqs_watermill, "no Watermill program (scripts/sqs-clients.sh)"),
     "kerberos": (
         lambda: shutil.which("krb5kdc") and shutil.which("kadmin.local"),
         "no Kerberos KDC on PATH (Debian: apt install krb5-kdc krb5-admin-server)",
