@@ -144,7 +144,7 @@ class _Run:
             else:
                 break
         if step in self.fault_steps:
-            self.model.forget_removed()
+            self.model.seal()
         for batch in self.model.batches.values():
             self.await_batch(batch)
         self.checks.check_all()
@@ -429,7 +429,7 @@ class _Run:
         deployment = self.deployment
         is_possible = len(deployment.running) == 4 and bool(self.model.jobs)
         deployment.stop(self.pick(deployment.nodes, is_possible), is_graceful=False)
-        self.model.forget_removed()
+        self.model.seal()
         self.checks.check_all()
         time.sleep(5)
 

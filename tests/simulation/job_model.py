@@ -81,8 +81,8 @@ class Job:
     is_purged: bool = False
     is_replaced: bool = False
     """Whether a later publish with its key has asked to replace it."""
-    may_be_forgotten: bool = False
-    """Whether the nodes may have lost the id of its removed message, with their memory or a log file."""
+    is_sealed: bool = False
+    """Whether its message may have left memory, so that only a log file has its id."""
     is_unindexed: bool = False
     """Whether it was restored from the bucket, which has no index of publishers' ids."""
     is_passed: bool = False
@@ -109,6 +109,11 @@ class Job:
         """Whether its broker id is certain to find it."""
         is_removed = self.is_purged or self.queue.removes_settled or self.is_replaced
         return self._has_records or not is_removed
+
+    @property
+    def may_be_forgotten(self) -> bool:
+        """Whether the nodes may have lost the id of its removed message, with their memory or a log file."""
+        return self.is_unindexed or (self.is_sealed and not self.is_recorded)
 
     @property
     def is_gone(self) -> bool:
@@ -300,9 +305,9 @@ class Model:
     def jobs_in(self, queue: Queue) -> list[Job]:
         return [job for job in self.jobs if job.queue == queue]
 
-    def forget_removed(self) -> None:
+    def seal(self) -> None:
         for job in self.jobs:
-            job.may_be_forgotten |= job.is_unindexed or not job.is_recorded
+            job.is_sealed = True
 
     def with_key(self, queue: Queue, key: str | None) -> list[Job]:
         keyed = (job for job in self.jobs_in(queue) if job.has_idempotency_key)
