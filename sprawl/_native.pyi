@@ -3618,6 +3618,9 @@ class Subscription:
         The result for a partition of another node is ``elsewhere``.
         """
 
+    def ack_positions(self, ack_ids: Sequence[str]) -> list[tuple[int, int, int] | None]:
+        """Return the message that each ack id names, or None if its signature is invalid."""
+
     def serve_heartbeat(self, request: Request, is_paused: bool, now_ns: int) -> bytes | None:
         """Return the HTTP response to a plain ``:heartbeat`` of local leases, or else None."""
 

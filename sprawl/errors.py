@@ -91,6 +91,8 @@ _RECORDS: Final = (
     Record("topic_conflict", 409, False, "Topic configuration conflict"),
     Record("subscription_conflict", 409, False, "Subscription configuration conflict"),
     Record("job_batch_conflict", 409, False, "Job batch exists or has not ended"),
+    Record("job_finished", 409, False, "Job has finished"),
+    Record("step_conflict", 409, False, "Wait exists for another signal"),
     Record("user_conflict", 409, False, "User already exists or is in the auth file"),
     Record("preview_outdated", 409, False, "Change has outgrown its preview"),
     Record("ambiguous_message_id", 409, False, "Id matches several messages"),

@@ -554,6 +554,24 @@ HISTORY_DISK_PERCENT: Final = 10
 HISTORY_DISK_PERCENT_MIN: Final = 1
 # Initial `retention.age_s` of a history topic.
 HISTORY_RETENTION_S: Final = 7 * 86_400
+# Steps, waits and cursors of one job.
+JOB_STEPS_MAX: Final = 20_000
+# Signals of one job. Each child job sends its result as one.
+JOB_SIGNALS_MAX: Final = 50_000
+# Pieces of output of one job.
+JOB_OUTPUTS_MAX: Final = 200_000
+# Bytes of one job's steps. Its signals, and its output, may each have as many.
+JOB_STEPS_BYTES_MAX: Final = 32 * MIB
+# Characters in the name of a step or a signal.
+STEP_NAME_LENGTH_MAX: Final = 256
+# Jobs in one `:steps` request.
+STEP_REQUESTS_MAX: Final = 1_000
+# Time after their last change for which the steps of a finished job are kept.
+STEPS_RETENTION_S: Final = HISTORY_RETENTION_S
+# Percentage of a node's disk limit above which the steps of finished jobs are removed earlier.
+STEPS_DISK_PERCENT: Final = 5
+# Bytes of steps that a node keeps in memory.
+STEPS_CACHE_BYTES: Final = 32 * MIB
 # Bytes of one reply to a request.
 REPLY_BYTES_MAX: Final = COLD_BODY_BYTES_MAX
 # Bytes of the replies that a node holds while no requester waits for them.

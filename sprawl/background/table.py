@@ -77,6 +77,7 @@ TASKS: Final[Mapping[str, Policy]] = {
     "broker.record-time-retention": Policy(RETRY, "applies age limits by record timestamp"),
     "broker.replies": Policy(RETRY, "forwards held replies to new leaders"),
     "broker.revocations": Policy(RETRY_EXPECTED, "aborts the transactions of revoked credentials"),
+    "broker.steps": Policy(RETRY, "removes the steps of finished jobs", is_routine=True),
     "broker.time-index": Policy(RETRY, "indexes record timestamps", is_routine=True),
     "broker.topic-quotas": Policy(RETRY, "measures the usage of storage quotas"),
     "broker.unsettled-offsets": Policy(

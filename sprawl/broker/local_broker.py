@@ -25,6 +25,7 @@ class LocalBroker(BrokerServices):
         self.delivery.scheduler.outcomes = self.outcomes.writer
         self.dead_letters.start(self)
         self.consumers.start(self)
+        self.steps.start(self)
         self.producers.start(self)
         self.job_batches.runner.start()
         self.start_task("broker.job-batches", self.job_batches.maintain())

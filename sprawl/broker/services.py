@@ -19,6 +19,7 @@ from sprawl.broker.dead_letters.redrive_manager import RedriveManager
 from sprawl.broker.dead_letters.writer import DeadLetterWriter
 from sprawl.broker.diagnosis.service import Diagnoses
 from sprawl.broker.disk_waits import DiskWaits
+from sprawl.broker.explain.delivery import DeliveryExplainer
 from sprawl.broker.groups.expiry import GroupExpiry
 from sprawl.broker.groups.lag import GroupLag
 from sprawl.broker.groups.listing import GroupListing
@@ -53,6 +54,8 @@ from sprawl.broker.search.cloud_scan import CloudKeyScan
 from sprawl.broker.search.cluster_search import MessageSearch
 from sprawl.broker.search.continuations import Continuations
 from sprawl.broker.search.local_search import LocalSearch
+from sprawl.broker.steps.cleaner import StepCleaner
+from sprawl.broker.steps.service import Steps
 from sprawl.broker.storage.compaction import Compactions
 from sprawl.broker.storage.history_purge import HistoryPurge
 from sprawl.broker.storage.state_cleanup import StateCleanup
@@ -80,6 +83,7 @@ from sprawl.cluster.reads.partitions import Partitions
 from sprawl.delivery.push.endpoint import Spawn
 from sprawl.delivery.push.manager import PushManager
 from sprawl.delivery.slot_state import SlotState
+from sprawl.delivery.subscriptions.live import LiveSubscription
 from sprawl.metrics.limit_usage import LimitMonitor
 from sprawl.predictor.predictor import Predictor
 from sprawl.security.authenticator import RuleAuthenticator
@@ -156,6 +160,7 @@ class BrokerServices(ABC):
         self.consumers: Final = ConsumerServices(
             self, delivery.push, self.storage.search, self.dead_letters.redrives
         )
+        self.steps: Final = StepServices(self)
         self.outcomes: Final = OutcomeServices(self, self.dead_letters.writer)
         self.monitoring: Final = MonitoringServices(
             self, delivery.push, self.storage.time_lookup, predictor
@@ -164,6 +169,18 @@ class BrokerServices(ABC):
     def start_task(self, name: str, work: Coroutine[Any, Any, None]) -> None:
         """Start a background task that is cancelled when the broker stops."""
         self._tasks.append(self.spawn(name, work))
+
+    def explainer_of(self, live: LiveSubscription) -> DeliveryExplainer:
+        """Return the explainer of an owned subscription."""
+        return DeliveryExplainer(
+            live,
+            self.engine,
+            self.disk_waits,
+            self.operations,
+            self.dead_letters.redrives,
+            self.partitions,
+            self.storage.search,
+        )
 
     async def wait_durable(self) -> None:
         """Wait until all writes so far are durable. Raises Timeout if the outcome is unknown."""
@@ -220,6 +237,7 @@ class StorageServices:
                 self.history_purge,
                 self._retention,
                 broker.dead_letters.redrives.erase,
+                broker.steps.cleaner.erase,
             ),
         )
         if broker.partitions is not None:
@@ -431,6 +449,27 @@ class ConsumerServices:
         if broker.peers is not None and broker.view.settings.spread_leaders:
             colocation = Colocation(broker.engine, broker.view, broker.delivery, broker.peers)
             broker.start_task("broker.colocation", colocation.run())
+
+
+class StepServices:
+    """Stores the steps, signals and output of jobs, and removes them after the jobs have finished."""
+
+    def __init__(self, broker: BrokerServices) -> None:
+        engine, delivery = broker.engine, broker.delivery
+        charged_topics = broker.dead_letters.redrives.charged_topics
+        self.logs: Final = Steps(
+            engine, delivery, broker.consumers.acks, broker.explainer_of, charged_topics
+        )
+        self.cleaner: Final[StepCleaner] = StepCleaner(
+            engine, broker.view, broker.tiers, delivery, self.logs
+        )
+        broker.job_batches.runner.cancel_children = partial(
+            self.logs.cancel_children_at, broker.operations
+        )
+
+    def start(self, broker: BrokerServices) -> None:
+        """Start the cleaner."""
+        broker.start_task("broker.steps", self.cleaner.run())
 
 
 class OutcomeServices:

@@ -33,6 +33,8 @@ class Feature(IntEnum):
     """A replacement also withdraws its job's redriven copies, and its message in another partition."""
     SQS_ATTRIBUTES = 14
     """SQS queues enforce a redrive allow policy, and FIFO queues a delay."""
+    STEPS = 14
+    """A subscription stores the steps, signals and output of its jobs in a private topic."""
 
 
 SUPPORTED_FEATURE_LEVEL: Final = BASE_FEATURE_LEVEL + 1

@@ -14,6 +14,7 @@ COORDINATOR_SLOT: Final = 0
 REDRIVE_TOPIC_PREFIX: Final = "~redrive."
 """The start of the names of a subscription's two private topics."""
 REDRIVE_CHECKPOINTS_SUFFIX: Final = ".state"
+STEPS_TOPIC_SUFFIX: Final = ".steps"
 """The end of the name of the private topic that has a subscription's redrive checkpoints."""
 
 TENANT_PROBLEMS: Final = frozenset(

@@ -19,7 +19,7 @@ HARMLESS_ROUTES = {
     "run_schedule",
     *("report_mirrors", "put_mirror_offsets", "fork_cloud_tier", "flush_cloud_tier"),
     *("forget_promotion", "update_copied_acls"),
-    *("submit_job_batch", "resume_job_batch"),
+    *("submit_job_batch", "resume_job_batch", "apply_steps", "signal_job"),
     # It only reads.
     "wait_for_jobs",
     # A consumer handles its own messages.

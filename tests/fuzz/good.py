@@ -33,6 +33,7 @@ from sprawl.broker.operations.requests.messages import (
 )
 from sprawl.broker.operations.requests.mirrors import RememberPromotion
 from sprawl.broker.operations.requests.previews import Move, PartitionChange, PreviewChanges
+from sprawl.broker.operations.requests.steps import CancelChildren, ReadSteps, StoreSignal
 from sprawl.broker.operations.requests.topics import (
     ExchangeStoredBytes,
     PurgeHistory,
@@ -270,6 +271,9 @@ def _operations() -> dict[str, Mapping[str, bytes]]:
         job_batches.FindCancelledMembers([(7, bytes([1, 0, 9, 4, 0]))]),
         job_batches.CancelRedrivenMembers("work", 9, "doc"),
         job_batches.ClassifyMessages(9, job_batches.MemberPartition(1, 0, 7), [(5, 8)]),
+        StoreSignal("work", "aaaaaaaaaaaaa-0-5", "go", b'{"json":1}', "id", is_finished=False),
+        ReadSteps("work", "aaaaaaaaaaaaa-0-5", 3),
+        CancelChildren("work", ["aaaaaaaaaaaaa-0-5"]),
         sqs_queues.RedriveLetters("jobs", "failed", ["aaaaaaaaaaaaa-0-5"]),
         GetUsersVersion(),
         WatchUsers("node-b", UsersVersion(7, 3), [b""] * RANGES_COUNT, 10.0),

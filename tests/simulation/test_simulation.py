@@ -93,6 +93,8 @@ def test_every_interface_agrees_with_the_model_of_jobs(tmp_path, first, count):
         pytest.param(5057, id="a-dead-letter-is-read-before-its-copy-is-settled"),
         pytest.param(5065, id="a-copy-fails-during-a-lookup"),
         pytest.param(5125, id="a-job-is-deleted-after-an-sqs-move"),
+        pytest.param(6033, id="a-repeated-job-is-replaced-after-its-copy-was-cancelled"),
+        pytest.param(6041, id="a-seek-skips-a-moved-job-after-a-failure"),
     ],
 )
 def test_the_model_of_jobs_holds_in_rare_cases(tmp_path, seed):

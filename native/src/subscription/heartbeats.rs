@@ -27,6 +27,12 @@ impl Subscription {
         leases.iter().enumerate().map(apply).collect()
     }
 
+    fn ack_positions(&self, ack_ids: Vec<PyBackedStr>) -> Vec<Option<(u64, u16, u64)>> {
+        let keys = self.seal.get().lock();
+        let ids = ack_ids.iter().map(|it| keys.open(it.as_bytes()).ok());
+        ids.map(|id| id.map(|id| (id.topic_id, id.partition, id.offset))).collect()
+    }
+
     fn serve_heartbeat<'py>(
         &self,
         py: Python<'py>,

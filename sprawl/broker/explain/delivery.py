@@ -178,9 +178,22 @@ class DeliveryExplainer(Struct, frozen=True):
         for copy in copies:
             state = await self.inspect_message(copy.id, awaits_history=self.live.config.history)
             is_passed_over = state.name == "settled" and state.cause in _PASSED_OVER_CAUSES
+            if (is_passed_over or state.name == "cancelled") and self._is_repeated(original, copy):
+                continue
             if is_passed_over or (state.name in _STATE_EXPLANATIONS and state.name != "settled"):
                 return copy, state
         return None
+
+    async def has_copies(self, origin: str, since_ns: int) -> bool:
+        """Return whether a dead letter or a redriven copy of a message is stored. Raises SprawlError."""
+        topics = (
+            *self.live.dead_letter_topics,
+            redrive_topics(self.live.slot, self.live.number).copies,
+        )
+        if not any(map(self.engine.topic_id_and_partitions, topics)):
+            return False
+        found = await self._find_copies(MessageState("settled", origin=origin, append_ns=since_ns))
+        return any(one.topic in topics for one in found)
 
     def _is_acknowledged(self, message_id: str) -> bool:
         """Return True if the local progress confirms a recorded ack without a read of the message."""
@@ -211,7 +224,8 @@ class DeliveryExplainer(Struct, frozen=True):
         if found.dead_letter is None and evidence.outcome in {"failed", "expired"}:
             # A partition forgets the causes before its first message.
             reason = "it was skipped, replaced or lost after a failed attempt, and has been removed"
-            return DeliveryStatus(*_CAUSE_EXPLANATIONS.get(cause, ("skipped", reason)))
+            state, reason = _CAUSE_EXPLANATIONS.get(cause, ("skipped", reason))
+            return DeliveryStatus(state, reason, redriven=evidence.is_redriven)
         return found
 
     def _may_have_dead_letter(self, state: MessageState) -> bool:
@@ -255,8 +269,10 @@ class DeliveryExplainer(Struct, frozen=True):
             letters = await self._scan(topics, state, headers)
         ledger = await self.redrives.ledger(live)
         for letter in letters:
-            if ledger.action_taken_on(letter.id) is None and not self._is_superseded(letter, state):
-                if DEAD_LETTER_ID_HEADER in letter.headers and live.config.history:
+            is_of_copy = DEAD_LETTER_ID_HEADER in letter.headers
+            is_superseded = not is_of_copy and self._is_repeated(state, letter)
+            if ledger.action_taken_on(letter.id) is None and not is_superseded:
+                if is_of_copy and live.config.history:
                     # The record of a copy's end follows its dead letter.
                     copy = await self._inspect_newest_copy(known)
                     if copy is not None and copy.name == "dead":
@@ -304,14 +320,13 @@ class DeliveryExplainer(Struct, frozen=True):
         newest = max(copies, key=attrgetter("append_ns"))
         return await self.inspect_message(newest.record_id, awaits_history=self.live.config.history)
 
-    def _is_superseded(self, letter: Copy, state: MessageState) -> bool:
-        """Return True if a seek has repeated a dead job, which has then ended in another way."""
+    def _is_repeated(self, original: MessageState, copy: Copy) -> bool:
+        """Return True if a seek has repeated a dead job after ``copy``, and it has ended in another way."""
         seek = self.live.positioned
         return (
-            state.cause in _CAUSES_WITHOUT_LETTER
-            and DEAD_LETTER_ID_HEADER not in letter.headers
+            original.cause in _CAUSES_WITHOUT_LETTER
             and seek is not None
-            and seek.may_repeat(letter.timestamp_ms * _MS_NS)
+            and seek.may_repeat(copy.timestamp_ms * _MS_NS)
         )
 
     async def _explain_pending_copy(

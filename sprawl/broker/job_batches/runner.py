@@ -7,7 +7,7 @@ fails is retried until it succeeds, and its error is part of the job batch's sta
 import asyncio
 import logging
 from collections import OrderedDict
-from collections.abc import Awaitable, Callable, Collection, Coroutine
+from collections.abc import Awaitable, Callable, Collection, Coroutine, Iterable
 from typing import Any, Final
 from weakref import WeakValueDictionary
 
@@ -16,6 +16,7 @@ from sprawl._native import JobBatchTable, slot_of
 from sprawl.broker.atomic_publish.writer import gather_results
 from sprawl.broker.job_batches.publisher import JobPublisher, topic_layout
 from sprawl.broker.job_batches.retries import SharedRetries
+from sprawl.broker.messages.lookup import format_message_id
 from sprawl.broker.operations.requests.job_batches import (
     CancelMembers,
     CancelRedrivenMembers,
@@ -61,6 +62,8 @@ class JobBatchRunner:
         self.publisher: Final = JobPublisher(store, transactions, router, self.apply_changes)
         self.changed: Final = asyncio.Event()
         """Set by each change of the table."""
+        self.cancel_children: Callable[[int, Iterable[str]], Awaitable[None]] | None = None
+        """Cancels the job batches that some jobs of the subscription with an id have started."""
         self._locks: Final = WeakValueDictionary[str, asyncio.Lock]()
         self._state_changes: Final = WeakValueDictionary[str, asyncio.Event]()
         self._slots_by_task: Final[dict[asyncio.Task[None], int]] = {}
@@ -254,6 +257,9 @@ class JobBatchRunner:
         subscription_id, (topic_id, number) = source
         partition = MemberPartition(topic_id, number, slot_of(topic, number))
         cancelled = await self._router.run(CancelMembers(subscription_id, partition, offsets))
+        if self.cancel_children is not None:
+            members = ((topic_id, number, one) for each in offsets for one in range(*each))
+            await self.cancel_children(subscription_id, map(format_message_id, members))
         self._table.set_states(source, cancelled, "cancelled", self._slots.view.now_ns())
         self.apply_changes()
 

@@ -25,6 +25,7 @@ from sprawl.broker.operation_table.message_changes import (
 )
 from sprawl.broker.operation_table.row import Audit, Execution, Row
 from sprawl.broker.operations.requests.base import Operation
+from sprawl.broker.operations.requests.steps import CancelChildren
 from sprawl.broker.operations.requests.subscriptions import CancelDelivery, CancelResult
 from sprawl.broker.services import BrokerServices
 from sprawl.delivery.rpc.messages import Cancel, MessageState
@@ -80,6 +81,9 @@ async def _cancel(it: Execution, op: CancelMessage) -> Cancelled:
     effects = effects_of(results)
     for name, state in finished.items():
         results[name] = "cancelled" if state == "cancelled" else "settled"
+    for name, result in () if op.is_dry else results.items():
+        if result in _CANCELLED_STATES and it.broker.steps.logs.has_steps(name):
+            await it.broker.operations.run(CancelChildren(name, [message_id]))
     return Cancelled(message_id, results, hidden, effects)
 
 

@@ -11,7 +11,6 @@ from itertools import islice, pairwise
 from typing import Final
 
 from sprawl._native import may_be_generated_key, parse_job_id, publisher_hash, slot_of
-from sprawl.broker.explain.delivery import DeliveryExplainer
 from sprawl.broker.job_batches.access import is_author
 from sprawl.broker.messages.lookup import (
     NoRecordError,
@@ -41,7 +40,6 @@ from sprawl.broker.operations.requests.subscriptions import (
 from sprawl.broker.search.cluster_search import needs_scan
 from sprawl.broker.search.job import Job, assemble_jobs, oldest_first, running_job, without_derived
 from sprawl.broker.search.job_records import JobRecords
-from sprawl.broker.services import BrokerServices
 from sprawl.broker.topics.subscribers import (
     find_subscription,
     subscriber_ids,
@@ -50,7 +48,6 @@ from sprawl.broker.topics.subscribers import (
 )
 from sprawl.delivery.rpc.messages import DeliveredJob
 from sprawl.delivery.state.config import history_topic
-from sprawl.delivery.subscriptions.live import LiveSubscription
 from sprawl.errors import Conflict, Expired, NotAllowed, NotFound, Unavailable
 from sprawl.security import rights
 from sprawl.system.clock import SECOND_NS
@@ -143,19 +140,6 @@ async def load_records(it: Execution, job: Job) -> None:
             job.is_complete, job.is_current = found.is_complete, found.is_current
 
 
-def explainer_of(broker: BrokerServices, live: LiveSubscription) -> DeliveryExplainer:
-    """Return the explainer of an owned subscription."""
-    return DeliveryExplainer(
-        live,
-        broker.engine,
-        broker.disk_waits,
-        broker.operations,
-        broker.dead_letters.redrives,
-        broker.partitions,
-        broker.storage.search,
-    )
-
-
 async def explain_job(it: Execution, job: Job, subscription: str) -> DeliveryStatus:
     """Return a job's state in a subscription, whatever the caller's rights. Raises SprawlError.
 
@@ -172,7 +156,7 @@ async def explain_job(it: Execution, job: Job, subscription: str) -> DeliverySta
     if (live := broker.delivery.table.by_name.get(subscription)) and broker.operations.leads(
         live.slot
     ):
-        status = await explainer_of(broker, live).explain(message_id, evidence)
+        status = await broker.explainer_of(live).explain(message_id, evidence)
     else:
         status = await broker.operations.run(ExplainDelivery(subscription, message_id, evidence))
     if (outcome_name := _OUTCOME_BY_STATE.get(status.state)) is not None:

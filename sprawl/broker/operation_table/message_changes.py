@@ -19,7 +19,6 @@ from sprawl.broker.operation_table.job_access import (
 )
 from sprawl.broker.operation_table.job_lookup import (
     explain_job,
-    explainer_of,
     is_publisher,
     resolve_job,
 )
@@ -75,6 +74,13 @@ async def find_subscribers(it: Execution, topic: str, wanted: str | None) -> lis
     return found
 
 
+async def is_proven_publisher(it: Execution, job: Job, target: MessageTarget) -> bool:
+    """Return True if the caller may change a job as its publisher. Knowing a chosen id is no proof."""
+    key = target.idempotency_key or target.id
+    is_proven = target.is_own or job.publisher != 0 or may_be_generated_key(key)
+    return is_proven and await is_publisher(it, job, target)
+
+
 async def authorize_change(it: Execution, target: MessageTarget, verb: str) -> Change:
     """Find the job to change, and check the caller's rights. A publisher may cancel its own jobs."""
     scope = search_scope(it, target, includes_published=verb == "cancel")
@@ -82,10 +88,7 @@ async def authorize_change(it: Execution, target: MessageTarget, verb: str) -> C
     if job.message is not None and job.message.hidden_by in UNCOMMITTED_REASONS:
         reason = UNCOMMITTED_REASONS[job.message.hidden_by]
         raise NotFound(f"message {job.id} {reason}", code="message_not_found")
-    # Another publisher can know a chosen id, so that alone allows no change.
-    key = target.idempotency_key or target.id
-    is_proven = target.is_own or job.publisher != 0 or may_be_generated_key(key)
-    if verb == "cancel" and is_proven and await is_publisher(it, job, target):
+    if verb == "cancel" and await is_proven_publisher(it, job, target):
         subscribers = await subscribers_of(it.broker.delivery, job.topic)
         subscribers = [one for one in subscribers if target.subscription in {None, one.name}]
         if target.subscription is not None and not subscribers:
@@ -183,7 +186,7 @@ async def change_in_subscription[Request: Inspect](
     locally = partial(change, broker, live, request)
     state = await at_partition_leader(broker.engine, live, request, locally)
     if state.name == "settled" or is_removed(state):
-        copy = await explainer_of(broker, live).find_pending_copy(replace(state, origin=message_id))
+        copy = await broker.explainer_of(live).find_pending_copy(replace(state, origin=message_id))
         if copy is not None:
             return await change_in_subscription(broker, live, copy[0].id, kind, change)
     if is_removed(state):

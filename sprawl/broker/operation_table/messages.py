@@ -11,7 +11,6 @@ import msgspec
 from sprawl._native import AckRequest, slot_of
 from sprawl.broker.messages.publish import publish_local, publish_records_local
 from sprawl.broker.messages.read import read_local
-from sprawl.broker.operation_table.job_lookup import explainer_of
 from sprawl.broker.operation_table.row import Audit, Execution, Row
 from sprawl.broker.operation_table.subscriptions import PATH, subscription_row
 from sprawl.broker.operation_table.topics import BY_PARTITION
@@ -91,7 +90,7 @@ async def _explain(
     broker = it.broker
     broker.delivery.require_local_slot(op.subscription)
     live = broker.delivery.table.get(op.subscription)
-    found = await explainer_of(broker, live).explain(op.message_id, op.evidence)
+    found = await broker.explainer_of(live).explain(op.message_id, op.evidence)
     return access.visible_status(it.principal, broker.engine, found)
 
 

@@ -24,7 +24,7 @@ from sprawl.broker.topics.subscribers import subscriber_ids
 from sprawl.common.native_types import ReadRequest
 from sprawl.delivery.state.config import DEAD_LETTER_SUFFIX, HISTORY_SUFFIX, history_topic
 from sprawl.delivery.state.records import Partition
-from sprawl.delivery.state.redrive_topics import is_redrive_topic
+from sprawl.delivery.state.redrive_topics import is_redrive_topic, is_steps_topic
 from sprawl.delivery.subscriptions.manager import Subscriptions
 from sprawl.errors import Conflict
 from sprawl.limits import (
@@ -112,7 +112,9 @@ class CloudKeyScan(Struct, frozen=True):
         from_ns = max(0, published_ns - CLOCK_SKEW_NS)
         if from_ns >= until_ns:
             return []
-        outcome_topics = await self._outcome_topics(is_wanted)
+        # The id of a job's steps starts with their topic.
+        topic = job_id.partition("/")[0]
+        outcome_topics = {topic} if is_steps_topic(topic) else await self._outcome_topics(is_wanted)
         search = _Search(job_id, KeyQuery.job_records(job_id), from_ns, until_ns, _deadline_s())
         return await self._scan(search, self._ranges(search, is_wanted, outcome_topics))
 
@@ -186,7 +188,8 @@ class CloudKeyScan(Struct, frozen=True):
             self.engine.partitions.uploaded_ranges(search.until_ns)
         ):
             # Version 0.6.0 could evict later records first, but no history is that old.
-            if topic in whole_topics or (whole_topics and is_redrive_topic(topic)):
+            has_copies = is_redrive_topic(topic) and not is_steps_topic(topic)
+            if topic in whole_topics or (whole_topics and has_copies):
                 first, may_skip = start, topic.endswith(HISTORY_SUFFIX)
             elif is_wanted(topic):
                 may_skip = is_job_indexed

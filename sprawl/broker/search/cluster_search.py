@@ -124,6 +124,13 @@ class MessageSearch:
             return await self.find_records(origin, None, published_ns)
         return found
 
+    async def find_local(
+        self, record_id: str, topic: str, published_ns: int | None = None
+    ) -> JobRecords:
+        """Like ``find_records``, for the messages of one topic that this node leads."""
+        request = Search(record_id, _NO_TOPICS, (topic,), published_ns=published_ns)
+        return await self._find_local_records(request)
+
     async def find_newest(
         self, key: str, is_wanted: TopicFilter, patterns: tuple[str, ...] | None = None
     ) -> FoundMessage | None:

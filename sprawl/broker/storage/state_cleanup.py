@@ -16,7 +16,7 @@ from sprawl.errors import Conflict, LogDamaged, NotFound, SprawlError, Unavailab
 
 
 class StateCleanup:
-    """The cleanup for one full compaction. ``erase_redrives`` cleans up finished redrives."""
+    """The cleanup for one full compaction. The callbacks clean up redrives and steps."""
 
     def __init__(
         self,
@@ -25,6 +25,7 @@ class StateCleanup:
         histories: HistoryPurge,
         retention: AcknowledgedRetention,
         erase_redrives: Callable[[], Awaitable[None]],
+        erase_steps: Callable[[], Awaitable[None]],
     ) -> None:
         self.errors: Final[list[str]] = []
         """The places that may still have the data of purged jobs."""
@@ -33,8 +34,8 @@ class StateCleanup:
         self._histories: Final = histories
         self._retention: Final = retention
         self._awaited_round: Final = retention.request_removal()
-        self._erase_redrives: Final = erase_redrives
-        self._are_redrives_cleaned = False
+        # A redriven copy keeps its job's steps, so the redrives go first.
+        self._erasures: Final = {"finished redrives": erase_redrives, "steps": erase_steps}
         self._earlier_replies = state.replies.list_stored()
         self._cleaned: Final[set[LiveSubscription]] = set()
         self._searched: Final[set[tuple[str, int]]] = set()
@@ -55,9 +56,9 @@ class StateCleanup:
             if live not in self._cleaned:
                 await self._clean_progress(live)
                 self._cleaned.add(live)
-        if not self._are_redrives_cleaned:
-            await self._clean_redrives()
-            self._are_redrives_cleaned = True
+        for what, erase in list(self._erasures.items()):
+            await self._erase(what, erase)
+            del self._erasures[what]
         for topic in list_histories(self._engine):
             _, count = self._engine.topic_id_and_partitions(topic) or (0, 0)
             for partition in range(count):
@@ -81,14 +82,14 @@ class StateCleanup:
             write_progress([live], with_leases=True)
             await asyncio.sleep(0)
 
-    async def _clean_redrives(self) -> None:
+    async def _erase(self, what: str, erase: Callable[[], Awaitable[None]]) -> None:
         try:
-            await self._erase_redrives()
+            await erase()
         except SprawlError as error:
             if error.retryable:
                 raise
             # The disk may be full, or a checkpoint corrupt. The rest of the log can still be erased.
-            self.errors.append(f"cannot erase the data of finished redrives: {error.detail}")
+            self.errors.append(f"cannot erase the data of {what}: {error.detail}")
 
     async def _clean_history(self, topic: str, partition: int) -> None:
         try:

@@ -134,6 +134,11 @@ class Call(Struct, kw_only=True):
         return None if self.guard is None else self.guard.principal
 
     @property
+    def client_name(self) -> str:
+        """What the limits of one client count by: its credential, or else its address."""
+        return self.peer if self.principal is None else self.principal.name
+
+    @property
     def caller(self) -> Caller:
         """The caller with its address, for an operation."""
         return Caller(self.principal, self.peer)

@@ -7,6 +7,7 @@ from msgspec import Meta, Struct
 from sprawl.common.api_types import Time
 from sprawl.edge.schemas.explain import DeliveryFields
 from sprawl.edge.schemas.job_batches import JobBatchDetails
+from sprawl.edge.schemas.steps import TimelinePage
 from sprawl.limits import (
     IDEMPOTENCY_KEY_BYTES_MAX,
     JOB_WAIT_JOBS_MAX,
@@ -23,6 +24,7 @@ class JobStatus(DeliveryFields):
     progress, because the caller neither consumes the subscription nor has shown that it is the publisher.
 
     For the id of a job batch, `batch` has its progress, and the other fields describe its final job.
+    A job with steps or signals has the first page of its `timeline`.
     """
 
     id: str
@@ -37,6 +39,7 @@ class JobStatus(DeliveryFields):
     error: str | None
     result: Any
     batch: JobBatchDetails | None
+    timeline: NotRequired[TimelinePage]
 
 
 class AwaitedJob(Struct, forbid_unknown_fields=True):

@@ -44,12 +44,13 @@ from sprawl.edge.schemas.job_status import JobStatus
 from sprawl.edge.transport.history_watch import JobWait
 from sprawl.edge.v1 import job_batch_ids, job_batches
 from sprawl.edge.v1.job_attempts import Attempts
+from sprawl.edge.v1.job_timeline import add_timeline
 from sprawl.errors import Conflict, Expired, NotAllowed, NotFound, Unavailable
 from sprawl.limits import EXPLAIN_SUBSCRIPTIONS_MAX, JOB_WAIT_S_MAX
 from sprawl.security import rights
 
 _RECHECK_S: Final = 0.25
-_OPEN_STATES: Final = frozenset({"waiting", "delayed", "blocked", "leased", "unknown"})
+OPEN_STATES: Final = frozenset({"waiting", "delayed", "blocked", "leased", "unknown"})
 _PASSED_OVER_STATES: Final = frozenset({"filtered", "skipped"})
 _NO_SUBSCRIPTION: Final = DeliveryStatus("waiting", "no subscription reads its topic yet")
 _CONTINUED: Final = DeliveryStatus("waiting", "its consumer has published it again")
@@ -78,7 +79,7 @@ class Report(Struct):
         if subscription is None or not subscription.config.history:
             return subscription is None
         if state != "acknowledged":
-            return state in _OPEN_STATES
+            return state in OPEN_STATES
         # The result is in the ack's record, unless that was removed or never written.
         history = job.histories.get(subscription.name)
         is_recorded = bool(history and history[-1][1].outcome == state)
@@ -89,14 +90,21 @@ async def status(call: Call) -> Response:
     """Return a job's state, attempts and result, optionally once it has finished."""
     it, query = call.execution(), call.query
     if not call.raw_query:
-        return json_response(await describe(it, await look_up(it, MessageTarget(call.path["id"]))))
+        return await _respond(it, await look_up(it, MessageTarget(call.path["id"])))
     topic, subscription, key = map(query.get, ("topic", "subscription", "idempotency_key"))
     target, report = MessageTarget(call.path["id"], topic, subscription, key), None
     if wait_s := integer(query, "wait_s", 0, 0, JOB_WAIT_S_MAX):
         with suppress(TimeoutError):
             async with asyncio.timeout(wait_s):
                 report = await wait_for_end(call, target, nullcontext())
-    return json_response(await describe(it, report or await look_up(it, target)))
+    return await _respond(it, report or await look_up(it, target))
+
+
+async def _respond(it: Execution, report: Report) -> Response:
+    found = await describe(it, report)
+    if report.subscription is not None and not found["redacted"]:
+        await add_timeline(it.broker, report.subscription.name, found)
+    return json_response(found)
 
 
 async def wait_for_end(
@@ -147,7 +155,7 @@ async def _look_up_job(it: Execution, target: MessageTarget) -> Report:
     scope, previous_id = search_scope(it, target, includes_published=True), None
     for _ in range(_LOOKUPS_MAX):
         job = await resolve_job(it, target.id, scope, began_ns=target.began_ns)
-        subscription, found = await _select_delivery(it, job, target.subscription)
+        subscription, found = await select_delivery(it, job, target.subscription)
         follows_id = target.id == job.chosen_id
         # The message can be replaced or removed between the search and the read of its state.
         is_outdated = found.state == "unknown" or (follows_id and found.state == "replaced")
@@ -165,7 +173,7 @@ async def _look_up_job(it: Execution, target: MessageTarget) -> Report:
     raise Unavailable(f"job {target.id[:64]!r} is being replaced; retry", retry_after_s=1)
 
 
-async def _select_delivery(
+async def select_delivery(
     it: Execution, job: Job, wanted: str | None
 ) -> tuple[SubscriptionInfo | None, DeliveryStatus]:
     """Explain the job in ``wanted``, or else in the only subscription that the caller can mean."""
@@ -232,6 +240,7 @@ async def describe(it: Execution, report: Report) -> JobStatus:
     is_named = subscription is not None and (
         report.target.subscription or is_visible(it, subscription)
     )
+    progress = progress_fields(found.progress if has_details else None)
     return {
         "id": job.origin,
         "publisher_id": job.chosen_id if is_reader else None,
@@ -241,7 +250,7 @@ async def describe(it: Execution, report: Report) -> JobStatus:
         "subscription": name if is_named else None,
         "state": found.state,
         "reason": reason,
-        "final": found.state not in _OPEN_STATES,
+        "final": found.state not in OPEN_STATES,
         "has_history": subscription is not None and subscription.config.history,
         "redacted": not has_details,
         "attempts": attempts.count(found) or None,
@@ -252,7 +261,8 @@ async def describe(it: Execution, report: Report) -> JobStatus:
         "dead_letter": visible.dead_letter,
         "redriven": found.redriven,
         "stopping": found.is_stopping,
-        **progress_fields(found.progress if has_details else None),
+        "progress": progress["progress"],
+        "progress_at": progress["progress_at"],
         "history": attempts.history,
         "result": orjson.Fragment(result) if result else None,
         "batch": job_batches.describe(batch) if batch else None,

@@ -29,12 +29,8 @@ _Ended = asyncio.Queue[tuple[int, Report | SprawlError | None]]
 def wait(call: Call) -> Response:
     """Stream a line for each job that ends within the request's time."""
     request = decode(call.take_body(), WaitRequest)
-    call.context.histories.check_capacity(_client_of(call), len(request.jobs))
+    call.context.histories.check_capacity(call.client_name, len(request.jobs))
     return StreamingResponse(_lines(call, request), media_type="application/x-ndjson")
-
-
-def _client_of(call: Call) -> str:
-    return call.peer if call.principal is None else call.principal.name
 
 
 async def _lines(call: Call, request: WaitRequest) -> AsyncIterator[bytes]:
@@ -42,7 +38,7 @@ async def _lines(call: Call, request: WaitRequest) -> AsyncIterator[bytes]:
     deadline_s, chunk = loop.time() + request.wait_s, bytearray()
     waiting = call.broker.spawn("edge.job-waits", _wait_for_all(call, request.jobs, ended))
     try:
-        with call.context.histories.counting(_client_of(call), left_count):
+        with call.context.histories.counting(call.client_name, left_count):
             # The head of the response tells the client that the node has accepted the request.
             yield b""
             while left_count:

@@ -39,8 +39,11 @@ pub(crate) fn is_transaction(head: &Head<'_>) -> bool {
 /// Returns true for the requests of a consumer that may carry the results of handlers.
 pub(crate) fn may_have_outputs(head: &Head<'_>) -> bool {
     head.method == Method::Post
-        && head.path.starts_with("/v1/subscriptions/")
-        && ["pull", "ack", "nack", "term"].iter().any(|verb| strip_verb(head.path, verb).is_some())
+        && (head.path.starts_with("/v1/subscriptions/")
+            && ["pull", "ack", "nack", "term", "steps"]
+                .iter()
+                .any(|verb| strip_verb(head.path, verb).is_some())
+            || head.path.starts_with("/v1/messages/") && strip_verb(head.path, "signal").is_some())
 }
 
 /// Returns the path without its suffix `:verb`, if it has one. The colon may be percent-encoded.

@@ -66,6 +66,10 @@ impl Attempts {
 
     /// Counts a new lease.
     pub(super) fn lease(&mut self) {
+        if self.delivered == u16::MAX {
+            // A job that sleeps in a loop needs a number that its last ack ids do not have.
+            (self.delivered, self.untried) = (self.count(), 0);
+        }
         self.delivered = self.delivered.saturating_add(1);
         self.flags &= TIMED_OUT | REFUNDED;
     }
@@ -133,4 +137,22 @@ pub(crate) struct LatestAttempt {
     pub delivery: u16,
     pub refunded: u16,
     pub leased_ns: i64,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Attempts;
+
+    #[test]
+    fn refunded_deliveries_never_saturate_the_delivery_number() {
+        let mut attempts = Attempts::default();
+        attempts.lease();
+        for _ in 0..200_000 {
+            let previous = attempts.delivered;
+            attempts.lease();
+            assert_ne!(attempts.delivered, previous);
+            assert_eq!(attempts.count(), 2);
+            attempts.refund();
+        }
+    }
 }

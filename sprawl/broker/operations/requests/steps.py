@@ -1,0 +1,130 @@
+"""The operations on the steps, signals and output of jobs. A subscription's owner runs them."""
+
+from typing import Literal, NamedTuple
+
+from msgspec import Struct
+
+from sprawl.broker.operations.requests.base import Operation
+
+Kind = Literal["step", "cursor", "wait", "received", "elapsed", "signal", "output", "discard"]
+
+
+class Entry(Struct, frozen=True, array_like=True, gc=False):
+    """An entry of a job's step log. The field order is a stored format.
+
+    | ``kind`` | ``name`` | ``value`` | ``reference`` |
+    |---|---|---|---|
+    | ``step`` | The step | Its result | The job batch of its children, if any |
+    | ``cursor`` | The cursor | Its value | The step that it belongs to, if any |
+    | ``wait`` | The wait | The ack id of the last suspension | The awaited signal, if any |
+    | ``received`` | The wait | The signal's sequence number | The signal |
+    | ``elapsed`` | The wait | | |
+    | ``signal`` | The signal | Its value | Its id, if any |
+    | ``output`` | The step, if any | The output | |
+    | ``discard`` | | The sequence numbers of discarded output, as JSON | |
+
+    Attributes:
+        until_ms: When a wait times out, or 0.
+        attempt: The attempt that has written it, as its worker has counted.
+        copy_number: 0, or one more than the offset of the redriven copy that this attempt had.
+    """
+
+    kind: Kind
+    name: str
+    at_ms: int
+    value: bytes = b""
+    reference: str = ""
+    until_ms: int = 0
+    attempt: int = 0
+    copy_number: int = 0
+    sequence: int = 0
+
+    @property
+    def size_bytes(self) -> int:
+        """The size that counts towards the job's limits."""
+        return len(self.name) + len(self.value) + len(self.reference)
+
+
+class Wait(NamedTuple):
+    """A wait for a signal, a time or both. A suspension lasts at most ``poll_s``."""
+
+    name: str
+    signal: str
+    timeout_s: float | None
+    poll_s: float
+
+
+class StepRequest(Struct, gc=False):
+    """What one attempt asks for. ``writes`` has the kind, name, value and reference of each entry."""
+
+    ack_id: str
+    attempt_id: str
+    attempt: int
+    number: int
+    after: int | None
+    writes: list[tuple[Kind, str, bytes, str]]
+    wait: Wait | None
+
+
+class StepResult(Struct, gc=False):
+    """The response to a ``StepRequest``. ``progress_attempt`` is the last one that stored a step."""
+
+    result: str
+    entries: list[Entry] = []
+    sequence: int = 0
+    progress_attempt: int = 0
+    error: dict[str, object] | None = None
+
+
+class ApplySteps(Operation[list[StepResult]], frozen=True):
+    """Run the requests of some attempts, and wait until their entries are durable."""
+
+    subscription: str
+    requests: list[StepRequest]
+
+
+class StoreSignal(Operation[bool], tag=210, frozen=True):
+    """Store a signal and wake its job. Return False if a signal with its id is already stored.
+
+    Attributes:
+        is_finished: The job has ended, so only a repeated signal is accepted.
+    """
+
+    subscription: str
+    job_id: str
+    name: str
+    value: bytes
+    signal_id: str
+    is_finished: bool
+
+
+class Timeline(Struct, frozen=True, array_like=True):
+    """A page of entries. ``sequence`` is where the next page starts."""
+
+    entries: list[Entry]
+    sequence: int
+    is_complete: bool
+    pending_wait: Entry | None = None
+
+
+class ReadSteps(Operation[Timeline], tag=211, frozen=True):
+    """Return a job's durable entries after a sequence number.
+
+    Attributes:
+        is_output: Return its output, and wait up to ``wait_s`` for some. Otherwise return all other
+            entries, without their values unless ``has_values``.
+    """
+
+    subscription: str
+    job_id: str
+    after: int = 0
+    is_output: bool = False
+    has_values: bool = False
+    wait_s: float = 0
+
+
+class CancelChildren(Operation[None], tag=212, frozen=True):
+    """Cancel the job batches that some jobs have started. A redriven copy stands for its job."""
+
+    subscription: str
+    message_ids: list[str]

@@ -1,0 +1,197 @@
+"""Remove the step logs of finished jobs, by moving the start of each steps topic forward.
+
+A log that must stay is first written again at the end of its topic. An idle topic is therefore read
+only once in a retention period, however many jobs are suspended.
+"""
+
+import asyncio
+import logging
+from itertools import batched
+from typing import Final
+
+from sprawl._native import Engine
+from sprawl.broker.explain.message_state import is_removed
+from sprawl.broker.messages.lookup import existing_topic_name, parse_message_id
+from sprawl.broker.messages.read import read_partition
+from sprawl.broker.node_view import NodeView
+from sprawl.broker.pacing import paced
+from sprawl.broker.steps.service import Steps
+from sprawl.broker.steps.store import FIRST_HEADER, StepStore, decode_record
+from sprawl.broker.tiers import Tiers
+from sprawl.client.message import Message
+from sprawl.common.engine_types import PartitionInfo
+from sprawl.delivery.subscriptions.consumer import not_leader_error
+from sprawl.delivery.subscriptions.manager import Subscriptions
+from sprawl.errors import SprawlError, Unavailable
+from sprawl.limits import STEPS_DISK_PERCENT, STEPS_RETENTION_S
+from sprawl.system.clock import SECOND_NS
+
+_log: Final = logging.getLogger("sprawl.broker")
+_INTERVAL_S: Final = 10
+_LOOKUPS_AT_ONCE: Final = 16
+# A topic is cleaned for space only after it has grown by this factor since it had no garbage.
+_GROWTH: Final = 1.5
+_MEMORY_PERCENT: Final = 25
+_MS_NS: Final = 1_000_000
+_FINISHED_STATES: Final = frozenset({"settled", "cancelled", "filtered"})
+
+
+class StepCleaner:
+    """Cleans the steps topics of the subscriptions that this node owns."""
+
+    def __init__(
+        self, engine: Engine, view: NodeView, tiers: Tiers, delivery: Subscriptions, steps: Steps
+    ) -> None:
+        self._engine: Final = engine
+        self._view: Final = view
+        self._tiers: Final = tiers
+        self._delivery: Final = delivery
+        self._steps: Final = steps
+        self._lock: Final = asyncio.Lock()
+        # The size of each topic after a pass that could not bring it below its share.
+        self._live_bytes: dict[str, int] = {}
+
+    async def run(self) -> None:
+        """Clean until cancelled."""
+        while True:
+            await asyncio.sleep(_INTERVAL_S)
+            self._steps.drop_closed()
+            stores = await self._stores()
+            self._live_bytes = {one.topic: self._live_bytes.get(one.topic, 0) for one in stores}
+            for store in stores:
+                try:
+                    await self._clean(store, self._share_bytes() // len(stores))
+                except SprawlError as error:
+                    if not error.retryable:
+                        name = store.live.name
+                        _log.warning("cannot remove the old steps of %s: %s", name, error.detail)
+
+    async def erase(self) -> None:
+        """Remove the logs of purged jobs, and all obsolete records. Raises SprawlError."""
+        for store in await self._stores():
+            await self._sweep(store, keeps_recent=True, is_complete=True)
+
+    async def _stores(self) -> list[StepStore]:
+        steps, table = self._steps, self._delivery.table
+        return [
+            steps.store_of(live)
+            async for live in paced(list(table.by_name.values()))
+            if table.is_owner(live) and steps.has_steps(live.name)
+        ]
+
+    def _share_bytes(self) -> int:
+        if self._tiers.disk is None:
+            return self._view.settings.memory_max_size * _MEMORY_PERCENT // 100
+        return self._tiers.disk_share_bytes(STEPS_DISK_PERCENT)
+
+    async def _clean(self, store: StepStore, share_bytes: int) -> None:
+        if (partition := self._partition(store)) is None:
+            return
+        limit_bytes = max(share_bytes, self._live_bytes[store.topic] * _GROWTH)
+        if self._tiers.cloud is None and partition["bytes"] > limit_bytes:
+            await self._sweep(store, keeps_recent=False, size_bytes=share_bytes * 3 // 4)
+            size = (self._partition(store) or partition)["bytes"]
+            self._live_bytes[store.topic] = size if size > share_bytes else 0
+        elif self._is_expired(partition["oldest_ns"]):
+            await self._sweep(store, keeps_recent=True)
+
+    async def _sweep(
+        self,
+        store: StepStore,
+        *,
+        keeps_recent: bool,
+        is_complete: bool = False,
+        size_bytes: int = 0,
+    ) -> None:
+        """Clean from the start of a topic: its expired part, down to ``size_bytes``, or all of it.
+
+        With ``keeps_recent``, a finished job keeps its log for the retention period.
+        """
+        async with self._lock:
+            if (partition := self._partition(store)) is None:
+                return
+            offset, end = partition["low_offset"], partition["high_offset"]
+            while offset < end:
+                if not self._engine.has_all_metadata:
+                    raise Unavailable("some slots have no leader", retry_after_s=1)
+                router, headers = store.explainer.router, {FIRST_HEADER: "1"}
+                page = await read_partition(router, store.topic, 0, offset, headers)
+                if page.next_offset <= offset:
+                    raise not_leader_error()
+                offset = min(end, page.next_offset)
+                firsts = [one for one in page.messages if one.offset < offset]
+                for some in batched(firsts, _LOOKUPS_AT_ONCE, strict=False):
+                    async with asyncio.TaskGroup() as group:
+                        moves = [
+                            group.create_task(self._move(store, one, keeps_recent)) for one in some
+                        ]
+                    for error in filter(None, (one.result() for one in moves)):
+                        raise error
+                store.require_owner()
+                self._engine.topics.purge(store.topic, [offset])
+                await store.explainer.disk.synced(self._engine.mark())
+                if (now := self._partition(store)) is None or not (
+                    is_complete
+                    or (
+                        self._is_expired(now["oldest_ns"])
+                        if keeps_recent
+                        else now["bytes"] > size_bytes
+                    )
+                ):
+                    return
+
+    async def _move(
+        self, store: StepStore, first: Message, keeps_recent: bool
+    ) -> SprawlError | None:
+        """Write the log that starts at ``first`` again, unless it can be removed."""
+        job_id = (first.key or b"").decode()
+        try:
+            is_needed = await self._is_needed(store, job_id, first, keeps_recent)
+            if not (is_needed or store.is_cached(job_id)):
+                return None
+            with store.holding() as hold:
+                log = await hold(job_id)
+                if log.first_offset == first.offset:
+                    if is_needed:
+                        store.append(log, self._view.now_ns(), is_rewrite=True)
+                    else:
+                        store.forget(log)
+                # The rewrite that has made this chain obsolete may not be committed yet.
+                await store.commit([log])
+        except SprawlError as error:
+            return error
+        return None
+
+    async def _is_needed(
+        self, store: StepStore, job_id: str, first: Message, keeps_recent: bool
+    ) -> bool:
+        """Return whether a job can still run, or has finished too recently to lose its log."""
+        state = await store.explainer.inspect_message(job_id)
+        # A subscription can briefly lack a topic that it reads.
+        is_unknown = state.name == "missing" and not is_removed(state)
+        if not (is_unknown or is_removed(state) or state.name in _FINISHED_STATES):
+            return True
+        # An attempt of the original precedes all of its dead letters and copies.
+        attempts = (one for one in decode_record(first.data).entries if not one.copy_number)
+        since_ms = next((one.at_ms for one in attempts if one.attempt), 0)
+        if await store.explainer.has_copies(job_id, since_ms * _MS_NS):
+            return True
+        if not (keeps_recent or is_unknown) or self._is_purged(job_id):
+            return False
+        newest = await store.read_newest(job_id)
+        return newest is not None and not self._is_expired(newest[1].changed_ms * _MS_NS)
+
+    def _is_purged(self, job_id: str) -> bool:
+        topic_id, partition, offset = parse_message_id(job_id) or (0, 0, 0)
+        if existing_topic_name(self._engine, topic_id) is None:
+            return True
+        return offset < (self._engine.purged_below((topic_id, partition)) or 0)
+
+    def _is_expired(self, time_ns: int | None) -> bool:
+        return (
+            time_ns is not None and time_ns + STEPS_RETENTION_S * SECOND_NS <= self._view.now_ns()
+        )
+
+    def _partition(self, store: StepStore) -> PartitionInfo | None:
+        topic = self._engine.topics.get(store.topic)
+        return topic["partitions"][0] if topic else None

@@ -1,0 +1,264 @@
+"""The HTTP requests for steps, signals and output, on one node and through all nodes of four."""
+
+import json
+import uuid
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
+
+import httpx
+import pytest
+
+from sprawl.limits import JOB_STEPS_MAX, RESULT_BYTES_MAX
+from tests.accounting.deployment import Deployment
+from tests.support.nodes.cluster import Nodes
+from tests.support.polling import until
+
+
+@pytest.fixture(scope="module", params=[1, pytest.param(4, marks=pytest.mark.medium)])
+def deployment(request, tmp_path_factory):
+    with closing(Nodes(tmp_path_factory.mktemp("steps"))) as nodes:
+        found = Deployment(nodes, request.param, None, 0)
+        yield found
+        found.close()
+
+
+class Queue:
+    """The topic has another name than the subscription, so their leaders can differ."""
+
+    def __init__(self, deployment):
+        self.deployment, self.call = deployment, deployment.call
+        self.name = f"s{uuid.uuid4().hex[:12]}"
+        self.topic, self.path = f"t{self.name}", f"/v1/subscriptions/{self.name}"
+        self.call("PUT", f"/v1/topics/{self.topic}", {"partitions": 3})
+        config = {"topics": [self.topic], "history": True, "lease_s": 600, "order": "none"}
+        self.call("PUT", self.path, config)
+
+    def publish(self):
+        return self.call("POST", f"/v1/topics/{self.topic}/messages", content="job")["id"]
+
+    def pull(self, wait_s=20):
+        found = self.call("POST", f"{self.path}:pull", {"max": 1, "wait_s": wait_s})["messages"]
+        return found[0] if found else None
+
+    def start(self):
+        return self.publish(), self.pull()
+
+    def steps(self, job, *write, **fields):
+        body = {"jobs": [{"ack_id": job["ack_id"], "write": list(write), **fields}]}
+        return self.call("POST", f"{self.path}:steps", body)["results"][0]
+
+    def settle(self, job, verb, **fields):
+        body = {"ack_ids": [job["ack_id"]], **fields}
+        assert self.call("POST", f"{self.path}:{verb}", body)["results"] == ["ok"]
+
+    def retry(self, job):
+        self.settle(job, "nack", delay_s=0)
+        return self.pull()
+
+    def signal(self, job_id, name, value=None, **fields):
+        body = {"name": name, "value": {"json": value}, **fields}
+        return self.call("POST", f"/v1/messages/{job_id}:signal", body)
+
+    def status(self, job_id):
+        return self.call("GET", f"/v1/messages/{job_id}:status")
+
+    def events(self, job_id, last_id=None):
+        """Yield the id, the name and the data of each event."""
+        url = f"{self.deployment.running[-1].url}/v1/messages/{job_id}:output"
+        headers = {"Last-Event-ID": last_id} if last_id else {}
+        with httpx.stream("GET", url, headers=headers, timeout=60) as response:
+            assert response.headers["content-type"].startswith("text/event-stream")
+            fields = {}
+            for line in response.iter_lines():
+                if not line and "data" in fields:
+                    yield fields["id"], fields.get("event", "message"), json.loads(fields["data"])
+                fields = fields | dict([line.split(": ", 1)]) if ": " in line else {}
+
+
+@pytest.fixture
+def queue(deployment):
+    return Queue(deployment)
+
+
+def step(name, value, kind="step", **fields):
+    return {"kind": kind, "name": name, "value": {"json": value}, **fields}
+
+
+def output(value, **fields):
+    return {"kind": "output", "value": {"json": value}, **fields}
+
+
+def values(result):
+    return [
+        (one["kind"], one["name"], one.get("value", {}).get("json")) for one in result["entries"]
+    ]
+
+
+def test_a_retry_and_a_redrive_get_the_stored_steps(queue):
+    job_id, first = queue.start()
+    assert queue.steps(first, after=0)["entries"] == []
+    queue.steps(first, step("a", 10**30), step("page", 1, "cursor"), step("page", 2, "cursor"))
+    second = queue.retry(first)
+    assert queue.steps(first, step("b", "stale")) == {
+        "result": "stale",
+        "entries": [],
+        "sequence": 0,
+        "progress_attempt": 0,
+    }
+    stored = [("step", "a", 10**30), ("cursor", "page", 2)]
+    assert values(found := queue.steps(second, after=0)) == stored
+    assert found["progress_attempt"] == 1
+    assert values(queue.steps(second, step("a", "other"))) == stored[:1]
+
+    queue.settle(second, "term")
+    until(lambda: queue.status(job_id)["dead_letter"])
+    assert not queue.signal(job_id, "go")["duplicate"]
+    queue.call("POST", f"{queue.path}:redrive", {})
+    found = queue.steps(copy := queue.pull(), step("b", 2), after=0)
+    assert copy["id"] != job_id
+    assert values(found) == [*stored, ("signal", "go", None), ("step", "b", 2)]
+
+
+@pytest.mark.parametrize("is_early", [True, False], ids=["before_the_job", "while_suspended"])
+def test_each_signal_ends_one_wait(queue, is_early):
+    job_id, wait = queue.publish(), {"name": "first", "signal": "vote"}
+    if is_early:
+        queue.signal(job_id, "vote", "yes", id="1")
+    job = queue.pull()
+    if not is_early:
+        assert queue.steps(job, wait=wait)["result"] == "suspended"
+        queue.signal(job_id, "other")
+        found = queue.status(job_id)
+        assert (found["state"], found["until"]) == ("delayed", None)
+        assert found["reason"] == "it is suspended in 'first' until the signal 'vote'"
+        assert queue.call("GET", queue.path)["due"] == 0
+        assert queue.pull(wait_s=0) is None
+        queue.signal(job_id, "vote", "yes", id="1")
+        job = queue.pull()
+    assert job["attempt"] == 1
+    assert queue.signal(job_id, "vote", "no", id="1")["duplicate"]
+    for _ in range(2):
+        assert values(queue.steps(job, wait=wait)) == [("received", "first", "yes")]
+    second = {"name": "second", "signal": "vote", "timeout_s": 0}
+    assert values(queue.steps(job, wait=second)) == [("elapsed", "second", None)]
+
+    queue.settle(job, "ack")
+    assert queue.signal(job_id, "vote", id="1")["duplicate"]
+    late = queue.deployment.request("POST", f"/v1/messages/{job_id}:signal", json={"name": "vote"})
+    assert (late.status_code, late.json()["code"]) == (409, "job_finished")
+
+
+def test_a_signal_that_races_with_the_suspension_wakes_the_job(queue):
+    job_id, job = queue.start()
+    with ThreadPoolExecutor(1) as pool:
+        for number in range(20):
+            wait = {"name": f"wait-{number}", "signal": "go"}
+            sent = pool.submit(queue.signal, job_id, "go", number)
+            while (found := queue.steps(job, wait=wait))["result"] == "suspended":
+                job = queue.pull()
+            assert values(found) == [("received", wait["name"], number)]
+            sent.result()
+
+
+def test_a_sleep_counts_from_its_first_request(queue):
+    _, job = queue.start()
+    wait = {"name": "nap", "timeout_s": 0.3}
+    assert queue.steps(job, wait=wait)["result"] == "suspended"
+    assert values(queue.steps(queue.pull(), wait=wait | {"timeout_s": 600})) == [
+        ("elapsed", "nap", None)
+    ]
+
+
+def test_output_never_mixes_two_attempts(queue):
+    job_id, first = queue.start()
+    events = queue.events(job_id)
+    for _ in range(2):
+        queue.steps(
+            first, output("a", step="one"), step("one", 1), output("b", step="two"), number=1
+        )
+    (_, _, a), (b_id, _, b) = next(events), next(events)
+    assert (a, b) == ({"json": "a"}, {"json": "b"})
+    queue.steps(second := queue.retry(first), output("c", step="two"))
+    queue.settle(second, "ack")
+    rest = [
+        ("discard", {"ids": [int(b_id)]}),
+        ("message", {"json": "c"}),
+        ("end", {"state": "acknowledged"}),
+    ]
+    assert [one[1:] for one in events] == rest
+    assert [one[1:] for one in queue.events(job_id, b_id)] == rest
+    assert [one[1:] for one in queue.events(job_id)] == [("message", a), *rest[1:]]
+    headers = {"Last-Event-ID": "end"}
+    done = queue.deployment.request("GET", f"/v1/messages/{job_id}:output", headers=headers)
+    assert done.status_code == 204
+
+
+def test_cancelling_a_job_cancels_its_children_at_any_depth(queue):
+    job_ids = [queue.publish()]
+    for _ in range(2):
+        job = queue.pull()
+        batch_id = f"{job['id']}.1"
+        assert queue.steps(job, step("x", None, job_batch="other"))["result"] == "rejected"
+        queue.steps(job, step("children", None, job_batch=batch_id))
+        body = {"subscription": queue.name, "jobs": [{"topic": queue.topic, "payload": "child"}]}
+        queue.call("PUT", f"/v1/job-batches/{batch_id}", body)
+        queue.steps(job, wait={"name": "children", "signal": "done"})
+        listed = queue.call("GET", f"{queue.path}/messages", params={"state": "waiting"})
+        job_ids += [one["id"] for one in listed["messages"]]
+    assert len(job_ids) == 3
+    queue.call("POST", f"/v1/messages/{job_ids[0]}:cancel", {})
+    until(lambda: {queue.status(one)["state"] for one in job_ids} == {"cancelled"})
+
+
+def test_a_long_log_survives_crashes_and_its_limit(queue):
+    job_id, job = queue.start()
+    large = "x" * (RESULT_BYTES_MAX - 20)
+    for number in range(3):
+        queue.steps(job, step(f"large-{number}", large))
+    for number in range(200):
+        queue.steps(job, step(f"small-{number}", number))
+    for first in range(203, JOB_STEPS_MAX, 1000):
+        names = range(first, min(first + 1000, JOB_STEPS_MAX))
+        assert queue.steps(job, *(step(str(one), one) for one in names))["result"] == "ok"
+    error = queue.steps(job, step("more", 1))["error"]
+    assert (error["code"], error["detail"]) == (
+        "too_large",
+        "the job has reached its limit of 20000 steps",
+    )
+    queue.settle(job, "nack", delay_s=0)
+    # An edit replaces the subscription and its cache.
+    queue.call("PATCH", queue.path, {"lease_s": 601})
+    if not queue.deployment.is_cluster:
+        queue.deployment.stop(queue.deployment.nodes[0], is_graceful=False)
+        queue.deployment.start_stopped()
+    found = values(queue.steps(queue.pull(), after=0))
+    assert (len(found), found[2][2], found[202][2]) == (JOB_STEPS_MAX, large, 199)
+    timeline = queue.status(job_id)["timeline"]
+    assert (len(timeline["entries"]), timeline["next_after"]) == (1000, 1000)
+    page = queue.call("GET", f"/v1/messages/{job_id}:timeline?after=1000&values=true")
+    assert values(page)[0] == ("step", "1000", 1000)
+
+
+@pytest.mark.parametrize(
+    ("fields", "code", "location"),
+    [
+        ({"write": [{"kind": "step", "value": {"json": 1}}]}, "missing_member", "/write/0/name"),
+        ({"write": [step("a", 1) | {"value": {}}]}, "invalid_member", "/write/0/value"),
+        ({"write": [step("a", 1) | {"value": 1}]}, "invalid_member", "/write/0/value"),
+        ({"write": [output(1, name="a")]}, "invalid_member", "/write/0/name"),
+        ({"write": [step("a", "x" * RESULT_BYTES_MAX)]}, "too_large", "/write/0/value"),
+        ({"wait": {"name": "a"}}, "missing_member", "/wait"),
+    ],
+)
+def test_an_invalid_request_names_its_field(queue, fields, code, location):
+    body = {"jobs": [{"ack_id": "x", **fields}]}
+    found = queue.deployment.request("POST", f"{queue.path}:steps", json=body).json()
+    assert found["code"] == code
+    assert f"/jobs/0{location}" in json.dumps(found)
+
+
+def test_another_subscriptions_ack_id_reads_nothing(queue, deployment):
+    _, job = queue.start()
+    queue.steps(job, step("secret", 1))
+    assert Queue(deployment).steps(job, after=0)["result"] == "foreign"
+    assert queue.steps({"ack_id": "x" * 64}, after=0)["result"] == "forged"
