@@ -11,7 +11,7 @@ from tests.support.nodes.process import NodeProcess
 from tests.support.polling import until
 
 # Kept apart from the node's own list, so that exempting a route takes two deliberate changes.
-EXEMPT = "publish publish_transaction submit_job_batch original_publish pull ack nack extend term heartbeat put_reply receive_reply post_ai_predictions post_ai_anomalies create_ticket wait_for_jobs report_mirrors put_mirror_offsets".split()
+EXEMPT = "publish publish_transaction submit_job_batch original_publish pull ack nack extend term heartbeat apply_steps signal_job put_reply receive_reply post_ai_predictions post_ai_anomalies create_ticket wait_for_jobs report_mirrors put_mirror_offsets".split()
 MUTATING = [
     e for e in ENDPOINTS if e.method not in {"GET", "HEAD", "OPTIONS"} and e.name not in EXEMPT
 ]

@@ -9,6 +9,7 @@ import logging
 from itertools import batched
 from typing import Final
 
+from sprawl import background
 from sprawl._native import Engine
 from sprawl.broker.explain.message_state import is_removed
 from sprawl.broker.messages.lookup import existing_topic_name, parse_message_id
@@ -53,18 +54,19 @@ class StepCleaner:
 
     async def run(self) -> None:
         """Clean until cancelled."""
-        while True:
-            await asyncio.sleep(_INTERVAL_S)
-            self._steps.drop_closed()
-            stores = await self._stores()
-            self._live_bytes = {one.topic: self._live_bytes.get(one.topic, 0) for one in stores}
-            for store in stores:
-                try:
-                    await self._clean(store, self._share_bytes() // len(stores))
-                except SprawlError as error:
-                    if not error.retryable:
-                        name = store.live.name
-                        _log.warning("cannot remove the old steps of %s: %s", name, error.detail)
+        await background.every("broker.steps", _INTERVAL_S, self._clean_all)
+
+    async def _clean_all(self) -> None:
+        self._steps.drop_closed()
+        stores = await self._stores()
+        self._live_bytes = {one.topic: self._live_bytes.get(one.topic, 0) for one in stores}
+        for store in stores:
+            try:
+                await self._clean(store, self._share_bytes() // len(stores))
+            except SprawlError as error:
+                if not error.retryable:
+                    name = store.live.name
+                    _log.warning("cannot remove the old steps of %s: %s", name, error.detail)
 
     async def erase(self) -> None:
         """Remove the logs of purged jobs, and all obsolete records. Raises SprawlError."""

@@ -76,6 +76,7 @@ async def apply_steps(call: Call, name: str) -> Response:
 @endpoint(
     "POST /v1/messages/{id}:signal",
     permission="follow",
+    is_routine=True,
     request=SignalRequest,
     body_bytes_max=ACK_BODY_BYTES_MAX,
     errors=(*CHANGE_ERRORS, *_BODY_ERRORS, "ambiguous_subscription", "job_finished"),

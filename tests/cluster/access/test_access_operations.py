@@ -40,6 +40,7 @@ from sprawl.broker.operations.requests import (
     topics,
 )
 from sprawl.broker.operations.requests.base import Caller
+from sprawl.broker.operations.requests.steps import ApplySteps
 from sprawl.delivery.schedules.config import ScheduleConfig
 from sprawl.delivery.state.config import read_config
 from sprawl.edge.audit import is_audited
@@ -346,6 +347,7 @@ def cases(topic_id, message_id):
                     verb: http("POST", f"{queue}:{verb}", {"ack_ids": ["x"]})
                     for verb in ("ack", "nack", "extend", "term", "heartbeat")
                 },
+                "steps": http("POST", f"{queue}:steps", {"jobs": [{"ack_id": "x"}]}),
             },
             "owner acl-consumer",
         ),
@@ -544,7 +546,7 @@ def test_every_operation_has_a_case_or_needs_an_admin():
     covered = {type(one) for case in CASES.values() for one in case.operations}
     # Only HTTP can send these, and the cases that change messages use their routes.
     covered |= {CancelMessage, PromoteMessage}
-    covered.add(SendHeartbeat)  # Only HTTP can send it, as "consume" does.
+    covered |= {SendHeartbeat, ApplySteps}  # Only HTTP can send these, as "consume" does.
     covered.add(schedules.RunSchedule)  # Only HTTP can send it, as "run schedule" does.
     # Only HTTP can send these, as "override a key" and "list key overrides" do.
     covered |= {key_overrides.SetKeyOverride, key_overrides.ListKeyOverrides}
@@ -576,5 +578,5 @@ def test_only_message_traffic_and_reads_are_left_out_of_the_audit_log():
         *("publish", "original_publish", "pull", "ack", "nack", "extend", "term", "heartbeat"),
         *("publish_transaction", "submit_job_batch", "put_reply", "receive_reply"),
         *("post_ai_predictions", "post_ai_anomalies", "create_ticket", "wait_for_jobs"),
-        *("report_mirrors", "put_mirror_offsets"),
+        *("report_mirrors", "put_mirror_offsets", "apply_steps", "signal_job"),
     }
