@@ -104,7 +104,7 @@ async def authorize_change(it: Execution, target: MessageTarget, verb: str) -> C
         # The id of a redriven copy also names its original, which a seek may have repeated.
         with suppress(Expired, NotFound):
             status = await explain_job(it, job, name)
-            if status.state in _UNSETTLED_STATES and not status.redriven and job.is_known_to(name):
+            if status.state != "unknown" and not status.redriven and job.is_known_to(name):
                 return Change(job.origin, [name], hidden=hidden)
     # A search can take a job's message from its history, without noticing its removal.
     if job.message is not None and not (names and job.histories.keys() >= {*names}):
