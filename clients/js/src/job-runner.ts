@@ -8,6 +8,7 @@ import type { Lease, ProgressSink, Settlement } from "./job.js";
 import { REPLY_BYTES_MAX } from "./limits.js";
 import type { Reply } from "./message.js";
 import { findOutputProblem, toOutput } from "./outputs.js";
+import type { JsonCall } from "./raw-call.js";
 import { replyIdOf, resultReply, sendReply } from "./replies.js";
 import { isStop } from "./stopping.js";
 
@@ -21,6 +22,20 @@ interface JobSource {
   isLastAttempt(job: Job): Promise<boolean>;
 }
 
+/** The rules of a worker whose jobs have their own timeouts and retries. */
+export interface JobPolicy {
+  /** Creates the worker's subscriptions. `call` waits for an unreachable cluster. */
+  prepare(call: JsonCall): Promise<unknown>;
+  /** Does periodic work until `signal` is aborted. Never rejects. */
+  maintain(signal: AbortSignal, report: (error: unknown) => void): Promise<void>;
+  timeoutMs(job: Job): number | undefined;
+  /** Returns how to settle a job whose handler has thrown, or has timed out. */
+  settle(job: Job, error: unknown, reason: string): Settlement;
+}
+
+/** The key of a `JobPolicy` in a worker's options. The ES module and CommonJS builds share it. */
+export const POLICY = Symbol.for("sprawl-client.JobPolicy");
+
 /** Calls a worker's handler, and turns its result into a settlement and a reply. */
 export class JobRunner {
   constructor(
@@ -30,6 +45,7 @@ export class JobRunner {
     readonly strictReplies: boolean,
     readonly report: (error: unknown, job: Job) => void,
     readonly options: { onFinalFailure?: FailureHook; keepTraceback?: boolean; storeResults?: boolean },
+    readonly policy?: JobPolicy,
   ) {}
 
   /** Never rejects. The result does not apply if the lease has been released meanwhile. */
@@ -50,7 +66,11 @@ export class JobRunner {
       }
     } catch (error) {
       const isStopped = isStop(error) && lease.stopReason !== undefined && !lease.handlerEnd;
-      if (!lease.isReleased && !isStopped) this.report(error, job);
+      const described = describeError(error);
+      // The text can quote a decrypted payload, and a reason is stored unencrypted.
+      const reason = this.caller.encryption ? described.type : `${described.type}: ${described.message}`;
+      const planned = this.policy?.settle(job, error, reason);
+      if (!lease.isReleased && !isStopped && !planned?.fields?.untried) this.report(error, job);
       lease.hasEnded = true;
       if (isStopped || lease.stopReason === "cancelled" || lease.stopReason === "lease_lost") {
         // After a redelivery to this worker, the lease is one whose attempt has not started.
@@ -59,11 +79,9 @@ export class JobRunner {
         return settlement;
       }
       thrown = { error };
-      failure = describeError(error);
-      // The text can quote a decrypted payload, and a reason is stored unencrypted.
-      const reason = this.caller.encryption ? failure.type : `${failure.type}: ${failure.message}`;
+      failure = described;
       // The requester is told of the failure, so a retry must not succeed unnoticed.
-      settlement = lease.choice ?? { verb: replyId ? "term" : "nack", fields: { reason } };
+      settlement = lease.choice ?? planned ?? { verb: replyId ? "term" : "nack", fields: { reason } };
     }
     if (storesResult && settlement !== ACK) {
       await this.#storeError(lease, failure && !lease.choice ? failure : describeSettlement(settlement));
@@ -76,7 +94,7 @@ export class JobRunner {
     }
     const { onFinalFailure, keepTraceback } = this.options;
     if (settlement === ACK || lease.stopReason === "cancelled" || !(onFinalFailure || keepTraceback)) return settlement;
-    const isFinal = settlement.verb === "term" || (await consumer.isLastAttempt(job));
+    const isFinal = settlement.verb === "term" || (!settlement.fields?.untried && (await consumer.isLastAttempt(job)));
     if (!isFinal || lease.isReleased) return settlement;
     if (onFinalFailure) await callFailureHook(onFinalFailure, job, thrown ? thrown.error : rejectionError(settlement));
     // A stack includes the error's text, which can quote a decrypted payload.
@@ -124,7 +142,8 @@ export class JobRunner {
   }
 
   #callHandler(job: Job, lease: Lease): unknown {
-    const { handler, timeoutMs } = this;
+    const { handler } = this;
+    const timeoutMs = this.policy ? this.policy.timeoutMs(job) : this.timeoutMs;
     if (timeoutMs === undefined) return handler(job);
     return new Promise((resolve, reject) => {
       lease.timeout = setTimeout(() => {

@@ -8,6 +8,7 @@ import { invalid } from "./errors.js";
 import { NodeTransport } from "./node-transport.js";
 import { checkOptions, CLIENT_OPTIONS } from "./options.js";
 import { warnOnce } from "./reporting.js";
+import { App as PortableApp } from "./tasks/app.js";
 import { DEFAULT_URL } from "./urls.js";
 import type { NodeUrls } from "./urls.js";
 
@@ -60,6 +61,13 @@ export class Client extends PortableClient {
 
   protected override defaultWorkerName(): string {
     return `${hostname().replace(/[^ -~]/g, "?").slice(0, 100)}:${process.pid}`;
+  }
+}
+
+/** A set of tasks, which connects to `SPRAWL_URL` unless it gets a client. */
+export class App extends PortableApp {
+  protected override createClient(): Client {
+    return Client.fromEnv();
   }
 }
 

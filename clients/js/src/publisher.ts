@@ -136,10 +136,11 @@ export function toFields(given: Publishable, options?: MessageOptions): MessageF
   };
 }
 
-function encodeJson(json: unknown): string {
+/** Encodes a value, or throws if JSON would lose part of it. The error calls the value `root`. */
+export function encodeJson(json: unknown, root = "json"): string {
   const text = JSON.stringify(json);
   const loss = findLoss(json, false);
-  if (loss) throw new TypeError(`JSON cannot represent the ${loss.what} at json${loss.path}; convert it first`);
+  if (loss) throw new TypeError(`JSON cannot represent the ${loss.what} at ${root}${loss.path}; convert it first`);
   return text;
 }
 

@@ -20,6 +20,9 @@ const IDEMPOTENT = [
   /^POST \/v1\/(tickets|topics\/[^/]+\/replies:receive)$/,
 ];
 
+/** Sends a request to a JSON route, like `Client.call`. */
+export type JsonCall = (method: string, path: string, body?: unknown) => Promise<unknown>;
+
 /** Returns the body, headers and retry policy for a request to any route. */
 export async function prepareCall(
   encryption: Encryption | undefined,

@@ -6,10 +6,11 @@ import type { ConsumerContext } from "./consumer.js";
 import { checkRange, invalid, SprawlError } from "./errors.js";
 import type { FailureHook } from "./final-failure.js";
 import type { Job, Lease } from "./job.js";
-import { JobRunner } from "./job-runner.js";
-import type { Handler } from "./job-runner.js";
+import { JobRunner, POLICY } from "./job-runner.js";
+import type { Handler, JobPolicy } from "./job-runner.js";
 import { checkCallback, checkOptions, typeName } from "./options.js";
 import { Puller } from "./puller.js";
+import { prepareCall } from "./raw-call.js";
 import { callOnError, logError, outageReporter, warnOnce } from "./reporting.js";
 import { ensureSubscription, subscriptionPath } from "./subscriptions.js";
 import type { SubscriptionConfig, SubscriptionSetup } from "./subscriptions.js";
@@ -80,7 +81,7 @@ export class Worker {
     caller: Caller,
     names: string | readonly string[],
     handler: Handler,
-    options: WorkerOptions,
+    options: WorkerOptions & { [POLICY]?: JobPolicy },
     onEnd: () => void,
     defaultName: string,
   ) {
@@ -102,7 +103,8 @@ export class Worker {
     this.#drainTimeoutMs = checkRange("drainTimeoutMs", options.drainTimeoutMs ?? 25_000, 0);
     this.#options = options;
     this.#onEnd = onEnd;
-    this.#runner = new JobRunner(caller, handler, timeoutMs, options.strictReplies ?? true, this.#report, options);
+    const { strictReplies, [POLICY]: policy } = options;
+    this.#runner = new JobRunner(caller, handler, timeoutMs, strictReplies ?? true, this.#report, options, policy);
     const reportOutage = outageReporter(this.#report);
     this.#context = {
       caller,
@@ -165,6 +167,7 @@ export class Worker {
       start: (consumer, lease) => void this.#process(consumer, lease),
     });
     this.#puller.wake();
+    void this.#runner.policy?.maintain(signal, this.#report);
     await this.#changed.waitFor(() => signal.aborted);
     for (const consumer of consumers) consumer.announceShutdown();
     await this.#changed.waitFor(() => !this.#runningCount, this.#drainTimeoutMs);
@@ -202,6 +205,9 @@ export class Worker {
   async #ensureSubscriptions(): Promise<Map<string, SubscriptionConfig>> {
     const { caller, onRetry, outageTimeoutMs } = this.#context;
     const options = { signal: this.#stopping.signal, onRetry, timeoutMs: outageTimeoutMs };
+    await this.#runner.policy?.prepare(async (method, path, body) =>
+      caller.call(method, path, { ...(await prepareCall(caller.encryption, method, path, body)), ...options }),
+    );
     const configs = new Map<string, SubscriptionConfig>();
     for (const [name, topics] of this.#topics) {
       const config = await ensureSubscription(caller, name, { ...this.#options, topics }, options);
