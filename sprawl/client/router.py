@@ -32,8 +32,12 @@ class Router(ABC):
         """Return the timeout of this attempt, or None for that of the worker."""
 
     @abstractmethod
-    def is_last_attempt(self, message: LeasedMessage) -> bool:
-        """Return whether a failure of this attempt makes the message a dead letter."""
+    def describe_failure(self, message: LeasedMessage, error: BaseException) -> str:
+        """Return the reason that is recorded for a failed attempt."""
+
+    @abstractmethod
+    def is_final_failure(self, message: LeasedMessage, error: BaseException) -> bool:
+        """Return whether a failed attempt makes the message a dead letter."""
 
     @abstractmethod
     def retry_delay_s(self, message: LeasedMessage) -> float | None:

@@ -421,6 +421,8 @@ class Worker:
         name, lease, runner = source.subscription.name, message.lease, self._runner
         reply_id = None if runner is None else reply_id_of(message)
         failure = reply = raised = None
+        # A requester is told of a failure, so a retry must not succeed unnoticed.
+        is_final = reply_id is not None
         loop, task = asyncio.get_running_loop(), asyncio.current_task()
         assert task is not None
         try:
@@ -465,7 +467,11 @@ class Worker:
             _log.exception(
                 "Worker %s: message %s failed on attempt %d", name, message.id, message.attempt
             )
-            failure = lease.reason_for(error)
+            if self._router is None:
+                failure = lease.reason_for(error)
+            else:
+                failure = self._router.describe_failure(message, error)
+                is_final = is_final or self._router.is_final_failure(message, error)
             lease.attach_error(error)
             # The exception refers to this frame, so keep it only if it is needed.
             raised = None if self._final_failures is None else error
@@ -474,11 +480,11 @@ class Worker:
         if runner is not None and reply_id is not None and reply is not None:
             await runner.reply(message, reply_id, reply)
         if self._final_failures is not None and lease.stop_reason != "cancelled":
-            failure = await self._report_if_final(name, message, raised) or failure
-        await self._settle(source, message, failure, is_request=reply_id is not None)
+            failure = await self._report_if_final(name, message, raised, is_final) or failure
+        await self._settle(source, message, failure, is_final=is_final)
 
     async def _report_if_final(
-        self, name: str, message: LeasedMessage, error: BaseException | None
+        self, name: str, message: LeasedMessage, error: BaseException | None, is_terminated: bool
     ) -> str | None:
         """Call the hook if this attempt dead-letters the message. Return a reason with a traceback."""
         failures, lease = self._final_failures, message.lease
@@ -490,9 +496,6 @@ class Worker:
             error = JobRejected(lease.failure_reason) if error is None else error
         elif error is None:
             return None
-        else:
-            is_request = self._runner is not None and reply_id_of(message) is not None
-            is_terminated = is_request or self._is_last_attempt(message)
         if not (is_terminated or await failures.is_last_attempt(name, message)):
             return None
         await failures.call_hook(name, message, error)
@@ -501,7 +504,7 @@ class Worker:
         return with_traceback(lease.reason_for(error), error)
 
     async def _settle(
-        self, source: Source, message: LeasedMessage, failure: str | None, *, is_request: bool
+        self, source: Source, message: LeasedMessage, failure: str | None, *, is_final: bool
     ) -> None:
         """Send the outcome of an attempt, unless the handler has settled the message itself."""
         lease = message.lease
@@ -512,14 +515,9 @@ class Worker:
         if failure is None:
             await asyncio.wait([source.track(message, message.ack())])
             return
-        # A requester has been told of the failure, so a retry must not succeed unnoticed.
-        is_final = is_request or self._is_last_attempt(message)
         delay_s = self._router and self._router.retry_delay_s(message)
         if (result := source.fail(message, failure, delay_s, is_final=is_final)) is not None:
             await asyncio.wait([result])
-
-    def _is_last_attempt(self, message: LeasedMessage) -> bool:
-        return self._router is not None and self._router.is_last_attempt(message)
 
     def _defer_ack(self, source: Source, message: LeasedMessage) -> bool:
         """Acknowledge a message in the background. Return False if the caller has to do it."""

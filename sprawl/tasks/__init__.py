@@ -12,7 +12,7 @@ and a subscription with the same name. The broker has no logic for tasks.
 """
 
 from sprawl.tasks.app import App
-from sprawl.tasks.context import RetryAfter, RunningJob, current_job
+from sprawl.tasks.context import PermanentFailure, RetryAfter, RunningJob, current_job
 from sprawl.tasks.handle import JobHandle
 from sprawl.tasks.signature import InvalidArguments
 from sprawl.tasks.submission import EnqueueOptions
@@ -24,6 +24,7 @@ __all__ = [
     "EnqueueOptions",
     "InvalidArguments",
     "JobHandle",
+    "PermanentFailure",
     "RetryAfter",
     "RunningJob",
     "Task",

@@ -1,4 +1,4 @@
-"""What a running task can use: its job, and the exception that postpones it."""
+"""What a running task can use: its job, and the exceptions that postpone or end it."""
 
 from contextvars import ContextVar
 from typing import Final
@@ -18,6 +18,10 @@ class RetryAfter(Exception):
             raise ValueError(f"RetryAfter needs 0 to {DELAY_S_MAX} seconds, not {delay_s!r}")
         super().__init__(seconds)
         self.delay_s: Final = float(seconds)
+
+
+class PermanentFailure(Exception):
+    """Raised by a task to make its job a dead letter without further attempts."""
 
 
 class RunningJob:

@@ -12,9 +12,11 @@ from typing import Any, Final, Protocol, Self, TypedDict, Unpack
 
 from sprawl.client._values import TextLike, plain_text
 from sprawl.client.durations import Seconds, WholeSeconds, to_seconds
+from sprawl.client.lease import LeasedMessage
 from sprawl.errors import invalid_parameter
 from sprawl.limits import DELAY_S_MAX
 from sprawl.tasks.broker import Broker, JobRef
+from sprawl.tasks.context import PermanentFailure
 from sprawl.tasks.handle import JobHandle
 from sprawl.tasks.recurrence import parse_recurrence
 from sprawl.tasks.signature import Signature
@@ -180,6 +182,14 @@ class Task[**P, R, Returned]:
     def max_retry_delay_s(self, attempt: int) -> float:
         """Return the delay after a failed attempt, before jitter shortens it."""
         return self.retry[min(attempt, len(self.retry)) - 1]
+
+    def is_final_failure(self, attempt: int, error: BaseException) -> bool:
+        """Return whether an attempt that raises ``error`` makes its job a dead letter."""
+        return isinstance(error, PermanentFailure) or self.is_last_attempt(attempt)
+
+    def describe_failure(self, message: LeasedMessage, error: BaseException) -> str:
+        """Return the reason that is recorded for a failed attempt."""
+        return message.lease.reason_for(error)
 
     def retry_delay_s(self, attempt: int) -> float:
         """Return the delay after a failed attempt, with jitter."""

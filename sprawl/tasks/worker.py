@@ -66,9 +66,14 @@ class TaskRouter(Router):
         return None if task is None else task.timeout_s
 
     @override
-    def is_last_attempt(self, message: LeasedMessage) -> bool:
+    def describe_failure(self, message: LeasedMessage, error: BaseException) -> str:
         task = self._task_of(message)
-        return task is not None and task.is_last_attempt(message.attempt)
+        return task.describe_failure(message, error) if task else message.lease.reason_for(error)
+
+    @override
+    def is_final_failure(self, message: LeasedMessage, error: BaseException) -> bool:
+        task = self._task_of(message)
+        return task is not None and task.is_final_failure(message.attempt, error)
 
     @override
     def retry_delay_s(self, message: LeasedMessage) -> float | None:

@@ -240,8 +240,8 @@ class _MemoryBroker:
             return
         _log.error("Task %s failed on attempt %d", job.task, job.attempts, exc_info=error)
         task = self._tasks[job.task]
-        job.exception, job.error = error, message.lease.reason_for(error)
-        if task.is_last_attempt(job.attempts):
+        job.exception, job.error = error, task.describe_failure(message, error)
+        if task.is_final_failure(job.attempts, error):
             self._settle(job, message, Rejected(job.error))
         else:
             job.record_attempt("failed", self.now_s)
