@@ -8,7 +8,7 @@ from typing import Final
 from sprawl.client._logging import get_logger
 from sprawl.client.ack_batcher import Effect
 from sprawl.client.lease import LeasedMessage, describe_error, rejection_of
-from sprawl.client.outputs import find_output_problem
+from sprawl.client.outputs import UnencodableResult, find_output_problem
 from sprawl.client.replies import Replies
 from sprawl.client.tracing import Tracing
 from sprawl.errors import InvalidRequest, SprawlError
@@ -83,6 +83,8 @@ class JobRunner:
     def encode_stored_result(self, message: LeasedMessage, result: object) -> bytes | None:
         """Encode a result, or else its error. The job has run, so it must still be acknowledged."""
         try:
+            if isinstance(result, UnencodableResult):
+                raise result.error
             output = self._replies.encode_result(result, "result")
             if (problem := find_output_problem(output)) is not None:
                 raise ValueError(f"the result cannot be stored: {problem}")

@@ -3,7 +3,7 @@
 import re
 from collections.abc import Sequence
 from itertools import accumulate
-from typing import Final
+from typing import Final, NamedTuple
 
 import msgspec
 
@@ -17,6 +17,12 @@ _STRING: Final = re.compile(rb'"(?:[^"\\]++|\\.)*+"')
 _BRACKET: Final = re.compile(rb"[\[\]{}]")
 # A node accepts only numbers that fit in a double.
 _LONG_NUMBER: Final = re.compile(rb"(?<![0-9])[0-9]{309}")
+
+
+class UnencodableResult(NamedTuple):
+    """Returned by a handler that has finished its job, but could not encode the result."""
+
+    error: Exception
 
 
 def find_output_problem(output: bytes) -> str | None:

@@ -2,15 +2,14 @@
 
 import inspect
 from collections.abc import Awaitable, Mapping
+from types import AsyncGeneratorType, GeneratorType
 from typing import Any, Final, NamedTuple
 
-import msgspec
-
 from sprawl.client.lease import LeasedMessage, reason_of
-from sprawl.client.validation import encode_json
+from sprawl.client.outputs import UnencodableResult
 from sprawl.tasks.context import CURRENT_JOB, RetryAfter, RunningJob
 from sprawl.tasks.schedules import schedule_of
-from sprawl.tasks.signature import InvalidArguments
+from sprawl.tasks.signature import InvalidArguments, encode_losslessly
 from sprawl.tasks.submission import TASK_HEADER
 from sprawl.tasks.task import AnyTask
 
@@ -107,7 +106,10 @@ def _postpone(request: RetryAfter) -> Postponed:
 
 
 def _as_json(result: object) -> object:
-    """Make bytes a JSON string, as they are inside other values. A worker would store them as is."""
-    if isinstance(result, bytes | bytearray | memoryview):
-        return msgspec.Raw(encode_json(result))
-    return result
+    """Encode a result like an argument. The worker fails an attempt that returns a generator."""
+    if result is None or isinstance(result, GeneratorType | AsyncGeneratorType):
+        return result
+    try:
+        return encode_losslessly(result)
+    except (TypeError, ValueError, RecursionError) as error:
+        return UnencodableResult(error)

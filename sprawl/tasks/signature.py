@@ -79,12 +79,9 @@ class Signature:
 
     def _encode(self, name: str, value: object) -> msgspec.Raw:
         try:
-            encoded = encode_json(value)
-            if value is not None and (b"null" in encoded or _MASKED_SECRET in encoded):
-                _reject_lost_values(value)
+            return encode_losslessly(value)
         except (TypeError, ValueError, RecursionError) as error:
             raise InvalidArguments(f"{self._task}: {error} - at `$.{name}`") from None
-        return msgspec.Raw(encoded)
 
     @cached_property
     def _decoders(self) -> tuple[msgspec.json.Decoder[Any], msgspec.json.Decoder[Any]]:
@@ -118,6 +115,14 @@ def _decode_custom(kind: type, value: object) -> object:
     if issubclass(kind, PurePath):
         return kind(msgspec.convert(value, str))
     raise TypeError(f"cannot decode the type {kind.__name__} from JSON")
+
+
+def encode_losslessly(value: object) -> msgspec.Raw:
+    """Encode an argument or a result. Raise ``TypeError`` or ``ValueError`` if JSON would change it."""
+    encoded = encode_json(value)
+    if value is not None and (b"null" in encoded or _MASKED_SECRET in encoded):
+        _reject_lost_values(value)
+    return msgspec.Raw(encoded)
 
 
 def _reject_lost_values(value: object) -> None:

@@ -79,7 +79,7 @@ def async_task(runs):
             await asyncio.Event().wait()
         if action.startswith("wait"):
             try:
-                while not current_job().is_stopping:  # noqa: ASYNC110
+                while not current_job().is_stopping:
                     await asyncio.sleep(0.01)
             except asyncio.CancelledError:
                 if action == "wait":

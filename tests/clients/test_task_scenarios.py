@@ -213,7 +213,9 @@ def shared_workers(style, node, tmp_path_factory):
         yield workers
 
 
-@pytest.mark.parametrize("name", [name for name in SCENARIOS if "own_worker" not in SCENARIOS[name]])
+@pytest.mark.parametrize(
+    "name", [name for name in SCENARIOS if "own_worker" not in SCENARIOS[name]]
+)
 def test_attempt_ends_in_a_running_worker(name, shared_workers, client):
     Play(name, shared_workers, client).run()
     assert shared_workers.process.poll() is None
