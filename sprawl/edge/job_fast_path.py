@@ -1,4 +1,4 @@
-"""Run the handlers of plain ``:status`` and ``:cancel`` requests without ASGI.
+"""Run the handlers of plain ``:status``, ``:cancel`` and ``:steps`` requests without ASGI.
 
 The handler starts at once, so a request that needs no I/O is answered without a pass of the event loop.
 The ASGI application gets every request that waits, is unusual or is not authenticated.
@@ -17,7 +17,7 @@ from starlette.responses import Response
 from sprawl._hot.interfaces import Connection, ParsedRequest
 from sprawl.broker.leadership_check import confirm_slot_table, depends_on_replicated_state
 from sprawl.broker.operation_table.permissions import authorize
-from sprawl.edge.audit import run_audited
+from sprawl.edge.audit import is_audited, run_audited
 from sprawl.edge.endpoints import ENDPOINTS
 from sprawl.edge.request.call import Call, Context
 from sprawl.edge.request.endpoint import Endpoint
@@ -25,18 +25,20 @@ from sprawl.edge.request.ignored_input import WARNING_HEADER, encode_warnings
 from sprawl.edge.request.paths import normalize_path
 from sprawl.edge.streams.transaction_fast_path import JSON_RESPONSE, UNUSUAL_HEADER_PREFIXES
 from sprawl.edge.transport.response_headers import DateCache
-from sprawl.edge.v1 import job_status
 from sprawl.errors import InternalError, NotAllowed, SprawlError, Unavailable
+from sprawl.limits import KIB
 
 _log: Final = logging.getLogger("sprawl.edge")
-_PATH: Final = re.compile(r"/v1/messages/([\w.~%:@-]+):(status|cancel)", re.ASCII)
+_PATH: Final = re.compile(
+    r"/v1/(?:messages/([\w.~%:@-]+):(status|cancel)|subscriptions/([\w.-]+):(steps))", re.ASCII
+)
 _ENDPOINTS: Final = {
-    verb: next(one for one in ENDPOINTS if one.path == f"/v1/messages/{{id}}:{verb}")
-    for verb in ("status", "cancel")
+    path.rpartition(":")[2]: next(one for one in ENDPOINTS if one.path == f"/v1/{path}")
+    for path in ("messages/{id}:status", "messages/{id}:cancel", "subscriptions/{name}:steps")
 }
 _STATUS_PARAMETERS: Final = frozenset({"topic", "subscription", "idempotency_key"})
 _NO_QUERY: Final = QueryParams()
-_BODY_BYTES_MAX: Final = 1_024
+_BODY_BYTES_MAX: Final = 64 * KIB
 
 
 class JobFastPath:
@@ -61,7 +63,7 @@ class JobFastPath:
         # A response dispatches the next pipelined request, which must not occupy the event loop.
         if self._is_starting or (match := _PATH.fullmatch(path := request.path)) is None:
             return False
-        endpoint, guard, headers = _ENDPOINTS[match[2]], connection.guard, request.headers
+        endpoint, guard, headers = _ENDPOINTS[match[2] or match[4]], connection.guard, request.headers
         is_plain = request.keep_alive and request.http_version == "1.1"
         if not is_plain or request.method != endpoint.method or (guard and guard.error):
             return False
@@ -81,7 +83,7 @@ class JobFastPath:
             context=self._context,
             method=endpoint.method,
             url_path=normalize_path(path.encode()),
-            path={"id": unquote(match[1])},
+            path={"name": match[3]} if match[3] else {"id": unquote(match[1])},
             query=query,
             raw_query=raw_query,
             headers=Headers(raw=headers),
@@ -114,8 +116,9 @@ class JobFastPath:
         try:
             if call.guard is not None:
                 authorize(call.guard.principal, endpoint.permission, call.path, broker.delivery)
-            is_read = endpoint.method == "GET"
-            result = await (job_status.status(call) if is_read else run_audited(endpoint, call))
+            assert endpoint.handler is not None
+            work = run_audited(endpoint, call) if is_audited(endpoint) else endpoint.handler(call)
+            result = work if isinstance(work, Response) else await work
         except SprawlError as error:
             result = error
             if call.guard is not None and isinstance(error, NotAllowed):
