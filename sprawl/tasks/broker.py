@@ -1,5 +1,6 @@
 """The operations that tasks need from a broker, and their implementation with a client."""
 
+import asyncio
 from collections.abc import Coroutine, Sequence
 from typing import Any, Final, Protocol, TypedDict
 
@@ -65,6 +66,7 @@ class ClientBroker:
         self.async_client: Final = self.client._client  # noqa: SLF001
         self._encryption = options.get("encryption")
         self._scopes: dict[str, _Scope] = {}
+        self._declaring: dict[tuple[object, str], asyncio.Task[_Scope]] = {}
 
     def call[T](self, work: Coroutine[Any, Any, T]) -> T:
         """Run a coroutine on the loop of the blocking client."""
@@ -126,13 +128,21 @@ class ClientBroker:
 
     async def _declare_once(self, queue: str) -> _Scope:
         """Create a queue on its first use, and return how a request about a job names it."""
-        if queue not in self._scopes:
-            try:
-                await self.declare(queue, self.async_client.subscriptions())
-            except NotAllowed:
-                # The caller may only publish. A worker creates the subscription, which starts at
-                # the first message.
-                self._scopes[queue] = {"topic": queue}
-            else:
-                self._scopes[queue] = {"subscription": queue}
-        return self._scopes[queue]
+        if queue in self._scopes:
+            return self._scopes[queue]
+        # Concurrent first uses on one loop share the requests, and their failure.
+        key = asyncio.get_running_loop(), queue
+        if (task := self._declaring.get(key)) is None:
+            task = self._declaring[key] = asyncio.create_task(self._try_declare(queue))
+            task.add_done_callback(lambda _: self._declaring.pop(key))
+        scope = self._scopes[queue] = await asyncio.shield(task)
+        return scope
+
+    async def _try_declare(self, queue: str) -> _Scope:
+        try:
+            await self.declare(queue, self.async_client.subscriptions())
+        except NotAllowed:
+            # The caller may only publish. A worker creates the subscription, which starts at the
+            # first message.
+            return {"topic": queue}
+        return {"subscription": queue}

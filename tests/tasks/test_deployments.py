@@ -1,5 +1,6 @@
 """Tasks beside their surroundings: other versions of the code, operators, rights and databases."""
 
+import asyncio
 import json
 import os
 import sqlite3
@@ -7,6 +8,7 @@ import sys
 import time
 import uuid
 from contextlib import ExitStack, closing
+from unittest.mock import AsyncMock
 
 import pytest
 from cryptography.hazmat.primitives.asymmetric.x25519 import X25519PrivateKey
@@ -19,7 +21,9 @@ from sprawl.errors import Conflict, HandlerFailed, NotFound, Timeout
 from sprawl.tasks import App, current_job
 from sprawl.tasks.schedules import CONFIRM_INTERVAL_S, UNCONFIRMED_S_MAX, ScheduleSync
 from sprawl.testing import Node, run_until_empty
-from tests.support.polling import until
+from tests.support.nodes.cluster import Nodes
+from tests.support.nodes.sharded import start_sharded
+from tests.support.polling import TIMEOUT_S, until
 from tests.support.programs.child_process import Program
 from tests.tasks.workers import running
 
@@ -72,6 +76,15 @@ def test_message_and_queue_have_the_documented_form(deploy, client, name):
     assert message.headers == {"sprawl-task": "task", "sprawl-priority": "3"}
     assert (message.data, message.key) == (b'{"value":1}', b"acme")
     assert message.content_type == "application/json"
+
+
+async def test_concurrent_first_uses_create_the_queue_once(deploy, monkeypatch):
+    app, task = deploy(echo)
+    declare = AsyncMock(wraps=app.connection.declare)
+    monkeypatch.setattr(app.connection, "declare", declare)
+    jobs = await asyncio.gather(*map(task.enqueue_async, range(50)))
+    assert (len({job.id for job in jobs}), declare.call_count) == (50, 1)
+    await app.connection.async_client.close()
 
 
 def test_edits_of_an_operator_survive(deploy, client, name):
@@ -255,6 +268,20 @@ def test_web_process_needs_only_the_right_to_publish(deploy, tmp_path, name):
         stranger, _ = deploy(echo, connect("stranger", publish=queues))
         with pytest.raises(NotFound):
             stranger.job(job.id).result()
+
+
+@pytest.mark.long
+def test_jobs_and_results_survive_the_loss_of_a_node(deploy, tmp_path, name):
+    with closing(Nodes(tmp_path)) as nodes:
+        cluster = start_sharded(nodes, 4)
+        app, task = deploy(echo, {"urls": [node.url for node in cluster]})
+        jobs = app.enqueue_many(map(task.call, range(200)))
+        (partition,) = app.connection.client.topics().get(f"{name}.default").partitions
+        with running(app, concurrency=4):
+            jobs[0].result(TIMEOUT_S)
+            next(node for node in cluster if node.name == partition.leader).kill()
+            jobs.append(task.enqueue(200))
+            assert [job.result(TIMEOUT_S) for job in jobs] == list(range(201))
 
 
 class Process:
