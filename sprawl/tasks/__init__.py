@@ -8,7 +8,7 @@ and a subscription with the same name. The broker has no logic for tasks.
 | Definition | ``app``, ``task``, ``signature`` |
 | Schedules | ``recurrence``, ``schedules`` |
 | Enqueueing and following a job | ``submission``, ``handle``, ``broker`` |
-| Running | ``execution``, ``context``, ``worker`` |
+| Running | ``execution``, ``context``, ``worker``, ``supervisor`` |
 """
 
 from sprawl.tasks.app import App

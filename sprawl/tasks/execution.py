@@ -68,6 +68,11 @@ class Attempt:
             return _as_json(await work)
         except RetryAfter as request:
             return _postpone(request)
+        except ExceptionGroup as group:  # From the tasks of an asyncio.TaskGroup.
+            requests = [one for one in group.exceptions if isinstance(one, RetryAfter)]
+            if len(requests) < len(group.exceptions):
+                raise
+            return max(map(_postpone, requests))
         finally:
             CURRENT_JOB.reset(token)
 

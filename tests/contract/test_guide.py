@@ -101,6 +101,7 @@ def test_every_program_is_saved_and_run(page):
     markdown = (ROOT / page).read_text()
     steps = list(parse_steps(markdown))
     commands = " ".join(step.line for step in steps if isinstance(step, Command))
+    commands = re.sub(r"(\w+):app\b", r"\1.py", commands)  # A worker imports this module.
     run = {step.text for step in steps if isinstance(step, File) and step.name in commands}
     assert {*blocks_of(markdown, "python"), *blocks_of(markdown, "js")} <= run
 

@@ -255,6 +255,22 @@ def test_retry_after_uses_no_attempt(system, app, seen):
     assert outcomes_of(job) == [(1, "acknowledged", None)]
 
 
+def test_retry_after_in_a_task_group(system, app, seen):
+    async def fail(error):
+        raise error
+
+    @app.task(max_attempts=1)
+    async def fan_out():
+        seen.append(current_job().attempt)
+        async with asyncio.TaskGroup() as group:
+            group.create_task(fail(RetryAfter(0)))
+            group.create_task(fail(RetryAfter(0) if len(seen) == 1 else OSError("down")))
+
+    system.start_worker()
+    assert "OSError: down" in failure_of(fan_out.enqueue())[1]
+    assert seen == [1, 1]
+
+
 def test_each_task_has_its_own_timeout(system, app):
     @app.task(timeout_s=0.05, max_attempts=1)
     def plain():

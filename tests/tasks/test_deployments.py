@@ -258,7 +258,12 @@ def test_web_process_needs_only_the_right_to_publish(deploy, tmp_path, name):
         (batched,) = task.app.enqueue_many([task.call(2)])
         with pytest.raises(Timeout):
             job.result(0.1)
-        rights = {"publish": queues, "read": queues, "manage": queues}
+        rights = {
+            "publish": queues,
+            "read": queues,
+            "manage": queues,
+            "subscriptions": [f"{name}.*"],
+        }
         worker, _ = deploy(echo, connect("worker", **rights), cron="@yearly")
         with running(worker), Client(node.url, token=node.token) as admin:
             later_request, _ = deploy(echo, web)
