@@ -111,9 +111,11 @@ def _postpone(request: RetryAfter) -> Postponed:
 
 
 def _as_json(result: object) -> object:
-    """Encode a result like an argument. The worker fails an attempt that returns a generator."""
-    if result is None or isinstance(result, GeneratorType | AsyncGeneratorType):
-        return result
+    """Encode a result like an argument."""
+    if result is None:
+        return None
+    if isinstance(result, GeneratorType | AsyncGeneratorType):  # Its work has not started.
+        raise TypeError("a task must not return a generator")
     try:
         return encode_losslessly(result)
     except (TypeError, ValueError, RecursionError) as error:

@@ -6,7 +6,7 @@ import json
 from collections.abc import Callable, Mapping, Sequence
 from functools import cached_property
 from pathlib import PurePath
-from typing import Any, Final, get_type_hints
+from typing import Any, Final, Never, NoReturn, get_type_hints
 
 import msgspec
 
@@ -94,9 +94,12 @@ class Signature:
             arguments = msgspec.defstruct(
                 "Arguments", fields, kw_only=True, forbid_unknown_fields=True
             )
+            returned = hints.get("return", Any)
+            if returned in (Never, NoReturn):
+                returned = Any
             return (
                 msgspec.json.Decoder(arguments, dec_hook=_decode_custom),
-                msgspec.json.Decoder(hints.get("return", Any), dec_hook=_decode_custom),
+                msgspec.json.Decoder(returned, dec_hook=_decode_custom),
             )
         except (NameError, TypeError) as error:
             raise TypeError(f"task {self._task} has an unsupported annotation: {error}") from error

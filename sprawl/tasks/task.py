@@ -185,6 +185,8 @@ class Task[**P, R, Returned]:
 
     def is_final_failure(self, attempt: int, error: BaseException) -> bool:
         """Return whether an attempt that raises ``error`` makes its job a dead letter."""
+        if isinstance(error, BaseExceptionGroup) and error.subgroup(PermanentFailure):
+            return True
         return isinstance(error, PermanentFailure) or self.is_last_attempt(attempt)
 
     def describe_failure(self, message: LeasedMessage, error: BaseException) -> str:

@@ -10,12 +10,13 @@ from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from decimal import Decimal
 from pathlib import Path
+from typing import NoReturn
 
 import pydantic
 import pytest
 
 from sprawl.errors import Conflict, HandlerFailed, InvalidRequest, NotFound, Timeout, TooLarge
-from sprawl.tasks import App, InvalidArguments, RetryAfter, current_job
+from sprawl.tasks import App, InvalidArguments, PermanentFailure, RetryAfter, current_job
 from sprawl.testing import TaskHarness
 from tests.support.nodes.cluster import Nodes, close_and_report
 from tests.support.nodes.sharded import start_sharded
@@ -231,7 +232,7 @@ def test_failed_attempts_are_retried_after_a_delay(system, app, seen):
 
 def test_last_attempt_makes_a_dead_letter(system, app):
     @app.task(max_attempts=2, retry=[0])
-    async def broken():
+    async def broken() -> NoReturn:
         raise SystemExit("no")
 
     job = broken.enqueue()
@@ -255,19 +256,19 @@ def test_retry_after_uses_no_attempt(system, app, seen):
     assert outcomes_of(job) == [(1, "acknowledged", None)]
 
 
-def test_retry_after_in_a_task_group(system, app, seen):
+def test_retry_after_and_permanent_failure_in_a_task_group(system, app, seen):
     async def fail(error):
         raise error
 
-    @app.task(max_attempts=1)
+    @app.task(retry=[0])
     async def fan_out():
         seen.append(current_job().attempt)
         async with asyncio.TaskGroup() as group:
             group.create_task(fail(RetryAfter(0)))
-            group.create_task(fail(RetryAfter(0) if len(seen) == 1 else OSError("down")))
+            group.create_task(fail(RetryAfter(0) if len(seen) == 1 else PermanentFailure("no")))
 
     system.start_worker()
-    assert "OSError: down" in failure_of(fan_out.enqueue())[1]
+    assert "PermanentFailure: no" in failure_of(fan_out.enqueue())[1]
     assert seen == [1, 1]
 
 
@@ -302,6 +303,13 @@ def test_result_that_cannot_be_stored_does_not_repeat_the_job(system, app, seen)
     state, error = failure_of(opaque.enqueue())
     assert (state, seen) == ("acknowledged", [1])
     assert "cannot encode a value of type lock" in error
+
+
+def test_generator_behind_a_decorator_fails(system, app):
+    task = app.task(name="hidden", max_attempts=1)(lambda: (page for page in range(3)))
+    system.start_worker()
+    error = "TypeError: a task must not return a generator"
+    assert failure_of(task.enqueue()) == ("dead_lettered", error)
 
 
 def test_result_of_the_wrong_type_is_reported(system, app):
