@@ -260,6 +260,8 @@ class _Run:
         with self.awaiting(job, lambda: job.fail(None)):
             self.respond(job, "extend", lease_s=0.1)
             time.sleep(1)
+        # Only the periodic write stores an expiry. A restart before that restores the lease.
+        time.sleep(1.5)
 
     def respond(self, job: Job, verb: str, **fields: object) -> None:
         path = f"/v1/subscriptions/{job.queue.name}:{verb}"
