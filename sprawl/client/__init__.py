@@ -30,7 +30,7 @@ A ``worker`` leases messages as ``_scheduler`` decides, and handles each in ``jo
 | Progress and stopping | ``heartbeats``, ``stopping``, ``abandoned_jobs`` |
 | The worker command's hooks | ``worker_monitor``, ``supervision`` |
 | Administration | ``topics``, ``subscriptions``, ``schedules``, ``dead_letters``, ``admin_requests`` |
-| Following a job | ``job_status``, ``job_ids`` |
+| Following a job | ``job_status``, ``job_steps``, ``job_timeline``, ``job_ids`` |
 | Result types | ``explain``, ``cancellation``, ``effects``, ``_jobs``, ``_record`` |
 | Encryption | ``encryption``, ``keys``, ``envelope``, ``decrypting`` |
 | Tracing | ``tracing``, ``spans`` |

@@ -2,7 +2,7 @@
 
 import asyncio
 import random
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
 from datetime import datetime
 from functools import partial
 from typing import Any, Self, Unpack
@@ -39,6 +39,8 @@ from sprawl.client.job_batches import (
 )
 from sprawl.client.job_runner import JobRunner
 from sprawl.client.job_status import JobQuery, JobStatus
+from sprawl.client.job_steps import JobSteps, OutputEvent
+from sprawl.client.job_timeline import SignalReceipt, TimelineEntry
 from sprawl.client.message import Outgoing, Receipt
 from sprawl.client.outage_log import retry_during_outage
 from sprawl.client.partitions import Partitions
@@ -702,6 +704,92 @@ class Client:
         """
         query = JobQuery(self._caller, job, subscription, topic, wait_for_publish)
         return await query.result(to_seconds(timeout_s), self._replies.decode)
+
+    async def signal(
+        self,
+        job: Receipt | TextLike,
+        name: str,
+        value: object = None,
+        *,
+        id: TextLike | None = None,  # noqa: A002
+        subscription: str | None = None,
+        topic: str | None = None,
+    ) -> SignalReceipt:
+        """Send a signal to a job. It is stored until one of the job's waits receives it.
+
+        Args:
+            job: Its receipt, or any of its ids.
+            name: The name that the job waits for.
+            value: Bytes or a JSON value. It is encrypted like a result.
+            id: A job stores one signal with each id. The default is a new one for each call.
+            subscription: Needed only if several subscriptions deliver the job.
+            topic: Match the job's id only in this topic.
+
+        Returns:
+            The job's broker id, and whether it already had a signal with this ``id``.
+
+        Raises:
+            Conflict: The job has finished (code ``job_finished``), or its id is ambiguous.
+            NotFound: The job or the subscription does not exist.
+            NotAllowed: This client is neither the job's publisher nor one of its consumers.
+        """
+        steps = JobSteps(self._caller, self._replies, job, subscription, topic)
+        return await steps.signal(name, value, id)
+
+    async def timeline(
+        self,
+        job: Receipt | TextLike,
+        *,
+        values: bool = False,
+        subscription: str | None = None,
+        topic: str | None = None,
+    ) -> list[TimelineEntry]:
+        """List a job's steps, waits, signals and children, oldest first.
+
+        Args:
+            job: Its receipt, or any of its ids.
+            values: Include the decoded values. A stored error becomes a ``HandlerFailed`` value.
+            subscription: Needed only if several subscriptions deliver the job.
+            topic: Match the id only in this topic.
+
+        Returns:
+            All entries except the job's output.
+
+        Raises:
+            NotFound: The job or the subscription does not exist.
+            NotAllowed: This client may not see the job's result.
+        """
+        steps = JobSteps(self._caller, self._replies, job, subscription, topic)
+        return await steps.timeline(has_values=values)
+
+    def output(
+        self,
+        job: Receipt | TextLike,
+        *,
+        after: int = 0,
+        subscription: str | None = None,
+        topic: str | None = None,
+        wait_for_publish: bool | None = None,
+    ) -> AsyncIterator[OutputEvent]:
+        """Follow a job's output until the job ends. It resumes after a lost connection.
+
+        Args:
+            job: Its receipt, or any of its ids.
+            after: Continue after the event with this id.
+            subscription: Needed only if several subscriptions deliver the job.
+            topic: Match the id only in this topic.
+            wait_for_publish: Wait for a job that does not exist yet, instead of raising
+                ``NotFound``. The default is true for an id that the outbox has generated.
+
+        Returns:
+            An iterator over the job's writes and discards. Its last event is ``end``.
+
+        Raises:
+            NotFound: The job or the subscription does not exist.
+            NotAllowed: This client may not see the job's result.
+        """
+        steps = JobSteps(self._caller, self._replies, job, subscription, topic)
+        return steps.output(after, wait_for_publish)
 
     async def explain(
         self,

@@ -13,6 +13,7 @@ from sprawl.client.explain import Attempt
 from sprawl.client.http import Request, Response
 from sprawl.client.job_batches import JobBatchStatus
 from sprawl.client.job_ids import OUTBOX_ID_PREFIX
+from sprawl.client.job_timeline import TimelinePage
 from sprawl.client.job_waiter import UNPUBLISHED_CODES, JobWaiter, waiter_of
 from sprawl.client.message import Receipt
 from sprawl.client.retry import Retry
@@ -58,6 +59,7 @@ class JobStatus(JsonRecord, frozen=True, kw_only=True):
         result: The result as it is stored. ``Client.result`` decodes and decrypts it.
         batch: For the id of a job batch, its progress. The other fields then describe its final job,
             whose ``topic`` is None until it is published.
+        timeline: The first page of its steps, waits and signals, if it has any. ``wait`` omits it.
     """
 
     id: str
@@ -84,6 +86,7 @@ class JobStatus(JsonRecord, frozen=True, kw_only=True):
     history: list[Attempt] = []  # noqa: RUF012 - msgspec copies it
     result: dict[str, Any] | None = None
     batch: JobBatchStatus | None = None
+    timeline: TimelinePage | None = None
 
 
 class JobQuery:
@@ -100,10 +103,8 @@ class JobQuery:
         self._caller = caller
         self._id = id_of(job)
         self._path = f"/v1/messages/{path_segment(self._id, 'job id')}:status"
-        key = job.idempotency_key if isinstance(job, Receipt) else None
-        given = {"subscription": subscription, "topic": topic, "idempotency_key": key}
-        self._scope = {name: plain_text(one) for name, one in given.items() if one is not None}
-        self._lacks_key = isinstance(job, Receipt) and key is None
+        self._scope = scope_of(job, subscription, topic)
+        self._lacks_key = isinstance(job, Receipt) and job.idempotency_key is None
         is_from_outbox = self._id.startswith(OUTBOX_ID_PREFIX)
         self._awaits_publish = is_from_outbox if wait_for_publish is None else wait_for_publish
         self._last_error: SprawlError | None = None
@@ -194,6 +195,15 @@ class JobQuery:
             return None
         finally:
             waiter.lookups_count -= 1
+
+
+def scope_of(
+    job: Receipt | TextLike, subscription: str | None, topic: str | None
+) -> dict[str, str]:
+    """Return the parameters that select a job in a request, besides its id."""
+    key = job.idempotency_key if isinstance(job, Receipt) else None
+    given = {"subscription": subscription, "topic": topic, "idempotency_key": key}
+    return {name: plain_text(one) for name, one in given.items() if one is not None}
 
 
 def result_of(

@@ -26,6 +26,7 @@ from sprawl.edge.audit import is_audited, run_audited
 from sprawl.edge.console import console_response, health_port_response
 from sprawl.edge.endpoints import ENDPOINTS
 from sprawl.edge.endpoints.openapi import document
+from sprawl.edge.request import event_source
 from sprawl.edge.request.call import Call, Context
 from sprawl.edge.request.endpoint import Endpoint
 from sprawl.edge.request.ignored_input import (
@@ -192,6 +193,8 @@ class Application:
                 reason=error.detail,
             )
         path = request.scope["raw_path"].decode("latin-1")[:1024]
+        if error.retryable and event_source.follows_output(path, request.headers.raw):
+            return event_source.empty_stream()
         return error_response(
             error, error_format, instance=path, request_id=request_id, allow=allow
         )

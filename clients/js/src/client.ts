@@ -7,7 +7,9 @@ import { checkRange, invalid, SprawlError } from "./errors.js";
 import { JobBatches, submitBatch } from "./job-batches.js";
 import type { JobBatch, JobBatchStatus } from "./job-batches.js";
 import { explainMessage, getStatus, jobPath, WAIT_OPTIONS, waitForEnd, waitForResult } from "./job-status.js";
-import type { Explanation, JobScope, JobStatus, WaitOptions } from "./job-status.js";
+import type { Explanation, JobScope, JobStatus, TimelineEntry, WaitOptions } from "./job-status.js";
+import { followOutput, readTimeline, sendSignal } from "./job-steps.js";
+import type { OutputEvent, OutputOptions, SignalOptions, SignalReceipt } from "./job-steps.js";
 import { JobWaiter } from "./job-waiter.js";
 import { listKeys, NO_OVERRIDE, setKey } from "./key-overrides.js";
 import type { KeyOverride, KeySettings } from "./key-overrides.js";
@@ -245,6 +247,27 @@ export class Client {
   async result<T = unknown>(job: Receipt | string, options: WaitOptions = {}): Promise<T> {
     checkOptions("result", options, WAIT_OPTIONS);
     return (await waitForResult(this.#waiter, job, options)) as T;
+  }
+
+  /**
+   * Sends a signal to a job, which keeps it until one of its waits receives it. `value` is bytes or
+   * JSON, and is encrypted like a result. Rejects with the code `job_finished` if the job has ended.
+   */
+  async signal(job: Receipt | string, name: string, value?: unknown, options: SignalOptions = {}): Promise<SignalReceipt> {
+    checkOptions("signal", options, ["id", "subscription", "topic"]);
+    return sendSignal(this.#caller, job, name, value, options);
+  }
+
+  /** Lists a job's steps, waits, signals and children, oldest first. `values` includes their values. */
+  async timeline(job: Receipt | string, options: JobScope & { values?: boolean } = {}): Promise<TimelineEntry[]> {
+    checkOptions("timeline", options, ["values", "subscription", "topic"]);
+    return readTimeline(this.#caller, job, options);
+  }
+
+  /** Follows a job's output, and resumes after a lost connection. The last event is `end`. */
+  output<T = unknown>(job: Receipt | string, options: OutputOptions = {}): AsyncIterableIterator<OutputEvent<T>> {
+    checkOptions("output", options, ["after", "subscription", "topic", "signal", "waitForPublish"]);
+    return followOutput(this.#caller, job, options) as AsyncIterableIterator<OutputEvent<T>>;
   }
 
   /** Finds out what each subscription has done with a message. */

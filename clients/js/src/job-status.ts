@@ -65,6 +65,33 @@ export interface JobStatus extends Delivery {
   result: unknown;
   /** For the id of a job batch, its progress. The other fields then describe its final job. */
   batch: JobBatchStatus | null;
+  /** The first page of its steps, waits and signals, if it has any. `Client.wait` omits it. */
+  timeline?: TimelinePage;
+}
+
+/** An event in a job's life. A `wait` ends with a `received` or an `elapsed` entry of the same name. */
+export interface TimelineEntry {
+  sequence: number;
+  kind: "step" | "cursor" | "wait" | "received" | "elapsed" | "signal";
+  name: string;
+  at: string;
+  attempt?: number;
+  /** The decoded value, if values were requested. A stored error becomes a `SprawlError`. */
+  value?: unknown;
+  /** The signal that a wait expects, or has received. */
+  signal?: string;
+  /** When a wait times out. */
+  until?: string;
+  /** The id of the job batch that has a step's children. */
+  job_batch?: string;
+  /** The id of a signal. */
+  id?: string;
+}
+
+/** Up to 1,000 entries, oldest first. `next_after` is null unless the job has more. */
+export interface TimelinePage {
+  entries: TimelineEntry[];
+  next_after: number | null;
 }
 
 /** A message's state in each subscription of its topic, and where it is stored. */
@@ -258,6 +285,6 @@ function statusPath(job: Receipt | string, scope: JobScope, waitS?: number): str
 }
 
 /** Returns the fields that name a job in a request. */
-function describeJob(job: Receipt | string, { subscription, topic }: JobScope) {
+export function describeJob(job: Receipt | string, { subscription, topic }: JobScope) {
   return { id: idOf(job), subscription, topic, idempotency_key: typeof job === "object" ? job.idempotencyKey : undefined };
 }

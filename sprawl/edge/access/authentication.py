@@ -17,6 +17,7 @@ from sprawl._hot.interfaces import Permit
 from sprawl._hot.protocol import Protocol
 from sprawl._native import Connection, Grant, QuotaUsage, Request
 from sprawl.edge.access import open_requests
+from sprawl.edge.request import event_source
 from sprawl.edge.request.problems import ErrorFormat, error_response, request_ids
 from sprawl.edge.transport.loopback import NO_CLIENT
 from sprawl.edge.transport.response_headers import DateCache, head
@@ -112,6 +113,8 @@ class GuardFactory:
         path = "" if request is None else request.path[:1024]
         form: ErrorFormat = "problem" if request is None or path.startswith("/v1") else "legacy"
         response = error_response(error, form, instance=path, request_id=next(self._request_ids))
+        if request and error.retryable and event_source.follows_output(path, request.headers):
+            response = event_source.empty_stream()
         headers = [(name.title(), value) for name, value in response.raw_headers]
         headers.append(
             (b"Connection", b"keep-alive" if request and request.keep_alive else b"close")

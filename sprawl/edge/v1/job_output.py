@@ -1,38 +1,54 @@
 """Stream a job's output as server-sent events."""
 
 import asyncio
+import math
 from collections.abc import AsyncIterator
 from contextlib import nullcontext
+from functools import partial
 from typing import Annotated, Any, Final
 
 import orjson
+from msgspec import Meta
 from starlette.responses import Response, StreamingResponse
 
 from sprawl.broker.operation_table.job_access import MessageTarget
 from sprawl.broker.operation_table.promotion import LOOKUP_ERRORS
 from sprawl.broker.operations.requests.steps import Entry, ReadSteps, Timeline
-from sprawl.common.api_types import Header
+from sprawl.broker.search.cluster_search import complete_search
+from sprawl.client.job_ids import OUTBOX_ID_PREFIX
+from sprawl.client.job_waiter import UNPUBLISHED_CODES
+from sprawl.common.api_types import Header, Query
 from sprawl.common.features import Feature, require_feature
+from sprawl.edge.request import event_source
 from sprawl.edge.request.call import Call
 from sprawl.edge.request.derivation import endpoint
 from sprawl.edge.v1.job_status import OPEN_STATES, wait_for_end
 from sprawl.edge.v1.steps import PublisherKey, Subscription, Topic, find_own_job
 from sprawl.errors import Expired, InvalidRequest, NotFound, SprawlError
+from sprawl.limits import JOB_WAIT_S_MAX
 
-_MEDIA_TYPE: Final = "text/event-stream"
 _END_ID: Final = "end"
+# This is also how long a reader can take to notice that its subscription has moved to another node.
 _HEARTBEAT_S: Final = 10
-_RETRY_S: Final = 1
-_RETRY_FIELD: Final = b"retry: %d\n\n" % (_RETRY_S * 1000)
-_HEADERS: Final = {"Cache-Control": "no-store", "X-Accel-Buffering": "no"}
+_RECHECK_S: Final = 30
+_POLL_S: Final = 1
+
+_WaitS = Annotated[int, Meta(ge=1, le=JOB_WAIT_S_MAX), Query("End the response after this time.")]
+_WaitsForPublish = Annotated[bool, Query("Let an `EventSource` wait until the job exists.")]
 
 
 @endpoint(
     "GET /v1/messages/{id}:output",
     permission="follow",
     responses={200: str, 204: None},
-    response_types=(_MEDIA_TYPE,),
-    errors=(*LOOKUP_ERRORS, "ambiguous_subscription", "invalid_header", "not_available"),
+    response_types=(event_source.MEDIA_TYPE,),
+    errors=(
+        *LOOKUP_ERRORS,
+        "ambiguous_subscription",
+        "invalid_header",
+        "invalid_parameter",
+        "not_available",
+    ),
 )
 async def follow_output(
     call: Call,
@@ -40,6 +56,8 @@ async def follow_output(
     topic: Topic = None,
     subscription: Subscription = None,
     idempotency_key: PublisherKey = None,
+    wait_s: _WaitS | None = None,
+    wait_for_publish: _WaitsForPublish | None = None,
     last_id: Annotated[str, Header("Last-Event-ID", "Continue after this event.")] = "0",
 ) -> Response:
     """Follow the output of a job until the job ends."""
@@ -50,32 +68,42 @@ async def follow_output(
     if not (last_id.isascii() and last_id.isdigit() and len(last_id) < 16):
         detail = f"Last-Event-ID {last_id[:32]!r} is not the id of one of this stream's events"
         raise InvalidRequest(detail, code="invalid_header")
+    target = MessageTarget(job_id, topic, subscription, idempotency_key)
     try:
-        name, origin = await find_own_job(
-            call, MessageTarget(job_id, topic, subscription, idempotency_key)
-        )
-    except SprawlError as error:
-        if not error.retryable:
-            raise
-        # A browser reconnects after an empty stream, but not after an error.
-        return Response(_RETRY_FIELD, media_type=_MEDIA_TYPE, headers=_HEADERS)
-    call.context.histories.check_capacity(client := call.client_name, 1)
-    target = MessageTarget(origin, None, name, idempotency_key or job_id)
-    events = _events(call, client, target, ReadSteps(name, origin, int(last_id), is_output=True))
-    return StreamingResponse(events, media_type=_MEDIA_TYPE, headers=_HEADERS)
+        name, origin = await complete_search(partial(find_own_job, call, target))
+    except NotFound as error:
+        is_browser = event_source.follows_output(call.url_path, call.headers.raw)
+        if is_browser and is_unpublished(error, job_id, wait_for_publish):
+            return event_source.empty_stream()
+        raise
+    call.context.histories.check_capacity(call.client_name, 1)
+    target = MessageTarget(origin, None, name, target.idempotency_key or job_id)
+    request = ReadSteps(name, origin, int(last_id), is_output=True)
+    events = _events(call, target, request, wait_s or math.inf)
+    return StreamingResponse(events, 200, event_source.HEADERS, event_source.MEDIA_TYPE)
+
+
+def is_unpublished(error: NotFound, job_id: str, wait_for_publish: bool | None) -> bool:
+    """Return True if the caller expects a job that was not found to be published later."""
+    if wait_for_publish is None:
+        wait_for_publish = job_id.startswith(OUTBOX_ID_PREFIX)
+    return wait_for_publish and error.code in UNPUBLISHED_CODES
 
 
 async def _events(
-    call: Call, client: str, target: MessageTarget, request: ReadSteps
+    call: Call, target: MessageTarget, request: ReadSteps, wait_s: float
 ) -> AsyncIterator[bytes]:
     """Yield events until the job ends. After an error, the reader reconnects and learns its cause."""
-    yield _RETRY_FIELD
-    ending = asyncio.ensure_future(_await_end(call, target))
+    loop = asyncio.get_running_loop()
+    deadline_s, ending = loop.time() + wait_s, asyncio.ensure_future(_await_end(call, target))
     try:
-        with call.context.histories.counting(client, 1):
+        with call.context.histories.counting(call.client_name, 1):
+            yield event_source.RETRY_FIELD
             while True:
-                has_ended = ending.done()
-                if (page := await _next_page(call, request, ending)) is None:
+                has_ended, left_s = ending.done(), deadline_s - loop.time()
+                if left_s <= 0:
+                    return
+                if (page := await _next_page(call, request, ending, left_s)) is None:
                     continue
                 # A reader that has just begun has nothing to discard.
                 entries = [one for one in page.entries if request.after or one.kind == "output"]
@@ -89,25 +117,27 @@ async def _events(
     except SprawlError:
         return
     finally:
-        if not ending.cancel() and not ending.cancelled():
-            ending.exception()
+        _abandon(ending)
 
 
 async def _next_page(
-    call: Call, request: ReadSteps, ending: asyncio.Future[str | None]
+    call: Call, request: ReadSteps, ending: asyncio.Future[str | None], left_s: float
 ) -> Timeline | None:
     """Wait for output. Return None if the job ends first."""
     run = call.broker.operations.run
     if ending.done():
         return await run(request)
-    fields = request.subscription, request.job_id, request.after
-    reading = asyncio.ensure_future(run(ReadSteps(*fields, is_output=True, wait_s=_HEARTBEAT_S)))
+    fields, wait_s = (
+        (request.subscription, request.job_id, request.after),
+        min(left_s, _HEARTBEAT_S),
+    )
+    reading = asyncio.ensure_future(run(ReadSteps(*fields, is_output=True, wait_s=wait_s)))
     try:
         both: list[asyncio.Future[Any]] = [reading, ending]
         await asyncio.wait(both, return_when=asyncio.FIRST_COMPLETED)
         return reading.result() if reading.done() else None
     finally:
-        reading.cancel()
+        _abandon(reading)
 
 
 async def _await_end(call: Call, target: MessageTarget) -> str | None:
@@ -115,7 +145,7 @@ async def _await_end(call: Call, target: MessageTarget) -> str | None:
     while not call.context.histories.is_draining:
         try:
             # A job that expires, or is skipped or purged, wakes no waiter.
-            async with asyncio.timeout(3 * _HEARTBEAT_S):
+            async with asyncio.timeout(_RECHECK_S):
                 report = await wait_for_end(call, target, nullcontext())
         except TimeoutError:
             continue
@@ -123,9 +153,16 @@ async def _await_end(call: Call, target: MessageTarget) -> str | None:
             return "unknown"
         if report.status.state not in OPEN_STATES:
             return report.status.state
-        # The subscription has no history.
-        await asyncio.sleep(_RETRY_S)
+        if not call.context.histories.is_draining:
+            # The subscription has no history.
+            await asyncio.sleep(_POLL_S)
     return None
+
+
+def _abandon(task: asyncio.Future[Any]) -> None:
+    """Cancel a task, or keep its error out of the log."""
+    if not task.cancel() and not task.cancelled():
+        task.exception()
 
 
 def _event_of(entry: Entry) -> bytes:
