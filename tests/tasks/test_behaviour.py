@@ -19,7 +19,6 @@ from sprawl.errors import Conflict, HandlerFailed, InvalidRequest, NotFound, Tim
 from sprawl.tasks import App, InvalidArguments, PermanentFailure, RetryAfter, current_job
 from sprawl.testing import TaskHarness
 from tests.support.nodes.cluster import Nodes, close_and_report
-from tests.support.nodes.sharded import start_sharded
 from tests.support.polling import TIMEOUT_S, until
 from tests.tasks.workers import running
 
@@ -63,6 +62,8 @@ class OnNodes:
 
 @pytest.fixture(scope="module")
 def four_nodes(tmp_path_factory):
+    from tests.support.nodes.sharded import start_sharded  # Python 3.15 cannot import this.
+
     folder = tmp_path_factory.mktemp("cluster")
     for nodes in close_and_report(Nodes(folder, no_failover=True), folder):
         yield start_sharded(nodes, 4)

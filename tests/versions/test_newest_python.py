@@ -34,7 +34,8 @@ def install(python, *requirements):
     """Install into the environment of ``python``, at the versions of the development lock."""
     constraints = python.parents[1] / "constraints.txt"
     pins = re.findall(r"(?m)^\w[^\\\n]*", (ROOT / "requirements/dev.lock").read_text())
-    constraints.write_text("\n".join(pins))
+    # The locked release of Pydantic has no wheel for Python 3.15.
+    constraints.write_text("\n".join(pin for pin in pins if not pin.startswith("pydantic")))
     options = ["--quiet", "--no-compile", "--only-binary=:all:", "--constraint", constraints]
     run(sys.executable, "-m", "pip", "--python", python, "install", *options, *requirements)
 
