@@ -18,6 +18,7 @@ _UNCHECKED_S_MIN: Final = 0.05
 _PULL_SAMPLES: Final = 8
 _JOB_SAMPLES: Final = 16
 _DEFAULT_MAX_IN_FLIGHT: Final = 1_000
+_PRIORITY_HEADER: Final = b"sprawl-priority"
 
 
 class PrefetchWindow:
@@ -42,9 +43,19 @@ class PrefetchWindow:
 
     def apply_config(self, config: SubscriptionConfig) -> None:
         """Apply the subscription's current limits. Prefetching stays off once they forbid it."""
+        self._is_fair = config.fair
         if not _allows_prefetch(config):
-            self._size_max = 0
-            self.reset()
+            self._turn_off()
+
+    def record_messages(self, messages: Iterable[LeasedMessage]) -> None:
+        """Turn prefetching off once fair delivery has keys or priorities to choose between."""
+        # It divides leases between keys, so each lease must then be a running handler.
+        if self._is_fair and self._size_max and any(map(_has_key_or_priority, messages)):
+            self._turn_off()
+
+    def _turn_off(self) -> None:
+        self._size_max = 0
+        self.reset()
 
     @property
     def size(self) -> int:
@@ -91,12 +102,14 @@ def rate_interval_s(config: SubscriptionConfig, messages: Iterable[LeasedMessage
     return interval_s
 
 
+def _has_key_or_priority(message: LeasedMessage) -> bool:
+    return bool(message.key) or _PRIORITY_HEADER in dict(message.raw_headers)
+
+
 def _allows_prefetch(config: SubscriptionConfig) -> bool:
     # A buffered message counts against these limits.
-    # Fair delivery divides leases between keys, so each lease must be a running handler.
     return not (
         config.max_rate
-        or config.fair
         or config.max_in_flight_per_key
         or config.max_in_flight < _DEFAULT_MAX_IN_FLIGHT
     )

@@ -95,6 +95,7 @@ class Source(PullSource):
                 self._unconfirmed.pop(message.id, None)
         if rejected := [(message, effect) for message, effect in acks if not effect]:
             self._ack_late(rejected, {one.id for one in messages}, is_poll=bool(pull.wait_s))
+        self.window.record_messages(messages)
         self._prefetch_revocations = revocations if pull.is_prefetch else None
         if pull.is_prefetch:
             self._prefetched.set()

@@ -114,7 +114,6 @@ def test_a_stopping_worker_returns_its_prefetched_jobs_untried(client, admin, re
         ({"max_in_flight": 100}, {}),
         ({"max_rate": 10_000}, {}),
         ({"fair": True, "order": "none", "max_in_flight_per_key": 2}, {}),
-        ({"fair": True, "order": "none"}, {}),
         ({}, {"max_prefetch": 0}),
     ],
 )
@@ -123,6 +122,20 @@ def test_limits_turn_prefetching_off(client, admin, relay, settings, options):
     client.start_worker(name, {"concurrency": 8} | options)
     wait_for(lambda: len(started(client)) >= 64, "64 jobs")
     assert max(relay.pull_sizes) == 8
+
+
+@pytest.mark.parametrize("option", [{"key": "acme"}, {"headers": {"sprawl-priority": "1"}}])
+def test_fair_delivery_prefetches_until_it_has_a_key_or_a_priority(client, admin, relay, option):
+    name = create_queue(admin, ["quick"] * 300, fair=True, order="none")
+    client.start_worker(name, {"concurrency": 8})
+    wait_for(lambda: len(started(client)) == 300, "the plain jobs")
+    assert max(relay.pull_sizes) > 8
+    admin.publish_batch(name, [Outgoing(data="quick", **option)])
+    wait_for(lambda: len(started(client)) == 301, "the job with the option")
+    earlier_count = len(relay.pull_sizes)
+    admin.publish_batch(name, ["quick"] * 200)
+    wait_for(lambda: len(started(client)) == 501, "the other jobs")
+    assert max(relay.pull_sizes[earlier_count:]) <= 8
 
 
 @pytest.mark.long

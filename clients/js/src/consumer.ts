@@ -139,6 +139,7 @@ export class Consumer {
         this.#settle({ verb: "nack", fields: { reason: error.message } }, [new Lease(wire, topic)]);
       });
     }
+    this.state.window.recordMessages(page.messages);
     // A released message has used up its share of a rate limit, so it is kept until the next is due.
     const hasKey = page.messages.some((wire) => wire.key || wire.key_base64);
     const holdMs = Math.max(...[max_rate, hasKey && max_rate_per_key].map((rate) => (rate ? 1000 / rate : 0)));

@@ -3,6 +3,7 @@
  *
  * `docs/design/delivery.md` gives the reasons. `sprawl/client/_prefetch.py` has the same rules.
  */
+import type { WireMessage } from "./message.js";
 import type { SubscriptionConfig } from "./subscriptions.js";
 
 const ROUND_TRIPS = 3;
@@ -18,6 +19,7 @@ export class PrefetchWindow {
   /** The fraction of the worker's capacity that the subscription can expect: less than 1 while it takes turns. */
   share = 1;
   #sizeMax: number;
+  #isFair = false;
   readonly #concurrency: number;
   readonly #leaseMs: number;
   readonly #pullsMs: number[] = [];
@@ -35,7 +37,17 @@ export class PrefetchWindow {
 
   /** Applies the subscription's current limits. Prefetching stays off once they forbid it. */
   applyConfig(config: SubscriptionConfig): void {
-    if (allowsPrefetch(config)) return;
+    this.#isFair = !!config.fair;
+    if (!allowsPrefetch(config)) this.#turnOff();
+  }
+
+  /** Turns prefetching off once fair delivery has keys or priorities to choose between. */
+  recordMessages(messages: readonly WireMessage[]): void {
+    // It divides leases between keys, so each lease must then be a running handler.
+    if (this.#isFair && this.#sizeMax && messages.some(hasKeyOrPriority)) this.#turnOff();
+  }
+
+  #turnOff(): void {
     this.#sizeMax = 0;
     this.reset();
   }
@@ -81,9 +93,11 @@ export class PrefetchWindow {
   }
 }
 
+function hasKeyOrPriority(wire: WireMessage): boolean {
+  return !!(wire.key || wire.key_base64 || wire.headers?.["sprawl-priority"]);
+}
+
 function allowsPrefetch(config: SubscriptionConfig): boolean {
-  // Fair delivery divides leases between keys, so each lease must be a running handler.
-  if (config.fair) return false;
   const { max_rate, max_in_flight_per_key, max_in_flight = DEFAULT_MAX_IN_FLIGHT } = config;
   // A buffered message counts against these limits.
   return !(max_rate || max_in_flight_per_key || max_in_flight < DEFAULT_MAX_IN_FLIGHT);
