@@ -3,6 +3,7 @@
 
 import asyncio
 from collections.abc import Iterable, Iterator
+from contextlib import suppress
 
 from sprawl.client._pull_request import PullRequest
 from sprawl.client._worker_name import consumer_headers
@@ -14,6 +15,7 @@ from sprawl.client.outage_log import retry_during_outage
 from sprawl.client.subscriptions import path_of
 from sprawl.client.worker import Worker
 from sprawl.client.worker_monitor import WorkerMonitor
+from sprawl.errors import SprawlError
 
 
 class WorkerControl:
@@ -75,10 +77,9 @@ class OrphanedLeases:
 
     async def fail(self, ack_id: str, error: Exception, delay_s: float | None) -> None:
         """Fail an attempt, and retry it after ``delay_s``. None makes the message a dead letter."""
-        output, reason = (
-            self._client._replies.encode_error(*describe_error(error)),
-            reason_of(error),
-        )
+        output, reason = None, reason_of(error)
+        with suppress(SprawlError):  # It cannot be encrypted. The attempt must still end.
+            output = self._client._replies.encode_error(*describe_error(error))
         if delay_s is None:
             await self._acks.say("term", ack_id, output, reason=reason)
         else:

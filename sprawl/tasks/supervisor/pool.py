@@ -194,6 +194,8 @@ class Pool:
         if not (holdings.running or process.is_draining):
             description = (ending or ending_of(status)).description
             self._delay_restart(description, has_connected=bool(process.lease_s))
+        if self._is_stopping and ending is not None and ending.is_external:
+            ending = None  # No task is to blame for a shutdown.
         self._send(self._recovery.settle(holdings, ending))
         self._changed.set()
 

@@ -63,7 +63,8 @@ def test_a_blocked_process_is_killed_after_the_drain(shop):
     shop.set_lease(3600)
     command = shop.start("--drain-timeout=0")
     job = shop.block.enqueue(3600)
-    shop.until_running(job)
+    os.kill(shop.until_running(job), signal.SIGKILL)  # Even a suspect uses no attempt.
+    until(lambda: len(shop.runs(job)) == 2)
     command.process.terminate()
     assert command.wait() == 0
     assert is_released(job)
