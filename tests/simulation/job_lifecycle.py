@@ -422,7 +422,8 @@ class _Run:
 
     def restart(self) -> None:
         node = self.pick(self.deployment.nodes, bool(self.model.jobs))
-        self.deployment.stop(node, is_graceful=(is_graceful := self.chance(0.3)))
+        is_graceful = self.chance(0.3) and node not in self.deployment.stopped
+        self.deployment.stop(node, is_graceful=is_graceful)
         self.log[-1] += " gracefully" * is_graceful
         self.deployment.start_stopped()
 
