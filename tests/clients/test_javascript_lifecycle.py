@@ -20,6 +20,7 @@ from sprawl.testing import Node
         pytest.param("final-failure", marks=pytest.mark.medium),
         pytest.param("stopping", marks=pytest.mark.medium),
         pytest.param("keys", marks=pytest.mark.medium),
+        pytest.param("tasks", marks=pytest.mark.medium),
         pytest.param("job-batches", marks=pytest.mark.medium),
         pytest.param("partitions", marks=pytest.mark.long),
     ],
