@@ -25,6 +25,7 @@ const ENDINGS = {
   "return nothing": () => {},
   "return bytes": () => Uint8Array.of(0, 255),
   "return a function": () => sleep,
+  "return a generator": function* () {},
   "return NaN": () => ({ mean: NaN }),
   "return 2 MiB": () => "x".repeat(2 ** 21),
   raise: () => Promise.reject(new Broken("no ink")),

@@ -34,6 +34,7 @@ ENDINGS = {
     "return nothing": lambda: None,
     "return bytes": lambda: b"\x00\xff",
     "return a function": lambda: fail,
+    "return a generator": lambda: (one for one in "ab"),
     "return NaN": lambda: {"mean": math.nan},
     "return 2 MiB": lambda: "x" * 2**21,
     "raise": lambda: fail(Broken("no ink")),

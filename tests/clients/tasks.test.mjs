@@ -42,6 +42,13 @@ test("an enqueue creates the queue, and a worker keeps an operator's edits", asy
   assert.ok(!(await get("subscriptions")).config.fair);
 });
 
+test("a subscription of another topic is not a queue", async (context) => {
+  const { app, note } = setUp(context);
+  await app.client.call("PUT", `/v1/subscriptions/${app.name}.default`, { topics: ["other"] });
+  await assert.rejects(note.enqueue({ text: "a" }), /cannot be a task queue/);
+  await assert.rejects(app.worker().run(), /cannot be a task queue/);
+});
+
 test("a wrong argument publishes nothing", async (context) => {
   const { app, note, get } = setUp(context);
   const issues = [{ message: "too small", path: ["items", { key: 1 }, "count"] }];

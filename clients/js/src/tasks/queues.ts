@@ -1,16 +1,18 @@
 /** Names and creates the queues of an application. A queue is a topic and a subscription with the same name. */
 import type { Client } from "../client.js";
 import { hasCode, SprawlError } from "../errors.js";
+import type { JobScope } from "../job-status.js";
 import type { JsonCall } from "../raw-call.js";
 import type { SubscriptionSettings } from "../settings.js";
 import { subscriptionPath } from "../subscriptions.js";
+import type { SubscriptionConfig } from "../subscriptions.js";
 import { checkName } from "./definition.js";
 
 // Workers apply the attempt limit of each task.
 const SETTINGS: SubscriptionSettings = { from: "earliest", history: true, order: "none", fair: true, max_attempts: 0 };
 
 export class Queues {
-  readonly #declarations = new Map<string, Promise<void>>();
+  readonly #declarations = new Map<string, Promise<JobScope>>();
 
   constructor(
     readonly appName: string,
@@ -21,26 +23,37 @@ export class Queues {
     return `${this.appName}.${checkName("queue", queue)}`;
   }
 
-  /** Creates a queue on its first use, and returns the client. */
-  async open(name: string): Promise<Client> {
+  /** Creates a queue on its first use, and returns the client and how a request about a job names the queue. */
+  async open(name: string): Promise<{ client: Client; scope: JobScope }> {
     const client = this.getClient();
-    const declare = () =>
-      declareQueue(client.call.bind(client), name).catch((error: unknown) => {
-        // A caller may only have the right to publish. A worker then creates the subscription.
-        if (error instanceof SprawlError && error.status === 403) return;
-        this.#declarations.delete(name);
-        throw error;
-      });
-    if (!this.#declarations.has(name)) this.#declarations.set(name, declare());
-    await this.#declarations.get(name);
-    return client;
+    if (!this.#declarations.has(name)) this.#declarations.set(name, this.#declare(client, name));
+    return { client, scope: await this.#declarations.get(name)! };
+  }
+
+  async #declare(client: Client, name: string): Promise<JobScope> {
+    try {
+      await declareQueue(client.call.bind(client), name);
+      return { subscription: name };
+    } catch (error) {
+      // The caller may only publish. A worker creates the subscription, which starts at the first message.
+      if (error instanceof SprawlError && error.status === 403) return { topic: name };
+      this.#declarations.delete(name);
+      throw error;
+    }
   }
 }
 
 /** Creates a queue unless it exists, so that an operator's edits survive. */
 export async function declareQueue(call: JsonCall, name: string): Promise<void> {
   const path = subscriptionPath(name);
-  if (await call("GET", path).catch(ignoring("subscription_not_found"))) return;
+  const found = await call("GET", path).catch(ignoring("subscription_not_found"));
+  if (found) {
+    const { topics } = (found as { config: SubscriptionConfig }).config;
+    if (topics.includes(name)) return;
+    const cause = `subscription ${name} reads ${topics.join(", ")}, so it cannot be a task queue`;
+    const detail = `${cause}; choose another name for the application or the queue`;
+    throw new SprawlError({ code: "subscription_conflict", status: 409, detail });
+  }
   await call("PUT", `/v1/topics/${name}`, { retention: { acknowledged: true } });
   await call("PUT", path, { topics: [name], ...SETTINGS }).catch(ignoring("subscription_conflict"));
 }

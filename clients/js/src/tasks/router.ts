@@ -2,6 +2,7 @@
 import { Condition } from "../condition.js";
 import type { Job, Settlement } from "../job.js";
 import type { JobPolicy } from "../job-runner.js";
+import { typeName } from "../options.js";
 import type { JsonCall } from "../raw-call.js";
 import { warnOnce } from "../reporting.js";
 import { decodeArguments, InvalidArguments } from "./arguments.js";
@@ -48,6 +49,8 @@ export class TaskRouter implements JobPolicy {
       throw error instanceof InvalidArguments ? withOutcome(error, "permanent") : error;
     });
     const result = await task.run.call(undefined, args, new RunningJob(name, job));
+    // Its work has not started.
+    if (typeName(result).endsWith("Generator")) throw new TypeError("a task must not return a generator");
     // Python encodes the bytes in a task's result in the same way.
     return result instanceof Uint8Array ? result.toBase64() : result;
   };

@@ -64,7 +64,7 @@ export class Task<Args, Result> {
     const { name, schema } = this.#definition;
     const { id = randomHex(16), key, delayMs, at, debounceMs, maxDelayMs, priority = this.#definition.priority } = this.#options;
     const payload = await encodeArguments(name, schema, args === undefined ? {} : args);
-    const client = await this.#queues.open(this.#subscription);
+    const { client } = await this.#queues.open(this.#subscription);
     const isReplacement = debounceMs !== undefined;
     const receipt = await client.publish(this.#subscription, {
       json: JSON.parse(payload),
@@ -112,20 +112,20 @@ export class JobHandle<Result> {
    */
   async result(options: Pick<WaitOptions, "timeoutMs" | "signal"> = {}): Promise<Result> {
     checkOptions("result", options, ["timeoutMs", "signal"]);
-    const subscription = this.#subscription;
-    return (await this.#queues.open(subscription)).result<Result>(this.#job, { ...options, subscription });
+    const { client, scope } = await this.#queues.open(this.#subscription);
+    return client.result<Result>(this.#job, { ...options, ...scope });
   }
 
   /** Gets the job's state, attempts, error and progress. */
   async status(): Promise<JobStatus> {
-    const subscription = this.#subscription;
-    return (await this.#queues.open(subscription)).status(this.#job, { subscription });
+    const { client, scope } = await this.#queues.open(this.#subscription);
+    return client.status(this.#job, scope);
   }
 
   /** Cancels a waiting job, or asks a running one to stop. */
   async cancel(): Promise<Cancellation> {
-    const subscription = this.#subscription;
-    return (await this.#queues.open(subscription)).cancel(this.#job, { subscription });
+    const { client, scope } = await this.#queues.open(this.#subscription);
+    return client.cancel(this.#job, scope);
   }
 }
 
