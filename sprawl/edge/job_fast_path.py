@@ -63,7 +63,11 @@ class JobFastPath:
         # A response dispatches the next pipelined request, which must not occupy the event loop.
         if self._is_starting or (match := _PATH.fullmatch(path := request.path)) is None:
             return False
-        endpoint, guard, headers = _ENDPOINTS[match[2] or match[4]], connection.guard, request.headers
+        endpoint, guard, headers = (
+            _ENDPOINTS[match[2] or match[4]],
+            connection.guard,
+            request.headers,
+        )
         is_plain = request.keep_alive and request.http_version == "1.1"
         if not is_plain or request.method != endpoint.method or (guard and guard.error):
             return False

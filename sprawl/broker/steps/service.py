@@ -19,7 +19,6 @@ from sprawl.broker.messages.lookup import Position, format_message_id, parse_mes
 from sprawl.broker.operations.requests.job_batches import CancelJobBatch
 from sprawl.broker.operations.requests.steps import (
     CancelChildren,
-    Entry,
     ReadSteps,
     StepRequest,
     StepResult,
@@ -37,6 +36,7 @@ from sprawl.delivery.subscriptions.manager import Subscriptions
 from sprawl.delivery.subscriptions.remote_shards import remote_shards_of
 from sprawl.errors import Conflict, Expired, InvalidRequest, NotFound, SprawlError, Unavailable
 from sprawl.limits import MIB
+from sprawl.util.step_log import Entry
 
 _MS_NS: Final = 1_000_000
 _OUTPUT_KINDS: Final = frozenset({"output", "discard"})

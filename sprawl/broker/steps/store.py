@@ -20,9 +20,7 @@ from sprawl.broker.disk_waits import DiskWaits
 from sprawl.broker.explain.delivery import DeliveryExplainer
 from sprawl.broker.messages.lookup import parse_message_id, read_match
 from sprawl.broker.messages.publish import Record
-from sprawl.broker.operations.requests.steps import Entry
 from sprawl.broker.search.cluster_search import complete_search, needs_scan
-from sprawl.broker.steps.step_log import StepLog
 from sprawl.broker.topics.config import CHARGED_TOPICS
 from sprawl.client._generated_keys import new_key_prefix
 from sprawl.client.job_ids import JOB_ID_HEADER
@@ -31,6 +29,7 @@ from sprawl.delivery.subscriptions.consumer import not_leader_error
 from sprawl.delivery.subscriptions.live import LiveSubscription
 from sprawl.errors import InternalError, SprawlError, error_for
 from sprawl.limits import KIB, MIB, STEPS_CACHE_BYTES
+from sprawl.util.step_log import Entry, StepLog
 
 FIRST_HEADER: Final = "first"
 

@@ -13,7 +13,7 @@ from starlette.responses import Response, StreamingResponse
 
 from sprawl.broker.operation_table.job_access import MessageTarget
 from sprawl.broker.operation_table.promotion import LOOKUP_ERRORS
-from sprawl.broker.operations.requests.steps import Entry, ReadSteps, Timeline
+from sprawl.broker.operations.requests.steps import ReadSteps, Timeline
 from sprawl.broker.search.cluster_search import complete_search
 from sprawl.client.job_ids import OUTBOX_ID_PREFIX
 from sprawl.client.job_waiter import UNPUBLISHED_CODES
@@ -26,6 +26,7 @@ from sprawl.edge.v1.job_status import OPEN_STATES, wait_for_end
 from sprawl.edge.v1.steps import PublisherKey, Subscription, Topic, find_own_job
 from sprawl.errors import Expired, InvalidRequest, NotFound, SprawlError
 from sprawl.limits import JOB_WAIT_S_MAX
+from sprawl.util.step_log import Entry
 
 _END_ID: Final = "end"
 # This is also how long a reader can take to notice that its subscription has moved to another node.

@@ -4,11 +4,12 @@ from typing import Final, cast
 
 import orjson
 
-from sprawl.broker.operations.requests.steps import Entry, ReadSteps, Timeline
+from sprawl.broker.operations.requests.steps import ReadSteps, Timeline
 from sprawl.broker.services import BrokerServices
 from sprawl.edge.request.formats import rfc3339
 from sprawl.edge.schemas.job_status import JobStatus
 from sprawl.edge.schemas.steps import StepEntry, TimelinePage
+from sprawl.util.step_log import Entry
 
 _MS_NS: Final = 1_000_000
 _REFERENCE_FIELDS: Final = {

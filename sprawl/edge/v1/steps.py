@@ -17,12 +17,10 @@ from sprawl.broker.operation_table.message_changes import is_proven_publisher
 from sprawl.broker.operation_table.promotion import CHANGE_ERRORS, LOOKUP_ERRORS
 from sprawl.broker.operations.requests.steps import (
     ApplySteps,
-    Kind,
     ReadSteps,
     StepRequest,
     StepResult,
     StoreSignal,
-    Wait,
 )
 from sprawl.broker.search.cluster_search import complete_search
 from sprawl.broker.subscriptions.access import may_change_messages
@@ -48,6 +46,7 @@ from sprawl.errors import InvalidRequest, NotFound, TooLarge
 from sprawl.limits import ACK_BODY_BYTES_MAX, RESULT_BYTES_MAX
 from sprawl.security import rights
 from sprawl.util.decoding import prepared
+from sprawl.util.step_log import Kind, Wait
 
 _BODY_ERRORS: Final = ("bad_json", "invalid_member", "missing_member", "storage_full", "too_large")
 _NULL: Final = b'{"json":null}'

@@ -1,16 +1,66 @@
-"""The steps, signals and output of one job, as a sequence of entries. No I/O or clock."""
+"""The steps, signals and output of one job, as a sequence of entries. No I/O or clock.
+
+The broker and the test harness of tasks share these rules.
+"""
 
 from collections import Counter, deque
 from collections.abc import Iterable, Sequence
 from itertools import takewhile
-from typing import Final
+from typing import Final, Literal, NamedTuple
 
-import orjson
+from msgspec import Struct, json
 from msgspec.structs import replace
 
-from sprawl.broker.operations.requests.steps import Entry, Kind, Wait
 from sprawl.errors import Conflict, TooLarge
 from sprawl.limits import JOB_OUTPUTS_MAX, JOB_SIGNALS_MAX, JOB_STEPS_BYTES_MAX, JOB_STEPS_MAX
+
+Kind = Literal["step", "cursor", "wait", "received", "elapsed", "signal", "output", "discard"]
+
+
+class Entry(Struct, frozen=True, array_like=True, gc=False):
+    """An entry of a job's step log. The field order is a stored format.
+
+    | ``kind`` | ``name`` | ``value`` | ``reference`` |
+    |---|---|---|---|
+    | ``step`` | The step | Its result | The job batch of its children, if any |
+    | ``cursor`` | The cursor | Its value | The step that it belongs to, if any |
+    | ``wait`` | The wait | The ack id of the last suspension | The awaited signal, if any |
+    | ``received`` | The wait | The signal's sequence number | The signal |
+    | ``elapsed`` | The wait | | |
+    | ``signal`` | The signal | Its value | Its id, if any |
+    | ``output`` | The step, if any | The output | |
+    | ``discard`` | | The sequence numbers of discarded output, as JSON | |
+
+    Attributes:
+        until_ms: When a wait times out, or 0.
+        attempt: The attempt that has written it, as its worker has counted.
+        copy_number: 0, or one more than the offset of the redriven copy that this attempt had.
+    """
+
+    kind: Kind
+    name: str
+    at_ms: int
+    value: bytes = b""
+    reference: str = ""
+    until_ms: int = 0
+    attempt: int = 0
+    copy_number: int = 0
+    sequence: int = 0
+
+    @property
+    def size_bytes(self) -> int:
+        """The size that counts towards the job's limits."""
+        return len(self.name) + len(self.value) + len(self.reference)
+
+
+class Wait(NamedTuple):
+    """A wait for a signal, a time or both. A suspension lasts at most ``poll_s``."""
+
+    name: str
+    signal: str
+    timeout_s: float | None
+    poll_s: float
+
 
 # The kinds that share a limit, and its number of entries.
 _GROUPS: Final[dict[Kind, tuple[str, int]]] = {
@@ -78,7 +128,7 @@ class StepLog:
         if kind == "output":
             self._open_outputs.setdefault(name, []).append(entry.sequence)
         elif kind == "discard":
-            for sequence in orjson.loads(entry.value):
+            for sequence in json.decode(entry.value):
                 self._remove(sequence)
             self._open_outputs.clear()
         elif kind == "signal":
@@ -108,7 +158,7 @@ class StepLog:
         """Discard the output that a new attempt will write again."""
         self.attempt_id, self.request_number = attempt_id, 0
         if discarded := sorted(one for some in self._open_outputs.values() for one in some):
-            self._add(Entry("discard", "", now_ms, orjson.dumps(discarded)))
+            self._add(Entry("discard", "", now_ms, json.encode(discarded)))
 
     def write(self, entries: Sequence[Entry], request_number: int) -> list[Entry]:
         """Add all of a request's steps, cursors and output, or raise TooLarge and add none.
