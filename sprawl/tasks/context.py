@@ -1,4 +1,4 @@
-"""What a running task can use: its job, and the exceptions that postpone or end it."""
+"""The API of a running task: its job, and the exceptions that postpone or end it."""
 
 from contextvars import ContextVar
 from typing import Final

@@ -1,4 +1,4 @@
-"""What an application sees of its tasks, in the test harness, on one node and on four."""
+"""The behaviour of tasks, which is the same in the test harness, on one node and on four."""
 
 import asyncio
 import enum

@@ -1,4 +1,4 @@
-"""What only the test harness offers. ``test_behaviour.py`` compares the rest with real nodes."""
+"""The features of the test harness. ``test_behaviour.py`` compares it with real nodes."""
 
 import asyncio
 import threading
