@@ -8,11 +8,20 @@ and a subscription with the same name. The broker has no logic for tasks.
 | Definition | ``app``, ``task``, ``signature`` |
 | Schedules | ``recurrence``, ``schedules`` |
 | Enqueueing and following a job | ``submission``, ``handle``, ``broker`` |
-| Running | ``execution``, ``context``, ``worker``, ``supervisor`` |
+| Running | ``execution``, ``context``, ``exceptions``, ``worker``, ``supervisor`` |
+| Steps, waits, children and output | ``steps`` |
 """
 
 from sprawl.tasks.app import App
-from sprawl.tasks.context import PermanentFailure, RetryAfter, RunningJob, current_job
+from sprawl.tasks.context import RunningJob, current_job
+from sprawl.tasks.exceptions import (
+    ChildFailed,
+    JobSuspended,
+    PermanentFailure,
+    RetryAfter,
+    SignalTimeout,
+    StepError,
+)
 from sprawl.tasks.handle import JobHandle
 from sprawl.tasks.signature import InvalidArguments
 from sprawl.tasks.submission import EnqueueOptions
@@ -21,12 +30,16 @@ from sprawl.tasks.task import Call, Task, TaskOptions
 __all__ = [
     "App",
     "Call",
+    "ChildFailed",
     "EnqueueOptions",
     "InvalidArguments",
     "JobHandle",
+    "JobSuspended",
     "PermanentFailure",
     "RetryAfter",
     "RunningJob",
+    "SignalTimeout",
+    "StepError",
     "Task",
     "TaskOptions",
     "current_job",

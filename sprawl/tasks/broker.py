@@ -1,17 +1,21 @@
 """The operations that tasks need from a broker, and their implementation with a client."""
 
 import asyncio
-from collections.abc import Coroutine, Sequence
+from collections.abc import AsyncGenerator, Coroutine, Sequence
 from typing import Any, Final, Protocol, TypedDict
 
 from sprawl import outbox
+from sprawl.client._values import TextLike
 from sprawl.client.cancellation import Cancellation
 from sprawl.client.job_status import JobStatus
+from sprawl.client.job_steps import OutputEvent
+from sprawl.client.job_timeline import TimelineEntry
 from sprawl.client.message import Outgoing, Receipt
 from sprawl.client.subscriptions import SubscriptionOptions, Subscriptions
 from sprawl.client.sync import Client
 from sprawl.client.worker_setup import ensure_subscription
 from sprawl.errors import Conflict, NotAllowed, NotFound
+from sprawl.tasks.steps.connection import StepConnection
 from sprawl.tasks.submission import Submission
 
 QUEUE_OPTIONS: Final[SubscriptionOptions] = {
@@ -56,6 +60,17 @@ class Broker(Protocol):
 
     async def cancel(self, queue: str, job: JobRef) -> Cancellation:
         """Cancel a job."""
+
+    async def signal(
+        self, queue: str, job: JobRef, name: str, value: object, signal_id: TextLike | None
+    ) -> None:
+        """Send a signal to a job."""
+
+    async def timeline(self, queue: str, job: JobRef) -> list[TimelineEntry]:
+        """Return a job's steps, waits and signals, with their values."""
+
+    def output(self, queue: str, job: JobRef, *, in_outbox: bool) -> AsyncGenerator[OutputEvent]:
+        """Follow a job's output until the job ends."""
 
 
 class ClientBroker:
@@ -110,6 +125,31 @@ class ClientBroker:
     async def cancel(self, queue: str, job: JobRef) -> Cancellation:
         """Cancel a job."""
         return await self.async_client.cancel(job, **await self._declare_once(queue))
+
+    async def signal(
+        self, queue: str, job: JobRef, name: str, value: object, signal_id: TextLike | None
+    ) -> None:
+        """Send a signal to a job."""
+        scope = await self._declare_once(queue)
+        await self.async_client.signal(job, name, value, id=signal_id, **scope)
+
+    async def timeline(self, queue: str, job: JobRef) -> list[TimelineEntry]:
+        """Return a job's entries."""
+        return await self.async_client.timeline(job, values=True, **await self._declare_once(queue))
+
+    async def output(
+        self, queue: str, job: JobRef, *, in_outbox: bool
+    ) -> AsyncGenerator[OutputEvent]:
+        """Follow a job's output."""
+        scope = await self._declare_once(queue)
+        async for event in self.async_client.output(
+            job, wait_for_publish=in_outbox or None, **scope
+        ):
+            yield event
+
+    def connect_steps(self) -> StepConnection:
+        """Return the broker for the steps of the jobs that run on the current event loop."""
+        return StepConnection(self.async_client, self._declare_once)
 
     async def declare(self, queue: str, admin: Subscriptions) -> None:
         """Create a queue unless it exists, so that an operator's edits survive."""

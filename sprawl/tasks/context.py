@@ -1,30 +1,16 @@
-"""The API of a running task: its job, and the exceptions that postpone or end it."""
+"""The job that a running task can use."""
 
 from contextvars import ContextVar
 from typing import Final
 
-from sprawl.client.durations import Seconds, to_seconds
+from sprawl.client.job_ids import JOB_ID_HEADER
 from sprawl.client.lease import LeasedMessage
 from sprawl.client.stopping import StopReason
-from sprawl.limits import DELAY_S_MAX
+from sprawl.tasks.steps.api import Steps
+from sprawl.tasks.steps.protocol import StepBroker
 
 
-class RetryAfter(Exception):
-    """Raised by a task to run again after ``delay_s``. This uses no attempt."""
-
-    def __init__(self, delay_s: Seconds) -> None:
-        seconds = to_seconds(delay_s)
-        if not isinstance(seconds, int | float) or not 0 <= seconds <= DELAY_S_MAX:
-            raise ValueError(f"RetryAfter needs 0 to {DELAY_S_MAX} seconds, not {delay_s!r}")
-        super().__init__(seconds)
-        self.delay_s: Final = float(seconds)
-
-
-class PermanentFailure(Exception):
-    """Raised by a task to make its job a dead letter without further attempts."""
-
-
-class RunningJob:
+class RunningJob(Steps):
     """The job that a task is running, returned by ``current_job``.
 
     Attributes:
@@ -32,16 +18,17 @@ class RunningJob:
         message: The leased message, with its headers and timestamp.
     """
 
-    __slots__ = ("message", "task")
+    __slots__ = ("task",)
 
-    def __init__(self, task: str, message: LeasedMessage) -> None:
+    def __init__(self, task: str, message: LeasedMessage, broker: StepBroker) -> None:
+        super().__init__(message, broker)
         self.task: Final = task
-        self.message: Final = message
 
     @property
     def id(self) -> str:
         """The id that ``enqueue`` has returned. It is the same in every attempt."""
-        return self.message.idempotency_key or self.message.job_id
+        message = self.message
+        return message.idempotency_key or message.headers.get(JOB_ID_HEADER) or message.job_id
 
     @property
     def attempt(self) -> int:

@@ -1,17 +1,27 @@
 """Run one attempt of a task. Workers and the test harness share this logic."""
 
+import asyncio
 import inspect
 from collections.abc import Awaitable, Mapping
+from contextlib import suppress
 from types import AsyncGeneratorType, GeneratorType
 from typing import Any, Final, NamedTuple
 
+from sprawl.client._logging import get_logger
 from sprawl.client.lease import LeasedMessage, reason_of
 from sprawl.client.outputs import UnencodableResult
-from sprawl.tasks.context import CURRENT_JOB, RetryAfter, RunningJob
+from sprawl.client.stopping import JobStopped, is_stop
+from sprawl.errors import NotAvailable, NotFound, SprawlError
+from sprawl.tasks.context import CURRENT_JOB, RunningJob
+from sprawl.tasks.exceptions import RetryAfter, StepError
 from sprawl.tasks.schedules import schedule_of
 from sprawl.tasks.signature import InvalidArguments, encode_losslessly
+from sprawl.tasks.steps.children import RESUME_TASK, notify_parent, parent_of
+from sprawl.tasks.steps.protocol import StepBroker
 from sprawl.tasks.submission import TASK_HEADER
 from sprawl.tasks.task import AnyTask
+
+_log: Final = get_logger("sprawl.tasks")
 
 UNKNOWN_TASK_DELAY_S: Final = 5.0
 _RAW_TASK_HEADER: Final = TASK_HEADER.encode()
@@ -30,6 +40,10 @@ class Rejected(NamedTuple):
     reason: str
 
 
+SUSPENDED: Final = object()
+"""The outcome of a job whose lease the broker has taken back, because it sleeps or waits."""
+
+
 class Attempt:
     """A job with decoded arguments.
 
@@ -37,12 +51,53 @@ class Attempt:
     fails the attempt.
     """
 
-    __slots__ = ("_arguments", "job", "task")
+    __slots__ = ("_arguments", "_broker", "job", "task")
 
-    def __init__(self, task: AnyTask, message: LeasedMessage, arguments: dict[str, Any]) -> None:
+    def __init__(
+        self, task: AnyTask, job: RunningJob, broker: StepBroker, arguments: dict[str, Any]
+    ) -> None:
         self.task: Final = task
-        self.job: Final = RunningJob(task.name, message)
+        self.job: Final = job
+        self._broker = broker
         self._arguments = arguments
+
+    @property
+    def number(self) -> int:
+        """The number that ``max_attempts`` limits. A new step makes it 1 again."""
+        run = self.job.started_run
+        return self.job.attempt if run is None else run.attempt
+
+    async def conclude(self, work: Awaitable[object]) -> object:
+        """Await the task, store its last output, and pass its result to its parent, if it has one."""
+        try:
+            outcome = await work
+        except BaseException as error:
+            if (run := self.job.started_run) is None:
+                raise
+            if run.is_suspended:
+                return self._suspended(is_swallowed=not _is_unwinding(error))
+            if isinstance(error, Exception):
+                with suppress(JobStopped, SprawlError, StepError):
+                    await run.flush()
+            raise
+        if (run := self.job.started_run) is not None:
+            if run.is_suspended:
+                return self._suspended(is_swallowed=True)
+            await run.flush()
+        if not isinstance(outcome, Postponed) and (parent := parent_of(self.job.message)):
+            if isinstance(outcome, UnencodableResult):
+                raise StepError(f"cannot return the result to the parent job: {outcome.error}")
+            await notify_parent(self._broker, parent, outcome, is_last=False)
+        return outcome
+
+    def _suspended(self, *, is_swallowed: bool) -> object:
+        if is_swallowed:
+            _log.error(
+                "Task %s has caught JobSuspended. Its job stays suspended, and the end of this run "
+                "is ignored; catch Exception instead of BaseException",
+                self.task.name,
+            )
+        return SUSPENDED
 
     def run(self) -> object:
         """Call a plain function in this thread. The result is awaitable if the function's is."""
@@ -85,25 +140,39 @@ def task_name_of(message: LeasedMessage) -> str | None:
     return None
 
 
-def prepare_attempt(
-    tasks: Mapping[str, AnyTask], message: LeasedMessage
-) -> Attempt | Postponed | Rejected:
-    """Return the attempt for a delivery, or the outcome of a job that must not run."""
+async def prepare_attempt(
+    tasks: Mapping[str, AnyTask], message: LeasedMessage, broker: StepBroker
+) -> Attempt | Postponed | Rejected | None:
+    """Return the attempt for a delivery, or the outcome of a job that has no function to run."""
     if (name := task_name_of(message)) is None:
         return Rejected(f"NotATask: the message has no header {TASK_HEADER}")
     if (task := tasks.get(name)) is None:
+        if name == RESUME_TASK:
+            if (parent := parent_of(message)) is not None:
+                await notify_parent(broker, parent, None, is_last=True)
+            return None
         return Postponed(UNKNOWN_TASK_DELAY_S, f"unknown task: {name}")
     if task.recurrence is None and (schedule := schedule_of(message)) is not None:
         return Postponed(UNKNOWN_TASK_DELAY_S, f"unknown schedule: {schedule}")
-    if task.is_last_attempt(message.attempt - 1):
+    job, number = RunningJob(name, message, broker), message.attempt
+    if number > 1 and task.is_last_attempt(number):
+        # A cluster has no steps until its upgrade is finalized.
+        with suppress(NotAvailable, NotFound):
+            await job.step_run.refresh()
+        number = job.step_run.attempt
+    if task.is_last_attempt(number - 1):
         return Rejected(
             f"AttemptsExhausted: all {task.max_attempts} attempts were used; "
             "the worker of the last one has probably crashed"
         )
     try:
-        return Attempt(task, message, task.signature.decode_arguments(message.data))
+        return Attempt(task, job, broker, task.signature.decode_arguments(message.data))
     except InvalidArguments as error:
         return Rejected(message.lease.reason_for(error))
+
+
+def _is_unwinding(error: BaseException) -> bool:
+    return is_stop(error) or isinstance(error, asyncio.CancelledError)
 
 
 def _postpone(request: RetryAfter) -> Postponed:

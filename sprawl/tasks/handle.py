@@ -1,15 +1,20 @@
 """Follow a job that has been enqueued."""
 
-from collections.abc import Callable, Sequence
+from collections.abc import AsyncGenerator, Callable, Iterator, Sequence
+from contextlib import aclosing
 from typing import Final, cast
 
 from sprawl.client import bounds
+from sprawl.client._values import TextLike
 from sprawl.client.cancellation import Cancellation
 from sprawl.client.durations import Seconds, to_seconds
 from sprawl.client.job_ids import OUTBOX_ID_PREFIX
 from sprawl.client.job_status import JobStatus
+from sprawl.client.job_steps import OutputEvent
+from sprawl.client.job_timeline import TimelineEntry
 from sprawl.errors import Conflict, Expired, NotFound, invalid_parameter
 from sprawl.tasks.broker import Broker, JobRef
+from sprawl.tasks.signature import encode_losslessly
 
 
 class JobHandle[R]:
@@ -87,6 +92,64 @@ class JobHandle[R]:
     async def cancel_async(self) -> Cancellation:
         """Cancel the job. See ``cancel``."""
         return await self._broker.cancel(await self._find_queue(), self._ref)
+
+    def signal(self, name: str, value: object = None, *, id: TextLike | None = None) -> None:  # noqa: A002
+        """Send a signal, which the job receives with ``wait_for``, now or later.
+
+        Args:
+            name: The name that the job waits for.
+            value: A value that can be encoded like an argument.
+            id: The job receives one signal with this id, however often it is sent.
+
+        Raises:
+            Conflict: The job has finished.
+            NotFound: The job does not exist, or is still in the outbox.
+        """
+        self._broker.call(self.signal_async(name, value, id=id))
+
+    async def signal_async(
+        self,
+        name: str,
+        value: object = None,
+        *,
+        id: TextLike | None = None,  # noqa: A002
+    ) -> None:
+        """Send a signal. See ``signal``."""
+        encoded = encode_losslessly(value)
+        await self._broker.signal(await self._find_queue(), self._ref, name, encoded, id)
+
+    def timeline(self) -> list[TimelineEntry]:
+        """Return the job's steps, waits and signals with their values, oldest first."""
+        return self._broker.call(self.timeline_async())
+
+    async def timeline_async(self) -> list[TimelineEntry]:
+        """Return the job's timeline. See ``timeline``."""
+        return await self._broker.timeline(await self._find_queue(), self._ref)
+
+    def output(self) -> Iterator[OutputEvent]:
+        """Yield the events of the job's output, from the first one until the job ends."""
+
+        async def next_event() -> OutputEvent | None:
+            return await anext(events, None)
+
+        async def close() -> None:
+            await events.aclose()
+
+        events = self.output_async()
+        try:
+            while (event := self._broker.call(next_event())) is not None:
+                yield event
+        finally:
+            self._broker.call(close())
+
+    async def output_async(self) -> AsyncGenerator[OutputEvent]:
+        """Follow the job's output. See ``output``."""
+        queue = await self._find_queue()
+        async with aclosing(
+            self._broker.output(queue, self._ref, in_outbox=self._in_outbox)
+        ) as found:
+            async for event in found:
+                yield event
 
     async def _fetch_result(self, timeout_s: Seconds) -> object:
         if not (seconds := to_seconds(timeout_s)) > 0:

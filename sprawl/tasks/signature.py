@@ -3,10 +3,10 @@
 import annotationlib
 import inspect
 import json
-from collections.abc import Callable, Mapping, Sequence
-from functools import cached_property
+from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
+from functools import cached_property, lru_cache, partial
 from pathlib import PurePath
-from typing import Any, Final, Never, NoReturn, get_type_hints
+from typing import Any, Final, Never, NoReturn, get_args, get_origin, get_type_hints
 
 import msgspec
 
@@ -118,6 +118,29 @@ def _decode_custom(kind: type, value: object) -> object:
     if issubclass(kind, PurePath):
         return kind(msgspec.convert(value, str))
     raise TypeError(f"cannot decode the type {kind.__name__} from JSON")
+
+
+def convert_json(value: object, kind: Any) -> Any:
+    """Convert a value to JSON and then to a type. Raise ``TypeError`` or ``ValueError``."""
+    return _decoder_of(kind).decode(encode_json(value))
+
+
+@lru_cache(maxsize=1024)
+def _decoder_of(kind: Any) -> msgspec.json.Decoder[Any]:
+    return msgspec.json.Decoder(kind, dec_hook=_decode_custom)
+
+
+def return_type_of(function: Callable[..., object]) -> Any:
+    """Return the type of what a function, or its coroutine, returns. It is ``Any`` if unknown."""
+    if isinstance(function, type):
+        return function
+    while isinstance(function, partial):
+        function = function.func
+    try:
+        kind = annotationlib.get_annotations(function, eval_str=True).get("return", Any)
+    except NameError, TypeError:  # A name may be imported only for type checkers.
+        return Any
+    return get_args(kind)[-1] if get_origin(kind) in (Awaitable, Coroutine) else kind
 
 
 def encode_losslessly(value: object) -> msgspec.Raw:

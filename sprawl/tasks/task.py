@@ -8,7 +8,7 @@ import re
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from datetime import tzinfo
-from typing import Any, Final, Protocol, Self, TypedDict, Unpack
+from typing import Any, Final, Protocol, Self, TypedDict, Unpack, cast
 
 from sprawl.client._values import TextLike, plain_text
 from sprawl.client.durations import Seconds, WholeSeconds, to_seconds
@@ -16,7 +16,7 @@ from sprawl.client.lease import LeasedMessage
 from sprawl.errors import invalid_parameter
 from sprawl.limits import DELAY_S_MAX
 from sprawl.tasks.broker import Broker, JobRef
-from sprawl.tasks.context import PermanentFailure
+from sprawl.tasks.exceptions import PermanentFailure
 from sprawl.tasks.handle import JobHandle
 from sprawl.tasks.recurrence import parse_recurrence
 from sprawl.tasks.signature import Signature
@@ -212,6 +212,10 @@ class Call[R]:
 
     task: AnyTask
     submission: Submission
+
+    def decode_result(self, value: object) -> R:
+        """Convert a JSON value to the task's return type, or raise ``TypeError``."""
+        return cast("R", self.task.signature.decode_result(value))
 
     def to_handle(self, ref: JobRef) -> JobHandle[R]:
         """Return the handle of the job that a broker has stored for this call."""

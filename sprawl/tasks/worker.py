@@ -10,8 +10,16 @@ from sprawl.client.lease import LeasedMessage
 from sprawl.client.router import Router
 from sprawl.client.subscriptions import Subscriptions
 from sprawl.tasks.broker import ClientBroker
-from sprawl.tasks.execution import Attempt, Postponed, Rejected, prepare_attempt, task_name_of
+from sprawl.tasks.execution import (
+    SUSPENDED,
+    Attempt,
+    Postponed,
+    Rejected,
+    prepare_attempt,
+    task_name_of,
+)
 from sprawl.tasks.schedules import ScheduleSync
+from sprawl.tasks.steps.connection import StepConnection
 from sprawl.tasks.task import AnyTask
 
 _log: Final = get_logger("sprawl.tasks")
@@ -27,6 +35,7 @@ class TaskRouter(Router):
         self._tasks = tasks
         self._broker = broker
         self._schedules = ScheduleSync(app_name, tasks, broker.async_client)
+        self._steps: StepConnection | None = None
 
     @override
     async def declare(self, subscription: str, admin: Subscriptions) -> None:
@@ -38,13 +47,13 @@ class TaskRouter(Router):
 
     @override
     async def route(self, in_thread: AsyncHandler, message: LeasedMessage) -> object:
-        outcome: object = prepare_attempt(self._tasks, message)
+        if (steps := self._steps) is None or not steps.is_on_loop:
+            steps = self._steps = self._broker.connect_steps()
+        outcome: object = await prepare_attempt(self._tasks, message, steps)
         if isinstance(outcome, Attempt):
-            if outcome.task.is_async:
-                outcome = await outcome.run_async()
-            else:
-                _ATTEMPT.set(outcome)
-                outcome = await in_thread(message)
+            _ATTEMPT.set(attempt := outcome)
+            work = attempt.run_async() if attempt.task.is_async else in_thread(message)
+            outcome = await attempt.conclude(work)
         elif isinstance(outcome, Postponed):
             await self._schedules.cancel_if_removed(message)
         if isinstance(outcome, Postponed):
@@ -52,7 +61,7 @@ class TaskRouter(Router):
         elif isinstance(outcome, Rejected):
             _log.error("Message %s is a dead letter: %s", message.id, outcome.reason)
             message.term(outcome.reason)
-        else:
+        elif outcome is not SUSPENDED:
             return outcome
         return None
 
@@ -73,12 +82,17 @@ class TaskRouter(Router):
     @override
     def is_final_failure(self, message: LeasedMessage, error: BaseException) -> bool:
         task = self._task_of(message)
-        return task is not None and task.is_final_failure(message.attempt, error)
+        return task is not None and task.is_final_failure(_number_of(message), error)
 
     @override
     def retry_delay_s(self, message: LeasedMessage) -> float | None:
         task = self._task_of(message)
-        return None if task is None else task.retry_delay_s(message.attempt)
+        return None if task is None else task.retry_delay_s(_number_of(message))
 
     def _task_of(self, message: LeasedMessage) -> AnyTask | None:
         return self._tasks.get(task_name_of(message) or "")
+
+
+def _number_of(message: LeasedMessage) -> int:
+    attempt = _ATTEMPT.get(None)
+    return attempt.number if attempt and attempt.job.message is message else message.attempt

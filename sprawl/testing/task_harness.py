@@ -6,7 +6,7 @@ import math
 import threading
 import time
 import uuid
-from collections.abc import Awaitable, Callable, Coroutine, Sequence
+from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextvars import ContextVar
 from datetime import UTC, datetime
@@ -16,12 +16,15 @@ import msgspec
 
 from sprawl.client._logging import get_logger
 from sprawl.client._threads import running_loop
+from sprawl.client._values import TextLike
 from sprawl.client.caller import Caller
 from sprawl.client.cancellation import Cancellation, SubscriptionCancellation
 from sprawl.client.durations import Seconds, to_seconds
 from sprawl.client.job_ids import OUTBOX_ID_PREFIX
 from sprawl.client.job_runner import JobRunner, timeout_error
 from sprawl.client.job_status import JobStatus, result_of
+from sprawl.client.job_steps import OutputEvent
+from sprawl.client.job_timeline import TimelineEntry
 from sprawl.client.message import Outgoing
 from sprawl.client.replies import Replies
 from sprawl.client.stopping import is_stop
@@ -29,9 +32,10 @@ from sprawl.client.tracing import Tracing
 from sprawl.errors import HandlerFailed, Timeout
 from sprawl.tasks import App
 from sprawl.tasks.broker import JobRef
-from sprawl.tasks.execution import Attempt, Postponed, Rejected, prepare_attempt
+from sprawl.tasks.execution import SUSPENDED, Attempt, Postponed, Rejected, prepare_attempt
 from sprawl.tasks.submission import Submission
 from sprawl.testing.jobs import AsyncFakeJob, make_async_job
+from sprawl.testing.task_steps import MemorySteps
 from sprawl.testing.task_store import JobStore, StoredJob
 
 _log: Final = get_logger("sprawl.tasks")
@@ -113,6 +117,7 @@ class _MemoryBroker:
     def __init__(self, app: App, now_s: float) -> None:
         self.store: Final = JobStore()
         self.now_s = now_s
+        self._steps: Final = MemorySteps(self, _REPLIES)
         self._tasks = app.tasks
         self._started_s = int(now_s)
         self._occurrences: dict[str, int | None] = {}
@@ -163,10 +168,7 @@ class _MemoryBroker:
 
     async def cancel(self, queue: str, job: JobRef) -> Cancellation:
         found = self.store.find(queue, job)
-        if found.is_pending:
-            found.state = "cancelled"
-        elif found.delivery is not None:
-            found.delivery.lease.cancel()
+        self._steps.cancel(found)
         is_running, is_cancelled = found.state == "leased", found.state == "cancelled"
         result = found.state if is_running or is_cancelled else "settled"
         return Cancellation(
@@ -176,9 +178,27 @@ class _MemoryBroker:
             stopping=is_running,
         )
 
+    async def signal(
+        self, queue: str, job: JobRef, name: str, value: object, signal_id: TextLike | None
+    ) -> None:
+        self._steps.signal(self.store.find(queue, job), name, value, signal_id)
+
+    async def timeline(self, queue: str, job: JobRef) -> list[TimelineEntry]:
+        return self._steps.timeline(self.store.find(queue, job))
+
+    async def output(
+        self, queue: str, job: JobRef, *, in_outbox: bool
+    ) -> AsyncGenerator[OutputEvent]:
+        """Yield the output so far, after running the jobs that are due. The clock does not move."""
+        del in_outbox
+        await self.run_until(self.now_s, lambda: False)
+        for event in self._steps.output(self.store.find(queue, job)):
+            yield event
+
     async def run_until(self, end_s: float, is_done: Callable[[], bool]) -> None:
         """Run jobs and advance the clock, until ``is_done`` or until nothing is due by ``end_s``."""
         while not is_done():
+            self._steps.complete_job_batches()
             self.store.release_due(self.now_s)
             next_times = [self._publish_occurrences(), self.store.next_due_s(), end_s]
             if (job := self.store.take()) is not None:
@@ -207,15 +227,16 @@ class _MemoryBroker:
             raise RuntimeError(f"task {job.task} is retried forever without a delay: {job.error}")
         job.state, job.attempts = "leased", job.attempts + 1
         message = job.delivery = _to_message(job)
+        attempt = None
         try:
-            outcome: object = prepare_attempt(self._tasks, message)
+            outcome: object = await prepare_attempt(self._tasks, message, self._steps)
             if isinstance(outcome, Attempt):
-                outcome = await self._run(outcome)
+                outcome = await (attempt := outcome).conclude(self._run(outcome))
         except BaseException as error:
             if _interrupts_test(error):
                 self._settle(job, message, Postponed(0, "the test was interrupted"))
                 raise
-            self._fail(job, message, error)
+            self._fail(job, message, error, attempt.number if attempt else job.attempts)
         else:
             self._settle(job, message, outcome)
         finally:
@@ -223,7 +244,10 @@ class _MemoryBroker:
             job.progress += message.calls.progress
 
     def _settle(self, job: StoredJob, message: AsyncFakeJob, outcome: object) -> None:
-        if isinstance(outcome, Postponed):
+        if outcome is SUSPENDED:
+            job.attempts -= 1
+            self._retry(job, message, self._steps.suspension_s(job))
+        elif isinstance(outcome, Postponed):
             job.attempts -= 1
             self._retry(job, message, outcome.delay_s)
         elif isinstance(outcome, Rejected):
@@ -234,18 +258,20 @@ class _MemoryBroker:
             job.state, job.output = "acknowledged", _RUNNER.encode_stored_result(message, outcome)
             job.record_attempt("acknowledged", self.now_s)
 
-    def _fail(self, job: StoredJob, message: AsyncFakeJob, error: BaseException) -> None:
+    def _fail(
+        self, job: StoredJob, message: AsyncFakeJob, error: BaseException, number: int
+    ) -> None:
         if message.stop_reason == "cancelled":
             job.state = "cancelled"
             return
         _log.error("Task %s failed on attempt %d", job.task, job.attempts, exc_info=error)
         task = self._tasks[job.task]
         job.exception, job.error = error, task.describe_failure(message, error)
-        if task.is_final_failure(job.attempts, error):
+        if task.is_final_failure(number, error):
             self._settle(job, message, Rejected(job.error))
         else:
             job.record_attempt("failed", self.now_s)
-            self._retry(job, message, task.max_retry_delay_s(job.attempts))
+            self._retry(job, message, task.max_retry_delay_s(number))
 
     def _retry(self, job: StoredJob, message: AsyncFakeJob, delay_s: float) -> None:
         if message.stop_reason == "cancelled":
@@ -288,6 +314,7 @@ def _to_message(job: StoredJob) -> AsyncFakeJob:
         idempotency_key=job.id,
         attempt=job.attempts,
     )
+    message.lease.ack_id = message.lease.original_id = job.receipt.id
     return msgspec.structs.replace(
         message,
         key=None if job.key is None else job.key.encode(),

@@ -20,6 +20,7 @@ from sprawl.errors import Conflict, NotFound, invalid_parameter
 from sprawl.tasks.broker import JobRef
 from sprawl.tasks.submission import PRIORITY_HEADER, TASK_HEADER, Submission
 from sprawl.testing.jobs import AsyncFakeJob
+from sprawl.util.step_log import StepLog
 
 _DEDUP_WINDOW_S: Final = 600
 
@@ -55,6 +56,9 @@ class StoredJob:
     history: list[Attempt] = field(default_factory=list, repr=False)
     delivery: AsyncFakeJob | None = field(default=None, repr=False)
     is_replaced: bool = field(default=False, repr=False)
+    steps: StepLog = field(default_factory=StepLog, repr=False)
+    # Identifies its current entry among the delayed jobs, because a signal can end a delay.
+    delay_number: int = field(default=0, repr=False)
 
     @property
     def task(self) -> str:
@@ -130,8 +134,10 @@ class JobStore:
         self._turn = 0
         self._next_turns: dict[tuple[str, int, str | None], int] = {}
 
-    def add(self, submission: Submission, job_id: str, now_s: float) -> StoredJob:
-        """Store a job, or return the one that it duplicates."""
+    def add(
+        self, submission: Submission, job_id: str, now_s: float, *, is_member: bool = False
+    ) -> StoredJob:
+        """Store a job, or return the one that it duplicates. A job batch's member duplicates none."""
         _validate(submission)
         queue, offset = submission.queue, len(self.jobs)
         receipt = Receipt(
@@ -148,7 +154,7 @@ class JobStore:
                     job.wait_start_s = now_s if earlier.attempts else earlier.wait_start_s
             if submission.max_delay_s is not None:
                 due_s = min(due_s, job.wait_start_s + to_seconds(submission.max_delay_s))
-        elif earlier is not None and _holds_id(earlier, now_s):
+        elif earlier is not None and not is_member and _holds_id(earlier, now_s):
             if earlier.submission.is_replacement or _contents(earlier) != _contents(job):
                 detail = "this idempotency key was already used for a different message"
                 raise Conflict(detail, code="idempotency_conflict")
@@ -169,15 +175,15 @@ class JobStore:
 
     def schedule(self, job: StoredJob, due_s: float, now_s: float) -> None:
         """Make a job wait until ``due_s``."""
-        job.state, job.due_s = "delayed", due_s
-        heapq.heappush(self._delayed, (due_s, next(self._sequence), job))
+        job.state, job.due_s, job.delay_number = "delayed", due_s, next(self._sequence)
+        heapq.heappush(self._delayed, (due_s, job.delay_number, job))
         self.release_due(now_s)
 
     def release_due(self, now_s: float) -> None:
         """End the delays that have passed."""
         while self._delayed and self._delayed[0][0] <= now_s:
             _, sequence, job = heapq.heappop(self._delayed)
-            if job.is_pending:
+            if job.is_pending and job.delay_number == sequence:
                 job.state = "waiting"
                 priority = int(job.headers.get(PRIORITY_HEADER, 0))
                 tenant = job.queue, priority, job.key

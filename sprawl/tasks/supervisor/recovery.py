@@ -8,7 +8,10 @@ from typing import Final
 from sprawl.client._logging import get_logger
 from sprawl.client.job_runner import timeout_error
 from sprawl.client.supervision import OrphanedLeases
+from sprawl.errors import NotAvailable, NotFound, SprawlError
 from sprawl.tasks.app import App
+from sprawl.tasks.steps.protocol import StepRequest
+from sprawl.tasks.steps.run import counted_attempt
 from sprawl.tasks.supervisor.channel import Cleared, Suspect
 from sprawl.tasks.supervisor.journal import Holdings, Started
 from sprawl.tasks.supervisor.process import Ending
@@ -69,9 +72,7 @@ class Recovery:
                 *(run.task, run.message_id, run.attempt, error),
             )
             holdings.ack_ids[run.subscription].discard(run.ack_id)
-            work.append(
-                self._leases_of(run.subscription).fail(run.ack_id, error, self._delay_s(run))
-            )
+            work.append(self._fail(run, error))
         work += [self._leases_of(name).release(ids) for name, ids in holdings.ack_ids.items()]
         for pull in holdings.pulls.values():
             work.append(self._leases_of(pull.subscription).release_pull(pull.pull_id, pull.lease_s))
@@ -100,8 +101,21 @@ class Recovery:
         if len(self.suspects) > _SUSPECTS_MAX:
             self.clear(Cleared(*next(iter(self.suspects))))
 
-    def _delay_s(self, run: Started) -> float | None:
+    async def _fail(self, run: Started, error: Exception) -> None:
+        await self._leases_of(run.subscription).fail(run.ack_id, error, await self._delay_s(run))
+
+    async def _delay_s(self, run: Started) -> float | None:
         """Return the delay before the next attempt, or None after the last."""
         if (task := self._app.tasks.get(run.task or "")) is None:
             return 0  # The process had imported newer code. The next one applies the limit.
-        return None if task.is_last_attempt(run.attempt) else task.retry_delay_s(run.attempt)
+        number = run.attempt
+        if number > 1:
+            request = StepRequest(run.ack_id, number, "supervisor", 1)
+            try:
+                result = await self._app.connection.connect_steps().send(run.subscription, request)
+                number = counted_attempt(number, result.progress_attempt)
+            except NotAvailable, NotFound:
+                pass  # A cluster has no steps until its upgrade is finalized.
+            except SprawlError:
+                return 0
+        return None if task.is_last_attempt(number) else task.retry_delay_s(number)
