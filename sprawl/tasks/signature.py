@@ -140,7 +140,8 @@ def return_type_of(function: Callable[..., object]) -> Any:
         kind = annotationlib.get_annotations(function, eval_str=True).get("return", Any)
     except NameError, TypeError:  # A name may be imported only for type checkers.
         return Any
-    return get_args(kind)[-1] if get_origin(kind) in (Awaitable, Coroutine) else kind
+    origin: object = get_origin(kind)
+    return get_args(kind)[-1] if origin in (Awaitable, Coroutine) else kind
 
 
 def encode_losslessly(value: object) -> msgspec.Raw:
