@@ -9,10 +9,14 @@ from sprawl.outbox._database import PING_INTERVAL_S, Database, DatabaseError
 from sprawl.outbox._database_url import connect
 from sprawl.outbox._round import Round
 from sprawl.outbox._sender import Sender
-from sprawl.outbox._table import NEVER_S, Table
+from sprawl.outbox._table import NEVER_S, Table, is_full
 
 # Also finds the rows that are due again, or that an operator has changed.
 _IDLE_S: Final = 5.0
+# A batch has a fixed cost of some hundred rows, so the relay lets the next one fill. A single row
+# causes no wait, and a backlog none either.
+_LINGER_S_PER_ROW: Final = 0.001
+_LINGER_S_MAX: Final = 0.05
 _LOCK_POLL_S: Final = 1.0
 _RECONNECT_S: Final = 1.0
 _PAUSE_S_MIN: Final = 0.25
@@ -93,6 +97,8 @@ class Relay:
                 await self._run_round(database, batch)
                 self._report(batch, {row.topic for row in rows})
                 await database.mark_busy()
+                if not is_full(rows):
+                    await asyncio.sleep(min(_LINGER_S_PER_ROW * (len(rows) - 1), _LINGER_S_MAX))
             await table.narrow_scan()
             await self._remind(table)
             if rows or not paused:

@@ -9,13 +9,20 @@ import asyncio
 import time
 from collections import defaultdict
 from collections.abc import Sequence
+from functools import cache, partial
 from itertools import groupby
 from typing import Final
 
 from sprawl.client.topics import TopicDetails
 from sprawl.errors import NotAllowed, SprawlError, Timeout
 from sprawl.outbox._row import Attempt, Row
-from sprawl.outbox._sender import Sender, is_rejection, is_remembered, plan_attempt
+from sprawl.outbox._sender import (
+    Sender,
+    choose_partition,
+    is_rejection,
+    is_remembered,
+    plan_attempt,
+)
 from sprawl.outbox._table import NEVER_S, Failure, Table
 
 _REJECTED_RETRY_S: Final = 60
@@ -54,7 +61,7 @@ class Round:
     async def run(self) -> None:
         """Publish the rows, and store the results."""
         await asyncio.gather(*map(self._plan_topic, self._by_topic))
-        await self._table.set_attempts(list(self._new_attempts.items()))
+        await self._table.set_attempts(self._new_attempts.items())
         await asyncio.gather(*(self._send_queue(*place) for place in self._queues))
         await self._table.delete(self.published)
         unsent = self._new_attempts.keys() - self._maybe_stored - set(self.published)
@@ -95,9 +102,10 @@ class Round:
             return
         if forgotten:
             return  # A search can take long, so the next round sends the topic's rows.
+        plan = cache(partial(plan_attempt, topic, now_s=self._now_s))
         for row in due:
             if (attempt := row.attempt) is None:
-                attempt = self._new_attempts[row.id] = plan_attempt(row, topic, self._now_s)
+                attempt = self._new_attempts[row.id] = plan(choose_partition(row, topic))
             self._queues[name, attempt.partition].append(row)
 
     async def _resolve(

@@ -102,7 +102,7 @@ def decode_row(values: Sequence[Any]) -> Row:
     headers, options = (decoded, _NO_OPTIONS) if isinstance(decoded, dict) else decoded
     return Row(
         row_id, options.job_id or job_id, topic, key, payload, content_type, ttl_s, due_at,
-        headers | (options.binary_headers or {}), options,
+        headers | options.binary_headers if options.binary_headers else headers, options,
         _ATTEMPT_DECODER.decode(attempt) if attempt else None, defect,
     )  # fmt: skip
 

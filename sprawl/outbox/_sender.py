@@ -36,18 +36,24 @@ class Search(NamedTuple):
     last_missing_offset: int
 
 
-def plan_attempt(row: Row, topic: TopicDetails | None, now_s: float) -> Attempt:
-    """Choose a row's partition as a node would, and note where that partition ends."""
-    number = row.options.partition
+def choose_partition(row: Row, topic: TopicDetails | None) -> int:
+    """Choose a row's partition as a node would."""
+    if (number := row.options.partition) is not None or topic is None:
+        return number or 0
+    if len(topic.partitions) == 1:
+        return 0
+    if row.key is None:
+        return partition_of(row.job_id.encode(), len(topic.partitions))
+    partitioner = topic.config.get("partitioner", "xxh3")
+    return partition_of(to_bytes(row.key), len(topic.partitions), partitioner)
+
+
+def plan_attempt(topic: TopicDetails | None, partition: int, now_s: float) -> Attempt:
+    """Note where a partition ends before a publish."""
     if topic is None:
-        return Attempt(now_s, "", number or 0, 0, _RESEND_WINDOW_S)
-    if number is None and row.key is None:
-        number = partition_of(row.job_id.encode(), len(topic.partitions))
-    elif number is None:
-        partitioner = topic.config.get("partitioner", "xxh3")
-        number = partition_of(to_bytes(row.key), len(topic.partitions), partitioner)
-    offset = _end_offset(topic, number)
-    return Attempt(now_s, topic.topic_id, number, offset, _window_s(topic))
+        return Attempt(now_s, "", partition, 0, _RESEND_WINDOW_S)
+    offset = _end_offset(topic, partition)
+    return Attempt(now_s, topic.topic_id, partition, offset, _window_s(topic))
 
 
 def _end_offset(topic: TopicDetails, partition: int) -> int:

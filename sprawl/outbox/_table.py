@@ -2,8 +2,8 @@
 """The relay's queries. A row stays in the table until it is published."""
 
 from collections import defaultdict
-from collections.abc import Collection, Iterable, Sequence
-from itertools import accumulate
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from itertools import accumulate, chain
 from typing import Any, Final
 
 from msgspec import Struct, json
@@ -31,6 +31,12 @@ class Failure(Struct, frozen=True):
     retry_s: float | None
 
 
+def is_full(batch: Sequence[Row]) -> bool:
+    """Return whether a batch is near a limit, so that more rows may be due."""
+    size = sum(len(row.payload) for row in batch)
+    return len(batch) == _BATCH_ROWS_MAX or size >= _BATCH_BYTES_MAX / 2
+
+
 class Table:
     """The table ``sprawl_outbox``."""
 
@@ -49,7 +55,7 @@ class Table:
             return [], 0
         found = await self._database.query(
             f"""SELECT {self._now_s}, {ROW_COLUMNS}
-            FROM sprawl_outbox WHERE id IN ({_list(ids)}) ORDER BY id"""
+            FROM sprawl_outbox WHERE {_match(ids)} ORDER BY id"""
         )
         return [decode_row(one[1:]) for one in found], found[0][0] if found else 0
 
@@ -81,40 +87,37 @@ class Table:
         if self._open_ids is not None:
             await self._open_ids.refresh()
 
-    async def set_attempts(self, attempts: Sequence[tuple[int, Attempt | None]]) -> None:
+    async def set_attempts(self, attempts: Iterable[tuple[int, Attempt | None]]) -> None:
         """Durably set or clear the attempts of the rows with these ids."""
-        rows = [(row_id, one and json.encode(one).decode()) for row_id, one in attempts]
-        await self._update({"attempt": "text"}, rows)
+        groups = {
+            (one and json.encode(one).decode(),): ids for one, ids in _group(attempts).items()
+        }
+        await self._update({"attempt": "text"}, groups)
 
     async def record_failures(self, failures: Sequence[Failure]) -> None:
         """Store the errors of rows."""
-        rows = [(one.row_id, escape_text(one.error), one.retry_s) for one in failures]
-        await self._update({"error": "text", "retry_s": "float8"}, rows)
+        groups = _group((one.row_id, (escape_text(one.error), one.retry_s)) for one in failures)
+        await self._update({"error": "text", "retry_s": "float8"}, groups)
 
-    async def _update(self, types: dict[str, str], rows: Sequence[tuple[Any, ...]]) -> None:
-        """Set the columns in ``types``. Each row has an id, and then a value for each column.
+    async def _update(self, types: dict[str, str], groups: Mapping[Any, Sequence[int]]) -> None:
+        """Set the columns in ``types``. ``groups`` maps a tuple of their values to the ids that get it.
 
         This is one statement, so a relay that freezes leaves no transaction open. It has no join,
         whose plan would depend on the statistics of a table that is usually empty.
         """
-        if not rows:
+        if not groups:
             return
-        groups: dict[tuple[object, ...], list[int]] = defaultdict(list)
-        for row in rows:
-            groups[row[1:]].append(row[0])
-        cases = " ".join(
-            f"WHEN id IN ({_list(ids)}) THEN CAST(? AS {{0}})" for ids in groups.values()
-        )
+        cases = " ".join(f"WHEN {_match(ids)} THEN CAST(? AS {{0}})" for ids in groups.values())
         columns = ", ".join(f"{name} = CASE {cases.format(types[name])} END" for name in types)
         await self._database.write(
-            f"UPDATE sprawl_outbox SET {columns} WHERE id IN ({_list(row[0] for row in rows)})",
+            f"UPDATE sprawl_outbox SET {columns} WHERE {_match([*chain(*groups.values())])}",
             [values[index] for index in range(len(types)) for values in groups],
         )
 
     async def delete(self, ids: Sequence[int]) -> None:
         """Delete published rows."""
         if ids:
-            await self._database.write(f"DELETE FROM sprawl_outbox WHERE id IN ({_list(ids)})")
+            await self._database.write(f"DELETE FROM sprawl_outbox WHERE {_match(ids)}")
             if self._open_ids is not None:
                 self._open_ids.remove(ids)
 
@@ -152,6 +155,25 @@ class Table:
         """Delete a failed row. Return whether it existed."""
         statement = "DELETE FROM sprawl_outbox WHERE id = ? AND error IS NOT NULL RETURNING id"
         return bool(await self._database.write(statement, [row_id]))
+
+
+def _group[Value](rows: Iterable[tuple[int, Value]]) -> dict[Value, list[int]]:
+    groups = defaultdict(list)
+    for row_id, value in rows:
+        groups[value].append(row_id)
+    return groups
+
+
+def _match(ids: Sequence[int]) -> str:
+    """Return a condition for exactly these ids.
+
+    They are usually almost consecutive. A range then takes one search of the index, not one for each id.
+    """
+    low, high = min(ids), max(ids)
+    if high - low >= 2 * len(ids):
+        return f"id IN ({_list(ids)})"
+    gaps = set(range(low, high + 1)).difference(ids)
+    return f"id BETWEEN {low:d} AND {high:d}" + (f" AND id NOT IN ({_list(gaps)})" if gaps else "")
 
 
 def _list(ids: Iterable[int]) -> str:
