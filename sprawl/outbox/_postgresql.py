@@ -30,8 +30,9 @@ from sprawl.outbox._schema import (
     schema_statements,
 )
 
+_APPLICATION_NAME: Final = "sprawl-outbox"
 _CONNECTION_DEFAULTS: Final = {
-    "application_name": "sprawl-outbox",
+    "application_name": _APPLICATION_NAME,
     "connect_timeout": "10",
     "keepalives_idle": "10",
     "keepalives_interval": "5",
@@ -48,6 +49,11 @@ _SESSION_SETUP: Final = f"""
     -- A crash must not undo the record of an attempt whose publish has succeeded.
     SELECT set_config('synchronous_commit', 'on', false)
     WHERE current_setting('synchronous_commit') = 'off'"""
+# No timeout ends a session that waits to write to a full Unix socket, whose port is -1.
+_END_BLOCKED_SESSIONS: Final = f"""SELECT pg_terminate_backend(pid) FROM pg_stat_activity
+    WHERE application_name = '{_APPLICATION_NAME}' AND usename = current_user
+    AND datname = current_database() AND client_port = -1 AND wait_event = 'ClientWrite'
+    AND state_change < now() - interval '{SESSION_TIMEOUT_S}s'"""  # noqa: S608 - only constants
 _TABLE_KEY: Final = "'sprawl_outbox'::regclass::oid::int"
 
 # A commit sends no notification if it began while the relay was busy, or during another commit's.
@@ -211,6 +217,7 @@ class _PostgreSql:
             self._has_session = True
         if await self.query("SHOW transaction_read_only") == [("on",)]:
             raise DatabaseError("the database is read-only; the relay needs a writable primary")
+        await self.query(_END_BLOCKED_SESSIONS)
         lock = f"SELECT pg_try_advisory_lock({RELAY_LOCK_CLASS}, {_TABLE_KEY})"
         if await self.query(lock) != [(True,)]:
             return False

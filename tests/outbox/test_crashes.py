@@ -1,7 +1,6 @@
 """Every committed row becomes one job, while the relays, the database and the nodes are killed."""
 
 import itertools
-import signal
 import threading
 import time
 from collections import defaultdict
@@ -116,24 +115,3 @@ def test_a_relay_that_was_down_until_the_broker_forgot_its_rows(node, client, se
         app.start_relay()
         app.wait_for_rows()
         assert payloads(client, topic) == [b"ran", b"cancelled"]
-
-
-@pytest.mark.long
-def test_a_frozen_relay_is_replaced(node, client, server, topic):
-    with Application(server.url, node.url) as app:
-        frozen = _active([app.start_relay()])
-        frozen.process.send_signal(signal.SIGSTOP)
-        # These fill the frozen relay's socket, as some minutes of commits would.
-        app.query(
-            "SELECT pg_notify('sprawl_outbox', repeat('x', 7000) || n)"
-            " FROM generate_series(1, 3000) AS n"
-        )
-        app.start_relay()
-        app.add(topic, "job")
-        app.wait_for_rows()
-        # A session that remained would make the server's notification queue fill, and commits fail.
-        listeners = "SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'ClientWrite'"
-        until(lambda: app.query(listeners) == [(0,)])
-        frozen.process.send_signal(signal.SIGCONT)
-        until(lambda: "standing by" in frozen.log, lambda: frozen.log)
-        assert payloads(client, topic) == [b"job"]

@@ -225,4 +225,4 @@ def test_relays_work_through_a_pool_in_session_mode(app, server, client, topic):
             outbox.add(connection, topic, "job")
             assert connection.execute("SHOW idle_session_timeout").fetchall() == [("0",)]
         app.wait_for_rows()
-        assert payloads(client, topic) == [b"job"] and "is active" in second.log
+        assert payloads(client, topic) == [b"job"] and "This relay is active" in second.log
