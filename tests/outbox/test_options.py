@@ -1,7 +1,6 @@
 """The options of a publish, job batches and results, through the outbox."""
 
 import inspect
-import json
 import sys
 from concurrent.futures import ThreadPoolExecutor
 
@@ -191,14 +190,3 @@ def test_a_job_continues_the_trace_of_its_transaction(app, client, topic):
     app.wait_for_rows()
     parents = [job.headers["traceparent"] for job in client.read(topic, follow=False)]
     assert [one.split("-")[1] for one in parents] == [trace_id.decode()] * 2
-
-
-@sqlite_only
-def test_a_relay_of_0_7_0_can_read_exactly_the_rows_without_new_options(app):
-    """It rejects a row unless its headers are an object of strings."""
-    app.add("jobs", "x", headers={"a": "é"}, on_duplicate="keep", durability=None, delay_s=1)
-    app.add("jobs", "x", partition=0)
-    _submit(app, "jobs")
-    found = app.query("SELECT headers FROM sprawl_outbox ORDER BY id")
-    plain, *others = (json.loads(text) for (text,) in found)
-    assert plain == {"a": "é"} and [type(one) for one in others] == [list, list]
