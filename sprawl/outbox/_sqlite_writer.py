@@ -23,6 +23,8 @@ from functools import cached_property
 from pathlib import Path
 from typing import Any, Final
 
+from sprawl.outbox._sqlite_wal import write_in_wal_mode
+
 # The lock-byte page of the file format. A lock on its first byte keeps transactions from beginning.
 _LOCK_BYTES_OFFSET: Final = 2**30
 _LOCK_BYTES_COUNT: Final = 512
@@ -49,22 +51,23 @@ class SqliteWriter:
     async def write(self, statement: str, values: Sequence[object]) -> list[Any]:
         """Commit a statement, and return its rows. After an error, close the connection."""
         while not self._try_begin():
+            if self._is_in_wal_mode():
+                return await write_in_wal_mode(self._connection, self._wal_index, statement, values)
             await self._wait_for_turn()
         rows = self._connection.execute(statement, values).fetchall()
         self._connection.execute("COMMIT")
         return rows
 
     def _try_begin(self) -> bool:
-        """Begin a transaction, unless another process has one."""
+        """Begin a transaction, unless another process has one or the database is in WAL mode."""
         connection = self._connection
         # Read first: SQLite's shared lock would otherwise replace the exclusive one.
         connection.execute("BEGIN")
         connection.execute("SELECT 1 FROM sqlite_schema LIMIT 1").fetchall()
-        if connection.execute("PRAGMA journal_mode").fetchall() == [("wal",)]:
+        if self._is_in_wal_mode():
             # In this mode, idle connections hold a shared lock too.
             connection.execute("ROLLBACK")
-            connection.execute("BEGIN IMMEDIATE")
-            return True
+            return False
         descriptor = self._descriptor
         try:
             _lock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
@@ -72,6 +75,9 @@ class SqliteWriter:
             connection.execute("ROLLBACK")
             return False
         return True
+
+    def _is_in_wal_mode(self) -> bool:
+        return self._connection.execute("PRAGMA journal_mode").fetchall() == [("wal",)]
 
     async def _wait_for_turn(self) -> None:
         """Wait until no other process has a transaction.
@@ -107,7 +113,14 @@ class SqliteWriter:
 
     @cached_property
     def _descriptor(self) -> int:
-        descriptor = os.open(self._path, os.O_RDWR)
+        return self._open(self._path)
+
+    @cached_property
+    def _wal_index(self) -> int:
+        return self._open(f"{self._path.resolve()}-shm")
+
+    def _open(self, path: Path | str) -> int:
+        descriptor = os.open(path, os.O_RDWR)
         self._resources.callback(os.close, descriptor)
         return descriptor
 

@@ -47,9 +47,10 @@ from django.conf import settings
 from django.db import connection, transaction
 from sprawl import outbox
 
-path, topic, pause_s = sys.argv[1:]
+path, topic, pause_s, checkpoint_pages = sys.argv[1:]
 settings.configure(DATABASES={"default": {"ENGINE": "django.db.backends.sqlite3", "NAME": path}})
 django.setup()
+connection.cursor().execute(f"PRAGMA wal_autocheckpoint = {checkpoint_pages}")
 for _ in range(200):
     with transaction.atomic(), connection.cursor() as cursor:
         (count,) = cursor.execute("SELECT count(*) FROM orders").fetchone()
@@ -112,13 +113,17 @@ def test_only_committed_rows_of_each_library_are_published(app, client, topic):
 
 @pytest.mark.long
 @pytest.mark.parametrize("pause_s", ["0", "0.005"])
+@pytest.mark.parametrize("mode", ["DELETE", "WAL", "checkpointed WAL"])
 @pytest.mark.parametrize("app", ["sqlite"], indirect=True)
-def test_the_relay_fails_no_deferred_transaction(app, client, topic, pause_s):
+def test_the_relay_fails_no_deferred_transaction(app, client, topic, pause_s, mode):
+    app.query(f"PRAGMA journal_mode = {mode.split()[-1]}")
+    checkpoint_pages = 1 if mode == "checkpointed WAL" else 1_000
     app.query("CREATE TABLE orders (id integer PRIMARY KEY)")
     relay = app.start_relay()
     until(lambda: "is active" in relay.log, lambda: relay.log)
     path = app.url.removeprefix("sqlite:///")
-    with Program(sys.executable, "-c", _DJANGO_READS_FIRST, path, topic, pause_s) as django:
+    arguments = path, topic, pause_s, checkpoint_pages
+    with Program(sys.executable, "-c", _DJANGO_READS_FIRST, *arguments) as django:
         django.finish()
     app.wait_for_rows()
     assert payloads(client, topic) == [b"%d" % number for number in range(200)]

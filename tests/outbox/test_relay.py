@@ -4,6 +4,7 @@ import sqlite3
 import sys
 import time
 from contextlib import closing
+from pathlib import Path
 
 import pytest
 
@@ -105,19 +106,37 @@ def test_a_database_that_rejects_writes_is_logged_once(app, server, client, topi
 
 
 @sqlite_only
-def test_a_database_in_wal_mode_is_relayed_while_it_is_open(app, client, topic):
-    with closing(app.connect()) as connection:
-        connection.execute("PRAGMA journal_mode = WAL")
-        outbox.add(connection, topic, "job")
-        connection.commit()
+def test_a_permanent_reader_of_a_database_in_wal_mode_stops_no_job(app, client, topic):
+    app.query("PRAGMA journal_mode = WAL")
+    app.add(topic, "before")
+    with closing(app.connect()) as backup:
+        backup.execute("BEGIN")
+        backup.execute("SELECT count(*) FROM sprawl_outbox").fetchall()
         app.start_relay()
         app.wait_for_rows()
-    assert payloads(client, topic) == [b"job"]
+        app.add(topic, "after")
+        app.wait_for_rows()
+    assert payloads(client, topic) == [b"before", b"after"]
+
+
+@pytest.mark.long
+@sqlite_only
+def test_the_relay_lets_the_wal_restart(app, topic):
+    with closing(app.connect()) as connection:
+        connection.execute("PRAGMA journal_mode = WAL")
+        app.start_relay()
+        for _ in range(60):
+            outbox.add(connection, topic, bytes(1_000_000))
+            connection.commit()
+            app.wait_for_rows()
+        assert Path(f"{app.url.removeprefix('sqlite:///')}-wal").stat().st_size < 40_000_000
 
 
 @pytest.mark.medium
 @sqlite_only
-def test_overlapping_readers_do_not_starve_the_relay(app, client, topic):
+@pytest.mark.parametrize("mode", ["DELETE", "WAL"])
+def test_overlapping_readers_do_not_starve_the_relay(app, client, topic, mode):
+    app.query(f"PRAGMA journal_mode = {mode}")
     app.add(topic, "job")
     path = app.url.removeprefix("sqlite:///")
     readers = [
@@ -138,7 +157,7 @@ def test_a_second_relay_stands_by_and_takes_over(app, client, topic):
     assert first.finish() == []
     app.add(topic, "job")
     app.wait_for_rows()
-    assert payloads(client, topic) == [b"job"] and "is active" in second.log
+    assert payloads(client, topic) == [b"job"] and "This relay is active" in second.log
 
 
 def test_a_rejected_row_holds_only_its_key_and_is_reported(app, client, topic):
