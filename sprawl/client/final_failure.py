@@ -92,7 +92,7 @@ class FinalFailures:
             )
 
 
-def with_traceback(reason: str, error: BaseException) -> str:
+def with_traceback(reason: str, error: BaseException, length_max: int = REASON_LENGTH_MAX) -> str:
     """Append as many of the innermost frames as fit in a reason, without the client's own."""
     # The cause of a timeout shows where the handler was waiting.
     frames = _application_frames(error) or _application_frames(error.__cause__)
@@ -100,10 +100,10 @@ def with_traceback(reason: str, error: BaseException) -> str:
         return reason
     summary, kept = reason[:_SUMMARY_LENGTH_MAX] + TRACEBACK_SEPARATOR, ""
     for frame in reversed(frames):
-        if kept and len(summary) + len(frame) + len(kept) > REASON_LENGTH_MAX:
+        if kept and len(summary) + len(frame) + len(kept) > length_max:
             break
         kept = frame + kept
-    return (summary + kept).rstrip()[:REASON_LENGTH_MAX]
+    return (summary + kept).rstrip()[:length_max]
 
 
 def _application_frames(error: BaseException | None) -> list[str]:

@@ -1,22 +1,26 @@
 """The operations that tasks need from a broker, and their implementation with a client."""
 
 import asyncio
+from base64 import b64decode
 from collections.abc import AsyncGenerator, Coroutine, Sequence
-from typing import Any, Final, Protocol, TypedDict
+from contextlib import suppress
+from typing import Any, Final, NamedTuple, Protocol, TypedDict
 
 from sprawl import outbox
 from sprawl.client._values import TextLike
 from sprawl.client.cancellation import Cancellation
+from sprawl.client.encryption import Encryption
 from sprawl.client.job_status import JobStatus
 from sprawl.client.job_steps import OutputEvent
 from sprawl.client.job_timeline import TimelineEntry
 from sprawl.client.message import Outgoing, Receipt
 from sprawl.client.subscriptions import SubscriptionOptions, Subscriptions
 from sprawl.client.sync import Client
+from sprawl.client.validation import to_bytes
 from sprawl.client.worker_setup import ensure_subscription
-from sprawl.errors import Conflict, NotAllowed, NotFound
+from sprawl.errors import Conflict, Expired, NotAllowed, NotFound
 from sprawl.tasks.steps.connection import StepConnection
-from sprawl.tasks.submission import Submission
+from sprawl.tasks.submission import TASK_HEADER, Submission
 
 QUEUE_OPTIONS: Final[SubscriptionOptions] = {
     "history": True,
@@ -28,6 +32,13 @@ QUEUE_OPTIONS: Final[SubscriptionOptions] = {
 
 JobRef = Receipt | str
 """A job's receipt, or its id, which means the newest job with that id."""
+
+
+class StoredCall(NamedTuple):
+    """The name of a job's task, and its arguments as JSON."""
+
+    task: str
+    payload: bytes
 
 
 class _Scope(TypedDict, total=False):
@@ -52,6 +63,9 @@ class Broker(Protocol):
 
     async def status(self, queue: str, job: JobRef) -> JobStatus:
         """Return a job's status."""
+
+    async def stored_call(self, status: JobStatus) -> StoredCall | None:
+        """Return a job's call, unless it was removed or the caller may not read it."""
 
     async def result(
         self, queue: str | None, job: JobRef, timeout_s: float, *, in_outbox: bool
@@ -79,7 +93,7 @@ class ClientBroker:
     def __init__(self, options: dict[str, Any]) -> None:
         self.client: Final = Client.from_env(**options)
         self.async_client: Final = self.client._client  # noqa: SLF001
-        self._encryption = options.get("encryption")
+        self._encryption: Encryption | None = options.get("encryption")
         self._scopes: dict[str, _Scope] = {}
         self._declaring: dict[tuple[object, str], asyncio.Task[_Scope]] = {}
 
@@ -112,6 +126,20 @@ class ClientBroker:
     async def status(self, queue: str, job: JobRef) -> JobStatus:
         """Return a job's status."""
         return await self.async_client.status(job, **await self._declare_once(queue))
+
+    async def stored_call(self, status: JobStatus) -> StoredCall | None:
+        """Get the call in a job's message, or else in its dead letter."""
+        for message_id in filter(None, (status.id, status.dead_letter)):
+            with suppress(Expired, NotAllowed, NotFound):
+                found: Any = await self.async_client.get(f"/v1/messages/{message_id}")
+                data = b64decode(found["base64"]) if "base64" in found else found["payload"] or b""
+                task = str(found["headers"].get(TASK_HEADER))
+                return StoredCall(task, self.decrypt(to_bytes(data), status.key))
+        return None
+
+    def decrypt(self, payload: bytes, key: bytes | str | None) -> bytes:
+        """Return the plaintext of a stored payload."""
+        return payload if self._encryption is None else self._encryption.decrypt(payload, key)
 
     async def result(
         self, queue: str | None, job: JobRef, timeout_s: float, *, in_outbox: bool

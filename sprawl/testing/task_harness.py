@@ -29,9 +29,10 @@ from sprawl.client.message import Outgoing
 from sprawl.client.replies import Replies
 from sprawl.client.stopping import is_stop
 from sprawl.client.tracing import Tracing
+from sprawl.client.validation import to_bytes
 from sprawl.errors import HandlerFailed, Timeout
 from sprawl.tasks import App
-from sprawl.tasks.broker import JobRef
+from sprawl.tasks.broker import JobRef, StoredCall
 from sprawl.tasks.execution import SUSPENDED, Attempt, Postponed, Rejected, prepare_attempt
 from sprawl.tasks.submission import Submission
 from sprawl.testing.jobs import AsyncFakeJob, make_async_job
@@ -151,6 +152,10 @@ class _MemoryBroker:
 
     async def status(self, queue: str, job: JobRef) -> JobStatus:
         return self.store.find(queue, job).to_status()
+
+    async def stored_call(self, status: JobStatus) -> StoredCall | None:
+        job = self.store.find(status.topic, status.publisher_id or status.id)
+        return StoredCall(job.task, to_bytes(job.submission.message.data or b""))
 
     async def result(
         self, queue: str | None, job: JobRef, timeout_s: float, *, in_outbox: bool

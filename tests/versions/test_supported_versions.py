@@ -18,7 +18,7 @@ LOWEST = ("--resolution=lowest-direct", "--only-binary=:all:", "--no-binary=pysy
 IMPORT_ALL = """
 import importlib, pkgutil, sprawl
 extras = "amqp celery kombu aiohttp httpx2 kopf lightkube duckdb fsspec"
-extras += " confluent_kafka gevent opentelemetry pytest"
+extras += " confluent_kafka django gevent opentelemetry pytest"
 for module in pkgutil.walk_packages(sprawl.__path__, "sprawl."):
     try:
         if not module.name.endswith("__main__") and ".client.pure." not in module.name:

@@ -1,7 +1,7 @@
 """Run the examples of a manual page in order, as a reader would type them into one shell.
 
 A code block whose first line is a comment with a file name, such as ``# worker.py``, is saved as that
-file. A ``console`` block has commands after ``$``, each followed by its standard output:
+file, or appended to it if the name is followed by ``, at the end``. A ``console`` block has commands after ``$``, each followed by its standard output:
 
 - ``…`` matches any text in a line, and alone on a line any number of lines. Runs of spaces are equal.
 - ``ACK_ID`` and ``CURSOR`` capture a value for later commands.
@@ -28,7 +28,7 @@ from tests.support.programs.shell import DEADLINE_S, Running, Workspace
 PORTS = (*range(8080, 8088), 8090, *range(7946, 7951), 8000, 9092, 9324)
 
 _BLOCK = re.compile(r"^```(\w+)\n(.*?)^```$", re.MULTILINE | re.DOTALL)
-_FILE_NAME = re.compile(r"(?:#|//) ([\w-]+\.\w+)\n")
+_FILE_NAME = re.compile(r"(?:#|//) ((?:\w+/)*[\w-]+\.\w+)(, at the end)?\n")
 _COMMAND = re.compile(r"^\$ ((?:.*\\\n)*.*)\n((?:(?!\$ ).*\n)*)", re.MULTILINE)
 _PLACEHOLDER = re.compile(r"\b(ACK_ID|CURSOR)\b")
 _NODE = re.compile(r"sprawl(?!\S)(?!.* -(printConfig|h|helpAll)\b)")
@@ -44,6 +44,7 @@ class File:
 
     name: str
     text: str
+    is_appended: bool = False
 
 
 @dataclass(frozen=True)
@@ -65,7 +66,7 @@ def parse_steps(markdown: str) -> Iterator[File | Command]:
             for line, output in _COMMAND.findall(text):
                 yield Command(re.sub(r"\\\n\s*", "", line), output)
         elif name := _FILE_NAME.match(text):
-            yield File(name[1], text)
+            yield File(name[1], text, is_appended=bool(name[2]))
 
 
 def match_output(documented: str, printed: str) -> re.Match[str] | None:
@@ -107,7 +108,10 @@ class Session:
         """Save a file, or run a command and check its output."""
         replace_ports = self.workspace.replace_ports
         if isinstance(step, File):
-            (self.workspace.directory / step.name).write_text(replace_ports(step.text))
+            path = self.workspace.directory / step.name
+            path.parent.mkdir(parents=True, exist_ok=True)
+            with path.open("a" if step.is_appended else "w") as file:
+                file.write(replace_ports(step.text))
             return
         line = _PLACEHOLDER.sub(lambda name: self._captured[name[1]], replace_ports(step.line))
         output = replace_ports(step.output)

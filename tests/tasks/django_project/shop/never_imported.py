@@ -1,0 +1,5 @@
+"""A message names this module, and must not make any process import it."""
+
+from pathlib import Path
+
+Path("imported").touch()
