@@ -35,6 +35,7 @@ class Entry(Struct, frozen=True, array_like=True, gc=False):
         until_ms: When a wait times out, or 0.
         attempt: The attempt that has written it, as its worker has counted.
         copy_number: 0, or one more than the offset of the redriven copy that this attempt had.
+        author: The credential that has stored a step with a job batch.
     """
 
     kind: Kind
@@ -46,6 +47,7 @@ class Entry(Struct, frozen=True, array_like=True, gc=False):
     attempt: int = 0
     copy_number: int = 0
     sequence: int = 0
+    author: str = ""
 
     @property
     def size_bytes(self) -> int:
@@ -69,6 +71,7 @@ _GROUPS: Final[dict[Kind, tuple[str, int]]] = {
     "wait": ("steps", JOB_STEPS_MAX),
     "signal": ("signals", JOB_SIGNALS_MAX),
     "output": ("outputs", JOB_OUTPUTS_MAX),
+    "discard": ("outputs", JOB_OUTPUTS_MAX),
 }
 _MEMORY_BYTES_PER_ENTRY: Final = 400
 _MEMORY_BYTES_EMPTY: Final = 2_000
@@ -234,10 +237,9 @@ class StepLog:
             return replace(entry, value=self.entries[int(entry.value)].value)
         return replace(entry, value=b"") if entry.kind == "wait" else entry
 
-    def job_batches(self) -> list[str]:
-        """Return the ids of the job batches that have the job's children."""
-        steps = (one for one in self._named.values() if one.kind == "step")
-        return [one.reference for one in steps if one.reference]
+    def steps_with_children(self) -> list[Entry]:
+        """Return the steps that name a job batch."""
+        return [one for one in self._named.values() if one.kind == "step" and one.reference]
 
     def _add(self, entry: Entry) -> Entry:
         entry = replace(entry, sequence=self.last_sequence + 1)

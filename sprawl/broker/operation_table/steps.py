@@ -10,7 +10,9 @@ ROWS: Final[tuple[Row[Any], ...]] = (
     Row(
         steps.ApplySteps,
         BY_SUBSCRIPTION,
-        lambda it, op: it.broker.steps.logs.apply(op.subscription, op.requests),
+        lambda it, op: it.broker.steps.logs.apply(
+            op.subscription, op.requests, it.principal.name if it.principal else ""
+        ),
         is_write=True,
         permission="consume",
         is_routine=True,

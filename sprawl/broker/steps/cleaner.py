@@ -7,7 +7,7 @@ only once in a retention period, however many jobs are suspended.
 import asyncio
 import logging
 from itertools import batched
-from typing import Final
+from typing import Final, Literal
 
 from sprawl import background
 from sprawl._native import Engine
@@ -19,6 +19,7 @@ from sprawl.broker.pacing import paced
 from sprawl.broker.steps.service import Steps
 from sprawl.broker.steps.store import FIRST_HEADER, StepStore, decode_record
 from sprawl.broker.tiers import Tiers
+from sprawl.broker.topics.names import reads_topic, subscribed_names
 from sprawl.client.message import Message
 from sprawl.common.engine_types import PartitionInfo
 from sprawl.delivery.subscriptions.consumer import not_leader_error
@@ -32,9 +33,14 @@ _INTERVAL_S: Final = 10
 _LOOKUPS_AT_ONCE: Final = 16
 # A topic is cleaned for space only after it has grown by this factor since it had no garbage.
 _GROWTH: Final = 1.5
+# That size halves in about an hour.
+_DECAY: Final = 0.998
 _MEMORY_PERCENT: Final = 25
 _MS_NS: Final = 1_000_000
 _FINISHED_STATES: Final = frozenset({"settled", "cancelled", "filtered"})
+
+type _Goal = Literal["age", "space", "erasure"]
+"""Only a pass for space removes the log of a job that has finished recently and is not purged."""
 
 
 class StepCleaner:
@@ -71,7 +77,7 @@ class StepCleaner:
     async def erase(self) -> None:
         """Remove the logs of purged jobs, and all obsolete records. Raises SprawlError."""
         for store in await self._stores():
-            await self._sweep(store, keeps_recent=True, is_complete=True)
+            await self._sweep(store, "erasure")
 
     async def _stores(self) -> list[StepStore]:
         steps, table = self._steps, self._delivery.table
@@ -89,26 +95,19 @@ class StepCleaner:
     async def _clean(self, store: StepStore, share_bytes: int) -> None:
         if (partition := self._partition(store)) is None:
             return
-        limit_bytes = max(share_bytes, self._live_bytes[store.topic] * _GROWTH)
+        # Finished jobs do not make a topic grow, so the size that a pass has left is slowly forgotten.
+        live_bytes = self._live_bytes[store.topic]
+        self._live_bytes[store.topic] = int(live_bytes * _DECAY)
+        limit_bytes = max(share_bytes, live_bytes * _GROWTH)
         if self._tiers.cloud is None and partition["bytes"] > limit_bytes:
-            await self._sweep(store, keeps_recent=False, size_bytes=share_bytes * 3 // 4)
+            await self._sweep(store, "space", share_bytes * 3 // 4)
             size = (self._partition(store) or partition)["bytes"]
             self._live_bytes[store.topic] = size if size > share_bytes else 0
         elif self._is_expired(partition["oldest_ns"]):
-            await self._sweep(store, keeps_recent=True)
+            await self._sweep(store, "age")
 
-    async def _sweep(
-        self,
-        store: StepStore,
-        *,
-        keeps_recent: bool,
-        is_complete: bool = False,
-        size_bytes: int = 0,
-    ) -> None:
-        """Clean from the start of a topic: its expired part, down to ``size_bytes``, or all of it.
-
-        With ``keeps_recent``, a finished job keeps its log for the retention period.
-        """
+    async def _sweep(self, store: StepStore, goal: _Goal, size_bytes: int = 0) -> None:
+        """Clean from the start of a topic: its expired part, down to ``size_bytes``, or all of it."""
         async with self._lock:
             if (partition := self._partition(store)) is None:
                 return
@@ -120,74 +119,66 @@ class StepCleaner:
                 page = await read_partition(router, store.topic, 0, offset, headers)
                 if page.next_offset <= offset:
                     raise not_leader_error()
+                for first in page.messages if goal == "age" else ():
+                    if not self._is_expired(first.timestamp_ms * _MS_NS):
+                        end = min(end, first.offset)
+                        break
                 offset = min(end, page.next_offset)
+                # A job that a seek repeats after its lookup moves its own log.
+                store.purge_offset = max(store.purge_offset, offset)
                 firsts = [one for one in page.messages if one.offset < offset]
                 for some in batched(firsts, _LOOKUPS_AT_ONCE, strict=False):
                     async with asyncio.TaskGroup() as group:
-                        moves = [
-                            group.create_task(self._move(store, one, keeps_recent)) for one in some
-                        ]
+                        moves = [group.create_task(self._move(store, one, goal)) for one in some]
                     for error in filter(None, (one.result() for one in moves)):
                         raise error
                 store.require_owner()
                 self._engine.topics.purge(store.topic, [offset])
                 await store.explainer.disk.synced(self._engine.mark())
-                if (now := self._partition(store)) is None or not (
-                    is_complete
-                    or (
-                        self._is_expired(now["oldest_ns"])
-                        if keeps_recent
-                        else now["bytes"] > size_bytes
-                    )
-                ):
+                for first in firsts:
+                    store.evict_purged(_job_id_of(first))
+                now = self._partition(store)
+                if now is None or (goal == "space" and now["bytes"] <= size_bytes):
                     return
 
-    async def _move(
-        self, store: StepStore, first: Message, keeps_recent: bool
-    ) -> SprawlError | None:
+    async def _move(self, store: StepStore, first: Message, goal: _Goal) -> SprawlError | None:
         """Write the log that starts at ``first`` again, unless it can be removed."""
-        job_id = (first.key or b"").decode()
+        job_id = _job_id_of(first)
         try:
-            is_needed = await self._is_needed(store, job_id, first, keeps_recent)
-            if not (is_needed or store.is_cached(job_id)):
-                return None
-            with store.holding() as hold:
-                log = await hold(job_id)
-                if log.first_offset == first.offset:
-                    if is_needed:
-                        store.append(log, self._view.now_ns(), is_rewrite=True)
-                    else:
-                        store.forget(log)
-                # The rewrite that has made this chain obsolete may not be committed yet.
-                await store.commit([log])
+            may_run = await self._may_run(store, job_id, first)
+            if may_run or not (goal == "space" or self._is_purged(job_id)):
+                with store.holding() as hold:
+                    log = await hold(job_id)
+                    if may_run or not self._is_expired(log.changed_ms * _MS_NS):
+                        await store.save([log])
         except SprawlError as error:
             return error
         return None
 
-    async def _is_needed(
-        self, store: StepStore, job_id: str, first: Message, keeps_recent: bool
-    ) -> bool:
-        """Return whether a job can still run, or has finished too recently to lose its log."""
+    async def _may_run(self, store: StepStore, job_id: str, first: Message) -> bool:
+        """Return whether a job is unfinished, or can be redriven."""
         state = await store.explainer.inspect_message(job_id)
-        # A subscription can briefly lack a topic that it reads.
-        is_unknown = state.name == "missing" and not is_removed(state)
-        if not (is_unknown or is_removed(state) or state.name in _FINISHED_STATES):
+        if state.name == "missing" and not is_removed(state):
+            # A subscription briefly lacks its partitions after an edit or a failover.
+            if self._is_subscribed(store, job_id):
+                return True
+        elif not (is_removed(state) or state.name in _FINISHED_STATES):
             return True
         # An attempt of the original precedes all of its dead letters and copies.
         attempts = (one for one in decode_record(first.data).entries if not one.copy_number)
         since_ms = next((one.at_ms for one in attempts if one.attempt), 0)
-        if await store.explainer.has_copies(job_id, since_ms * _MS_NS):
-            return True
-        if not (keeps_recent or is_unknown) or self._is_purged(job_id):
-            return False
-        newest = await store.read_newest(job_id)
-        return newest is not None and not self._is_expired(newest[1].changed_ms * _MS_NS)
+        return await store.explainer.has_copies(job_id, since_ms * _MS_NS)
+
+    def _is_subscribed(self, store: StepStore, job_id: str) -> bool:
+        topic_id, _, _ = parse_message_id(job_id) or (0, 0, 0)
+        topic = existing_topic_name(self._engine, topic_id)
+        return topic is not None and reads_topic(store.live.config, subscribed_names(topic))
 
     def _is_purged(self, job_id: str) -> bool:
+        """Return whether a job or its whole topic is purged. A deleted topic can still be restored."""
         topic_id, partition, offset = parse_message_id(job_id) or (0, 0, 0)
-        if existing_topic_name(self._engine, topic_id) is None:
-            return True
-        return offset < (self._engine.purged_below((topic_id, partition)) or 0)
+        end = self._engine.purged_below((topic_id, partition))
+        return end is None or offset < end
 
     def _is_expired(self, time_ns: int | None) -> bool:
         return (
@@ -197,3 +188,7 @@ class StepCleaner:
     def _partition(self, store: StepStore) -> PartitionInfo | None:
         topic = self._engine.topics.get(store.topic)
         return topic["partitions"][0] if topic else None
+
+
+def _job_id_of(first: Message) -> str:
+    return (first.key or b"").decode()

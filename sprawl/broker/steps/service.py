@@ -8,7 +8,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import suppress
 from itertools import batched
-from typing import Final
+from typing import Final, Self
 
 from msgspec.structs import replace
 
@@ -16,7 +16,7 @@ from sprawl._native import AckRequest, Engine, slot_of
 from sprawl.broker.dead_letters.headers import origin_of
 from sprawl.broker.explain.delivery import DeliveryExplainer
 from sprawl.broker.messages.lookup import Position, format_message_id, parse_message_id, read_match
-from sprawl.broker.operations.requests.job_batches import CancelJobBatch
+from sprawl.broker.operations.requests.job_batches import CancelJobBatch, FindJobBatch
 from sprawl.broker.operations.requests.steps import (
     CancelChildren,
     ReadSteps,
@@ -34,7 +34,17 @@ from sprawl.delivery.subscriptions.heartbeats import apply_local_heartbeat
 from sprawl.delivery.subscriptions.live import LiveSubscription
 from sprawl.delivery.subscriptions.manager import Subscriptions
 from sprawl.delivery.subscriptions.remote_shards import remote_shards_of
-from sprawl.errors import Conflict, Expired, InvalidRequest, NotFound, SprawlError, Unavailable
+from sprawl.errors import (
+    Conflict,
+    Expired,
+    InvalidRequest,
+    NotFound,
+    SprawlError,
+    StorageFull,
+    Timeout,
+    TooLarge,
+    Unavailable,
+)
 from sprawl.limits import MIB
 from sprawl.util.step_log import Entry
 
@@ -84,7 +94,7 @@ class Steps:
                 self._new_explainer(live),
                 self._cache,
                 is_owner=self._delivery.table.is_owner,
-                charged_topics=self._charged_topics(live),
+                charged_topics=self._charged_topics,
             )
         return store
 
@@ -93,53 +103,60 @@ class Steps:
         for live in [one for one in self._stores if one.is_closed]:
             self._stores.pop(live).close()
 
-    async def apply(self, name: str, requests: Sequence[StepRequest]) -> list[StepResult]:
-        """Run the requests of some attempts. Raises SprawlError if their outcome is unknown."""
+    async def apply(
+        self, name: str, requests: Sequence[StepRequest], author: str
+    ) -> list[StepResult]:
+        """Run the requests of some attempts, which the credential ``author`` has sent."""
         store = self.store_of(live := self._delivery.table.get(name))
         positions = live.native.ack_positions([one.ack_id for one in requests])
-        with store.holding() as hold:
+        with store.holding() as hold, _Writes() as writes:
             logs = await self._hold_logs(store, hold, positions)
             leases = await self._check_leases(live, requests, logs)
-            results, delays = [], dict[int, float]()
-            for index, (request, log, position, lease) in enumerate(
-                zip(requests, logs, positions, leases, strict=True)
+            results, changed, delays = [], [], list[tuple[str, float]]()
+            for request, log, position, lease in zip(
+                requests, logs, positions, leases, strict=True
             ):
                 if lease == "ok" and log is not None and position is not None:
-                    result, delay_s = self._apply_one(store, log, request, position)
+                    result, delay_s = self._apply_one(store, log, request, position, author)
+                    writes.has_begun |= bool(request.writes or request.wait)
+                    if log.is_valid or result.error is None:
+                        changed.append(log)
                     if delay_s is not None:
-                        delays[index] = delay_s
+                        delays.append((request.ack_id, delay_s))
                 else:
                     result = StepResult("stale" if lease == "ok" else lease)
                 results.append(result)
-            await store.commit(filter(None, logs))
+            await store.save(changed)
             for log, lease in zip(logs, leases, strict=True):
                 if log is not None and lease == "cancelled":
                     # The attempt may have submitted a job batch after its cancellation.
                     await self._cancel_job_batches(store, log)
-        await self._suspend(name, [(requests[at].ack_id, one) for at, one in delays.items()])
+            await self._suspend(name, delays)
         return results
 
     async def signal(self, request: StoreSignal) -> bool:
         """Store a signal, and wake the job if it waits for one. Return False for a repeated signal."""
         store = self.store_of(self._delivery.table.get(request.subscription))
-        with store.holding() as hold:
+        with store.holding() as hold, _Writes() as writes:
             log, now_ns = await hold(request.job_id), self._delivery.now_ns()
             if request.is_finished and not log.has_signal(request.signal_id):
                 detail = f"job {request.job_id} has finished, and would never receive the signal"
                 raise Conflict(detail, code="job_finished")
+            log.require_intact()
             fields = request.name, now_ns // _MS_NS, request.value, request.signal_id
             if is_new := log.add_signal(Entry("signal", *fields)):
                 store.append(log, now_ns)
+                writes.has_begun = True
             # A repeated signal also wakes the job, because the first request may have failed.
             wait = log.wait_to_end()
-            await store.commit([log])
-        if wait is not None and not request.is_finished:
-            # The request that suspends the job may not have returned its lease yet.
-            release = AckRequest("defer", [wait.value.decode()], 0)
-            if await self._acks.execute(request.subscription, release) != ["ok"]:
-                with suppress(Expired):
-                    promotion = PromoteDelivery(request.subscription, request.job_id)
-                    await store.explainer.router.run(promotion)
+            await store.save([log])
+            if wait is not None and not request.is_finished:
+                # The request that suspends the job may not have returned its lease yet.
+                release = AckRequest("defer", [wait.value.decode()], 0)
+                if await self._acks.execute(request.subscription, release) != ["ok"]:
+                    with suppress(Expired):
+                        promotion = PromoteDelivery(request.subscription, request.job_id)
+                        await store.explainer.router.run(promotion)
         return is_new
 
     async def read(self, request: ReadSteps) -> Timeline:
@@ -213,7 +230,12 @@ class Steps:
         return ["stale" if one == "elsewhere" else one for one in results]
 
     def _apply_one(
-        self, store: StepStore, log: StoredLog, request: StepRequest, position: Position
+        self,
+        store: StepStore,
+        log: StoredLog,
+        request: StepRequest,
+        position: Position,
+        author: str,
     ) -> tuple[StepResult, float | None]:
         """Change a log. Also return the delay after which the job continues, if it is suspended."""
         now_ns = self._delivery.now_ns()
@@ -222,11 +244,12 @@ class Steps:
         if is_new_attempt := request.attempt_id != log.attempt_id:
             log.begin_attempt(request.attempt_id, now_ms)
         try:
+            log.require_intact()
             written = [
                 Entry(kind, name, now_ms, value, reference, 0, request.attempt, copy_number)
                 for kind, name, value, reference in request.writes
             ]
-            _check_job_batches(written, log.job_id)
+            _sign_job_batches(written, log.job_id, author)
             found = log.write(written, request.number)
             if (wait := request.wait) is not None:
                 ack_id = request.ack_id.encode()
@@ -239,8 +262,13 @@ class Steps:
             result.result, result.error, found = "rejected", dict(error.problem), []
         has_output = any(one.kind in _OUTPUT_KINDS for one in log.unwritten)
         # A deposed owner could confirm a lease at another node, but cannot commit.
-        if log.unwritten or (is_new_attempt and remote_shards_of(store.live) is not None):
-            store.append(log, now_ns)
+        is_fenced = is_new_attempt and not log.loss and remote_shards_of(store.live) is not None
+        try:
+            if log.unwritten or is_fenced:
+                store.append(log, now_ns)
+        except TooLarge as error:
+            # The other jobs of the request must not fail with this one.
+            return StepResult("rejected", error=dict(error.problem)), None
         for follower in (
             self._followers.get((store.live.name, log.job_id), ()) if has_output else ()
         ):
@@ -255,7 +283,8 @@ class Steps:
 
     async def _suspend(self, name: str, delays: Sequence[tuple[str, float]]) -> None:
         """Return leases without using an attempt. A signal may have returned one already."""
-        applied = [self._acks.apply(name, AckRequest("defer", [one], s)) for one, s in delays]
+        requests = (AckRequest("defer", [one], delay_s) for one, delay_s in delays)
+        applied = [self._acks.apply(name, one) for one in requests]
         for outcome in await self._acks.wait_until_durable(applied) if applied else ():
             if isinstance(outcome, SprawlError):
                 raise outcome
@@ -279,20 +308,41 @@ class Steps:
         return Timeline(entries, sequence, is_complete, wait)
 
     async def _cancel_job_batches(self, store: StepStore, log: StoredLog) -> None:
-        for batch_id in log.job_batches():
-            with suppress(NotFound):
-                await store.explainer.router.run(CancelJobBatch(batch_id))
+        router = store.explainer.router
+        for step in log.steps_with_children():
+            batch = await router.run(FindJobBatch(step.reference))
+            if batch is None or batch.ended_ns is not None:
+                continue
+            # Any reader of the job's topic can name a job batch after the job.
+            if batch.author == step.author or set(batch.subscription_ids) == {store.live.number}:
+                with suppress(NotFound):
+                    await router.run(CancelJobBatch(batch.id))
 
 
-def _check_job_batches(entries: Sequence[Entry], job_id: str) -> None:
-    """Raise InvalidRequest for a job batch that is not named after the job, which can cancel it."""
-    for entry in entries:
-        if (
-            entry.kind == "step"
-            and entry.reference
-            and not entry.reference.startswith(f"{job_id}.")
-        ):
+class _Writes:
+    """Reports an unknown outcome for an error that follows a write.
+
+    Otherwise the router or the client would repeat the request, and store its signal or output twice.
+    """
+
+    has_begun = False
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, _kind: object, error: BaseException | None, _traceback: object) -> None:
+        if self.has_begun and isinstance(error, Unavailable | StorageFull):
+            raise Timeout(f"{error.detail}; the outcome is unknown", code="leader_lost") from error
+
+
+def _sign_job_batches(entries: list[Entry], job_id: str, author: str) -> None:
+    """Add the author to each step with a job batch. Raises InvalidRequest unless it has the job's id."""
+    for index, entry in enumerate(entries):
+        if entry.kind != "step" or not entry.reference:
+            continue
+        if not entry.reference.startswith(f"{job_id}."):
             detail = (
                 f"job_batch {entry.reference!r} must start with the job's id, as in '{job_id}.1'"
             )
             raise InvalidRequest(detail, code="invalid_member")
+        entries[index] = replace(entry, author=author)

@@ -6,8 +6,8 @@ finds the newest. The first record of a chain has the header ``FIRST_HEADER``, f
 
 import asyncio
 from collections import OrderedDict
-from collections.abc import Awaitable, Callable, Iterable, Iterator
-from contextlib import contextmanager
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
+from contextlib import contextmanager, suppress
 from itertools import count
 from typing import Final
 
@@ -15,11 +15,12 @@ import msgspec
 import orjson
 from msgspec import Struct
 
-from sprawl._native import Engine
+from sprawl._native import Engine, topic_id_text
 from sprawl.broker.disk_waits import DiskWaits
 from sprawl.broker.explain.delivery import DeliveryExplainer
-from sprawl.broker.messages.lookup import parse_message_id, read_match
+from sprawl.broker.messages.lookup import parse_message_id, read_at
 from sprawl.broker.messages.publish import Record
+from sprawl.broker.pacing import paced
 from sprawl.broker.search.cluster_search import complete_search, needs_scan
 from sprawl.broker.topics.config import CHARGED_TOPICS
 from sprawl.client._generated_keys import new_key_prefix
@@ -27,7 +28,7 @@ from sprawl.client.job_ids import JOB_ID_HEADER
 from sprawl.delivery.state.redrive_topics import redrive_topics
 from sprawl.delivery.subscriptions.consumer import not_leader_error
 from sprawl.delivery.subscriptions.live import LiveSubscription
-from sprawl.errors import InternalError, SprawlError, error_for
+from sprawl.errors import Expired, SprawlError, error_for
 from sprawl.limits import KIB, MIB, STEPS_CACHE_BYTES
 from sprawl.util.step_log import Entry, StepLog
 
@@ -38,7 +39,7 @@ _RECORD_BYTES: Final = MIB
 # A chain is rewritten once it has this many records, if reading them costs more than rewriting.
 _CHAIN_RECORDS_MIN: Final = 128
 _READ_COST_BYTES: Final = 4 * KIB
-_READS_PER_SLICE: Final = 64
+_MS_NS: Final = 1_000_000
 _JOB_ID_HEADER: Final = JOB_ID_HEADER.encode()
 _FIRST: Final = FIRST_HEADER.encode(), b"1"
 
@@ -58,22 +59,37 @@ _encode: Final = msgspec.msgpack.Encoder().encode
 decode_record: Final = msgspec.msgpack.Decoder(StepRecord).decode
 
 
+class Chain(Struct, gc=False):
+    """The position of the records that together have a step log."""
+
+    first_offset: int | None = None
+    last_offset: int | None = None
+    records_count: int = 0
+
+
 class StoredLog(StepLog):
     """A step log with the position of its records.
 
     Attributes:
         mark: The commit that makes all of its records durable.
         is_valid: False once a write has failed. Its entries may then differ from the stored ones.
+        loss: Why its stored entries cannot be read, if so. It is then empty, and takes no writes.
     """
 
     def __init__(self, job_id: str) -> None:
         super().__init__()
         self.job_id: Final = job_id
-        self.first_offset: int | None = None
-        self.last_offset: int | None = None
-        self.records_count = self.changed_ms = self.mark = 0
-        self.users_count = self.cached_bytes = 0
+        self.chain = Chain()
+        self.rewrite_lock: Final = asyncio.Lock()
+        self.changed_ms = self.mark = self.users_count = self.cached_bytes = 0
         self.is_valid = True
+        self.loss = ""
+
+    def require_intact(self) -> None:
+        """Raise Expired if entries are lost, so that no confirmed step runs again unnoticed."""
+        if self.loss:
+            detail = f"the steps of job {self.job_id} are lost: {self.loss}; publish the job again"
+            raise Expired(detail, code="message_expired")
 
 
 class LogCache:
@@ -108,11 +124,13 @@ class StepStore:
         cache: LogCache,
         *,
         is_owner: Callable[[LiveSubscription], bool],
-        charged_topics: str,
+        charged_topics: Callable[[LiveSubscription], str],
     ) -> None:
         self.live: Final = explainer.live
         self.explainer: Final = explainer
         self.topic: Final = redrive_topics(self.live.slot, self.live.number).steps
+        self.purge_offset = 0
+        """The cleaner may purge the records below it at any time, unless ``save`` has moved them."""
         self._engine: Final[Engine] = explainer.engine
         self._disk: Final[DiskWaits] = explainer.disk
         self._cache: Final = cache
@@ -152,9 +170,11 @@ class StepStore:
                 if log.is_valid and not log.users_count:
                     self._cache.add(log, self._logs)
 
-    def is_cached(self, job_id: str) -> bool:
-        """Return whether a job's log is in memory."""
-        return job_id in self._logs
+    def evict_purged(self, job_id: str) -> None:
+        """Drop a job's log from memory if the cleaner has purged it, and no request uses it."""
+        log = self._logs.get(job_id)
+        if log is not None and self._is_condemned(log) and not log.users_count:
+            self.forget(log)
 
     def forget(self, log: StoredLog) -> None:
         """Make the next request read a log again."""
@@ -163,29 +183,37 @@ class StepStore:
             self._cache.take(log)
             del self._logs[log.job_id]
 
-    def append(self, log: StoredLog, now_ns: int, *, is_rewrite: bool = False) -> None:
-        """Append a log's unwritten entries, or all of them. Raises SprawlError."""
-        if log.unwritten or not is_rewrite:
-            log.changed_ms = now_ns // 1_000_000
-        records_count = log.records_count
-        is_rewrite |= records_count >= max(_CHAIN_RECORDS_MIN, log.size_bytes // _READ_COST_BYTES)
-        entries = list(log.entries.values() if is_rewrite else log.unwritten)
+    def append(self, log: StoredLog, now_ns: int) -> None:
+        """Append a log's unwritten entries. Call ``save`` next. Raises SprawlError."""
+        log.changed_ms, parts = now_ns // _MS_NS, list(_split(log.unwritten))
         log.unwritten.clear()
-        if is_rewrite:
-            log.first_offset, log.last_offset, log.records_count = None, None, 0
         try:
-            self._prepare(log)
-            parts = _split(entries)
             for part in parts:
-                self._append_record(log, part, now_ns, is_last=part is parts[-1])
+                self._append_record(log, log.chain, part, now_ns, is_last=part is parts[-1])
         except SprawlError:
             self.forget(log)
             raise
         log.mark = self._engine.mark()
 
+    async def save(self, logs: Sequence[StoredLog]) -> None:
+        """Like ``commit``, but first rewrite the chains that are too long or about to be purged."""
+        for log in logs:
+            if self._is_long(log) and not log.rewrite_lock.locked():
+                # The next request tries again.
+                with suppress(SprawlError):
+                    async with log.rewrite_lock:
+                        await self._rewrite(log)
+            while self._is_condemned(log):
+                async with log.rewrite_lock:
+                    if self._is_condemned(log):
+                        await self._rewrite(log)
+        await self.commit(logs)
+
     async def commit(self, logs: Iterable[StoredLog]) -> None:
-        """Wait until the records of some logs are durable. Raises Timeout or Unavailable."""
+        """Wait until the entries of some logs are durable. Raises Timeout or Unavailable."""
         marks = {log: log.mark for log in logs}
+        if not all(log.is_valid for log in marks):
+            raise not_leader_error()
         try:
             await self._disk.synced(max(marks.values(), default=0))
         except SprawlError:
@@ -202,8 +230,8 @@ class StepStore:
         if not self._is_owner(self.live):
             raise not_leader_error()
 
-    async def read_newest(self, job_id: str) -> tuple[int, StepRecord] | None:
-        """Return the offset and the value of a job's newest record, if it has one."""
+    async def _find_newest(self, job_id: str) -> int | None:
+        """Return the offset of a job's newest record, if it has one."""
         if self._unsettled_mark is None:
             self._unsettled_mark = self._engine.mark()
         if mark := self._unsettled_mark:
@@ -222,10 +250,8 @@ class StepStore:
         positions = [
             parse_message_id(one.record_id) for one in found.records if one.topic == self.topic
         ]
-        offset = max((one[2] for one in positions if one), default=None)
-        record = None if offset is None else await self._read(offset)
         self.require_owner()
-        return None if offset is None or record is None else (offset, record)
+        return max((one[2] for one in positions if one), default=None)
 
     async def _load_once(self, job_id: str) -> StoredLog:
         """Read a log into memory. Two loads of one job never overlap, so neither misses a write."""
@@ -242,52 +268,85 @@ class StepStore:
         return self._logs[job_id]
 
     async def _load(self, job_id: str) -> StoredLog:
-        log = StoredLog(job_id)
-        if (newest := await self.read_newest(job_id)) is None:
-            return log
-        offset, last = newest
-        records = [last]
-        while (previous := records[-1].previous_offset) is not None:
-            if (record := await self._read(previous)) is None:
+        log, records = StoredLog(job_id), list[StepRecord]()
+        offset = first_offset = last_offset = await self._find_newest(job_id)
+        async for _ in paced(count()):
+            if offset is None:
+                break
+            try:
+                records.append(await self._read(offset))
+            except (Expired, msgspec.DecodeError) as error:
                 # The cleaner removes the start of a finished job's chain first.
-                self.require_owner()
+                log.loss = "" if self._is_purged(offset) else str(error)
                 return log
-            records.append(record)
-            if not len(records) % _READS_PER_SLICE:
-                await asyncio.sleep(0)
-        for record in reversed(records):
-            for entry in record.entries:
-                log.apply(entry)
-        log.first_offset = offset if last.first_offset is None else last.first_offset
-        log.last_offset, log.records_count, log.changed_ms = offset, len(records), last.changed_ms
-        log.attempt_id, log.request_number = last.attempt_id, last.request_number
+            first_offset, offset = offset, records[-1].previous_offset
+        async for entry in paced(one for record in reversed(records) for one in record.entries):
+            log.apply(entry)
+        if records:
+            last, log.chain = records[0], Chain(first_offset, last_offset, len(records))
+            log.changed_ms, log.attempt_id = last.changed_ms, last.attempt_id
+            log.request_number = last.request_number
         return log
 
-    async def _read(self, offset: int) -> StepRecord | None:
-        topic_id, _ = self._engine.topic_id_and_partitions(self.topic) or (0, 0)
-        if (found := await read_match(self._engine, self._disk, (topic_id, 0, offset))) is None:
-            return None
-        try:
-            return decode_record(found.stored["payload"])
-        except msgspec.DecodeError as error:
-            raise InternalError(f"cannot decode the steps in {found.message_id}") from error
+    async def _read(self, offset: int) -> StepRecord:
+        """Raises Expired if the record was removed, and Unavailable if it cannot be read now."""
+        position = topic_id_text(self._topic_id), 0, offset
+        found = await read_at(self._engine, self._disk, "-".join(map(str, position)), position)
+        if found is None:
+            raise not_leader_error()
+        return decode_record(found.stored["payload"])
 
-    def _prepare(self, log: StoredLog) -> None:
+    @property
+    def _topic_id(self) -> int:
+        return (self._engine.topic_id_and_partitions(self.topic) or (0, 0))[0]
+
+    def _is_purged(self, offset: int) -> bool:
+        self.require_owner()
+        return offset < (self._engine.purged_below((self._topic_id, 0)) or 0)
+
+    def _is_long(self, log: StoredLog) -> bool:
+        records_count = log.chain.records_count
+        return (
+            records_count >= _CHAIN_RECORDS_MIN
+            and records_count >= log.size_bytes // _READ_COST_BYTES
+        )
+
+    def _is_condemned(self, log: StoredLog) -> bool:
+        first_offset = log.chain.first_offset
+        return first_offset is not None and first_offset < self.purge_offset
+
+    async def _rewrite(self, log: StoredLog) -> None:
+        """Write a log as a new chain. Until its last record, requests extend the previous one.
+
+        It waits for each part's commit, because a large log could exceed the limit on unsynced bytes.
+        """
+        chain, sequence, now_ns = Chain(), 0, self.live.now_ns
+        while True:
+            for part in _split(log.after(sequence)):
+                sequence = part[-1].sequence if part else sequence
+                is_last = sequence == log.last_sequence
+                self._append_record(log, chain, part, now_ns(), is_last=is_last)
+                if is_last:
+                    log.chain, log.mark = chain, self._engine.mark()
+                    return
+                await self._disk.synced(self._engine.mark())
+                # Without a disk, that wait returns at once.
+                await asyncio.sleep(0)
+
+    def _append_record(
+        self, log: StoredLog, chain: Chain, entries: list[Entry], now_ns: int, *, is_last: bool
+    ) -> None:
         self.require_owner()
         if not log.is_valid:
             raise not_leader_error()
         if not self._has_topic:
-            tagged = {CHARGED_TOPICS: self._charged_topics}
-            config = {**_TOPIC_CONFIG, "tagged": tagged} if self._charged_topics else _TOPIC_CONFIG
-            self._engine.topics.put(self.topic, config)
+            charged = self._charged_topics(self.live)
+            tagged = {"tagged": {CHARGED_TOPICS: charged}} if charged else {}
+            self._engine.topics.put(self.topic, _TOPIC_CONFIG | tagged)
             self._has_topic = True
-
-    def _append_record(
-        self, log: StoredLog, entries: list[Entry], now_ns: int, *, is_last: bool
-    ) -> None:
-        fields = log.first_offset, log.last_offset, log.changed_ms
+        fields = chain.first_offset, chain.last_offset, log.changed_ms
         value = _encode(StepRecord(*fields, log.attempt_id, log.request_number, entries))
-        headers = [_FIRST] if log.first_offset is None else []
+        headers = [_FIRST] if chain.first_offset is None else []
         if is_last:
             # A search does not find the earlier parts, so a crash between them loses all or none.
             headers.append((_JOB_ID_HEADER, f"{self.topic}/{log.job_id}".encode()))
@@ -297,18 +356,18 @@ class StepStore:
         receipt = orjson.loads(result)
         if "code" in receipt:
             raise error_for(receipt["code"], f"cannot store the job's steps: {receipt['detail']}")
-        log.last_offset, log.records_count = receipt["offset"], log.records_count + 1
-        if log.first_offset is None:
-            log.first_offset = log.last_offset
+        chain.last_offset, chain.records_count = receipt["offset"], chain.records_count + 1
+        if chain.first_offset is None:
+            chain.first_offset = chain.last_offset
 
 
-def _split(entries: list[Entry]) -> list[list[Entry]]:
+def _split(entries: Iterable[Entry]) -> Iterator[list[Entry]]:
     """Divide entries into at least one record of about ``_RECORD_BYTES``."""
-    parts, size = [list[Entry]()], 0
+    part, size = list[Entry](), 0
     for entry in entries:
         if size >= _RECORD_BYTES:
-            parts.append([])
-            size = 0
-        parts[-1].append(entry)
+            yield part
+            part, size = [], 0
+        part.append(entry)
         size += entry.size_bytes + 32
-    return parts
+    yield part
