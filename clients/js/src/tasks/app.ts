@@ -82,7 +82,7 @@ export class App {
     const { queues = named, ...rest } = given;
     if (!Array.isArray(queues)) throw new TypeError(`queues must be an array of names, not ${typeName(queues)}`);
     const subscriptions = queues.map((queue: string) => this.#queues.subscriptionOf(queue));
-    const router = new TaskRouter(this.#tasks, subscriptions, new ScheduleSync(this.#queues, tasks));
+    const router = new TaskRouter(this.client, this.#tasks, subscriptions, new ScheduleSync(this.#queues, tasks));
     const options = { ...rest, storeResults: true, [POLICY]: router };
     return this.client.worker(subscriptions, router.handle, options);
   }

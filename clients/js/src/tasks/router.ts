@@ -1,4 +1,5 @@
 /** Runs the attempts of an application's tasks in a worker, and chooses their outcomes. */
+import type { Client } from "../client.js";
 import { Condition } from "../condition.js";
 import type { Job, Settlement } from "../job.js";
 import type { JobPolicy } from "../job-runner.js";
@@ -10,6 +11,7 @@ import { OUTCOME, RunningJob, withOutcome } from "./context.js";
 import type { Outcome } from "./context.js";
 import { TASK_HEADER } from "./definition.js";
 import type { Definition } from "./definition.js";
+import { notifyParent, RESUME_TASK } from "./parent.js";
 import { declareQueue } from "./queues.js";
 import { CONFIRM_INTERVAL_S, scheduleOf } from "./schedules.js";
 import type { ScheduleSync } from "./schedules.js";
@@ -18,6 +20,7 @@ const UNKNOWN_TASK_DELAY_MS = 5_000;
 
 export class TaskRouter implements JobPolicy {
   constructor(
+    readonly client: Client,
     readonly tasks: ReadonlyMap<string, Definition>,
     readonly subscriptions: readonly string[],
     readonly schedules: ScheduleSync,
@@ -37,6 +40,7 @@ export class TaskRouter implements JobPolicy {
   readonly handle = async (job: Job): Promise<unknown> => {
     const name = job.headers[TASK_HEADER];
     if (name === undefined) throw rejection("NotATask", `the message has no header ${TASK_HEADER}`);
+    if (name === RESUME_TASK) return notifyParent(this.client, job, "resume");
     const task = this.tasks.get(name);
     if (!task?.run) throw await this.#postpone(job, `unknown task: ${name}`);
     const schedule = task.recurrence ? undefined : scheduleOf(job);
@@ -52,7 +56,10 @@ export class TaskRouter implements JobPolicy {
     // Its work has not started.
     if (typeName(result).endsWith("Generator")) throw new TypeError("a task must not return a generator");
     // Python encodes the bytes in a task's result in the same way.
-    return result instanceof Uint8Array ? result.toBase64() : result;
+    const value = result instanceof Uint8Array ? result.toBase64() : result;
+    // After a timeout, the attempt has already failed.
+    if (job.stopReason !== "timeout") await notifyParent(this.client, job, "result", value);
+    return value;
   };
 
   timeoutMs(job: Job): number | undefined {
