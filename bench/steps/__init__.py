@@ -1,0 +1,1 @@
+"""Jobs with steps, against DBOS on PostgreSQL and against Restate."""
