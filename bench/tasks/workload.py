@@ -1,4 +1,4 @@
-"""What the applications of all systems share. ``python SYSTEM_app.py COMMAND ...`` runs a client."""
+"""The code that all applications share. ``python SYSTEM_app.py COMMAND ...`` runs a client."""
 
 import itertools
 import json

@@ -67,7 +67,7 @@ _DECODER: Final = msgspec.json.Decoder(Record)
 
 @dataclass
 class Holdings:
-    """What a process held at its last write. Some of the ack ids may already be settled."""
+    """The leases of a process at its last write. Some of the ack ids may already be settled."""
 
     ack_ids: defaultdict[str, set[str]] = field(default_factory=lambda: defaultdict(set))
     pulls: dict[str, Pulling] = field(default_factory=dict)

@@ -49,8 +49,8 @@ class WorkerProcess:
     Attributes:
         lease_s: The lease duration of each subscription from which it has pulled.
         replace_reason: Set once it has asked to be replaced.
-        is_draining: It was told to exit.
-        is_interrupted: It was told to stop its tasks.
+        is_draining: The supervisor has sent it ``Drain``.
+        is_interrupted: The supervisor has sent it ``Interrupt``.
         exit_by_s: When to kill it if it is still draining.
         ending: Set if the supervisor has killed it.
         extend_at_s: The earliest time at which to extend its leases, if it is blocked.
