@@ -156,7 +156,9 @@ class DjangoApp(App):
         elif stored is not None:
             path, call = stored.task, _decode_invocation(stored.payload)
         else:
-            path, call = "", Invocation()
+            raise TaskResultDoesNotExist(
+                f"job {job_id} is {status.state}, but its message was removed or may not be read"
+            )
         published = datetime.fromisoformat(status.published)
         result = self._new_result(job_id, path, queue, call, published)
         add_status(result, status)

@@ -122,6 +122,8 @@ class Results(unittest.TestCase):
         assert "SIGSEGV" in error.traceback
 
     def test_running_task_is_cancelled(self):
+        # A waiting job keeps the queue from removing the message of the next one.
+        tasks.echo.using(run_after=timezone.now() + timedelta(hours=1)).enqueue()
         result = tasks.wait.enqueue()
         until(Path(f"{result.id}.signals").exists)
         result.refresh()
