@@ -53,6 +53,8 @@ _OUTPUT_KINDS: Final = frozenset({"output", "discard"})
 _PAGE_ENTRIES_MAX: Final = 1_000
 _PAGE_BYTES: Final = 2 * MIB
 _LOADS_AT_ONCE: Final = 32
+# See `native/delivery/src/delivery/subscription/acknowledge.rs`.
+_SUSPENSION: Final = "\0suspended"
 
 _Hold = Callable[[str], Awaitable[StoredLog]]
 
@@ -152,7 +154,7 @@ class Steps:
             await store.save([log])
             if wait is not None and not request.is_finished:
                 # The request that suspends the job may not have returned its lease yet.
-                release = AckRequest("defer", [wait.value.decode()], 0)
+                release = AckRequest("defer", [wait.value.decode()], 0, _SUSPENSION)
                 if await self._acks.execute(request.subscription, release) != ["ok"]:
                     with suppress(Expired):
                         promotion = PromoteDelivery(request.subscription, request.job_id)
@@ -283,7 +285,7 @@ class Steps:
 
     async def _suspend(self, name: str, delays: Sequence[tuple[str, float]]) -> None:
         """Return leases without using an attempt. A signal may have returned one already."""
-        requests = (AckRequest("defer", [one], delay_s) for one, delay_s in delays)
+        requests = (AckRequest("defer", [one], delay_s, _SUSPENSION) for one, delay_s in delays)
         applied = [self._acks.apply(name, one) for one in requests]
         for outcome in await self._acks.wait_until_durable(applied) if applied else ():
             if isinstance(outcome, SprawlError):

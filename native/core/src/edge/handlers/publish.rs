@@ -417,7 +417,10 @@ impl Edge {
                 NewRecord { key: first.key, idempotency_key: first.idempotency_key, ..NewRecord::default() };
             let handle = edge.log.topics().partition_for(index, &keys, &Options::default())?;
             let partition = handle.map(|handle| edge.log.partition(handle).number.into());
-            let options = Options { partition, ..edge.begin_internal_publish() };
+            // A job must store its steps before it can finish, and so free its space.
+            let uses_reserve =
+                crate::ids::redrive_slot(topic.as_bytes()).is_some() && topic.ends_with(".steps");
+            let options = Options { partition, uses_reserve, ..edge.begin_internal_publish() };
             Ok(edge.log.publish_batch(index, bytes, &verified, &options, now_ns)?.first)
         });
         self.write_result(receipt, None, out);

@@ -12,6 +12,8 @@ const EXPIRED: u8 = 4;
 const TIMED_OUT: u8 = 8;
 /// A lease timeout was refunded, although the record may have run.
 const REFUNDED: u8 = 16;
+/// The job has been suspended at least once. The stored code of a terminated record uses the bit below.
+const SUSPENDED: u8 = 64;
 const FLAG_BITS: u32 = 5;
 
 /// Delivery counts of a record.
@@ -25,7 +27,7 @@ pub struct Attempts {
 }
 
 impl Attempts {
-    /// The number of bits in the result of [`Attempts::code`].
+    /// The number of bits in the result of [`Attempts::code`], without the flag of a suspended job.
     pub(super) const CODE_BITS: u32 = 32 + FLAG_BITS;
 
     /// Returns the number of attempts that count towards the limit.
@@ -60,6 +62,15 @@ impl Attempts {
         self.has(REFUNDED)
     }
 
+    /// Returns `true` if the record's job has waited for a signal or a time.
+    pub(crate) fn was_suspended(self) -> bool {
+        self.has(SUSPENDED)
+    }
+
+    pub(super) fn note_suspension(&mut self) {
+        self.flags |= SUSPENDED;
+    }
+
     fn has(self, flag: u8) -> bool {
         self.flags & flag != 0
     }
@@ -71,7 +82,7 @@ impl Attempts {
             (self.delivered, self.untried) = (self.count(), 0);
         }
         self.delivered = self.delivered.saturating_add(1);
-        self.flags &= TIMED_OUT | REFUNDED;
+        self.flags &= TIMED_OUT | REFUNDED | SUSPENDED;
     }
 
     /// Marks the new lease as prefetched. Only one unconfirmed run is refunded, and never the last attempt.
@@ -87,7 +98,7 @@ impl Attempts {
 
     /// Ends the lease at its consumer's request.
     pub(super) fn release(&mut self) {
-        self.flags &= REFUNDED;
+        self.flags &= REFUNDED | SUSPENDED;
     }
 
     /// Ends the lease by a timeout, and refunds it if it was not started.
@@ -127,7 +138,8 @@ impl Attempts {
     pub(super) fn from_code(code: u64) -> Option<Self> {
         let attempts =
             Self { delivered: code as u16, untried: (code >> 16) as u16, flags: (code >> 32) as u8 };
-        (code >> Self::CODE_BITS == 0 && attempts.untried <= attempts.delivered).then_some(attempts)
+        let unknown_bits = (code & !(u64::from(SUSPENDED) << 32)) >> Self::CODE_BITS;
+        (unknown_bits == 0 && attempts.untried <= attempts.delivered).then_some(attempts)
     }
 }
 

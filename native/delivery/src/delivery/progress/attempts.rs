@@ -135,6 +135,13 @@ impl Progress {
         Ok(())
     }
 
+    /// Notes that an attempt in flight suspends its job, which then has no age while it waits.
+    pub(crate) fn note_suspension(&mut self, offset: u64, attempt: u16) {
+        if let Ok(attempts) = self.in_flight(offset, attempt) {
+            attempts.note_suspension();
+        }
+    }
+
     /// Sets the expiry of a record's lease.
     pub fn extend(&mut self, offset: u64, attempt: u16, until_ns: i64) -> Result<(), Stale> {
         self.in_flight(offset, attempt)?;

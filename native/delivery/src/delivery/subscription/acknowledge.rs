@@ -14,6 +14,8 @@ use crate::log::Log;
 /// The reason of a late ack that the owner has accepted by withdrawing the dead letter. Only its outcome is left
 /// to record. A consumer cannot give a reason for an ack.
 const LETTER_WITHDRAWN: &str = "withdrawn";
+/// The reason of a deferral that suspends a job. It is not an error.
+const SUSPENSION: &str = "\0suspended";
 
 fn has_unblocked(progress: &Progress) -> bool {
     progress.open.first_ready(0).is_some()
@@ -86,6 +88,10 @@ impl Subscription {
         let is_leased = !acks_any || progress.is_leased(offset);
         let ending = kind.and_then(|_| self.partitions[at].ending_of(&self.policy, offset, is_leased));
         let progress = &mut self.partitions[at].progress;
+        let is_suspension = matches!(action, AckAction::Defer(_)) && reason == SUSPENSION;
+        if is_suspension {
+            progress.note_suspension(offset, attempt);
+        }
         let done = match action {
             AckAction::Ack if acks_any => progress.ack_any_delivery(offset, now_ns),
             AckAction::Ack if accepts_late && progress.ack_parked(offset, attempt) => Ok(()),
@@ -112,6 +118,7 @@ impl Subscription {
             && done.is_ok()
             && action != AckAction::Ack
             && !keeps_lease
+            && !is_suspension
             && !progress.cancelled.contains(offset)
         {
             progress.last_errors.set(&mut progress.pages, offset, reason);

@@ -1,6 +1,7 @@
 //! Measures the size and age of a backlog for metrics, in steps of bounded cost.
 //!
-//! A delayed record ages from its due time, and any other record from its append time.
+//! A delayed record ages from its due time, and a suspended job from the end of its wait, and any other
+//! record from its append time.
 
 use super::PartitionId;
 use super::local_partition::{Source, UnreadScan};
@@ -67,7 +68,7 @@ fn due_count(source: &mut Source, log: &Log, now_ns: i64) -> u64 {
     let unread = progress.delays.unread.as_ref().filter(|it| it.from == from);
     let not_due = progress.not_due_count(now_ns) + unread.map_or(0, |it| it.count_after(now_ns));
     let due = source.backlog(log).saturating_sub(not_due);
-    if due == 0 || oldest_due_ns(source, log, &mut 0) > now_ns {
+    if due == 0 || !progress.exceeds_age_scan() && oldest_due_ns(source, log, &mut 0) > now_ns {
         return 0;
     }
     due
@@ -117,7 +118,12 @@ fn find_unread_delays(source: &mut Source, log: &Log) -> usize {
 
 fn oldest_due_ns(source: &mut Source, log: &Log, cost: &mut usize) -> i64 {
     let (partition, progress) = (log.partition(source.handle), &source.progress);
-    let (due_ns, from) = progress.oldest_due(partition.retained_start);
+    let (due_ns, from) = progress.oldest_due(partition.retained_start, |offset, delivered| {
+        if source.woken.0 != (offset, delivered) {
+            source.woken = ((offset, delivered), log.now_ns());
+        }
+        source.woken.1
+    });
     let Some(from) = from else { return due_ns };
     let (from, unread) = (source.skip_cancelled(log, from), &mut source.unread);
     if unread.from != from {

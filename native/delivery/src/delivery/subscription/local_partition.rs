@@ -93,6 +93,8 @@ pub struct Source {
     /// Where the last scan stopped inside a batch, so that the next one need not parse the records before.
     pub(super) scan_position: RecordPosition,
     pub(super) unread: UnreadScan,
+    /// The offset and delivery number of the first job that runs after a suspension, and when it was noticed.
+    pub(super) woken: ((u64, u16), i64),
     pub(super) checked: Checked,
     pub(super) sweep: ExpirySweep,
     pub(super) burst: Burst,
@@ -124,6 +126,7 @@ impl Source {
             held: 0,
             scan_position: RecordPosition::default(),
             unread: UnreadScan::new(0),
+            woken: ((0, 0), 0),
             checked: Checked::default(),
             sweep: ExpirySweep::default(),
             burst: Burst::Behind,

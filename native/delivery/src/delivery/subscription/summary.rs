@@ -122,7 +122,8 @@ impl Subscription {
         }
         summary.waiting +=
             source.backlog(log).saturating_sub(summary.counts.total() - total_before + skipped_count);
-        for (offset, blocked_count) in blockers {
+        // A suspended job keeps its key on purpose.
+        for (offset, blocked_count) in blockers.into_iter().filter(|(at, _)| !progress.is_suspended(*at)) {
             let state = progress.state_of(&self.policy, offset, 0, None, now_ns);
             let blocker = Blocker { position: (source.id(), offset), state, blocked_count };
             if blocked_count > 0 && summary.blocker.is_none_or(|known| known.rank() < blocker.rank()) {
