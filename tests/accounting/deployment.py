@@ -99,6 +99,18 @@ class Deployment:
         """Return a stopped node with the same settings, outside the cluster."""
         return self._factory.make(name, **self._settings)
 
+    def restore(self, name: str, *words: object) -> None:
+        """Replace all nodes with a single one, which the ``sprawlctl`` command ``words`` restores."""
+        for node in self.nodes:
+            node.kill()
+        node = self.make_separate_node(name)
+        options = ["--take-over", "--path", node.directory, "--bindPort", node.bind_port]
+        if endpoint := node.settings.get("SPRAWL_S3_ENDPOINT"):
+            options += ["--s3-endpoint", endpoint]
+        self.sprawlctl(*words, *options)
+        node.start()
+        self.nodes[:], self.stopped[:], self.is_cluster = [node], [], False
+
     def stop(self, node: NodeProcess, *, is_graceful: bool) -> None:
         if not is_graceful or node in self._doomed:
             self._doomed = [one for one in self._doomed if one is not node]

@@ -56,6 +56,11 @@ def test_page_prints_the_documented_output(session, page):
     follow(session, read(page))
 
 
+@pytest.mark.medium
+def test_steps_page(session):
+    follow(session, read("docs/reference/steps-api.md"))
+
+
 @pytest.mark.long
 @pytest.mark.needs("minio", "duckdb")
 def test_tiers_page_on_minio(session, tmp_path):

@@ -6,9 +6,11 @@ from contextlib import closing
 
 import pytest
 
+from sprawl.common.features import SUPPORTED_FEATURE_LEVEL
 from sprawl.limits import JOB_STEPS_MAX, RESULT_BYTES_MAX
 from tests.accounting.deployment import Deployment
 from tests.support.api.job_steps import Queue, output, step
+from tests.support.api.upgrades import finalize, until_level
 from tests.support.nodes.cluster import Nodes
 from tests.support.polling import until
 
@@ -200,3 +202,29 @@ def test_another_subscriptions_ack_id_reads_nothing(queue, deployment):
     queue.steps(job, step("secret", 1))
     assert Queue(deployment).steps(job, after=0)["result"] == "foreign"
     assert queue.steps({"ack_id": "x" * 64}, after=0)["result"] == "forged"
+
+
+@pytest.fixture
+def unfinalized(tmp_path):
+    with (
+        closing(Nodes(tmp_path)) as nodes,
+        closing(Deployment(nodes, 1, None, 0, "unfinalized")) as found,
+    ):
+        yield found
+
+
+@pytest.mark.medium
+def test_steps_wait_for_the_finalization_of_an_upgrade(unfinalized):
+    job_id, job = (queue := Queue(unfinalized)).start()
+    for method, path, body in (
+        ("POST", f"{queue.path}:steps", {"jobs": [{"ack_id": job["ack_id"]}]}),
+        ("POST", f"/v1/messages/{job_id}:signal", {"name": "go"}),
+        ("GET", f"/v1/messages/{job_id}:output", None),
+    ):
+        found = unfinalized.request(method, path, json=body).json()
+        assert found["code"] == "not_available"
+        assert "sprawlctl cluster upgrade" in found["detail"]
+    assert queue.call("GET", f"/v1/messages/{job_id}:timeline")["entries"] == []
+    finalize(unfinalized.nodes[0])
+    until_level(unfinalized.nodes, SUPPORTED_FEATURE_LEVEL)
+    assert queue.steps(job, step("a", 1))["result"] == "ok"

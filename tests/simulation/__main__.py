@@ -17,6 +17,7 @@ def parse_options() -> argparse.Namespace:
     add("--seconds", type=float, default=float("inf"), help="start no seed after this time")
     add("--steps", type=int, default=60, help="steps on one node (default: 60); clusters run half")
     add("--jobs", action="store_true", help="run seeds of tests/simulation/job_lifecycle.py")
+    add("--job-steps", action="store_true", help="run seeds of tests/simulation/step_lifecycle.py")
     add("--replicas", action="store_true", help="run seeds of tests/simulation/replica_faults.py")
     add("--replay", action="store_true", help="run twice, and require the same trace")
     add("--keep-going", action="store_true", help="continue after a failed seed")

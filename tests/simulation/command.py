@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from tests.accounting.plan import Plan
+from tests.simulation import step_lifecycle
 from tests.simulation.isolation import Result, import_server, run_isolated
 from tests.simulation.job_lifecycle import node_count_of, run_job_lifecycle
 from tests.simulation.plans import load_plan, plan_of_seed, save_plan, shrink_plan, simulate
@@ -90,6 +91,10 @@ def _select_runs(options: Namespace) -> Iterator[_Run]:
         if options.jobs:
             run = partial(run_isolated, partial(run_job_lifecycle, seed), seed)
             yield _Run(f"jobs-{seed}", f"--jobs --seed {seed}", node_count_of(seed), run)
+        elif options.job_steps:
+            run = partial(run_isolated, partial(step_lifecycle.run_step_lifecycle, seed), seed)
+            node_count = step_lifecycle.node_count_of(seed)
+            yield _Run(f"job-steps-{seed}", f"--job-steps --seed {seed}", node_count, run)
         elif options.replicas:
             run = partial(run_isolated, partial(run_replica_faults, seed), seed)
             yield _Run(f"replicas-{seed}", f"--replicas --seed {seed}", replica_count_of(seed), run)

@@ -450,7 +450,7 @@ class _Run:
         kept.lost_ids += [one for one in self.model.ids() if one not in kept.ids()]
         self.model = kept
         self.log.append("(the restore)")
-        self.restore("backup", "restore", backup)
+        self.deployment.restore(self.new_name("restored"), "backup", "restore", backup)
 
     def restore_bucket(self) -> None:
         node = self.pick(
@@ -461,24 +461,13 @@ class _Run:
         self.deployment.sprawlctl("tier", "move", "--to", "cloud", "-n", node.url)
         time.sleep(2)
         cluster_id = self.call("GET", "/v1/cluster")["cluster_id"]
-        self.restore("tier", "restore", "--cluster", cluster_id)
+        self.deployment.restore(
+            self.new_name("restored"), "tier", "restore", "--cluster", cluster_id
+        )
         for job in self.model.jobs:
             job.is_unindexed = True
         # Every lookup now scans the bucket, which is expensive.
         self.steps_left = min(self.steps_left, 2)
-
-    def restore(self, *words: object) -> None:
-        """Replace all nodes with a single restored one."""
-        deployment = self.deployment
-        for node in deployment.nodes:
-            node.kill()
-        node = deployment.make_separate_node(self.new_name("restored"))
-        options = ["--take-over", "--path", node.directory, "--bindPort", node.bind_port]
-        if endpoint := node.settings.get("SPRAWL_S3_ENDPOINT"):
-            options += ["--s3-endpoint", endpoint]
-        deployment.sprawlctl(*words, *options)
-        node.start()
-        deployment.nodes[:], deployment.stopped[:], deployment.is_cluster = [node], [], False
 
     # --- Helpers ---
 

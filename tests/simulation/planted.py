@@ -8,13 +8,14 @@ from tests.simulation.planted_bugs import (
     guarantees,
     replication,
     reverted_fixes,
+    steps,
     transactions,
 )
 from tests.support.patching import patch_existing
 
 BUGS: Final = {
     name: bug
-    for module in (cloud, delivery, guarantees, replication, reverted_fixes, transactions)
+    for module in (cloud, delivery, guarantees, replication, reverted_fixes, steps, transactions)
     for name, bug in module.BUGS.items()
 }
 

@@ -37,6 +37,7 @@ from tests.simulation.slot_state_scenarios import slot_tables_survive_every_even
 from tests.simulation.space_scenarios import SPACE_SCENARIOS
 from tests.simulation.sqs_scenarios import SQS_SCENARIOS
 from tests.simulation.stall_scenarios import STALL_SCENARIOS
+from tests.simulation.step_scenarios import STEP_SCENARIOS
 from tests.simulation.stopping_scenarios import STOPPING_SCENARIOS
 from tests.simulation.tenant_scenarios import TENANT_SCENARIOS
 from tests.simulation.transaction_scenarios import TRANSACTION_SCENARIOS
@@ -186,7 +187,7 @@ SCENARIOS.update(COLOCATION_SCENARIOS | DIRECT_PULL_SCENARIOS | JOB_COMMIT_SCENA
 SCENARIOS.update(CLOUD_SCENARIOS | DELIVERY_SCENARIOS | GUARANTEE_SCENARIOS | TRANSACTION_SCENARIOS)
 SCENARIOS.update(PREVIEW_SCENARIOS | REPLICATION_SCENARIOS | SPACE_SCENARIOS | SQS_SCENARIOS)
 SCENARIOS.update(CLOCK_SCENARIOS | CRASH_SCENARIOS | NETWORK_SCENARIOS | STALL_SCENARIOS)
-SCENARIOS.update(STOPPING_SCENARIOS)
+SCENARIOS.update(STEP_SCENARIOS | STOPPING_SCENARIOS)
 SCENARIOS.update(HISTORY_SCENARIOS)
 SCENARIOS.update(DISK_LIMIT_SCENARIOS)
 SCENARIOS.update(JOB_BATCH_SCENARIOS)

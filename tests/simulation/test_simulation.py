@@ -13,6 +13,7 @@ import pytest
 
 from tests.accounting.plan import draw_plan
 from tests.simulation.planted import BUGS, plant
+from tests.simulation.planted_bugs import steps
 from tests.simulation.preload import ROOT
 from tests.simulation.scenarios import SCENARIOS
 from tests.simulation.shrink import shrink
@@ -99,6 +100,21 @@ def test_every_interface_agrees_with_the_model_of_jobs(tmp_path, first, count):
 )
 def test_the_model_of_jobs_holds_in_rare_cases(tmp_path, seed):
     assert "1 run(s), 0 failed" in simulate(tmp_path, "--jobs", "--seed", seed)
+
+
+@pytest.mark.parametrize(("first", "count"), [(1, 1), pytest.param(2, 15, marks=pytest.mark.long)])
+def test_steps_signals_and_output_survive_random_faults(tmp_path, first, count):
+    printed = simulate(tmp_path, "--job-steps", "--keep-going", "--first", first, "--seeds", count)
+    assert f"{count} run(s), 0 failed" in printed
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("name", steps.BUGS)
+def test_the_workload_of_steps_detects_the_planted_bug(tmp_path, name):
+    printed = simulate(
+        tmp_path, "--job-steps", "--bug", name, "--first", 1, "--seeds", 30, status=1
+    )
+    assert re.search(steps.BUGS[name].failure, printed), printed
 
 
 @pytest.mark.long

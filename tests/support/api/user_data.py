@@ -272,6 +272,43 @@ def dead_letters_and_redriven_copies(user):
     yield
 
 
+@workload()
+def steps_signals_and_output(user):
+    """The jobs are finished or suspended. A suspended job of another topic shares their records' topic."""
+
+    def suspend(name, topic, label):
+        job_id = user.publish(topic, label)
+        (ack_id,) = user.pull(name)
+        value = {"json": user.mark(f"{label}_step_value")}
+        write = [
+            {"kind": "step", "name": user.mark(f"{label}_step"), "value": value},
+            {"kind": "output", "value": {"json": user.mark(f"{label}_output")}},
+        ]
+        signal = {"name": user.mark(f"{label}_signal"), "id": user.mark(f"{label}_signal_id")}
+        user.call("POST", f"messages/{job_id}:signal", value=value, **signal)
+        job = {"ack_id": ack_id, "write": write, "wait": {"name": "wait", "signal": "go"}}
+        user.call("POST", f"subscriptions/{name}:steps", jobs=[job])
+        return job_id
+
+    user.subscribe("flows", "flows-purged", "flows-kept", "flows-deleted")
+    user.subscribe("dropped", "flows-dropped")
+    finished = suspend("flows", "flows-purged", "finished_flow")
+    user.call("POST", f"messages/{finished}:signal", name="go")
+    user.settle("flows", "ack", user.pull("flows"))
+    kept = suspend("flows", "flows-kept", "live")
+    suspend("flows", "flows-purged", "suspended_flow")
+    suspend("flows", "flows-deleted", "deleted_flow")
+    suspend("dropped", "flows-dropped", "dropped_flow")
+    yield
+    user.call("DELETE", "topics/flows-deleted")
+    user.call("DELETE", "subscriptions/dropped")
+    for topic in ("flows-purged", "flows-deleted", "flows-dropped"):
+        user.purge(topic)
+    yield
+    kinds = [one["kind"] for one in user.status(kept).json()["timeline"]["entries"]]
+    assert kinds == ["signal", "step", "wait"]
+
+
 @workload("JOB_BATCH")
 def job_batch(user):
     user.subscribe("members", "members")
