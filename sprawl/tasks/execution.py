@@ -84,7 +84,10 @@ class Attempt:
             if run.is_suspended:
                 return self._suspended(is_swallowed=True)
             await run.flush()
-        if not isinstance(outcome, Postponed) and (parent := parent_of(self.job.message)):
+        message = self.job.message
+        if not isinstance(outcome, Postponed) and (parent := parent_of(message)):
+            if message.lease.is_nacked or message.lease.term_reason is not None:
+                return outcome  # The task has returned or rejected its message.
             if isinstance(outcome, UnencodableResult):
                 raise StepError(f"cannot return the result to the parent job: {outcome.error}")
             await notify_parent(self._broker, parent, outcome, is_last=False)
@@ -148,9 +151,7 @@ async def prepare_attempt(
         return Rejected(f"NotATask: the message has no header {TASK_HEADER}")
     if (task := tasks.get(name)) is None:
         if name == RESUME_TASK:
-            if (parent := parent_of(message)) is not None:
-                await notify_parent(broker, parent, None, is_last=True)
-            return None
+            return await _resume_parent(message, broker)
         return Postponed(UNKNOWN_TASK_DELAY_S, f"unknown task: {name}")
     if task.recurrence is None and (schedule := schedule_of(message)) is not None:
         return Postponed(UNKNOWN_TASK_DELAY_S, f"unknown schedule: {schedule}")
@@ -169,6 +170,16 @@ async def prepare_attempt(
         return Attempt(task, job, broker, task.signature.decode_arguments(message.data))
     except InvalidArguments as error:
         return Rejected(message.lease.reason_for(error))
+
+
+async def _resume_parent(message: LeasedMessage, broker: StepBroker) -> Rejected | None:
+    """Run the built-in task. Its attempts are unlimited, so only an outage may fail it."""
+    if (parent := parent_of(message)) is not None and parent.queue == message.topic:
+        try:
+            await notify_parent(broker, parent, None, is_last=True)
+        except StepError as error:
+            return Rejected(message.lease.reason_for(error))
+    return None
 
 
 def _is_unwinding(error: BaseException) -> bool:

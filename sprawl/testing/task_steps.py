@@ -143,10 +143,14 @@ class MemorySteps:
             job.state = "cancelled"
         elif job.delivery is not None:
             job.delivery.lease.cancel()
-        for batch_id in job.steps.job_batches():
-            self._open.pop(batch_id, None)
-            for child in self._children.get(batch_id, ()):
-                self.cancel(child)
+        for step in job.steps.steps_with_children():
+            self.cancel_children(step.reference)
+
+    def cancel_children(self, batch_id: str) -> None:
+        """Cancel the members and the final job of a job batch."""
+        self._open.pop(batch_id, None)
+        for child in self._children.get(batch_id, ()):
+            self.cancel(child)
 
     def timeline(self, job: StoredJob) -> list[TimelineEntry]:
         """Return a job's entries with their decoded values."""

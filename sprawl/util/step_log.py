@@ -11,7 +11,7 @@ from typing import Final, Literal, NamedTuple
 from msgspec import Struct, json
 from msgspec.structs import replace
 
-from sprawl.errors import Conflict, TooLarge
+from sprawl.errors import Conflict, NotFound, TooLarge
 from sprawl.limits import JOB_OUTPUTS_MAX, JOB_SIGNALS_MAX, JOB_STEPS_BYTES_MAX, JOB_STEPS_MAX
 
 Kind = Literal["step", "cursor", "wait", "received", "elapsed", "signal", "output", "discard"]
@@ -73,6 +73,8 @@ _GROUPS: Final[dict[Kind, tuple[str, int]]] = {
     "output": ("outputs", JOB_OUTPUTS_MAX),
     "discard": ("outputs", JOB_OUTPUTS_MAX),
 }
+# The task libraries' signals from children, whose names end like the id of their job batch.
+_CHILD_SIGNAL_PREFIXES: Final = ("sprawl.result.", "sprawl.resume.")
 _MEMORY_BYTES_PER_ENTRY: Final = 400
 _MEMORY_BYTES_EMPTY: Final = 2_000
 
@@ -97,6 +99,7 @@ class StepLog:
         """The newest step, cursor or ended wait."""
         self._named: Final[dict[tuple[Kind, str], Entry]] = {}
         self._signal_ids: Final[set[str]] = set()
+        self._job_batch_suffixes: Final[set[str]] = set()
         self._unreceived: Final[dict[str, deque[Entry]]] = {}
         # The output that a retry would write again, by the name of its step or "".
         self._open_outputs: Final[dict[str, list[int]]] = {}
@@ -152,6 +155,8 @@ class StepLog:
             self.pending_wait = entry if entry.value else self.pending_wait
             return
         self.last_progress = entry
+        if kind == "step" and entry.reference:
+            self._job_batch_suffixes.add(entry.reference.rpartition(".")[2])
         if kind == "received":
             self._unreceived[entry.reference].popleft()
         if kind in {"received", "elapsed"} and self.pending_wait is self._named["wait", name]:
@@ -218,6 +223,11 @@ class StepLog:
         """Add a signal, whose ``reference`` is its id. Return False if that id is known."""
         if self.has_signal(signal.reference):
             return False
+        # Any publisher can make a worker send these, and could use up another job's limit.
+        name, suffix = signal.name, signal.name.rpartition(".")[2]
+        if name.startswith(_CHILD_SIGNAL_PREFIXES) and suffix not in self._job_batch_suffixes:
+            detail = f"the signal {name!r} is reserved for a job batch that the job does not have"
+            raise NotFound(detail, code="job_batch_not_found")
         self._check_limits([signal])
         self._add(signal)
         return True

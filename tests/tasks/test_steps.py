@@ -2,13 +2,17 @@
 
 import asyncio
 import contextlib
+import threading
 from collections import Counter
 from dataclasses import dataclass
 from decimal import Decimal
 
 import pytest
+from msgspec.structs import replace
 
-from sprawl.errors import Conflict, HandlerFailed
+from sprawl.client.client import Client
+from sprawl.client.job_batches import JobBatches
+from sprawl.errors import Conflict, HandlerFailed, NotFound
 from sprawl.limits import RESULT_BYTES_MAX
 from sprawl.tasks import (
     App,
@@ -18,11 +22,15 @@ from sprawl.tasks import (
     current_job,
 )
 from sprawl.testing import TaskHarness
+from tests.support.polling import TIMEOUT_S, until
 from tests.tasks.test_behaviour import app, four_nodes, system
 
 __all__ = ["app", "four_nodes", "system"]  # fixtures
 
 DAY_S = 86_400
+on_a_node = pytest.mark.parametrize(
+    "system", [pytest.param("node", marks=pytest.mark.medium)], indirect=True
+)
 
 
 @dataclass
@@ -252,6 +260,165 @@ def test_a_swallowed_suspension_does_not_finish_the_job(system, app, calls, capl
     system.run_until(lambda: "has caught JobSuspended" in caplog.text)
     job.signal("go")
     assert job.result() == {"continued": 1}
+
+
+def test_a_replay_repeats_no_output_after_an_entry_that_is_missing(system, app):
+    @app.task
+    async def report():
+        job = current_job()
+        await job.cursor("unsaved", 0)
+        with contextlib.suppress(ValueError):
+            await job.step("fails", int, "x")
+        await (await job.cursor("nap", 0)).save(1)
+        job.write("once")
+        await job.sleep("nap", 0.1)
+        job.write("last")
+
+    system.start_worker()
+    (job := report.enqueue()).result()
+    assert written(job) == ["once", "last", "acknowledged"]
+
+
+def test_a_cursor_that_is_opened_again_has_its_saved_value(system, app):
+    @app.task
+    async def count() -> int:
+        await (await current_job().cursor("page", 0)).save(7)
+        return (await current_job().cursor("page", 0)).value
+
+    system.start_worker()
+    assert count.enqueue().result() == 7
+
+
+def test_a_child_that_rejects_its_message_has_no_result(system, app):
+    @app.task
+    async def child():
+        current_job().message.term("unwanted")
+
+    @app.task
+    async def parent():
+        await current_job().run("child", child.call())
+
+    system.start_worker()
+    with pytest.raises(HandlerFailed, match="ChildFailed"):
+        parent.enqueue().result()
+
+
+@on_a_node
+def test_a_step_in_a_thread_finishes_before_a_suspension(system, app, calls):
+    has_started, is_waiting = threading.Event(), threading.Event()
+
+    def work():
+        calls["work"] += 1
+        has_started.set()
+        is_waiting.wait(TIMEOUT_S)
+
+    @app.task
+    async def mixed():
+        job = current_job()
+        step = asyncio.create_task(asyncio.to_thread(job.blocking.step, "work", work))
+        await asyncio.to_thread(has_started.wait, TIMEOUT_S)
+        asyncio.get_running_loop().call_later(0.2, is_waiting.set)
+        await asyncio.gather(step, job.sleep("nap", 0.1))
+
+    system.start_worker()
+    mixed.enqueue().result()
+    assert calls == {"work": 1}
+
+
+@on_a_node
+def test_children_do_not_run_again_after_their_job_batch_is_deleted(system, app, calls):
+    @app.task
+    def child():
+        calls["child"] += 1
+        raise PermanentFailure
+
+    @app.task
+    async def parent():
+        job = current_job()
+        children = job.gather("child", [child.call()], return_failures=True)
+        await asyncio.gather(children, job.wait_for("go"))
+
+    async def never_waits(*_, **__):
+        await asyncio.Event().wait()
+
+    system.start_worker()
+    # The other wait comes first, and suspends the job.
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr("sprawl.tasks.steps.children._await_children", never_waits)
+        until_suspended(system, job := parent.enqueue())
+    batches, batch_id = app.connection.client.job_batches(), job.timeline()[0].job_batch
+    batches.wait(batch_id)
+    batches.delete(batch_id)
+    job.signal("go")
+    job.result()
+    assert calls == {"child": 1}
+
+
+@on_a_node
+def test_a_parent_continues_while_its_final_job_is_being_published(system, app, monkeypatch):
+    async def get(self, batch_id, get=JobBatches.get):
+        status = await get(self, batch_id)
+        return replace(status, state="publishing") if status.state == "completed" else status
+
+    @app.task
+    def child():
+        raise PermanentFailure
+
+    @app.task
+    async def parent():
+        await current_job().run("child", child.call())
+
+    monkeypatch.setattr(JobBatches, "get", get)
+    system.start_worker()
+    with pytest.raises(HandlerFailed, match="ChildFailed"):
+        parent.enqueue().result()
+
+
+@on_a_node
+def test_a_cancellation_during_the_submission_cancels_the_children(system, app, monkeypatch):
+    submitted = []
+
+    async def submit_late(self, batch_id, submit=Client.submit_batch, **fields):
+        await job.cancel_async()
+        while (await job.status_async()).state != "cancelled":
+            await asyncio.sleep(0.05)
+        await submit(self, batch_id, **fields)
+        submitted.append(batch_id)
+
+    @app.task(queue="idle")
+    def child():
+        pass
+
+    @app.task
+    async def parent():
+        await current_job().run("child", child.call())
+
+    monkeypatch.setattr(Client, "submit_batch", submit_late)
+    job = parent.enqueue()
+    system.start_worker(queues=["default"])
+    (batch_id,) = until(lambda: submitted)
+    until(lambda: app.connection.client.job_batches().get(batch_id).state == "cancelled")
+
+
+@on_a_node
+def test_a_forged_child_sends_no_signal_to_another_job(system, app):
+    @app.task
+    async def approve():
+        await current_job().wait_for("approved")
+
+    @app.task
+    def large() -> str:
+        return "x" * 1000
+
+    system.start_worker()
+    until_suspended(system, victim := approve.enqueue())
+    client, queue, token = app.connection.client, app.subscription_of("default"), "0" * 32
+    for task in ("large", "sprawl.resume"):
+        headers = {"sprawl-task": task, "sprawl-parent": f"{queue} {victim.status().id} {token} 0"}
+        assert client.wait(client.publish(queue, "{}", headers=headers)).state == "acknowledged"
+    assert [one.kind for one in victim.timeline()] == ["wait"]
+    with pytest.raises(NotFound, match="is reserved"):
+        victim.signal(f"sprawl.result.{token}")
 
 
 async def nested(job):

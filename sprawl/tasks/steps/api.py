@@ -3,7 +3,7 @@
 import inspect
 import math
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import AsyncExitStack, contextmanager
 from contextvars import ContextVar
 from datetime import datetime
 from itertools import count
@@ -208,12 +208,26 @@ class BlockingSteps:
         self, name: str, function: Callable[P, R], /, *args: P.args, **kwargs: P.kwargs
     ) -> R:
         """Call a plain function once, and return its stored result. See ``RunningJob.step``."""
-        name = _begin(run := self._run, name)
-        if (entry := self._call(run.find("step", name))) is not None:
+        name, running = _begin(run := self._run, name), AsyncExitStack()
+
+        async def start() -> TimelineEntry | None:
+            if (found := await run.find("step", name)) is None:
+                running.enter_context(run.running())
+            return found
+
+        async def finish(value: R) -> Any:
+            async with running:
+                return await _store_result(run, name, function, value)
+
+        if (entry := self._call(start())) is not None:
             return cast("R", _result_of(run, entry, function))
-        with _inside(run, name):
-            value = function(*args, **kwargs)
-        return cast("R", self._call(_store_result(run, name, function, value)))
+        try:
+            with _inside(run, name):
+                value = function(*args, **kwargs)
+        except BaseException:
+            self._call(running.aclose())
+            raise
+        return cast("R", self._call(finish(value)))
 
     def cursor[T](self, name: str, initial: T, kind: type[T] | Any = None) -> BlockingCursor[T]:
         """Return a cursor. See ``RunningJob.cursor``."""

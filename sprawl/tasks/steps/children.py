@@ -2,7 +2,7 @@
 
 Each child sends its result to the parent as a signal, before it is acknowledged. The job batch's final
 job sends the signal that wakes the parent. Both names end in a random token, so that no other publisher
-can imitate them.
+can imitate them. The broker rejects such a signal unless the job has stored that token.
 """
 
 import re
@@ -86,14 +86,15 @@ async def run_children[R](
     # Concurrent calls all submit their children before one of them suspends the job.
     with run.running():
         token = await _begin(run, name, len(calls))
-        batch_id, results = f"{run.message.job_id}.{token}", _signal_name(token, is_last=False)
+        results = _signal_name(token, is_last=False)
         done = run.peek("step", f"{name}#done")
         children = [] if done else [_to_child(run, token, *one) for one in enumerate(calls)]
         # An ended job batch is deleted after a day, so submitting it again would repeat it.
-        if done is None and run.peek("wait", f"{name}#wait") is None:
-            await _submit(run, token, batch_id, children)
+        is_new = await run.find("step", f"{name}#started") is None and not run.signals(results)
+        if is_new:
+            await _submit(run, name, token, children)
     if done is None:
-        causes = await _await_children(run, name, token, batch_id, children)
+        causes = await _await_children(run, name, token, children, is_new=is_new)
         failed = {
             str(index): causes.get(index, _UNKNOWN_CAUSE)
             for index in range(len(calls))
@@ -121,7 +122,7 @@ async def _begin(run: StepRun, name: str, calls_count: int) -> str:
     value: dict[str, Any] = {"token": secrets.token_hex(16), "count": calls_count}
     if (entry := await run.find("step", name)) is None:
         run.message.raise_if_stopping()
-        batch_id = f"{run.message.job_id}.{value['token']}"
+        batch_id = _batch_id(run, value["token"])
         entry = await run.store(
             Write("step", run.encode(value, "a step"), name, job_batch=batch_id)
         )
@@ -133,30 +134,34 @@ async def _begin(run: StepRun, name: str, calls_count: int) -> str:
     return str(value["token"])
 
 
-async def _submit(run: StepRun, token: str, batch_id: str, children: Sequence[Submission]) -> None:
+async def _submit(run: StepRun, name: str, token: str, children: Sequence[Submission]) -> None:
     headers = task_headers(RESUME_TASK, 0) | {_PARENT_HEADER: _header(run, token, 0)}
     final = build_submission(run.message.topic, headers, b"{}", {})
     try:
-        await run.broker.submit_children(batch_id, children, final)
+        await run.broker.submit_children(_batch_id(run, token), children, final)
+        await run.store(Write("step", run.encode(None, "a step"), f"{name}#started"))
     except TooLarge as error:
         raise StepError(f"cannot start the child jobs: {error}") from error
+    finally:
+        # The cancellation may have preceded the job batch.
+        if run.message.stop_reason == "cancelled":
+            run.broker.cancel_children(_batch_id(run, token))
 
 
 async def _await_children(
-    run: StepRun, name: str, token: str, batch_id: str, children: Sequence[Submission]
+    run: StepRun, name: str, token: str, children: Sequence[Submission], *, is_new: bool
 ) -> Mapping[int, str]:
     """Return the causes of the failures, once the results of all other children are known."""
-    results = _signal_name(token, is_last=False)
+    batch_id, results = _batch_id(run, token), _signal_name(token, is_last=False)
     for number in count():
         wait_name = f"{name}#wait{number or ''}"
         if len(run.signals(results)) >= len(children):
             break
-        # Only a job batch's status proves its end. It has just been submitted before the first wait.
-        is_new = not number and run.peek("wait", wait_name) is None
-        if (
-            not is_new
-            and (causes := await run.broker.find_failures(batch_id, children)) is not None
-        ):
+        # Only a job batch's status proves its end.
+        causes = (
+            None if is_new and not number else await run.broker.find_failures(batch_id, children)
+        )
+        if causes is not None:
             await run.refresh()
             return causes
         await run.wait(Wait(wait_name, _signal_name(token, is_last=True), None, _POLL_S))
@@ -175,6 +180,10 @@ def _to_child(run: StepRun, token: str, index: int, call: ChildCall[object]) -> 
     }
     key = run.message.key if message.key is None else message.key
     return submission._replace(message=replace(message, headers=headers, key=key))
+
+
+def _batch_id(run: StepRun, token: str) -> str:
+    return f"{run.message.job_id}.{token}"
 
 
 def _header(run: StepRun, token: str, index: int) -> str:

@@ -25,6 +25,8 @@ _JSON_HEADERS: Final = (("Content-Type", "application/json"),)
 _BODY_BYTES: Final = MIB
 # One request can be encoded and sent while the other waits for its commit.
 _REQUESTS_AT_ONCE: Final = 2
+# In these states, no member is pending. The final job can run before the state is "completed".
+_ENDED_STATES: Final = frozenset({"publishing", "completed", "cancelled"})
 _encode: Final = msgspec.json.Encoder().encode
 
 
@@ -44,6 +46,7 @@ class StepConnection:
         self._queued = defaultdict[str, deque[tuple[bytes, asyncio.Future[StepResult]]]](deque)
         self._senders_counts = defaultdict[str, int](int)
         self._tasks: set[asyncio.Task[None]] = set()
+        self._submissions: dict[str, asyncio.Task[None]] = {}
 
     @property
     def is_on_loop(self) -> bool:
@@ -81,6 +84,25 @@ class StepConnection:
         self, batch_id: str, children: Sequence[Submission], final: Submission
     ) -> None:
         """Store a job batch, with a nested one for each queue other than the first."""
+        task = self._submissions[batch_id] = self._start(self._submit(batch_id, children, final))
+        task.add_done_callback(lambda _: self._submissions.pop(batch_id, None))
+        # An aborted request could store the job batch after its cancellation.
+        await asyncio.shield(task)
+
+    def cancel_children(self, batch_id: str) -> None:
+        """Cancel a job batch in the background, once its submission has ended."""
+
+        async def cancel() -> None:
+            if (submission := self._submissions.get(batch_id)) is not None:
+                await asyncio.wait([submission])
+            with suppress(NotFound):
+                await self._client.job_batches().cancel(batch_id)
+
+        self._start(cancel())
+
+    async def _submit(
+        self, batch_id: str, children: Sequence[Submission], final: Submission
+    ) -> None:
         groups = _indexes_by_queue(children)
         for queue in groups:
             await self._declare(queue)
@@ -113,7 +135,7 @@ class StepConnection:
             status = await self._client.job_batches().get(batch_id)
         except NotFound:
             return {}  # It has ended over a day ago.
-        if status.state not in {"completed", "cancelled"}:
+        if status.state not in _ENDED_STATES:
             return None
         groups, causes = list(_indexes_by_queue(children).items()), {}
         for member in status.failures:
@@ -124,9 +146,10 @@ class StepConnection:
                 causes[index] += f": {(job.error or job.reason)[:200]}"
         return causes
 
-    def _start(self, work: Coroutine[Any, Any, None]) -> None:
+    def _start(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
         self._tasks.add(task := self.loop.create_task(work))
         task.add_done_callback(self._tasks.discard)
+        return task
 
     async def _send_queued(self, queue: str) -> None:
         queued, target = (

@@ -1,6 +1,7 @@
 """One run of a task that uses steps: the entries that are stored, and the requests that add more."""
 
 import asyncio
+import json
 import secrets
 from collections import Counter, deque
 from collections.abc import Iterator, Sequence
@@ -50,8 +51,8 @@ class StepRun:
         self._requests_count = 0
         # All entries up to this one are known. None until the first response.
         self._sequence: int | None = None
-        # The name of the newest entry, until the replay has reached it.
-        self._replay_end: str | None = None
+        # The kind and the name of the newest entry, until the replay has reached it.
+        self._replay_end: tuple[str, str] | None = None
         self._has_begun = self._has_earlier_run = False
         self._queued: Final = deque[Write]()
         # The output before the first step, which an earlier run may have stored.
@@ -99,16 +100,17 @@ class StepRun:
         return self._signals.get(name, {})
 
     async def find(self, kind: str, name: str) -> TimelineEntry | None:
-        """Return a stored entry. The replay ends at the newest one, or at the first that is missing."""
+        """Return a stored entry. The replay ends at the newest one, or when the run adds another."""
         # A wait that holds the lock may suspend the job.
         async with self._lock:
             self._raise_if_ended()
             if self._sequence is None:
                 await self._send_queued()
         self._has_begun = True
-        if (found := self._entries.get((kind, name))) is None or name == self._replay_end:
+        # A missing entry proves nothing: it can be an unsaved cursor, or a step that has failed.
+        if (kind, name) == self._replay_end:
             self._replay_end = None
-        return found
+        return self._entries.get((kind, name))
 
     def peek(self, kind: str, name: str) -> TimelineEntry | None:
         """Like a second ``find``, without an effect on the replay."""
@@ -127,11 +129,19 @@ class StepRun:
         self._queued.append(write)
         async with self._lock:
             await self._send_queued()
-        return self._entries.get(("step", write.name or "")) if write.kind == "step" else None
+        # A replay can save a cursor again.
+        if (write.kind, name := write.name or "") not in self._entries:
+            self._replay_end = None
+        if write.kind == "step":
+            return self._entries.get(("step", name))
+        # The task can open a cursor again.
+        saved = TimelineEntry(0, "cursor", name, "", value=json.loads(bytes(write.value)))
+        self._entries["cursor", name] = saved
+        return None
 
     @contextmanager
     def running(self) -> Iterator[None]:
-        """Keep the job from being suspended while a step runs on the worker's loop."""
+        """Keep the job from being suspended while a step runs."""
         self._running_count += 1
         try:
             yield
@@ -150,6 +160,7 @@ class StepRun:
             async with self._lock:
                 if not self._running_count:
                     await self._send_queued(wait)
+                    self._replay_end = None
         return ended
 
     def write(self, value: object, step: str | None) -> None:
@@ -225,7 +236,8 @@ class StepRun:
                 continue
             self._entries[entry.kind, entry.name] = entry
             if known is None:
-                self._replay_end, self._has_earlier_run = entry.name, True
+                kind = entry.kind if entry.kind in {"step", "cursor"} else "wait"
+                self._replay_end, self._has_earlier_run = (kind, entry.name), True
         has_only_own = not result.entries and result.sequence == (known or 0) + len(request.write)
         if request.after is not None or has_only_own:
             self._sequence = result.sequence
