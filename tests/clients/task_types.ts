@@ -1,6 +1,6 @@
 // Compiled by test_javascript_tasks.py. tsc fails if it accepts a line that is marked as an error.
 import { App } from "sprawl-client";
-import type { Schema } from "sprawl-client";
+import type { ChildFailed, Schema } from "sprawl-client";
 
 type Equal<A, B> = (<T>() => T extends A ? 1 : 2) extends <T>() => T extends B ? 1 : 2 ? true : false;
 type ResultOf<Job> = Job extends Promise<{ result(): Promise<infer Result> }> ? Result : never;
@@ -58,3 +58,37 @@ render.enqueue({ text: 5 });
 app.task("scalar", (count: number) => count);
 // @ts-expect-error unknown option
 add.options({ delay: 5 });
+
+declare function typeOf<Value>(value: Value): { is<Expected>(proof: Equal<Value, Expected>): void };
+declare function charge(cents: number, note?: string): Promise<{ at: Date }>;
+
+app.task("steps", async (_: object, job) => {
+  typeOf(await job.step("charge", charge, 5)).is<{ at: string }>(true);
+  typeOf(await job.step("nothing", () => {})).is<null>(true);
+  typeOf(await job.waitFor("due", { schema, timeoutMs: 5 })).is<{ due: Date }>(true);
+  typeOf(await job.waitFor("any")).is<unknown>(true);
+  typeOf(await job.run("add", add.call({ a: 1 }))).is<number>(true);
+  typeOf(await job.gather("pair", [add.call({ a: 1 }), clean.call()])).is<[number, null]>(true);
+  const calls = [1, 2].map((a) => add.call({ a }));
+  typeOf(await job.gather("all", calls)).is<number[]>(true);
+  typeOf(await job.gather("some", calls, { returnFailures: true })).is<(number | ChildFailed)[]>(true);
+  const page = await job.cursor("page", 0);
+  await page.save(page.value + 1);
+
+  // @ts-expect-error wrong argument of a step
+  await job.step("charge", charge, "5");
+  // @ts-expect-error missing argument of a step
+  await job.step("charge", charge);
+  // @ts-expect-error the work has already started
+  await job.step("charge", charge(5));
+  // @ts-expect-error wrong argument of a child
+  await job.run("add", add.call({ a: "1" }));
+  // @ts-expect-error not a call
+  await job.gather("add", [add.enqueue({ a: 1 })]);
+  // @ts-expect-error wrong type for the cursor
+  await page.save("2");
+  // @ts-expect-error unknown option
+  await job.waitFor("due", { timeout: 5 });
+});
+
+(await add.enqueue({ a: 1 })).signal("due", { due: "2030-01-31" }, { id: "click-1" });

@@ -21,6 +21,7 @@ from sprawl.testing import Node
         pytest.param("stopping", marks=pytest.mark.medium),
         pytest.param("keys", marks=pytest.mark.medium),
         pytest.param("tasks", marks=pytest.mark.medium),
+        pytest.param("steps", marks=pytest.mark.medium),
         pytest.param("job-batches", marks=pytest.mark.medium),
         pytest.param("partitions", marks=pytest.mark.long),
     ],

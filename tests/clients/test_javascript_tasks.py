@@ -8,14 +8,10 @@ from pathlib import Path
 
 import pytest
 
-from sprawl.tasks import App, ChildFailed, current_job
 from sprawl.testing import Node
 from tests.clients.drivers import JAVASCRIPT
-from tests.support.polling import TIMEOUT_S
-from tests.support.programs.child_process import Program
 from tests.support.programs.shell import ROOT
 from tests.support.programs.transcript import Session, parse_steps
-from tests.tasks.workers import running
 
 pytestmark = [JAVASCRIPT, pytest.mark.long]
 TOOLS = ROOT / "clients/js/node_modules"
@@ -52,33 +48,3 @@ def test_manual_calls_tasks_across_languages(project, tmp_path):
         for step in parse_steps(section):
             session.perform(step)
         check_types(session.workspace.directory, "tsc")
-
-
-CHILD_WORKER = """
-import { App } from "./clients/js/dist/node.js";
-const app = new App("shop");
-app.task({ name: "invert", queue: "node" }, ({ number }) => 1 / number);
-await app.worker().run();
-"""
-
-
-@pytest.mark.usefixtures("compiled_client")
-def test_python_parent_gets_the_results_of_javascript_children(tmp_path):
-    with Node(tmp_path) as node, closing(App("shop", urls=node.url)) as app:
-
-        @app.task(queue="node")
-        def invert(number: int) -> float:
-            raise NotImplementedError
-
-        @app.task
-        async def parent() -> list[str]:
-            calls = [invert.call(number) for number in (2, 0, 4)]
-            outcomes = await current_job().gather("invert", calls, return_failures=True)
-            assert isinstance(outcomes[1], ChildFailed)
-            return list(map(str, outcomes))
-
-        command = "node", "--input-type=module", "--eval", CHILD_WORKER
-        with Program(*command, SPRAWL_URL=node.url), running(app, queues=["default"]):
-            half, infinite, quarter = parent.enqueue().result(TIMEOUT_S)
-    assert (half, quarter) == ("0.5", "0.25")
-    assert "StepError: cannot return the result to the parent job" in infinite

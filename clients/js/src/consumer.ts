@@ -249,6 +249,15 @@ export class Consumer {
     else this.state.acks.push(lease);
   }
 
+  /** Stops tracking a lease that the node has taken back from `ackId`, because its job is suspended. */
+  forget(lease: Lease, ackId: string): void {
+    if (this.#leases.get(lease.wire.id) !== lease) return;
+    // A signal has woken the job already, and that delivery has renewed this lease.
+    if (lease.ackId !== ackId) return void this.release([lease]);
+    lease.isReleased = true;
+    this.#leases.delete(lease.wire.id);
+  }
+
   #ackBeforeNextStart(lease: Lease): void {
     if (this.#urgent.push(lease) > 1) return;
     // Handlers that finish together share the request.

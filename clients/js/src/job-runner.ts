@@ -20,6 +20,15 @@ interface JobSource {
   progress: ProgressSink;
   config: { history?: boolean };
   isLastAttempt(job: Job): Promise<boolean>;
+  forget(lease: Lease, ackId: string): void;
+}
+
+/** What a `JobPolicy` needs to store the steps of a job. */
+export interface JobLink {
+  caller: Caller;
+  lease: Lease;
+  /** Stops tracking the lease, which the node has taken back from this ack id. */
+  forget(ackId: string): void;
 }
 
 /** The rules of a worker whose jobs have their own timeouts and retries. */
@@ -28,6 +37,8 @@ export interface JobPolicy {
   prepare(call: JsonCall): Promise<unknown>;
   /** Does periodic work until `signal` is aborted. Never rejects. */
   maintain(signal: AbortSignal, report: (error: unknown) => void): Promise<void>;
+  /** Replaces the worker's handler. */
+  handle(job: Job, link: JobLink): Promise<unknown>;
   timeoutMs(job: Job): number | undefined;
   /** Returns how to settle a job whose handler has thrown, or has timed out. */
   settle(job: Job, error: unknown, reason: string): Settlement;
@@ -57,7 +68,7 @@ export class JobRunner {
     let failure: Reply["error"];
     let thrown: { error: unknown } | undefined;
     try {
-      const result = await this.#callHandler(job, lease);
+      const result = await this.#callHandler(job, lease, consumer);
       lease.hasEnded = true;
       settlement = lease.choice ?? ACK;
       if (!lease.choice && !lease.isReleased) {
@@ -141,9 +152,12 @@ export class JobRunner {
     if (failure && !findOutputProblem(failure)) lease.output = toOutput(failure);
   }
 
-  #callHandler(job: Job, lease: Lease): unknown {
-    const { handler } = this;
-    const timeoutMs = this.policy ? this.policy.timeoutMs(job) : this.timeoutMs;
+  #callHandler(job: Job, lease: Lease, consumer: JobSource): unknown {
+    const { caller, policy } = this;
+    const handler: Handler = policy
+      ? (job) => policy.handle(job, { caller, lease, forget: (ackId) => consumer.forget(lease, ackId) })
+      : this.handler;
+    const timeoutMs = policy ? policy.timeoutMs(job) : this.timeoutMs;
     if (timeoutMs === undefined) return handler(job);
     return new Promise((resolve, reject) => {
       lease.timeout = setTimeout(() => {

@@ -4,7 +4,7 @@ import { invalid } from "../errors.js";
 import { POLICY } from "../job-runner.js";
 import { checkOptions, typeName } from "../options.js";
 import type { Worker, WorkerOptions } from "../worker.js";
-import type { AsJson, Schema } from "./arguments.js";
+import type { AsJson, ResultOf, Schema } from "./arguments.js";
 import { checkName, DEFAULT_QUEUE, defineTask } from "./definition.js";
 import type { DeclareOptions, Definition, TaskFunction, TaskOptions } from "./definition.js";
 import { Queues } from "./queues.js";
@@ -27,8 +27,6 @@ export interface TaskWorkerOptions extends Pick<WorkerOptions, (typeof WORKER_OP
 }
 
 type NoArguments = Record<string, never>;
-/** The result of a job whose function returns `Returned`. */
-type ResultOf<Returned> = Returned extends void ? null : Returned extends Uint8Array ? string : AsJson<Returned>;
 
 /** A set of tasks. Its queue `QUEUE` is the topic and the subscription `NAME.QUEUE`. */
 export class App {
@@ -82,9 +80,9 @@ export class App {
     const { queues = named, ...rest } = given;
     if (!Array.isArray(queues)) throw new TypeError(`queues must be an array of names, not ${typeName(queues)}`);
     const subscriptions = queues.map((queue: string) => this.#queues.subscriptionOf(queue));
-    const router = new TaskRouter(this.client, this.#tasks, subscriptions, new ScheduleSync(this.#queues, tasks));
+    const router = new TaskRouter(this.#queues, this.#tasks, subscriptions, new ScheduleSync(this.#queues, tasks));
     const options = { ...rest, storeResults: true, [POLICY]: router };
-    return this.client.worker(subscriptions, router.handle, options);
+    return this.client.worker(subscriptions, () => {}, options);
   }
 
   /** Stops the workers and closes the connection, unless the application has passed its own client. */

@@ -29,21 +29,21 @@ export type AsJson<T> = T extends { toJSON(): infer Json }
         ? { [Name in keyof T]: AsJson<T[Name]> }
         : T;
 
+/** The result of a job or a step whose function returns `Returned`. */
+export type ResultOf<Returned> = Returned extends void ? null : Returned extends Uint8Array ? string : AsJson<Returned>;
+
 /** The arguments of a task are not a JSON object, or its schema rejects them. The message names the field. */
 export class InvalidArguments extends TypeError {
   override name = "InvalidArguments";
 }
 
-/** Returns the payload of a call, unless a worker with this schema would reject it. */
-export async function encodeArguments(task: string, schema: Schema | undefined, args: unknown): Promise<string> {
-  let payload: string;
+/** Returns the payload of a call. */
+export function encodeArguments(task: string, args: unknown): string {
   try {
-    payload = encodeJson(args, "$");
+    return encodeJson(args, "$");
   } catch (error) {
     throw new InvalidArguments(`${task}: ${describeError(error).message}`);
   }
-  await decodeArguments(task, schema, payload);
-  return payload;
 }
 
 /** Returns the value that a task's function gets for a payload. */

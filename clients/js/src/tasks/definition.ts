@@ -6,6 +6,8 @@ import type { Schema } from "./arguments.js";
 import type { RunningJob } from "./context.js";
 
 export const TASK_HEADER = "sprawl-task";
+/** Has the id of a job that has no idempotency key, such as a child. */
+export const JOB_ID_HEADER = "sprawl-job-id";
 export const DEFAULT_QUEUE = "default";
 
 /** The options that the enqueuing side uses. */

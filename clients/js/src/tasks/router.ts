@@ -1,30 +1,43 @@
 /** Runs the attempts of an application's tasks in a worker, and chooses their outcomes. */
 import type { Client } from "../client.js";
 import { Condition } from "../condition.js";
-import type { Job, Settlement } from "../job.js";
-import type { JobPolicy } from "../job-runner.js";
+import { SprawlError } from "../errors.js";
+import type { Job, Lease, Settlement } from "../job.js";
+import type { JobLink, JobPolicy } from "../job-runner.js";
 import { typeName } from "../options.js";
 import type { JsonCall } from "../raw-call.js";
 import { warnOnce } from "../reporting.js";
+import { JobStopped } from "../stopping.js";
 import { decodeArguments, InvalidArguments } from "./arguments.js";
-import { OUTCOME, RunningJob, withOutcome } from "./context.js";
-import type { Outcome } from "./context.js";
+import { RunningJob } from "./context.js";
 import { TASK_HEADER } from "./definition.js";
 import type { Definition } from "./definition.js";
-import { notifyParent, RESUME_TASK } from "./parent.js";
+import { OUTCOME, withOutcome } from "./errors.js";
+import type { Outcome } from "./errors.js";
 import { declareQueue } from "./queues.js";
+import type { Queues } from "./queues.js";
 import { CONFIRM_INTERVAL_S, scheduleOf } from "./schedules.js";
 import type { ScheduleSync } from "./schedules.js";
+import { notifyParent, RESUME_TASK } from "./steps/children.js";
+import { StepConnection } from "./steps/connection.js";
+import { StepRun } from "./steps/run.js";
 
 const UNKNOWN_TASK_DELAY_MS = 5_000;
 
 export class TaskRouter implements JobPolicy {
+  readonly #client: Client;
+  readonly #connections = new Map<string, StepConnection>();
+  /** A job that uses no steps has no run. */
+  readonly #runs = new WeakMap<Job, StepRun>();
+
   constructor(
-    readonly client: Client,
+    readonly queues: Queues,
     readonly tasks: ReadonlyMap<string, Definition>,
     readonly subscriptions: readonly string[],
     readonly schedules: ScheduleSync,
-  ) {}
+  ) {
+    this.#client = queues.getClient();
+  }
 
   async prepare(call: JsonCall): Promise<void> {
     for (const name of this.subscriptions) await declareQueue(call, name);
@@ -37,30 +50,55 @@ export class TaskRouter implements JobPolicy {
     }
   }
 
-  readonly handle = async (job: Job): Promise<unknown> => {
+  /** Resolves when the task ends, or when its job is suspended. The task's promise then stays pending. */
+  handle(job: Job, { caller, lease, forget }: JobLink): Promise<unknown> {
+    return new Promise((resolve, reject) => {
+      const onSuspended = (ackId: string) => {
+        forget(ackId);
+        resolve(undefined);
+        lease.controller.abort(new JobStopped("the job is suspended"));
+      };
+      const getRun = () => {
+        if (!this.#connections.has(job.topic)) this.#connections.set(job.topic, new StepConnection(caller, job.topic));
+        if (!this.#runs.has(job)) this.#runs.set(job, new StepRun(job, lease, this.#connections.get(job.topic)!, onSuspended));
+        return this.#runs.get(job)!;
+      };
+      this.#attempt(job, lease, getRun).then(resolve, reject);
+    });
+  }
+
+  async #attempt(job: Job, lease: Lease, getRun: () => StepRun): Promise<unknown> {
     const name = job.headers[TASK_HEADER];
     if (name === undefined) throw rejection("NotATask", `the message has no header ${TASK_HEADER}`);
-    if (name === RESUME_TASK) return notifyParent(this.client, job, "resume");
+    if (name === RESUME_TASK) return notifyParent(this.#client, job, "resume", null);
     const task = this.tasks.get(name);
     if (!task?.run) throw await this.#postpone(job, `unknown task: ${name}`);
     const schedule = task.recurrence ? undefined : scheduleOf(job);
     if (schedule !== undefined) throw await this.#postpone(job, `unknown schedule: ${schedule}`);
-    if (isLastAttempt(task, job.attempt - 1)) {
+    if (job.attempt > 1 && isLastAttempt(task, job.attempt)) await getRun().refresh().catch(ignoreMissingSteps);
+    if (isLastAttempt(task, this.#attemptOf(job) - 1)) {
       const cause = "the worker of the last one has probably crashed";
       throw rejection("AttemptsExhausted", `all ${task.maxAttempts} attempts were used; ${cause}`);
     }
     const args = await decodeArguments(name, task.schema, job.text).catch((error: unknown) => {
       throw error instanceof InvalidArguments ? withOutcome(error, "permanent") : error;
     });
-    const result = await task.run.call(undefined, args, new RunningJob(name, job));
+    let result: unknown;
+    try {
+      result = await task.run.call(undefined, args, new RunningJob(name, job, getRun, this.queues));
+    } catch (error) {
+      await this.#runs.get(job)?.close().catch(() => {});
+      throw error;
+    }
+    await this.#runs.get(job)?.close();
     // Its work has not started.
     if (typeName(result).endsWith("Generator")) throw new TypeError("a task must not return a generator");
     // Python encodes the bytes in a task's result in the same way.
     const value = result instanceof Uint8Array ? result.toBase64() : result;
-    // After a timeout, the attempt has already failed.
-    if (job.stopReason !== "timeout") await notifyParent(this.client, job, "result", value);
+    // The attempt may have timed out, or the task may have returned or rejected its message.
+    if (!lease.hasEnded && !lease.isReleased && !lease.choice) await notifyParent(this.#client, job, "result", value);
     return value;
-  };
+  }
 
   timeoutMs(job: Job): number | undefined {
     return this.#taskOf(job)?.timeoutMs;
@@ -71,10 +109,17 @@ export class TaskRouter implements JobPolicy {
     if (typeof outcome === "object") {
       return { verb: "nack", fields: { untried: true, delay_s: outcome.delayMs / 1000, reason: outcome.reason } };
     }
-    const task = this.#taskOf(job);
-    if (outcome === "permanent" || !task || isLastAttempt(task, job.attempt)) return { verb: "term", fields: { reason } };
-    const delayMs = task.retryMs[Math.min(job.attempt, task.retryMs.length) - 1]!;
+    const [task, attempt] = [this.#taskOf(job), this.#attemptOf(job)];
+    if (outcome === "permanent" || (task && isLastAttempt(task, attempt))) return { verb: "term", fields: { reason } };
+    // The built-in task follows the subscription's schedule.
+    if (!task) return { verb: "nack", fields: { reason } };
+    const delayMs = task.retryMs[Math.min(attempt, task.retryMs.length) - 1]!;
     return { verb: "nack", fields: { delay_s: (delayMs * (1 - Math.random() / 2)) / 1000, reason } };
+  }
+
+  /** Returns the number that `maxAttempts` limits. A new step makes it 1 again. */
+  #attemptOf(job: Job): number {
+    return this.#runs.get(job)?.attempt ?? job.attempt;
   }
 
   #taskOf(job: Job): Definition | undefined {
@@ -92,6 +137,11 @@ export class TaskRouter implements JobPolicy {
 
 function isLastAttempt({ maxAttempts }: Definition, attempt: number): boolean {
   return maxAttempts > 0 && attempt >= maxAttempts;
+}
+
+/** A cluster has no steps until its upgrade is finalized. */
+function ignoreMissingSteps(error: unknown): void {
+  if (!(error instanceof SprawlError && [404, 501].includes(error.status))) throw error;
 }
 
 function rejection(name: string, message: string): Error {

@@ -1,11 +1,12 @@
 /** Enqueues the calls of a task, and follows their jobs. */
 import type { Cancellation } from "../client.js";
 import { invalid } from "../errors.js";
-import type { JobStatus, WaitOptions } from "../job-status.js";
+import type { JobStatus, TimelineEntry, WaitOptions } from "../job-status.js";
+import type { OutputEvent, OutputOptions } from "../job-steps.js";
 import { randomHex } from "../message.js";
 import { checkOptions } from "../options.js";
 import type { Receipt } from "../publisher.js";
-import { encodeArguments } from "./arguments.js";
+import { decodeArguments, encodeArguments } from "./arguments.js";
 import { checkPriority, taskHeaders } from "./definition.js";
 import type { Definition } from "./definition.js";
 import type { Queues } from "./queues.js";
@@ -34,6 +35,8 @@ export interface EnqueueOptions {
 
 const OPTIONS = ["id", "key", "delayMs", "at", "debounceMs", "maxDelayMs", "priority", "queue"];
 
+type Arguments<Args> = Record<never, never> extends Args ? [args?: Args] : [args: Args];
+
 /** A task that takes `Args`, and whose jobs have a `Result`. Create one with `App.task` or `App.declare`. */
 export class Task<Args, Result> {
   readonly name: string;
@@ -60,29 +63,61 @@ export class Task<Args, Result> {
   }
 
   /** Stores a job. Rejects with `InvalidArguments`, and publishes nothing, if a worker would reject `args`. */
-  async enqueue(...[args]: Record<never, never> extends Args ? [args?: Args] : [args: Args]): Promise<JobHandle<Result>> {
-    const { name, schema } = this.#definition;
-    const { id = randomHex(16), key, delayMs, at, debounceMs, maxDelayMs, priority = this.#definition.priority } = this.#options;
-    const payload = await encodeArguments(name, schema, args === undefined ? {} : args);
+  async enqueue(...args: Arguments<Args>): Promise<JobHandle<Result>> {
+    const message = await this.call(...args).toMessage();
     const { client } = await this.#queues.open(this.#subscription);
-    const isReplacement = debounceMs !== undefined;
-    const receipt = await client.publish(this.#subscription, {
-      json: JSON.parse(payload),
-      key,
-      headers: taskHeaders(name, priority),
-      idempotencyKey: id,
-      delayMs: debounceMs ?? delayMs,
-      at,
-      onDuplicate: isReplacement ? "replace" : "keep",
-      maxDelayMs,
-    });
+    const [id, receipt] = [message.idempotencyKey, await client.publish(this.#subscription, message)];
     // The id follows later replacements, and the receipt does not.
-    return new JobHandle(this.#queues, this.#subscription, id, isReplacement ? id : receipt);
+    return new JobHandle(this.#queues, this.#subscription, id, message.onDuplicate === "replace" ? id : receipt);
+  }
+
+  /** Describes a child job, for the methods `run` and `gather` of a running job. */
+  call(...[args]: Arguments<Args>): TaskCall<Result> {
+    const payload = encodeArguments(this.name, args === undefined ? {} : args);
+    return new TaskCall(this.#subscription, this.#definition, this.#options, payload);
   }
 
   /** Returns the handle of an earlier job of this task. An id that was used again means the newest job. */
   job(id: string): JobHandle<Result> {
     return new JobHandle(this.#queues, this.#subscription, id, id);
+  }
+}
+
+/** A task with its arguments and options, whose job has a `Result`. */
+export class TaskCall<Result> {
+  /** Exists only as a type. */
+  declare readonly "~result": Result;
+  readonly #definition: Definition;
+  readonly #options: EnqueueOptions;
+  readonly #payload: string;
+
+  /** @internal */
+  constructor(
+    readonly subscription: string,
+    definition: Definition,
+    options: EnqueueOptions,
+    payload: string,
+  ) {
+    this.#definition = definition;
+    this.#options = options;
+    this.#payload = payload;
+  }
+
+  /** @internal Rejects with `InvalidArguments` if a worker would. */
+  async toMessage() {
+    const { name, schema } = this.#definition;
+    const { id = randomHex(16), key, delayMs, at, debounceMs, maxDelayMs, priority = this.#definition.priority } = this.#options;
+    await decodeArguments(name, schema, this.#payload);
+    return {
+      json: JSON.parse(this.#payload) as unknown,
+      key,
+      headers: taskHeaders(name, priority),
+      idempotencyKey: id,
+      delayMs: debounceMs ?? delayMs,
+      at,
+      onDuplicate: debounceMs === undefined ? "keep" : "replace",
+      maxDelayMs,
+    } as const;
   }
 }
 
@@ -126,6 +161,30 @@ export class JobHandle<Result> {
   async cancel(): Promise<Cancellation> {
     const { client, scope } = await this.#queues.open(this.#subscription);
     return client.cancel(this.#job, scope);
+  }
+
+  /**
+   * Sends a signal, which the job receives with `waitFor`, now or later. It receives each `id` once.
+   *
+   * Rejects with the code `job_finished` if the job has ended.
+   */
+  async signal(name: string, value?: unknown, options: { id?: string } = {}): Promise<void> {
+    checkOptions("signal", options, ["id"]);
+    const { client, scope } = await this.#queues.open(this.#subscription);
+    await client.signal(this.#job, name, value, { ...options, ...scope });
+  }
+
+  /** Lists the job's steps, waits and signals with their values, oldest first. */
+  async timeline(): Promise<TimelineEntry[]> {
+    const { client, scope } = await this.#queues.open(this.#subscription);
+    return client.timeline(this.#job, { values: true, ...scope });
+  }
+
+  /** Follows the job's output. The last event is `end`. */
+  async *output<Value = unknown>(options: Pick<OutputOptions, "after" | "signal"> = {}): AsyncIterableIterator<OutputEvent<Value>> {
+    checkOptions("output", options, ["after", "signal"]);
+    const { client, scope } = await this.#queues.open(this.#subscription);
+    yield* client.output<Value>(this.#job, { ...options, ...scope });
   }
 }
 
