@@ -227,7 +227,7 @@ def test_a_failed_child_is_raised_or_listed(system, app):
         job.blocking.run("raised", check.call(1))
 
     system.start_worker()
-    with pytest.raises(HandlerFailed, match="ChildFailed: child 0 of 'raised' .*out of stock"):
+    with pytest.raises(HandlerFailed, match=r"ChildFailed: child 0 of 'raised' .*out of stock"):
         order.enqueue().result()
 
 
